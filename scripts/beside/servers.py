@@ -16,6 +16,14 @@ PATIENCE = 40
 START = 120
 
 
+def encode(commands):
+    parts = []
+    for command in commands:
+        words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+        parts.append(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words))
+    return b"".join(parts)
+
+
 class Client:
     """An error is told as bytes that begin with '-'."""
 
@@ -24,11 +32,7 @@ class Client:
         self.stream = self.socket.makefile("rb")
 
     def send(self, commands):
-        parts = []
-        for command in commands:
-            words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
-            parts.append(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words))
-        self.socket.sendall(b"".join(parts))
+        self.socket.sendall(encode(commands))
         return [self.reply() for _ in commands]
 
     def ask(self, *command):
