@@ -9,6 +9,7 @@ pub mod listener;
 pub mod reactor;
 pub mod resting;
 pub mod stream;
+mod timer;
 pub mod tls;
 
 pub use listener::Listener;

@@ -16,6 +16,8 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
 
+use super::timer::Timer;
+
 /// One route that is ready.
 #[derive(Clone, Copy, Debug)]
 pub struct Ready<R> {
@@ -31,17 +33,29 @@ pub struct Reactor<R> {
     poll: Poll,
     events: Events,
     routes: Slab<R>,
+    timer: Option<Timer>,
 }
 
+/// No route has this token.
+const TIMER: Token = Token(usize::MAX);
+
 /// Events taken from the kernel at a time.
-pub const EVENTS: usize = 1024;
+const EVENTS: usize = 1024;
 
 /// Urgent data is asked for only to know of it: the kernel reports it whenever it reports that something has come.
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
 
 impl<R: Copy> Reactor<R> {
     pub fn new() -> io::Result<Reactor<R>> {
-        Ok(Reactor { poll: Poll::new()?, events: Events::with_capacity(EVENTS), routes: Slab::new() })
+        Ok(Reactor { poll: Poll::new()?, events: Events::with_capacity(EVENTS), routes: Slab::new(), timer: None })
+    }
+
+    /// Makes [`Reactor::sleep`] cheaper. It works without.
+    pub fn add_timer(&mut self) -> io::Result<()> {
+        let timer = Timer::new()?;
+        self.poll.registry().register(&mut SourceFd(&timer.fd()), TIMER, Interest::READABLE)?;
+        self.timer = Some(timer);
+        Ok(())
     }
 
     /// Registers a stream for both directions; the token is its name from now on.
@@ -78,8 +92,25 @@ impl<R: Copy> Reactor<R> {
 
     /// Waits for events, at most so long; appends what is ready to `ready`.
     pub fn wait(&mut self, timeout: Duration, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
+        self.poll(Some(timeout), ready)
+    }
+
+    /// [`Reactor::wait`] for who waits again and again: it may also end when the time of an earlier sleep is up.
+    /// `now_us` is of the monotonic clock.
+    pub fn sleep(&mut self, now_us: u64, at_most_us: u64, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
+        let timer = self.timer.as_mut().filter(|_| at_most_us > 0);
+        let is_timed = timer.is_some_and(|timer| timer.end_within(now_us, at_most_us).is_ok());
+        self.poll((!is_timed).then(|| Duration::from_micros(at_most_us)), ready)
+    }
+
+    /// Whether the kernel had no more events than the last wait took.
+    pub fn saw_all(&self) -> bool {
+        self.events.iter().count() < EVENTS
+    }
+
+    fn poll(&mut self, timeout: Option<Duration>, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
         super::tls::new_turn();
-        match self.poll.poll(&mut self.events, Some(timeout)) {
+        match self.poll.poll(&mut self.events, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             other => other?,
         }
@@ -91,8 +122,45 @@ impl<R: Copy> Reactor<R> {
                     writable: event.is_writable(),
                     drain: event.is_read_closed() || event.is_error() || event.is_priority(),
                 });
+            } else if let (TIMER, Some(timer)) = (event.token(), &mut self.timer) {
+                timer.has_ended();
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::time::Instant;
+
+    use mio::net::UnixStream;
+
+    use super::*;
+    use crate::sys::clock::monotonic_ns;
+
+    /// How many events a sleep brought, and how long it took.
+    fn sleep(net: &mut Reactor<()>, at_most_ms: u64) -> (usize, u128) {
+        let (began, mut ready) = (Instant::now(), VecDeque::new());
+        net.sleep(monotonic_ns() / 1000, at_most_ms * 1000, &mut ready).unwrap();
+        (ready.len(), began.elapsed().as_millis())
+    }
+
+    #[test]
+    fn a_sleep_ends_in_time_whatever_became_of_the_one_before() {
+        let mut net = Reactor::new().unwrap();
+        net.add_timer().unwrap();
+        let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+        net.add(&mut ours, ()).unwrap();
+        // A long one that was cut short, then one that ran out.
+        assert_eq!(sleep(&mut net, 60_000).0, 1);
+        assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
+        assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
+        // One whose end another kind of wait has seen.
+        theirs.write_all(b"x").unwrap();
+        assert_eq!(sleep(&mut net, 20).0, 1);
+        net.wait(Duration::from_secs(1), &mut VecDeque::new()).unwrap();
+        assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
     }
 }

@@ -13,7 +13,6 @@ use super::links::Owner;
 use super::unit::may_hear;
 use crate::acl::UserId;
 use crate::base::errors::reason;
-use crate::net::reactor::EVENTS;
 use crate::net::stream::is_loopback;
 use crate::net::{self, Listener, Stream};
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
@@ -133,7 +132,7 @@ impl Server {
             self.turn.busy_ticks += awake;
             self.turn.longest_ticks = self.turn.longest_ticks.max(awake);
         }
-        if let Err(error) = self.net.wait(Duration::from_micros(timeout_us), &mut self.turn.ready) {
+        if let Err(error) = self.net.sleep(self.clock.mono_us(), timeout_us, &mut self.turn.ready) {
             log::error!("Waiting for events failed: {}", reason(&error));
         }
         self.turn.awake_since = ticks();
@@ -142,7 +141,7 @@ impl Server {
         self.note_lease();
         self.ks.access.tick(self.clock.steady());
         let looked_ms = self.clock.mono_us() / 1000;
-        let saw_all = self.turn.ready.len() < EVENTS;
+        let saw_all = self.net.saw_all();
         self.return_events();
         while let Some(event) = self.turn.ready.pop_front() {
             self.take_event(event);

@@ -48,8 +48,9 @@ const EFFORT_NS: u64 = 50_000;
 const SWEEP_STEPS: usize = 512;
 const SWEEP_SHARE: u64 = 4;
 const SWEEP_NS_MOST: u64 = 10_000_000;
-/// The databases are asked so long after something was done, in milliseconds; a slot of the wheel has 16.
-const LOOK_MS: u64 = 4;
+/// The databases are asked so long after something was done, in milliseconds: a slot of the wheel. Each time
+/// may take a turn of its own.
+const LOOK_MS: u64 = 16;
 /// They are asked now and then although no command has run: time may have been set back, or keys loaded.
 const LOOK_ANYWAY_MS: u64 = 50;
 
