@@ -85,7 +85,16 @@ pub struct Registry {
     /// How many those are.
     callable: usize,
     /// What each row's description is as a reply, see [`Registry::described`].
-    described: Vec<[OnceCell<Box<[u8]>>; 2]>,
+    described: Vec<[InBothProtocols; 2]>,
+}
+
+type InBothProtocols = [OnceCell<Box<[u8]>>; 2];
+
+/// What COMMAND INFO tells of a row, or COMMAND DOCS.
+#[derive(Clone, Copy)]
+pub enum Description {
+    Info,
+    Docs,
 }
 
 static DATA_HANDLERS: [DataHandler; specs::DATA_COUNT] = DataCommand::handlers(FAMILIES);
@@ -264,8 +273,8 @@ impl Registry {
 
     /// A description of a row as `write` has written it for the first who asked in this protocol: nothing that it tells
     /// changes, and some clients ask for all rows with each connection.
-    pub fn described(&self, id: RowId, proto: Proto, write: impl FnOnce(&mut ReplyBuf)) -> &[u8] {
-        self.described[id.0 as usize][(proto == Proto::Resp3) as usize].get_or_init(|| {
+    pub fn described(&self, id: RowId, which: Description, proto: Proto, write: impl FnOnce(&mut ReplyBuf)) -> &[u8] {
+        self.described[id.0 as usize][which as usize][(proto == Proto::Resp3) as usize].get_or_init(|| {
             let mut reply = ReplyBuf::new(proto);
             write(&mut reply);
             reply.bytes().into()

@@ -168,13 +168,12 @@ fn genpass(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
         ));
     }
-    let mut bytes = vec![0; (bits as usize).div_ceil(8)];
+    let mut digits = vec![0; (bits as usize).div_ceil(4)];
     File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut bytes))
+        .and_then(|mut file| file.read_exact(&mut digits))
         .map_err(|error| CmdError::text(format!("ERR The kernel gives no random bytes: {}", reason(&error))))?;
-    let mut digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.truncate((bits as usize).div_ceil(4));
-    call.reply.bulk(digits.as_bytes());
+    digits.iter_mut().for_each(|digit| *digit = b"0123456789abcdef"[usize::from(*digit % 16)]);
+    call.reply.bulk(&digits);
     Ok(())
 }
 

@@ -112,16 +112,15 @@ pub const COMMAND_DOCS: ServerCommand = row(
 
 fn docs(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let registry = &srv.registry;
-    let wanted: Vec<&Row> = if call.args.len() == 2 {
-        registry.commands().map(|(_, row)| row).collect()
+    let wanted: Vec<_> = if call.args.len() == 2 {
+        registry.commands().map(|(id, _)| id).collect()
     } else {
-        let found = call.args.from(2).filter_map(|name| registry.by_full_name(name));
-        found.map(|id| registry.row(id)).collect()
+        call.args.from(2).filter_map(|name| registry.by_full_name(name)).collect()
     };
     call.reply.map(wanted.len());
-    for row in wanted {
-        call.reply.bulk(row.spec.name.as_bytes());
-        describe::docs(registry, row, call.reply);
+    for id in wanted {
+        call.reply.bulk(registry.row(id).spec.name.as_bytes());
+        describe::docs(registry, id, call.reply);
     }
     Ok(())
 }

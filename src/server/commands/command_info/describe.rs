@@ -6,10 +6,10 @@
 use crate::command::spec::syntax::{self, Argument, ArgumentType};
 use crate::command::spec::*;
 use crate::resp::ReplyBuf;
-use crate::server::registry::{Registry, Row, RowId};
+use crate::server::registry::{Description, Registry, Row, RowId};
 
 pub fn info(registry: &Registry, id: RowId, out: &mut ReplyBuf) {
-    out.raw(registry.described(id, out.proto, |reply| write_info(registry, id, reply)));
+    out.raw(registry.described(id, Description::Info, out.proto, |reply| write_info(registry, id, reply)));
 }
 
 /// Ten fields, in this order.
@@ -110,8 +110,14 @@ fn pair(name: &str, value: &str, out: &mut ReplyBuf) {
 /// Commands that are not for users: other servers and tests call them.
 const SYSTEM: [&str; 5] = ["debug", "pfdebug", "pfselftest", "replconf", "restore-asking"];
 
+pub fn docs(registry: &Registry, id: RowId, out: &mut ReplyBuf) {
+    out.raw(
+        registry.described(id, Description::Docs, out.proto, |reply| write_docs(registry, registry.row(id), reply)),
+    );
+}
+
 /// A map of what is known; fields without a value are left out.
-pub fn docs(registry: &Registry, row: &Row, out: &mut ReplyBuf) {
+fn write_docs(registry: &Registry, row: &Row, out: &mut ReplyBuf) {
     let spec = row.spec;
     let mark = out.defer();
     let mut count = 0;
@@ -157,7 +163,7 @@ pub fn docs(registry: &Registry, row: &Row, out: &mut ReplyBuf) {
         out.map(row.subcommands.len());
         for row in row.subcommands.iter().map(|id| registry.row(*id)) {
             word(row.spec.name, out);
-            docs(registry, row, out);
+            write_docs(registry, row, out);
         }
         count += 1;
     }
