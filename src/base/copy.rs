@@ -13,7 +13,7 @@ const PIECE: usize = 1024;
 const PAGE: usize = 4096;
 const SLOW_OFFSETS: std::ops::Range<usize> = 1..32;
 
-#[inline]
+#[inline(always)]
 pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
     if bytes.len() <= PIECE {
         out.extend_from_slice(bytes);
@@ -24,13 +24,14 @@ pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
 
 fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len());
-    let target = out.as_ptr().addr() + out.len();
-    let offset = target.wrapping_sub(bytes.as_ptr().addr()) % PAGE;
-    if SLOW_OFFSETS.contains(&offset) {
-        bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
-    } else {
-        out.extend_from_slice(bytes);
-    }
+    pieces(bytes, out.as_ptr_range().end).for_each(|piece| out.extend_from_slice(piece));
+}
+
+/// The pieces in which `bytes` are best copied to this address: mostly one.
+#[inline]
+pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
+    let offset = target.addr().wrapping_sub(bytes.as_ptr().addr()) % PAGE;
+    bytes.chunks(if SLOW_OFFSETS.contains(&offset) { PIECE } else { usize::MAX })
 }
 
 #[cfg(test)]

@@ -6,13 +6,26 @@
 //! *Counterpart in C Redis:* `string2d`, `addReplyDouble` (`%.17g`), `d2string`, `fixedpoint_d2string`.
 
 use super::float_text::{Magnitude, scan};
-use super::num::{digits10_u64, shift_right_half_even, write_i64, write_u64, write_u64_padded};
+use super::num::{IntBuf, digits10_u64, format_u64, shift_right_half_even, write_i64, write_u64, write_u64_padded};
 use std::fmt::{self, Write};
 
 /// `%.17g` shows this many digits: enough to tell any two doubles apart.
 const DIGITS: i32 = 17;
 const TEN_TO_16: u128 = 10u128.pow(16);
 const TEN_TO_17: u128 = 10u128.pow(17);
+
+/// So many digits always fit 64 bits.
+const PLAIN_DIGITS: usize = 19;
+
+static POWERS_OF_TEN: [u128; 24] = {
+    let mut powers = [1; 24];
+    let mut i = 1;
+    while i < powers.len() {
+        powers[i] = 10 * powers[i - 1];
+        i += 1;
+    }
+    powers
+};
 
 /// Bits of the fraction field of a double.
 const FRACTION_BITS: u32 = 52;
@@ -23,6 +36,44 @@ const MIN_LAST_BIT: i64 = -1074;
 /// The double nearest to what `text` spells: decimal, `0x1.8p3`, `inf`. Refused are "nan", blanks, and finite
 /// numbers so large or small that they would become infinity or zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
+    match text {
+        [b'-', unsigned @ ..] => parse_plain(unsigned).map(|size| -size),
+        _ => parse_plain(text),
+    }
+    .or_else(|| parse_any(text))
+}
+
+/// Up to nineteen digits and maybe a point, as nearly all numbers are: the quotient of two integers of 64 bits.
+fn parse_plain(text: &[u8]) -> Option<f64> {
+    let (mut digits, mut decimals) = (0u64, None);
+    if text.len() > PLAIN_DIGITS + 1 {
+        return None;
+    }
+    for (at, byte) in text.iter().enumerate() {
+        match byte {
+            b'0'..=b'9' => digits = digits.wrapping_mul(10).wrapping_add(u64::from(byte - b'0')),
+            b'.' if decimals.is_none() => decimals = Some(text.len() - 1 - at),
+            _ => return None,
+        }
+    }
+    if !(1..=PLAIN_DIGITS).contains(&(text.len() - usize::from(decimals.is_some()))) {
+        return None;
+    }
+    let scale = POWERS_OF_TEN[decimals.unwrap_or(0)] as u64;
+    if digits >> f64::MANTISSA_DIGITS == 0 {
+        // Both are doubles exactly, so only the division rounds.
+        return Some(digits as f64 / scale as f64);
+    }
+    // A quotient of 63 or 64 bits that is odd if something is left over rounds as the true one does.
+    let shift = 63 + digits.leading_zeros() - scale.leading_zeros();
+    let dividend = u128::from(digits) << shift;
+    let quotient = dividend / u128::from(scale);
+    let left_over = quotient * u128::from(scale) != dividend;
+    let unit = f64::from_bits(u64::from(f64::MAX_EXP as u32 - 1 - shift) << FRACTION_BITS);
+    Some((quotient as u64 | u64::from(left_over)) as f64 * unit)
+}
+
+fn parse_any(text: &[u8]) -> Option<f64> {
     let number = scan(text)?;
     let size = match number.magnitude {
         Magnitude::Infinity => f64::INFINITY,
@@ -68,10 +119,17 @@ fn from_binary(mantissa: u128, exponent: i64) -> f64 {
     f64::from_bits((exponent_field << FRACTION_BITS) + significand as u64)
 }
 
+/// The integer whose digits [`write_f64`] prints for `value`, if there is one.
+#[inline]
+pub fn as_whole(value: f64) -> Option<i64> {
+    let whole = value as i64;
+    ((whole as f64).to_bits() == value.to_bits() && value.abs() < TEN_TO_17 as f64).then_some(whole)
+}
+
 /// Appends `value` as Redis 7.0 puts doubles in replies: as `%.17g`, so `3.1` becomes `3.1000000000000001` and 10^17
 /// `1e+17`.
 pub fn write_f64(out: &mut Vec<u8>, value: f64) {
-    if value.fract() == 0.0 && value.abs() < TEN_TO_17 as f64 {
+    if value == 0.0 || as_whole(value).is_some() {
         return write_whole(out, value);
     }
     if !value.is_finite() {
@@ -81,8 +139,12 @@ pub fn write_f64(out: &mut Vec<u8>, value: f64) {
         out.push(b'-');
     }
     let (mut digits, exponent) = seventeen_digits(value.abs());
-    while digits % 10 == 0 {
-        digits /= 10;
+    if digits % 10 == 0 {
+        for power in [100_000_000, 100_000_000, 10_000, 100, 10] {
+            if digits % power == 0 {
+                digits /= power;
+            }
+        }
     }
     if (-4..DIGITS).contains(&exponent) {
         write_positional(out, digits, exponent);
@@ -94,7 +156,7 @@ pub fn write_f64(out: &mut Vec<u8>, value: f64) {
 /// Appends `value` as Redis 7.0 stores it in a listpack and writes it to an AOF, and as ZSCAN of a small set shows
 /// it: whole numbers up to 2^62 without an exponent, all else as [`write_f64`].
 pub fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
-    if value.fract() == 0.0 && value.abs() <= (1i64 << 62) as f64 {
+    if value as i64 as f64 == value && value.abs() <= (1i64 << 62) as f64 {
         write_whole(out, value);
     } else {
         write_f64(out, value);
@@ -139,10 +201,11 @@ fn write_positional(out: &mut Vec<u8>, digits: u64, exponent: i32) {
         write_u64(out, digits);
         out.resize(out.len() + decimals.unsigned_abs() as usize, b'0');
     } else if exponent >= 0 {
-        let scale = 10u64.pow(decimals.unsigned_abs());
-        write_u64(out, digits / scale);
+        let mut buf = IntBuf::default();
+        let (whole, fraction) = format_u64(digits, &mut buf).split_at(exponent as usize + 1);
+        out.extend_from_slice(whole);
         out.push(b'.');
-        write_u64_padded(out, digits % scale, decimals.unsigned_abs() as usize);
+        out.extend_from_slice(fraction);
     } else {
         out.extend_from_slice(b"0.");
         write_u64_padded(out, digits, decimals.unsigned_abs() as usize);
@@ -174,7 +237,7 @@ fn seventeen_digits(value: f64) -> (u64, i32) {
     // log10(2) is 1233/4096 from below: the guess is right or one too low.
     let mut exponent = (binary_exponent * 1233) >> 12;
     loop {
-        let scale = 10u128.pow((DIGITS - 1 - exponent) as u32);
+        let scale = POWERS_OF_TEN[(DIGITS - 1 - exponent) as usize];
         let digits = shift_right_half_even(mantissa * scale, shift);
         if digits < TEN_TO_17 {
             debug_assert!(digits >= TEN_TO_16);
@@ -361,6 +424,22 @@ mod tests {
             let mut out = Vec::new();
             write_f64_fixed(&mut out, value, decimals);
             assert_eq!(String::from_utf8_lossy(&out), expected);
+        }
+    }
+
+    #[test]
+    fn plain_numbers_are_read_as_the_standard_library_reads_them() {
+        let mut rng = crate::base::rng::Rng::new(9);
+        // Halfway between two doubles, and next to that.
+        let close = ["9007199254740993", "9007199254740993.001", "4503599627370496.5", "4503599627370497.499"];
+        let odd = ["", ".", "-", "-.", "5.", ".5", "-0", "-0.0", "1..2", "--1", "99999999999999999999"];
+        let random = (0..200_000).map(|_| {
+            let mut text: String = (0..=rng.below(21)).map(|_| char::from(b'0' + rng.below(10) as u8)).collect();
+            text.insert(rng.index(text.len() + 1), ['.', '.', '0'][rng.index(3)]);
+            text
+        });
+        for text in close.into_iter().chain(odd).map(String::from).chain(random) {
+            assert_eq!(parse_f64(text.as_bytes()).map(f64::to_bits), text.parse().ok().map(f64::to_bits), "{text}");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! cannot aim keys at one bucket. *Why this function:* rapidhash takes some 2 ns for a 16-byte key, SipHash 10 ns.
 //! *Counterpart in C Redis:* `dictGenHashFunction`.
 
-use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
+use rapidhash::v3::{RapidSecrets, rapidhash_v3_nano_inline};
 
 /// A secret seed; one per process, chosen at start.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,8 @@ impl HashSeed {
 
     #[inline]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        rapidhash_v3_seeded(bytes, &self.0)
+        // The variant for short texts: the general one takes a long way from 17 bytes on.
+        rapidhash_v3_nano_inline::<true, false>(bytes, &self.0)
     }
 }
 

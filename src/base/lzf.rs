@@ -88,15 +88,15 @@ fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
         let seen = &mut last_seen[slot::<SLOTS>(here)];
         let distance = usize::from((at as u16).wrapping_sub(*seen));
         *seen = at as u16;
-        let within_reach = (1..=MAX_DISTANCE.min(at)).contains(&distance);
-        let there = if within_reach { word_at(input, at - distance) } else { None };
-        let difference = there.map_or(GROUP, |there| here ^ there);
-        if difference & GROUP != 0 {
-            at += 1 + misses / PATIENCE;
-            misses += 1;
-            if !stream.may_still_fit(at) {
-                return None;
+        let difference = word_at(input, at - distance).map_or(GROUP, |there| here ^ there);
+        if difference & GROUP != 0 || !(1..=MAX_DISTANCE).contains(&distance) {
+            if misses >= PATIENCE {
+                at += misses / PATIENCE;
+                if !stream.may_still_fit(at) {
+                    return None;
+                }
             }
+            (at, misses) = (at + 1, misses + 1);
             continue;
         }
         let len = match difference {
@@ -281,47 +281,51 @@ pub fn decompress(input: &[u8], expected_len: usize) -> Result<Vec<u8>, LzfError
     if expected_len > input.len().saturating_mul(MAX_EXPANSION) {
         return Err(LzfError::WrongLength);
     }
-    let mut out = Vec::with_capacity(expected_len);
-    let mut rest = input;
+    let (mut out, mut at, mut rest) = (vec![0; expected_len], 0, input);
     while let Some((&control, tail)) = rest.split_first() {
         let high = usize::from(control & 0x1f);
-        rest = match (control >> 5, tail) {
+        let (len, low, tail) = match (control >> 5, tail) {
             (0, _) => {
-                let (run, tail) = tail.split_at_checked(high + 1).ok_or(LzfError::Truncated)?;
-                check_room(&out, run.len(), expected_len)?;
-                out.extend_from_slice(run);
-                tail
+                rest = tail.get(high + 1..).ok_or(LzfError::Truncated)?;
+                copy_literals(&mut out[at..], tail, high + 1)?;
+                at += high + 1;
+                continue;
             }
-            (7, [more, low, tail @ ..]) => {
-                let len = usize::from(*more) + LONG_MATCH;
-                check_room(&out, len, expected_len)?;
-                copy_back(&mut out, (high << 8 | usize::from(*low)) + 1, len)?;
-                tail
-            }
-            (1..7, [low, tail @ ..]) => {
-                let len = usize::from(control >> 5) + 2;
-                check_room(&out, len, expected_len)?;
-                copy_back(&mut out, (high << 8 | usize::from(*low)) + 1, len)?;
-                tail
-            }
+            (7, [more, low, tail @ ..]) => (usize::from(*more) + LONG_MATCH, low, tail),
+            (short @ 1..7, [low, tail @ ..]) => (usize::from(short) + 2, low, tail),
             _ => return Err(LzfError::Truncated),
         };
+        copy_back(&mut out, at, (high << 8 | usize::from(*low)) + 1, len)?;
+        (at, rest) = (at + len, tail);
     }
-    if out.len() == expected_len { Ok(out) } else { Err(LzfError::WrongLength) }
+    if at == expected_len { Ok(out) } else { Err(LzfError::WrongLength) }
 }
 
-fn check_room(out: &[u8], len: usize, expected_len: usize) -> Result<(), LzfError> {
-    if out.len() + len <= expected_len { Ok(()) } else { Err(LzfError::WrongLength) }
+/// Copies the first `len` bytes. A piece of a fixed size takes no call; what is too much of it is overwritten later.
+#[inline(always)]
+fn copy_literals(room: &mut [u8], bytes: &[u8], len: usize) -> Result<(), LzfError> {
+    match (room.first_chunk_mut::<MAX_LITERAL>(), bytes.first_chunk()) {
+        (Some(room), Some(bytes)) => *room = *bytes,
+        _ => room.get_mut(..len).ok_or(LzfError::WrongLength)?.copy_from_slice(&bytes[..len]),
+    }
+    Ok(())
 }
 
-/// Appends `len` bytes from `distance` back. They may reach into themselves, which repeats the last `distance`
-/// bytes: each round then has a longer piece to copy from.
-fn copy_back(out: &mut Vec<u8>, distance: usize, mut len: usize) -> Result<(), LzfError> {
-    let from = out.len().checked_sub(distance).ok_or(LzfError::BadDistance)?;
-    while len > 0 {
-        let piece = len.min(out.len() - from);
-        out.extend_from_within(from..from + piece);
-        len -= piece;
+/// Writes `len` bytes from `distance` back. They may reach into themselves, which repeats the last `distance` bytes:
+/// each round then has a longer piece to copy from.
+#[inline(always)]
+fn copy_back(out: &mut [u8], mut at: usize, distance: usize, len: usize) -> Result<(), LzfError> {
+    const SHORT: usize = 16;
+    let end = Some(at + len).filter(|end| *end <= out.len()).ok_or(LzfError::WrongLength)?;
+    let from = at.checked_sub(distance).ok_or(LzfError::BadDistance)?;
+    if len <= distance.min(SHORT) && at + SHORT <= out.len() {
+        out.copy_within(from..from + SHORT, at);
+        return Ok(());
+    }
+    while at < end {
+        let piece = (end - at).min(at - from);
+        out.copy_within(from..from + piece, at);
+        at += piece;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! *Does not know:* anything else in this crate; no clock, no I/O of its own, no global.
 
 pub mod buffered;
+pub mod bytes;
 pub mod copy;
 pub mod crc64;
 pub mod errors;

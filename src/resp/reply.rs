@@ -50,6 +50,32 @@ static HEADS: [[u8; 8]; 100] = {
     heads
 };
 
+/// Copies without a call what has up to 32 bytes: as its beginning and its end, which overlap.
+///
+/// # Safety
+/// `to` has room for `bytes`, and they lie elsewhere.
+#[inline(always)]
+unsafe fn copy_short(bytes: &[u8], to: *mut u8) {
+    let len = bytes.len();
+    // SAFETY: the piece is one of `bytes`, and goes to its place in the room that the caller has promised.
+    let piece =
+        |at: usize, count: usize| unsafe { to.add(at).copy_from_nonoverlapping(bytes[at..][..count].as_ptr(), count) };
+    let ends = |count: usize| {
+        piece(0, count);
+        piece(len - count, count);
+    };
+    match len {
+        8..=16 => ends(8),
+        17..=32 => ends(16),
+        4..8 => ends(4),
+        1..4 => {
+            ends(1);
+            piece(len / 2, 1);
+        }
+        _ => piece(0, len),
+    }
+}
+
 /// Where a header of unknown count belongs.
 #[must_use]
 pub struct Deferred(usize);
@@ -108,7 +134,7 @@ impl ReplyBuf {
     }
 
     /// Appends bytes that are a reply already.
-    #[inline]
+    #[inline(always)]
     pub fn raw(&mut self, bytes: &[u8]) {
         copy::append(&mut self.bytes, bytes);
     }
@@ -162,6 +188,11 @@ impl ReplyBuf {
         if bytes.len() < HEADS.len() {
             return self.short_bulk(bytes);
         }
+        self.long_bulk(bytes);
+    }
+
+    #[inline(never)]
+    fn long_bulk(&mut self, bytes: &[u8]) {
         self.bytes.reserve(bytes.len() + 16);
         self.header(b'$', bytes.len() as i64);
         self.raw(bytes);
@@ -187,7 +218,7 @@ impl ReplyBuf {
         unsafe {
             let at = self.bytes.as_mut_ptr().add(end);
             at.cast::<[u8; 8]>().write_unaligned(*head);
-            at.add(head_len).copy_from_nonoverlapping(bytes.as_ptr(), len);
+            copy_short(bytes, at.add(head_len));
             at.add(head_len + len).cast::<[u8; 2]>().write_unaligned(*b"\r\n");
             self.bytes.set_len(end + head_len + len + 2);
         }
@@ -246,9 +277,22 @@ impl ReplyBuf {
     }
 
     pub fn double(&mut self, value: f64) {
-        let mut text = Vec::with_capacity(24);
-        float::write_f64(&mut text, value);
-        self.double_text(&text);
+        if let Some(whole) = float::as_whole(value) {
+            return self.double_text(num::format_i64(whole, &mut Default::default()));
+        }
+        // The digits are written in place, behind a header that is right for most.
+        let start = self.bytes.len();
+        self.raw(if self.proto == Proto::Resp2 { b"$00\r\n" } else { b"," });
+        let digits = self.bytes.len();
+        float::write_f64(&mut self.bytes, value);
+        if self.proto == Proto::Resp2 {
+            let len = self.bytes.len() - digits;
+            if len < 10 {
+                self.bytes.remove(start);
+            }
+            self.bytes[start..start + 4].copy_from_slice(&HEADS[len][..4]);
+        }
+        self.crlf();
     }
 
     /// A floating-point number of which these are the digits.
@@ -397,5 +441,23 @@ mod tests {
             r.close_set(mark, 11);
         });
         assert!(text.starts_with("~11\r\n:0\r\n:1\r\n") && text.ends_with(":10\r\n"));
+    }
+
+    #[test]
+    fn strings_and_doubles_of_each_length_have_their_header() {
+        let text: Vec<u8> = (0..120).collect();
+        for len in 0..text.len() {
+            let mut reply = ReplyBuf::default();
+            reply.bulk(&text[..len]);
+            assert_eq!(reply.bytes(), [format!("${len}\r\n").as_bytes(), &text[..len], b"\r\n"].concat());
+        }
+        for digits in ["0", "-0", "-7", "inf", "1234567.5", "12345678.5", "1e+17", "-2.2250738585072014e-308"] {
+            for proto in [Proto::Resp2, Proto::Resp3] {
+                let (mut reply, mut expected) = (ReplyBuf::new(proto), ReplyBuf::new(proto));
+                reply.double(digits.parse().unwrap());
+                expected.double_text(digits.as_bytes());
+                assert_eq!(reply.bytes(), expected.bytes());
+            }
+        }
     }
 }

@@ -18,8 +18,7 @@ mod strict;
 
 pub use strict::{STRICT_MAX, StrictEnd, parse_strict};
 
-use crate::base::num;
-use crate::base::quote;
+use crate::base::{copy, num, quote};
 
 /// Longest inline line, and longest `*N` or `$N` header, in bytes.
 pub const INLINE_MAX: usize = 64 * 1024;
@@ -574,7 +573,7 @@ impl Argv {
 
     pub fn push(&mut self, arg: &[u8]) {
         self.spans.push(Span { at: self.bytes.len() as u32, len: arg.len() as u32 });
-        self.bytes.extend_from_slice(arg);
+        copy::append(&mut self.bytes, arg);
     }
 
     pub fn bytes(&self) -> &[u8] {

@@ -1,0 +1,40 @@
+//! Comparing short texts.
+//!
+//! *Duty:* spare keys, fields and members the call of the C library, which takes longer than to compare them.
+
+/// `a == b`. Up to 32 bytes are compared by their beginning and their end, which overlap.
+#[inline(always)]
+pub fn is_same(a: &[u8], b: &[u8]) -> bool {
+    match a.len() {
+        len if len != b.len() => false,
+        16..=32 => ends_agree::<16>(a, b),
+        8..16 => ends_agree::<8>(a, b),
+        4..8 => ends_agree::<4>(a, b),
+        len @ 1..4 => ends_agree::<1>(a, b) && a[len / 2] == b[len / 2],
+        0 => true,
+        _ => a == b,
+    }
+}
+
+#[inline(always)]
+fn ends_agree<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+    a.first_chunk::<N>() == b.first_chunk() && a.last_chunk::<N>() == b.last_chunk()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_byte_counts_at_each_length() {
+        for len in 0..40 {
+            let text = vec![7; len];
+            assert!(is_same(&text, &text.clone()) && !is_same(&text, &vec![7; len + 1]));
+            for at in 0..len {
+                let mut other = text.clone();
+                other[at] = 8;
+                assert!(!is_same(&text, &other), "{at} of {len}");
+            }
+        }
+    }
+}
