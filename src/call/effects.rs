@@ -318,14 +318,19 @@ pub struct Lends {
     pub lent: bool,
 }
 
-/// Strings from this size on are worth it: each is a system call of its own.
+/// Strings from this size on are worth it: each may be a system call of its own.
 const WORTH_LENDING: usize = 32 * 1024;
 
 impl Lends {
+    #[inline]
+    pub fn allows(&self, value: &[u8]) -> bool {
+        (WORTH_LENDING..self.below).contains(&value.len())
+    }
+
     /// `false`: the reply must be written.
     #[inline]
     pub fn lend(&mut self, value: &[u8]) -> bool {
-        self.lent = (WORTH_LENDING..self.below).contains(&value.len());
+        self.lent = self.allows(value);
         self.lent
     }
 }

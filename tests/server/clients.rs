@@ -284,6 +284,30 @@ fn a_large_value_is_read_like_a_small_one() {
     }
 }
 
+/// Those of GETs in a row leave together. There are more than a batch holds and than the kernel takes at once.
+#[test]
+fn large_values_in_a_row_keep_their_order() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    let mut values = [33_000, 100_000, 40_000, 700_000, 5].map(|len| len.to_string().repeat(len)[..len].to_owned());
+    for (key, value) in values.iter().enumerate() {
+        client.ask(&["SET", &key.to_string(), value]);
+    }
+    let (mut requests, mut expected) = (String::new(), String::new());
+    for (i, key) in [0, 1, 1, 2, 0, 3, 3, 4, 2].into_iter().cycle().take(90).enumerate() {
+        requests += &format!("GET {key}\r\n");
+        expected += &format!("${}\r\n{}\r\n", values[key].len(), values[key]);
+        if i % 7 == 2 {
+            values[key].push('!');
+            requests += &format!("APPEND {key} !\r\n");
+            expected += &format!(":{}\r\n", values[key].len());
+        }
+    }
+    client.send_raw((requests + "QUIT\r\n").as_bytes());
+    assert!(client.until_closed() == (expected + "+OK\r\n").as_bytes());
+}
+
 #[test]
 fn a_large_value_comes_after_a_pause() {
     let server = Server::start();
