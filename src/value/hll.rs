@@ -250,23 +250,22 @@ pub fn count(hll: &[u8]) -> Result<u64, Corrupt> {
 
 /// [`count`] for registers that were merged.
 pub fn count_registers(registers: &Registers) -> u64 {
-    // A histogram for each of eight registers: equal neighbours need not wait for each other.
-    let mut partial = [[0u32; 64]; 8];
-    for many in registers.as_chunks::<64>().0 {
-        if *many == [0; 64] {
-            // So are most, where few elements were counted.
-            partial[0][0] += 64;
-            continue;
-        }
-        for eight in many.as_chunks::<8>().0 {
-            if u64::from_ne_bytes(*eight) == 0 {
-                partial[0][0] += 8;
-            } else {
-                partial.iter_mut().zip(eight).for_each(|(counts, value)| counts[*value as usize & 63] += 1);
+    // Registers have a dozen different values or so. To count each of them in many lanes at once is quicker than to
+    // count one register after the other.
+    const LANES: usize = 64;
+    const ROWS: usize = 32;
+    let mut histogram = [0; 64];
+    for block in registers.as_chunks::<{ LANES * ROWS }>().0 {
+        let (least, most) = block.iter().fold((u8::MAX, 0), |(least, most), own| (least.min(*own), most.max(*own)));
+        for value in least..=most {
+            let mut lanes = [0u8; LANES];
+            for row in block.as_chunks::<LANES>().0 {
+                lanes.iter_mut().zip(row).for_each(|(count, own)| *count += u8::from(*own == value));
             }
+            histogram[usize::from(value)] += lanes.iter().map(|count| u32::from(*count)).sum::<u32>();
         }
     }
-    estimate(&std::array::from_fn(|value| partial.iter().map(|counts| counts[value]).sum()))
+    estimate(&histogram)
 }
 
 /// MurmurHash2 in its 64-bit form for 64-bit machines (Austin Appleby's MurmurHash64A).

@@ -11,6 +11,8 @@
 //! 1vvvvvll            1 to 4 registers are 1 to 32
 //! ```
 
+use std::hint::select_unpredictable;
+
 use super::{Corrupt, HEADER, REGISTERS};
 
 /// The highest value of a run.
@@ -107,6 +109,36 @@ impl Place {
     pub(super) const FIRST: Place = Place { at: HEADER, index: 0 };
 }
 
+/// How many registers the first byte of a run stands for; a second byte adds its own value.
+static REGISTERS_OF: [u16; 256] = {
+    let mut registers = [0; 256];
+    let mut byte = 0;
+    while byte < 256 {
+        registers[byte as usize] = 1 + [byte, (byte & 0x3f) << 8, byte & 3, byte & 3][byte as usize >> 6];
+        byte += 1;
+    }
+    registers
+};
+
+/// A place some runs in front of the one with this register, or `from`. The way there does not branch on the kind of each
+/// run, which the processor cannot foresee.
+fn approach(hll: &[u8], from: Place, index: usize) -> Place {
+    let (mut before, mut place) = (from, from);
+    while let Some([bytes @ .., behind]) = hll.get(place.at..).and_then(<[u8]>::first_chunk::<9>) {
+        let (mut reached, mut is_second) = (place.index, false);
+        for &byte in bytes {
+            reached += usize::from(select_unpredictable(is_second, byte.into(), REGISTERS_OF[usize::from(byte)]));
+            is_second = !is_second & (byte >> 6 == 1);
+        }
+        reached += usize::from(is_second) * usize::from(*behind);
+        if reached > index {
+            break;
+        }
+        (before, place) = (place, Place { at: place.at + bytes.len() + usize::from(is_second), index: reached });
+    }
+    before
+}
+
 /// Raises one register. The search begins at `from`, which then says where the one for a higher register may begin.
 pub(super) fn raise(
     hll: &mut Vec<u8>,
@@ -118,7 +150,7 @@ pub(super) fn raise(
     if value > VALUE_MAX {
         return Ok(Raised::TooLarge);
     }
-    let (mut place, mut before, mut earlier) = (*from, *from, *from);
+    let [mut place, mut before, mut earlier] = [approach(hll, *from, index); 3];
     let run = loop {
         let run = hll.get(place.at..).and_then(Run::read).ok_or(Corrupt)?;
         if index < place.index + run.len {
@@ -147,7 +179,10 @@ pub(super) fn raise(
     }
     // A last run whose second byte was missing counts with it, as it does in the reference.
     let len = hll.len() + split.len() - run.size;
-    hll.splice(at..old_end, split);
+    let behind = old_end..hll.len();
+    hll.resize(hll.len().max(at + split.len() + behind.len()), 0);
+    hll.copy_within(behind, at + split.len());
+    hll[at..at + split.len()].copy_from_slice(&split);
     hll.truncate(len);
     join_neighbours(hll, before.at);
     Ok(Raised::Yes)
