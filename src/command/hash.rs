@@ -93,6 +93,7 @@ pub(super) fn settle_field(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &m
     }
 }
 
+#[inline(always)]
 fn reply_elem(reply: &mut ReplyBuf, elem: Elem<'_>) {
     match elem {
         Elem::Int(i) => reply.bulk_int(i),

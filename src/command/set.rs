@@ -48,7 +48,7 @@ const ADDED: Event = Event::new(Class::SET, "sadd");
 const REMOVED: Event = Event::new(Class::SET, "srem");
 const POPPED: Event = Event::new(Class::SET, "spop");
 
-#[inline]
+#[inline(always)]
 fn reply_member(reply: &mut ReplyBuf, member: Elem<'_>) {
     match member {
         Elem::Int(value) => reply.bulk_int(value),

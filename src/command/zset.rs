@@ -66,7 +66,7 @@ pub(super) const fn event(name: &'static str) -> Event {
 }
 
 /// A member as a bulk string.
-#[inline]
+#[inline(always)]
 pub(super) fn bulk(reply: &mut ReplyBuf, member: Elem<'_>) {
     match member {
         Elem::Str(text) => reply.bulk(text),

@@ -30,6 +30,8 @@ use std::ptr::NonNull;
 
 use super::blocks::{Blocks, LargeBlocks, SMALL_MAX};
 use super::table::{self, Handle, Slot, Table, TableStats};
+use crate::base::bytes::is_same;
+use crate::base::copy;
 use crate::base::hash::HashSeed;
 use crate::base::rng::Rng;
 
@@ -251,7 +253,7 @@ impl Dict {
 
     #[inline]
     fn slot(&self, hash: u64, key: &[u8]) -> Option<Slot> {
-        self.table.find(hash, |h| self.record(h).key() == key)
+        self.table.find(hash, |h| is_same(self.record(h).key(), key))
     }
 
     /// The record behind a handle of this dict's table.
@@ -495,7 +497,7 @@ unsafe fn write_record(at: NonNull<u8>, key: &[u8], payload: Option<&[u8]>) {
 unsafe fn write_counted(at: NonNull<u8>, bytes: &[u8]) -> NonNull<u8> {
     // SAFETY: the caller's promise.
     unsafe {
-        let start = if bytes.len() < LONG as usize {
+        let mut end = if bytes.len() < LONG as usize {
             at.write(bytes.len() as u8);
             at.add(1)
         } else {
@@ -504,8 +506,11 @@ unsafe fn write_counted(at: NonNull<u8>, bytes: &[u8]) -> NonNull<u8> {
             at.add(1).cast::<[u8; 4]>().write(len.to_le_bytes());
             at.add(5)
         };
-        std::ptr::copy_nonoverlapping(bytes.as_ptr(), start.as_ptr(), bytes.len());
-        start.add(bytes.len())
+        for piece in copy::pieces(bytes, end.as_ptr()) {
+            std::ptr::copy_nonoverlapping(piece.as_ptr(), end.as_ptr(), piece.len());
+            end = end.add(piece.len());
+        }
+        end
     }
 }
 

@@ -17,7 +17,14 @@
 //! F1 i16, F2 i24, F3 i32, F4 i64 integer                 numbers after F. are little endian, before it big endian
 //! ```
 
-use crate::base::num;
+mod walk;
+
+use std::num::NonZeroUsize;
+
+pub(super) use walk::{after, find};
+
+use crate::base::hash::HashSeed;
+use crate::base::{copy, num};
 
 /// Where an element begins: a byte offset in the packed form it came from. Good until that form is changed in front
 /// of it.
@@ -48,7 +55,7 @@ pub enum Elem<'a> {
 
 impl<'a> Elem<'a> {
     /// The element that stands for this text.
-    #[inline]
+    #[inline(always)]
     pub fn parse(text: &'a [u8]) -> Elem<'a> {
         // The longest integer has 20 characters, and none begins with anything but a digit or a minus.
         match text.first() {
@@ -56,6 +63,21 @@ impl<'a> Elem<'a> {
                 num::parse_i64(text).map_or(Elem::Str(text), Elem::Int)
             }
             _ => Elem::Str(text),
+        }
+    }
+
+    /// As [`Elem::parse`] gives it: tables have integers as texts, and so may files.
+    #[inline(always)]
+    pub fn canonical(self) -> Elem<'a> {
+        if let Elem::Str(text) = self { Elem::parse(text) } else { self }
+    }
+
+    /// The same for equal elements; not that of an integer's text.
+    #[inline]
+    pub fn hash(self, seed: &HashSeed) -> u64 {
+        match self {
+            Elem::Int(value) => seed.hash(&value.to_le_bytes()),
+            Elem::Str(text) => seed.hash(text),
         }
     }
 
@@ -132,7 +154,7 @@ impl<'a> Needle<'a> {
     #[inline]
     pub fn is(&self, elem: Elem<'_>) -> bool {
         match elem {
-            Elem::Str(own) => own == self.text,
+            Elem::Str(own) => own.len() == self.text.len() && own.last() == self.text.last() && own == self.text,
             Elem::Int(own) => self.int == Some(own),
         }
     }
@@ -214,68 +236,73 @@ pub fn encoded_len(elem: Elem<'_>) -> usize {
 }
 
 /// Appends an element.
-#[inline]
+#[inline(always)]
 pub fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
     if let Some((head, text)) = short(elem) {
         out.push(head);
         return out.extend_from_slice(text);
     }
+    encode_long(out, elem);
+}
+
+#[inline(never)]
+fn encode_long(out: &mut Vec<u8>, elem: Elem<'_>) {
     let mut buf = [0; 9];
     let len = head(elem, &mut buf);
     out.extend_from_slice(&buf[..len]);
     if let Elem::Str(text) = elem {
-        out.extend_from_slice(text);
+        copy::append(out, text);
     }
 }
 
 /// The element that `bytes` begin with, and how many of them it takes.
-#[inline]
+#[inline(always)]
 pub fn decode(bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
     match *bytes.first()? {
         head @ 0x00..=0x7f => Some((Elem::Int(i64::from(head)), 1)),
         head @ 0x80..=0xbf => {
-            let end = 1 + usize::from(head & 0x3f);
+            let end = usize::from(head) - 0x7f;
             Some((Elem::Str(bytes.get(1..end)?), end))
         }
-        head => decode_rare(head, bytes),
-    }
-}
-
-fn decode_rare(head: u8, bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
-    let string = |from: usize, len: usize| {
-        let end = from.checked_add(len)?;
-        Some((Elem::Str(bytes.get(from..end)?), end))
-    };
-    match head {
-        0xc0..=0xdf => {
-            let value = i16::from_be_bytes([head & 0x1f, *bytes.get(1)?]);
-            Some((Elem::Int(i64::from(value << 3 >> 3)), 2))
+        head @ 0xe0..=0xf0 => {
+            let text = long_text(head, bytes)?;
+            Some((Elem::Str(text), text.len() + if head == 0xf0 { LONG_HEAD } else { 2 }))
         }
-        0xe0..=0xef => string(2, usize::from(u16::from_be_bytes([head & 0x0f, *bytes.get(1)?]))),
-        0xf0 => string(LONG_HEAD, u32::from_le_bytes(bytes.get(1..LONG_HEAD)?.try_into().ok()?) as usize),
-        0xf1 => int(bytes, 2),
-        0xf2 => int(bytes, 3),
-        0xf3 => int(bytes, 4),
-        0xf4 => int(bytes, 8),
-        _ => None,
+        head => wide_int(head, bytes).map(|(value, len)| (Elem::Int(value), len.get())),
     }
 }
 
-/// A signed integer of `width` bytes behind the head.
-fn int(bytes: &[u8], width: usize) -> Option<(Elem<'_>, usize)> {
-    let own = bytes.get(1..=width)?;
-    let negative = own[width - 1] & 0x80 != 0;
-    let mut whole = if negative { [0xff; 8] } else { [0; 8] };
-    whole[..width].copy_from_slice(own);
-    Some((Elem::Int(i64::from_le_bytes(whole)), 1 + width))
+// What these two give fits two registers. A whole element would come through memory, and take the common ones along.
+#[inline(never)]
+fn long_text(head: u8, bytes: &[u8]) -> Option<&[u8]> {
+    if head == 0xf0 {
+        let (len, rest) = bytes[1..].split_first_chunk()?;
+        return rest.get(..u32::from_le_bytes(*len) as usize);
+    }
+    let (low, rest) = bytes[1..].split_first()?;
+    rest.get(..usize::from(u16::from_be_bytes([head & 0x0f, *low])))
+}
+
+#[inline(never)]
+fn wide_int(head: u8, bytes: &[u8]) -> Option<(i64, NonZeroUsize)> {
+    let (value, len) = match (head, &bytes[1..]) {
+        (0xc0..=0xdf, &[low, ..]) => (i64::from(i16::from_be_bytes([head, low]) << 3 >> 3), 2),
+        (0xf1, rest) => (i16::from_le_bytes(*rest.first_chunk()?).into(), 3),
+        // Read with the head, which is shifted out.
+        (0xf2, _) => ((i32::from_le_bytes(*bytes.first_chunk()?) >> 8).into(), 4),
+        (0xf3, rest) => (i32::from_le_bytes(*rest.first_chunk()?).into(), 5),
+        (0xf4, rest) => (i64::from_le_bytes(*rest.first_chunk()?), 9),
+        _ => return None,
+    };
+    Some((value, NonZeroUsize::new(len)?))
 }
 
 /// How many bytes the element takes that `bytes` begin with. The element is one that [`decode`] accepts.
 #[inline]
 pub(super) fn skip(bytes: &[u8]) -> usize {
     match bytes[0] {
+        head @ 0x80..=0xbf => usize::from(head) - 0x7f,
         0x00..=0x7f => 1,
-        head @ 0x80..=0xbf => 1 + usize::from(head & 0x3f),
         head => skip_rare(head, bytes),
     }
 }
@@ -291,51 +318,6 @@ fn skip_rare(head: u8, bytes: &[u8]) -> usize {
         0xf1..=0xf3 => usize::from(head) - 0xee,
         _ => 9,
     }
-}
-
-/// The place in a run of elements, from `at` on, of the first among the elements number 0, `step`, 2 `step`, … that has
-/// this text. Only for elements that are coded as [`encode`] does it, from what [`Elem::parse`] gave.
-// So nothing is decoded on the way: an element has the text if its bytes are those of the text's coding.
-pub(super) fn find(run: &[u8], at: usize, text: &[u8], step: usize) -> Option<usize> {
-    let (elem, mut buf) = (Elem::parse(text), [0; 9]);
-    let head_len = head(elem, &mut buf);
-    let head = &buf[..head_len];
-    let text = if let Elem::Str(text) = elem { text } else { &[] };
-    let ends = (head[0], *text.last().unwrap_or(&head[head_len - 1]));
-    let mut next = find_like(run, at, ends, head_len + text.len() - 1, step);
-    while let Some(found) = next {
-        let is_same = head_len == 1 || run[found..].starts_with(head);
-        if is_same && run[found + head_len..].starts_with(text) {
-            return next;
-        }
-        next = find_like(run, after(run, found, step), ends, head_len + text.len() - 1, step);
-    }
-    None
-}
-
-/// The first element with these bytes at its beginning and `distance` behind that. Elements that begin alike mostly end
-/// otherwise, as numbers stand at the end: so few are compared whole.
-#[inline]
-fn find_like(run: &[u8], mut at: usize, (first, last): (u8, u8), distance: usize, step: usize) -> Option<usize> {
-    while let Some(own) = run.get(at) {
-        if *own == first && run.get(at + distance) == Some(&last) {
-            return Some(at);
-        }
-        at = after(run, at, step);
-    }
-    None
-}
-
-/// Where the element begins that is `elements` behind the one at `at`; the end of the run if there are not so many.
-#[inline]
-pub(super) fn after(run: &[u8], mut at: usize, elements: usize) -> usize {
-    for _ in 0..elements {
-        if at >= run.len() {
-            break;
-        }
-        at += skip(&run[at..]);
-    }
-    at
 }
 
 /// Makes room for `new` bytes at `at`, where `old` bytes were. What stands in the room is not said.

@@ -199,24 +199,12 @@ impl<'a> IntsetRef<'a> {
     /// How many values are smaller, and whether this one is there.
     #[inline]
     fn search(self, value: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
-        // Sets are mostly filled in ascending order: what is beyond the last is found at once.
-        if high > 0 && self.value(high - 1) < value {
-            return Err(high);
+        let values = &self.bytes[HEADER..];
+        match self.width() {
+            2 => search(values, value, |bytes| i16::from_le_bytes(bytes).into()),
+            4 => search(values, value, |bytes| i32::from_le_bytes(bytes).into()),
+            _ => search(values, value, i64::from_le_bytes),
         }
-        while low < high {
-            let middle = (low + high) / 2;
-            let there = self.value(middle);
-            if there == value {
-                return Ok(middle);
-            }
-            if there < value {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        Err(low)
     }
 
     /// The values, ascending.
@@ -241,6 +229,15 @@ impl<'a> IntsetRef<'a> {
 #[inline]
 fn nth<const WIDTH: usize>(values: &[u8], index: usize) -> [u8; WIDTH] {
     values[index * WIDTH..][..WIDTH].try_into().expect("a slice of that length")
+}
+
+fn search<const WIDTH: usize>(values: &[u8], value: i64, read: impl Fn([u8; WIDTH]) -> i64) -> Result<usize, usize> {
+    let values = values.as_chunks().0;
+    // Sets are mostly filled in ascending order: what is beyond the last is found at once.
+    if values.last().is_some_and(|last| read(*last) < value) {
+        return Err(values.len());
+    }
+    values.binary_search_by_key(&value, |there| read(*there))
 }
 
 #[cfg(test)]

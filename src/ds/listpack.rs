@@ -66,6 +66,17 @@ fn write_back(room: &mut [u8], len: usize) {
     }
 }
 
+/// Whether `bytes` begin with what [`write_back`] writes.
+#[inline(always)]
+fn begins_with_back(bytes: &[u8], len: usize) -> bool {
+    if back_width(len) == 1 {
+        return bytes.first() == Some(&(len as u8));
+    }
+    let mut back = [0; MAX_BACK_WIDTH];
+    write_back(&mut back, len);
+    bytes.starts_with(&back[..back_width(len)])
+}
+
 /// How many bytes an element takes in a listpack.
 #[inline]
 pub fn element_len(elem: Elem<'_>) -> usize {
@@ -302,6 +313,12 @@ impl Listpack {
 
     /// [`Listpack::validate`], with the reason.
     pub fn check(bytes: &[u8]) -> Result<(), &'static str> {
+        Listpack::check_each(bytes, |_| ())
+    }
+
+    /// [`Listpack::check`], which shows `each` the elements on its way, up to where something is wrong.
+    #[inline]
+    pub fn check_each<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Result<(), &'static str> {
         let [a, b, c, d, e, f, elements @ .., END] = bytes else {
             return Err("a listpack has no header or no end");
         };
@@ -310,13 +327,12 @@ impl Listpack {
         }
         let (mut rest, mut count) = (elements, 0);
         while !rest.is_empty() {
-            let (_, len) = element::decode(rest).ok_or("a listpack element is damaged")?;
+            let (elem, len) = element::decode(rest).ok_or("a listpack element is damaged")?;
             let width = back_width(len);
-            let mut back = [0; 5];
-            write_back(&mut back, len);
-            if rest.get(len..len + width) != Some(&back[..width]) {
+            if !begins_with_back(&rest[len..], len) {
                 return Err("the length behind a listpack element is wrong");
             }
+            each(elem);
             rest = &rest[len + width..];
             count += 1;
         }

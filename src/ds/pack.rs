@@ -12,6 +12,7 @@
 //! ```
 
 use super::element::{self, Elem, Head, Pos, make_room};
+use crate::base::copy;
 
 pub(super) const MANY: usize = 0xffff;
 const HEADER: usize = 2;
@@ -90,7 +91,7 @@ impl Pack {
         self.push_elem(Elem::parse(text));
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn push_elem(&mut self, elem: Elem<'_>) {
         element::encode(&mut self.bytes, elem);
         self.count_up(1);
@@ -183,7 +184,11 @@ pub(super) fn fill(room: &mut [u8], elem: Elem<'_>) {
     let head = element::head(elem, &mut buf);
     room[..head].copy_from_slice(&buf[..head]);
     if let Elem::Str(text) = elem {
-        room[head..head + text.len()].copy_from_slice(text);
+        let mut at = head;
+        for piece in copy::pieces(text, room[head..].as_ptr()) {
+            room[at..at + piece.len()].copy_from_slice(piece);
+            at += piece.len();
+        }
     }
 }
 
@@ -218,7 +223,7 @@ impl<'a> PackRef<'a> {
     }
 
     /// How many elements there are.
-    #[inline]
+    #[inline(always)]
     pub fn len(self) -> usize {
         let stated = self.stated();
         if stated < MANY { stated } else { self.counted() }
@@ -234,6 +239,7 @@ impl<'a> PackRef<'a> {
         usize::from(u16::from_le_bytes([self.bytes[0], self.bytes[1]]))
     }
 
+    #[cold]
     fn counted(self) -> usize {
         self.number_of(self.end())
     }
@@ -309,14 +315,16 @@ impl<'a> PackRef<'a> {
         places
     }
 
-    /// The elements number `first`, `first + step`, `first + 2 step`, …
-    pub fn every(self, step: usize, first: usize) -> impl Iterator<Item = Elem<'a>> {
-        let mut at = element::after(self.bytes, HEADER, first);
-        std::iter::from_fn(move || {
-            let elem = self.get(self.checked(at)?);
-            at = element::after(self.bytes, at, step);
-            Some(elem)
-        })
+    /// For how many pairs of elements, from the first on, something `holds`.
+    #[inline]
+    pub fn pairs_while(self, mut holds: impl FnMut(Elem<'a>, Elem<'a>) -> bool) -> usize {
+        let (mut elements, mut count) = (self.iter(), 0);
+        while let (Some((_, first)), Some((_, second))) = (elements.next(), elements.next())
+            && holds(first, second)
+        {
+            count += 1;
+        }
+        count
     }
 
     /// The first of the elements number 0, `step`, 2 `step`, … that has this text.
@@ -348,7 +356,7 @@ pub struct Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = (Pos, Elem<'a>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<(Pos, Elem<'a>)> {
         if self.at >= self.bytes.len() {
             return None;
@@ -395,10 +403,8 @@ mod tests {
             let alike = (0..model.len()).filter(|i| model[*i] == *text);
             assert!(view.find_all(text).map(|at| view.number_of(at)).eq(alike));
         }
-        for (first, step) in [(0, 2), (1, 2), (2, 3)] {
-            let some = model.iter().skip(first).step_by(step);
-            assert!(view.every(step, first).map(Elem::to_vec).eq(some.cloned()));
-        }
+        let ascending = model.chunks_exact(2).take_while(|pair| pair[0] <= pair[1]).count();
+        assert_eq!(view.pairs_while(|first, second| first.to_vec() <= second.to_vec()), ascending);
         assert_eq!((at, view.nth(model.len())), (None, None));
     }
 

@@ -16,9 +16,9 @@ mod nodes;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-use super::element::{self, Elem};
+use super::element::{self, Elem, Pos};
 use super::pack::{Pack, PackRef};
-use node::Node;
+use node::{NEAR, Node};
 use nodes::Nodes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,6 +188,33 @@ impl Quicklist {
         }
     }
 
+    /// As if the elements of a pack from this one on were pushed on the right, but as many at once as a node takes.
+    pub fn append(&mut self, pack: PackRef<'_>, from: Pos) {
+        let (shape, mut run) = (self.shape, &pack.bytes()[from.offset()..]);
+        while let Some((elem, len)) = element::decode(run) {
+            self.push(End::Right, elem);
+            run = &run[len..];
+            if shape.alone <= shape.bytes() {
+                // Each must be asked whether it shares a node.
+                continue;
+            }
+            let (mut bytes, mut count) = (0, 0);
+            self.nodes.edit_end(End::Right, |node| {
+                while bytes < run.len() {
+                    let more = bytes + element::skip(&run[bytes..]);
+                    if !shape.allows(node.size() + more, node.count() + count + 1) {
+                        break;
+                    }
+                    (bytes, count) = (more, count + 1);
+                }
+                node.push_run(&run[..bytes], count, shape.bytes());
+            });
+            self.tail.clear();
+            self.len += count;
+            run = &run[bytes..];
+        }
+    }
+
     /// Adds an empty node for `elem` at one end; what was the end before keeps no room to grow.
     #[cold]
     fn add_node(&mut self, end: End, elem: Elem<'_>) {
@@ -207,7 +234,7 @@ impl Quicklist {
             End::Left => self.nodes.edit_end(end, |node| {
                 let (elem, len) = element::decode(node.run()).expect("no node is empty");
                 let taken = take(elem);
-                node.drop_front(len);
+                node.drop_front(1, len);
                 (taken, node.count() == 0)
             })?,
             End::Right => {
@@ -268,7 +295,7 @@ impl Quicklist {
                 let mut skip = within;
                 for node in self.nodes.rightwards(node) {
                     let run = node.elements(&mut scratch);
-                    let mut at = node::offset_in(run, std::mem::take(&mut skip));
+                    let mut at = node.offset_among(run, std::mem::take(&mut skip));
                     while at < run.len() {
                         let (elem, len) = element::decode(&run[at..]).expect("elements follow each other");
                         if visit(elem).is_break() {
@@ -279,16 +306,22 @@ impl Quicklist {
                 }
             }
             End::Left => {
-                let mut offsets = Vec::new();
+                let mut offsets = Vec::with_capacity(NEAR);
                 let mut first = Some(within + 1);
                 for node in self.nodes.leftwards(node) {
                     let run = node.elements(&mut scratch);
-                    node::offsets(run, &mut offsets);
-                    offsets.truncate(first.take().unwrap_or(usize::MAX));
-                    for at in offsets.iter().rev() {
-                        let (elem, _) = element::decode(&run[*at as usize..]).expect("elements follow each other");
-                        if visit(elem).is_break() {
-                            return;
+                    // Most walks end soon: the places of the others are looked for only if this one does not.
+                    let (near, end) = first.take().map_or((run.len(), run.len()), |count| {
+                        let near = node.offset_among(run, count.saturating_sub(NEAR));
+                        (near, element::after(run, near, count.min(NEAR)))
+                    });
+                    for part in [&run[near..end], &run[..near]] {
+                        node::offsets(part, &mut offsets);
+                        for at in offsets.iter().rev() {
+                            let (elem, _) = element::decode(&part[*at as usize..]).expect("elements follow each other");
+                            if visit(elem).is_break() {
+                                return;
+                            }
                         }
                     }
                 }
@@ -450,10 +483,12 @@ impl Quicklist {
         let mut removed = 0;
         self.nodes.edit_each(from, |node| {
             let run = node.elements(&mut scratch);
-            if let Some(first) = element::find(run, 0, text, 1) {
-                let left = max - removed;
-                // From the right it is the last ones that go.
-                let skip = if from == End::Left { 0 } else { node::matches(run, first, text).saturating_sub(left) };
+            let left = max - removed;
+            let found = match from {
+                End::Left => element::find(run, 0, text, 1).map(|first| (first, 0)),
+                End::Right => node.last_matches(run, text, left),
+            };
+            if let Some((first, skip)) = found {
                 let packed = node.is_compressed();
                 node.unpack();
                 removed += node.remove_matching(text, first, skip, left);

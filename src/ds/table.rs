@@ -184,7 +184,7 @@ impl Table {
     }
 
     /// The entry with this hash that `eq` recognises. `eq` is asked about one entry in 30 in vain.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, hash: u64, mut eq: impl FnMut(Handle) -> bool) -> Option<Slot> {
         if self.len == 0 {
             return None;

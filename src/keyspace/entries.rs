@@ -12,6 +12,7 @@ use std::ptr::NonNull;
 
 use super::by_slot::{KeysBySlot, PRINT_BITS, SlotOf};
 use super::entry::{self, EntryCell, EntryRef, New, Stamp, Taken, View};
+use crate::base::bytes::is_same;
 use crate::base::hash::HashSeed;
 use crate::ds::blocks::{Blocks, Border};
 use crate::ds::table::{Handle, Slot, Table};
@@ -45,17 +46,6 @@ fn pointer_of(handle: Handle) -> NonNull<u8> {
 unsafe fn entry_of<'a>(handle: Handle) -> EntryRef<'a> {
     // SAFETY: the module's invariant.
     unsafe { EntryRef::from_ptr(pointer_of(handle)) }
-}
-
-/// `a == b`, without a call for the lengths that most keys have: the first and the last 8 or 16 bytes, which overlap.
-#[inline(always)]
-fn is_same(a: &[u8], b: &[u8]) -> bool {
-    match (a.len(), a.len() == b.len()) {
-        (_, false) => false,
-        (16..=32, _) => a.first_chunk::<16>() == b.first_chunk() && a.last_chunk::<16>() == b.last_chunk(),
-        (8..16, _) => a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk(),
-        _ => a == b,
-    }
 }
 
 impl Entries {

@@ -203,7 +203,7 @@ impl<'a> EntryRef<'a> {
         self.slice(at, len)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn view(self) -> View<'a> {
         match self.kind() {
             INT => View::Int(i64::from_ne_bytes(self.load(self.value_at()))),

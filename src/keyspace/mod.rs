@@ -269,6 +269,15 @@ impl Keyspace {
         }
     }
 
+    /// Whether [`Keyspace::write_typed`] would lend a value, or `WRONGTYPE`; nothing is copied out.
+    pub fn may_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
+        match self.write(key, call).map(|entry| entry.into_entry().view()) {
+            None => Ok(false),
+            Some(View::Object(value)) if T::of(value).is_some() => Ok(true),
+            Some(_) => Err(CmdError::WrongType),
+        }
+    }
+
     /// As [`Keyspace::write_typed`]; for a key that is not there `T`'s empty value is lent, and the key is made when
     /// the loan ends, if something is in it then. Raises `new` for such a key.
     #[inline(always)]

@@ -18,25 +18,21 @@
 //!
 //! A count of 65535 says "that many or more".
 
-use crate::base::num::{self, IntBuf, MAX_DECIMAL_LEN};
-use crate::ds::element::TextBuf;
-use crate::ds::listpack::{Listpack, ListpackRef};
+use crate::ds::element::Elem;
+use crate::ds::listpack::Listpack;
 
 const END: u8 = 0xff;
 const MANY: usize = 0xffff;
 
 pub(super) type Checked<T> = Result<T, &'static str>;
 
-/// Hands the elements of a listpack to `each`, integers as decimal text.
-pub(super) fn listpack(bytes: &[u8], mut each: impl FnMut(&[u8])) -> Checked<()> {
-    Listpack::check(bytes)?;
-    let mut digits = TextBuf::default();
-    ListpackRef::new(bytes).iter().for_each(|(_, element)| each(element.text(&mut digits)));
-    Ok(())
+/// Hands the elements of a listpack to `each`.
+pub(super) fn listpack<'a>(bytes: &'a [u8], each: impl FnMut(Elem<'a>)) -> Checked<()> {
+    Listpack::check_each(bytes, each)
 }
 
-/// Hands the elements of a ziplist to `each`, integers as decimal text.
-pub(super) fn ziplist(bytes: &[u8], mut each: impl FnMut(&[u8])) -> Checked<()> {
+/// Hands the elements of a ziplist to `each`.
+pub(super) fn ziplist<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Checked<()> {
     let [a, b, c, d, e, f, g, h, i, j, elements @ .., END] = bytes else {
         return Err("a ziplist has no header or no end");
     };
@@ -54,7 +50,7 @@ pub(super) fn ziplist(bytes: &[u8], mut each: impl FnMut(&[u8])) -> Checked<()> 
         }
         let element = ziplist_element(&mut rest).ok_or("a ziplist element is damaged")?;
         len_before = before.len() - rest.len();
-        element.hand_to(&mut each);
+        each(element);
         count += 1;
     }
     if u32::from_le_bytes([*e, *f, *g, *h]) as usize != last {
@@ -64,7 +60,7 @@ pub(super) fn ziplist(bytes: &[u8], mut each: impl FnMut(&[u8])) -> Checked<()> 
 }
 
 /// Hands the elements of a zipmap (hashes of 2.4 and before) to `each`: field, value, field, value.
-pub(super) fn zipmap(bytes: &[u8], mut each: impl FnMut(&[u8])) -> Checked<()> {
+pub(super) fn zipmap<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Checked<()> {
     let [stated, elements @ .., END] = bytes else {
         return Err("a zipmap has no header or no end");
     };
@@ -75,10 +71,10 @@ pub(super) fn zipmap(bytes: &[u8], mut each: impl FnMut(&[u8])) -> Checked<()> {
     while !rest.is_empty() {
         let damaged = "a zipmap element is damaged";
         let field_len = zipmap_length(&mut rest).ok_or(damaged)?;
-        each(take(&mut rest, field_len).ok_or(damaged)?);
+        each(Elem::Str(take(&mut rest, field_len).ok_or(damaged)?));
         let value_len = zipmap_length(&mut rest).ok_or(damaged)?;
         let free = take_byte(&mut rest).ok_or(damaged)?;
-        each(take(&mut rest, value_len).ok_or(damaged)?);
+        each(Elem::Str(take(&mut rest, value_len).ok_or(damaged)?));
         take(&mut rest, usize::from(free)).ok_or(damaged)?;
         count += 1;
     }
@@ -108,20 +104,6 @@ fn check_count(stated: u16, count: usize) -> Checked<()> {
     }
 }
 
-enum Element<'a> {
-    Int(i64),
-    Bytes(&'a [u8]),
-}
-
-impl Element<'_> {
-    fn hand_to(&self, each: &mut impl FnMut(&[u8])) {
-        match self {
-            Element::Int(value) => each(num::format_i64(*value, &mut IntBuf::from([0; MAX_DECIMAL_LEN]))),
-            Element::Bytes(bytes) => each(bytes),
-        }
-    }
-}
-
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
     let (taken, tail) = rest.split_at_checked(len)?;
     *rest = tail;
@@ -133,12 +115,12 @@ fn take_byte(rest: &mut &[u8]) -> Option<u8> {
 }
 
 /// A signed integer of `len` bytes, little endian.
-fn take_int<'a>(rest: &mut &[u8], len: usize) -> Option<Element<'a>> {
+fn take_int<'a>(rest: &mut &[u8], len: usize) -> Option<Elem<'a>> {
     let bytes = take(rest, len)?;
     let negative = bytes.last()? & 0x80 != 0;
     let mut whole = if negative { [0xff; 8] } else { [0; 8] };
     whole[..len].copy_from_slice(bytes);
-    Some(Element::Int(i64::from_le_bytes(whole)))
+    Some(Elem::Int(i64::from_le_bytes(whole)))
 }
 
 fn take_u32(rest: &mut &[u8]) -> Option<[u8; 4]> {
@@ -153,7 +135,7 @@ fn ziplist_back_length(rest: &mut &[u8]) -> Option<usize> {
     }
 }
 
-fn ziplist_element<'a>(rest: &mut &'a [u8]) -> Option<Element<'a>> {
+fn ziplist_element<'a>(rest: &mut &'a [u8]) -> Option<Elem<'a>> {
     let head = take_byte(rest)?;
     let len = match head {
         0x00..=0x3f => usize::from(head),
@@ -164,10 +146,10 @@ fn ziplist_element<'a>(rest: &mut &'a [u8]) -> Option<Element<'a>> {
         0xe0 => return take_int(rest, 8),
         0xf0 => return take_int(rest, 3),
         0xfe => return take_int(rest, 1),
-        0xf1..=0xfd => return Some(Element::Int(i64::from(head - 0xf1))),
+        0xf1..=0xfd => return Some(Elem::Int(i64::from(head - 0xf1))),
         _ => return None,
     };
-    take(rest, len).map(Element::Bytes)
+    take(rest, len).map(Elem::Str)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use crate::ds::element::Elem;
 use crate::ds::listpack::Listpack;
 use crate::ds::quicklist::PackRun;
 use crate::value::stream::{Group, StreamId};
+use crate::value::zset::with_printed_scores;
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, ZsetRef};
 
 impl<W: Write> Output<W> {
@@ -119,6 +120,8 @@ impl<W: Write> Output<W> {
 
     fn zset(&mut self, zset: ZsetRef<'_>) -> io::Result<()> {
         if let ZsetRef::Packed(pack) = zset {
+            let printed = with_printed_scores(pack);
+            let pack = printed.as_ref().map_or(pack, |printed| printed.as_ref());
             return self.listpack(|listpack| listpack.append_run(PackRun::of(pack)));
         }
         self.length(zset.len() as u64)?;

@@ -88,7 +88,7 @@ impl LookAhead {
         self.found.get(i).copied().unwrap_or_default()
     }
 
-    #[inline]
+    #[inline(always)]
     fn row_of(&mut self, registry: &Registry, args: Args<'_>) -> Option<RowId> {
         let (word, len) = (args.name_word(), args.get(0).len());
         match self.last {
@@ -97,6 +97,7 @@ impl LookAhead {
         }
     }
 
+    #[inline(never)]
     fn another_row(&mut self, registry: &Registry, args: Args<'_>) -> Option<RowId> {
         let row = registry.lookup(args).ok()?;
         let (word, len) = (args.name_word(), args.get(0).len());

@@ -6,7 +6,7 @@
 //! *Invariants:* a field is there once; a packed hash is within the [`Limits`] that held when it was last changed.
 //! *Counterpart in C Redis:* the first half of `t_hash.c`; `hash-max-listpack-entries`, `hash-max-listpack-value`.
 
-use super::{Limits, Rest};
+use super::{Limits, Rest, Seen};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
@@ -87,9 +87,7 @@ impl Hash {
 
     /// [`set`](Hash::set), but the field keeps its deadline.
     pub fn set_value(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
-        let longest = limits.hash_max_listpack_value;
-        let is_short = field.len() <= longest && value.len() <= longest;
-        let fits = |packed: usize| is_short && packed + field.len() + value.len() <= PACK_MAX;
+        let fits = |packed: usize| may_pack(field.len(), value.len(), packed, limits);
         let (is_new, fields) = match self {
             Hash::Table(big) => return big.fields.insert(field, value),
             Hash::Packed(pack) if fits(pack.as_ref().byte_len()) => (set_packed(pack, field, value), pack.len() / 2),
@@ -102,6 +100,23 @@ impl Hash {
             self.table(limits.seed);
         }
         is_new
+    }
+
+    /// [`set`](Hash::set) for a hash that has all its fields from here, with this `seen`.
+    #[inline(always)]
+    pub fn fill(&mut self, field: Elem<'_>, value: Elem<'_>, seen: &mut Seen, limits: &Limits) -> bool {
+        if let Hash::Packed(pack) = self {
+            let (field, value) = (field.canonical(), value.canonical());
+            if seen.is_first(field, &limits.seed)
+                && pack.len() / 2 < limits.hash_max_listpack_entries
+                && may_pack(field.text_len(), value.text_len(), pack.as_ref().byte_len(), limits)
+            {
+                pack.push_elem(field);
+                pack.push_elem(value);
+                return true;
+            }
+        }
+        self.set(field.text(&mut Default::default()), value.text(&mut Default::default()), limits)
     }
 
     /// Takes a field out; `false` if it was not there.
@@ -124,17 +139,19 @@ impl Hash {
         }
     }
 
-    /// Gives a field that is there a deadline, another one, or none. `false`: it had none and has none.
+    /// Gives a field a deadline, another one, or none. `false`: it is not there, or had none and has none.
     pub fn set_deadline(&mut self, field: &[u8], deadline: Option<Millis>, seed: HashSeed) -> bool {
         let Some(at) = deadline else { return self.clear_deadline(field) };
-        debug_assert!(self.as_ref().contains(field));
-        if let Hash::Packed(pack) = self {
+        if let Hash::Packed(pack) = self
+            && pack.as_ref().find(field, 2).is_some()
+        {
             *self = Hash::Triples(Triples::of_pairs(pack.as_ref()));
         }
         match self {
             Hash::Triples(triples) if triples.as_ref().bytes().len() <= PACK_MAX => {
                 triples.set_deadline(field, deadline)
             }
+            _ if !self.as_ref().contains(field) => false,
             _ => {
                 self.table(seed).books(seed).set(field, at);
                 true
@@ -239,6 +256,12 @@ impl Hash {
             Hash::Table(_) => Vec::new(),
         }
     }
+}
+
+/// Whether a field and a value of these lengths may join so many bytes that are packed.
+#[inline]
+fn may_pack(field: usize, value: usize, packed: usize, limits: &Limits) -> bool {
+    field.max(value) <= limits.hash_max_listpack_value && packed + field + value <= PACK_MAX
 }
 
 fn set_packed(pack: &mut Pack, field: &[u8], value: &[u8]) -> bool {
@@ -488,7 +511,7 @@ pub enum Pairs<'a> {
 impl<'a> Iterator for Pairs<'a> {
     type Item = (Elem<'a>, Elem<'a>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<(Elem<'a>, Elem<'a>)> {
         match self {
             Pairs::Packed(elements) => {

@@ -131,6 +131,16 @@ impl List {
         }
     }
 
+    /// As if each element were pushed on the right.
+    pub fn append(&mut self, more: PackRef<'_>, limits: &Limits) {
+        for (at, elem) in more.iter() {
+            match self {
+                List::Quick(list) => return list.append(more, at),
+                List::Packed(_) => self.push_elem(End::Right, elem, limits),
+            }
+        }
+    }
+
     /// Takes the outermost element off and shows it to `take` before it goes.
     #[inline]
     pub fn pop<R>(&mut self, end: End, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {

@@ -17,10 +17,10 @@ use std::collections::BTreeSet;
 
 pub use gather::{Gathered, Lookup, MOST as MOST_GATHERED};
 
-use super::{Limits, Rest};
+use super::{Limits, Rest, Seen};
 use crate::base::rng::Rng;
 use crate::ds::dict::{self, Dict};
-use crate::ds::element::Elem;
+use crate::ds::element::{Elem, encoded_len};
 use crate::ds::intset::{Intset, IntsetRef};
 use crate::ds::pack::{self, Pack, PackRef};
 
@@ -52,6 +52,16 @@ impl Default for Set {
 }
 
 impl Set {
+    /// An empty one for so many members: a table, if no other form holds them.
+    pub fn sized(members: usize, limits: &Limits) -> Set {
+        if members <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
+            return Set::default();
+        }
+        let mut dict = Dict::keys_only(limits.seed);
+        dict.reserve(members);
+        Set::Table(Box::new(dict))
+    }
+
     #[inline]
     pub fn as_ref(&self) -> SetRef<'_> {
         match self {
@@ -105,7 +115,7 @@ impl Set {
                 if pack.as_ref().find(text, 1).is_some() {
                     return false;
                 }
-                if pack.len() < limits.set_max_listpack_entries && text.len() <= limits.set_max_listpack_value {
+                if has_room(pack, text.len(), limits) {
                     pack.push(text);
                     return true;
                 }
@@ -114,6 +124,20 @@ impl Set {
             }
             (Set::Table(dict), member) => dict.insert(member.text(&mut Default::default()), b""),
         }
+    }
+
+    /// [`insert`](Set::insert) for a set that has all its members from here, with this `seen`.
+    #[inline(always)]
+    pub fn fill(&mut self, member: Elem<'_>, seen: &mut Seen, limits: &Limits) -> bool {
+        if !matches!(self, Set::Table(_))
+            && seen.is_first(member.canonical(), &limits.seed)
+            && let Set::Packed(pack) = self
+            && has_room(pack, member.text_len(), limits)
+        {
+            pack.push_elem(member.canonical());
+            return true;
+        }
+        self.insert_elem(member, limits)
     }
 
     /// Adds members. Returns how many were not there.
@@ -176,7 +200,7 @@ impl Set {
         let fit = members.len() <= limits.set_max_listpack_entries
             && members.iter().all(|member| member.text_len() <= limits.set_max_listpack_value);
         if fit {
-            let mut pack = Pack::new();
+            let mut pack = Pack::with_capacity(members.iter().map(|member| encoded_len(*member)).sum());
             members.iter().for_each(|member| pack.push_elem(*member));
             return Set::Packed(pack);
         }
@@ -361,7 +385,12 @@ impl<'a> SetRef<'a> {
                 draw(&mut places, count, rng);
                 places.into_iter().map(|at| pack.get(at)).collect()
             }
-            _ => {
+            SetRef::Ints(ints) => {
+                let mut numbers: Vec<u32> = (0..len as u32).collect();
+                draw(&mut numbers, count, rng);
+                numbers.into_iter().filter_map(|number| ints.get(number as usize)).map(Elem::Int).collect()
+            }
+            SetRef::Table(_) => {
                 let mut members: Vec<Elem<'a>> = self.iter().collect();
                 draw(&mut members, count, rng);
                 members
@@ -401,6 +430,10 @@ impl<'a> SetRef<'a> {
     }
 }
 
+fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
+    pack.len() < limits.set_max_listpack_entries && member_len <= limits.set_max_listpack_value
+}
+
 /// Leaves so many of them, by lot; or all, in their order.
 fn draw<T>(all: &mut Vec<T>, count: usize, rng: &mut Rng) {
     let len = all.len();
@@ -420,7 +453,7 @@ pub enum Members<'a> {
 impl<'a> Iterator for Members<'a> {
     type Item = Elem<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Elem<'a>> {
         match self {
             Members::Ints(ints, index) => {
@@ -443,7 +476,7 @@ pub struct Wanted<'a> {
 impl<'a> Wanted<'a> {
     #[inline]
     pub fn new(member: Elem<'a>) -> Wanted<'a> {
-        Wanted { member: if let Elem::Str(text) = member { Elem::parse(text) } else { member }, hash: None }
+        Wanted { member: member.canonical(), hash: None }
     }
 
     /// As an integer, if it is one.

@@ -2,8 +2,8 @@
 //!
 //! *Duty:* one type over both forms, a [`Pack`] of members and scores in order while it is small, a [`Ranked`] beyond
 //! that; the rules of `zset-max-listpack-*`. *Does not know:* keys, bounds as commands write them.
-//! *Invariants:* in a pack each member is followed by its score, an integer or the text that [`parse_f64`] reads back
-//! exactly; pairs are sorted by score, then by the member's bytes. Scores are no NaN.
+//! *Invariants:* in a pack each member is followed by its score, an integer, or the bytes of the double, highest first
+//! and without the zeros at their end; pairs are sorted by score, then by the member's bytes. Scores are no NaN.
 //! *Counterpart in C Redis:* `zsetAdd`, `zsetDel`, `zsetRank` and their kin in `t_zset.c`.
 
 #[cfg(test)]
@@ -12,8 +12,8 @@ mod tests;
 use std::iter::Rev;
 use std::ops::Range;
 
-use super::{Limits, Rest};
-use crate::base::float::{parse_f64, write_f64};
+use super::{Limits, Rest, Seen};
+use crate::base::float::write_f64;
 use crate::base::rng::Rng;
 use crate::ds::element::{Elem, Pos, TextBuf};
 use crate::ds::pack::{self, Pack, PackRef};
@@ -72,9 +72,9 @@ impl Zset {
         if !fits {
             return;
         }
-        let mut packed = Zset::new();
-        ranked.iter().for_each(|(member, score)| packed.add(member, score, limits));
-        *self = packed;
+        let mut packed = Filling::new(Zset::new());
+        ranked.iter().for_each(|(member, score)| _ = packed.add(Elem::Str(member), score, limits));
+        *self = packed.finish();
     }
 
     #[inline]
@@ -146,10 +146,7 @@ impl Zset {
     /// Adds a member that is not in it.
     fn add(&mut self, member: &[u8], score: f64, limits: &Limits) {
         if let Zset::Packed(pack) = self {
-            if pack.len() / 2 < limits.zset_max_listpack_entries
-                && member.len() <= limits.zset_max_listpack_value
-                && pack.as_ref().byte_len() + member.len() < PACK_BYTES_MAX
-            {
+            if has_room(pack, member.len(), limits) {
                 return insert_in_pack(pack, member, score);
             }
             self.rank_all(limits);
@@ -198,37 +195,110 @@ impl Zset {
     }
 }
 
+/// A sorted set that gets all its members in a row. Where they come in order, none is searched for in a pack.
+pub struct Filling {
+    zset: Zset,
+    seen: Seen,
+    /// Where the last member of the pack is, and its score.
+    last: Option<(Pos, f64)>,
+    in_order: bool,
+}
+
+impl Filling {
+    pub fn new(empty: Zset) -> Filling {
+        debug_assert!(empty.is_empty());
+        Filling { zset: empty, seen: Seen::default(), last: None, in_order: true }
+    }
+
+    /// Adds a member. `false`: it was there.
+    pub fn add(&mut self, member: Elem<'_>, score: f64, limits: &Limits) -> bool {
+        let mut digits = TextBuf::default();
+        let text = member.text(&mut digits);
+        if let Zset::Packed(pack) = &mut self.zset
+            && self.in_order
+            && has_room(pack, text.len(), limits)
+            && self.last.is_none_or(|(at, last)| !is_behind((pack.as_ref().get(at), last), text, score))
+            && (self.seen.is_first(member.canonical(), &limits.seed) || pack.as_ref().find(text, 2).is_none())
+        {
+            self.last = Some((pack.as_ref().end(), score));
+            pack.push_elem(member.canonical());
+            pack.push_elem(elem_of(score, &mut [0; 8]));
+            return true;
+        }
+        self.in_order = false;
+        self.zset.insert(text, score, limits).is_none()
+    }
+
+    pub fn finish(self) -> Zset {
+        self.zset
+    }
+}
+
+/// The pack of a small sorted set as files have it, with scores that are not whole as texts; `None` if it has none.
+pub fn with_printed_scores(pack: PackRef<'_>) -> Option<Pack> {
+    if pack.pairs_while(|_, score| score.as_int().is_some()) == pack.len() / 2 {
+        return None;
+    }
+    let (mut printed, mut text) = (Pack::with_capacity(2 * pack.byte_len()), Vec::with_capacity(size_of::<TextBuf>()));
+    for (i, (_, elem)) in pack.iter().enumerate() {
+        if i % 2 == 0 || elem.as_int().is_some() {
+            printed.push_elem(elem);
+        } else {
+            text.clear();
+            write_f64(&mut text, score_of(elem));
+            printed.push_elem(Elem::Str(&text));
+        }
+    }
+    Some(printed)
+}
+
+fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
+    pack.len() / 2 < limits.zset_max_listpack_entries
+        && member_len <= limits.zset_max_listpack_value
+        && pack.as_ref().byte_len() + member_len < PACK_BYTES_MAX
+}
+
 /// The score of the member at `at`.
 fn score_behind(pack: PackRef<'_>, at: Pos) -> f64 {
     score_of(pack.get(pack.next(at).expect("a member is followed by its score")))
 }
 
+#[inline(always)]
 fn score_of(elem: Elem<'_>) -> f64 {
     match elem {
         Elem::Int(score) => score as f64,
-        Elem::Str(text) => parse_f64(text).unwrap_or(0.0),
+        Elem::Str(bytes) => f64::from_bits(match bytes.first_chunk() {
+            Some(all) => u64::from_be_bytes(*all),
+            None => bytes.iter().rev().fold(0, |bits, byte| bits >> 8 | u64::from(*byte) << 56),
+        }),
     }
+}
+
+fn elem_of(score: f64, bytes: &mut [u8; 8]) -> Elem<'_> {
+    let whole = score as i64;
+    if score.abs() <= INT_MAX && whole as f64 == score {
+        return Elem::Int(whole);
+    }
+    *bytes = score.to_be_bytes();
+    Elem::Str(&bytes[..8 - score.to_bits().trailing_zeros() as usize / 8])
 }
 
 fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
     let at = place_in_pack(pack.as_ref(), member, score);
-    let mut text = Vec::new();
-    let whole = score as i64;
-    let elem = if score.abs() <= INT_MAX && whole as f64 == score {
-        Elem::Int(whole)
-    } else {
-        write_f64(&mut text, score);
-        Elem::parse(&text)
-    };
-    pack.insert_pair(at, [Elem::parse(member), elem]);
+    pack.insert_pair(at, [Elem::parse(member), elem_of(score, &mut [0; 8])]);
+}
+
+/// Whether the other one stands behind a member of this score.
+#[inline(always)]
+fn is_behind((other, other_score): (Elem<'_>, f64), member: &[u8], score: f64) -> bool {
+    other_score > score || other_score == score && other.text(&mut TextBuf::default()) > member
 }
 
 /// Where a member of this score belongs.
 fn place_in_pack(pack: PackRef<'_>, member: &[u8], score: f64) -> Pos {
     let mut elements = pack.iter();
     while let (Some((at, other)), Some((_, other_score))) = (elements.next(), elements.next()) {
-        let other_score = score_of(other_score);
-        if other_score > score || other_score == score && other.text(&mut TextBuf::default()) > member {
+        if is_behind((other, score_of(other_score)), member, score) {
             return at;
         }
     }
@@ -279,8 +349,8 @@ impl<'a> ZsetRef<'a> {
             ZsetRef::Ranked(ranked) => ranked.count_below(bound, inclusive),
             ZsetRef::Packed(pack) if inclusive && bound == f64::INFINITY => pack.len() / 2,
             ZsetRef::Packed(pack) => {
-                let scores = pack.every(2, 1).map(score_of);
-                scores.take_while(|&score| if inclusive { score <= bound } else { score < bound }).count()
+                let bound = if inclusive { bound.next_up() } else { bound };
+                pack.pairs_while(|_, score| score_of(score) < bound)
             }
         }
     }
@@ -289,10 +359,7 @@ impl<'a> ZsetRef<'a> {
     pub fn partition(self, mut below: impl FnMut(&[u8]) -> bool) -> usize {
         match self {
             ZsetRef::Ranked(ranked) => ranked.partition(|_, member| below(member)),
-            ZsetRef::Packed(pack) => {
-                let members = pack.every(2, 0);
-                members.take_while(|member| below(member.text(&mut TextBuf::default()))).count()
-            }
+            ZsetRef::Packed(pack) => pack.pairs_while(|member, _| below(member.text(&mut TextBuf::default()))),
         }
     }
 
@@ -371,7 +438,7 @@ pub enum Items<'a> {
 impl<'a> Iterator for Items<'a> {
     type Item = (Elem<'a>, f64);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<(Elem<'a>, f64)> {
         let (member, score) = match self {
             Items::Ranked(items) => items.next()?,

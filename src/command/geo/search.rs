@@ -488,11 +488,13 @@ impl<'a> Query<'a> {
     }
 
     fn result(&self, found: &[Found<'_>], limits: &Limits) -> Zset {
-        let mut result = Zset::sized(found.len(), 0, limits);
+        // They come in any order, and in a pack the place of each would be searched for.
+        let mut result = Zset::ranked(found.len(), limits);
         for found in found {
             let score = if self.store_distance { found.distance / self.unit } else { found.score };
             result.insert(text(found.member, &mut TextBuf::default()), score, limits);
         }
+        result.pack_if_small(limits);
         result
     }
 }

@@ -112,15 +112,14 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     drop_overdue(&mut hash, key, fields.clone(), call);
     let mut moved = Moved::new(at, seed, call);
     for field in fields {
-        let old = hash.as_ref().deadline(field);
-        let result = if !hash.as_ref().contains(field) {
+        let result = if holds.is_some_and(|holds| !holds(hash.as_ref().deadline(field), at)) {
+            if hash.as_ref().contains(field) { CONDITION_FAILED } else { NO_FIELD }
+        } else if !moved.apply(&mut hash, field) {
             NO_FIELD
-        } else if holds.is_some_and(|holds| !holds(old, at)) {
-            CONDITION_FAILED
-        } else if moved.apply(&mut hash, field) {
-            SET
-        } else {
+        } else if moved.is_past() {
             WAS_PAST
+        } else {
+            SET
         };
         call.reply.int(result);
     }
@@ -155,15 +154,14 @@ impl<'a> Moved<'a> {
         self.is_past
     }
 
-    /// Gives a field that is there the deadline. `false`: that was in the past, and the field is gone.
+    /// Gives a field the deadline; if that is in the past, the field goes. `false`: there is no such field.
     pub(super) fn apply(&mut self, hash: &mut Hash, field: &'a [u8]) -> bool {
-        self.fields.push(field);
-        if self.is_past {
-            hash.remove(field);
-        } else {
-            hash.set_deadline(field, Some(self.at), self.seed);
+        let was_there =
+            if self.is_past { hash.remove(field) } else { hash.set_deadline(field, Some(self.at), self.seed) };
+        if was_there {
+            self.fields.push(field);
         }
-        !self.is_past
+        was_there
     }
 
     /// Raises the event, and replicates what was done as the point in time or the removal.

@@ -134,6 +134,9 @@ fn different(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>)
             if rng.index(left) < missing {
                 out.put(pair);
                 missing -= 1;
+                if missing == 0 {
+                    break;
+                }
             }
             left -= 1;
         }

@@ -6,6 +6,7 @@ use super::{ADDED, READ_KEY, REMOVED, SET_SPEC, reply_set};
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
+use crate::value::set::Lookup;
 use crate::value::{Set, SetRef};
 
 const MEMBER_HISTORY: &[(&str, &str)] = &[("2.4.0", "Accepts multiple `member` arguments.")];
@@ -90,19 +91,17 @@ pub const SMOVE: DataCommand = Command::new(
 
 fn smove(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (source, target, member) = (call.arg(1), call.arg(2), call.arg(3));
-    let Some(set) = ks.write_typed::<Set>(source, call)? else {
+    if !ks.may_write::<Set>(source, call)? {
         call.reply.int(0);
         return Ok(());
-    };
-    let is_member = set.as_ref().contains(member);
-    drop(set);
-    ks.write_typed::<Set>(target, call)?;
+    }
+    ks.may_write::<Set>(target, call)?;
+    let mut set = ks.write_typed::<Set>(source, call)?.expect("it was there just now");
+    let is_member = if source == target { set.as_ref().contains(member) } else { set.remove(member) };
     call.reply.int(is_member as i64);
     if !is_member || source == target {
         return Ok(());
     }
-    let mut set = ks.write_typed::<Set>(source, call)?.expect("the member is in it");
-    set.remove(member);
     let empty = set.is_empty();
     drop(set);
     call.modified(source, REMOVED, 1);
@@ -153,10 +152,10 @@ pub const SMISMEMBER: DataCommand = Command::new(
 );
 
 fn smismember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let set = ks.read_typed::<Set>(call.arg(1), call)?;
-    let members = call.args.from(2);
+    let (members, seed) = (call.args.from(2), ks.settings.limits.seed);
+    let set = ks.read_typed::<Set>(call.arg(1), call)?.map(|set| Lookup::new(set, members.len(), seed));
     call.reply.array(members.len());
-    members.for_each(|member| call.reply.int(set.is_some_and(|set| set.contains(member)) as i64));
+    members.for_each(|member| call.reply.int(set.as_ref().is_some_and(|set| set.contains(member)) as i64));
     Ok(())
 }
 

@@ -5,11 +5,11 @@
 
 use super::bounds::{Bounds, By};
 use super::store::store;
-use super::{BASE, event, pair, pairs_head, text};
+use super::{BASE, event, pair, pairs_head};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::ds::element::TextBuf;
 use crate::keyspace::Keyspace;
+use crate::value::zset::Filling;
 use crate::value::{Zset, ZsetRef};
 
 const READING: Spec = Spec {
@@ -234,9 +234,9 @@ fn range_store(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         if let Bounds::Rank(..) = query.bounds {
             result = Zset::sized(items.len(), 0, &limits);
         }
-        for (member, score) in items {
-            result.insert(text(member, &mut TextBuf::default()), score, &limits);
-        }
+        let mut filling = Filling::new(result);
+        items.for_each(|(member, score)| _ = filling.add(member, score, &limits));
+        result = filling.finish();
     }
     store(ks, call, call.arg(1), result, event("zrangestore"), 1);
     Ok(())

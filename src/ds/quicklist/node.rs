@@ -4,9 +4,11 @@
 //! ends between them; grow and shrink at both ends without moving what is there; be compressed. *Does not know:* how
 //! large a node should be, or its neighbours.
 //! *Invariants:* all offsets are relative to the first element. A node whose `raw_len` is not 0 is compressed and is
-//! only read (through a buffer) until it is unpacked.
+//! only read (through a buffer) until it is unpacked. At the [`Mark`] the element of its number begins, or the run ends.
 //! *Counterpart in C Redis:* `quicklistNode` and its listpack. Ours has no lengths behind its elements: one byte less
 //! for each, which is what a list of short elements mostly wastes.
+
+use std::cell::Cell;
 
 use crate::base::lzf;
 use crate::ds::element::{self, Elem, make_room};
@@ -25,7 +27,35 @@ pub(super) struct Node {
     count: u32,
     /// How long the elements are when they are not compressed; 0: they are not.
     raw_len: u32,
+    mark: Cell<Mark>,
 }
+
+/// An element a little in front of the one that was last asked for by its number. The next is mostly near that: the
+/// newest of a list, the one at which it is trimmed, the next page. It lies in bytes that a node had to spare.
+#[derive(Clone, Copy, Debug, Default)]
+struct Mark {
+    index: u16,
+    offset: u16,
+}
+
+impl Mark {
+    /// That of the first element, if the numbers are too large.
+    #[inline]
+    fn new(index: usize, offset: usize) -> Mark {
+        match (index.try_into(), offset.try_into()) {
+            (Ok(index), Ok(offset)) => Mark { index, offset },
+            _ => Mark::default(),
+        }
+    }
+
+    #[inline]
+    fn parts(self) -> (usize, usize) {
+        (self.index.into(), self.offset.into())
+    }
+}
+
+/// So many elements are near one: the mark is set so far in front of it, and who walks backwards looks at these first.
+pub(super) const NEAR: usize = 16;
 
 impl Node {
     pub(super) fn with_capacity(bytes: usize) -> Node {
@@ -33,7 +63,7 @@ impl Node {
     }
 
     pub(super) fn from_run(elements: &[u8], count: usize) -> Node {
-        Node { buf: elements.to_vec(), start: 0, count: count as u32, raw_len: 0 }
+        Node { buf: elements.to_vec(), count: count as u32, ..Node::default() }
     }
 
     #[inline]
@@ -92,7 +122,7 @@ impl Node {
         let mut packed = Vec::with_capacity(size);
         if lzf::compress_within(self.run(), size - MIN_GAIN, &mut packed) {
             packed.shrink_to_fit();
-            *self = Node { buf: packed, start: 0, count: self.count, raw_len: size as u32 };
+            *self = Node { buf: packed, count: self.count, raw_len: size as u32, ..Node::default() };
         }
     }
 
@@ -161,21 +191,33 @@ impl Node {
         let len = element::encoded_len(elem);
         let moved = self.reserve(len, 0, target);
         self.start -= len as u32;
+        let (index, offset) = self.mark.get().parts();
+        self.mark.set(Mark::new(index + 1, offset + len));
         fill(&mut self.buf[self.start as usize..], elem);
         self.count += 1;
         moved
     }
 
-    /// Drops the first element, which takes `len` bytes.
+    /// Appends so many elements as they are coded.
+    pub(super) fn push_run(&mut self, run: &[u8], elements: usize, target: usize) {
+        self.reserve(0, run.len(), target);
+        self.buf.extend_from_slice(run);
+        self.count += elements as u32;
+    }
+
+    /// Drops so many elements in front, which take `len` bytes.
     #[inline]
-    pub(super) fn drop_front(&mut self, len: usize) {
+    pub(super) fn drop_front(&mut self, elements: usize, len: usize) {
         self.start += len as u32;
-        self.count -= 1;
+        self.count -= elements as u32;
+        let (index, offset) = self.mark.get().parts();
+        self.mark.set(Mark::new(index.saturating_sub(elements), offset.saturating_sub(len)));
     }
 
     /// Drops the last element, which begins at this place of the buffer.
     #[inline]
     pub(super) fn drop_back(&mut self, place: usize) {
+        self.changes_from(place - self.start as usize);
         self.buf.truncate(place);
         self.count -= 1;
     }
@@ -199,12 +241,32 @@ impl Node {
 
     /// Where the element with so many in front of it begins; the end of the run for the one behind the last.
     pub(super) fn offset(&self, index: usize) -> usize {
-        offset_in(self.run(), index)
+        self.offset_among(self.run(), index)
+    }
+
+    /// The same in what [`Node::elements`] gave.
+    pub(super) fn offset_among(&self, run: &[u8], index: usize) -> usize {
+        let (mut from, mut at) = Some(self.mark.get().parts()).filter(|(from, _)| *from <= index).unwrap_or_default();
+        if index - from > 2 * NEAR {
+            at = element::after(run, at, index - NEAR - from);
+            from = index - NEAR;
+            self.mark.set(Mark::new(from, at));
+        }
+        element::after(run, at, index - from)
+    }
+
+    /// Elements behind this offset move or go.
+    #[inline]
+    fn changes_from(&mut self, offset: usize) {
+        if usize::from(self.mark.get().offset) > offset {
+            self.mark.take();
+        }
     }
 
     pub(super) fn insert(&mut self, index: usize, elem: Elem<'_>) {
         let offset = self.offset(index);
         let len = element::encoded_len(elem);
+        self.changes_from(offset);
         make_room(&mut self.buf, self.start as usize + offset, 0, len);
         fill(&mut self.buf[self.start as usize + offset..], elem);
         self.count += 1;
@@ -212,6 +274,7 @@ impl Node {
 
     /// Puts another element in the place of the one at this offset.
     pub(super) fn replace(&mut self, offset: usize, elem: Elem<'_>) {
+        self.changes_from(offset);
         let at = self.start as usize + offset;
         let old = element::skip(&self.buf[at..]);
         make_room(&mut self.buf, at, old, element::encoded_len(elem));
@@ -222,10 +285,10 @@ impl Node {
         let from = self.offset(index);
         let len = offset_in(&self.run()[from..], elements);
         if from == 0 {
-            self.start += len as u32;
-        } else {
-            make_room(&mut self.buf, self.start as usize + from, len, 0);
+            return self.drop_front(elements, len);
         }
+        self.changes_from(from);
+        make_room(&mut self.buf, self.start as usize + from, len, 0);
         self.count -= elements as u32;
     }
 
@@ -233,6 +296,7 @@ impl Node {
     pub(super) fn split_off(&mut self, index: usize) -> Node {
         let offset = self.offset(index);
         let tail = Node::from_run(&self.run()[offset..], self.count() - index);
+        self.changes_from(offset);
         self.buf.truncate(self.start as usize + offset);
         self.count = index as u32;
         tail
@@ -243,9 +307,19 @@ impl Node {
         self.count += other.count;
     }
 
+    /// The way to the last `wanted` elements with this text in what [`Node::elements`] gave: where one with it begins, and
+    /// how many from there on are not among them.
+    pub(super) fn last_matches(&self, run: &[u8], text: &[u8], wanted: usize) -> Option<(usize, usize)> {
+        let from = |at| element::find(run, at, text, 1).map(|first| (first, matches(run, first, text)));
+        let near_end = (wanted <= NEAR).then(|| self.offset_among(run, self.count().saturating_sub(NEAR)));
+        let (first, count) = near_end.and_then(from).filter(|(_, count)| *count >= wanted).or_else(|| from(0))?;
+        Some((first, count.saturating_sub(wanted)))
+    }
+
     /// Removes elements with this text, the first of which begins at `first`: not the first `skip` ones, and at most
     /// `max`. Returns how many.
     pub(super) fn remove_matching(&mut self, text: &[u8], first: usize, mut skip: usize, max: usize) -> usize {
+        self.changes_from(first);
         let start = self.start as usize;
         // What is kept lies before `write`, and from `read` on.
         let (mut write, mut read, mut removed) = (start + first, start + first, 0);
@@ -282,7 +356,7 @@ pub(super) fn offset_in(run: &[u8], index: usize) -> usize {
 }
 
 /// How many elements of a run have this text; the first of them begins at `first`.
-pub(super) fn matches(run: &[u8], first: usize, text: &[u8]) -> usize {
+fn matches(run: &[u8], first: usize, text: &[u8]) -> usize {
     let next = |at: &usize| element::find(run, element::after(run, *at, 1), text, 1);
     std::iter::successors(Some(first), next).count()
 }

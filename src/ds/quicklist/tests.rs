@@ -34,6 +34,8 @@ fn check(list: &Quicklist, model: &[Vec<u8>], rng: &mut Rng) {
         assert!(!node.is_compressed() || (depth > 0 && i >= depth && i + depth < list.nodes.len()), "{i}");
         let run_len = node::offset_in(node.elements(&mut Vec::new()), node.count());
         assert_eq!(run_len, node.size());
+        // On a copy, so that the mark stays where the changes have left it.
+        assert_eq!(node.clone().offset_among(node.elements(&mut Vec::new()), node.count()), run_len);
     }
     if !list.tail.is_empty() {
         let (mut places, last) = (Vec::new(), list.nodes.end(End::Right).unwrap());
@@ -47,8 +49,9 @@ fn end(rng: &mut Rng) -> End {
 }
 
 /// One random change of both.
-fn change(rng: &mut Rng, list: &mut Quicklist, model: &mut VecDeque<Vec<u8>>) {
-    let text = random_text(rng);
+fn change(rng: &mut Rng, list: &mut Quicklist, model: &mut VecDeque<Vec<u8>>, longest: usize) {
+    let mut text = random_text(rng);
+    text.truncate(longest);
     let index = rng.index(model.len() + 1);
     match rng.below(16) {
         0..=6 => {
@@ -102,7 +105,7 @@ fn random_changes_agree_with_a_vector_in_every_shape() {
                 let mut list = Quicklist::new(Shape { fill, depth, alone });
                 let mut model = VecDeque::new();
                 for round in 0..400 {
-                    change(&mut rng, &mut list, &mut model);
+                    change(&mut rng, &mut list, &mut model, usize::MAX);
                     if round % 4 == 0 {
                         check(&list, model.make_contiguous(), &mut rng);
                     }
@@ -111,6 +114,40 @@ fn random_changes_agree_with_a_vector_in_every_shape() {
                 check(&copy, model.make_contiguous(), &mut rng);
             }
         }
+    }
+}
+
+/// Only nodes of many elements have marks.
+#[test]
+fn marks_follow_every_change() {
+    let mut rng = Rng::new(3);
+    for (fill, depth) in [(-2, 0), (60, 0), (50, 1)] {
+        let (mut list, mut model) = (Quicklist::new(Shape { fill, depth, alone: Shape::ALONE }), VecDeque::new());
+        for _ in 0..3000 {
+            change(&mut rng, &mut list, &mut model, 12);
+            check(&list, model.make_contiguous(), &mut rng);
+            let side = end(&mut rng);
+            for _ in 0..if rng.below(100) == 0 { model.len() / 3 } else { 0 } {
+                let expected = if side == End::Left { model.pop_front() } else { model.pop_back() };
+                assert_eq!(list.pop(side, |elem| elem.to_vec()), expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn many_at_once_make_the_nodes_that_single_ones_make() {
+    let mut rng = Rng::new(4);
+    for (fill, depth, alone) in [(-2, 0, Shape::ALONE), (-1, 1, Shape::ALONE), (7, 2, 8500), (-2, 0, 100)] {
+        let [mut at_once, mut singly] = [(); 2].map(|()| Quicklist::new(Shape { fill, depth, alone }));
+        for _ in 0..30 {
+            let mut pack = Pack::new();
+            (0..=rng.index(60)).for_each(|_| pack.push(&random_text(&mut rng)));
+            at_once.append(pack.as_ref(), pack.as_ref().first().unwrap());
+            pack.as_ref().iter().for_each(|(_, elem)| singly.push(End::Right, elem));
+        }
+        check(&at_once, &texts(&singly, 0, End::Right), &mut rng);
+        assert!(at_once.nodes.iter().map(Node::count).eq(singly.nodes.iter().map(Node::count)));
     }
 }
 

@@ -14,38 +14,37 @@
 
 use std::io::Read;
 
-use super::{Form, TWICE, element, packed_pairs, packed_text};
+use super::{Form, element, expected, once, packed_groups, packed_pairs};
 use crate::base::millis::Millis;
-use crate::base::num::{self, MAX_DECIMAL_LEN};
+use crate::base::num::MAX_DECIMAL_LEN;
+use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::source::{Result, Source};
-use crate::value::{Hash, Limits};
+use crate::value::{Hash, Limits, Seen};
 
 const VALUE: &str = "Hash";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Hash> {
     let mut hash = Hash::default();
-    let packed = packed_before(limits);
-    let limits = if code == kind::HASH_LISTPACK { &packed } else { limits };
-    let mut set = |field: &[u8], value: &[u8]| match hash.set(field, value, limits) {
-        true => Ok(()),
-        false => Err(TWICE),
-    };
-    match code {
+    let mut seen = Seen::default();
+    let (form, limits) = match code {
         kind::HASH => {
-            let mut digits = [0; MAX_DECIMAL_LEN];
-            let mut field = Vec::new();
-            for _ in 0..source.count()? {
+            let (count, mut field, mut digits) = (source.count()?, Vec::new(), [0; MAX_DECIMAL_LEN]);
+            hash.expect(expected(count), limits);
+            for _ in 0..count {
                 source.text()?.store(&mut field);
-                let fault = set(&field, source.text()?.bytes(&mut digits));
-                element(source, VALUE, fault)?;
+                let is_new =
+                    hash.fill(Elem::Str(&field), Elem::Str(source.text()?.bytes(&mut digits)), &mut seen, limits);
+                element(source, VALUE, once(is_new))?;
             }
+            return Ok(hash);
         }
-        kind::HASH_ZIPMAP => packed_pairs(source, Form::Zipmap, set)?,
-        kind::HASH_ZIPLIST => packed_pairs(source, Form::Ziplist(VALUE), set)?,
-        _ => packed_pairs(source, Form::Listpack(VALUE), set)?,
-    }
+        kind::HASH_ZIPMAP => (Form::Zipmap, limits),
+        kind::HASH_ZIPLIST => (Form::Ziplist(VALUE), limits),
+        _ => (Form::Listpack(VALUE), &packed_before(limits)),
+    };
+    packed_pairs(source, form, |field, value| once(hash.fill(field, value, &mut seen, limits)))?;
     Ok(hash)
 }
 
@@ -67,7 +66,9 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
     }
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut field = Vec::new();
-    for _ in 0..source.count()? {
+    let count = source.count()?;
+    hash.expect(expected(count), limits);
+    for _ in 0..count {
         let ttl = source.length()?;
         source.text()?.store(&mut field);
         let deadline = match ttl {
@@ -85,7 +86,9 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
 pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
     let mut hash = Hash::default();
     let (mut field, mut value) = (Vec::new(), Vec::new());
-    for _ in 0..source.count()? {
+    let count = source.count()?;
+    hash.expect(expected(count), limits);
+    for _ in 0..count {
         source.text()?.store(&mut field);
         source.text()?.store(&mut value);
         let deadline = match i64::from_le_bytes(source.array()?) {
@@ -102,18 +105,12 @@ pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) ->
 const NO_TIME: &str = "a deadline that is no time";
 
 fn triples<R: Read>(source: &mut Source<R>, hash: &mut Hash, limits: &Limits) -> Result<()> {
-    let mut parts: Vec<Vec<u8>> = Vec::new();
-    packed_text(source, Form::Listpack(VALUE), |element| {
-        if parts.len() < 2 {
-            parts.push(element.to_vec());
-            return Ok(());
-        }
-        let at = num::parse_i64(element).filter(|&at| at >= 0).ok_or(NO_TIME)?;
-        let result = set_until(hash, &parts[0], &parts[1], (at > 0).then_some(at), limits);
-        parts.clear();
-        result
+    let (mut field_digits, mut value_digits) = Default::default();
+    let is_whole = packed_groups(source, Form::Listpack(VALUE), |[field, value, at]| {
+        let at = at.canonical().as_int().filter(|&at| at >= 0).ok_or(NO_TIME)?;
+        set_until(hash, field.text(&mut field_digits), value.text(&mut value_digits), (at > 0).then_some(at), limits)
     })?;
-    if parts.is_empty() {
+    if is_whole {
         return Ok(());
     }
     source.fail(Kind::BadValue("the last field of a hash has no deadline"))
@@ -126,9 +123,7 @@ fn set_until(
     deadline: Option<i64>,
     limits: &Limits,
 ) -> std::result::Result<(), &'static str> {
-    if !hash.set(field, value, limits) {
-        return Err(TWICE);
-    }
+    once(hash.set(field, value, limits))?;
     if let Some(at) = deadline {
         hash.set_deadline(field, Some(Millis(at)), limits.seed);
     }

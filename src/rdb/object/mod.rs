@@ -2,7 +2,7 @@
 //!
 //! *Duty:* every form in which a collection was ever stored, from one count and its elements to streams of listpacks.
 //! *Does not know:* keys, items; which encoding the value takes in memory is the value's own affair, by the limits.
-//! *Invariants:* a value that comes out has elements, or is a stream; [`Decoded::Empty`] is what had none. Nothing is
+//! *Invariants:* a value that comes out has elements, or is a stream; [`Decoded::Empty`] is what had none. Little is
 //! reserved for elements that have not come, and an element that is there twice is damage.
 //! *Counterpart in C Redis:* `rdbLoadObject`.
 
@@ -19,6 +19,7 @@ use super::format::{Dialect, kind};
 use super::packed;
 use super::source::{Result, Source};
 use crate::base::num::MAX_DECIMAL_LEN;
+use crate::ds::element::Elem;
 use crate::value::{Limits, Typed, Value};
 
 pub(super) enum Decoded {
@@ -84,22 +85,35 @@ impl Form {
     }
 }
 
-/// What is wrong with an element that is there twice.
-const TWICE: &str = "dup elements";
+/// Finds fault with an element that is there twice.
+fn once(is_new: bool) -> packed::Checked<()> {
+    if is_new { Ok(()) } else { Err("dup elements") }
+}
 
-/// Reads a text of elements and hands them to `each`, integers as decimal text; `each` may find fault with one.
-fn packed_text<R: Read>(
+/// Room is made for so many elements at most before they have come: some 80 kB of a table.
+const EXPECTED_MAX: u64 = 8192;
+
+/// How many elements to make room for, of so many that are promised.
+fn expected(count: u64) -> usize {
+    count.min(EXPECTED_MAX) as usize
+}
+
+/// Reads a text of elements and hands them to `each`, `N` at a time; `each` may find fault with them.
+/// `false`: some were left over.
+fn packed_groups<R: Read, const N: usize>(
     source: &mut Source<R>,
     form: Form,
-    mut each: impl FnMut(&[u8]) -> packed::Checked<()>,
-) -> Result<()> {
+    mut each: impl FnMut([Elem<'_>; N]) -> packed::Checked<()>,
+) -> Result<bool> {
     let mut digits = [0; MAX_DECIMAL_LEN];
     let text = source.text()?;
     let bytes = text.bytes(&mut digits);
-    let mut fault = Ok(());
-    let note = |element: &[u8]| {
-        if fault.is_ok() {
-            fault = each(element);
+    let (mut group, mut filled, mut fault) = ([Elem::Int(0); N], 0, Ok(()));
+    let note = |element| {
+        group[filled] = element;
+        filled = (filled + 1) % N;
+        if filled == 0 && fault.is_ok() {
+            fault = each(group);
         }
     };
     let result = match form {
@@ -110,40 +124,41 @@ fn packed_text<R: Read>(
     drop(text);
     let (value, form) = form.names();
     result.or_else(|reason| source.fail(Kind::BadForm { value, form, reason }))?;
-    fault.or_else(|reason| source.fail(Kind::BadElements { value, form, reason }))
+    fault.or_else(|reason| source.fail(Kind::BadElements { value, form, reason }))?;
+    Ok(filled == 0)
 }
 
-/// As [`packed_text`] for elements that come in pairs.
+/// [`packed_groups`] for single elements.
+fn packed_text<R: Read>(
+    source: &mut Source<R>,
+    form: Form,
+    mut each: impl FnMut(Elem<'_>) -> packed::Checked<()>,
+) -> Result<()> {
+    packed_groups(source, form, |[element]| each(element)).map(drop)
+}
+
+/// [`packed_groups`] for elements that come in pairs.
 fn packed_pairs<R: Read>(
     source: &mut Source<R>,
     form: Form,
-    mut each: impl FnMut(&[u8], &[u8]) -> packed::Checked<()>,
+    mut each: impl FnMut(Elem<'_>, Elem<'_>) -> packed::Checked<()>,
 ) -> Result<()> {
-    let mut first: Option<Vec<u8>> = None;
-    packed_text(source, form, |element| match first.take() {
-        None => {
-            first = Some(element.to_vec());
-            Ok(())
-        }
-        Some(first) => each(&first, element),
-    })?;
-    match first {
-        None => Ok(()),
-        Some(_) => {
-            let ((value, form), reason) = (form.names(), "the last of its pairs has one element");
-            source.fail(Kind::BadForm { value, form, reason })
-        }
+    if packed_groups(source, form, |[first, second]| each(first, second))? {
+        return Ok(());
     }
+    let ((value, form), reason) = (form.names(), "the last of its pairs has one element");
+    source.fail(Kind::BadForm { value, form, reason })
 }
 
-/// Reads so many texts as the count before them says and hands each to `each`.
+/// Reads so many texts and hands each to `each`.
 fn texts<R: Read>(
     source: &mut Source<R>,
+    count: u64,
     value: &'static str,
     mut each: impl FnMut(&[u8]) -> packed::Checked<()>,
 ) -> Result<()> {
     let mut digits = [0; MAX_DECIMAL_LEN];
-    for _ in 0..source.count()? {
+    for _ in 0..count {
         let fault = each(source.text()?.bytes(&mut digits));
         element(source, value, fault)?;
     }

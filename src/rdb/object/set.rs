@@ -4,23 +4,27 @@
 
 use std::io::Read;
 
-use super::{Form, TWICE, packed_text, texts};
+use super::{Form, expected, once, packed_text, texts};
 use crate::base::num::MAX_DECIMAL_LEN;
+use crate::ds::element::Elem;
 use crate::ds::intset::Intset;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::source::{Result, Source};
-use crate::value::{Limits, Set};
+use crate::value::{Limits, Seen, Set};
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Set> {
     let mut set = Set::default();
-    let insert = |member: &[u8]| match set.insert(member, limits) {
-        true => Ok(()),
-        false => Err(TWICE),
-    };
+    let mut seen = Seen::default();
     match code {
-        kind::SET => texts(source, "Set", insert)?,
-        kind::SET_LISTPACK => packed_text(source, Form::Listpack("Set"), insert)?,
+        kind::SET => {
+            let count = source.count()?;
+            set = Set::sized(expected(count), limits);
+            texts(source, count, "Set", |member| once(set.fill(Elem::Str(member), &mut seen, limits)))?;
+        }
+        kind::SET_LISTPACK => {
+            packed_text(source, Form::Listpack("Set"), |member| once(set.fill(member, &mut seen, limits)))?
+        }
         _ => {
             let mut digits = [0; MAX_DECIMAL_LEN];
             let ints = Intset::from_wire(source.text()?.bytes(&mut digits));

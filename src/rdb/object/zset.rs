@@ -4,53 +4,49 @@
 
 use std::io::Read;
 
-use super::{Form, TWICE, element, packed_pairs};
+use super::{Form, element, expected, once, packed_pairs};
 use crate::base::float;
+use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::packed::Checked;
 use crate::rdb::source::{Result, Source};
+use crate::value::zset::Filling;
 use crate::value::{Limits, Zset};
 
 const VALUE: &str = "Zset";
 const NO_NUMBER: &str = "a score that is no number";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Zset> {
-    let mut zset = Zset::new();
-    match code {
-        kind::ZSET | kind::ZSET_2 => {
-            // As in the reference, which shows in scores of -0: in the small form they are 0.
-            zset = Zset::ranked(0, limits);
-            let mut member = Vec::new();
-            for _ in 0..source.count()? {
-                source.text()?.store(&mut member);
-                let score =
-                    if code == kind::ZSET_2 { f64::from_le_bytes(source.array()?) } else { printed_score(source)? };
-                element(source, VALUE, insert(&mut zset, &member, score, limits))?;
-            }
-            zset.pack_if_small(limits);
+    if matches!(code, kind::ZSET | kind::ZSET_2) {
+        let (count, mut member) = (source.count()?, Vec::new());
+        // As in the reference, which shows in scores of -0: in the small form they are 0.
+        let mut filling = Filling::new(Zset::ranked(expected(count), limits));
+        for _ in 0..count {
+            source.text()?.store(&mut member);
+            let score = if code == kind::ZSET_2 { f64::from_le_bytes(source.array()?) } else { printed_score(source)? };
+            element(source, VALUE, add(&mut filling, Elem::Str(&member), score, limits))?;
         }
-        _ => {
-            let form = if code == kind::ZSET_ZIPLIST { Form::Ziplist(VALUE) } else { Form::Listpack(VALUE) };
-            // What was packed stays so, however long its members: only their number is held against the limits.
-            let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
-            packed_pairs(source, form, |member, score| {
-                let score = float::parse_f64(score).ok_or(NO_NUMBER)?;
-                insert(&mut zset, member, score, limits)
-            })?;
-        }
+        let mut zset = filling.finish();
+        zset.pack_if_small(limits);
+        return Ok(zset);
     }
-    Ok(zset)
+    let form = if code == kind::ZSET_ZIPLIST { Form::Ziplist(VALUE) } else { Form::Listpack(VALUE) };
+    // What was packed stays so, however long its members: only their number is held against the limits.
+    let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
+    let mut filling = Filling::new(Zset::new());
+    packed_pairs(source, form, |member, score| {
+        let score = match score {
+            Elem::Int(whole) => whole as f64,
+            Elem::Str(text) => float::parse_f64(text).ok_or(NO_NUMBER)?,
+        };
+        add(&mut filling, member, score, limits)
+    })?;
+    Ok(filling.finish())
 }
 
-fn insert(zset: &mut Zset, member: &[u8], score: f64, limits: &Limits) -> Checked<()> {
-    if score.is_nan() {
-        return Err(NO_NUMBER);
-    }
-    match zset.insert(member, score, limits) {
-        None => Ok(()),
-        Some(_) => Err(TWICE),
-    }
+fn add(filling: &mut Filling, member: Elem<'_>, score: f64, limits: &Limits) -> Checked<()> {
+    if score.is_nan() { Err(NO_NUMBER) } else { once(filling.add(member, score, limits)) }
 }
 
 /// A byte of length and digits; 253 is "not a number", 254 and 255 are the infinities.

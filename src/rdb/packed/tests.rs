@@ -49,8 +49,8 @@ fn ziplist_of(elements: &[&[u8]]) -> Vec<u8> {
 
 type Walk = fn(&[u8], &mut dyn FnMut(&[u8])) -> Checked<()>;
 
-const LISTPACK: Walk = |bytes, each| listpack(bytes, each);
-const ZIPLIST: Walk = |bytes, each| ziplist(bytes, each);
+const LISTPACK: Walk = |bytes, each| listpack(bytes, |element| each(&element.to_vec()));
+const ZIPLIST: Walk = |bytes, each| ziplist(bytes, |element| each(&element.to_vec()));
 
 fn elements(walk: Walk, bytes: &[u8]) -> Checked<Vec<String>> {
     let mut elements = Vec::new();

@@ -140,6 +140,7 @@ impl Triples {
     pub(super) fn set_deadline(&mut self, field: &[u8], deadline: Option<Millis>) -> bool {
         if let Some(at) = deadline
             && at < self.as_ref().head().bound
+            && self.as_ref().find(field).is_some()
         {
             self.rewrite(at, |_, _| true);
         }

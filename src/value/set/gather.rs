@@ -30,12 +30,9 @@ impl<'a> Gathered<'a> {
     }
 
     /// Where the member is, or the free slot where it would be, and what to write there.
-    #[inline]
+    #[inline(always)]
     fn find(&self, member: Elem<'a>) -> Result<(), (usize, u32)> {
-        let hash = match member {
-            Elem::Int(value) => self.seed.hash(&value.to_le_bytes()),
-            Elem::Str(text) => self.seed.hash(text),
-        };
+        let hash = member.hash(&self.seed);
         let tag = hash as u32 & 0xffff;
         let mut at = (hash >> 32) as usize;
         loop {
@@ -49,9 +46,9 @@ impl<'a> Gathered<'a> {
     }
 
     /// Adds a member, unless it is there.
-    #[inline]
+    #[inline(always)]
     pub fn insert(&mut self, member: Elem<'a>) {
-        let member = canonical(member);
+        let member = member.canonical();
         if let Err((at, slot)) = self.find(member) {
             self.slots[at] = slot;
             self.members.push(member);
@@ -61,12 +58,6 @@ impl<'a> Gathered<'a> {
     pub fn into_members(self) -> Vec<Elem<'a>> {
         self.members
     }
-}
-
-/// A table has integers as texts.
-#[inline]
-fn canonical(member: Elem<'_>) -> Elem<'_> {
-    if let Elem::Str(text) = member { Elem::parse(text) } else { member }
 }
 
 /// A set in which members are looked for.
@@ -87,6 +78,14 @@ impl<'a> Lookup<'a> {
         Lookup::Gathered(gathered)
     }
 
+    pub fn contains(&self, member: &'a [u8]) -> bool {
+        match self {
+            Lookup::Set(set) => set.contains(member),
+            Lookup::Gathered(gathered) => gathered.find(Elem::parse(member)).is_ok(),
+        }
+    }
+
+    /// [`Lookup::contains`] for a member that is looked for in several sets.
     #[inline]
     pub fn has(&self, wanted: &mut Wanted<'a>) -> bool {
         match self {

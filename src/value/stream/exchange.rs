@@ -17,7 +17,7 @@
 use super::id::StreamId;
 use super::node::{DELETED, Elements, FIXED_ELEMENTS, Node, SAME_FIELDS};
 use crate::ds::element::Elem;
-use crate::ds::listpack::{Listpack, ListpackRef, element_len};
+use crate::ds::listpack::{Listpack, element_len};
 
 /// Why a node or a stream was refused.
 pub type Reason = &'static str;
@@ -57,9 +57,8 @@ impl Node {
 
     /// The node that a listpack holds whose ids are differences to `first`. Nothing in the bytes is believed.
     pub fn from_listpack(first: StreamId, bytes: &[u8]) -> Result<Node, Reason> {
-        Listpack::check(bytes)?;
-        let listpack = ListpackRef::new(bytes);
-        let mut reader = Reader { elements: listpack.iter().map(|(_, elem)| elem).collect(), at: 0 };
+        let mut reader = Reader { elements: Vec::new(), at: 0 };
+        Listpack::check_each(bytes, |elem| reader.elements.push(elem))?;
         let live = reader.count()?;
         let deleted = reader.count()?;
         let fields = reader.count()?;

@@ -16,6 +16,7 @@ use crate::keyspace::{EntryRef, View};
 use crate::rdb::dump_payload;
 use crate::server::Server;
 use crate::server::memory::entry_bytes;
+use crate::value::zset::with_printed_scores;
 use crate::value::{Limits, ListRef, Rest, SetRef, ValueRef, ZsetRef};
 
 pub(super) fn find<'s>(srv: &'s Server, call: &Call<'_>, key: &[u8]) -> Option<EntryRef<'s>> {
@@ -89,10 +90,12 @@ pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// DEBUG LISTPACK: the elements of a collection in its packed form, on standard output.
 pub(super) fn listpack(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
-    let pack = match entry.small() {
-        Some((Rest::Hash | Rest::Zset, bytes)) if entry.encoding() == "listpack" => PackRef::new(bytes),
+    let (pack, printed) = match entry.small() {
+        Some((Rest::Hash, bytes)) => (PackRef::new(bytes), None),
+        Some((Rest::Zset, bytes)) => (PackRef::new(bytes), with_printed_scores(PackRef::new(bytes))),
         _ => return Err(CmdError::Fixed("ERR Not a listpack encoded object.")),
     };
+    let pack = printed.as_ref().map_or(pack, |printed| printed.as_ref());
     let mut text = format!("{{total bytes {}}} {{num entries {}}}\n", pack.byte_len(), pack.len());
     dump_elements(&mut text, pack.iter().map(|(_, elem)| elem));
     print_out(&text);
