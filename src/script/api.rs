@@ -1,21 +1,24 @@
 //! The functions of the table `redis`, as far as they are in Rust.
 //!
-//! *Duty:* take Lua's arguments, ask the host, give back a value, or what went wrong: `sandbox.lua` raises it.
-//! *Does not know:* which run it belongs to; the host of the moment is in [`Run`]. *Invariant:* no error of mlua leaves
-//! a function here but for want of memory, as a script would see it as an object and not as a text.
+//! *Duty:* take Lua's arguments, ask the host, give back a value, or raise what went wrong.
+//! *Does not know:* which run it belongs to; the host of the moment is in [`Run`]. *Invariants:* those of
+//! `raw.rs`, as all but those of the debugger are functions in C.
 //! *Counterpart in C Redis:* `luaRedisGenericCommand` and the other functions of `luaRegisterRedisAPI`.
 
-use mlua::{Function, Lua, MultiValue, Table, Value};
+#![allow(unsafe_code)]
+
+use std::os::raw::c_int;
+
+use mlua::{IntoLuaMulti, LightUserData, Lua, Table, Value, ffi};
 use sha1::{Digest, Sha1};
 
-use super::cache::write_digest;
-use super::convert::error_table;
+use super::cache::digits_of;
+use super::command::{call, pcall, push_argument, push_error};
 use super::debugger;
-use super::engine::{spend, tick};
 use super::lend::Lent;
-use super::raise::{native, unpack};
+use super::raise::{Given, Outcome, Takes, function, native, unpack};
+use super::raw::{Row, Steps, Text, bytes_at, fill, push_string};
 use super::sandbox::SOURCE;
-use crate::base::{float, num};
 use crate::call::Args;
 use crate::resp::{Argv, Proto, ReplyBuf};
 
@@ -27,8 +30,6 @@ pub struct Run {
     pub proto: Proto,
     /// The run is to end.
     pub stopped: bool,
-    /// State of `math.random`: 48 bits.
-    pub random: u64,
     /// A debugger wants to know what is called.
     pub debugged: bool,
     /// Bytes that libraries have worked on since the last look at the time.
@@ -46,82 +47,41 @@ pub const ARGV_MAX: usize = u32::MAX as usize;
 const SLICE: usize = 1024 * 1024;
 pub const NO_ARGUMENT: &str = "ERR Please specify at least one argument for this redis lib call";
 pub const NO_HOST: &str = "ERR redis.call/pcall can only be called inside a script invocation";
-const RANDOM_MAX: f64 = i32::MAX as f64;
+const NO_TEXT: &[u8] = b"ERR wrong number or type of arguments";
 
-/// What a script handed over. A value that Rust holds takes one of some 8,000 places: many arguments stay in a table.
-enum Given {
-    Few(MultiValue),
-    /// The table, and how many there are.
-    Many(Table, usize),
-}
-
-impl Given {
-    fn len(&self) -> usize {
-        match self {
-            Given::Few(values) => values.len(),
-            Given::Many(_, len) => *len,
-        }
-    }
-
-    /// Nil when there is none.
-    fn get(&self, at: usize) -> mlua::Result<Value> {
-        match self {
-            Given::Few(values) => Ok(values.get(at).cloned().unwrap_or(Value::Nil)),
-            Given::Many(table, _) => table.raw_get(at + 1),
-        }
-    }
-
-    /// Pushes the arguments from `from` on. `false`: one of them is neither a string nor a number, and left out.
-    fn push_to(&self, argv: &mut Argv, from: usize) -> mlua::Result<bool> {
-        let mut all = true;
-        match self {
-            Given::Few(values) => values.iter().skip(from).for_each(|value| all &= push_argument(argv, value)),
-            Given::Many(table, len) => {
-                for at in from..*len {
-                    all &= push_argument(argv, &table.raw_get(at + 1)?);
-                }
-            }
-        }
-        Ok(all)
-    }
-}
-
-/// A function: whether what it returns is an error to raise, and the value.
-type Body = fn(&Lua, &Given) -> mlua::Result<(bool, Value)>;
+const ROWS: &[Row] = &[
+    ("call", call),
+    ("pcall", pcall),
+    ("error_reply", error_reply),
+    ("status_reply", status_reply),
+    ("sha1hex", sha1hex),
+    ("log", log),
+    ("setresp", setresp),
+    ("set_repl", set_repl),
+    ("acl_check_cmd", acl_check_cmd),
+];
 
 /// The functions, for `sandbox.lua`.
 pub fn raw(lua: &Lua, version: (&str, u32)) -> mlua::Result<Table> {
     let raw = lua.create_table()?;
-    raw.set("native", lua.create_function(|lua, inner: Function| native(lua, (inner, None)))?)?;
+    raw.set("native", lua.create_function(native)?)?;
     raw.set("unpack", unpack(lua)?)?;
-    raw.set("look_up", lua.create_function(|lua, ()| tick(lua).map(|_| ()))?)?;
-    raw.set("is_ending", lua.create_function(|lua, ()| with(lua, |run| run.stopped))?)?;
-    let shown: [(&str, Body); 9] = [
-        ("error_reply", |lua, args| single_field(lua, "err", args)),
-        ("status_reply", |lua, args| single_field(lua, "ok", args)),
-        ("sha1hex", sha1hex),
-        ("log", log),
-        ("setresp", setresp),
-        ("set_repl", set_repl),
-        ("acl_check_cmd", acl_check_cmd),
-        ("breakpoint", |lua, _| Ok((false, Value::Boolean(debugger::breakpoint(lua))))),
-        ("debug", debug),
-    ];
-    for (name, body) in shown {
-        let few = lua.create_function(move |lua, args: MultiValue| body(lua, &Given::Few(args)))?;
-        let many = lua.create_function(move |lua, (table, len)| body(lua, &Given::Many(table, len)))?;
-        raw.set(name, native(lua, (few, Some(many)))?)?;
-    }
-    raw.set("random", lua.create_function(|lua, ()| with(lua, |run| run.next_random()))?)?;
-    raw.set("randomseed", lua.create_function(|lua, seed: f64| with(lua, |run| run.seed(seed as i64 as i32 as u32)))?)?;
+    raw.set("is_ending", lua.create_function(|lua, ()| Ok(with(lua, |run| run.stopped)))?)?;
     raw.set("message", lua.create_function(|_, error: Value| Ok(message(&error)))?)?;
     raw.set("where", lua.create_function(|lua, ()| Ok(place_of_error(lua)))?)?;
-    raw.set("constants", constants(lua, version)?)?;
+    raw.set("redis", redis(lua, version)?)?;
     Ok(raw)
 }
 
-fn constants(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
+fn redis(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
     let table = lua.create_table()?;
+    let mut own = std::ptr::null_mut();
+    // SAFETY: nothing is left on the stack. What is found lies where it is for as long as the state is there.
+    unsafe { lua.exec_raw::<()>((), |state| own = (&raw const *Lua::get_or_init_from_ptr(state)).cast_mut().cast())? };
+    // SAFETY: all expect this value.
+    unsafe { fill(lua, &table, ROWS, &Value::LightUserData(LightUserData(own)))? };
+    table.set("breakpoint", function(lua, Takes::Few, Value::Nil, breakpoint)?)?;
+    table.set("debug", function(lua, Takes::Many, Value::Nil, debug)?)?;
     table.set("REDIS_VERSION", version)?;
     table.set("REDIS_VERSION_NUM", number)?;
     for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].into_iter().enumerate() {
@@ -133,175 +93,193 @@ fn constants(lua: &Lua, (version, number): (&str, u32)) -> mlua::Result<Table> {
     Ok(table)
 }
 
-fn with<R>(lua: &Lua, f: impl FnOnce(&mut Run) -> R) -> mlua::Result<R> {
-    let mut run = lua
-        .try_app_data_mut::<Run>()
-        .ok()
-        .flatten()
-        .ok_or_else(|| mlua::Error::runtime("a Lua state without its run"))?;
-    Ok(f(&mut run))
+/// What belongs to the state, as `redis` has found it: to look for it costs a tenth of a command.
+///
+/// # Safety
+/// For the functions of `ROWS`, while they run.
+pub unsafe fn lua_of<'a>(state: *mut ffi::lua_State) -> &'a Lua {
+    // SAFETY: `redis` has put it there.
+    unsafe { &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
 }
 
-impl Run {
-    pub fn seed(&mut self, seed: u32) {
-        self.random = u64::from(seed) << 16 | 0x330e;
-    }
+/// `f` must raise no error of Lua: the run would stay borrowed.
+fn with<R>(lua: &Lua, f: impl FnOnce(&mut Run) -> R) -> Option<R> {
+    lua.try_app_data_mut::<Run>().ok().flatten().map(|mut run| f(&mut run))
+}
 
-    /// From 0 to 1, by the generator of `lrand48`, so that a seed gives the numbers that it gives in 7.0.15.
-    fn next_random(&mut self) -> f64 {
-        self.random = self.random.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
-        let number = (self.random >> 17) as f64;
-        (number % RANDOM_MAX) / RANDOM_MAX
-    }
-
-    /// Takes a command's arguments. `false`: one of them is neither a string nor a number.
-    fn take(&mut self, args: &Given) -> mlua::Result<bool> {
-        self.argv.clear();
-        args.push_to(&mut self.argv, 0)
+/// Raises what is wrong with the arguments.
+///
+/// # Safety
+/// For functions that Lua calls; the error jumps over them.
+unsafe fn wrong(state: *mut ffi::lua_State, text: &str) -> c_int {
+    // SAFETY: the error is on top of the stack.
+    unsafe {
+        push_error(state, text.as_bytes(), false);
+        ffi::lua_error(state)
     }
 }
 
-fn push_argument(argv: &mut Argv, arg: &Value) -> bool {
-    match arg {
-        Value::String(text) if argv.bytes().len() + text.as_bytes().len() > ARGV_MAX => return false,
-        Value::String(text) => argv.push(&text.as_bytes()),
-        Value::Integer(n) if n.unsigned_abs() < 100_000_000_000_000_000 => {
-            argv.push(num::format_i64(*n, &mut [0; num::MAX_DECIMAL_LEN]));
+/// # Safety
+/// For Lua alone to call, as all functions of `ROWS`.
+unsafe extern "C-unwind" fn status_reply(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the text is on top of its table when it is set.
+    unsafe {
+        if ffi::lua_gettop(state) != 1 || ffi::lua_type(state, 1) != ffi::LUA_TSTRING {
+            push_error(state, NO_TEXT, false);
+            return 1;
         }
-        Value::Integer(n) => push_double(argv, *n as f64),
-        Value::Number(n) => push_double(argv, *n),
-        _ => return false,
+        ffi::lua_createtable(state, 0, 1);
+        ffi::lua_pushvalue(state, 1);
+        ffi::lua_setfield(state, -2, c"ok".as_ptr());
     }
-    true
+    1
 }
 
-pub fn push_double(argv: &mut Argv, value: f64) {
-    let mut text = Vec::with_capacity(24);
-    float::write_f64(&mut text, value);
-    argv.push(&text);
-}
-
-/// What is wrong with the arguments, as an error to raise.
-fn wrong(lua: &Lua, text: &str) -> mlua::Result<(bool, Value)> {
-    Ok((true, error_table(lua, text.as_bytes(), false)?))
-}
-
-/// `redis.error_reply` and `redis.status_reply`.
-fn single_field(lua: &Lua, field: &str, args: &Given) -> mlua::Result<(bool, Value)> {
-    let text = match (args.len(), args.get(0)?) {
-        (1, Value::String(text)) => text,
-        _ => return Ok((false, error_table(lua, b"ERR wrong number or type of arguments", false)?)),
-    };
-    if field == "err" {
-        return Ok((false, error_table(lua, &error_text(&text.as_bytes()), false)?));
+/// The error is without its dash and line end, and has `ERR` in front if it is one word.
+unsafe extern "C-unwind" fn error_reply(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the argument stays on the stack, and the text is on top of its table when it is set.
+    unsafe {
+        if ffi::lua_gettop(state) != 1 || ffi::lua_type(state, 1) != ffi::LUA_TSTRING {
+            push_error(state, NO_TEXT, false);
+            return 1;
+        }
+        let text = bytes_at(state, 1);
+        let text = text.strip_prefix(b"-").unwrap_or(text);
+        let end = text.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
+        let mut out = Text::begin(state);
+        out.steps.spend_or_raise(text.len() - end);
+        if !text.contains(&b' ') {
+            out.push(b"ERR ");
+        }
+        out.push(&text[..end]);
+        ffi::lua_createtable(state, 0, 1);
+        out.end();
+        ffi::lua_setfield(state, -2, c"err".as_ptr());
     }
-    let table = lua.create_table_with_capacity(0, 1)?;
-    table.raw_set(field, text)?;
-    Ok((false, Value::Table(table)))
+    1
 }
 
-/// An error without its dash and line end, and with `ERR` in front if it is one word.
-fn error_text(text: &[u8]) -> Vec<u8> {
-    let text = text.strip_prefix(b"-").unwrap_or(text);
-    let end = text.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
-    let text = &text[..end];
-    if text.contains(&b' ') { text.to_vec() } else { [b"ERR ".as_slice(), text].concat() }
-}
-
-fn sha1hex(lua: &Lua, args: &Given) -> mlua::Result<(bool, Value)> {
-    if args.len() != 1 {
-        return wrong(lua, "ERR wrong number of arguments");
+unsafe extern "C-unwind" fn sha1hex(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: what needs dropping has gone before an error can be raised.
+    unsafe {
+        if ffi::lua_gettop(state) != 1 {
+            return wrong(state, "ERR wrong number of arguments");
+        }
+        let digits = if ffi::lua_type(state, 1) == ffi::LUA_TNUMBER {
+            let mut argv = Argv::new();
+            push_argument(&mut argv, state, 1);
+            hash(Args::of(&argv).get(0), Steps::of(state))
+        } else {
+            // What is no text counts as an empty one.
+            hash(bytes_at(state, 1), Steps::of(state))
+        };
+        let Some(digits) = digits else { ffi::lua_error(state) };
+        push_string(state, &digits);
     }
-    let (given, mut argv) = (args.get(0)?, Argv::new());
-    let own = given.as_string().map(|text| text.as_bytes());
-    let text = match &own {
-        Some(text) => text,
-        None if push_argument(&mut argv, &given) => Args::of(&argv).get(0),
-        // What is no text counts as an empty one.
-        None => b"",
-    };
+    1
+}
+
+/// `None`: the script is to end, and the error to raise is on the stack.
+fn hash(text: &[u8], steps: Steps) -> Option<[u8; 40]> {
     let mut digest = Sha1::new();
     for slice in text.chunks(SLICE) {
         digest.update(slice);
-        spend(lua, slice.len())?;
-    }
-    Ok((false, Value::String(lua.create_string(write_digest(&digest.finalize().into()))?)))
-}
-
-/// A number, or a text that is one.
-fn number(lua: &Lua, value: &Value) -> Option<f64> {
-    match value {
-        Value::Integer(_) | Value::Number(_) => lua.coerce_number(value.clone()).ok().flatten(),
-        Value::String(_) => lua.coerce_number(value.clone()).ok().flatten(),
-        _ => None,
-    }
-}
-
-fn log(lua: &Lua, args: &Given) -> mlua::Result<(bool, Value)> {
-    if args.len() < 2 {
-        return wrong(lua, "ERR redis.log() requires two arguments or more.");
-    }
-    let Some(level) = number(lua, &args.get(0)?) else {
-        return wrong(lua, "ERR First argument must be a number (log level).");
-    };
-    if !(0.0..4.0).contains(&level) {
-        return wrong(lua, "ERR Invalid debug level.");
-    }
-    let mut words = Argv::new();
-    args.push_to(&mut words, 1)?;
-    let text: Vec<&[u8]> = Args::of(&words).iter().collect();
-    with(lua, |run| run.lent.with(|host| host.log(level as u8, &text.join(b" ".as_slice()))))?;
-    Ok((false, Value::Nil))
-}
-
-fn setresp(lua: &Lua, args: &Given) -> mlua::Result<(bool, Value)> {
-    if args.len() != 1 {
-        return wrong(lua, "ERR redis.setresp() requires one argument.");
-    }
-    let proto = match number(lua, &args.get(0)?) {
-        Some(2.0) => Proto::Resp2,
-        Some(3.0) => Proto::Resp3,
-        _ => return wrong(lua, "ERR RESP version must be 2 or 3."),
-    };
-    with(lua, |run| run.proto = proto)?;
-    Ok((false, Value::Nil))
-}
-
-fn set_repl(lua: &Lua, args: &Given) -> mlua::Result<(bool, Value)> {
-    if args.len() != 1 {
-        return wrong(lua, "ERR redis.set_repl() requires two arguments.");
-    }
-    let bits = number(lua, &args.get(0)?).unwrap_or_default() as i64;
-    if !(0..4).contains(&bits) {
-        let text = "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
-        return wrong(lua, text);
-    }
-    with(lua, |run| run.lent.with(|host| host.replicate_to(bits & 1 != 0, bits & 2 != 0)))?;
-    Ok((false, Value::Nil))
-}
-
-fn acl_check_cmd(lua: &Lua, args: &Given) -> mlua::Result<(bool, Value)> {
-    if args.len() == 0 {
-        return wrong(lua, NO_ARGUMENT);
-    }
-    let answer: mlua::Result<Result<bool, &str>> = with(lua, |run| {
-        if !run.take(args)? {
-            return Ok(Err("ERR redis.acl_check_cmd() require string or integer arguments"));
+        if !steps.spend(slice.len() / 2) {
+            return None;
         }
-        let argv = &run.argv;
-        let allowed = run.lent.with(|host| host.allows(Args::of(argv))).ok_or(NO_HOST);
-        Ok(allowed.and_then(|allowed| allowed.ok_or("ERR Invalid command passed to redis.acl_check_cmd()")))
-    })?;
-    match answer? {
-        Ok(allowed) => Ok((false, Value::Boolean(allowed))),
-        Err(text) => wrong(lua, text),
     }
+    Some(digits_of(&digest.finalize().into()))
 }
 
-fn debug(lua: &Lua, args: &Given) -> mlua::Result<(bool, Value)> {
-    let values = (0..args.len()).map(|at| args.get(at)).collect::<mlua::Result<Vec<_>>>()?;
-    debugger::tell(lua, &values);
-    Ok((false, Value::Nil))
+unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: nothing raises an error while the words are there.
+    unsafe {
+        if ffi::lua_gettop(state) < 2 {
+            return wrong(state, "ERR redis.log() requires two arguments or more.");
+        }
+        if ffi::lua_isnumber(state, 1) == 0 {
+            return wrong(state, "ERR First argument must be a number (log level).");
+        }
+        let level = ffi::lua_tonumber(state, 1);
+        if !(0.0..4.0).contains(&level) {
+            return wrong(state, "ERR Invalid debug level.");
+        }
+        with(lua_of(state), |run| {
+            let mut words = Argv::new();
+            for at in 2..=ffi::lua_gettop(state) {
+                // What is neither a string nor a number is left out.
+                push_argument(&mut words, state, at);
+            }
+            let text: Vec<&[u8]> = Args::of(&words).iter().collect();
+            run.lent.with(|host| host.log(level as u8, &text.join(b" ".as_slice())))
+        });
+        ffi::lua_pushnil(state);
+    }
+    1
+}
+
+unsafe extern "C-unwind" fn setresp(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: as the caller promises.
+    unsafe {
+        if ffi::lua_gettop(state) != 1 {
+            return wrong(state, "ERR redis.setresp() requires one argument.");
+        }
+        let proto = match ffi::lua_tonumber(state, 1) {
+            2.0 => Proto::Resp2,
+            3.0 => Proto::Resp3,
+            _ => return wrong(state, "ERR RESP version must be 2 or 3."),
+        };
+        with(lua_of(state), |run| run.proto = proto);
+        ffi::lua_pushnil(state);
+    }
+    1
+}
+
+unsafe extern "C-unwind" fn set_repl(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: as the caller promises.
+    unsafe {
+        if ffi::lua_gettop(state) != 1 {
+            return wrong(state, "ERR redis.set_repl() requires two arguments.");
+        }
+        let bits = ffi::lua_tonumber(state, 1) as i64;
+        if !(0..4).contains(&bits) {
+            return wrong(state, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.");
+        }
+        with(lua_of(state), |run| run.lent.with(|host| host.replicate_to(bits & 1 != 0, bits & 2 != 0)));
+        ffi::lua_pushnil(state);
+    }
+    1
+}
+
+unsafe extern "C-unwind" fn acl_check_cmd(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the run has been given back when an error is raised.
+    unsafe {
+        if ffi::lua_gettop(state) == 0 {
+            return wrong(state, NO_ARGUMENT);
+        }
+        let answer = with(lua_of(state), |run| {
+            run.argv.clear();
+            if (1..=ffi::lua_gettop(state)).any(|at| push_argument(&mut run.argv, state, at).is_some()) {
+                return Err("ERR redis.acl_check_cmd() require string or integer arguments");
+            }
+            let allowed = run.lent.with(|host| host.allows(Args::of(&run.argv))).ok_or(NO_HOST)?;
+            allowed.ok_or("ERR Invalid command passed to redis.acl_check_cmd()")
+        });
+        match answer.unwrap_or(Err(NO_HOST)) {
+            Ok(allowed) => ffi::lua_pushboolean(state, c_int::from(allowed)),
+            Err(text) => return wrong(state, text),
+        }
+    }
+    1
+}
+
+fn breakpoint(given: &Given<'_>) -> Outcome {
+    Ok(debugger::breakpoint(given.lua).into_lua_multi(given.lua)?)
+}
+
+fn debug(given: &Given<'_>) -> Outcome {
+    debugger::tell(given.lua, (1..=given.len()).map_while(|at| given.get(at).ok()));
+    Ok(Value::Nil.into_lua_multi(given.lua)?)
 }
 
 /// The words of an error that a function in Rust has raised; nothing for what is none.

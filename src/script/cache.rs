@@ -222,9 +222,13 @@ pub fn parse_digest(text: &[u8]) -> Option<Digest> {
 
 /// A digest as scripts are named.
 pub fn write_digest(digest: &Digest) -> String {
+    digits_of(digest).into_iter().map(char::from).collect()
+}
+
+/// The same as bytes.
+pub fn digits_of(digest: &Digest) -> [u8; 40] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let nibbles = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    nibbles.map(|nibble| DIGITS[nibble as usize] as char).collect()
+    std::array::from_fn(|at| DIGITS[usize::from(if at % 2 == 0 { digest[at / 2] >> 4 } else { digest[at / 2] & 15 })])
 }
 
 /// The flags of the first line, if it is one that speaks about the script, and the code: it begins with the line's end,

@@ -9,46 +9,27 @@
 
 use std::os::raw::c_int;
 
-use mlua::{Function, LightUserData, Lua, Value, ffi};
+use mlua::{Lua, ffi};
 
-use super::api::{ARGV_MAX, KEPT, NO_ARGUMENT, NO_HOST, Run, push_double};
+use super::api::{ARGV_MAX, KEPT, NO_ARGUMENT, NO_HOST, Run, lua_of};
 use super::convert::COUNTED;
-use super::raw::{Steps, bytes_at, closure, complain};
+use super::raw::{Steps, bytes_at, complain, push_string};
 use super::{Verdict, debugger};
 use crate::base::{float, num};
 use crate::call::Args;
 use crate::resp::reader::{self, Element};
 use crate::resp::{Argv, ReplyBuf};
 
-/// `redis.call` and `redis.pcall`.
-pub fn open(lua: &Lua) -> mlua::Result<(Function, Function)> {
-    let mut own = std::ptr::null_mut();
-    // SAFETY: nothing is left on the stack. What is found lies where it is for as long as the state is there.
-    unsafe { lua.exec_raw::<()>((), |state| own = (&raw const *Lua::get_or_init_from_ptr(state)).cast_mut().cast())? };
-    let own = Value::LightUserData(LightUserData(own));
-    // SAFETY: both expect this value.
-    unsafe { Ok((closure(lua, call, own.clone())?, closure(lua, pcall, own)?)) }
-}
-
-/// What belongs to the state, as `open` has found it: to look for it costs a tenth of a command.
-///
 /// # Safety
-/// For the functions of `open`, while they run.
-unsafe fn lua_of<'a>(state: *mut ffi::lua_State) -> &'a Lua {
-    // SAFETY: `open` has put it there.
-    unsafe { &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
-}
-
-/// # Safety
-/// For Lua alone to call.
-unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
+/// For Lua alone to call, as a function of the table `redis`.
+pub unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises; an error of the command is on top of the stack.
     unsafe { if answer(state) { ffi::lua_error(state) } else { 1 } }
 }
 
 /// # Safety
-/// For Lua alone to call.
-unsafe extern "C-unwind" fn pcall(state: *mut ffi::lua_State) -> c_int {
+/// For Lua alone to call, as a function of the table `redis`.
+pub unsafe extern "C-unwind" fn pcall(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises.
     unsafe { answer(state) };
     1
@@ -126,17 +107,19 @@ fn forget_large(lua: &Lua) {
     }
 }
 
-/// As many arguments as a function can have are no more than [`ARGV_MAX`] together if none is longer.
+/// Before a longer argument is copied, all are added up: they may be more than [`ARGV_MAX`] together.
 const LONG: usize = 256 * 1024;
 
 /// What is wrong with it, if anything is.
-fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_int) -> Option<&'static str> {
+#[inline]
+pub(super) fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_int) -> Option<&'static str> {
     // SAFETY: the argument is there, and its type is asked for first.
     unsafe {
         match ffi::lua_type(state, at) {
             ffi::LUA_TSTRING => {
                 let text = bytes_at(state, at);
-                if text.len() > LONG && length_of_all(state) > ARGV_MAX {
+                let length = if text.len() > LONG { length_of_all(state) } else { argv.bytes().len() + text.len() };
+                if length > ARGV_MAX {
                     return Some("ERR The arguments of the command are too long");
                 }
                 argv.push(text);
@@ -154,6 +137,12 @@ fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_int) -> Opti
         }
     }
     None
+}
+
+fn push_double(argv: &mut Argv, value: f64) {
+    let mut text = Vec::with_capacity(24);
+    float::write_f64(&mut text, value);
+    argv.push(&text);
 }
 
 /// Of all arguments that are texts.
@@ -175,7 +164,10 @@ pub unsafe fn push_reply(state: *mut ffi::lua_State, reply: &[u8]) {
 }
 
 /// `{err = message}`. One that comes from a command has been counted already.
-unsafe fn push_error(state: *mut ffi::lua_State, message: &[u8], counted: bool) {
+///
+/// # Safety
+/// For functions that Lua calls; errors jump over them.
+pub unsafe fn push_error(state: *mut ffi::lua_State, message: &[u8], counted: bool) {
     // SAFETY: a C function has room for the table and one value.
     unsafe {
         ffi::lua_createtable(state, 0, 1 + c_int::from(counted));
@@ -186,11 +178,6 @@ unsafe fn push_error(state: *mut ffi::lua_State, message: &[u8], counted: bool) 
             ffi::lua_setfield(state, -2, COUNTED.as_ptr());
         }
     }
-}
-
-unsafe fn push_string(state: *mut ffi::lua_State, text: &[u8]) {
-    // SAFETY: Lua copies the bytes.
-    unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len()) };
 }
 
 struct Reader<'a> {
@@ -296,6 +283,8 @@ impl Reader<'_> {
 
 #[cfg(test)]
 mod tests {
+    use mlua::Value;
+
     use super::*;
 
     fn value(lua: &Lua, reply: &[u8]) -> Value {

@@ -11,7 +11,7 @@
 use std::ffi::CStr;
 use std::os::raw::c_int;
 
-use mlua::{Lua, Value, ffi};
+use mlua::ffi;
 
 use super::raw::bytes_at;
 use crate::resp::reply::Deferred;
@@ -23,16 +23,6 @@ const STACK: usize = 8000;
 const FREE: usize = 4;
 /// What is there before the answer.
 const USED: usize = 2;
-
-/// `{err = message}`. One that comes from a command has been counted already.
-pub fn error_table(lua: &Lua, message: &[u8], counted: bool) -> mlua::Result<Value> {
-    let table = lua.create_table_with_capacity(0, 2)?;
-    table.raw_set("err", lua.create_string(message)?)?;
-    if counted {
-        table.raw_set(COUNTED, true)?;
-    }
-    Ok(Value::Table(table))
-}
 
 /// The field of an error that errorstats know already.
 pub const COUNTED: &CStr = c"ignore_error_stats_update";
@@ -344,6 +334,8 @@ fn truncated(value: f64) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use mlua::{Lua, Value};
+
     use super::*;
 
     fn returned(script: &str, proto: Proto) -> String {

@@ -258,14 +258,14 @@ pub fn breakpoint(lua: &Lua) -> bool {
 }
 
 /// `redis.debug()`.
-pub fn tell(lua: &Lua, values: &[Value]) {
+pub fn tell(lua: &Lua, values: impl Iterator<Item = Value>) {
     let Some(line) = with(lua, |debugger| debugger.line) else { return };
     let mut text = format!("<debug> line {line}: ").into_bytes();
-    for (i, value) in values.iter().enumerate() {
+    for (i, value) in values.enumerate() {
         if i > 0 {
             text.extend_from_slice(b", ");
         }
-        show::value(lua, &mut text, value);
+        show::value(lua, &mut text, &value);
     }
     with(lua, |debugger| debugger.say(text));
 }

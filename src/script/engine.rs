@@ -50,13 +50,11 @@ impl ScriptEngine {
     /// `version`: what scripts find as `redis.REDIS_VERSION`, and as a number. `deprecated`: they find `getfenv`,
     /// `setfenv` and `newproxy` too, with which they can get at one another.
     pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<ScriptEngine> {
-        let sandbox = sandbox::new(version, deprecated)?;
+        let sandbox = sandbox::new(version, seed, deprecated)?;
         let functions = sandbox.lua.create_table()?;
         let entry = Entry::new(&sandbox.lua, &sandbox.globals, &functions, &sandbox.handler)?;
         let engine = ScriptEngine { sandbox, functions, entry, collect_at: SPARED, rounds: 0 };
-        let mut run = Run::default();
-        run.seed(seed);
-        engine.sandbox.lua.set_app_data(run);
+        engine.sandbox.lua.set_app_data(Run::default());
         watch(&engine.sandbox.lua, TICK)?;
         watch_memory(&engine.sandbox.lua)?;
         // What the making of all this has left.

@@ -10,7 +10,6 @@ use mlua::{ChunkMode, Function, Lua, Table, Value};
 
 use super::api::words;
 use super::cache::ScriptFlags;
-use super::convert::error_table;
 use super::library::{BAD_NAME, Registered, is_name};
 use super::raise::{self, Fail, Takes, function};
 use super::sandbox::SOURCE;
@@ -104,7 +103,7 @@ impl FunctionEngine {
 
 /// An error as `redis.register_function` raises it.
 fn refuse<T>(lua: &Lua, text: &str) -> Result<T, Fail> {
-    Err(Fail::Raise(error_table(lua, format!("ERR {text}").as_bytes(), false)?))
+    Err(Fail::Raise(Value::Table(lua.create_table_from([("err", format!("ERR {text}"))])?)))
 }
 
 /// What `redis.register_function` was given.

@@ -1,8 +1,9 @@
 //! Scripts: a Lua 5.1 state, and the boundary between it and the server that runs it.
 //!
 //! *Duty:* [`Host`], all that an engine can ask of the server; [`Rights`], what a script may do; the engine itself
-//! ([`ScriptEngine`]), what scripts find around them (`sandbox`, `api`), the way into a script and out of it (`entry`,
-//! `convert`), and the scripts that are known (`cache`). *Does not know:* the server, its clients, the keyspace.
+//! ([`ScriptEngine`]), what scripts find around them (`sandbox`, `guards`, `api`), the way into a script and out of it
+//! (`entry`, `convert`), and the scripts that are known (`cache`). *Does not know:* the server, its clients, the
+//! keyspace.
 //! *Invariants:* an engine keeps no reference to its host beyond one run. Whatever a script does through its host
 //! belongs to one unit, that of the command that runs the script: it is replayed as one, and seen by others at once.
 //! *Counterpart in C Redis:* `script.c`, `script_lua.c`, `eval.c`.
@@ -16,6 +17,7 @@ mod engine;
 mod entry;
 mod frames;
 pub mod functions;
+mod guards;
 mod lend;
 pub mod library;
 pub mod libs;

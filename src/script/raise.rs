@@ -27,8 +27,6 @@ const SHORT: usize = 1024;
 pub enum Fail {
     /// `luaL_error`: the position of the caller, and this.
     Error(Vec<u8>),
-    /// What Lua itself raises inside a C function: this, without a position.
-    Plain(&'static str),
     /// `luaL_argerror`: which argument, and what is wrong with it.
     Argument(usize, Vec<u8>),
     /// `lua_error`: any value, as it is.
@@ -122,11 +120,6 @@ impl Given<'_> {
         self.number(at).map(truncate)
     }
 
-    /// The same, with a default for nil and for nothing.
-    pub fn integer_or(&self, at: usize, default: i64) -> std::result::Result<i64, Fail> {
-        if self.get(at)?.is_nil() { Ok(default) } else { self.integer(at) }
-    }
-
     /// A string, or a number as Lua prints it.
     pub fn string(&self, at: usize) -> std::result::Result<mlua::String, Fail> {
         match self.get(at)? {
@@ -196,7 +189,6 @@ fn describe(lua: &Lua, fail: Fail) -> Result<Value> {
     let text = match fail {
         Fail::Raise(value) => return Ok(value),
         Fail::Engine(error) => return Err(error),
-        Fail::Plain(text) => text.as_bytes().to_vec(),
         Fail::Error(text) => [position(lua, 2).as_bytes(), &text].concat(),
         Fail::Argument(at, text) => {
             let mut whole = (position(lua, 2) + &argument(lua, at)).into_bytes();
@@ -260,14 +252,11 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// A function that calls `inner` with its arguments. `inner` returns `false` and the results, `true` and the error to
-/// raise, zero and a text to raise with the place of the caller before it, or the number of an argument and what is
-/// wrong with it. A function in Rust cannot take very
-/// many arguments: `many` is called in its place then, with a table of them and their number.
-pub fn native(lua: &Lua, (inner, many): (Function, Option<Function>)) -> Result<Function> {
-    // SAFETY: `inner` and `many` are the two values on the stack; the closure takes them and leaves itself, so the
-    // stack is one value high, as `exec_raw` wants it for one result.
-    unsafe { lua.exec_raw((inner, many), |state| ffi::lua_pushcclosure(state, call_inner, 2)) }
+/// A function that calls `inner` with its arguments. `inner` returns `false` and the results, or the number of an
+/// argument and what is wrong with it.
+pub fn native(lua: &Lua, inner: Function) -> Result<Function> {
+    // SAFETY: `inner` is the one value on the stack; the closure takes it and leaves itself.
+    unsafe { lua.exec_raw(inner, |state| ffi::lua_pushcclosure(state, call_inner, 1)) }
 }
 
 /// Puts the arguments into a table, and their number behind it.
@@ -290,33 +279,17 @@ unsafe fn pack(state: *mut ffi::lua_State) {
 /// The function in C of [`native`].
 ///
 /// # Safety
-/// For Lua alone to call, as a closure with two upvalues: the function to call, and the one for many arguments or nil.
+/// For Lua alone to call, as a closure with one upvalue: the function to call.
 unsafe extern "C-unwind" fn call_inner(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua calls this with its own state and with room for LUA_MINSTACK values. All values here are plain, so
     // an error of the callee, and `lua_error`, may jump over this frame.
     unsafe {
-        let mut called = 1;
-        if ffi::lua_gettop(state) > DIRECT && ffi::lua_type(state, ffi::lua_upvalueindex(2)) != ffi::LUA_TNIL {
-            pack(state);
-            called = 2;
-        }
-        ffi::lua_pushvalue(state, ffi::lua_upvalueindex(called));
+        ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
         ffi::lua_call(state, ffi::lua_gettop(state) - 1, ffi::LUA_MULTRET);
         if ffi::lua_type(state, 1) == ffi::LUA_TNUMBER {
             ffi::lua_settop(state, 2);
-            let argument = ffi::lua_tointeger(state, 1) as c_int;
-            if argument > 0 {
-                return ffi::luaL_argerror(state, argument, ffi::lua_tostring(state, 2));
-            }
-            ffi::luaL_where(state, 1);
-            ffi::lua_insert(state, 2);
-            ffi::lua_concat(state, 2);
-            ffi::lua_error(state);
-        }
-        if ffi::lua_toboolean(state, 1) != 0 {
-            ffi::lua_settop(state, 2);
-            ffi::lua_error(state);
+            return ffi::luaL_argerror(state, ffi::lua_tointeger(state, 1) as c_int, ffi::lua_tostring(state, 2));
         }
         ffi::lua_gettop(state) - 1
     }

@@ -12,7 +12,7 @@
 use std::mem::MaybeUninit;
 use std::os::raw::{c_char, c_int};
 
-use mlua::{AnyUserData, Function, Lua, Value, ffi};
+use mlua::{AnyUserData, Function, Lua, Table, Value, ffi};
 
 /// Steps between two looks at the time: some 5 ms.
 const BETWEEN_LOOKS: usize = 2_000_000;
@@ -75,6 +75,21 @@ pub unsafe fn closure(lua: &Lua, function: ffi::lua_CFunction, own: Value) -> ml
     let look_up: Function = lua.named_registry_value(LOOK_UP)?;
     // SAFETY: the closure takes the three values from the stack.
     unsafe { lua.exec_raw((counter, look_up, own), |state| ffi::lua_pushcclosure(state, function, 3)) }
+}
+
+/// A function in C, and its name.
+pub type Row = (&'static str, ffi::lua_CFunction);
+
+/// Puts a [`closure`] of each into a table.
+///
+/// # Safety
+/// All expect an `own` like this one.
+pub unsafe fn fill(lua: &Lua, table: &Table, rows: &[Row], own: &Value) -> mlua::Result<()> {
+    for (name, function) in rows {
+        // SAFETY: as the caller promises.
+        table.raw_set(*name, unsafe { closure(lua, *function, own.clone())? })?;
+    }
+    Ok(())
 }
 
 /// Lets the hook of this state look up at the end of each cycle of the collector, beside its count of instructions:
@@ -283,6 +298,29 @@ pub unsafe fn string<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a [u8] {
         let bytes = ffi::luaL_checklstring(state, at, &mut len);
         std::slice::from_raw_parts(bytes.cast(), len)
     }
+}
+
+/// An argument that is a number, or a string that spells one: that may be long.
+///
+/// # Safety
+/// For functions of [`closure`]; errors jump over them.
+#[inline]
+pub unsafe fn number(state: *mut ffi::lua_State, at: c_int) -> f64 {
+    // SAFETY: as the caller promises.
+    unsafe {
+        if ffi::lua_type(state, at) == ffi::LUA_TNUMBER {
+            return ffi::lua_tonumber(state, at);
+        }
+        Steps::of(state).spend_or_raise(bytes_at(state, at).len());
+        ffi::luaL_checknumber(state, at)
+    }
+}
+
+/// # Safety
+/// For functions that Lua calls; errors jump over them.
+pub unsafe fn push_string(state: *mut ffi::lua_State, text: &[u8]) {
+    // SAFETY: Lua copies the bytes.
+    unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len()) };
 }
 
 /// The bytes of a string on the stack.

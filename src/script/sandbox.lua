@@ -1,12 +1,12 @@
 -- What a script finds around it: the standard functions less those that reach outside, libraries nobody can change,
 -- and functions that raise errors as scripts of 7.0.15 see them. Runs once in a new Lua state. `raw` holds functions
--- in Rust, which return what went wrong instead of raising it.
+-- in Rust, and the tables that they share with this file.
 local raw, libs, deprecated = ...
-local error, type, tostring, tonumber, select = error, type, tostring, tonumber, select
-local getmetatable, setmetatable, rawset, rawget = getmetatable, setmetatable, rawset, rawget
-local next, pairs, pcall, xpcall = next, pairs, pcall, xpcall
+local error, type, tostring, select = error, type, tostring, select
+local getmetatable, setmetatable, rawset = getmetatable, setmetatable, rawset
+local next, pcall, xpcall = next, pcall, xpcall
 local load, loadstring = load, loadstring
-local byte, sub, floor, clock = string.byte, string.sub, math.floor, os.clock
+local byte, sub, clock = string.byte, string.sub, os.clock
 local message, where, native = raw.message, raw.where, raw.native
 local look_up, is_ending = raw.look_up, raw.is_ending
 local G = _G
@@ -19,7 +19,7 @@ if not deprecated then
 end
 
 -- Tables that are shown through an empty one, so that each assignment is seen, and refused.
-local real = {}
+local real = raw.real
 
 local function refuse()
   error('Attempt to modify a readonly table', 2)
@@ -33,51 +33,18 @@ end
 
 -- Metatables of `newproxy`, which take no finalizer: it would run in the middle of anything, also where nobody catches
 -- its error or could stop it.
-local bare = setmetatable({}, {__mode = 'k'})
+local bare = setmetatable(raw.bare, {__mode = 'k'})
 
--- What follows is called by a function in C, `native`, which raises what these return: `false` and the results, `true`
--- and an error, zero and a text that is raised with the caller's place before it, or the number of an argument and what
--- is wrong with it.
+for name, guard in next, raw.guards do G[name] = guard end
+G.unpack = raw.unpack
+
+-- What follows is called by a function in C, `native`, which raises what these return: `false` and the results, or the
+-- number of an argument and what is wrong with it.
 
 local function bad(at, wanted, ...)
   local n = select('#', ...)
   return at, wanted .. ' expected, got ' .. (n < at and 'no value' or type((select(at, ...))))
 end
-
-G.next = native(function(...)
-  local t, key = ...
-  if type(t) ~= 'table' then return bad(1, 'table', ...) end
-  return false, next(real[t] or t, key)
-end)
-
-G.pairs = native(function(...)
-  local t = ...
-  if type(t) ~= 'table' then return bad(1, 'table', ...) end
-  local hidden = real[t]
-  if hidden then
-    return false, function(_, key) return next(hidden, key) end, t, nil
-  end
-  return false, next, t, nil
-end)
-
-G.getmetatable = native(function(...)
-  if select('#', ...) == 0 then return 1, 'value expected' end
-  return false, getmetatable((...)) or nil
-end)
-
-G.rawget = native(function(...)
-  local t, key = ...
-  if type(t) ~= 'table' then return bad(1, 'table', ...) end
-  return false, rawget(real[t] or t, key)
-end)
-
-G.rawset = native(function(...)
-  local t, key, value = ...
-  if type(t) ~= 'table' then return bad(1, 'table', ...) end
-  if real[t] then return true, 'Attempt to modify a readonly table' end
-  if key == '__gc' and bare[t] then return false, t end
-  return false, rawset(t, key, value)
-end)
 
 if deprecated then
   local newproxy = newproxy
@@ -94,23 +61,6 @@ if deprecated then
     return false, proxy
   end)
 end
-
-G.setmetatable = native(function(...)
-  local t, meta = ...
-  if type(t) ~= 'table' then return bad(1, 'table', ...) end
-  if real[t] then return true, 'Attempt to modify a readonly table' end
-  if select('#', ...) < 2 or meta ~= nil and type(meta) ~= 'table' then
-    return 2, 'nil or table expected'
-  end
-  if getmetatable(t) ~= nil then
-    local ok, e = pcall(setmetatable, t, meta)
-    if not ok then return 0, e end
-    return false, t
-  end
-  return false, setmetatable(t, meta)
-end)
-
-G.unpack = raw.unpack
 
 -- Compiled code can do anything to the machine that runs it, so only text is loaded.
 local BINARY = "attempt to load a binary chunk: unexpected symbol near 'char(27)'"
@@ -156,21 +106,6 @@ local function plain(e)
   return e
 end
 
-local function caught(ok, e, ...)
-  if ok then return ok, e, ... end
-  e = plain(e)
-  if type(e) == 'table' then
-    local text = rawget(e, 'err')
-    if type(text) == 'string' or type(text) == 'number' then e = text end
-  end
-  return ok, e
-end
-
-G.pcall = function(...)
-  if select('#', ...) == 0 then return caught(pcall(nil)) end
-  return caught(pcall(...))
-end
-
 -- The error that ends a script comes from Lua's hook, and hooks rest until it is caught: nothing could stop a handler.
 G.xpcall = native(function(...)
   local f, handler = ...
@@ -188,45 +123,8 @@ local function resumed(ok, e, ...)
 end
 coroutine.resume = function(...) return resumed(resume(...)) end
 
-local function integer(value)
-  local n = tonumber(value)
-  return n and (n < 0 and -floor(-n) or floor(n))
-end
-
-math.random = native(function(...)
-  local r, n = raw.random(), select('#', ...)
-  if n == 0 then return false, r end
-  if n > 2 then return 0, 'wrong number of arguments' end
-  local low, high = 1, integer((...))
-  if n == 2 then low, high = high, integer((select(2, ...))) end
-  if not low or n == 1 and not high then return bad(1, 'number', ...) end
-  if not high then return bad(2, 'number', ...) end
-  if low > high then return n, 'interval is empty' end
-  return false, floor(r * (high - low + 1)) + low
-end)
-
-math.randomseed = native(function(...)
-  local seed = integer((...))
-  if not seed then return bad(1, 'number', ...) end
-  raw.randomseed(seed)
-  return false
-end)
-
-local redis = {
-  call = raw.call,
-  pcall = raw.pcall,
-  error_reply = raw.error_reply,
-  status_reply = raw.status_reply,
-  sha1hex = raw.sha1hex,
-  log = raw.log,
-  setresp = raw.setresp,
-  set_repl = raw.set_repl,
-  acl_check_cmd = raw.acl_check_cmd,
-  replicate_commands = function() return true end,
-  breakpoint = raw.breakpoint,
-  debug = raw.debug,
-}
-for name, value in next, raw.constants do redis[name] = value end
+local redis = raw.redis
+redis.replicate_commands = function() return true end
 
 for name, lib in next, libs do
   G[name] = lib

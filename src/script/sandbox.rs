@@ -8,12 +8,13 @@
 //!
 //! 7.0.15 has a Lua of its own, whose tables can be made read-only. Here the Lua is the common one, so each library is
 //! an empty table with a metatable before it: reads fall through, assignments are refused. `pairs`, `next`, `rawget`,
-//! `rawset` and `setmetatable` know these tables.
+//! `rawset` and `setmetatable` know these tables (`guards.rs`).
 
 use mlua::{Function, Lua, LuaOptions, StdLib, Table};
 
+use super::engine::tick;
 use super::memory::Memory;
-use super::{api, command, libs, raw, standard};
+use super::{api, guards, libs, raw, standard};
 
 /// The name of `sandbox.lua` as Lua sees it.
 pub const SOURCE: &str = "=sandbox";
@@ -35,19 +36,20 @@ pub struct Sandbox {
     pub protect: Function,
 }
 
-pub fn new(version: (&str, u32), deprecated: bool) -> mlua::Result<Sandbox> {
+pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<Sandbox> {
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
     // With `false` mlua would put a `pcall` of its own in place of Lua's, which ends the process where Lua's raises an
     // error: when calls are nested as deep as C allows.
     let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(true))?;
     let memory = Memory::of(&lua)?;
     let globals = lua.globals();
-    let shared = api::raw(&lua, version)?;
-    raw::begin(&lua, shared.raw_get("look_up")?)?;
+    let look_up = lua.create_function(|lua, ()| tick(lua).map(|_| ()))?;
+    raw::begin(&lua, look_up.clone())?;
     standard::open(&lua)?;
-    let (call, pcall) = command::open(&lua)?;
-    shared.raw_set("call", call)?;
-    shared.raw_set("pcall", pcall)?;
+    libs::random::open(&lua, seed)?;
+    let shared = api::raw(&lua, version)?;
+    shared.raw_set("look_up", look_up)?;
+    guards::open(&lua, &shared)?;
     let setup = lua.load(include_str!("sandbox.lua")).set_name(SOURCE);
     let (shown, run, handler, redis, protect): (Table, Function, Function, Table, Function) =
         setup.call((shared, libs(&lua)?, deprecated))?;

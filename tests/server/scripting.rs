@@ -32,6 +32,59 @@ fn values_go_both_ways() {
     assert!(second.ends_with("-ERR reached lua stack limit\r\n+OK\r\n"));
 }
 
+/// What these expressions give, as one text.
+#[track_caller]
+fn results(client: &mut Client, code: &str) -> Reply {
+    let join = "local function join(...) local t = {...} for i = 1, select('#', ...) do t[i] = tostring(t[i]) end \
+                return table.concat(t, ' ') end";
+    eval(client, &format!("{join} return join({code})"))
+}
+
+#[test]
+fn basic_functions_read_libraries_and_change_none() {
+    let server = Server::start();
+    let mut client = server.client();
+    for (code, expected) in [
+        ("(next(os)), next(os, 'clock'), next({7})", "clock nil 1 7"),
+        ("select(2, pairs(os)) == os, (pairs(os)(os)), pairs({})({7})", "true clock 1 7"),
+        ("rawget(os, 'clock') == os.clock, rawset({}, '__gc', 2).__gc", "true 2"),
+        ("getmetatable(os), getmetatable({}), getmetatable(setmetatable({}, {__metatable = 1}))", "nil nil 1"),
+        ("pcall(rawset, os, 'a', 1)", "false Attempt to modify a readonly table"),
+        ("pcall(setmetatable, _G, nil)", "false Attempt to modify a readonly table"),
+        (
+            "pcall(setmetatable, setmetatable({}, {__metatable = false}), {})",
+            "false cannot change a protected metatable",
+        ),
+        ("pcall(setmetatable, {})", "false bad argument #2 to '?' (nil or table expected)"),
+        ("pcall(pairs)", "false bad argument #1 to '?' (table expected, got no value)"),
+        ("pcall(select, 1, 2, nil)", "true 2 nil"),
+        ("select(2, pcall(error, {err = true})).err, pcall(error, {err = 'a'})", "true false a"),
+    ] {
+        assert_eq!(results(&mut client, code), bulk(expected), "{code}");
+    }
+}
+
+#[test]
+fn helpers_take_and_refuse_arguments() {
+    let server = Server::start();
+    let mut client = server.client();
+    for (code, expected) in [
+        ("redis.status_reply('a').ok, redis.status_reply(1).err", "a ERR wrong number or type of arguments"),
+        (r"redis.error_reply('-a\r\n').err, redis.error_reply('MY b').err", "ERR a MY b"),
+        (
+            "redis.sha1hex(12) == redis.sha1hex('12'), redis.sha1hex({})",
+            "true da39a3ee5e6b4b0d3255bfef95601890afd80709",
+        ),
+        ("pcall(redis.setresp, 4)", "false ERR RESP version must be 2 or 3."),
+        ("pcall(redis.log, 4, 'a')", "false ERR Invalid debug level."),
+        ("(pcall(redis.acl_check_cmd, {})), redis.acl_check_cmd('get', 1)", "false true"),
+        ("math.randomseed(0), math.random(100), math.random('11', 20.5)", "nil 18 18"),
+        ("pcall(math.random, 2, 1)", "false bad argument #2 to '?' (interval is empty)"),
+    ] {
+        assert_eq!(results(&mut client, code), bulk(expected), "{code}");
+    }
+}
+
 #[test]
 fn errors_say_where_they_came_about() {
     let server = Server::start();
@@ -224,6 +277,12 @@ fn no_function_keeps_a_busy_script_from_being_killed() {
         "local s = string.rep('[1,2],', 1000000) while true do pcall(cjson.decode, '[' .. s .. '1]') end",
         "local t = {} for i = 1, 300000 do t[i] = i end while true do cmsgpack.pack(t) cjson.encode(t) end",
         "local s = string.rep('x', 10000000) while true do struct.unpack(s, s) end",
+        "local s = string.rep(' ', 10000000) while true do struct.pack(s) end",
+        "local s = 'i' .. string.rep('0', 10000000) while true do struct.size(s) end",
+        "local s = string.rep('x', 30000000) while true do pcall(struct.unpack, 's', s) end",
+        "local s = string.rep('0', 10000000) while true do bit.bor(1, s) end",
+        "local s = string.rep('\\n', 10000000) while true do redis.error_reply(s) end",
+        "return pcall(pcall, function() while true do end end)",
         "local function f() while true do end end while true do xpcall(f, f) end",
     ] {
         slow.send(&["EVAL", script, "0"]);
@@ -287,6 +346,11 @@ fn no_number_of_values_ends_the_server() {
         ("return #cjson.encode(cjson.decode(('['):rep(1000) .. (']'):rep(1000)))", Reply::Int(2000)),
         ("return select('#', cmsgpack.unpack(('\\161a'):rep(6000)))", Reply::Int(6000)),
         ("local n = 0 local function f() n = n + 1 pcall(f) end f() return n > 100", Reply::Int(1)),
+        (
+            "local function f(n, ...) if n == 0 then return redis.debug(...) end \
+             return f(n - 1, 'a', 'b', 'c', ...) end return f(3000)",
+            Reply::Nil,
+        ),
     ] {
         assert_eq!(eval(&mut client, code), answer, "{code}");
     }

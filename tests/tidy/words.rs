@@ -33,7 +33,9 @@ pub const UNSAFE: &[&str] = &[
     "src/script/memory.rs",
     // Functions of libraries are functions in C.
     "src/script/raw.rs",
+    "src/script/api.rs",
     "src/script/command.rs",
+    "src/script/guards.rs",
     // The way into a script and out of it is one step into Lua.
     "src/script/entry.rs",
     "src/script/convert.rs",
@@ -41,6 +43,9 @@ pub const UNSAFE: &[&str] = &[
     "src/script/libs/cjson.rs",
     "src/script/libs/cjson/",
     "src/script/libs/cmsgpack.rs",
+    "src/script/libs/bit.rs",
+    "src/script/libs/random.rs",
+    "src/script/libs/structs.rs",
     "src/sys/",
 ];
 

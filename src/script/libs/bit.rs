@@ -3,63 +3,93 @@
 //! *Duty:* tobit, tohex, bnot, band, bor, bxor, lshift, rshift, arshift, rol, ror, bswap.
 //! *Invariants:* a number is reduced to its lowest 32 bits by adding 1.5 × 2^52 and looking at the mantissa, so that
 //! fractions are rounded to even and numbers beyond 2^51 give what the arithmetic of doubles gives. Results are signed.
+//! Those of `raw.rs` too, as each is a function in C.
 //! *Counterpart in C Redis:* `deps/lua/src/lua_bit.c` (BitOp 1.0.2).
 
-use mlua::{Lua, Table, Value};
+#![allow(unsafe_code)]
 
-use super::super::raise::{Fail, Given, Outcome, Takes};
-use super::{reply, single, table};
+use std::os::raw::c_int;
+
+use mlua::{Lua, Table, Value, ffi};
+
+use crate::script::raw::{Row, fill, number, push_string};
 
 const MAGIC: f64 = 6_755_399_441_055_744.0;
 
+/// A function in C that returns what `$apply` makes of its arguments with `$operation`.
+macro_rules! function {
+    ($apply:ident, $operation:expr) => {{
+        unsafe extern "C-unwind" fn function(state: *mut ffi::lua_State) -> c_int {
+            // SAFETY: Lua alone calls it, and all values here are numbers.
+            unsafe { ffi::lua_pushnumber(state, f64::from($apply(state, $operation) as i32)) };
+            1
+        }
+        function
+    }};
+}
+
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let rows: [super::Row; 12] = [
-        ("tobit", Takes::Few, |given| signed(bits(given, 1)?)),
-        ("bnot", Takes::Few, |given| signed(!bits(given, 1)?)),
-        ("band", Takes::Many, |given| fold(given, |a, b| a & b)),
-        ("bor", Takes::Many, |given| fold(given, |a, b| a | b)),
-        ("bxor", Takes::Many, |given| fold(given, |a, b| a ^ b)),
-        ("lshift", Takes::Few, |given| shift(given, |b, n| b << n)),
-        ("rshift", Takes::Few, |given| shift(given, |b, n| b >> n)),
-        ("arshift", Takes::Few, |given| shift(given, |b, n| (b as i32 >> n) as u32)),
-        ("rol", Takes::Few, |given| shift(given, u32::rotate_left)),
-        ("ror", Takes::Few, |given| shift(given, u32::rotate_right)),
-        ("bswap", Takes::Few, |given| signed(bits(given, 1)?.swap_bytes())),
-        ("tohex", Takes::Few, tohex),
+    let rows: [Row; 12] = [
+        ("tobit", function!(map, |b| b)),
+        ("bnot", function!(map, |b| !b)),
+        ("band", function!(fold, |a, b| a & b)),
+        ("bor", function!(fold, |a, b| a | b)),
+        ("bxor", function!(fold, |a, b| a ^ b)),
+        ("lshift", function!(shift, |b, n| b << n)),
+        ("rshift", function!(shift, |b, n| b >> n)),
+        ("arshift", function!(shift, |b, n| (b as i32 >> n) as u32)),
+        ("rol", function!(shift, u32::rotate_left)),
+        ("ror", function!(shift, u32::rotate_right)),
+        ("bswap", function!(map, u32::swap_bytes)),
+        ("tohex", tohex),
     ];
-    table(lua, Value::Nil, &rows)
+    let table = lua.create_table()?;
+    // SAFETY: these functions have no upvalue of their own.
+    unsafe { fill(lua, &table, &rows, &Value::Nil)? };
+    Ok(table)
 }
 
-fn bits(given: &Given<'_>, at: usize) -> Result<u32, Fail> {
-    Ok((given.number(at)? + MAGIC).to_bits() as u32)
+/// # Safety
+/// For the functions of `open`, as are those below; errors jump over them.
+#[inline]
+unsafe fn bits(state: *mut ffi::lua_State, at: c_int) -> u32 {
+    // SAFETY: as the caller promises.
+    (unsafe { number(state, at) } + MAGIC).to_bits() as u32
 }
 
-fn signed(bits: u32) -> Outcome {
-    single(Value::Integer(i64::from(bits as i32)))
+unsafe fn map(state: *mut ffi::lua_State, change: impl Fn(u32) -> u32) -> u32 {
+    // SAFETY: as the caller promises.
+    change(unsafe { bits(state, 1) })
 }
 
 /// The first argument, then the others from the last on: the order in which wrong ones are found.
-fn fold(given: &Given<'_>, join: fn(u32, u32) -> u32) -> Outcome {
-    let mut result = bits(given, 1)?;
-    for at in (2..=given.len()).rev() {
-        result = join(result, bits(given, at)?);
+unsafe fn fold(state: *mut ffi::lua_State, join: impl Fn(u32, u32) -> u32) -> u32 {
+    // SAFETY: as the caller promises.
+    unsafe {
+        let mut result = bits(state, 1);
+        for at in (2..=ffi::lua_gettop(state)).rev() {
+            result = join(result, bits(state, at));
+        }
+        result
     }
-    signed(result)
 }
 
-fn shift(given: &Given<'_>, by: fn(u32, u32) -> u32) -> Outcome {
-    let value = bits(given, 1)?;
-    let count = bits(given, 2)? & 31;
-    signed(by(value, count))
+unsafe fn shift(state: *mut ffi::lua_State, by: impl Fn(u32, u32) -> u32) -> u32 {
+    // SAFETY: as the caller promises.
+    unsafe { by(bits(state, 1), bits(state, 2) & 31) }
 }
 
 /// The last digits of the number; a negative count asks for capitals.
-fn tohex(given: &Given<'_>) -> Outcome {
-    let value = bits(given, 1)?;
-    let count = if given.len() < 2 { 8 } else { bits(given, 2)? as i32 };
-    let digits = if count < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
-    let shown = (count.unsigned_abs() as usize).min(8);
-    reply(given, &digits[8 - shown..])
+unsafe extern "C-unwind" fn tohex(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: Lua alone calls it, and the digits need no dropping.
+    unsafe {
+        let value = bits(state, 1);
+        let count = if ffi::lua_gettop(state) < 2 { 8 } else { bits(state, 2) as i32 };
+        let alphabet = if count < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
+        let digits: [u8; 8] = std::array::from_fn(|at| alphabet[(value >> (28 - 4 * at)) as usize & 15]);
+        push_string(state, &digits[8 - count.unsigned_abs().min(8) as usize..]);
+    }
+    1
 }
 
 #[cfg(test)]
@@ -68,6 +98,7 @@ mod tests {
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();
+        crate::script::raw::begin(&lua, lua.load("").into_function().unwrap()).unwrap();
         lua.globals().set("bit", open(&lua).unwrap()).unwrap();
         let all = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                    return table.concat(r, ' ') end ";

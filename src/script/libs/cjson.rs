@@ -12,7 +12,7 @@ mod encode;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::super::raise::{Fail, Given, Outcome, Takes, bad_argument, fail};
+use super::super::raise::{Fail, Given, Outcome, bad_argument, fail};
 use super::super::raw::{block, closure, with_block};
 use super::{reply, single, table};
 
@@ -56,14 +56,14 @@ impl Default for Settings {
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
     let rows: [super::Row; 8] = [
-        ("encode_sparse_array", Takes::Few, sparse_array),
-        ("encode_max_depth", Takes::Few, |given| integer(given, 1, i64::from(i32::MAX), |s| &mut s.encode_depth)),
-        ("decode_max_depth", Takes::Few, |given| integer(given, 1, i64::from(i32::MAX), |s| &mut s.decode_depth)),
-        ("encode_number_precision", Takes::Few, |given| integer(given, 1, 14, |s| &mut s.precision)),
-        ("encode_keep_buffer", Takes::Few, |given| switch(given, |s| &mut s.keep_buffer)),
-        ("encode_invalid_numbers", Takes::Few, encode_invalid),
-        ("decode_invalid_numbers", Takes::Few, |given| switch(given, |s| &mut s.decode_invalid)),
-        ("new", Takes::Few, |given| single(Value::Table(open(given.lua)?))),
+        ("encode_sparse_array", sparse_array),
+        ("encode_max_depth", |given| integer(given, 1, i64::from(i32::MAX), |s| &mut s.encode_depth)),
+        ("decode_max_depth", |given| integer(given, 1, i64::from(i32::MAX), |s| &mut s.decode_depth)),
+        ("encode_number_precision", |given| integer(given, 1, 14, |s| &mut s.precision)),
+        ("encode_keep_buffer", |given| switch(given, |s| &mut s.keep_buffer)),
+        ("encode_invalid_numbers", encode_invalid),
+        ("decode_invalid_numbers", |given| switch(given, |s| &mut s.decode_invalid)),
+        ("new", |given| single(Value::Table(open(given.lua)?))),
     ];
     let settings = Value::UserData(block(lua, Settings::default())?);
     let table = table(lua, settings.clone(), &rows)?;

@@ -13,18 +13,16 @@ use std::os::raw::c_int;
 use mlua::{Lua, Table, Value, ffi};
 
 use super::LONGEST;
-use crate::script::raw::{Steps, Text, bytes_at, closure, complain, string};
+use crate::script::raw::{Row, Steps, Text, bytes_at, complain, fill, string};
 
 const MAX_NESTING: usize = 16;
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let rows: [(&str, ffi::lua_CFunction); 4] =
+    let rows: [Row; 4] =
         [("pack", pack), ("unpack", unpack), ("unpack_one", unpack_one), ("unpack_limit", unpack_limit)];
     let table = lua.create_table()?;
-    for (name, function) in rows {
-        // SAFETY: these functions have no upvalue of their own.
-        table.raw_set(name, unsafe { closure(lua, function, Value::Nil)? })?;
-    }
+    // SAFETY: these functions have no upvalue of their own.
+    unsafe { fill(lua, &table, &rows, &Value::Nil)? };
     table.raw_set("_NAME", "cmsgpack")?;
     table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     table.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;

@@ -1,4 +1,4 @@
-//! The libraries that Redis gives its scripts: cjson, cmsgpack, struct and bit.
+//! The libraries that Redis gives its scripts: cjson, cmsgpack, struct and bit; and its `math.random`.
 //!
 //! *Duty:* the same functions, results, formats of numbers and texts of errors as the C libraries of 7.0.15.
 //! *Does not know:* commands, replies, the server. Each library is a table that [`open`](cjson::open) makes.
@@ -10,6 +10,7 @@ pub mod bit;
 pub mod cjson;
 pub mod cmsgpack;
 mod number;
+pub mod random;
 pub mod structs;
 
 pub use number::format_g;
@@ -21,19 +22,13 @@ use super::raise::{Fail, Given, Outcome, Takes, function};
 /// How long what a library makes may become, in bytes: as long as a value of Redis.
 const LONGEST: usize = 512 * 1024 * 1024;
 
-/// The slots of the stack of a C function of Lua 5.1; a function that returns more values than that fails.
-const STACK: usize = 8000;
-
-/// How many of the values that a function returns may be other than numbers and booleans: mlua has few places more.
-const MOST_OBJECTS: usize = 7000;
-
-/// A function of a library, and whether it takes any number of arguments.
-type Row = (&'static str, Takes, fn(&Given<'_>) -> Outcome);
+/// A function that scripts call seldom, and its name.
+type Row = (&'static str, fn(&Given<'_>) -> Outcome);
 
 fn table(lua: &Lua, own: Value, rows: &[Row]) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    for (name, takes, body) in rows {
-        table.raw_set(*name, function(lua, *takes, own.clone(), *body)?)?;
+    for (name, body) in rows {
+        table.raw_set(*name, function(lua, Takes::Few, own.clone(), *body)?)?;
     }
     Ok(table)
 }

@@ -3,73 +3,86 @@
 //! *Duty:* pack, unpack, size, with the letters `> < ! x b B h H l L T f d s cN iN IN` and blanks.
 //! *Invariants:* positions are the unsigned 64 bits of C, so that an offset below 1 is found too far behind rather
 //! than in front. What would not fit is refused before it is read or made.
+//! Those of `raw.rs` too, as each is a function in C.
 //! *Counterpart in C Redis:* `deps/lua/src/lua_struct.c`.
 
-use mlua::{Lua, MultiValue, Table, Value};
+#![allow(unsafe_code)]
 
-use super::super::raise::{Fail, Given, Outcome, Takes, bad_argument, fail, truncate};
-use super::{LONGEST, MOST_OBJECTS, STACK, reply, single, table};
+use std::os::raw::c_int;
+
+use mlua::{Lua, Table, Value, ffi};
+
+use super::LONGEST;
+use crate::script::raise::truncate;
+use crate::script::raw::{Row, Steps, Text, complain, fill, number, push_string, string};
 
 const MAX_ALIGN: u64 = 8;
 const MAX_INT_SIZE: u64 = 32;
+/// How many arguments `unpack` has; its results lie above them.
+const ARGUMENTS: c_int = 3;
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let rows: [super::Row; 3] =
-        [("pack", Takes::Many, pack), ("unpack", Takes::Few, unpack), ("size", Takes::Few, size)];
-    table(lua, Value::Nil, &rows)
+    let rows: [Row; 3] = [("pack", pack), ("unpack", unpack), ("size", size)];
+    let table = lua.create_table()?;
+    // SAFETY: these functions have no upvalue of their own.
+    unsafe { fill(lua, &table, &rows, &Value::Nil)? };
+    Ok(table)
 }
 
 /// The format, read letter by letter, and what its control letters said.
-struct Format {
-    text: Vec<u8>,
-    at: usize,
+struct Format<'a> {
+    state: *mut ffi::lua_State,
+    steps: Steps,
+    rest: &'a [u8],
     little: bool,
     align: u64,
 }
 
-impl Format {
-    fn new(given: &Given<'_>) -> Result<Format, Fail> {
-        let mut text = given.string(1)?.as_bytes().to_vec();
-        text.truncate(text.iter().position(|b| *b == 0).unwrap_or(text.len()));
-        Ok(Format { text, at: 0, little: true, align: 1 })
+/// For the functions of `open`; errors jump over them.
+impl Format<'_> {
+    unsafe fn new(state: *mut ffi::lua_State) -> Self {
+        // SAFETY: the first argument stays on the stack.
+        unsafe { Format { state, steps: Steps::of(state), rest: string(state, 1), little: true, align: 1 } }
     }
 
     /// The next letter, and how many bytes it stands for (0 for `s`, `c0` and control letters).
-    fn next(&mut self) -> Result<Option<(u8, u64)>, Fail> {
-        let Some(letter) = self.text.get(self.at).copied() else { return Ok(None) };
-        self.at += 1;
-        let size = match letter {
-            b'b' | b'B' | b'x' => 1,
-            b'h' | b'H' => 2,
-            b'l' | b'L' | b'T' | b'd' => 8,
-            b'f' => 4,
-            b'c' => self.number(1)?,
-            b'i' | b'I' => {
-                let size = self.number(4)?;
-                if size > MAX_INT_SIZE {
-                    return fail(format!("integral size {size} is larger than limit of {MAX_INT_SIZE}"));
-                }
-                size
+    #[inline]
+    unsafe fn next(&mut self) -> Option<(u8, u64)> {
+        let letter = *self.rest.split_off_first().filter(|letter| **letter != 0)?;
+        // SAFETY: as for the type.
+        unsafe {
+            self.steps.spend_or_raise(2);
+            let size = match letter {
+                b'b' | b'B' | b'x' => 1,
+                b'h' | b'H' => 2,
+                b'l' | b'L' | b'T' | b'd' => 8,
+                b'f' => 4,
+                b'c' => self.number(1),
+                b'i' | b'I' => self.number(4),
+                _ => 0,
+            };
+            if size > MAX_INT_SIZE && letter != b'c' {
+                let text = c"integral size %d is larger than limit of %d";
+                ffi::luaL_error(self.state, text.as_ptr(), size as c_int, MAX_INT_SIZE as c_int);
             }
-            _ => 0,
-        };
-        Ok(Some((letter, size)))
+            Some((letter, size))
+        }
     }
 
-    fn number(&mut self, default: u64) -> Result<u64, Fail> {
-        let digits = self.text[self.at..].iter().take_while(|b| b.is_ascii_digit()).count();
-        if digits == 0 {
-            return Ok(default);
-        }
-        let mut number = 0;
-        for digit in &self.text[self.at..self.at + digits] {
-            number = number * 10 + u64::from(digit - b'0');
-            if number > i32::MAX as u64 {
-                return fail("integral size overflow");
+    unsafe fn number(&mut self, default: u64) -> u64 {
+        let mut found = None;
+        while let [digit @ b'0'..=b'9', rest @ ..] = self.rest {
+            let number = found.unwrap_or(0) * 10 + u64::from(digit - b'0');
+            // SAFETY: as for the type.
+            unsafe {
+                self.steps.spend_or_raise(1);
+                if number > i32::MAX as u64 {
+                    complain(self.state, b"integral size overflow");
+                }
             }
+            (found, self.rest) = (Some(number), rest);
         }
-        self.at += digits;
-        Ok(number)
+        found.unwrap_or(default)
     }
 
     /// How many bytes stand before an item of this size at this place.
@@ -81,56 +94,61 @@ impl Format {
         size.wrapping_sub(place & (size - 1)) & (size - 1)
     }
 
-    fn control(&mut self, letter: u8) -> Result<(), Fail> {
-        match letter {
-            b' ' => {}
-            b'>' => self.little = false,
-            b'<' => self.little = true,
-            b'!' => {
-                let align = self.number(MAX_ALIGN)?;
-                if !align.is_power_of_two() {
-                    return fail(format!("alignment {align} is not a power of 2"));
+    unsafe fn control(&mut self, letter: u8) {
+        let state = self.state;
+        // SAFETY: as for the type.
+        unsafe {
+            match letter {
+                b' ' => {}
+                b'>' => self.little = false,
+                b'<' => self.little = true,
+                b'!' => {
+                    self.align = self.number(MAX_ALIGN);
+                    if !self.align.is_power_of_two() {
+                        ffi::luaL_error(state, c"alignment %d is not a power of 2".as_ptr(), self.align as c_int);
+                    }
                 }
-                self.align = align;
+                _ => {
+                    let text = ffi::lua_pushfstring(state, c"invalid format option '%c'".as_ptr(), c_int::from(letter));
+                    ffi::luaL_argerror(state, 1, text);
+                }
             }
-            _ => return bad_argument(1, [b"invalid format option '", &[letter][..], b"'"].concat()),
         }
-        Ok(())
     }
 }
 
-fn size(given: &Given<'_>) -> Outcome {
-    let mut format = Format::new(given)?;
-    let mut total = 0u64;
-    while let Some((letter, size)) = format.next()? {
-        total += format.padding(total, letter, size);
-        match letter {
-            b's' => return bad_argument(1, "option 's' has no fixed size"),
-            b'c' if size == 0 => return bad_argument(1, "option 'c0' has no fixed size"),
-            _ if !letter.is_ascii_alphanumeric() => format.control(letter)?,
-            _ => {}
+/// # Safety
+/// For Lua alone to call.
+unsafe extern "C-unwind" fn size(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: as the caller promises.
+    unsafe {
+        let mut format = Format::new(state);
+        let mut total = 0u64;
+        while let Some((letter, size)) = format.next() {
+            total += format.padding(total, letter, size);
+            match letter {
+                b's' => return ffi::luaL_argerror(state, 1, c"option 's' has no fixed size".as_ptr()),
+                b'c' if size == 0 => return ffi::luaL_argerror(state, 1, c"option 'c0' has no fixed size".as_ptr()),
+                _ if !letter.is_ascii_alphanumeric() => format.control(letter),
+                _ => {}
+            }
+            total += size;
         }
-        total += size;
+        ffi::lua_pushnumber(state, total as f64);
     }
-    reply(given, total as f64)
+    1
 }
 
-/// Nil stands behind the arguments on the stack of the original, so a missing one is "nil".
-fn missing<T>(given: &Given<'_>, at: usize, expected: &str) -> Result<T, Fail> {
-    if at > given.len() {
-        return bad_argument(at, format!("{expected} expected, got nil"));
-    }
-    given.wrong_type(at, expected)
-}
-
-fn number(given: &Given<'_>, at: usize) -> Result<f64, Fail> {
-    if at > given.len() { missing(given, at, "number") } else { given.number(at) }
-}
-
-fn put(out: &mut Vec<u8>, little_endian: &[u8], little: bool) {
-    match little {
-        true => out.extend_from_slice(little_endian),
-        false => out.extend(little_endian.iter().rev()),
+/// Writes the lowest `size` bytes of a value; those beyond its eight are zero.
+///
+/// # Safety
+/// An error of Lua may jump over the caller.
+#[inline]
+unsafe fn put(out: &mut Text, value: u64, size: u64, little: bool) {
+    for at in 0..size {
+        let place = if little { at } else { size - 1 - at };
+        // SAFETY: as the caller promises.
+        unsafe { out.push(&[value.unbounded_shr(8 * place as u32) as u8]) };
     }
 }
 
@@ -140,52 +158,57 @@ fn to_unsigned(n: f64) -> u64 {
     if n < HALF || n.is_nan() { truncate(n) as u64 } else { (truncate(n - HALF) as u64) ^ (1 << 63) }
 }
 
-fn pack(given: &Given<'_>) -> Outcome {
-    let mut format = Format::new(given)?;
-    let mut out: Vec<u8> = Vec::new();
-    let mut next = 2;
-    let mut argument = || {
-        next += 1;
-        next - 1
-    };
-    while let Some((letter, size)) = format.next()? {
-        out.resize(out.len() + format.padding(out.len() as u64, letter, size) as usize, 0);
-        match letter {
-            b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
-                let mut bytes = [0; MAX_INT_SIZE as usize];
-                bytes[..8].copy_from_slice(&to_unsigned(number(given, argument())?).to_le_bytes());
-                put(&mut out, &bytes[..size as usize], format.little);
-            }
-            b'x' => out.push(0),
-            b'f' => put(&mut out, &(number(given, argument())? as f32).to_le_bytes(), format.little),
-            b'd' => put(&mut out, &number(given, argument())?.to_le_bytes(), format.little),
-            b'c' | b's' => {
-                let at = argument();
-                let text = if at > given.len() { missing(given, at, "string")? } else { given.string(at)? };
-                let text = text.as_bytes();
-                let wanted = if size == 0 { text.len() as u64 } else { size };
-                if wanted > text.len() as u64 {
-                    return bad_argument(at + 1, "string too short");
+/// # Safety
+/// For Lua alone to call.
+unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the arguments stay on the stack, and nothing is read beyond the nil behind them.
+    unsafe {
+        let mut format = Format::new(state);
+        // An argument that is missing is called "nil", as in the original.
+        ffi::lua_pushnil(state);
+        let mut out = Text::begin(state);
+        let mut last = 1;
+        let mut argument = || {
+            last += 1;
+            last
+        };
+        while let Some((letter, size)) = format.next() {
+            let (padding, little) = (format.padding(out.len as u64, letter, size), format.little);
+            put(&mut out, 0, padding, little);
+            match letter {
+                b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
+                    put(&mut out, to_unsigned(number(state, argument())), size, little);
                 }
-                out.extend_from_slice(&text[..wanted as usize]);
-                if letter == b's' {
-                    out.push(0);
+                b'x' => out.push(&[0]),
+                b'f' => put(&mut out, (number(state, argument()) as f32).to_bits().into(), size, little),
+                b'd' => put(&mut out, number(state, argument()).to_bits(), size, little),
+                b'c' | b's' => {
+                    let at = argument();
+                    let text = string(state, at);
+                    let wanted = if size == 0 { text.len() } else { size as usize };
+                    if wanted > text.len() {
+                        return ffi::luaL_argerror(state, at + 1, c"string too short".as_ptr());
+                    }
+                    out.push(&text[..wanted]);
+                    if letter == b's' {
+                        out.push(&[0]);
+                    }
                 }
+                _ => format.control(letter),
             }
-            _ => format.control(letter)?,
+            if out.len > LONGEST {
+                return complain(state, b"the result is too long");
+            }
         }
-        if out.len() > LONGEST {
-            return fail("the result is too long");
-        }
+        out.end();
     }
-    single(Value::String(given.lua.create_string(out)?))
+    1
 }
 
 /// An integer of any size: of more than eight bytes the lowest eight count. The sign is where C's shift, which takes
 /// the lowest six bits of its count, finds it.
 fn get(bytes: &[u8], little: bool, signed: bool) -> f64 {
-    let join = |sum: u64, byte: &u8| (sum << 8) | u64::from(*byte);
-    let value = if little { bytes.iter().rev().fold(0, join) } else { bytes.iter().fold(0, join) };
+    let value = whole(bytes, little);
     if !signed {
         return value as f64;
     }
@@ -193,60 +216,56 @@ fn get(bytes: &[u8], little: bool, signed: bool) -> f64 {
     (if value & mask != 0 { value | mask } else { value }) as i64 as f64
 }
 
-fn unpack(given: &Given<'_>) -> Outcome {
-    let mut format = Format::new(given)?;
-    let data = given.string(2)?;
-    let data = data.as_bytes();
-    let len = data.len() as u64;
-    let mut at = given.integer_or(3, 1)? as u64;
-    if at == 0 {
-        return bad_argument(3, "offset must be 1 or greater");
-    }
-    at -= 1;
-    let mut values = MultiValue::new();
-    let mut objects = 0;
-    while let Some((letter, mut size)) = format.next()? {
-        at = at.wrapping_add(format.padding(at, letter, size));
-        let fits = |size: u64, at: u64| size <= len && at <= len - size;
-        if !fits(size, at) {
-            return bad_argument(2, "data string too short");
-        }
-        if values.len() + 5 > STACK || objects > MOST_OBJECTS {
-            return fail("stack overflow (too many results)");
-        }
-        let here = at as usize;
-        let field = &data[here..here + size as usize];
-        match letter {
-            b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
-                values.push_back(Value::Number(get(field, format.little, letter.is_ascii_lowercase())));
+/// # Safety
+/// For Lua alone to call.
+unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the arguments stay on the stack; room is made for each result and one value more.
+    unsafe {
+        let mut format = Format::new(state);
+        let data = string(state, 2);
+        ffi::lua_settop(state, ARGUMENTS);
+        let from = if ffi::lua_type(state, 3) == ffi::LUA_TNIL { 1 } else { truncate(number(state, 3)) as u64 };
+        let Some(mut at) = from.checked_sub(1) else {
+            return ffi::luaL_argerror(state, 3, c"offset must be 1 or greater".as_ptr());
+        };
+        let field = |at: u64, size: u64| data.get(usize::try_from(at).ok()?..)?.get(..usize::try_from(size).ok()?);
+        let too_short = || ffi::luaL_argerror(state, 2, c"data string too short".as_ptr());
+        while let Some((letter, mut size)) = format.next() {
+            at = at.wrapping_add(format.padding(at, letter, size));
+            let Some(bytes) = field(at, size) else { return too_short() };
+            if ffi::lua_checkstack(state, 2) == 0 {
+                return complain(state, b"stack overflow (too many results)");
             }
-            b'x' => {}
-            b'f' => values.push_back(Value::Number(f64::from(f32::from_bits(whole(field, format.little) as u32)))),
-            b'd' => values.push_back(Value::Number(f64::from_bits(whole(field, format.little)))),
-            b'c' => {
-                if size == 0 {
-                    size = to_unsigned(previous(given, &mut values)?);
-                    if !fits(size, at) {
-                        return bad_argument(2, "data string too short");
-                    }
+            match letter {
+                b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
+                    ffi::lua_pushnumber(state, get(bytes, format.little, letter.is_ascii_lowercase()));
                 }
-                values.push_back(Value::String(given.lua.create_string(&data[here..here + size as usize])?));
-                objects += 1;
+                b'x' => {}
+                b'f' => ffi::lua_pushnumber(state, f64::from(f32::from_bits(whole(bytes, format.little) as u32))),
+                b'd' => ffi::lua_pushnumber(state, f64::from_bits(whole(bytes, format.little))),
+                b'c' => {
+                    if size == 0 {
+                        size = to_unsigned(previous(state));
+                    }
+                    let Some(text) = field(at, size) else { return too_short() };
+                    format.steps.spend_or_raise(text.len());
+                    push_string(state, text);
+                }
+                b's' => {
+                    let rest = &data[at as usize..];
+                    let end = memchr::memchr(0, rest);
+                    format.steps.spend_or_raise(end.unwrap_or(rest.len()));
+                    let Some(end) = end else { return complain(state, b"unfinished string in data") };
+                    push_string(state, &rest[..end]);
+                    size = end as u64 + 1;
+                }
+                _ => format.control(letter),
             }
-            b's' => {
-                let Some(end) = data[here..].iter().position(|b| *b == 0) else {
-                    return fail("unfinished string in data");
-                };
-                values.push_back(Value::String(given.lua.create_string(&data[here..here + end])?));
-                size = end as u64 + 1;
-                objects += 1;
-            }
-            _ => format.control(letter)?,
+            at += size;
         }
-        at += size;
+        ffi::lua_pushnumber(state, at.wrapping_add(1) as i64 as f64);
+        ffi::lua_gettop(state) - ARGUMENTS
     }
-    values.push_back(Value::Number(at.wrapping_add(1) as i64 as f64));
-    Ok(values)
 }
 
 fn whole(bytes: &[u8], little: bool) -> u64 {
@@ -255,14 +274,19 @@ fn whole(bytes: &[u8], little: bool) -> u64 {
 }
 
 /// The value before `c0`, which says its length and is no result then.
-fn previous(given: &Given<'_>, values: &mut MultiValue) -> Result<f64, Fail> {
-    let number = match values.back() {
-        Some(Value::Number(n)) => Some(*n),
-        Some(value @ Value::String(_)) => given.lua.coerce_number(value.clone())?,
-        _ => None,
-    };
-    values.pop_back();
-    number.map_or_else(|| fail("format 'c0' needs a previous size"), Ok)
+///
+/// # Safety
+/// For `unpack`; errors jump over it.
+unsafe fn previous(state: *mut ffi::lua_State) -> f64 {
+    // SAFETY: only a result is taken from the stack.
+    unsafe {
+        if ffi::lua_gettop(state) == ARGUMENTS || ffi::lua_isnumber(state, -1) == 0 {
+            complain(state, b"format 'c0' needs a previous size");
+        }
+        let length = ffi::lua_tonumber(state, -1);
+        ffi::lua_settop(state, -2);
+        length
+    }
 }
 
 #[cfg(test)]
@@ -271,6 +295,7 @@ mod tests {
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();
+        crate::script::raw::begin(&lua, lua.load("").into_function().unwrap()).unwrap();
         lua.globals().set("struct", open(&lua).unwrap()).unwrap();
         let help = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                     return table.concat(r, ' ') end \
@@ -335,6 +360,7 @@ mod tests {
             ("struct.unpack('b','abc',1.9)", "97 2"),
             ("struct.unpack('fd>fd',struct.pack('fd>fd',1.5,0.1,1.5,0.1))", "1.5 0.1 1.5 0.1 25"),
             ("select('#', struct.unpack(('b'):rep(7900),('a'):rep(8000)))", "7901"),
+            ("select('#', struct.unpack(('c'):rep(7900),('a'):rep(8000)))", "7901"),
         ];
         for (code, expected) in cases {
             assert_eq!(eval(code), expected, "{code}");
@@ -345,6 +371,8 @@ mod tests {
     fn refusals() {
         let cases = [
             ("struct.pack('ii',1)", "bad argument #3 to 'pack' (number expected, got nil)"),
+            ("struct.pack('si',('a'):rep(600))", "bad argument #3 to 'pack' (number expected, got nil)"),
+            ("struct.unpack('c0','12',1,1)", "format 'c0' needs a previous size"),
             ("struct.pack('s')", "bad argument #2 to 'pack' (string expected, got nil)"),
             ("struct.pack('i','x')", "bad argument #2 to 'pack' (number expected, got string)"),
             ("struct.pack('c5','abc')", "bad argument #3 to 'pack' (string too short)"),

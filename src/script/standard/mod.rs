@@ -13,20 +13,16 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-use mlua::{Lua, Table, Value, ffi};
+use mlua::{Lua, Table, Value};
 
-use super::raw;
-
-type Row = (&'static str, ffi::lua_CFunction);
+use super::raw::{self, Row};
 
 /// Puts the functions into the libraries `string` and `table` of this state.
 pub fn open(lua: &Lua) -> mlua::Result<()> {
     for (library, rows) in [("string", strings::ROWS), ("table", tables::ROWS)] {
         let library: Table = lua.globals().raw_get(library)?;
-        for (name, function) in rows {
-            // SAFETY: these functions have no upvalue of their own.
-            library.raw_set(*name, unsafe { raw::closure(lua, *function, Value::Nil)? })?;
-        }
+        // SAFETY: these functions have no upvalue of their own.
+        unsafe { raw::fill(lua, &library, rows, &Value::Nil)? };
     }
     Ok(())
 }

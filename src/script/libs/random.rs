@@ -1,0 +1,77 @@
+//! `math.random` and `math.randomseed`.
+//!
+//! *Duty:* the generator of `lrand48`, so that a seed gives the numbers that it gives in 7.0.15.
+//! *Invariants:* those of `raw.rs`, as both are functions in C. A call that is refused uses up a number too.
+//! *Counterpart in C Redis:* `redis_math_random`, `redis_math_randomseed`, `rand.c`.
+
+#![allow(unsafe_code)]
+
+use std::os::raw::c_int;
+
+use mlua::{Lua, Table, Value, ffi};
+
+use crate::script::raw::{block, complain, fill, number};
+
+const MAX: u32 = i32::MAX as u32;
+
+/// 48 bits.
+#[derive(Clone, Copy)]
+struct Generator(u64);
+
+impl Generator {
+    fn new(seed: u32) -> Generator {
+        Generator(u64::from(seed) << 16 | 0x330e)
+    }
+
+    /// # Safety
+    /// For the functions of [`open`], while they run.
+    unsafe fn of(state: *mut ffi::lua_State) -> *mut Generator {
+        // SAFETY: `open` has put it there.
+        unsafe { ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
+    }
+
+    /// From 0 to 1.
+    fn next(&mut self) -> f64 {
+        self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
+        f64::from((self.0 >> 17) as u32 % MAX) / f64::from(MAX)
+    }
+}
+
+/// Puts the functions into the library `math` of this state.
+pub fn open(lua: &Lua, seed: u32) -> mlua::Result<()> {
+    let math: Table = lua.globals().raw_get("math")?;
+    let generator = Value::UserData(block(lua, Generator::new(seed))?);
+    // SAFETY: both expect a generator.
+    unsafe { fill(lua, &math, &[("random", random), ("randomseed", randomseed)], &generator) }
+}
+
+/// # Safety
+/// For Lua alone to call.
+unsafe extern "C-unwind" fn random(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: as the caller promises; all values here are numbers.
+    unsafe {
+        let share = (*Generator::of(state)).next();
+        let result = match ffi::lua_gettop(state) {
+            0 => share,
+            last @ (1 | 2) => {
+                let low = if last == 2 { number(state, 1).trunc() } else { 1.0 };
+                let high = number(state, last).trunc();
+                if low > high {
+                    return ffi::luaL_argerror(state, last, c"interval is empty".as_ptr());
+                }
+                (share * (high - low + 1.0)).floor() + low
+            }
+            _ => return complain(state, b"wrong number of arguments"),
+        };
+        ffi::lua_pushnumber(state, result);
+    }
+    1
+}
+
+/// # Safety
+/// For Lua alone to call.
+unsafe extern "C-unwind" fn randomseed(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: as the caller promises.
+    unsafe { *Generator::of(state) = Generator::new(number(state, 1) as i64 as u32) };
+    0
+}
