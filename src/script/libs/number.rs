@@ -220,6 +220,18 @@ mod tests {
         }
     }
 
+    /// Those that are whole take a way of their own, in `src/script/include/redstart_lua.h`.
+    #[test]
+    fn lua_joins_numbers_as_c_prints_them() {
+        let lua = mlua::Lua::new();
+        let both = lua.load("local n = ... return '' .. n, string.format('%.14g', n)").into_function().unwrap();
+        let near_powers = (0..21).flat_map(|power| [-1.0, -0.5, 0.0, 1.0].map(|step| 10f64.powi(power) + step));
+        for value in near_powers.chain([f64::NAN, f64::INFINITY, 1_234_567_890.0]).flat_map(|value| [value, -value]) {
+            let (joined, printed): (String, String) = both.call(value).unwrap();
+            assert_eq!(joined, printed);
+        }
+    }
+
     #[test]
     fn as_strtod_reads() {
         assert_eq!(leading_number(b"-0,").map(|n| n.0.to_bits()), Some((-0.0f64).to_bits()));
