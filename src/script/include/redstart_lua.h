@@ -1,11 +1,17 @@
 /* What Lua's own sources are compiled with: `.cargo/config.toml` names this file as their LUA_USER_H.
  *
- * Duty: whole numbers become text without sprintf, which is most of what `"key:" .. i` costs.
+ * Duty: whole numbers become text without sprintf, which is most of what `"key:" .. i` costs; the loop that runs
+ * instructions is aligned.
  * Invariant: only speed depends on this file, as not every build reads it.
  * Cargo does not see a change here: `cargo clean -p mlua-sys` after one, with `--release` too.
  */
 
 #include <stdio.h>
+
+/* Else the loop that runs instructions takes up to 30% longer, depending on where the linker puts it. */
+#if defined(lvm_c) && defined(__x86_64__) && defined(__GNUC__) && !defined(__clang__)
+#pragma GCC optimize("align-jumps=32", "align-loops=64")
+#endif
 
 static inline void redstart_number_to_text(char *text, double number) {
     double size = number < 0 ? -number : number;
