@@ -29,9 +29,6 @@ const BIG_REST: usize = 32 * 1024;
 /// memory of clients all that has come is read, so that it is counted before the next command of anybody runs.
 const BIG_READ: usize = 1 << 20;
 const BIG_READ_COUNTED: usize = 4 << 20;
-/// Commands with such bulks are read one behind the other until so many bytes have come, and are answered together: a
-/// turn and a write for each would be much of what they cost.
-const BIG_IN_A_ROW: u64 = 384 * 1024;
 /// Input from this size on grows in larger steps.
 const LARGE: usize = 1 << 20;
 /// A connection's own buffer up to this size is kept for the next large command, until the connection is looked after.
@@ -82,30 +79,19 @@ impl Server {
         }
     }
 
-    /// Reads and runs what is whole. A connection that may have more is put at the end of the queue.
+    /// Reads once and runs what is whole. A connection that may have more is put at the end of the queue.
     pub fn read_client(&mut self, slot: usize) {
-        let Some(before) = self.clients.get(slot).map(|client| client.received) else {
+        let Some(client) = self.clients.get(slot) else {
             return;
         };
-        while self.read_once(slot) {
-            if self.clients[slot].received - before >= BIG_IN_A_ROW {
-                return self.clients.read_again(slot);
-            }
-        }
-    }
-
-    /// `true`: a large bulk was read, and it is for the caller to come back for more.
-    fn read_once(&mut self, slot: usize) -> bool {
-        let client = &self.clients[slot];
         if client.flags.has(Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0)) {
-            return false;
+            return;
         }
         // What it sends comes after what it has asked for. And a master waits when too much lies here that cannot run yet.
         let is_full =
             client.flags.has(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
         if client.served || is_full && self.between_units().is_none() {
-            self.clients.read_again(slot);
-            return false;
+            return self.clients.read_again(slot);
         }
         if client.partial.is_some() && self.wants_big_read(slot) {
             return self.read_big(slot);
@@ -126,7 +112,6 @@ impl Server {
             got = Ok(Moved::WouldBlock);
         }
         let client = &mut self.clients[slot];
-        let mut goes_on = false;
         match got {
             Ok(Moved::Bytes(n)) => {
                 self.stats.net_input_bytes += n as u64;
@@ -136,7 +121,7 @@ impl Server {
                 // A short read may have opened a closed TCP window: the rest of a large bulk is there at once. But a
                 // mere promise of one reserves nothing.
                 if (more || n >= BIG_REST) && self.wants_big_read(slot) {
-                    goes_on = self.read_big(slot);
+                    self.read_big(slot);
                 } else if more {
                     self.clients.read_again(slot);
                 }
@@ -151,7 +136,6 @@ impl Server {
             None => self.exec.buffers.read = buffer,
             Some(fresh) => fresh.give_back(buffer),
         }
-        goes_on
     }
 
     /// What a master has said before its connection ended is run first: nobody else may have it. While a unit is open that
@@ -230,8 +214,8 @@ impl Server {
     }
 
     /// Reads of the rest of a large bulk what is there, or as much as a turn has time for, into the connection's own
-    /// buffer. That grows with what arrives: a promise alone reserves nothing. `true`: there may be more.
-    fn read_big(&mut self, slot: usize) -> bool {
+    /// buffer. That grows with what arrives: a promise alone reserves nothing.
+    fn read_big(&mut self, slot: usize) {
         self.let_value_begin(slot);
         let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_COUNTED };
         let mut ended = Ok(Moved::Bytes(0));
@@ -260,13 +244,14 @@ impl Server {
         if client.partial.as_ref().is_some_and(|partial| partial.wanted() <= client.input.len()) {
             self.process_input(slot);
         }
-        match &ended {
+        match ended {
             Ok(Moved::Closed) => self.heard_last(slot),
-            Err(error) => self.lost_connection(slot, error),
-            Ok(Moved::Bytes(_) | Moved::WouldBlock) => {}
+            Err(error) => self.lost_connection(slot, &error),
+            // What is left, and what is behind the command, comes the usual way.
+            Ok(Moved::Bytes(_)) => self.clients.read_again(slot),
+            Ok(Moved::WouldBlock) => {}
         }
         self.check_input_limit(slot);
-        matches!(ended, Ok(Moved::Bytes(_)))
     }
 
     /// A value that a key may keep gets the buffer for itself, or it would have to be moved to the beginning later.
