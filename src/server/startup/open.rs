@@ -45,10 +45,7 @@ pub fn build(
     alloc::claim_main_thread();
     // Random by the kernel's doing, as a client must not be able to guess it; no file is needed for that.
     let mut rng = Rng::new(RandomState::new().hash_one(std::process::id()));
-    let mut net = Reactor::new().map_err(|e| format!("Can't create the event loop: {}", reason(&e)))?;
-    if let Err(error) = net.add_timer() {
-        log::debug!("The event loop has no timer, and sets a limit to each wait: {}", reason(&error));
-    }
+    let mut net = reactor()?;
     if let Some(fd) = signals::wake_fd() {
         use std::os::fd::AsRawFd;
         net.add_fd(fd.as_raw_fd(), Route::Wake).map_err(|e| format!("Can't watch for signals: {}", reason(&e)))?;
@@ -106,6 +103,14 @@ pub fn build(
     });
     srv.apply_all_config();
     Ok(srv)
+}
+
+fn reactor() -> Result<Reactor, String> {
+    let mut net = Reactor::new().map_err(|e| format!("Can't create the event loop: {}", reason(&e)))?;
+    if let Err(error) = net.add_timer() {
+        log::debug!("The event loop has no timer, and sets a limit to each wait: {}", reason(&error));
+    }
+    Ok(net)
 }
 
 /// An empty one.
