@@ -81,9 +81,20 @@ pub struct Search<'a> {
     pattern: &'a [u8],
     /// Only a match that begins where the search does counts.
     pub anchored: bool,
-    /// The byte that each match begins with, if the pattern says so.
-    first: Option<u8>,
+    /// What each match begins with, if the pattern says so.
+    first: First,
 }
+
+#[derive(Clone, Copy)]
+enum First {
+    Unknown,
+    Byte(u8),
+    /// As `class_bit` gives it.
+    Class(u16, bool),
+}
+
+/// Bytes that are looked through for one of a class before the steps are counted.
+const LOOK_AHEAD: usize = 4096;
 
 /// What fits one byte.
 enum Item<'a> {
@@ -98,11 +109,13 @@ impl<'a> Search<'a> {
     pub fn new(text: &'a [u8], pattern: &'a [u8], may_be_anchored: bool) -> Search<'a> {
         let pattern = &pattern[..pattern.iter().position(|byte| *byte == 0).unwrap_or(pattern.len())];
         if may_be_anchored && let Some(rest) = pattern.strip_prefix(b"^") {
-            return Search { text, pattern: rest, anchored: true, first: None };
+            return Search { text, pattern: rest, anchored: true, first: First::Unknown };
         }
         let first = match pattern {
-            [b'$' | b'.' | b'(' | b')' | b'[' | b'%', ..] | [_, b'*' | b'?' | b'-', ..] | [] => None,
-            [byte, ..] => Some(*byte),
+            [b'%', _, b'*' | b'?' | b'-', ..] => First::Unknown,
+            [b'%', class, ..] => class_bit(*class).map_or(First::Unknown, |(bit, wanted)| First::Class(bit, wanted)),
+            [b'$' | b'.' | b'(' | b')' | b'[' | b'%', ..] | [_, b'*' | b'?' | b'-', ..] | [] => First::Unknown,
+            [byte, ..] => First::Byte(*byte),
         };
         Search { text, pattern, anchored: false, first }
     }
@@ -111,10 +124,19 @@ impl<'a> Search<'a> {
     pub fn next(&self, from: usize, found: &mut Found, pace: &mut impl Pace) -> Result<bool, Trouble> {
         let mut start = from;
         while start <= self.text.len() {
-            if let Some(first) = self.first {
-                let Some(ahead) = memchr::memchr(first, &self.text[start..]) else { break };
-                spent(ahead / BYTES_IN_A_STEP, pace)?;
-                start += ahead;
+            match self.first {
+                First::Unknown => {}
+                First::Byte(first) => {
+                    let Some(ahead) = memchr::memchr(first, &self.text[start..]) else { break };
+                    spent(ahead / BYTES_IN_A_STEP, pace)?;
+                    start += ahead;
+                }
+                First::Class(bit, wanted) => {
+                    let next = self.text[start..].iter().take(LOOK_AHEAD);
+                    let ahead = next.take_while(|byte| (CLASSES[usize::from(**byte)] & bit != 0) != wanted).count();
+                    spent(ahead, pace)?;
+                    start += ahead;
+                }
             }
             if let Some(end) = (Attempt { search: self, found, many: Vec::new(), count: 0 }).run(start, pace)? {
                 (found.start, found.end) = (start, end);
