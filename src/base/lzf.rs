@@ -26,8 +26,8 @@ const MAX_EXPANSION: usize = MAX_MATCH / 3;
 /// Below this gain an RDB file stores the bytes as they are.
 const MIN_GAIN: usize = 4;
 
-/// After this many bytes without a repeat the search begins to skip.
-const PATIENCE: usize = 64;
+/// After each so many tries without a repeat the search skips one byte more.
+const PATIENCE: usize = 32;
 
 /// Why a stream was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,28 +77,14 @@ pub fn compress_within(input: &[u8], max_len: usize, out: &mut Vec<u8>) -> bool 
 }
 
 /// Finds repeats from left to right, greedily, and says where the result ends, or that there was no room. Each slot of
-/// the table holds the place where a group of three bytes was seen last, cut to 16 bits: that is enough to name a place
+/// the table holds the place where a group of four bytes was seen last, cut to 16 bits: that is enough to name a place
 /// within reach, and a slot that is stale, was never filled or belongs to another group is found out when the bytes are
 /// compared. That is done with eight at once, so no repeat begins in the last seven.
 fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
     let input = stream.input;
     let mut last_seen = [0u16; SLOTS];
-    let (mut at, mut misses, mut period) = (0, 0, 0);
-    while let Some(here) = word_at(input, at) {
-        let seen = &mut last_seen[slot::<SLOTS>(here)];
-        let distance = usize::from((at as u16).wrapping_sub(*seen));
-        *seen = at as u16;
-        let difference = word_at(input, at - distance).map_or(GROUP, |there| here ^ there);
-        if difference & GROUP != 0 || !(1..=MAX_DISTANCE).contains(&distance) {
-            if misses >= PATIENCE {
-                at += misses / PATIENCE;
-                if !stream.may_still_fit(at) {
-                    return None;
-                }
-            }
-            (at, misses) = (at + 1, misses + 1);
-            continue;
-        }
+    let (mut at, mut period) = (0, 0);
+    while let Some((distance, difference)) = next_repeat(input, &mut at, &mut last_seen) {
         let len = match difference {
             0 => 8 + more_equal(input, at - distance + 8, at + 8),
             _ => first_byte_set(difference),
@@ -111,13 +97,36 @@ fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
             at = records(stream, distance, at)?;
         }
         period = distance;
-        misses = 0;
         if let Some(before) = word_at(input, at - 1) {
             last_seen[slot::<SLOTS>(before)] = (at - 1) as u16;
         }
     }
+    if !stream.may_still_fit(input.len()) {
+        return None;
+    }
     stream.literals(input.len())?;
     Some(stream.len)
+}
+
+/// Moves `at` to the next group that was seen within reach. Returns how far back, and where the eight bytes differ.
+#[inline(always)]
+fn next_repeat<const SLOTS: usize>(input: &[u8], at: &mut usize, last_seen: &mut [u16; SLOTS]) -> Option<(usize, u64)> {
+    let last = input.len().checked_sub(8)?;
+    let word = |at: usize| u64::from_le_bytes(*input[at..at + 8].first_chunk().expect("so many were taken"));
+    let mut pace = PATIENCE;
+    while *at <= last {
+        let here = word(*at);
+        let seen = std::mem::replace(&mut last_seen[slot::<SLOTS>(here)], *at as u16);
+        let distance = usize::from((*at as u16).wrapping_sub(seen));
+        // No distance is larger than `at`: `min` only spares the check of bounds.
+        let difference = here ^ word((*at - distance).min(last));
+        if difference & GROUP == 0 && (1..=MAX_DISTANCE).contains(&distance) {
+            return Some((distance, difference));
+        }
+        *at += pace / PATIENCE;
+        pace += 1;
+    }
+    None
 }
 
 /// Goes on with copies from one distance, without a search, while no more than four bytes differ between them: records
@@ -161,8 +170,9 @@ fn records(stream: &mut Stream, distance: usize, mut at: usize) -> Option<usize>
 /// A shorter copy is not taken without a search, which may find a longer one.
 const WORTH_TAKING: usize = 5;
 
-/// The three bytes that must be equal for a repeat, within a word of [`word_at`].
-const GROUP: u64 = 0xff_ffff;
+/// The four bytes that must be equal for a repeat, within a word of [`word_at`]. A copy of three between literals would
+/// save nothing.
+const GROUP: u64 = 0xffff_ffff;
 
 #[inline(always)]
 fn word_at(input: &[u8], at: usize) -> Option<u64> {
@@ -171,8 +181,7 @@ fn word_at(input: &[u8], at: usize) -> Option<u64> {
 
 #[inline(always)]
 fn slot<const SLOTS: usize>(word: u64) -> usize {
-    // Only the three bytes are left in what is multiplied.
-    (((word as u32) << 8).wrapping_mul(0x9e37_79b1) >> (u32::BITS - SLOTS.ilog2())) as usize
+    ((word as u32).wrapping_mul(0x9e37_79b1) >> (u32::BITS - SLOTS.ilog2())) as usize
 }
 
 #[inline(always)]
