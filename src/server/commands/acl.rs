@@ -5,9 +5,6 @@
 
 mod log;
 
-use std::fs::File;
-use std::io::Read;
-
 use super::{ServerCommand, ServerHandler};
 use crate::acl::selector::Selector;
 use crate::acl::user::merge_selectors;
@@ -19,6 +16,7 @@ use crate::command::help::{self, unknown_or_misused};
 use crate::command::spec::*;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
+use crate::sys::random;
 
 pub const COMMANDS: &[ServerCommand] =
     &[ACL, CAT, DELUSER, DRYRUN, GENPASS, GETUSER, HELP, LIST, LOAD, log::LOG, SAVE, SETUSER, USERS, WHOAMI];
@@ -168,11 +166,11 @@ fn genpass(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
         ));
     }
-    let mut digits = vec![0; (bits as usize).div_ceil(4)];
-    File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut digits))
+    let mut bytes = vec![0; (bits as usize).div_ceil(8)];
+    random::fill(&mut bytes)
         .map_err(|error| CmdError::text(format!("ERR The kernel gives no random bytes: {}", reason(&error))))?;
-    digits.iter_mut().for_each(|digit| *digit = b"0123456789abcdef"[usize::from(*digit % 16)]);
+    let digit = |at: usize| b"0123456789abcdef"[usize::from(bytes[at / 2] >> (at % 2 * 4) & 15)];
+    let digits: Vec<u8> = (0..(bits as usize).div_ceil(4)).map(digit).collect();
     call.reply.bulk(&digits);
     Ok(())
 }

@@ -4,8 +4,8 @@
 //! (`http`), connections (`web`). *Invariants:* who can connect from another machine needs a token. One that was made up
 //! is shown once, on standard error; one from a file never.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -16,6 +16,7 @@ use super::web::{Update, Web};
 use super::{Stop, forms, prometheus};
 use crate::base::errors::reason;
 use crate::sys::clock::wall_us;
+use crate::sys::random;
 
 const TOKEN_MIN: usize = 16;
 
@@ -63,7 +64,7 @@ fn from_file(path: &Path) -> Result<String, String> {
 /// 128 random bits.
 fn made_up() -> io::Result<String> {
     let mut bytes = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    random::fill(&mut bytes)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 

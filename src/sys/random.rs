@@ -1,0 +1,31 @@
+//! Random bytes for secrets, from the kernel.
+//!
+//! *Duty:* [`fill`]. *Does not know:* what they are for. *Counterpart in C Redis:* `getRandomBytes`.
+
+#![allow(unsafe_code)]
+
+use std::fs::File;
+use std::io::{self, Read};
+
+pub fn fill(bytes: &mut [u8]) -> io::Result<()> {
+    // SAFETY: the kernel writes to `bytes` alone, and not beyond their length.
+    let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), libc::GRND_NONBLOCK) };
+    if usize::try_from(got) == Ok(bytes.len()) {
+        return Ok(());
+    }
+    // A filter may forbid the call, a signal cut it short, and a machine that has just started have too little for it.
+    File::open("/dev/urandom")?.read_exact(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_bytes_are_new_each_time() {
+        let (mut first, mut second) = ([0; 512], [0; 512]);
+        fill(&mut first).unwrap();
+        fill(&mut second).unwrap();
+        assert!(first.chunks(16).zip(second.chunks(16)).all(|(a, b)| a != b));
+    }
+}
