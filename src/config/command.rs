@@ -3,7 +3,8 @@
 //! *Duty:* which parameters patterns select; setting several parameters at once or none, with the refusals in
 //! 7.0.15's words and order of precedence.
 //! *Does not know:* what a change entails. The shell puts the new [`Config`] in force, and when that is refused keeps
-//! the old one and answers [`apply_failed`]. *Counterpart in C Redis:* `configGetCommand`, `configSetCommand`.
+//! the old one and answers [`apply_failed`]; where it cannot be refused, [`set_one`] does without a new one.
+//! *Counterpart in C Redis:* `configGetCommand`, `configSetCommand`.
 
 use super::directive::{Change, Directive, Flags};
 use super::fields::Config;
@@ -116,14 +117,28 @@ pub fn set_many<B: AsRef<[u8]>>(
                 continue;
             }
         };
-        let outcome = directive.set(next, &words_of(directive, value));
-        let refusal = |text: &str| set_failed(&name.as_ref().to_ascii_lowercase(), text.as_bytes());
-        match outcome.map_err(|error| refusal(&error.0))? {
+        match set_value(next, directive, name.as_ref(), value)? {
             Change::Changed => changed.push(directive),
             Change::Same => {}
         }
     }
     Ok((next, changed))
+}
+
+/// [`set_many`] for one directive, which needs no copy to go back to: a refused value leaves it as it is.
+pub fn set_one(
+    config: &mut Config,
+    directive: &Directive,
+    (name, value): (&[u8], &[u8]),
+    context: SetContext,
+) -> Result<Change, CmdText> {
+    settable(&[(name, value)], context)?;
+    if directive.is_at(config, value) { Ok(Change::Same) } else { set_value(config, directive, name, value) }
+}
+
+fn set_value(config: &mut Config, directive: &Directive, name: &[u8], value: &[u8]) -> Result<Change, CmdText> {
+    let outcome = directive.set(config, &words_of(directive, value));
+    outcome.map_err(|error| set_failed(&name.to_ascii_lowercase(), error.0.as_bytes()))
 }
 
 /// The parameters that `pairs` name, when each of them may be set now. The first refusal counts.

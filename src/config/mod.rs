@@ -28,7 +28,7 @@ mod shipped;
 pub mod table;
 pub mod values;
 
-pub use command::{CmdText, SetContext, get_many, set_many};
+pub use command::{CmdText, SetContext, get_many, set_many, set_one};
 pub use directive::{Change, ConfigError, Directive, Flags};
 pub use fields::Config;
 pub use finding::{Finding, Severity};

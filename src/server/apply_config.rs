@@ -178,6 +178,11 @@ const EFFECTS: &[Rule<Effect>] = &[
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),
 ];
 
+/// Whether a value that is good in itself may still be refused, for what it entails.
+pub fn needs_attempt(directive: &'static Directive) -> bool {
+    LOCKED.cause(&[directive]).is_some() || ATTEMPTS.iter().any(|rule| rule.cause(&[directive]).is_some())
+}
+
 /// A smaller backlog is none.
 const BACKLOG_MIN: u64 = 16 * 1024;
 
@@ -208,8 +213,13 @@ impl Server {
             return Err(refused);
         }
         steps.into_iter().for_each(|step| (step.take)(self));
-        EFFECTS.iter().filter(|rule| rule.cause(changed).is_some()).for_each(|rule| (rule.run)(self));
+        self.follow_config(changed);
         Ok(())
+    }
+
+    /// Brings the server in line with directives that have changed for good.
+    pub fn follow_config(&mut self, changed: &[&'static Directive]) {
+        EFFECTS.iter().filter(|rule| rule.cause(changed).is_some()).for_each(|rule| (rule.run)(self));
     }
 
     /// The locks of the files that are to be written, and the append only file if it is to begin. `before` is what the

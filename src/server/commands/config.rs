@@ -12,9 +12,10 @@ use super::{ServerCommand, ServerHandler};
 use crate::base::errors::reason;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::config::{SetContext, command, get_many, later, rewrite, set_many};
+use crate::config::{Change, CmdText, SetContext, command, get_many, later, lookup, rewrite, set_many, set_one};
 use crate::net::stream::is_loopback;
 use crate::server::Server;
+use crate::server::apply_config::needs_attempt;
 use crate::server::client::Flags as ClientFlags;
 use crate::server::gates::Alarm;
 use crate::sys::files::rewrite_file;
@@ -91,13 +92,19 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         loading: srv.exec.has_alarm(Alarm::LOADING) || srv.exec.has_alarm(Alarm::ASYNC_LOADING),
         protected: srv.config.enable_protected_configs.allows(|| srv.is_local(call.caller.client.slot as usize)),
     };
-    let (wished, changed) = set_many(&srv.config, &pairs, context).map_err(|text| CmdError::text(text.0))?;
     srv.publish_events(call.fx);
-    if let Some(wished) = wished {
+    let refusal = |text: CmdText| CmdError::text(text.0);
+    if let [pair] = pairs[..]
+        && let Some(directive) = lookup(pair.0).filter(|directive| !needs_attempt(directive))
+    {
+        if set_one(&mut srv.config, directive, pair, context).map_err(refusal)? == Change::Changed {
+            srv.follow_config(&[directive]);
+        }
+    } else if let (Some(wished), changed) = set_many(&srv.config, &pairs, context).map_err(refusal)? {
         srv.change_config(wished, &changed).map_err(|refused| {
             let name = refused.directive.name;
             log::warn!("The new value of {name} can't be put into effect ({}). The old ones are.", refused.reason);
-            CmdError::text(command::apply_failed(refused.directive, &refused.reason).0)
+            refusal(command::apply_failed(refused.directive, &refused.reason))
         })?;
     }
     for (name, value) in pairs {
