@@ -169,12 +169,12 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         match i {
             _ if operation == Operation::One => once.add(source),
             0 if operation.sets_first_apart() => first = source.to_vec(),
+            0 if operation == Operation::Not => result = source.iter().map(|byte| !byte).collect(),
             0 => result = source.to_vec(),
             _ => folded.fold(&mut result, source),
         }
     }
     match operation {
-        Operation::Not => words::not(&mut result),
         Operation::One => result = once.into_bits(),
         _ if operation.sets_first_apart() => operation.combine_with_first(&mut result, &first),
         _ => {}
