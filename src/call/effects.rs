@@ -318,8 +318,8 @@ pub struct Lends {
     pub lent: bool,
 }
 
-/// Strings from this size on are worth it: each may be a system call of its own.
-const WORTH_LENDING: usize = 32 * 1024;
+/// Strings from this size on take longer to copy than to be found a second time.
+const WORTH_LENDING: usize = 8 * 1024;
 
 impl Lends {
     #[inline]

@@ -1,6 +1,6 @@
 //! What connections may do to each other, and what the server does to them: pauses, tracked keys, memory, limits.
 
-use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
+use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until, wire};
 
 fn id(client: &mut Client) -> String {
     let Reply::Int(id) = client.ask(&["CLIENT", "ID"]) else { panic!("an id") };
@@ -276,7 +276,7 @@ fn a_large_value_is_read_like_a_small_one() {
         };
         let small = answers(100);
         assert_eq!(small.matches(&value(100)).count(), 7, "{small}");
-        for size in [40_000, 900_000] {
+        for size in [9_000, 20_000, 40_000, 900_000] {
             let large = format!("${size}\r\n{}", value(size));
             let expected = small.replace(&format!("$100\r\n{}", value(100)), &large);
             assert!(answers(size) == expected, "of {size} bytes, {config:?}");
@@ -290,7 +290,7 @@ fn large_values_in_a_row_keep_their_order() {
     let server = Server::start();
     let _crowd = crowd(&server);
     let mut client = server.client();
-    let mut values = [33_000, 100_000, 40_000, 700_000, 5].map(|len| len.to_string().repeat(len)[..len].to_owned());
+    let mut values = [9_000, 100_000, 40_000, 700_000, 5].map(|len| len.to_string().repeat(len)[..len].to_owned());
     for (key, value) in values.iter().enumerate() {
         client.ask(&["SET", &key.to_string(), value]);
     }
@@ -306,6 +306,38 @@ fn large_values_in_a_row_keep_their_order() {
     }
     client.send_raw((requests + "QUIT\r\n").as_bytes());
     assert!(client.until_closed() == (expected + "+OK\r\n").as_bytes());
+}
+
+/// Large commands in a row are read in one turn, but not while replies wait.
+#[test]
+fn who_reads_what_he_writes_in_large_pieces_stays_within_his_limit() {
+    let server = Server::with_config("client-output-buffer-limit normal 256kb 0 0\n");
+    let _crowd = crowd(&server);
+    let (mut client, value) = (server.client(), "x".repeat(40_000));
+    let pair = [wire(&["SET", "k", &value]), wire(&["GET", "k"])].concat();
+    for _ in 0..30 {
+        client.send_raw(&pair.repeat(10));
+        (0..10).for_each(|_| assert!(client.reply() == status("OK") && client.reply() == bulk(&value)));
+    }
+}
+
+#[test]
+fn commands_of_all_sizes_in_a_row_arrive_whole_wherever_a_read_ends() {
+    let server = Server::start();
+    let mut new = server.client();
+    let _crowd = crowd(&server);
+    let values: Vec<_> = (0..150).map(|n| format!("{n},").repeat(n * n * 7919 % [30, 3000, 20_000][n % 3])).collect();
+    let requests: Vec<_> = values.iter().flat_map(|value| wire(&["APPEND", "k", value])).collect();
+    for client in [&mut new, &mut server.client()] {
+        for piece in [requests.len(), 50_001, 4_999] {
+            for part in requests.chunks(piece) {
+                client.send_raw(part);
+                client.until_read();
+            }
+            values.iter().for_each(|_| assert!(matches!(client.reply(), Reply::Int(_))));
+            assert!(client.ask(&["GETDEL", "k"]) == bulk(&values.concat()), "in pieces of {piece}");
+        }
+    }
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! how replies leave. *Counterpart in C Redis:* `readQueryFromClient`, `processInputBuffer`.
 //!
 //! Bytes are parsed where the kernel put them, in the buffer that all connections share. Only the rest of a command that
-//! is not whole yet moves to a buffer of the connection's own; a large bulk is read straight into that.
+//! is not whole yet moves to a buffer of the connection's own, and back in front of the next bytes if it is short; a large
+//! bulk is read straight into that.
 
 use super::buffers::READ_SIZE;
 use super::lend::Loans;
@@ -22,13 +23,18 @@ use crate::server::event_loop::Ready;
 use crate::server::look_ahead::{Ahead, LookAhead};
 
 /// Bytes read first from a connection that has its own buffer for large commands: they must be copied there.
-const HEAD_OF_BIG: usize = 16 * 1024;
+const HEAD_OF_BIG: usize = 2 * 1024;
 /// A bulk of which at least this much is missing is read straight into the connection's own buffer.
 const BIG_REST: usize = 32 * 1024;
 /// Bytes of such a bulk that one event reads: so many keep others waiting for half a millisecond. With a limit to the
 /// memory of clients all that has come is read, so that it is counted before the next command of anybody runs.
 const BIG_READ: usize = 1 << 20;
 const BIG_READ_COUNTED: usize = 4 << 20;
+/// Commands with such bulks are read one behind the other until so many bytes have come, and are answered together: a
+/// turn and a write for each would be much of what they cost.
+const BIG_IN_A_ROW: u64 = 384 * 1024;
+/// But no more replies than this wait for that: they would count against a limit that the client keeps.
+const OWED_IN_A_ROW: usize = 1024;
 /// Input from this size on grows in larger steps.
 const LARGE: usize = 1 << 20;
 /// A connection's own buffer up to this size is kept for the next large command, until the connection is looked after.
@@ -49,6 +55,16 @@ impl Client {
             let target = if wanted >= needed && is_near { wanted } else { target };
             self.input.reserve_exact(target - len);
         }
+    }
+
+    /// How many bytes that were left over go in front of those that are read next: all if they are few, else none. Who
+    /// sends a row of commands leaves half of one each time, and all that comes would be copied behind that.
+    #[inline]
+    fn short_rest(&self, room: usize) -> usize {
+        let is_short = (1..=room / 4).contains(&self.input.len())
+            && self.partial.as_ref().is_some_and(|partial| partial.wanted() < BIG_REST)
+            && !self.flags.has(Flags(Flags::STOPPED.0 | Flags::MASTER.0));
+        if is_short { self.input.len() } else { 0 }
     }
 
     /// Adds bytes that cannot be dealt with yet.
@@ -79,19 +95,31 @@ impl Server {
         }
     }
 
-    /// Reads once and runs what is whole. A connection that may have more is put at the end of the queue.
+    /// Reads and runs what is whole. A connection that may have more is put at the end of the queue.
     pub fn read_client(&mut self, slot: usize) {
-        let Some(client) = self.clients.get(slot) else {
+        let Some(before) = self.clients.get(slot).map(|client| client.received) else {
             return;
         };
+        while self.read_once(slot) {
+            let client = &self.clients[slot];
+            if client.received - before >= BIG_IN_A_ROW || client.output_len() > OWED_IN_A_ROW {
+                return self.clients.read_again(slot);
+            }
+        }
+    }
+
+    /// `true`: a large bulk was read, and it is for the caller to come back for more.
+    fn read_once(&mut self, slot: usize) -> bool {
+        let client = &self.clients[slot];
         if client.flags.has(Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0)) {
-            return;
+            return false;
         }
         // What it sends comes after what it has asked for. And a master waits when too much lies here that cannot run yet.
         let is_full =
             client.flags.has(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
         if client.served || is_full && self.between_units().is_none() {
-            return self.clients.read_again(slot);
+            self.clients.read_again(slot);
+            return false;
         }
         if client.partial.is_some() && self.wants_big_read(slot) {
             return self.read_big(slot);
@@ -105,23 +133,28 @@ impl Server {
         // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
         let sends_big_commands = client.input.capacity() >= KEPT_INPUT_MIN && client.input.is_empty();
         let room = if sends_big_commands { buffer.len().min(HEAD_OF_BIG) } else { buffer.len() };
-        let mut got = client.stream.read(&mut buffer[..room]);
+        let rest = client.short_rest(room);
+        let mut got = client.stream.read(&mut buffer[rest..room]);
         self.stats.reads_processed += 1;
         if is_stranger && !self.clients[slot].stream.is_shaking_hands() && !self.greet_over_tls(slot) {
             // What it said does not count.
             got = Ok(Moved::WouldBlock);
         }
         let client = &mut self.clients[slot];
+        let mut goes_on = false;
         match got {
             Ok(Moved::Bytes(n)) => {
                 self.stats.net_input_bytes += n as u64;
                 client.received += n as u64;
                 let more = client.stream.may_have_more();
-                self.consume(slot, &mut buffer[..n]);
+                if rest > 0 {
+                    buffer[..rest].copy_from_slice(&std::mem::take(&mut client.input));
+                }
+                self.consume(slot, &mut buffer[..rest + n]);
                 // A short read may have opened a closed TCP window: the rest of a large bulk is there at once. But a
                 // mere promise of one reserves nothing.
                 if (more || n >= BIG_REST) && self.wants_big_read(slot) {
-                    self.read_big(slot);
+                    goes_on = self.read_big(slot);
                 } else if more {
                     self.clients.read_again(slot);
                 }
@@ -136,6 +169,7 @@ impl Server {
             None => self.exec.buffers.read = buffer,
             Some(fresh) => fresh.give_back(buffer),
         }
+        goes_on
     }
 
     /// What a master has said before its connection ended is run first: nobody else may have it. While a unit is open that
@@ -214,8 +248,8 @@ impl Server {
     }
 
     /// Reads of the rest of a large bulk what is there, or as much as a turn has time for, into the connection's own
-    /// buffer. That grows with what arrives: a promise alone reserves nothing.
-    fn read_big(&mut self, slot: usize) {
+    /// buffer. That grows with what arrives: a promise alone reserves nothing. `true`: there may be more.
+    fn read_big(&mut self, slot: usize) -> bool {
         self.let_value_begin(slot);
         let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_COUNTED };
         let mut ended = Ok(Moved::Bytes(0));
@@ -244,14 +278,13 @@ impl Server {
         if client.partial.as_ref().is_some_and(|partial| partial.wanted() <= client.input.len()) {
             self.process_input(slot);
         }
-        match ended {
+        match &ended {
             Ok(Moved::Closed) => self.heard_last(slot),
-            Err(error) => self.lost_connection(slot, &error),
-            // What is left, and what is behind the command, comes the usual way.
-            Ok(Moved::Bytes(_)) => self.clients.read_again(slot),
-            Ok(Moved::WouldBlock) => {}
+            Err(error) => self.lost_connection(slot, error),
+            Ok(Moved::Bytes(_) | Moved::WouldBlock) => {}
         }
         self.check_input_limit(slot);
+        matches!(ended, Ok(Moved::Bytes(_)))
     }
 
     /// A value that a key may keep gets the buffer for itself, or it would have to be moved to the beginning later.
@@ -425,6 +458,7 @@ impl Server {
                 break;
             }
         }
+        debug_assert!(loans.are_settled(), "a GET that was expected to lend has not");
         self.clients[slot].requests += requests;
         // A command that runs by itself, as one that was parked does, has nobody who would send what it lends.
         fx.lends = Lends::default();

@@ -17,6 +17,9 @@ use crate::net::stream::Moved;
 use crate::resp::{Batch, ReplyBuf};
 use crate::server::Server;
 
+/// Fewer bytes are copied if more replies follow, which would need a write of their own.
+const WORTH_A_WRITE: usize = 32 * 1024;
+
 /// The last commands of a batch, whose strings have not been written yet.
 pub(super) struct Loans<'a> {
     buf: &'a [u8],
@@ -28,6 +31,10 @@ pub(super) struct Loans<'a> {
 impl<'a> Loans<'a> {
     pub(super) fn new(buf: &'a [u8], batch: &'a Batch) -> Loans<'a> {
         Loans { buf, batch, commands: 0, bytes: 0 }
+    }
+
+    pub(super) fn are_settled(&self) -> bool {
+        self.commands == 0
     }
 
     fn args(&self, i: usize) -> Args<'a> {
@@ -88,15 +95,16 @@ impl Server {
         {
             return may;
         }
-        self.write_lent(slot, loans, i, reply);
+        let pays = loans.bytes >= WORTH_A_WRITE || i + 1 == loans.batch.len();
+        self.write_lent(slot, loans, i, pays, reply);
         (loans.commands, loans.bytes) = (0, 0);
-        if reply.is_empty() { self.may_lend(slot, reply) } else { Lends::default() }
+        if reply.is_empty() || !pays { self.may_lend(slot, reply) } else { Lends::default() }
     }
 
-    /// Replies with the strings that were lent, up to the command number `last`.
-    fn write_lent(&mut self, slot: usize, loans: &Loans<'_>, last: usize, reply: &mut ReplyBuf) {
+    /// Replies with the strings that were lent, up to the command number `last`. `pays`: they are worth a write.
+    fn write_lent(&mut self, slot: usize, loans: &Loans<'_>, last: usize, pays: bool, reply: &mut ReplyBuf) {
         // A command of the same batch may have changed something.
-        let may_leave = self.may_tell_now();
+        let may_leave = pays && self.may_tell_now();
         let client = &mut self.clients[slot];
         let entries = &self.ks.db(client.db).entries;
         let values = (last + 1 - loans.commands..=last).map(|i| loans.lent(entries, i));
