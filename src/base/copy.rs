@@ -1,11 +1,14 @@
-//! Appending texts of kilobytes without meeting a weakness of some processors.
+//! Copying short texts without a call, and texts of kilobytes without meeting a weakness of some processors.
 //!
-//! *Duty:* [`append`] is `extend_from_slice` for whoever writes a short head and then a text that may be large. *Does
+//! *Duty:* [`append`] is `extend_from_slice` for whoever writes a short head and then a text that may be large,
+//! [`append_short`] for a text of a few bytes. *Does
 //! not know:* what is copied.
 //!
 //! The C library copies from some 2 KiB on with `rep movsb`. On AMD's Zen 3 and its successors that takes about twenty
 //! times as long when the target begins up to 31 bytes further into its page than the source. That is how a large value
 //! lies behind `$100000\r\n` in a new buffer: both begin with a page. Copied in short pieces it is as fast as any other.
+
+#![allow(unsafe_code)]
 
 /// Texts up to this length are copied without `rep movsb`, whatever the registers the C library uses.
 const PIECE: usize = 1024;
@@ -19,6 +22,55 @@ pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
         out.extend_from_slice(bytes);
     } else {
         append_large(out, bytes);
+    }
+}
+
+/// Copies without a call what has up to 32 bytes: as its beginning and its end, which overlap.
+///
+/// # Safety
+/// `to` has room for `bytes`, and they lie elsewhere.
+#[inline(always)]
+pub unsafe fn short(bytes: &[u8], to: *mut u8) {
+    let (from, len) = (bytes.as_ptr(), bytes.len());
+    // SAFETY: each piece is one of `bytes`, and goes to its place in the room that the caller has promised.
+    unsafe {
+        match len {
+            8..=16 => ends::<8>(from, to, len),
+            17..=32 => ends::<16>(from, to, len),
+            4..8 => ends::<4>(from, to, len),
+            1..4 => {
+                ends::<1>(from, to, len);
+                to.add(len / 2).write(bytes[len / 2]);
+            }
+            _ => to.copy_from_nonoverlapping(from, len),
+        }
+    }
+}
+
+/// Copies the first and the last `N` of `len` bytes.
+///
+/// # Safety
+/// As for [`short`]; they are `N` at least.
+#[inline(always)]
+unsafe fn ends<const N: usize>(from: *const u8, to: *mut u8, len: usize) {
+    // SAFETY: handed on to the caller.
+    unsafe {
+        to.copy_from_nonoverlapping(from, N);
+        to.add(len - N).copy_from_nonoverlapping(from.add(len - N), N);
+    }
+}
+
+/// Appends a byte and a text that is likely to be [`short`].
+#[inline(always)]
+pub fn append_short(out: &mut Vec<u8>, head: u8, bytes: &[u8]) {
+    out.reserve(1 + bytes.len());
+    // SAFETY: there is room for both, and every byte up to the new length is written. `bytes` cannot lie in memory that is
+    // borrowed exclusively.
+    unsafe {
+        let end = out.as_mut_ptr().add(out.len());
+        end.write(head);
+        short(bytes, end.add(1));
+        out.set_len(out.len() + 1 + bytes.len());
     }
 }
 

@@ -45,6 +45,24 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
 
 /// Up to nineteen digits and maybe a point, as nearly all numbers are: the quotient of two integers of 64 bits.
 fn parse_plain(text: &[u8]) -> Option<f64> {
+    let (digits, decimals) = plain_digits(text)?;
+    let scale = POWERS_OF_TEN[decimals] as u64;
+    if digits >> f64::MANTISSA_DIGITS == 0 {
+        // Both are doubles exactly, so only the division rounds.
+        return Some(digits as f64 / scale as f64);
+    }
+    // A quotient of 63 or 64 bits that is odd if something is left over rounds as the true one does.
+    let shift = 63 + digits.leading_zeros() - scale.leading_zeros();
+    let dividend = u128::from(digits) << shift;
+    let quotient = dividend / u128::from(scale);
+    let left_over = quotient * u128::from(scale) != dividend;
+    let unit = f64::from_bits(u64::from(f64::MAX_EXP as u32 - 1 - shift) << FRACTION_BITS);
+    Some((quotient as u64 | u64::from(left_over)) as f64 * unit)
+}
+
+/// The digits of such a number without its point, and how many stand behind that.
+#[inline]
+pub fn plain_digits(text: &[u8]) -> Option<(u64, usize)> {
     let (mut digits, mut decimals) = (0u64, None);
     if text.len() > PLAIN_DIGITS + 1 {
         return None;
@@ -59,18 +77,7 @@ fn parse_plain(text: &[u8]) -> Option<f64> {
     if !(1..=PLAIN_DIGITS).contains(&(text.len() - usize::from(decimals.is_some()))) {
         return None;
     }
-    let scale = POWERS_OF_TEN[decimals.unwrap_or(0)] as u64;
-    if digits >> f64::MANTISSA_DIGITS == 0 {
-        // Both are doubles exactly, so only the division rounds.
-        return Some(digits as f64 / scale as f64);
-    }
-    // A quotient of 63 or 64 bits that is odd if something is left over rounds as the true one does.
-    let shift = 63 + digits.leading_zeros() - scale.leading_zeros();
-    let dividend = u128::from(digits) << shift;
-    let quotient = dividend / u128::from(scale);
-    let left_over = quotient * u128::from(scale) != dividend;
-    let unit = f64::from_bits(u64::from(f64::MAX_EXP as u32 - 1 - shift) << FRACTION_BITS);
-    Some((quotient as u64 | u64::from(left_over)) as f64 * unit)
+    Some((digits, decimals.unwrap_or(0)))
 }
 
 fn parse_any(text: &[u8]) -> Option<f64> {

@@ -4,6 +4,9 @@
 //! cannot aim keys at one bucket. *Why this function:* rapidhash takes some 2 ns for a 16-byte key, SipHash 10 ns.
 //! *Counterpart in C Redis:* `dictGenHashFunction`.
 
+use std::hash::Hasher;
+
+use rapidhash::fast::RapidHasher;
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_nano_inline};
 
 /// A secret seed; one per process, chosen at start.
@@ -19,6 +22,14 @@ impl HashSeed {
     pub fn hash(&self, bytes: &[u8]) -> u64 {
         // The variant for short texts: the general one takes a long way from 17 bytes on.
         rapidhash_v3_nano_inline::<true, false>(bytes, &self.0)
+    }
+
+    /// Half the steps, and less well mixed: for some hundred members that one command tells apart.
+    #[inline(always)]
+    pub fn quick_hash(&self, bytes: &[u8]) -> u64 {
+        let mut hasher = RapidHasher::new(self.0.seed);
+        hasher.write(bytes);
+        hasher.finish()
     }
 }
 

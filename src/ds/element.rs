@@ -21,7 +21,7 @@ mod walk;
 
 use std::num::NonZeroUsize;
 
-pub(super) use walk::{after, find};
+pub(super) use walk::{after, find, find_each};
 
 use crate::base::hash::HashSeed;
 use crate::base::{copy, num};
@@ -73,11 +73,11 @@ impl<'a> Elem<'a> {
     }
 
     /// The same for equal elements; not that of an integer's text.
-    #[inline]
+    #[inline(always)]
     pub fn hash(self, seed: &HashSeed) -> u64 {
         match self {
-            Elem::Int(value) => seed.hash(&value.to_le_bytes()),
-            Elem::Str(text) => seed.hash(text),
+            Elem::Int(value) => seed.quick_hash(&value.to_le_bytes()),
+            Elem::Str(text) => seed.quick_hash(text),
         }
     }
 
@@ -239,8 +239,7 @@ pub fn encoded_len(elem: Elem<'_>) -> usize {
 #[inline(always)]
 pub fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
     if let Some((head, text)) = short(elem) {
-        out.push(head);
-        return out.extend_from_slice(text);
+        return copy::append_short(out, head, text);
     }
     encode_long(out, elem);
 }
@@ -303,20 +302,50 @@ pub(super) fn skip(bytes: &[u8]) -> usize {
     match bytes[0] {
         head @ 0x80..=0xbf => usize::from(head) - 0x7f,
         0x00..=0x7f => 1,
-        head => skip_rare(head, bytes),
+        head => match INT_LENS[usize::from(head)] {
+            0 => skip_long(head, bytes),
+            len => usize::from(len),
+        },
     }
 }
 
-// Apart, or the compiler makes one long chain of all cases, which whoever looks for an element pays for each.
+/// By their head, the bytes of integers that have several. A table, or the compiler makes one long chain of all cases,
+/// which whoever looks for an element pays for each.
+static INT_LENS: [u8; 256] = {
+    let mut lens = [0; 256];
+    let mut head = 0xc0;
+    while head < 0xe0 {
+        lens[head] = 2;
+        head += 1;
+    }
+    (lens[0xf1], lens[0xf2], lens[0xf3], lens[0xf4]) = (3, 4, 5, 9);
+    lens
+};
+
 #[cold]
 #[inline(never)]
-fn skip_rare(head: u8, bytes: &[u8]) -> usize {
+fn skip_long(head: u8, bytes: &[u8]) -> usize {
     match head {
-        0xc0..=0xdf => 2,
-        0xe0..=0xef => 2 + (usize::from(head & 0x0f) << 8 | usize::from(bytes[1])),
         0xf0 => LONG_HEAD + u32::from_le_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize,
-        0xf1..=0xf3 => usize::from(head) - 0xee,
-        _ => 9,
+        _ => 2 + (usize::from(head & 0x0f) << 8 | usize::from(bytes[1])),
+    }
+}
+
+/// How many bytes the element takes that `bytes` begin with, if it is seen at a glance that it lies within them, one more
+/// byte behind it, and is coded as [`encode`] would code what [`Elem::parse`] makes of its text.
+#[inline(always)]
+pub(super) fn plain_len(bytes: &[u8; 32]) -> Option<usize> {
+    let word = i64::from_le_bytes(*bytes.first_chunk().expect("eight of them"));
+    // The integer of so many bits behind the head, if fewer would not do.
+    let needs = |bits: u32, fewer: u32| !matches!(word << (56 - bits) >> (64 - bits) >> (fewer - 1), 0 | -1);
+    match bytes[0] {
+        head @ 0x80..=0x9e => (!matches!(bytes[1], b'-'..=b'9')).then_some(usize::from(head) - 0x7f),
+        0x00..=0x7f => Some(1),
+        0xc1..=0xdf => Some(2),
+        0xf1 => needs(16, 13).then_some(3),
+        0xf2 => needs(24, 16).then_some(4),
+        0xf3 => needs(32, 24).then_some(5),
+        _ => None,
     }
 }
 
@@ -414,6 +443,13 @@ mod tests {
         for _ in 0..50_000 {
             let mut bytes = vec![0; rng.index(14)];
             rng.fill(&mut bytes);
+            let mut padded = [0; 32];
+            padded[..bytes.len()].copy_from_slice(&bytes);
+            if let Some(len) = plain_len(&padded) {
+                let mut again = Vec::new();
+                encode(&mut again, decode(&padded[..31]).unwrap().0.canonical());
+                assert_eq!(again, padded[..len]);
+            }
             if let Some((elem, len)) = decode(&bytes) {
                 assert!(len <= bytes.len());
                 assert_eq!(skip(&bytes), len);

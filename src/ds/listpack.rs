@@ -13,7 +13,7 @@
 //! ```
 
 use super::element::{self, Elem, Needle, Pos, make_room};
-use super::pack::{MANY, fill};
+use super::pack::{self, MANY, Pack, fill};
 use super::quicklist::PackRun;
 
 const HEADER: usize = 6;
@@ -319,30 +319,73 @@ impl Listpack {
     /// [`Listpack::check`], which shows `each` the elements on its way, up to where something is wrong.
     #[inline]
     pub fn check_each<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Result<(), &'static str> {
-        let [a, b, c, d, e, f, elements @ .., END] = bytes else {
-            return Err("a listpack has no header or no end");
-        };
-        if u32::from_le_bytes([*a, *b, *c, *d]) as usize != bytes.len() {
-            return Err("a listpack is longer or shorter than it says");
-        }
-        let (mut rest, mut count) = (elements, 0);
+        let (mut rest, stated) = checked_frame(bytes)?;
+        let mut count = 0;
         while !rest.is_empty() {
-            let (elem, len) = element::decode(rest).ok_or("a listpack element is damaged")?;
-            let width = back_width(len);
-            if !begins_with_back(&rest[len..], len) {
-                return Err("the length behind a listpack element is wrong");
-            }
+            let (elem, len) = checked_element(rest)?;
             each(elem);
-            rest = &rest[len + width..];
+            rest = &rest[len + back_width(len)..];
             count += 1;
         }
-        let stated = usize::from(u16::from_le_bytes([*e, *f]));
-        if stated == count || stated == MANY {
-            Ok(())
-        } else {
-            Err("the number of packed elements is not what is stated")
-        }
+        check_count(stated, count)
     }
+
+    /// [`Listpack::check`], which makes a pack of the elements on its way. `each` is shown the number of each and how it is
+    /// coded there: alike for those with the same text.
+    #[inline]
+    pub fn check_into_pack(bytes: &[u8], mut each: impl FnMut(usize, &[u8])) -> Result<Pack, &'static str> {
+        let (mut rest, stated) = checked_frame(bytes)?;
+        // No element grows: an integer takes fewer bytes than its text.
+        let mut packed = vec![0; pack::HEADER + rest.len()];
+        let (mut at, mut count) = (pack::HEADER, 0);
+        while !rest.is_empty() {
+            if let (Some(coded), Some(room)) = (rest.first_chunk::<SHORT_COPY>(), packed[at..].first_chunk_mut())
+                && let Some(len) = element::plain_len(coded)
+                && usize::from(coded[len]) == len
+            {
+                *room = *coded;
+                each(count, &coded[..len]);
+                (at, rest) = (at + len, &rest[len + 1..]);
+            } else {
+                let (elem, len) = checked_element(rest)?;
+                let elem = elem.canonical();
+                let room = &mut packed[at..][..element::encoded_len(elem)];
+                fill(room, elem);
+                each(count, room);
+                (at, rest) = (at + room.len(), &rest[len + back_width(len)..]);
+            }
+            count += 1;
+        }
+        check_count(stated, count)?;
+        packed.truncate(at);
+        Ok(Pack::counted(packed, count))
+    }
+}
+
+/// The elements of what may be a listpack, and how many it says they are.
+fn checked_frame(bytes: &[u8]) -> Result<(&[u8], usize), &'static str> {
+    let [a, b, c, d, e, f, elements @ .., END] = bytes else {
+        return Err("a listpack has no header or no end");
+    };
+    if u32::from_le_bytes([*a, *b, *c, *d]) as usize != bytes.len() {
+        return Err("a listpack is longer or shorter than it says");
+    }
+    Ok((elements, usize::from(u16::from_le_bytes([*e, *f]))))
+}
+
+/// The element that `bytes` begin with, and how many it takes without the length behind it.
+#[inline(always)]
+fn checked_element(bytes: &[u8]) -> Result<(Elem<'_>, usize), &'static str> {
+    let (elem, len) = element::decode(bytes).ok_or("a listpack element is damaged")?;
+    if begins_with_back(&bytes[len..], len) {
+        Ok((elem, len))
+    } else {
+        Err("the length behind a listpack element is wrong")
+    }
+}
+
+fn check_count(stated: usize, count: usize) -> Result<(), &'static str> {
+    if stated == count || stated == MANY { Ok(()) } else { Err("the number of packed elements is not what is stated") }
 }
 
 /// The bytes of a [`Listpack`], wherever they lie.

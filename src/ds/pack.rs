@@ -14,8 +14,11 @@
 use super::element::{self, Elem, Head, Pos, make_room};
 use crate::base::copy;
 
+/// From so many texts on [`PackRef::find_each`] is quicker than a search for each.
+pub const WORTH_FINDING_TOGETHER: usize = 6;
+
 pub(super) const MANY: usize = 0xffff;
-const HEADER: usize = 2;
+pub(super) const HEADER: usize = 2;
 const EMPTY: [u8; HEADER] = [0; HEADER];
 
 /// Elements in bytes of their own.
@@ -54,6 +57,18 @@ impl Pack {
         pack.bytes.extend_from_slice(run);
         pack.set_count(count);
         pack
+    }
+
+    /// Room for the count, and behind it so many elements as they are coded.
+    pub(super) fn counted(bytes: Vec<u8>, count: usize) -> Pack {
+        let mut pack = Pack { bytes };
+        pack.set_count(count);
+        pack
+    }
+
+    /// Gives back room that is not needed.
+    pub fn shrink_to_fit(&mut self) {
+        self.bytes.shrink_to_fit();
     }
 
     pub fn into_bytes(self) -> Vec<u8> {
@@ -294,6 +309,12 @@ impl<'a> PackRef<'a> {
         self.checked(element::after(self.bytes, HEADER, index))
     }
 
+    /// Where the element is that is so many behind the one at `at`.
+    #[inline(always)]
+    pub fn nth_from(self, at: Pos, elements: usize) -> Option<Pos> {
+        self.checked(element::after(self.bytes, at.offset(), elements))
+    }
+
     /// How many elements are in front of the one at `at`.
     pub fn number_of(self, at: Pos) -> usize {
         let (mut behind, mut number) = (HEADER, 0);
@@ -337,6 +358,11 @@ impl<'a> PackRef<'a> {
     #[inline]
     pub fn find_from(self, start: Pos, text: &[u8], step: usize) -> Option<Pos> {
         element::find(self.bytes, start.offset(), text, step).map(Pos::at)
+    }
+
+    /// [`PackRef::find_from`] for each of several texts, in fewer steps.
+    pub fn find_each(self, start: Pos, texts: &[&[u8]], step: usize) -> Vec<Option<Pos>> {
+        element::find_each(self.bytes, start.offset(), texts, step)
     }
 
     /// All elements that have this text.

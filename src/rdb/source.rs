@@ -273,8 +273,21 @@ impl<R: Read> Source<R> {
         Ok(count)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn text(&mut self) -> Result<Text<'_>> {
+        // Nearly all have one byte of length, and are in the buffer.
+        if let [len, rest @ ..] = &self.buf[self.pos..self.end]
+            && len & len::SPECIAL == 0
+            && usize::from(*len) <= rest.len()
+        {
+            let from = self.pos + 1;
+            self.pos = from + usize::from(*len);
+            return Ok(Text::Slice(&self.buf[from..self.pos]));
+        }
+        self.any_text()
+    }
+
+    fn any_text(&mut self) -> Result<Text<'_>> {
         let len = match self.length_or_special()? {
             LengthOrSpecial::Length(len) => len,
             LengthOrSpecial::Special(form) => return self.special_text(form),

@@ -50,32 +50,6 @@ static HEADS: [[u8; 8]; 100] = {
     heads
 };
 
-/// Copies without a call what has up to 32 bytes: as its beginning and its end, which overlap.
-///
-/// # Safety
-/// `to` has room for `bytes`, and they lie elsewhere.
-#[inline(always)]
-unsafe fn copy_short(bytes: &[u8], to: *mut u8) {
-    let len = bytes.len();
-    // SAFETY: the piece is one of `bytes`, and goes to its place in the room that the caller has promised.
-    let piece =
-        |at: usize, count: usize| unsafe { to.add(at).copy_from_nonoverlapping(bytes[at..][..count].as_ptr(), count) };
-    let ends = |count: usize| {
-        piece(0, count);
-        piece(len - count, count);
-    };
-    match len {
-        8..=16 => ends(8),
-        17..=32 => ends(16),
-        4..8 => ends(4),
-        1..4 => {
-            ends(1);
-            piece(len / 2, 1);
-        }
-        _ => piece(0, len),
-    }
-}
-
 /// Where a header of unknown count belongs.
 #[must_use]
 pub struct Deferred(usize);
@@ -218,7 +192,7 @@ impl ReplyBuf {
         unsafe {
             let at = self.bytes.as_mut_ptr().add(end);
             at.cast::<[u8; 8]>().write_unaligned(*head);
-            copy_short(bytes, at.add(head_len));
+            copy::short(bytes, at.add(head_len));
             at.add(head_len + len).cast::<[u8; 2]>().write_unaligned(*b"\r\n");
             self.bytes.set_len(end + head_len + len + 2);
         }

@@ -6,7 +6,7 @@
 //! *Invariants:* a field is there once; a packed hash is within the [`Limits`] that held when it was last changed.
 //! *Counterpart in C Redis:* the first half of `t_hash.c`; `hash-max-listpack-entries`, `hash-max-listpack-value`.
 
-use super::{Limits, Rest, Seen};
+use super::{Limits, Rest, Seen, seen};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
@@ -58,6 +58,18 @@ impl Default for Hash {
 }
 
 impl Hash {
+    /// The hash of these fields and values; `None` if a field comes twice, which is looked for unless `all_differ`. What was
+    /// packed stays so, however long its values: only their number is held against the limits.
+    pub fn from_pairs(mut pairs: Pack, all_differ: bool, limits: &Limits) -> Option<Hash> {
+        let fields = pairs.len() / 2;
+        if fields > limits.hash_max_listpack_entries || pairs.as_ref().byte_len() > PACK_MAX {
+            let mut hash = Hash::Packed(pairs);
+            return (hash.table(limits.seed).fields.len() == fields).then_some(hash);
+        }
+        pairs.shrink_to_fit();
+        (all_differ || seen::fields_differ(pairs.as_ref(), &limits.seed)).then_some(Hash::Packed(pairs))
+    }
+
     #[inline]
     pub fn as_ref(&self) -> HashRef<'_> {
         match self {
@@ -156,6 +168,27 @@ impl Hash {
                 self.table(seed).books(seed).set(field, at);
                 true
             }
+        }
+    }
+
+    /// Gives many fields one deadline, if that is quicker than one by one; `false`: it is not, and nothing was done.
+    /// `decide` is asked for each in turn, with the deadline that it has by then, or `None` if there is no such field.
+    pub fn set_deadlines_together<'f>(
+        &mut self,
+        fields: &[&'f [u8]],
+        at: Millis,
+        decide: impl FnMut(&'f [u8], Option<Option<Millis>>) -> bool,
+    ) -> bool {
+        match self {
+            Hash::Triples(triples)
+                if fields.len() >= pack::WORTH_FINDING_TOGETHER
+                    && triples.as_ref().bytes().len() <= PACK_MAX
+                    && triples.as_ref().deadline_bound().is_some_and(|bound| bound <= at) =>
+            {
+                triples.set_deadlines(fields, at, decide);
+                true
+            }
+            _ => false,
         }
     }
 

@@ -246,6 +246,23 @@ impl Set {
         }
     }
 
+    /// Takes members out. Returns how many were there.
+    pub fn remove_all<'a>(&mut self, members: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
+        if let Set::Packed(pack) = self
+            && members.len() >= pack::WORTH_FINDING_TOGETHER
+            && let Some(first) = pack.as_ref().first()
+        {
+            let found = pack.as_ref().find_each(first, &members.collect::<Vec<_>>(), 1);
+            let mut places: Vec<_> = found.into_iter().flatten().collect();
+            places.sort_unstable();
+            places.dedup();
+            // From the back, so that the other places stay what they are.
+            places.iter().rev().for_each(|at| pack.remove(*at, 1));
+            return places.len();
+        }
+        members.filter(|member| self.remove(member)).count()
+    }
+
     /// Takes a random member out, which `taken` sees.
     pub fn pop<R>(&mut self, rng: &mut Rng, taken: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         match self {

@@ -2,10 +2,11 @@
 //!
 //! *Duty:* one type over both forms, a [`Pack`] of members and scores in order while it is small, a [`Ranked`] beyond
 //! that; the rules of `zset-max-listpack-*`. *Does not know:* keys, bounds as commands write them.
-//! *Invariants:* in a pack each member is followed by its score, an integer, or the bytes of the double, highest first
-//! and without the zeros at their end; pairs are sorted by score, then by the member's bytes. Scores are no NaN.
+//! *Invariants:* in a pack each member is followed by its score, as `score.rs` codes it; pairs are sorted by score, then
+//! by the member's bytes. Scores are no NaN.
 //! *Counterpart in C Redis:* `zsetAdd`, `zsetDel`, `zsetRank` and their kin in `t_zset.c`.
 
+mod score;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +14,6 @@ use std::iter::Rev;
 use std::ops::Range;
 
 use super::{Limits, Rest, Seen};
-use crate::base::float::write_f64;
 use crate::base::rng::Rng;
 use crate::ds::element::{Elem, Pos, TextBuf};
 use crate::ds::pack::{self, Pack, PackRef};
@@ -21,8 +21,6 @@ use crate::ds::ranked::{self, Ranked};
 
 /// A pack stays below this size whatever the thresholds are.
 const PACK_BYTES_MAX: usize = 1 << 30;
-/// Whole scores up to this are kept as integers, which ZSCAN shows. -0 becomes 0 with it, as in the reference.
-const INT_MAX: f64 = (1u64 << 62) as f64;
 
 /// A sorted set.
 #[derive(Clone, Debug)]
@@ -212,24 +210,47 @@ impl Filling {
 
     /// Adds a member. `false`: it was there.
     pub fn add(&mut self, member: Elem<'_>, score: f64, limits: &Limits) -> bool {
+        match &mut self.zset {
+            Zset::Ranked(ranked) => ranked.insert(member.text(&mut TextBuf::default()), score).is_none(),
+            Zset::Packed(_) => self.add_coded(member, (score, score::element(score, &mut [0; 8])), limits),
+        }
+    }
+
+    /// The same for a score as a listpack has it. `None`: it is no number.
+    #[inline(always)]
+    pub fn add_printed(&mut self, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Option<bool> {
+        let mut room = [0; 8];
+        let score = match score {
+            Elem::Int(whole) => (whole as f64, score::element(whole as f64, &mut room)),
+            Elem::Str(text) => score::parse(text, &mut room)?,
+        };
+        Some(self.add_coded(member, score, limits))
+    }
+
+    #[inline(always)]
+    fn add_coded(&mut self, member: Elem<'_>, (score, coded): (f64, Elem<'_>), limits: &Limits) -> bool {
         let mut digits = TextBuf::default();
-        let text = member.text(&mut digits);
+        let (text, member) = (member.text(&mut digits), member.canonical());
         if let Zset::Packed(pack) = &mut self.zset
             && self.in_order
             && has_room(pack, text.len(), limits)
-            && self.last.is_none_or(|(at, last)| !is_behind((pack.as_ref().get(at), last), text, score))
-            && (self.seen.is_first(member.canonical(), &limits.seed) || pack.as_ref().find(text, 2).is_none())
+            && !matches!(self.last, Some((at, last))
+                if last >= score && is_behind((pack.as_ref().get(at), last), text, score))
+            && (self.seen.is_first(member, &limits.seed) || pack.as_ref().find(text, 2).is_none())
         {
             self.last = Some((pack.as_ref().end(), score));
-            pack.push_elem(member.canonical());
-            pack.push_elem(elem_of(score, &mut [0; 8]));
+            pack.push_elem(member);
+            pack.push_elem(coded);
             return true;
         }
         self.in_order = false;
         self.zset.insert(text, score, limits).is_none()
     }
 
-    pub fn finish(self) -> Zset {
+    pub fn finish(mut self) -> Zset {
+        if let Zset::Packed(pack) = &mut self.zset {
+            pack.shrink_to_fit();
+        }
         self.zset
     }
 }
@@ -239,15 +260,14 @@ pub fn with_printed_scores(pack: PackRef<'_>) -> Option<Pack> {
     if pack.pairs_while(|_, score| score.as_int().is_some()) == pack.len() / 2 {
         return None;
     }
-    let (mut printed, mut text) = (Pack::with_capacity(2 * pack.byte_len()), Vec::with_capacity(size_of::<TextBuf>()));
-    for (i, (_, elem)) in pack.iter().enumerate() {
-        if i % 2 == 0 || elem.as_int().is_some() {
-            printed.push_elem(elem);
-        } else {
-            text.clear();
-            write_f64(&mut text, score_of(elem));
-            printed.push_elem(Elem::Str(&text));
-        }
+    let (mut printed, mut text) = (Pack::with_capacity(2 * pack.byte_len()), Vec::new());
+    let mut elements = pack.iter();
+    while let (Some((_, member)), Some((_, score))) = (elements.next(), elements.next()) {
+        printed.push_elem(member);
+        printed.push_elem(match score {
+            Elem::Str(bytes) => Elem::Str(score::text(bytes, &mut text)),
+            whole => whole,
+        });
     }
     Some(printed)
 }
@@ -259,33 +279,14 @@ fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
 }
 
 /// The score of the member at `at`.
-fn score_behind(pack: PackRef<'_>, at: Pos) -> f64 {
-    score_of(pack.get(pack.next(at).expect("a member is followed by its score")))
-}
-
 #[inline(always)]
-fn score_of(elem: Elem<'_>) -> f64 {
-    match elem {
-        Elem::Int(score) => score as f64,
-        Elem::Str(bytes) => f64::from_bits(match bytes.first_chunk() {
-            Some(all) => u64::from_be_bytes(*all),
-            None => bytes.iter().rev().fold(0, |bits, byte| bits >> 8 | u64::from(*byte) << 56),
-        }),
-    }
-}
-
-fn elem_of(score: f64, bytes: &mut [u8; 8]) -> Elem<'_> {
-    let whole = score as i64;
-    if score.abs() <= INT_MAX && whole as f64 == score {
-        return Elem::Int(whole);
-    }
-    *bytes = score.to_be_bytes();
-    Elem::Str(&bytes[..8 - score.to_bits().trailing_zeros() as usize / 8])
+fn score_behind(pack: PackRef<'_>, at: Pos) -> f64 {
+    score::read(pack.get(pack.next(at).expect("a member is followed by its score")))
 }
 
 fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
-    let at = place_in_pack(pack.as_ref(), member, score);
-    pack.insert_pair(at, [Elem::parse(member), elem_of(score, &mut [0; 8])]);
+    let (_, at) = first_far(pack.as_ref(), |other| is_behind(other, member, score));
+    pack.insert_pair(at, [Elem::parse(member), score::element(score, &mut [0; 8])]);
 }
 
 /// Whether the other one stands behind a member of this score.
@@ -294,15 +295,23 @@ fn is_behind((other, other_score): (Elem<'_>, f64), member: &[u8], score: f64) -
     other_score > score || other_score == score && other.text(&mut TextBuf::default()) > member
 }
 
-/// Where a member of this score belongs.
-fn place_in_pack(pack: PackRef<'_>, member: &[u8], score: f64) -> Pos {
-    let mut elements = pack.iter();
-    while let (Some((at, other)), Some((_, other_score))) = (elements.next(), elements.next()) {
-        if is_behind((other, score_of(other_score)), member, score) {
-            return at;
+/// The rank and the place of the first member that `is_far` holds for, with its score; it holds for all behind that one.
+/// To read a score takes longer than to pass it, so most are passed.
+#[inline]
+fn first_far(pack: PackRef<'_>, is_far: impl Fn((Elem<'_>, f64)) -> bool) -> (usize, Pos) {
+    const LEAP: usize = 5;
+    let is_far = |at| is_far((pack.get(at), score_behind(pack, at)));
+    let Some(mut near) = pack.first().filter(|at| !is_far(*at)) else { return (0, pack.first().unwrap_or(pack.end())) };
+    let mut rank = 0;
+    while let Some(at) = pack.nth_from(near, 2 * LEAP).filter(|at| !is_far(*at)) {
+        (rank, near) = (rank + LEAP, at);
+    }
+    loop {
+        match pack.nth_from(near, 2) {
+            Some(at) if !is_far(at) => (rank, near) = (rank + 1, at),
+            far => return (rank + 1, far.unwrap_or(pack.end())),
         }
     }
-    pack.end()
 }
 
 impl<'a> ZsetRef<'a> {
@@ -350,7 +359,7 @@ impl<'a> ZsetRef<'a> {
             ZsetRef::Packed(pack) if inclusive && bound == f64::INFINITY => pack.len() / 2,
             ZsetRef::Packed(pack) => {
                 let bound = if inclusive { bound.next_up() } else { bound };
-                pack.pairs_while(|_, score| score_of(score) < bound)
+                first_far(pack, |(_, score)| score >= bound).0
             }
         }
     }
@@ -448,7 +457,7 @@ impl<'a> Iterator for Items<'a> {
             Items::Packed(elements, left) => {
                 *left -= 1;
                 let ((_, member), (_, score)) = (elements.next()?, elements.next()?);
-                return Some((member, score_of(score)));
+                return Some((member, score::read(score)));
             }
         };
         Some((Elem::Str(member), score))

@@ -17,7 +17,8 @@ pub const UNSAFE: &[&str] = &[
     "src/ds/ranked/records.rs",
     "src/keyspace/entries.rs",
     "src/keyspace/entry.rs",
-    // Short strings of replies are written in one go.
+    // Short strings are written in one go.
+    "src/base/copy.rs",
     "src/resp/reply.rs",
     // Vector instructions.
     "src/base/crc64/folded.rs",

@@ -14,7 +14,7 @@ use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
-use crate::resp::Argv;
+use crate::resp::{Argv, ReplyBuf};
 use crate::value::Hash;
 
 /// What is replied for each field.
@@ -111,18 +111,7 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     };
     drop_overdue(&mut hash, key, fields.clone(), call);
     let mut moved = Moved::new(at, seed, call);
-    for field in fields {
-        let result = if holds.is_some_and(|holds| !holds(hash.as_ref().deadline(field), at)) {
-            if hash.as_ref().contains(field) { CONDITION_FAILED } else { NO_FIELD }
-        } else if !moved.apply(&mut hash, field) {
-            NO_FIELD
-        } else if moved.is_past() {
-            WAS_PAST
-        } else {
-            SET
-        };
-        call.reply.int(result);
-    }
+    move_all(&mut hash, &fields.collect::<Vec<_>>(), holds, &mut moved, call.reply);
     let is_gone = hash.is_empty();
     drop(hash);
     moved.tell(key, call);
@@ -130,6 +119,43 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
         call.notify(key, event::DEL);
     }
     Ok(())
+}
+
+/// Gives the fields for which the condition holds their deadline, and answers for each.
+fn move_all<'a>(
+    hash: &mut Hash,
+    mut fields: &[&'a [u8]],
+    holds: Option<Condition>,
+    moved: &mut Moved<'a>,
+    reply: &mut ReplyBuf,
+) {
+    let at = moved.at;
+    while let [field, rest @ ..] = fields {
+        if !moved.is_past
+            && hash.set_deadlines_together(fields, at, |field, old| {
+                let result = match old {
+                    None => NO_FIELD,
+                    Some(old) if holds.is_some_and(|holds| !holds(old, at)) => CONDITION_FAILED,
+                    Some(_) => SET,
+                };
+                reply.int(result);
+                moved.fields.extend((result == SET).then_some(field));
+                result == SET
+            })
+        {
+            return;
+        }
+        reply.int(if holds.is_some_and(|holds| !holds(hash.as_ref().deadline(field), at)) {
+            if hash.as_ref().contains(field) { CONDITION_FAILED } else { NO_FIELD }
+        } else if !moved.apply(hash, field) {
+            NO_FIELD
+        } else if moved.is_past {
+            WAS_PAST
+        } else {
+            SET
+        });
+        fields = rest;
+    }
 }
 
 /// Fields that were given one and the same deadline.

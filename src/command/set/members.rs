@@ -59,7 +59,7 @@ fn srem(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut removed = 0;
     let mut empty = false;
     if let Some(mut set) = ks.write_typed::<Set>(key, call)? {
-        removed = call.args.from(2).filter(|member| set.remove(member)).count();
+        removed = set.remove_all(call.args.from(2));
         empty = set.is_empty();
     }
     if removed > 0 {

@@ -5,7 +5,7 @@
 //! stands around the run. *Invariant:* elements are coded as [`encode`](super::encode) does it, from what [`Elem::parse`]
 //! gave: one has a text if its bytes are those of the text's coding.
 
-use super::{Elem, head, skip};
+use super::{Elem, Pos, decode, head, skip};
 use crate::base::bytes::is_same;
 
 /// Fewer bytes or elements than this are passed step by step: nothing else pays.
@@ -32,6 +32,47 @@ pub fn find(run: &[u8], mut at: usize, text: &[u8], step: usize) -> Option<usize
         }
         at = step_by_step(run, at, step);
     }
+}
+
+/// [`find`] for each of several texts: one way through the run serves as many as a word has bits.
+pub fn find_each(run: &[u8], from: usize, texts: &[&[u8]], step: usize) -> Vec<Option<Pos>> {
+    const TOGETHER: usize = u32::BITS as usize;
+    let mut places = vec![None; texts.len()];
+    for (texts, places) in texts.chunks(TOGETHER).zip(places.chunks_mut(TOGETHER)) {
+        let (mut wanted, mut by_mark, mut missing) = ([Elem::Int(0); TOGETHER], [0u32; 256], 0);
+        for (i, text) in texts.iter().enumerate() {
+            wanted[i] = Elem::parse(text);
+            by_mark[usize::from(mark(wanted[i]))] |= 1 << i;
+            missing |= 1 << i;
+        }
+        let mut at = from;
+        while missing != 0
+            && let Some((elem, len)) = decode(&run[at..])
+        {
+            let mut alike = by_mark[usize::from(mark(elem))] & missing;
+            while alike != 0 {
+                let i = alike.trailing_zeros() as usize;
+                if wanted[i] == elem {
+                    places[i] = Some(Pos::at(at));
+                    missing &= !(1 << i);
+                }
+                alike &= alike - 1;
+            }
+            at = step_by_step(run, at + len, step - 1);
+        }
+    }
+    places
+}
+
+/// Tells most elements apart, by their length and their end.
+#[inline(always)]
+fn mark(elem: Elem<'_>) -> u8 {
+    let word = match elem {
+        Elem::Int(value) => value as u32,
+        Elem::Str(text @ [.., a, b]) => u32::from_le_bytes([*a, *b, text.len() as u8, text[0]]),
+        Elem::Str(text) => text.first().copied().map_or(0, u32::from),
+    };
+    (word.wrapping_mul(0x9e37_79b1) >> 24) as u8
 }
 
 /// The first and the last two bytes of the element that is looked for. Elements that begin alike mostly end otherwise, as
@@ -175,6 +216,11 @@ mod tests {
                 let expected = (from..texts.len()).step_by(step).find(|i| texts[*i] == wanted);
                 assert_eq!(find(&run, places[from], &wanted, step), expected.map(|i| places[i]));
             }
+            let several: Vec<_> = (0..rng.index(70)).map(|_| text(rng.below(6), &mut rng)).collect();
+            let several: Vec<&[u8]> = several.iter().map(Vec::as_slice).collect();
+            let (from, step) = (places[rng.index(places.len())], 1 + rng.index(3));
+            let singly: Vec<_> = several.iter().map(|text| find(&run, from, text, step).map(Pos::at)).collect();
+            assert_eq!(find_each(&run, from, &several, step), singly);
         }
     }
 }

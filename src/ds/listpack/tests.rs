@@ -217,3 +217,28 @@ fn a_pack_is_appended_as_its_elements_are() {
         assert_eq!(at_once, in_turn);
     }
 }
+
+/// Also with integers as texts and in more bytes than they need, as other writers may leave them, and with damage.
+#[test]
+fn a_pack_is_made_of_what_is_accepted_and_of_nothing_else() {
+    let mut rng = Rng::new(8);
+    for _ in 0..20_000 {
+        let mut listpack = Listpack::new();
+        for _ in 0..rng.below(12) {
+            let number = rng.next_u64() as i64 >> rng.below(64);
+            match rng.below(3) {
+                0 => listpack.push_elem(Elem::Int(number)),
+                1 => listpack.push_elem(Elem::Str(number.to_string().as_bytes())),
+                _ => listpack.push(&vec![b'a'; [0, 5, 29, 30, 31, 32, 130][rng.index(7)]]),
+            }
+        }
+        let mut bytes = listpack.into_bytes();
+        let at = rng.index(bytes.len());
+        bytes[at] = [bytes[at], 0, 0xff, rng.next_u64() as u8][rng.index(4)];
+        let (mut expected, mut shown) = (Pack::new(), Vec::new());
+        let checked = Listpack::check_each(&bytes, |elem| expected.push(&elem.to_vec()));
+        let made = Listpack::check_into_pack(&bytes, |_, coded| shown.extend_from_slice(coded));
+        assert!(checked.is_err() || shown == expected.as_ref().run());
+        assert_eq!(made, checked.map(|()| expected));
+    }
+}

@@ -14,7 +14,7 @@
 
 use std::io::Read;
 
-use super::{Form, element, expected, once, packed_groups, packed_pairs};
+use super::{Form, HALF_A_PAIR, TWICE, element, expected, listpack, once, packed_groups, packed_pairs};
 use crate::base::millis::Millis;
 use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
@@ -26,9 +26,12 @@ use crate::value::{Hash, Limits, Seen};
 const VALUE: &str = "Hash";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Hash> {
+    if code == kind::HASH_LISTPACK {
+        return of_listpack(source, limits);
+    }
     let mut hash = Hash::default();
     let mut seen = Seen::default();
-    let (form, limits) = match code {
+    let form = match code {
         kind::HASH => {
             let (count, mut field, mut digits) = (source.count()?, Vec::new(), [0; MAX_DECIMAL_LEN]);
             hash.expect(expected(count), limits);
@@ -40,12 +43,24 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
             }
             return Ok(hash);
         }
-        kind::HASH_ZIPMAP => (Form::Zipmap, limits),
-        kind::HASH_ZIPLIST => (Form::Ziplist(VALUE), limits),
-        _ => (Form::Listpack(VALUE), &packed_before(limits)),
+        kind::HASH_ZIPMAP => Form::Zipmap,
+        _ => Form::Ziplist(VALUE),
     };
     packed_pairs(source, form, |field, value| once(hash.fill(field, value, &mut seen, limits)))?;
     Ok(hash)
+}
+
+fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
+    let (form, mut seen, mut all_differ) = (Form::Listpack(VALUE), Seen::default(), true);
+    let pack = listpack(source, VALUE, |number, coded| {
+        if number % 2 == 0 {
+            all_differ &= seen.is_first_of(limits.seed.quick_hash(coded));
+        }
+    })?;
+    if !pack.len().is_multiple_of(2) {
+        return form.is_damaged(source, HALF_A_PAIR);
+    }
+    Hash::from_pairs(pack, all_differ, limits).map_or_else(|| form.has_bad_element(source, TWICE), Ok)
 }
 
 /// What was packed stays so, however long its values: only their number is held against the limits.

@@ -5,9 +5,7 @@
 
 use std::io::Read;
 
-use super::{Form, packed_text, texts};
-use crate::ds::element::encoded_len;
-use crate::ds::pack::Pack;
+use super::{Form, listpack, packed_text, texts};
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::{kind, node};
 use crate::rdb::source::{Result, Source};
@@ -15,8 +13,6 @@ use crate::value::list::End;
 use crate::value::{Limits, List};
 
 const VALUE: &str = "List";
-/// Elements reach the list so many bytes at a time. A longer one is not copied on its way.
-const GATHERED_BYTES: usize = 4000;
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<List> {
     let mut list = List::new();
@@ -28,17 +24,17 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
                 Ok(())
             })?;
         }
-        kind::LIST_ZIPLIST => packed_node(source, Form::Ziplist(VALUE), &mut list, limits)?,
+        kind::LIST_ZIPLIST => ziplist_node(source, &mut list, limits)?,
         kind::LIST_QUICKLIST => {
             for _ in 0..source.count()? {
-                packed_node(source, Form::Ziplist(VALUE), &mut list, limits)?;
+                ziplist_node(source, &mut list, limits)?;
             }
         }
         _ => {
             for _ in 0..source.count()? {
                 match source.length()? {
                     node::PLAIN => plain_node(source, &mut list, limits)?,
-                    node::PACKED => packed_node(source, Form::Listpack(VALUE), &mut list, limits)?,
+                    node::PACKED => list.append(listpack(source, VALUE, |_, _| ())?.as_ref(), limits),
                     other => return source.fail(Kind::BadNodeForm(other)),
                 }
             }
@@ -47,21 +43,11 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     Ok(list)
 }
 
-fn packed_node<R: Read>(source: &mut Source<R>, form: Form, list: &mut List, limits: &Limits) -> Result<()> {
-    let mut gathered = Pack::with_capacity(GATHERED_BYTES);
-    packed_text(source, form, |element| {
-        let element = element.canonical();
-        if gathered.as_ref().byte_len() + encoded_len(element) <= GATHERED_BYTES {
-            gathered.push_elem(element);
-        } else {
-            list.append(gathered.as_ref(), limits);
-            list.push_elem(End::Right, element, limits);
-            gathered.clear();
-        }
+fn ziplist_node<R: Read>(source: &mut Source<R>, list: &mut List, limits: &Limits) -> Result<()> {
+    packed_text(source, Form::Ziplist(VALUE), |element| {
+        list.push_elem(End::Right, element.canonical(), limits);
         Ok(())
-    })?;
-    list.append(gathered.as_ref(), limits);
-    Ok(())
+    })
 }
 
 fn plain_node<R: Read>(source: &mut Source<R>, list: &mut List, limits: &Limits) -> Result<()> {

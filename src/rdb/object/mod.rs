@@ -20,6 +20,8 @@ use super::packed;
 use super::source::{Result, Source};
 use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
+use crate::ds::listpack::Listpack;
+use crate::ds::pack::Pack;
 use crate::value::{Limits, Typed, Value};
 
 pub(super) enum Decoded {
@@ -83,11 +85,24 @@ impl Form {
             Form::Zipmap => ("Hash", "Zipmap"),
         }
     }
+
+    fn is_damaged<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
+        let (value, form) = self.names();
+        source.fail(Kind::BadForm { value, form, reason })
+    }
+
+    fn has_bad_element<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
+        let (value, form) = self.names();
+        source.fail(Kind::BadElements { value, form, reason })
+    }
 }
+
+const TWICE: &str = "dup elements";
+const HALF_A_PAIR: &str = "the last of its pairs has one element";
 
 /// Finds fault with an element that is there twice.
 fn once(is_new: bool) -> packed::Checked<()> {
-    if is_new { Ok(()) } else { Err("dup elements") }
+    if is_new { Ok(()) } else { Err(TWICE) }
 }
 
 /// Room is made for so many elements at most before they have come: some 80 kB of a table.
@@ -122,10 +137,15 @@ fn packed_groups<R: Read, const N: usize>(
         Form::Zipmap => packed::zipmap(bytes, note),
     };
     drop(text);
-    let (value, form) = form.names();
-    result.or_else(|reason| source.fail(Kind::BadForm { value, form, reason }))?;
-    fault.or_else(|reason| source.fail(Kind::BadElements { value, form, reason }))?;
+    result.or_else(|reason| form.is_damaged(source, reason))?;
+    fault.or_else(|reason| form.has_bad_element(source, reason))?;
     Ok(filled == 0)
+}
+
+/// Reads a listpack whose elements stay together; `each` as for [`Listpack::check_into_pack`].
+fn listpack<R: Read>(source: &mut Source<R>, value: &'static str, each: impl FnMut(usize, &[u8])) -> Result<Pack> {
+    let pack = Listpack::check_into_pack(source.text()?.bytes(&mut [0; MAX_DECIMAL_LEN]), each);
+    pack.or_else(|reason| Form::Listpack(value).is_damaged(source, reason))
 }
 
 /// [`packed_groups`] for single elements.
@@ -146,8 +166,7 @@ fn packed_pairs<R: Read>(
     if packed_groups(source, form, |[first, second]| each(first, second))? {
         return Ok(());
     }
-    let ((value, form), reason) = (form.names(), "the last of its pairs has one element");
-    source.fail(Kind::BadForm { value, form, reason })
+    form.is_damaged(source, HALF_A_PAIR)
 }
 
 /// Reads so many texts and hands each to `each`.

@@ -7,6 +7,7 @@ use std::io::Read;
 use super::{Form, element, expected, once, packed_pairs};
 use crate::base::float;
 use crate::ds::element::Elem;
+use crate::ds::pack::Pack;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::packed::Checked;
@@ -15,6 +16,8 @@ use crate::value::zset::Filling;
 use crate::value::{Limits, Zset};
 
 const VALUE: &str = "Zset";
+/// Most packs fit, and need not grow.
+const PACK_ROOM: usize = 3000;
 const NO_NUMBER: &str = "a score that is no number";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Zset> {
@@ -34,14 +37,8 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     let form = if code == kind::ZSET_ZIPLIST { Form::Ziplist(VALUE) } else { Form::Listpack(VALUE) };
     // What was packed stays so, however long its members: only their number is held against the limits.
     let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
-    let mut filling = Filling::new(Zset::new());
-    packed_pairs(source, form, |member, score| {
-        let score = match score {
-            Elem::Int(whole) => whole as f64,
-            Elem::Str(text) => float::parse_f64(text).ok_or(NO_NUMBER)?,
-        };
-        add(&mut filling, member, score, limits)
-    })?;
+    let mut filling = Filling::new(Zset::Packed(Pack::with_capacity(PACK_ROOM)));
+    packed_pairs(source, form, |member, score| once(filling.add_printed(member, score, limits).ok_or(NO_NUMBER)?))?;
     Ok(filling.finish())
 }
 

@@ -255,3 +255,25 @@ fn a_hash_that_is_about_to_be_large_is_so_from_the_start() {
     assert_eq!((hash.as_ref().encoding(), hash.as_ref().len()), ("hashtable", 1));
     assert!(!hash.set(b"field", b"other", &limits));
 }
+
+#[test]
+fn deadlines_given_together_are_those_given_one_by_one() {
+    let (limits, mut rng) = (limits(), Rng::new(6));
+    let (mut together, names) =
+        (Hash::default(), (0..120).map(|n| format!("{n}{}", ["", "f"][n % 2])).collect::<Vec<_>>());
+    names[..100].iter().for_each(|name| _ = together.set(name.as_bytes(), b"v", &limits));
+    together.set_deadline(b"0", Some(Millis(1000)), limits.seed);
+    let mut singly = together.clone();
+    for _ in 0..300 {
+        let fields: Vec<_> = (0..6 + rng.below(70)).map(|_| names[rng.index(names.len())].as_bytes()).collect();
+        let at = Millis(1000 + (rng.next_u64() >> (20 + rng.below(44))) as i64);
+        assert!(!together.set_deadlines_together(&fields, Millis(999), |_, _| unreachable!("it is before all")));
+        let mut asked = fields.iter();
+        assert!(together.set_deadlines_together(&fields, at, |field, old| {
+            assert_eq!(asked.next(), Some(&field));
+            assert_eq!(old, singly.as_ref().contains(field).then(|| singly.as_ref().deadline(field)));
+            rng.below(3) > 0 && singly.set_deadline(field, Some(at), limits.seed)
+        }));
+        assert_eq!((asked.next(), together.rest()), (None, singly.rest()));
+    }
+}

@@ -152,6 +152,32 @@ impl Triples {
         had || deadline.is_some()
     }
 
+    /// As [`Hash::set_deadlines_together`](super::Hash::set_deadlines_together). `at` is not before the bound.
+    pub(super) fn set_deadlines<'f>(
+        &mut self,
+        fields: &[&'f [u8]],
+        at: Millis,
+        mut decide: impl FnMut(&'f [u8], Option<Option<Millis>>) -> bool,
+    ) {
+        let (own, pack) = (self.as_ref(), self.0.as_ref());
+        let head = own.head();
+        // Places of deadlines, in order.
+        let mut chosen = Vec::with_capacity(fields.len());
+        for (field, found) in fields.iter().zip(pack.find_each(own.first_field(), fields, 3)) {
+            let Some(place) = found.map(|field| own.behind(field, 2)) else {
+                decide(field, None);
+                continue;
+            };
+            match chosen.binary_search(&place) {
+                Ok(_) => _ = decide(field, Some(Some(at))),
+                Err(i) if decide(field, Some(head.unpack(pack.get(place)))) => chosen.insert(i, place),
+                Err(_) => {}
+            }
+        }
+        // From the back, so that the other places stay what they are.
+        chosen.into_iter().rev().for_each(|place| self.0.replace_elem(place, head.pack(Some(at))));
+    }
+
     /// As [`Hash::expire`](super::Hash::expire). The bound is the first deadline afterwards.
     pub(super) fn expire(&mut self, now: Millis, budget: &mut usize, mut each: impl FnMut(&[u8])) {
         let mut first = NEVER;
@@ -217,7 +243,12 @@ impl<'a> TriplesRef<'a> {
 
     /// Where a field is, overdue or not.
     fn find(self, field: &[u8]) -> Option<Pos> {
-        self.pack.find_from(self.pack.next(self.pack.first()?)?, field, 3)
+        self.pack.find_from(self.first_field(), field, 3)
+    }
+
+    /// The place behind the head.
+    fn first_field(self) -> Pos {
+        self.pack.first().and_then(|head| self.pack.next(head)).unwrap_or(self.pack.end())
     }
 
     /// The place of a field's value (1) or deadline (2).

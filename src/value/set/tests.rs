@@ -167,3 +167,11 @@ fn many_are_found_as_one_is() {
         assert_eq!(lookup.has(&mut Wanted::new(Elem::Str(b"a"))), set.contains(b"a"));
     }
 }
+
+#[test]
+fn members_removed_together_count_once() {
+    let mut set = Set::default();
+    set.insert_all(["a", "1", "b", "c", "300", ""].map(str::as_bytes).into_iter(), &limits());
+    assert_eq!(set.remove_all(["300", "a", "none", "a", "", "0300", "300"].map(str::as_bytes).into_iter()), 3);
+    assert_eq!(members(set.as_ref()), BTreeSet::from(["1", "b", "c"].map(Vec::from)));
+}

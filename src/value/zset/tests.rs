@@ -98,8 +98,8 @@ fn scores_come_back_exactly() {
 
 #[test]
 fn files_get_scores_as_texts() {
-    // The bytes of the last are the digits 12345678.
-    for text in ["1.5", "-inf", "0.10000000000000001", "1234.25", "1.0300843656201408e-71"] {
+    // The bytes of the last are digits.
+    for text in ["1.5", "-inf", "0.1", "1234.25", "1.0300843656201408e-71"] {
         let mut zset = Zset::new();
         zset.insert(b"m", text.parse().unwrap(), &limits());
         let ZsetRef::Packed(pack) = zset.as_ref() else { panic!("one member is packed") };

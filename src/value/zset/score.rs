@@ -1,0 +1,196 @@
+//! A score as the element of a pack.
+//!
+//! *Duty:* few bytes for the scores that people have, which become a double without being parsed and a text without being
+//! rounded. *Does not know:* members, order. *Invariants:* [`read`] gives back the very double that [`element`] was given,
+//! but 0 for -0, as in the reference; so does its [`text`].
+//!
+//! ```text
+//! integer        a whole score
+//! 1 to 7 bytes   digits (51 bits), decimals (4), sign (1): the score is digits / 10^decimals; little endian, without the
+//!                zeros at the end. 0 decimals stand for infinity
+//! 8 bytes        the double
+//! ```
+
+use crate::base::float::{parse_f64, plain_digits, write_f64};
+use crate::ds::element::{Elem, TextBuf};
+
+/// Whole scores up to this are kept as integers, which ZSCAN shows.
+const INT_MAX: f64 = (1u64 << 62) as f64;
+const DIGIT_BITS: i32 = 51;
+const DECIMALS_MAX: usize = 15;
+/// By the number of decimals. Each is a double exactly, as the digits are: so only the division rounds.
+const DIVISORS: [f64; DECIMALS_MAX + 1] =
+    [0.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+
+#[derive(Clone, Copy)]
+struct Decimal {
+    digits: u64,
+    decimals: usize,
+    negative: bool,
+}
+
+impl Decimal {
+    /// Of a score that is no integer, if it has few enough digits.
+    #[inline]
+    fn of(score: f64) -> Option<Decimal> {
+        let (size, negative) = (score.abs(), score < 0.0);
+        if size == f64::INFINITY {
+            return Some(Decimal { digits: 1, decimals: 0, negative });
+        }
+        let whole_bits = (size.to_bits() >> (f64::MANTISSA_DIGITS - 1)) as i32 - (f64::MAX_EXP - 2);
+        // As many as the other bits hold: log10(2) is 1233/4096 from below.
+        let mut decimals = (((DIGIT_BITS - whole_bits) * 1233) >> 12).clamp(0, DECIMALS_MAX as i32) as usize;
+        let mut digits = (size * DIVISORS[decimals] + 0.5) as i64 as u64;
+        if digits as i64 as f64 / DIVISORS[decimals] != size {
+            return None;
+        }
+        for zeros in [8, 4, 2, 1] {
+            let power = 10u64.pow(zeros);
+            if digits.is_multiple_of(power) {
+                (digits, decimals) = (digits / power, decimals - zeros as usize);
+            }
+        }
+        Some(Decimal { digits, decimals, negative })
+    }
+
+    #[inline(always)]
+    fn read(bytes: &[u8]) -> Decimal {
+        let last = bytes.len() - 1;
+        // Pieces that overlap, so that there is no loop.
+        let word = match (bytes.first_chunk(), bytes.last_chunk()) {
+            (Some(low), Some(high)) => {
+                u64::from(u32::from_le_bytes(*low)) | u64::from(u32::from_le_bytes(*high)) << (8 * (last - 3))
+            }
+            _ => [0, last / 2, last].into_iter().fold(0, |word, at| word | u64::from(bytes[at]) << (8 * at)),
+        };
+        Decimal { digits: word >> 5, decimals: (word >> 1) as usize & DECIMALS_MAX, negative: word & 1 != 0 }
+    }
+
+    #[inline]
+    fn write(self, room: &mut [u8; 8]) -> &[u8] {
+        let word = self.digits << 5 | (self.decimals as u64) << 1 | u64::from(self.negative);
+        *room = word.to_le_bytes();
+        &room[..8 - word.leading_zeros() as usize / 8]
+    }
+
+    #[inline(always)]
+    fn value(self) -> f64 {
+        let size = self.digits as i64 as f64 / DIVISORS[self.decimals];
+        f64::from_bits(size.to_bits() | u64::from(self.negative) << 63)
+    }
+}
+
+#[inline(always)]
+pub(super) fn read(elem: Elem<'_>) -> f64 {
+    match elem {
+        Elem::Int(score) => score as f64,
+        Elem::Str(bytes) => match bytes.first_chunk() {
+            Some(double) => f64::from_le_bytes(*double),
+            None => Decimal::read(bytes).value(),
+        },
+    }
+}
+
+#[inline]
+pub(super) fn element(score: f64, room: &mut [u8; 8]) -> Elem<'_> {
+    let whole = score as i64;
+    if score.abs() <= INT_MAX && whole as f64 == score {
+        return Elem::Int(whole);
+    }
+    Elem::Str(match Decimal::of(score) {
+        Some(decimal) => decimal.write(room),
+        None => {
+            *room = score.to_le_bytes();
+            room
+        }
+    })
+}
+
+/// The score that a text spells, and its [`element`]. Most texts tell their digits, which need not be found again.
+#[inline(always)]
+pub(super) fn parse<'a>(text: &[u8], room: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
+    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+    if let Some((digits, decimals @ 1..=DECIMALS_MAX)) = plain_digits(unsigned)
+        && digits >> DIGIT_BITS == 0
+        && !unsigned.ends_with(b"0")
+    {
+        let decimal = Decimal { digits, decimals, negative: unsigned.len() < text.len() };
+        return Some((decimal.value(), Elem::Str(decimal.write(room))));
+    }
+    parse_f64(text).map(|score| (score, element(score, room)))
+}
+
+/// The text of a score that is kept in these bytes: 3.1 as it was given, as Redis writes it from 7.2 on.
+#[inline(always)]
+pub(super) fn text<'a>(bytes: &[u8], room: &'a mut Vec<u8>) -> &'a [u8] {
+    let short = (bytes.len() < size_of::<f64>()).then(|| Decimal::read(bytes));
+    let Some(Decimal { mut digits, decimals: decimals @ 1.., negative }) = short else {
+        room.clear();
+        write_f64(room, read(Elem::Str(bytes)));
+        return room;
+    };
+    room.resize(size_of::<TextBuf>(), 0);
+    let (point, mut start) = (room.len() - 1 - decimals, room.len());
+    while start >= point || digits > 0 {
+        start -= 1;
+        if start == point {
+            room[start] = b'.';
+        } else {
+            room[start] = b'0' + (digits % 10) as u8;
+            digits /= 10;
+        }
+    }
+    room[start - 1] = b'-';
+    &room[start - usize::from(negative)..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+
+    /// How many bytes it takes, and its text.
+    fn kept(score: f64) -> (usize, String) {
+        let mut room = [0; 8];
+        let elem = element(score, &mut room);
+        assert_eq!(read(elem), score);
+        let Elem::Str(bytes) = elem else { return (0, score.to_string()) };
+        let text = String::from_utf8(text(bytes, &mut Vec::new()).to_vec()).unwrap();
+        assert_eq!(text.parse(), Ok(score));
+        (bytes.len(), text)
+    }
+
+    #[test]
+    fn everyday_scores_take_less_than_their_text_and_keep_it() {
+        for (text, len) in [
+            ("0.5", 1),
+            ("1.2", 2),
+            ("-19.99", 2),
+            ("0.001", 1),
+            ("79.1234", 4),
+            ("1700000000.123", 6),
+            ("1700000000.123456", 7),
+            ("0.000000000000001", 1),
+            ("inf", 1),
+            ("-inf", 1),
+            ("0.30000000000000004", 8),
+            ("4503599627370495.5", 8),
+        ] {
+            assert_eq!(kept(text.parse().unwrap()), (len, text.to_string()));
+        }
+    }
+
+    #[test]
+    fn every_score_comes_back() {
+        let mut rng = Rng::new(3);
+        for _ in 0..100_000 {
+            let text = format!("{}e-{}", rng.next_u64() as i64 >> rng.below(64), rng.below(20));
+            let near: f64 = text.parse().unwrap();
+            let plain = format!("{near:.*}", rng.index(18));
+            let parsed = parse(plain.as_bytes(), &mut [0; 8]).map(|(score, elem)| (score, read(elem)));
+            assert_eq!(parsed, plain.parse().ok().map(|score| (score, score)), "{plain}");
+            let any = f64::from_bits(rng.next_u64());
+            [near, near.next_up(), any].into_iter().filter(|score| !score.is_nan()).for_each(|score| _ = kept(score));
+        }
+    }
+}
