@@ -14,6 +14,8 @@ use std::os::raw::{c_char, c_int};
 
 use mlua::{AnyUserData, Function, Lua, Table, Value, ffi};
 
+use crate::base::copy;
+
 /// Steps between two looks at the time: some 5 ms.
 const BETWEEN_LOOKS: usize = 2_000_000;
 /// How many bytes are copied or compared in the time of a step.
@@ -265,7 +267,7 @@ impl Text {
         // SAFETY: there is room, and the two do not overlap.
         unsafe {
             self.reserve(bytes.len());
-            std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.bytes().add(self.len), bytes.len());
+            copy::short(bytes, self.bytes().add(self.len));
         }
         self.len += bytes.len();
         if bytes.len() > BYTES_IN_A_STEP {
@@ -304,13 +306,24 @@ pub unsafe fn string<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a [u8] {
 ///
 /// # Safety
 /// For functions of [`closure`]; errors jump over them.
-#[inline]
+#[inline(always)]
 pub unsafe fn number(state: *mut ffi::lua_State, at: c_int) -> f64 {
     // SAFETY: as the caller promises.
     unsafe {
         if ffi::lua_type(state, at) == ffi::LUA_TNUMBER {
-            return ffi::lua_tonumber(state, at);
+            ffi::lua_tonumber(state, at)
+        } else {
+            spelled_number(state, at)
         }
+    }
+}
+
+/// # Safety
+/// As for [`number`].
+#[cold]
+unsafe fn spelled_number(state: *mut ffi::lua_State, at: c_int) -> f64 {
+    // SAFETY: as the caller promises.
+    unsafe {
         Steps::of(state).spend_or_raise(bytes_at(state, at).len());
         ffi::luaL_checknumber(state, at)
     }

@@ -46,7 +46,7 @@ impl Format<'_> {
     }
 
     /// The next letter, and how many bytes it stands for (0 for `s`, `c0` and control letters).
-    #[inline]
+    #[inline(always)]
     unsafe fn next(&mut self) -> Option<(u8, u64)> {
         let letter = *self.rest.split_off_first().filter(|letter| **letter != 0)?;
         // SAFETY: as for the type.
@@ -139,17 +139,23 @@ unsafe extern "C-unwind" fn size(state: *mut ffi::lua_State) -> c_int {
     1
 }
 
-/// Writes the lowest `size` bytes of a value; those beyond its eight are zero.
+/// Writes the lowest `size` bytes of a value; those beyond its eight are zero. They are `MAX_INT_SIZE` at most.
 ///
 /// # Safety
 /// An error of Lua may jump over the caller.
 #[inline]
 unsafe fn put(out: &mut Text, value: u64, size: u64, little: bool) {
-    for at in 0..size {
-        let place = if little { at } else { size - 1 - at };
-        // SAFETY: as the caller promises.
-        unsafe { out.push(&[value.unbounded_shr(8 * place as u32) as u8]) };
-    }
+    let (mut bytes, size) = ([0; MAX_INT_SIZE as usize], size as usize);
+    let coded = if little {
+        bytes[..8].copy_from_slice(&value.to_le_bytes());
+        &bytes[..size]
+    } else {
+        let end = bytes.len();
+        bytes[end - 8..].copy_from_slice(&value.to_be_bytes());
+        &bytes[end - size..]
+    };
+    // SAFETY: as the caller promises.
+    unsafe { out.push(coded) };
 }
 
 /// A double as C on x86-64 makes an unsigned long of it: by way of a signed one when it is negative.
@@ -174,7 +180,9 @@ unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
         };
         while let Some((letter, size)) = format.next() {
             let (padding, little) = (format.padding(out.len as u64, letter, size), format.little);
-            put(&mut out, 0, padding, little);
+            if padding > 0 {
+                put(&mut out, 0, padding, little);
+            }
             match letter {
                 b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
                     put(&mut out, to_unsigned(number(state, argument())), size, little);

@@ -57,13 +57,18 @@ impl Run {
         })
     }
 
-    pub(super) fn write(self, out: &mut Vec<u8>) {
+    /// Its bytes are the first `size` of these.
+    fn coded(self) -> [u8; 2] {
         let len = self.len - 1;
         match self.value {
-            0 if self.is_long() => out.extend([0x40 | (len >> 8) as u8, len as u8]),
-            0 => out.push(len as u8),
-            value => out.push(0x80 | (value - 1) << 2 | len as u8),
+            0 if self.is_long() => [0x40 | (len >> 8) as u8, len as u8],
+            0 => [len as u8, 0],
+            value => [0x80 | (value - 1) << 2 | len as u8, 0],
         }
+    }
+
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.coded()[..self.size]);
     }
 }
 
@@ -166,13 +171,15 @@ pub(super) fn raise(
     if run.value >= value {
         return Ok(Raised::No);
     }
-    let mut split = Vec::with_capacity(5);
+    let (mut parts, mut size) = ([0; 6], 0);
     let (left, right) = (index - first, first + run.len - 1 - index);
     for part in [Run::of(run.value, left), Run::of(value, 1), Run::of(run.value, right)] {
         if part.len > 0 {
-            part.write(&mut split);
+            parts[size..size + 2].copy_from_slice(&part.coded());
+            size += part.size;
         }
     }
+    let split = &parts[..size];
     let old_end = (at + run.size).min(hll.len());
     if split.len() > run.size && hll.len() + split.len() - run.size > max_bytes {
         return Ok(Raised::TooLarge);
@@ -182,7 +189,7 @@ pub(super) fn raise(
     let behind = old_end..hll.len();
     hll.resize(hll.len().max(at + split.len() + behind.len()), 0);
     hll.copy_within(behind, at + split.len());
-    hll[at..at + split.len()].copy_from_slice(&split);
+    hll[at..at + split.len()].copy_from_slice(split);
     hll.truncate(len);
     join_neighbours(hll, before.at);
     Ok(Raised::Yes)
@@ -197,9 +204,8 @@ fn join_neighbours(hll: &mut Vec<u8>, mut at: usize) {
         let next = if run.value == 0 { None } else { Run::read(&hll[at + 1..]) };
         match next {
             Some(next) if next.value == run.value && run.len + next.len <= VALUES_MAX => {
-                let mut joined = Vec::with_capacity(1);
-                Run::of(run.value, run.len + next.len).write(&mut joined);
-                hll.splice(at..at + 2, joined);
+                hll[at] = Run::of(run.value, run.len + next.len).coded()[0];
+                hll.remove(at + 1);
             }
             _ => at += run.size,
         }
