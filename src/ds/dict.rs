@@ -21,13 +21,14 @@
 //! Blocks of 8-byte classes cost less than the global allocator's, but a page of 16 KiB serves a single class, which
 //! is a waste for a dict of a hundred records. So a dict begins with the global allocator and moves once, when it has
 //! `ARENA_LEN` records or more that fill a page for each class they use; at `ARENA_ALWAYS` records in any case, so
-//! that the move takes well below a millisecond. It stays there when it shrinks.
+//! that the move takes well below a millisecond. When it has shrunk, [`Dict::compact`] gives room back.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
+use super::arena::{Arena, Moves, Step};
 use super::blocks::{Blocks, LargeBlocks, SMALL_MAX};
 use super::table::{self, Handle, Slot, Table, TableStats};
 use crate::base::bytes::is_same;
@@ -48,7 +49,7 @@ const LONG: u8 = u8::MAX;
 pub struct Dict {
     table: Table,
     seed: HashSeed,
-    arena: Option<Box<Blocks>>,
+    arena: Option<Box<Arena>>,
     /// Bytes in blocks of up to `SMALL_MAX` from the global allocator.
     small_bytes: usize,
     large: LargeBlocks,
@@ -233,15 +234,47 @@ impl Dict {
 
     /// Heap bytes held.
     pub fn memory(&self) -> usize {
-        let arena = self.arena.as_ref().map_or(0, |blocks| size_of::<Blocks>() + blocks.held_bytes());
+        let arena = self.arena.as_ref().map_or(0, |arena| size_of::<Arena>() + arena.held_bytes());
         self.table.memory_usage() + arena + self.small_bytes + self.large.bytes()
+    }
+
+    /// Of these, what removed records have left in the arena.
+    #[inline]
+    pub fn spare_bytes(&self) -> usize {
+        self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
+    }
+
+    /// A step towards giving that back, if it is this share of what is in use, in hundredths. `false`: there is none to do.
+    pub fn compact(&mut self, percent: usize, moves: &mut Moves) -> bool {
+        let Some(arena) = &mut self.arena else { return false };
+        match arena.next_step(&self.table, percent, moves) {
+            None => return false,
+            Some(Step::Bucket) => {}
+            Some(Step::Leave) => {
+                self.leave_arena();
+                return true;
+            }
+        }
+        for &old in &moves.bucket {
+            // SAFETY: a handle of our own table, which comes once; its record is read before its block is freed.
+            let record = unsafe { Record::of(old) };
+            let len = record.len(self.has_payloads);
+            // SAFETY: with an arena every small block is of the arena; others stay where they are.
+            let Some(new) = (unsafe { arena.better_copy(record.at, len) }) else { continue };
+            let slot = self.table.find(self.seed.hash(record.key()), |other| other == old);
+            self.table.replace(slot.expect("the table has just shown it"), handle_of(new));
+            // SAFETY: the table has forgotten it.
+            unsafe { arena.free(record.at, len) };
+            moves.moved += 1;
+        }
+        true
     }
 
     /// About how many calls of `free` it takes to drop the dict.
     pub fn free_effort(&self) -> usize {
         let small = match &self.arena {
             None => self.len() - self.large.count(),
-            Some(blocks) => blocks.held_bytes() / (32 * PAGE),
+            Some(arena) => arena.held_bytes() / (32 * PAGE),
         };
         self.table.free_effort() + small + self.large.count()
     }
@@ -328,7 +361,7 @@ impl Dict {
         if self.small_bytes < pages * PAGE && self.table.len() < ARENA_ALWAYS {
             return;
         }
-        let mut arena = Box::new(Blocks::new());
+        let mut arena = Box::<Arena>::default();
         let has_payloads = self.has_payloads;
         self.table.remap(|handle| {
             // SAFETY: a handle of our own table; its record is read before its block is freed.
@@ -347,6 +380,19 @@ impl Dict {
         });
         self.small_bytes = 0;
         self.arena = Some(arena);
+    }
+
+    /// Moves back to the global allocator.
+    fn leave_arena(&mut self) {
+        let (arena, mut table) = (self.arena.take(), std::mem::take(&mut self.table));
+        table.remap(|handle| {
+            // SAFETY: a handle of our own table; the arena is still there.
+            let record = unsafe { Record::of(handle) };
+            let (key, payload) = record.parts(self.has_payloads);
+            if record.len(self.has_payloads) > SMALL_MAX { handle } else { handle_of(self.add_record(key, payload)) }
+        });
+        self.table = table;
+        drop(arena);
     }
 }
 

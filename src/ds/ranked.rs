@@ -4,7 +4,7 @@
 //! costs some 51 bytes: 32 for its record, 10 in the table, 9 in the tree.
 //! *Does not know:* what bounds a command gives (a predicate comes in), events, the small form.
 //! *Invariants:* table, tree and records hold the same members. Scores are no NaN. From [`ARENA_FROM`] members on,
-//! records lie in an arena of their own; nothing is moved back.
+//! records lie in an arena of their own, until [`Ranked::compact`] finds few left.
 //! *Steps:* every change is one lookup, one or two descents and a move within a leaf of 384 bytes; the one longer step
 //! is the move of [`ARENA_FROM`] records into the arena, once.
 //! *Counterpart in C Redis:* `zset`: `dict` and `zskiplist`.
@@ -28,6 +28,7 @@ use self::leaf::Leaf;
 use self::records::Records;
 use self::tree::{Target, Tree};
 use crate::base::hash::HashSeed;
+use crate::ds::arena::{Arena, Moves, Step};
 use crate::ds::table::{Handle, Slot, Table};
 
 /// Members from which records come from an arena.
@@ -115,8 +116,7 @@ impl Ranked {
             let record = self.tree.remove(Target::Rank(ranks.start), &self.records);
             let (member, score) = self.item(record);
             removed(member, score);
-            let hash = self.seed.hash(member);
-            let slot = self.table.find(hash, |other| other == record).expect("what is in the tree is in the table");
+            let slot = slot_of(&self.table, self.seed.hash(member), record);
             self.table.remove(slot);
             self.records.free(record);
         }
@@ -161,6 +161,31 @@ impl Ranked {
         self.table.memory_usage() + self.records.memory() + self.tree.memory()
     }
 
+    /// Of these, what removed members have left in the arena.
+    #[inline]
+    pub fn spare_bytes(&self) -> usize {
+        self.records.spare_bytes()
+    }
+
+    /// As [`Dict::compact`](super::dict::Dict::compact).
+    pub fn compact(&mut self, percent: usize, moves: &mut Moves) -> bool {
+        let Ranked { table, tree, records, seed } = self;
+        match records.arena_mut().and_then(|arena| arena.next_step(table, percent, moves)) {
+            None => return false,
+            Some(Step::Leave) => self.move_records(None),
+            Some(Step::Bucket) => {
+                for &old in &moves.bucket {
+                    let Some(new) = records.better_copy(old) else { continue };
+                    table.replace(slot_of(table, seed.hash(records.member(old)), old), new);
+                    tree.replace(old, new, records);
+                    records.free(old);
+                    moves.moved += 1;
+                }
+            }
+        }
+        true
+    }
+
     /// About how many frees it takes to drop it.
     pub fn free_effort(&self) -> usize {
         self.tree.blocks() + self.records.free_effort(self.len()) + self.table.free_effort()
@@ -175,7 +200,7 @@ impl Ranked {
     pub fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
         if expected >= ARENA_FROM && self.is_empty() && !self.records.has_arena() {
-            self.records.found_arena();
+            self.move_records(Some(Box::default()));
         }
     }
 
@@ -191,7 +216,7 @@ impl Ranked {
 
     fn add(&mut self, hash: u64, member: &[u8], score: f64) {
         if self.len() + 1 == ARENA_FROM && !self.records.has_arena() {
-            self.move_into_arena();
+            self.move_records(Some(Box::default()));
         }
         let Ranked { table, tree, records, seed } = self;
         let record = records.make(member, score);
@@ -221,19 +246,25 @@ impl Ranked {
         tree.insert(record, records);
     }
 
-    fn move_into_arena(&mut self) {
+    /// Moves the records into this arena, or out of the one that there is.
+    fn move_records(&mut self, arena: Option<Box<Arena>>) {
         let Ranked { table, tree, records, seed } = self;
-        let mut loose = records.found_arena();
+        let mut before = records.change_to(arena);
         tree.replace_all(&mut |old| {
-            let member = loose.member(old);
-            let new = records.make(member, loose.score(old));
-            let slot =
-                table.find(seed.hash(member), |other| other == old).expect("what is in the tree is in the table");
-            table.replace(slot, new);
-            loose.free(old);
+            if records.is_large(old) {
+                return old;
+            }
+            let member = before.member(old);
+            let new = records.make(member, before.score(old));
+            table.replace(slot_of(table, seed.hash(member), old), new);
+            before.free(old);
             new
         });
     }
+}
+
+fn slot_of(table: &Table, hash: u64, record: Handle) -> Slot {
+    table.find(hash, |other| other == record).expect("what is in the tree is in the table")
 }
 
 impl Drop for Ranked {

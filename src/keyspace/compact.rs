@@ -1,13 +1,13 @@
-//! [`Compaction`]: entries leave sparse pages, so that memory goes back after many keys went.
+//! [`Compaction`]: entries and members leave sparse pages, so that memory goes back after many went.
 //!
 //! *Duty:* a pass through the entries of one database, in small steps: which database is worth one, and when that is over.
 //! *Does not know:* time, children, how a better place is found ([`crate::ds::blocks`]). *Invariants:* nothing that anybody
 //! can see changes; a database that a pass has not helped is left alone until more of it is idle. *Counterpart in C Redis:*
-//! `defrag.c`, where values move as well.
+//! `defrag.c`.
 
 use super::Keyspace;
+use crate::ds::arena::Moves;
 use crate::ds::blocks::Border;
-use crate::ds::table::Handle;
 
 /// When a database is worth a pass: its pages have so many bytes without use, and this share of what is in use, in
 /// hundredths.
@@ -22,10 +22,7 @@ pub struct Compaction {
     pass: Option<Pass>,
     /// By database: idle bytes that a pass has left, if it was of little use.
     left: Vec<usize>,
-    room: Vec<Handle>,
-    /// Entries that passes have met, and of these those that moved.
-    pub met: u64,
-    pub moved: u64,
+    pub moves: Moves,
 }
 
 struct Pass {
@@ -33,8 +30,11 @@ struct Pass {
     cursor: u64,
     /// None the first time through, which fills pages; then where the chunks begin that are emptied.
     border: Border,
-    /// Idle bytes when it began.
+    /// Idle bytes when it began, and how many it has given back.
     idle: usize,
+    freed: usize,
+    /// The share from which on a large collection is worth it too.
+    percent: usize,
 }
 
 impl Compaction {
@@ -54,25 +54,25 @@ impl Keyspace {
             *left = idle.min(*left);
             let is_new = idle > *left + *left / 4;
             if pass.is_none() && is_new && idle >= worth.idle_bytes && idle * 100 >= used * worth.percent {
-                *pass = Some(Pass { db, cursor: 0, border: Border::NONE, idle });
+                *pass = Some(Pass { db, cursor: 0, border: Border::NONE, idle, freed: 0, percent: worth.percent });
             }
         }
     }
 
-    /// The entries of one more bucket.
+    /// One more bucket: of a large collection that the pass has come to, or of the entries.
     pub fn go_on_compacting(&mut self) {
-        let Compaction { pass, left, room, met, moved } = &mut self.compaction;
-        let Some(Pass { db, cursor, border, idle }) = pass else { return };
+        let Compaction { pass, left, moves } = &mut self.compaction;
+        let Some(Pass { db, cursor, border, idle, freed, percent }) = pass else { return };
         let entries = &mut self.dbs[*db].entries;
-        let (next, seen, changed) = entries.compact(*cursor, *border, room);
-        *met += seen as u64;
-        *moved += changed as u64;
-        *cursor = next;
-        if next == 0 && *border == Border::NONE {
+        let before = entries.spare_bytes();
+        let next = (!entries.compact_value(*cursor, *percent, moves)).then(|| entries.compact(*cursor, border, moves));
+        *freed += before.saturating_sub(entries.spare_bytes());
+        *cursor = next.unwrap_or(*cursor);
+        if next == Some(0) && *border == Border::NONE {
             *border = entries.border();
-        } else if next == 0 {
-            let now_idle = entries.spare_bytes();
-            left[*db] = if now_idle > *idle / 4 * 3 { now_idle } else { 0 };
+        } else if next == Some(0) {
+            // Room that has fallen idle meanwhile has not had its chance.
+            left[*db] = if *freed < *idle / 4 { *idle - *freed } else { 0 };
             *pass = None;
         }
     }
@@ -81,9 +81,11 @@ impl Keyspace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::hash::HashSeed;
     use crate::base::millis::Millis;
     use crate::base::rng::Rng;
-    use crate::keyspace::{Expire, New};
+    use crate::keyspace::{Expire, New, Typing};
+    use crate::value::{Limits, Set, Typed};
 
     const WORTH: Worth = Worth { idle_bytes: 1 << 20, percent: 25 };
 
@@ -118,6 +120,37 @@ mod tests {
         let entries = &ks.dbs[0].entries;
         let (idle, used) = (entries.spare_bytes(), entries.small_bytes());
         assert!(idle < used / 5, "{idle} idle beside {used}");
+    }
+
+    #[test]
+    fn members_that_go_at_any_point_of_a_pass_leave_no_room_idle() {
+        let limits = Limits::new(HashSeed::new(1));
+        let member = |n: usize| format!("{n:0200}").into_bytes();
+        for steps in [0, 3000, 5000, 7000, 8000, 9000, 20_000] {
+            let (mut ks, mut set, mut scratch) = (Keyspace::new(1, 9), Set::default(), Vec::new());
+            (0..40_000).for_each(|n| _ = set.insert(&member(n), &limits));
+            ks.dbs[0].put(b"k", New::Object(Box::new(set.into_value())), Expire::Clear, 0, Millis(0));
+            let mut keep = |ks: &mut Keyspace, kept: fn(usize) -> bool| {
+                let hash = ks.dbs[0].entries.hash(b"k");
+                let (place, _) = ks.dbs[0].place(hash, b"k", Millis(0), Millis(0));
+                let mut set = Typing::<Set>::there(place, b"k", &mut scratch).unwrap();
+                (0..40_000)
+                    .for_each(|n| _ = if kept(n) { set.insert(&member(n), &limits) } else { set.remove(&member(n)) });
+            };
+            // The second time it has been filled again.
+            for _ in 0..2 {
+                keep(&mut ks, |_| true);
+                keep(&mut ks, |n| n % 10 < 7);
+                ks.begin_compacting(WORTH);
+                assert!(ks.compaction.is_running());
+                (0..steps).for_each(|_| ks.go_on_compacting());
+                keep(&mut ks, |n| n % 20 == 0);
+                compact(&mut ks);
+                assert!(ks.spare_bytes() < WORTH.idle_bytes, "{} after {steps} steps", ks.spare_bytes());
+            }
+            ks.dbs[0].remove(b"k");
+            assert!(ks.spare_bytes() < 100_000);
+        }
     }
 
     fn value(n: u32) -> Vec<u8> {

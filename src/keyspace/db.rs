@@ -407,8 +407,10 @@ impl Place<'_> {
     }
 
     /// The value that lies here was changed: the key goes if it is empty now, and its fields' deadlines are looked at.
-    pub(super) fn changed(&mut self) {
+    /// It had so many spare bytes before.
+    pub(super) fn changed(&mut self, spare: usize) {
         let Spot::There(entry) = &mut self.spot else { return };
+        entry.recount(spare);
         let Some(value) = entry.object_mut() else { return };
         if value.is_gone() {
             self.take();

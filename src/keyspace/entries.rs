@@ -14,6 +14,7 @@ use super::by_slot::{KeysBySlot, PRINT_BITS, SlotOf};
 use super::entry::{self, EntryCell, EntryRef, New, Stamp, Taken, View};
 use crate::base::bytes::is_same;
 use crate::base::hash::HashSeed;
+use crate::ds::arena::Moves;
 use crate::ds::blocks::{Blocks, Border};
 use crate::ds::table::{Handle, Slot, Table};
 use crate::value::Value;
@@ -23,6 +24,8 @@ pub struct Entries {
     blocks: Blocks,
     seed: HashSeed,
     outside: usize,
+    /// The sum of [`Value::spare_bytes`].
+    spare_in_values: usize,
     /// On a node of a cluster.
     by_slot: Option<Box<(SlotOf, KeysBySlot)>>,
 }
@@ -50,7 +53,7 @@ unsafe fn entry_of<'a>(handle: Handle) -> EntryRef<'a> {
 
 impl Entries {
     pub fn new(seed: HashSeed) -> Entries {
-        Entries { table: Table::new(), blocks: Blocks::new(), seed, outside: 0, by_slot: None }
+        Entries { table: Table::new(), blocks: Blocks::new(), seed, outside: 0, spare_in_values: 0, by_slot: None }
     }
 
     /// An empty set of entries under the same seed.
@@ -163,6 +166,7 @@ impl Entries {
     /// Adds a key that is not there.
     pub fn insert(&mut self, hash: u64, key: &[u8], stamp: Option<Stamp>, access: u32, value: New<'_>) {
         self.outside += value.owns_outside() as usize;
+        self.spare_in_values += value.spare_bytes();
         let at = self.blocks.alloc(entry::needed(key, stamp.is_some(), &value));
         // SAFETY: a fresh block of the size needed overlaps nothing.
         unsafe { entry::write(at, key, stamp, access, value) };
@@ -222,13 +226,31 @@ impl Entries {
         self.table.rebalance(steps, |h| seed.hash(unsafe { entry_of(h) }.key()))
     }
 
-    /// Moves entries of the bucket at this SCAN cursor out of sparse pages. Returns the next cursor, how many were looked
-    /// at, and how many moved. `room` is used to gather them.
-    pub fn compact(&mut self, cursor: u64, border: Border, room: &mut Vec<Handle>) -> (u64, usize, usize) {
-        room.clear();
-        let next = self.table.scan(cursor, |handle| room.push(handle));
-        let mut moved = 0;
-        for &handle in room.iter() {
+    /// A step for a large collection in the bucket at this SCAN cursor; see [`Value::compact`]. `false`: none needs one.
+    pub fn compact_value(&mut self, cursor: u64, percent: usize, moves: &mut Moves) -> bool {
+        if self.spare_in_values == 0 {
+            return false;
+        }
+        let mut shrunk = Vec::new();
+        self.table.scan(cursor, |handle| {
+            // SAFETY: handles of our own table.
+            let spare = unsafe { entry_of(handle) }.object().map_or(0, Value::spare_bytes);
+            shrunk.extend((spare > 0).then_some((handle, spare)));
+        });
+        shrunk.into_iter().any(|(handle, before)| {
+            // SAFETY: an entry of our own table, which is borrowed for writing.
+            let mut cell = unsafe { EntryCell::from_ptr(pointer_of(handle)) };
+            let value = cell.object_mut().expect("it had spare bytes");
+            let stepped = value.compact(percent, moves);
+            self.spare_in_values = self.spare_in_values - before + value.spare_bytes();
+            stepped
+        })
+    }
+
+    /// Moves entries of the bucket at this SCAN cursor out of sparse pages. Returns the next cursor.
+    pub fn compact(&mut self, cursor: u64, border: &mut Border, moves: &mut Moves) -> u64 {
+        let next = moves.take_bucket(&self.table, cursor);
+        for &handle in &moves.bucket {
             let at = pointer_of(handle);
             // SAFETY: handles of our own table. Each entry moves once, and nothing else changes meanwhile.
             let entry: EntryRef<'_> = unsafe { entry_of(handle) };
@@ -239,9 +261,9 @@ impl Entries {
             let slot = self.table.find(self.seed.hash(entry.key()), |other| other == handle);
             let slot = slot.expect("the table has just shown it");
             EntryMut { entries: self, slot, at }.move_to(better);
-            moved += 1;
+            moves.moved += 1;
         }
-        (next, room.len(), moved)
+        next
     }
 
     /// Where compacting begins to empty the arena.
@@ -259,9 +281,9 @@ impl Entries {
         self.table.hold_back_resize(hold);
     }
 
-    /// Bytes of table and arena held from the allocator.
+    /// Bytes of table and arena held from the allocator, and what is spare in values.
     pub fn held_bytes(&self) -> usize {
-        self.table.memory_usage() + self.blocks.held_bytes() + self.by_slot_bytes()
+        self.table.memory_usage() + self.blocks.held_bytes() + self.by_slot_bytes() + self.spare_in_values
     }
 
     /// About the bytes that it takes to know the keys of each slot.
@@ -269,9 +291,9 @@ impl Entries {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.memory_usage())
     }
 
-    /// Of these, bytes of the arena that hold no entry at the moment.
+    /// Bytes of the arena that hold no entry at the moment, and those that members have left in the arenas of values.
     pub fn spare_bytes(&self) -> usize {
-        self.blocks.held_bytes() - self.blocks.used_bytes()
+        self.blocks.held_bytes() - self.blocks.used_bytes() + self.spare_in_values
     }
 
     pub fn table(&self) -> &Table {
@@ -341,9 +363,18 @@ impl<'a> EntryMut<'a> {
         self.cell().set_int(value)
     }
 
-    pub fn object_mut(&mut self) -> Option<&mut Value> {
+    /// Who may have added or removed members calls [`EntryMut::recount`] before anything else is done with the entry.
+    pub(super) fn object_mut(&mut self) -> Option<&mut Value> {
         // SAFETY: the value is owned by the entry, which is borrowed for writing as long as `self` is.
         self.cell().object_mut().map(|v| unsafe { &mut *std::ptr::from_mut(v) })
+    }
+
+    /// The value has been changed where it lies; it had so many [spare bytes](Value::spare_bytes) before.
+    #[inline]
+    pub(super) fn recount(&mut self, before: usize) {
+        if let Some(now) = self.entry().object().map(Value::spare_bytes) {
+            self.entries.spare_in_values = self.entries.spare_in_values - before + now;
+        }
     }
 
     /// Edits the value as a string of its own buffer, moving it there first if it lies in the entry.
@@ -379,6 +410,7 @@ impl<'a> EntryMut<'a> {
         }
         let taken = self.take_outside();
         self.entries.outside += value.owns_outside() as usize;
+        self.entries.spare_in_values += value.spare_bytes();
         self.rebuild(stamp, access, value);
         taken
     }
@@ -422,6 +454,9 @@ impl<'a> EntryMut<'a> {
     fn take_outside(&mut self) -> Taken {
         let taken = self.cell().take_outside();
         self.entries.outside -= !matches!(taken, Taken::Plain) as usize;
+        if let Taken::Object(value) = &taken {
+            self.entries.spare_in_values -= value.spare_bytes();
+        }
         taken
     }
 

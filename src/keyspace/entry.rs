@@ -91,6 +91,12 @@ impl New<'_> {
             New::Object(value) => small(value).is_none(),
         }
     }
+
+    /// See [`Value::spare_bytes`].
+    #[inline]
+    pub(super) fn spare_bytes(&self) -> usize {
+        if let New::Object(value) = self { value.spare_bytes() } else { 0 }
+    }
 }
 
 fn small_kind(form: Rest) -> u8 {

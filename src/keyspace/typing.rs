@@ -23,6 +23,8 @@ pub struct Typing<'a, T: Typed> {
     key: &'a [u8],
     access: u32,
     changed: bool,
+    /// The spare bytes that a value had when it was lent where it lies.
+    spare: usize,
     kind: PhantomData<T>,
 }
 
@@ -31,18 +33,27 @@ impl<'a, T: Typed> Typing<'a, T> {
     #[inline(always)]
     pub(super) fn there(place: Place<'a>, key: &'a [u8], scratch: &'a mut Vec<u8>) -> Option<Typing<'a, T>> {
         let entry = place.entry().expect("the caller found a key");
-        let mut held = None;
+        let (mut held, mut spare) = (None, 0);
         match entry.small() {
             Some((form, bytes)) => held = Some(lent_out::<T>(form, bytes, scratch)?),
-            None => drop(entry.object().and_then(T::of_owned)?),
+            None => spare = entry.object().filter(|value| T::of_owned(value).is_some())?.spare_bytes(),
         }
-        Some(Typing { place, held, scratch, key, access: 0, changed: false, kind: PhantomData })
+        Some(Typing { place, held, scratch, key, access: 0, changed: false, spare, kind: PhantomData })
     }
 
     /// Lends an empty value for a key that is not there.
     #[inline(always)]
     pub(super) fn new(place: Place<'a>, key: &'a [u8], access: u32, empty: T, scratch: &'a mut Vec<u8>) -> Self {
-        Typing { place, held: Some(empty.into_value()), scratch, key, access, changed: true, kind: PhantomData }
+        Typing {
+            place,
+            held: Some(empty.into_value()),
+            scratch,
+            key,
+            access,
+            changed: true,
+            spare: 0,
+            kind: PhantomData,
+        }
     }
 
     /// The value has ended, and what is put in now is another one.
@@ -87,7 +98,7 @@ impl<T: Typed> Drop for Typing<'_, T> {
     fn drop(&mut self) {
         match self.held.take() {
             Some(value) => self.settle(value),
-            None if self.changed => self.place.changed(),
+            None if self.changed => self.place.changed(self.spare),
             None => {}
         }
     }

@@ -100,7 +100,7 @@ impl Server {
     }
 
     pub fn reset_defrag_stats(&mut self) {
-        (self.ks.compaction.met, self.ks.compaction.moved) = (0, 0);
+        (self.ks.compaction.moves.met, self.ks.compaction.moves.moved) = (0, 0);
         (self.defrag.spent_us, self.defrag.began_us) = (0, self.clock.mono_us());
     }
 

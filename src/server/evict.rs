@@ -15,8 +15,8 @@
 //!   them would free much; so too many would go. Counted as entries, each eviction frees exactly what its entry took,
 //!   and a write into a hole takes exactly what it fills. It is also how the reference counts: its allocator too keeps
 //!   holes in its pages, and `used_memory` does not see them. The price is the same as there: where sizes change, holes
-//!   of one size do not serve another, and resident memory may lie above the limit; it shows as fragmentation. An arena
-//!   that lies inside a value (a big hash) counts as a whole: it goes as a whole.
+//!   of one size do not serve another, and resident memory may lie above the limit; it shows as fragmentation. So it
+//!   is with the room that removed members have left in the arena of a large collection.
 //! * **What the Lua states hold**: it is mostly garbage, which no eviction frees. INFO has it as `used_memory_vm_total`.
 //! * **What replication and the append only file hold in buffers**: they grow by the very DELs that evictions cause
 //!   ([`Server::mem_not_counted_for_evict`]).

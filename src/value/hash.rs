@@ -10,6 +10,7 @@ use super::{Limits, Rest, Seen, seen};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
+use crate::ds::arena::Moves;
 use crate::ds::dict::{self, Dict};
 use crate::ds::element::Elem;
 use crate::ds::pack::{self, Pack, PackRef};
@@ -523,6 +524,18 @@ impl<'a> HashRef<'a> {
 }
 
 impl Big {
+    /// See [`Dict::spare_bytes`].
+    #[inline]
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.fields.spare_bytes() + self.deadlines.as_ref().map_or(0, |deadlines| deadlines.at.spare_bytes())
+    }
+
+    /// See [`Dict::compact`].
+    pub(super) fn compact(&mut self, percent: usize, moves: &mut Moves) -> bool {
+        self.fields.compact(percent, moves)
+            || self.deadlines.as_mut().is_some_and(|deadlines| deadlines.at.compact(percent, moves))
+    }
+
     /// The books of deadlines, opened if there are none.
     fn books(&mut self, seed: HashSeed) -> &mut Deadlines {
         self.deadlines.get_or_insert_with(|| Box::new(Deadlines::new(seed)))

@@ -26,6 +26,8 @@ pub use set::{Set, SetRef};
 pub use stream::Stream;
 pub use zset::{Zset, ZsetRef};
 
+use crate::ds::arena::Moves;
+
 /// A value of a type other than string.
 #[derive(Clone, Debug)]
 pub enum Value {
@@ -128,6 +130,27 @@ impl Value {
     /// Heap bytes, the `Value` itself included.
     pub fn memory(&self) -> usize {
         std::mem::size_of::<Value>() + self.as_ref().memory()
+    }
+
+    /// Of these, what removed members have left in an arena.
+    #[inline]
+    pub fn spare_bytes(&self) -> usize {
+        match self {
+            Value::Set(Set::Table(dict)) => dict.spare_bytes(),
+            Value::Hash(Hash::Table(big)) => big.spare_bytes(),
+            Value::Zset(Zset::Ranked(ranked)) => ranked.spare_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// A step towards giving that back; see [`Dict::compact`](crate::ds::dict::Dict::compact).
+    pub fn compact(&mut self, percent: usize, moves: &mut Moves) -> bool {
+        match self {
+            Value::Set(Set::Table(dict)) => dict.compact(percent, moves),
+            Value::Hash(Hash::Table(big)) => big.compact(percent, moves),
+            Value::Zset(Zset::Ranked(ranked)) => ranked.compact(percent, moves),
+            _ => false,
+        }
     }
 
     /// How many frees it takes to drop it: what decides whether the background thread does.

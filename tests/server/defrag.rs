@@ -42,3 +42,68 @@ fn sparse_pages_are_emptied_while_clients_write() {
     assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
     assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(KEYS as i64 / 12));
 }
+
+/// A pass may begin while members still go: what is idle after it is worth another one.
+const EAGER: &str = "activedefrag yes\nactive-defrag-ignore-bytes 100kb\nactive-defrag-cycle-min 60\n";
+
+/// The commands that add and remove a member of each large collection.
+const COLLECTIONS: [(&[&str], &str); 3] =
+    [(&["HSET", "k", "", "value"], "HDEL"), (&["SADD", "k", ""], "SREM"), (&["ZADD", "k", "1", ""], "ZREM")];
+
+fn with_member(words: &[&str], n: usize) -> Vec<String> {
+    words.iter().map(|word| if word.is_empty() { format!("{n:090}") } else { word.to_string() }).collect()
+}
+
+fn number(client: &mut Client, field: &str) -> usize {
+    client.info(field).parse().expect("a number")
+}
+
+#[test]
+fn who_removes_members_of_a_large_collection_may_use_their_room_at_once() {
+    for (add, remove) in COLLECTIONS {
+        let server = Server::start();
+        let mut client = server.client();
+        each(&mut client, 0..KEYS, |n| with_member(add, n));
+        let limit = (number(&mut client, "used_memory") - 200_000).to_string();
+        assert_eq!(client.ask(&["CONFIG", "SET", "maxmemory", &limit]), status("OK"));
+        assert!(client.ask(&["SET", "other", "v"]).text().starts_with("OOM"));
+        // Too few for a page to fall empty, or for anything to move.
+        each(&mut client, (0..KEYS).step_by(6), |n| with_member(&[remove, "k", ""], n));
+        each(&mut client, KEYS..KEYS + KEYS / 20, |n| with_member(add, n));
+    }
+}
+
+#[test]
+fn a_large_collection_that_has_shrunk_gives_its_pages_back() {
+    for (add, remove) in COLLECTIONS {
+        let server = Server::with_config(EAGER);
+        let mut client = server.client();
+        let empty = number(&mut client, "used_memory");
+        each(&mut client, 0..KEYS, |n| with_member(add, n));
+        each(&mut client, (0..KEYS).filter(|n| n % 10 != 0), |n| with_member(&[remove, "k", ""], n));
+        // What is spare goes along with the value.
+        assert_eq!(client.ask(&["MOVE", "k", "1"]), Reply::Int(1));
+        client.ask(&["SELECT", "1"]);
+        let digest = client.ask(&["DEBUG", "DIGEST"]);
+        wait_until("the pages have gone back", || {
+            matches!(client.ask(&["MEMORY", "USAGE", "k"]), Reply::Int(..2_000_000))
+        });
+        assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
+        client.ask(&["DEL", "k"]);
+        wait_until("nothing of it is counted", || number(&mut client, "used_memory").abs_diff(empty) < 300_000);
+    }
+}
+
+#[test]
+fn room_that_expired_fields_have_left_goes_back_too() {
+    let server = Server::with_config(EAGER);
+    let mut client = server.client();
+    each(&mut client, 0..KEYS, |n| {
+        with_member(&["HSETEX", "k", "PX", if n % 10 == 0 { "1000000" } else { "2000" }, "FIELDS", "1", "", "v"], n)
+    });
+    wait_until("the pages have gone back", || {
+        client.ask(&["HLEN", "k"]) == Reply::Int(KEYS as i64 / 10)
+            && matches!(client.ask(&["MEMORY", "USAGE", "k"]), Reply::Int(..4_000_000))
+    });
+    assert_eq!(client.ask(&["DEL", "k"]), Reply::Int(1));
+}

@@ -11,6 +11,7 @@ use crate::source::{Finding, Source, follows, paths_at, test_lines};
 /// Files (or folders, with a final `/`) that may contain unsafe code; a file's own `tests.rs` may too.
 pub const UNSAFE: &[&str] = &[
     "src/ds/table.rs",
+    "src/ds/arena.rs",
     "src/ds/blocks.rs",
     "src/ds/blocks/compact.rs",
     "src/ds/dict.rs",

@@ -47,11 +47,12 @@ impl Blocks {
         self.pages.iter().flatten().count()
     }
 
-    /// A block for the content of one that stands badly; `None`: it can stay.
+    /// A block for the content of one that stands badly; `None`: it can stay. The border yields if there is no room
+    /// before it.
     ///
     /// # Safety
     /// `block` came from `alloc` of this arena for `size` bytes and is alive.
-    pub unsafe fn better_place(&mut self, block: NonNull<u8>, size: usize, border: Border) -> Option<NonNull<u8>> {
+    pub unsafe fn better_place(&mut self, block: NonNull<u8>, size: usize, border: &mut Border) -> Option<NonNull<u8>> {
         if size > SMALL_MAX {
             return None;
         }
@@ -60,7 +61,7 @@ impl Blocks {
         let page = unsafe { Page::of(block) };
         let head = page.head();
         if head.chunk >= border.0 {
-            self.put_page_before(border, class)?;
+            self.put_page_before(border, class, head.chunk)?;
         } else {
             let first = self.pages[class]?;
             if first == page || head.capacity - head.live <= head.capacity / ROOM_SHARE {
@@ -76,8 +77,9 @@ impl Blocks {
         Some(self.alloc(size))
     }
 
-    /// Sees to it that the next block of a class comes from a chunk before the border; `None`: there is no room.
-    fn put_page_before(&mut self, border: Border, class: usize) -> Option<()> {
+    /// Sees to it that the next block of a class comes from a chunk before the border, and before `from`; `None`: there is
+    /// no room.
+    fn put_page_before(&mut self, border: &mut Border, class: usize, from: u32) -> Option<()> {
         for _ in 0..TURNS {
             let Some(first) = self.pages[class] else { break };
             let head = first.head();
@@ -86,9 +88,9 @@ impl Blocks {
             }
             self.pages[class] = Some(head.next);
         }
-        if self.first_with_room()? >= border.0 as usize {
-            return None;
-        }
+        let number = Some(self.first_with_room()? as u32).filter(|number| *number < from)?;
+        // Since the border was drawn, blocks may have come, or a chunk before it have gone back.
+        border.0 = border.0.max(number + 1);
         self.add_page(class);
         Some(())
     }

@@ -169,11 +169,11 @@ fn blocks_gather_in_few_pages_and_keep_their_bytes() {
         (0..36_000).for_each(|_| world.free(rng.index(world.live.len())));
         let sparse = world.blocks.held_bytes();
         for border in [Some(Border::NONE), None] {
-            let border = border.unwrap_or_else(|| world.blocks.border());
+            let mut border = border.unwrap_or_else(|| world.blocks.border());
             for n in 0..world.live.len() {
                 let Live { block, size, pattern } = world.live[n];
                 // SAFETY: the block is alive and has this size.
-                let Some(better) = (unsafe { world.blocks.better_place(block, size, border) }) else { continue };
+                let Some(better) = (unsafe { world.blocks.better_place(block, size, &mut border) }) else { continue };
                 // SAFETY: both blocks are as large; the old one is not used any more.
                 unsafe {
                     better.copy_from_nonoverlapping(block, Blocks::class_size(size));

@@ -29,7 +29,9 @@ fn assert_books(dict: &Dict) {
     let held = large.iter().map(|len| len + 24).sum();
     assert_eq!((dict.large.count(), dict.large.bytes()), (large.len(), held));
     match &dict.arena {
-        Some(arena) => assert_eq!((dict.small_bytes, arena.used_bytes(), arena.large_blocks()), (0, small, 0)),
+        Some(arena) => {
+            assert_eq!((dict.small_bytes, arena.blocks.used_bytes(), arena.blocks.large_blocks()), (0, small, 0))
+        }
         None => assert_eq!(dict.small_bytes, small),
     }
 }
@@ -225,4 +227,28 @@ fn the_effort_of_freeing_is_known_without_a_walk() {
     assert_eq!(dict.free_effort(), without_large + 1);
     (0..60_000).for_each(|n| _ = dict.remove(&key(n)));
     assert!(dict.free_effort() < 1_000 && dict.len() == 1, "{}", dict.free_effort());
+}
+
+#[test]
+fn what_has_shrunk_gives_its_room_back_while_it_is_changed() {
+    let (mut dict, mut model, mut rng, mut moves) = (Dict::new(seed()), HashMap::new(), Rng::new(5), Moves::default());
+    let payload = |n: u64| vec![n as u8; if n.is_multiple_of(500) { 600 } else { n as usize % 70 }];
+    for n in 0..100_000 {
+        dict.insert(&key(n), &payload(n));
+        model.insert(key(n), payload(n));
+    }
+    assert!(dict.spare_bytes() == 0 && !dict.compact(25, &mut moves), "what has only grown has nothing to spare");
+    for (kept, has_arena) in [(10, true), (500, false)] {
+        model
+            .retain(|key, _| (dict.hash(key) >> 20).is_multiple_of(kept) || key.ends_with(b"000") || !dict.remove(key));
+        let before = dict.memory();
+        while dict.compact(25, &mut moves) {
+            let n = rng.below(3000);
+            assert_eq!(dict.insert(&key(n), &payload(n + 1)), model.insert(key(n), payload(n + 1)).is_none());
+        }
+        assert!(dict.memory() < before / 3, "{} of {before}", dict.memory());
+        assert_eq!(dict.arena.is_some(), has_arena);
+        assert_same(&dict, &model);
+        assert_books(&dict);
+    }
 }

@@ -4,15 +4,16 @@
 //! 8][255][length 4][member]`; the score stands first, so that comparing touches one cache line. *Does not know:*
 //! order, hashes. *Invariants:* a handle is the address of a record that [`Records::make`] wrote and [`Records::free`]
 //! has not taken back. The methods that follow one are safe to call inside `ds::ranked` because only live handles are
-//! in its table and tree. Few records come from the global allocator; after [`Records::found_arena`] all come from an
-//! arena, and those too long for its pages are `large`. Both go with this object, without a walk. *Counterpart in C
-//! Redis:* `zskiplistNode` and the sds in it.
+//! in its table and tree. Records too long for the pages of an arena are `large`. Of the others few come from the global
+//! allocator, many from an arena. That and `large` go with this object, without a walk. *Counterpart in C Redis:*
+//! `zskiplistNode` and the sds in it.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
-use crate::ds::blocks::{Blocks, LargeBlocks, SMALL_MAX};
+use crate::ds::arena::Arena;
+use crate::ds::blocks::{LargeBlocks, SMALL_MAX};
 use crate::ds::table::Handle;
 
 /// The first value of the length byte that means that four bytes of length follow.
@@ -22,7 +23,7 @@ const ALIGN: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Records {
-    arena: Option<Box<Blocks>>,
+    arena: Option<Box<Arena>>,
     large: LargeBlocks,
     /// Bytes in blocks of the global allocator while there is no arena.
     loose_bytes: usize,
@@ -62,12 +63,10 @@ impl Records {
     }
 
     pub fn free(&mut self, record: Handle) {
-        let len = self.member(record).len();
-        let size = head_len(len) + len;
-        let block = NonNull::new(pointer(record)).expect("a handle is never zero");
+        let (block, size) = self.block(record);
         match &mut self.arena {
-            // SAFETY: if there is an arena, so long a record came from `large`.
-            Some(_) if size > SMALL_MAX => unsafe { self.large.free(block) },
+            // SAFETY: so long a record came from `large`.
+            _ if size > SMALL_MAX => unsafe { self.large.free(block) },
             // SAFETY: all others come from the arena if there is one; made with the same size.
             Some(arena) => unsafe { arena.free(block, size) },
             None => {
@@ -108,11 +107,33 @@ impl Records {
         self.arena.is_some()
     }
 
-    /// From now on records come from an arena. Those that exist are to be moved: the returned store still holds them.
-    pub fn found_arena(&mut self) -> Records {
-        let loose = std::mem::take(self);
-        self.arena = Some(Box::new(Blocks::new()));
-        loose
+    pub fn arena_mut(&mut self) -> Option<&mut Arena> {
+        self.arena.as_deref_mut()
+    }
+
+    /// From now on records come from this arena, or from none. Those that exist are to be moved, unless they are large: the
+    /// returned store still holds them.
+    pub fn change_to(&mut self, arena: Option<Box<Arena>>) -> Records {
+        let large = std::mem::take(&mut self.large);
+        std::mem::replace(self, Records { arena, large, loose_bytes: 0 })
+    }
+
+    pub fn is_large(&self, record: Handle) -> bool {
+        self.block(record).1 > SMALL_MAX
+    }
+
+    /// A copy of a record that stands in a sparse page; `None`: it can stay.
+    pub fn better_copy(&mut self, record: Handle) -> Option<Handle> {
+        let (block, size) = self.block(record);
+        // SAFETY: a live record; if there is an arena, all but the large ones are of it, and those stay.
+        let new = unsafe { self.arena.as_mut()?.better_copy(block, size) }?;
+        Some(Handle::new(new.as_ptr().expose_provenance() as u64))
+    }
+
+    /// See [`Arena::spare_bytes`].
+    #[inline]
+    pub fn spare_bytes(&self) -> usize {
+        self.arena.as_ref().map_or(0, |arena| arena.spare_bytes())
     }
 
     /// Every record must be freed one by one before this goes; else dropping it frees them all.
@@ -122,7 +143,7 @@ impl Records {
 
     /// Heap bytes.
     pub fn memory(&self) -> usize {
-        let arena = self.arena.as_ref().map_or(0, |arena| size_of::<Blocks>() + arena.held_bytes());
+        let arena = self.arena.as_ref().map_or(0, |arena| size_of::<Arena>() + arena.held_bytes());
         self.loose_bytes + arena + self.large.bytes()
     }
 
@@ -134,9 +155,16 @@ impl Records {
         }
     }
 
+    /// Where a record lies, and its size.
+    #[inline]
+    fn block(&self, record: Handle) -> (NonNull<u8>, usize) {
+        let len = self.member(record).len();
+        (NonNull::new(pointer(record)).expect("a handle is never zero"), head_len(len) + len)
+    }
+
     fn alloc(&mut self, size: usize) -> NonNull<u8> {
         match &mut self.arena {
-            Some(_) if size > SMALL_MAX => self.large.alloc(size),
+            _ if size > SMALL_MAX => self.large.alloc(size),
             Some(arena) => arena.alloc(size),
             None => {
                 self.loose_bytes += size;

@@ -174,3 +174,22 @@ fn a_copy_is_independent() {
     copy.tree.check(&copy.records);
     assert_eq!(copy.score(b"14"), Some(0.0));
 }
+
+#[test]
+fn what_has_shrunk_gives_its_room_back_while_it_is_changed() {
+    let (mut ranked, mut model, mut rng, mut moves) = (new(), Model::default(), Rng::new(9), Moves::default());
+    run(&mut rng, &mut ranked, &mut model, 100_000, 100, 1 << 40, 1000);
+    for (kept, has_arena) in [(10, true), (200, false)] {
+        model.scores.retain(|member, _| rng.below(kept) == 0 || ranked.remove(member).is_none());
+        let before = ranked.records.memory();
+        while ranked.compact(25, &mut moves) {
+            run(&mut rng, &mut ranked, &mut model, 1, 50, 1 << 40, 1000);
+        }
+        assert!(ranked.records.memory() < before / 2, "{} of {before}", ranked.records.memory());
+        assert_eq!(ranked.records.has_arena(), has_arena);
+        compare(&ranked, &model, &mut rng);
+    }
+    run(&mut rng, &mut ranked, &mut model, 2000, 100, 1 << 40, 1000);
+    assert!(ranked.records.has_arena());
+    compare(&ranked, &model, &mut rng);
+}

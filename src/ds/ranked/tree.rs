@@ -168,6 +168,23 @@ impl Tree {
         self.root.for_each(f);
     }
 
+    /// Puts a copy of a record that is in the tree in its place.
+    pub fn replace(&mut self, old: Handle, new: Handle, records: &Records) {
+        let (score, member, mut node) = (records.score(old), records.member(old), &mut self.root);
+        loop {
+            match node {
+                Node::Leaf(leaf) => return leaf.set(Target::Record(old, score, member).index_in(leaf), new),
+                Node::Inner(inner) => {
+                    let i = inner.child_of(score, member, records);
+                    if inner.firsts[i] == old {
+                        inner.firsts[i] = new;
+                    }
+                    node = &mut inner.children[i];
+                }
+            }
+        }
+    }
+
     /// Puts other handles in the place of all.
     pub fn replace_all(&mut self, f: &mut impl FnMut(Handle) -> Handle) {
         self.root.replace_all(f);

@@ -123,6 +123,7 @@ impl Db {
         };
         let key = entry.entry().key().to_vec();
         let (stamp, access, before) = (entry.entry().stamp(), entry.entry().access(), *budget);
+        let spare = entry.entry().object().map_or(0, Value::spare_bytes);
         // What lies in the entry is changed in a copy.
         let mut copy = entry.entry().small().map(|(form, bytes)| Value::from_rest(form, bytes.to_vec()));
         let value = copy.as_mut().or_else(|| entry.object_mut());
@@ -131,16 +132,18 @@ impl Db {
         if *budget < before {
             lapsed(Lapsed::Hash(&key));
         }
-        if hash.is_empty() {
+        let is_gone = hash.is_empty();
+        if !is_gone {
+            hash.drop_empty_deadlines();
+            hash.set_filed(None);
+            hashes.file(hash, fired.hash40, now);
+        }
+        entry.recount(spare);
+        if is_gone {
             lapsed(Lapsed::Key(&key));
             Deadlines { wheel, volatile, deadline_sum }.moved(stamp, None, fired.hash40, now);
             lapsed(Lapsed::Value(entry.remove()));
-            return;
-        }
-        hash.drop_empty_deadlines();
-        hash.set_filed(None);
-        hashes.file(hash, fired.hash40, now);
-        if let Some(copy) = copy {
+        } else if let Some(copy) = copy {
             entry.replace(stamp, access, New::Object(Box::new(copy)));
         }
     }

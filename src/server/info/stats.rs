@@ -12,7 +12,8 @@ use crate::sys::clock;
 pub fn write(srv: &Server, out: &mut Text) {
     traffic(srv, out);
     keys(srv, out);
-    let (moved, stayed) = (srv.ks.compaction.moved, srv.ks.compaction.met - srv.ks.compaction.moved);
+    let moves = &srv.ks.compaction.moves;
+    let (moved, stayed) = (moves.moved, moves.met - moves.moved);
     let (defrag_current_us, defrag_total_us) = srv.defrag.times(srv.clock.mono_us());
     out.numbers(&[
         ("pubsub_channels", srv.pubsub.channel_count(Kind::Channel) as u64),

@@ -16,7 +16,7 @@ use crate::ds::dict::Dict;
 #[derive(Clone, Debug)]
 pub struct Deadlines {
     /// Field → deadline, eight bytes.
-    at: Dict,
+    pub(super) at: Dict,
     order: BTreeSet<(i64, u64)>,
     /// The one record in the database's wheel that counts, and when it fires: at the first deadline or before.
     pub filed: Option<(Millis, u16)>,

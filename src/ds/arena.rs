@@ -1,0 +1,132 @@
+//! [`Arena`]: the [`Blocks`] of one large collection, and the room that its removed records have left.
+//!
+//! *Duty:* tells how much that is, and leads the owner through its table, a bucket at a time, to move records out of sparse
+//! pages. *Does not know:* what a record is, nor who else points to it. *Invariant:* a pass that has left room idle is not
+//! repeated until there is more. *Counterpart in C Redis:* `defragLater` and `defragLaterStep` of `defrag.c`.
+#![allow(unsafe_code)]
+
+use std::ptr::NonNull;
+
+use super::blocks::{Blocks, Border};
+use super::table::{Handle, Table};
+
+/// A collection that has shrunk below so many records gives its arena up: it has a page for each size.
+const FEW: usize = 512;
+
+#[derive(Default)]
+pub struct Arena {
+    pub(super) blocks: Blocks,
+    /// The most bytes that were in use, as far as some have been freed since.
+    peak: usize,
+    pass: Option<Pass>,
+    /// Spare bytes that the last pass could do nothing about, as far as they have not been used since.
+    left: usize,
+}
+
+/// Twice through the table: first pages are filled, then chunks are emptied.
+struct Pass {
+    /// Of SCAN. `None`: the last bucket has been handed out.
+    cursor: Option<u64>,
+    border: Border,
+    /// Bytes in use when it began.
+    used: usize,
+}
+
+/// What all passes share.
+#[derive(Default)]
+pub struct Moves {
+    /// The records of one bucket.
+    pub bucket: Vec<Handle>,
+    /// Records that were met, and of these those that moved.
+    pub met: u64,
+    pub moved: u64,
+}
+
+impl Moves {
+    /// Takes the bucket at this SCAN cursor, and returns the next cursor.
+    pub fn take_bucket(&mut self, table: &Table, cursor: u64) -> u64 {
+        self.bucket.clear();
+        let next = table.scan(cursor, |handle| self.bucket.push(handle));
+        self.met += self.bucket.len() as u64;
+        next
+    }
+}
+
+/// What the owner is to do next.
+pub(super) enum Step {
+    /// Take all records out, and drop the arena.
+    Leave,
+    /// Ask for better places for the records of [`Moves::bucket`].
+    Bucket,
+}
+
+impl Arena {
+    /// See [`Blocks::alloc`].
+    #[inline]
+    pub(super) fn alloc(&mut self, size: usize) -> NonNull<u8> {
+        self.blocks.alloc(size)
+    }
+
+    /// # Safety
+    /// As for [`Blocks::free`].
+    #[inline]
+    pub(super) unsafe fn free(&mut self, block: NonNull<u8>, size: usize) {
+        self.peak = self.peak.max(self.blocks.used_bytes());
+        self.left = self.left.min(self.spare_bytes());
+        // SAFETY: handed on to the caller.
+        unsafe { self.blocks.free(block, size) }
+    }
+
+    /// A copy of a block that stands badly; the caller frees the old one. `None`: it can stay.
+    ///
+    /// # Safety
+    /// As for [`Blocks::better_place`].
+    pub(super) unsafe fn better_copy(&mut self, block: NonNull<u8>, size: usize) -> Option<NonNull<u8>> {
+        let border = &mut self.pass.as_mut()?.border;
+        // SAFETY: handed on to the caller; the new block is fresh and as large.
+        unsafe {
+            self.blocks.better_place(block, size, border).inspect(|new| new.copy_from_nonoverlapping(block, size))
+        }
+    }
+
+    /// Bytes held from the global allocator.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.blocks.held_bytes()
+    }
+
+    /// Of these, what records have left. Room that none has had yet is the price of growing, and not spare.
+    #[inline]
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.peak.min(self.blocks.held_bytes()).saturating_sub(self.blocks.used_bytes())
+    }
+
+    /// `None`: less than this share of what is in use is spare, in hundredths, or nothing more can be done about it.
+    pub(super) fn next_step(&mut self, table: &Table, percent: usize, moves: &mut Moves) -> Option<Step> {
+        let spare = self.spare_bytes();
+        if table.len() < FEW && spare > 0 {
+            moves.met += table.len() as u64;
+            moves.moved += table.len() as u64;
+            return Some(Step::Leave);
+        }
+        let used = self.blocks.used_bytes();
+        if self.pass.is_none() && spare > self.left + self.left / 4 && spare * 100 >= used * percent {
+            self.pass = Some(Pass { cursor: Some(0), border: Border::NONE, used });
+        }
+        let pass = self.pass.as_mut()?;
+        let Some(cursor) = pass.cursor else {
+            // Records that went meanwhile have left room that has not had its chance; those that came hold on to chunks.
+            self.left = if pass.used.abs_diff(used) > used / 16 { 0 } else { spare };
+            self.pass = None;
+            return self.next_step(table, percent, moves);
+        };
+        pass.cursor = match moves.take_bucket(table, cursor) {
+            0 if pass.border == Border::NONE => {
+                pass.border = self.blocks.border();
+                Some(0)
+            }
+            0 => None,
+            next => Some(next),
+        };
+        Some(Step::Bucket)
+    }
+}
