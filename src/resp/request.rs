@@ -102,7 +102,7 @@ pub struct Partial {
 }
 
 /// Room for what may follow a large argument (`EX 10`): if the buffer grew for it, all would be copied.
-const ROOM_BEHIND: usize = 4096;
+pub const ROOM_BEHIND: usize = 4096;
 /// More than this before a large argument stays where it is.
 const HEAD_MAX: usize = 4096;
 
@@ -161,6 +161,11 @@ impl Partial {
     /// Bytes, counted from the command's first, that must be there before parsing can get on; a hint for reading.
     pub fn wanted(&self) -> usize {
         self.at as usize + self.bulk_len.map_or(1, |n| n as usize + 2)
+    }
+
+    /// The length of the argument that is being read; 0 before that is known.
+    pub fn bulk_len(&self) -> usize {
+        self.bulk_len.unwrap_or(0) as usize
     }
 
     /// Keeps what has been cut, `spans[first..]` included, of a command that starts at `start`.

@@ -340,6 +340,52 @@ fn commands_of_all_sizes_in_a_row_arrive_whole_wherever_a_read_ends() {
     }
 }
 
+fn used_memory(info: &Reply) -> usize {
+    let info = info.text();
+    info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse().ok()).expect("INFO has it")
+}
+
+#[test]
+fn a_command_of_many_arguments_takes_twice_its_size_at_most() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, mut other) = (server.client(), server.client());
+    for len in [1000, 100_000] {
+        let words: Vec<_> =
+            std::iter::once("EXISTS".to_owned()).chain(vec!["k".repeat(len); 30_000_000 / len]).collect();
+        let (command, before) = (wire(&words), used_memory(&other.ask(&["INFO"])));
+        for (part, mb) in command[..command.len() - 1].chunks(1_000_000).zip(1..) {
+            client.send_raw(part);
+            client.until_read();
+            let more = used_memory(&other.ask(&["INFO"])).saturating_sub(before);
+            assert!(more < (mb + 1) * 2_200_000, "{more} bytes for {mb} MB");
+        }
+        client.send_raw(b"\n");
+        assert_eq!(client.reply(), Reply::Int(0));
+    }
+}
+
+#[test]
+fn a_large_value_is_there_once_whatever_comes_with_its_end() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, value) = (server.client(), "x".repeat(10_000_000));
+    let behind = [wire(&["INFO", "memory"]), wire(&["EXISTS", &"y".repeat(20_000)])].concat();
+    for set in [wire(&["SET", "k", &value]), wire(&["SET", "k", &value, "EX", "1000"])] {
+        for late in [1, 10, 20_000] {
+            let (begun, end) = set.split_at(set.len() - late);
+            client.send_raw(begun);
+            client.until_read();
+            client.send_raw(&[end, &behind].concat());
+            assert_eq!(client.reply(), status("OK"));
+            let used = used_memory(&client.reply());
+            assert!(used < 18_000_000, "{used} bytes, with the last {late} late");
+            assert_eq!((client.reply(), client.ask(&["FLUSHALL", "SYNC"])), (Reply::Int(0), status("OK")));
+            wait_until("the value has gone", || used_memory(&client.ask(&["INFO"])) < 8_000_000);
+        }
+    }
+}
+
 #[test]
 fn a_large_value_comes_after_a_pause() {
     let server = Server::start();

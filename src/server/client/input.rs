@@ -24,8 +24,9 @@ use crate::server::look_ahead::{Ahead, LookAhead};
 
 /// Bytes read first from a connection that has its own buffer for large commands: they must be copied there.
 const HEAD_OF_BIG: usize = 2 * 1024;
-/// A bulk of which at least this much is missing is read straight into the connection's own buffer.
-const BIG_REST: usize = 32 * 1024;
+/// A bulk of this length is read straight into the connection's own buffer, to its last byte: were its end to come with
+/// the next commands, that buffer would have to grow for them.
+const BIG_BULK: usize = 32 * 1024;
 /// Bytes of such a bulk that one event reads: so many keep others waiting for half a millisecond. With a limit to the
 /// memory of clients all that has come is read, so that it is counted before the next command of anybody runs.
 const BIG_READ: usize = 1 << 20;
@@ -35,25 +36,40 @@ const BIG_READ_COUNTED: usize = 4 << 20;
 const BIG_IN_A_ROW: u64 = 384 * 1024;
 /// But no more replies than this wait for that: they would count against a limit that the client keeps.
 const OWED_IN_A_ROW: usize = 1024;
-/// Input from this size on grows in larger steps.
+/// Who has sent so much of an argument is believed that the rest will come.
 const LARGE: usize = 1 << 20;
 /// A connection's own buffer up to this size is kept for the next large command, until the connection is looked after.
 const KEPT_INPUT_MAX: usize = 1 << 20;
 pub(super) const KEPT_INPUT_MIN: usize = 32 * 1024;
 
 impl Client {
-    /// Makes room for `more` bytes of input: at least as much as there is already, but not more than the command that
-    /// is being read wants in all.
+    /// Makes room for `more` bytes of input: as much as there is already, or what the argument that is being read wants.
+    /// That counts for `maxmemory`, used or not.
     fn make_room(&mut self, more: usize) {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         let needed = len + more;
         if needed > capacity {
-            let wanted = self.partial.as_ref().map_or(0, |partial| partial.room());
-            // Each time the bytes may be copied, which holds others: so large ones grow in few steps.
-            let target = needed.max(if capacity < LARGE { 2 * capacity } else { 16 * capacity });
-            let is_near = capacity >= LARGE || wanted / 2 <= target;
-            let target = if wanted >= needed && is_near { wanted } else { target };
+            let doubled = needed.max(2 * capacity);
+            // Each time the bytes may be copied, which holds others: so a large argument gets all its room at once. One of
+            // many does not, or each would copy all before it.
+            let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.wanted() / 2);
+            let wanted = partial.map_or(0, |partial| partial.room());
+            let is_near = capacity >= LARGE || wanted / 2 <= doubled;
+            let target = if wanted >= needed && is_near { wanted } else { doubled };
             self.input.reserve_exact(target - len);
+        }
+    }
+
+    /// The most that the next read to the shared buffer should bring.
+    #[inline]
+    fn worth_reading(&self) -> usize {
+        let (len, capacity) = (self.input.len(), self.input.capacity());
+        match len {
+            // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
+            0 if capacity >= KEPT_INPUT_MIN => HEAD_OF_BIG,
+            // The options behind a large bulk have room there; the next commands have none.
+            BIG_BULK.. if (1..=request::ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
+            _ => usize::MAX,
         }
     }
 
@@ -62,7 +78,7 @@ impl Client {
     #[inline]
     fn short_rest(&self, room: usize) -> usize {
         let is_short = (1..=room / 4).contains(&self.input.len())
-            && self.partial.as_ref().is_some_and(|partial| partial.wanted() < BIG_REST)
+            && self.partial.as_ref().is_some_and(|partial| partial.wanted() < BIG_BULK)
             && !self.flags.has(Flags(Flags::STOPPED.0 | Flags::MASTER.0));
         if is_short { self.input.len() } else { 0 }
     }
@@ -130,9 +146,7 @@ impl Server {
             Some(fresh) => fresh.take(),
         };
         let is_stranger = client.requests == 0 && client.stream.is_shaking_hands();
-        // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
-        let sends_big_commands = client.input.capacity() >= KEPT_INPUT_MIN && client.input.is_empty();
-        let room = if sends_big_commands { buffer.len().min(HEAD_OF_BIG) } else { buffer.len() };
+        let room = buffer.len().min(client.worth_reading());
         let rest = client.short_rest(room);
         let mut got = client.stream.read(&mut buffer[rest..room]);
         self.stats.reads_processed += 1;
@@ -153,7 +167,7 @@ impl Server {
                 self.consume(slot, &mut buffer[..rest + n]);
                 // A short read may have opened a closed TCP window: the rest of a large bulk is there at once. But a
                 // mere promise of one reserves nothing.
-                if (more || n >= BIG_REST) && self.wants_big_read(slot) {
+                if (more || n >= BIG_BULK) && self.wants_big_read(slot) {
                     goes_on = self.read_big(slot);
                 } else if more {
                     self.clients.read_again(slot);
@@ -240,11 +254,11 @@ impl Server {
         self.check_input_limit(slot);
     }
 
-    /// Most of a large bulk is missing, and nothing stands in the way of reading on.
+    /// Some of a large bulk is missing, and nothing stands in the way of reading on.
     fn wants_big_read(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
-        let wanted = client.partial.as_ref().map_or(0, |partial| partial.wanted());
-        wanted >= client.input.len() + BIG_REST && !client.flags.has(Flags::STOPPED)
+        let partial = client.partial.as_ref().filter(|partial| partial.bulk_len() >= BIG_BULK);
+        partial.is_some_and(|partial| partial.wanted() > client.input.len()) && !client.flags.has(Flags::STOPPED)
     }
 
     /// Reads of the rest of a large bulk what is there, or as much as a turn has time for, into the connection's own
