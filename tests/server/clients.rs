@@ -340,6 +340,20 @@ fn commands_of_all_sizes_in_a_row_arrive_whole_wherever_a_read_ends() {
     }
 }
 
+#[test]
+fn small_commands_behind_large_ones_are_read_in_large_pieces() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    (0..3).for_each(|_| _ = client.ask(&["SET", "k", &"x".repeat(100_000)]));
+    let reads = |client: &mut Client| client.info("total_reads_processed").parse::<usize>().unwrap();
+    let before = reads(&mut client);
+    // Their length divides that of any read.
+    client.send_raw(&b"EXISTS a b c d\r\n".repeat(20_000));
+    (0..20_000).for_each(|_| assert_eq!(client.reply(), Reply::Int(0)));
+    assert!(reads(&mut client) - before < 60);
+}
+
 fn used_memory(info: &Reply) -> usize {
     let info = info.text();
     info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse().ok()).expect("INFO has it")

@@ -165,6 +165,10 @@ impl Server {
                     buffer[..rest].copy_from_slice(&std::mem::take(&mut client.input));
                 }
                 self.consume(slot, &mut buffer[..rest + n]);
+                if n == HEAD_OF_BIG && self.clients[slot].input.is_empty() {
+                    // A row of small commands that happens to end with the read: the buffer for large ones can go.
+                    self.clients[slot].input = Vec::new();
+                }
                 // A short read may have opened a closed TCP window: the rest of a large bulk is there at once. But a
                 // mere promise of one reserves nothing.
                 if (more || n >= BIG_BULK) && self.wants_big_read(slot) {
