@@ -7,7 +7,7 @@
 
 use std::ptr::NonNull;
 
-use super::blocks::{Blocks, Border};
+use super::blocks::{Blocks, Border, SMALL_MAX};
 use super::table::{Handle, Table};
 
 /// A collection that has shrunk below so many records gives its arena up: it has a page for each size.
@@ -30,6 +30,17 @@ struct Pass {
     border: Border,
     /// Bytes in use when it began.
     used: usize,
+    /// Many records have come or gone since. Those that went have left room that has not had its chance, and those that
+    /// came hold on to chunks: so what it leaves idle says nothing.
+    is_disturbed: bool,
+}
+
+impl Pass {
+    #[inline]
+    fn note_used(&mut self, used: usize) {
+        // The block more is the copy of one that moves.
+        self.is_disturbed |= self.used.abs_diff(used) > self.used / 16 + SMALL_MAX;
+    }
 }
 
 /// What all passes share.
@@ -73,6 +84,9 @@ impl Arena {
     pub(super) unsafe fn free(&mut self, block: NonNull<u8>, size: usize) {
         self.peak = self.peak.max(self.blocks.used_bytes());
         self.left = self.left.min(self.spare_bytes());
+        if let Some(pass) = &mut self.pass {
+            pass.note_used(self.blocks.used_bytes());
+        }
         // SAFETY: handed on to the caller.
         unsafe { self.blocks.free(block, size) }
     }
@@ -110,12 +124,12 @@ impl Arena {
         }
         let used = self.blocks.used_bytes();
         if self.pass.is_none() && spare > self.left + self.left / 4 && spare * 100 >= used * percent {
-            self.pass = Some(Pass { cursor: Some(0), border: Border::NONE, used });
+            self.pass = Some(Pass { cursor: Some(0), border: Border::NONE, used, is_disturbed: false });
         }
         let pass = self.pass.as_mut()?;
         let Some(cursor) = pass.cursor else {
-            // Records that went meanwhile have left room that has not had its chance; those that came hold on to chunks.
-            self.left = if pass.used.abs_diff(used) > used / 16 { 0 } else { spare };
+            pass.note_used(used);
+            self.left = if pass.is_disturbed { 0 } else { spare };
             self.pass = None;
             return self.next_step(table, percent, moves);
         };

@@ -30,8 +30,9 @@ struct Pass {
     cursor: u64,
     /// None the first time through, which fills pages; then where the chunks begin that are emptied.
     border: Border,
-    /// Idle bytes when it began, and how many it has given back.
+    /// Idle bytes when it began, the fewest since, and how many it has given back.
     idle: usize,
+    least: usize,
     freed: usize,
     /// The share from which on a large collection is worth it too.
     percent: usize,
@@ -54,7 +55,15 @@ impl Keyspace {
             *left = idle.min(*left);
             let is_new = idle > *left + *left / 4;
             if pass.is_none() && is_new && idle >= worth.idle_bytes && idle * 100 >= used * worth.percent {
-                *pass = Some(Pass { db, cursor: 0, border: Border::NONE, idle, freed: 0, percent: worth.percent });
+                *pass = Some(Pass {
+                    db,
+                    cursor: 0,
+                    border: Border::NONE,
+                    idle,
+                    least: idle,
+                    freed: 0,
+                    percent: worth.percent,
+                });
             }
         }
     }
@@ -62,17 +71,18 @@ impl Keyspace {
     /// One more bucket: of a large collection that the pass has come to, or of the entries.
     pub fn go_on_compacting(&mut self) {
         let Compaction { pass, left, moves } = &mut self.compaction;
-        let Some(Pass { db, cursor, border, idle, freed, percent }) = pass else { return };
+        let Some(Pass { db, cursor, border, idle, least, freed, percent }) = pass else { return };
         let entries = &mut self.dbs[*db].entries;
         let before = entries.spare_bytes();
         let next = (!entries.compact_value(*cursor, *percent, moves)).then(|| entries.compact(*cursor, border, moves));
+        *least = before.min(*least);
         *freed += before.saturating_sub(entries.spare_bytes());
         *cursor = next.unwrap_or(*cursor);
         if next == Some(0) && *border == Border::NONE {
             *border = entries.border();
         } else if next == Some(0) {
             // Room that has fallen idle meanwhile has not had its chance.
-            left[*db] = if *freed < *idle / 4 { *idle - *freed } else { 0 };
+            left[*db] = if *freed < *idle / 4 { (*idle - *freed).min(*least) } else { 0 };
             *pass = None;
         }
     }
@@ -126,7 +136,7 @@ mod tests {
     fn members_that_go_at_any_point_of_a_pass_leave_no_room_idle() {
         let limits = Limits::new(HashSeed::new(1));
         let member = |n: usize| format!("{n:0200}").into_bytes();
-        for steps in [0, 3000, 5000, 7000, 8000, 9000, 20_000] {
+        for steps in [0, 300, 500, 600, 700, 900, 1100, 3000, 7000, 9000, 20_000] {
             let (mut ks, mut set, mut scratch) = (Keyspace::new(1, 9), Set::default(), Vec::new());
             (0..40_000).for_each(|n| _ = set.insert(&member(n), &limits));
             ks.dbs[0].put(b"k", New::Object(Box::new(set.into_value())), Expire::Clear, 0, Millis(0));
@@ -137,13 +147,17 @@ mod tests {
                 (0..40_000)
                     .for_each(|n| _ = if kept(n) { set.insert(&member(n), &limits) } else { set.remove(&member(n)) });
             };
-            // The second time it has been filled again.
-            for _ in 0..2 {
+            // Once fewer are left in the end than the pass began with; once as many, after all had come back.
+            for (first, refilled) in [((|n| n % 10 < 7) as fn(usize) -> bool, false), (|n| n % 20 == 7, true)] {
                 keep(&mut ks, |_| true);
-                keep(&mut ks, |n| n % 10 < 7);
+                keep(&mut ks, first);
                 ks.begin_compacting(WORTH);
                 assert!(ks.compaction.is_running());
                 (0..steps).for_each(|_| ks.go_on_compacting());
+                if refilled {
+                    keep(&mut ks, |_| true);
+                    (0..steps % 7).for_each(|_| ks.go_on_compacting());
+                }
                 keep(&mut ks, |n| n % 20 == 0);
                 compact(&mut ks);
                 assert!(ks.spare_bytes() < WORTH.idle_bytes, "{} after {steps} steps", ks.spare_bytes());

@@ -505,7 +505,8 @@ impl Keyspace {
         self.dbs.iter_mut().for_each(|db| db.entries.hold_back_resize(spare));
     }
 
-    /// Bytes of arenas, also of those in values, that hold nothing at the moment: to be taken off the allocator's count of used memory.
+    /// Bytes of arenas, also of those in values, that hold nothing at the moment: to be taken off the allocator's count of
+    /// used memory.
     pub fn spare_bytes(&self) -> usize {
         self.dbs.iter().map(|db| db.entries.spare_bytes()).sum()
     }
