@@ -1,8 +1,7 @@
 //! Copying short texts without a call, and texts of kilobytes without meeting a weakness of some processors.
 //!
 //! *Duty:* [`append`] is `extend_from_slice` for whoever writes a short head and then a text that may be large,
-//! [`append_short`] for a text of a few bytes. *Does
-//! not know:* what is copied.
+//! [`append_short`] for a text of a few bytes. *Does not know:* what is copied.
 //!
 //! The C library copies from some 2 KiB on with `rep movsb`. On AMD's Zen 3 and its successors that takes about twenty
 //! times as long when the target begins up to 31 bytes further into its page than the source. That is how a large value

@@ -358,7 +358,7 @@ impl Listpack {
         }
         check_count(stated, count)?;
         packed.truncate(at);
-        Ok(Pack::counted(packed, count))
+        Ok(Pack::with_count(packed, count))
     }
 }
 

@@ -60,7 +60,7 @@ impl Pack {
     }
 
     /// Room for the count, and behind it so many elements as they are coded.
-    pub(super) fn counted(bytes: Vec<u8>, count: usize) -> Pack {
+    pub(super) fn with_count(bytes: Vec<u8>, count: usize) -> Pack {
         let mut pack = Pack { bytes };
         pack.set_count(count);
         pack
@@ -306,7 +306,7 @@ impl<'a> PackRef<'a> {
 
     /// Where the element with so many in front of it is.
     pub fn nth(self, index: usize) -> Option<Pos> {
-        self.checked(element::after(self.bytes, HEADER, index))
+        self.nth_from(Pos::at(HEADER), index)
     }
 
     /// Where the element is that is so many behind the one at `at`.

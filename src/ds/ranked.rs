@@ -6,7 +6,7 @@
 //! *Invariants:* table, tree and records hold the same members. Scores are no NaN. From [`ARENA_FROM`] members on,
 //! records lie in an arena of their own, until [`Ranked::compact`] finds few left.
 //! *Steps:* every change is one lookup, one or two descents and a move within a leaf of 384 bytes; the one longer step
-//! is the move of [`ARENA_FROM`] records into the arena, once.
+//! is the move of [`ARENA_FROM`] records into the arena, or of fewer out of it.
 //! *Counterpart in C Redis:* `zset`: `dict` and `zskiplist`.
 //!
 //! ```text

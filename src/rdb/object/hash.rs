@@ -58,9 +58,9 @@ fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash>
         }
     })?;
     if !pack.len().is_multiple_of(2) {
-        return form.is_damaged(source, HALF_A_PAIR);
+        return form.damaged(source, HALF_A_PAIR);
     }
-    Hash::from_pairs(pack, all_differ, limits).map_or_else(|| form.has_bad_element(source, TWICE), Ok)
+    Hash::from_pairs(pack, all_differ, limits).map_or_else(|| form.bad_element(source, TWICE), Ok)
 }
 
 /// What was packed stays so, however long its values: only their number is held against the limits.

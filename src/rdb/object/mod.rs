@@ -86,12 +86,12 @@ impl Form {
         }
     }
 
-    fn is_damaged<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
+    fn damaged<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
         let (value, form) = self.names();
         source.fail(Kind::BadForm { value, form, reason })
     }
 
-    fn has_bad_element<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
+    fn bad_element<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
         let (value, form) = self.names();
         source.fail(Kind::BadElements { value, form, reason })
     }
@@ -137,15 +137,15 @@ fn packed_groups<R: Read, const N: usize>(
         Form::Zipmap => packed::zipmap(bytes, note),
     };
     drop(text);
-    result.or_else(|reason| form.is_damaged(source, reason))?;
-    fault.or_else(|reason| form.has_bad_element(source, reason))?;
+    result.or_else(|reason| form.damaged(source, reason))?;
+    fault.or_else(|reason| form.bad_element(source, reason))?;
     Ok(filled == 0)
 }
 
 /// Reads a listpack whose elements stay together; `each` as for [`Listpack::check_into_pack`].
 fn listpack<R: Read>(source: &mut Source<R>, value: &'static str, each: impl FnMut(usize, &[u8])) -> Result<Pack> {
     let pack = Listpack::check_into_pack(source.text()?.bytes(&mut [0; MAX_DECIMAL_LEN]), each);
-    pack.or_else(|reason| Form::Listpack(value).is_damaged(source, reason))
+    pack.or_else(|reason| Form::Listpack(value).damaged(source, reason))
 }
 
 /// [`packed_groups`] for single elements.
@@ -166,7 +166,7 @@ fn packed_pairs<R: Read>(
     if packed_groups(source, form, |[first, second]| each(first, second))? {
         return Ok(());
     }
-    form.is_damaged(source, HALF_A_PAIR)
+    form.damaged(source, HALF_A_PAIR)
 }
 
 /// Reads so many texts and hands each to `each`.
