@@ -24,7 +24,7 @@ impl HashSeed {
         rapidhash_v3_nano_inline::<true, false>(bytes, &self.0)
     }
 
-    /// Without a call for up to 16 bytes, and less well mixed: for some hundred members that one command tells apart.
+    /// Without a call for up to 16 bytes, and less well mixed: for the members that one command tells apart.
     #[inline(always)]
     pub fn quick_hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = RapidHasher::new(self.0.seed);

@@ -5,6 +5,7 @@
 //! *Counterpart in C Redis:* `t_zset.c`.
 
 pub(super) mod add;
+mod algebra;
 mod bounds;
 mod combine;
 mod lookup;

@@ -15,7 +15,7 @@ mod gather;
 
 use std::collections::BTreeSet;
 
-pub use gather::{Gathered, Lookup, MOST as MOST_GATHERED};
+pub use gather::{Gathered, Lookup};
 
 use super::{Limits, Rest, Seen};
 use crate::base::rng::Rng;
@@ -26,6 +26,8 @@ use crate::ds::pack::{self, Pack, PackRef};
 
 /// With fewer members to add it is quicker to look for each.
 const WORTH_GATHERING: usize = 8;
+/// More members than this are not gathered for a set: it will be a table, and find them itself.
+pub const MOST_GATHERED: usize = 1024;
 /// Above this many the reference has no sets of integers, whatever the limit says.
 const INTS_MAX: usize = 1 << 30;
 
@@ -174,8 +176,8 @@ impl Set {
     ) -> usize {
         let before = self.len();
         let mut gathered = Gathered::new(before + some, limits.seed);
-        self.as_ref().iter().for_each(|member| gathered.insert(member));
-        members.for_each(|member| gathered.insert(Elem::Str(member)));
+        self.as_ref().iter().for_each(|member| _ = gathered.insert(member));
+        members.for_each(|member| _ = gathered.insert(Elem::Str(member)));
         let all = gathered.into_members();
         let added = all.len() - before;
         if added > 0 {

@@ -62,6 +62,15 @@ impl Zset {
         Zset::Ranked(Box::new(ranked))
     }
 
+    /// Of members that come in order, none twice, in the form that they need.
+    pub fn from_sorted(members: &[(Elem<'_>, f64)], limits: &Limits) -> Zset {
+        let lens = members.iter().map(|(member, _)| member.text(&mut TextBuf::default()).len());
+        let longest = lens.take(limits.zset_max_listpack_entries).max().unwrap_or(0);
+        let mut filling = Filling::new(Zset::sized(members.len(), longest, limits));
+        members.iter().for_each(|&(member, score)| _ = filling.add(member, score, limits));
+        filling.finish()
+    }
+
     /// Takes the small form, if the limits allow it.
     pub fn pack_if_small(&mut self, limits: &Limits) {
         let Zset::Ranked(ranked) = self else { return };

@@ -218,7 +218,7 @@ fn union<'a>(sources: &[(&[u8], Option<SetRef<'a>>)], limits: &Limits) -> Combin
     let members = sets().map(SetRef::len).sum();
     if members <= MOST_GATHERED && !sets().all(|set| matches!(set, SetRef::Ints(_))) {
         let mut gathered = Gathered::new(members, limits.seed);
-        sets().flat_map(SetRef::iter).for_each(|member| gathered.insert(member));
+        sets().flat_map(SetRef::iter).for_each(|member| _ = gathered.insert(member));
         return Combined::Members(gathered.into_members());
     }
     let mut result = Set::default();

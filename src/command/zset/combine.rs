@@ -1,17 +1,16 @@
 //! ZUNION, ZINTER, ZDIFF, their STORE forms, ZINTERCARD.
 //!
-//! *Duty:* several sets into one, with weights and an aggregate. *Does not know:* who calls for the result.
-//! *Invariants:* inputs are read in the order of their sizes (but for ZDIFF), as sums of doubles depend on it.
+//! *Duty:* their keys and options, and where the result goes. *Does not know:* how it is made; see [`super::algebra`].
 //! *Counterpart in C Redis:* `zunionInterDiffGenericCommand`.
 
+use super::algebra::{Aggregate, Op, Source, Weighted, combine, count_shared};
 use super::store::store;
-use super::{BASE, event, int_from, pair, pairs_head, text};
+use super::{BASE, event, int_from, pair, pairs_head};
 use crate::base::float;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::ds::element::TextBuf;
 use crate::keyspace::{EntryRef, Keyspace, View};
-use crate::value::{Limits, SetRef, ValueRef, Zset, ZsetRef};
+use crate::value::{ValueRef, Zset};
 
 const READING: Spec = Spec {
     arity: -3,
@@ -112,46 +111,6 @@ pub const ZINTERCARD: DataCommand = Command::new(
     },
 );
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Op {
-    Union,
-    Inter,
-    Diff,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Aggregate {
-    Sum,
-    Min,
-    Max,
-    /// In how many inputs a member is, each worth its weight, as since 8.8.
-    Count,
-}
-
-impl Aggregate {
-    const NAMES: [(&str, Aggregate); 4] =
-        [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max), ("COUNT", Aggregate::Count)];
-
-    /// What one input says of a member.
-    fn weigh(self, score: f64, weight: f64) -> f64 {
-        if self == Aggregate::Count { weight } else { weight * score }
-    }
-
-    fn apply(self, present: f64, more: f64) -> f64 {
-        match self {
-            // Infinities of both signs add up to nothing.
-            Aggregate::Sum | Aggregate::Count => not_nan(present + more),
-            Aggregate::Min if more < present => more,
-            Aggregate::Max if more > present => more,
-            Aggregate::Min | Aggregate::Max => present,
-        }
-    }
-}
-
-fn not_nan(score: f64) -> f64 {
-    if score.is_nan() { 0.0 } else { score }
-}
-
 /// A request's inputs, found and of a type that fits.
 struct Inputs<'a> {
     keys: Vec<&'a [u8]>,
@@ -176,7 +135,7 @@ impl<'a> Inputs<'a> {
         let mut found = Vec::with_capacity(keys.len());
         for key in &keys {
             let entry = ks.read(key, call);
-            if entry.is_some_and(|entry| Source::of(entry).is_none()) {
+            if entry.is_some_and(|entry| source_of(entry).is_none()) {
                 return Err(CmdError::WrongType);
             }
             found.push(entry.is_some());
@@ -188,7 +147,7 @@ impl<'a> Inputs<'a> {
         let entries = &ks.db(call.db()).entries;
         let source = |(key, found): (&&[u8], &bool)| {
             let entry = entries.get(entries.hash(key), key).filter(|_| *found);
-            entry.and_then(Source::of).unwrap_or(Source::Nothing)
+            entry.and_then(source_of).unwrap_or(Source::Nothing)
         };
         let sources = self.keys.iter().zip(&self.found).map(source);
         let weights = weights.iter().copied().chain(std::iter::repeat(1.0));
@@ -196,57 +155,11 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// One input.
-#[derive(Clone, Copy)]
-enum Source<'a> {
-    Nothing,
-    Zset(ZsetRef<'a>),
-    /// All of its members have the score 1.
-    Set(SetRef<'a>),
-}
-
-#[derive(Clone, Copy)]
-struct Weighted<'a> {
-    source: Source<'a>,
-    weight: f64,
-}
-
-impl<'a> Source<'a> {
-    fn of(entry: EntryRef<'a>) -> Option<Source<'a>> {
-        match entry.view() {
-            View::Object(ValueRef::Zset(zset)) => Some(Source::Zset(zset)),
-            View::Object(ValueRef::Set(set)) => Some(Source::Set(set)),
-            _ => None,
-        }
-    }
-
-    fn len(self) -> usize {
-        match self {
-            Source::Nothing => 0,
-            Source::Zset(zset) => zset.len(),
-            Source::Set(set) => set.len(),
-        }
-    }
-
-    fn score(self, member: &[u8]) -> Option<f64> {
-        match self {
-            Source::Nothing => None,
-            Source::Zset(zset) => zset.score(member),
-            Source::Set(set) => set.contains(member).then_some(1.0),
-        }
-    }
-
-    /// Calls `visit` with every member until it returns `false`.
-    fn visit(self, mut visit: impl FnMut(&[u8], f64) -> bool) {
-        match self {
-            Source::Nothing => {}
-            Source::Zset(zset) => {
-                zset.iter().all(|(member, score)| visit(text(member, &mut TextBuf::default()), score));
-            }
-            Source::Set(set) => {
-                set.iter().all(|member| visit(text(member, &mut TextBuf::default()), 1.0));
-            }
-        }
+fn source_of(entry: EntryRef<'_>) -> Option<Source<'_>> {
+    match entry.view() {
+        View::Object(ValueRef::Zset(zset)) => Some(Source::Zset(zset)),
+        View::Object(ValueRef::Set(set)) => Some(Source::Set(set)),
+        _ => None,
     }
 }
 
@@ -287,9 +200,9 @@ fn reply_with(ks: &mut Keyspace, call: &mut Call<'_>, op: Op) -> CmdResult {
     let inputs = Inputs::find(ks, call, 1)?;
     let options = Options::parse(call, &inputs, op, false)?;
     let sources = inputs.sources(ks, call, &options.weights);
-    let result = combine(sources, op, options.aggregate, &ks.settings.limits);
+    let result = combine(sources, op, options.aggregate, ks.settings.limits.seed);
     pairs_head(call.reply, result.len(), options.with_scores);
-    for (member, score) in result.as_ref().iter() {
+    for (member, score) in result {
         pair(call.reply, member, score, options.with_scores);
     }
     Ok(())
@@ -299,8 +212,8 @@ fn store_result(ks: &mut Keyspace, call: &mut Call<'_>, op: Op) -> CmdResult {
     let inputs = Inputs::find(ks, call, 2)?;
     let options = Options::parse(call, &inputs, op, true)?;
     let sources = inputs.sources(ks, call, &options.weights);
-    let mut result = combine(sources, op, options.aggregate, &ks.settings.limits);
-    result.pack_if_small(&ks.settings.limits);
+    let limits = &ks.settings.limits;
+    let result = Zset::from_sorted(&combine(sources, op, options.aggregate, limits.seed), limits);
     let name = match op {
         Op::Union => "zunionstore",
         Op::Inter => "zinterstore",
@@ -312,81 +225,17 @@ fn store_result(ks: &mut Keyspace, call: &mut Call<'_>, op: Op) -> CmdResult {
 
 fn inter_card(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let inputs = Inputs::find(ks, call, 1)?;
-    let mut limit = 0;
+    let mut limit = usize::MAX;
     for i in (inputs.rest..call.args.len()).step_by(2) {
         if i + 1 == call.args.len() || !call.args.is(i, "LIMIT") {
             return Err(CmdError::Syntax);
         }
-        limit = int_from(call, i + 1, 0, "ERR LIMIT can't be negative")? as usize;
+        limit = match int_from(call, i + 1, 0, "ERR LIMIT can't be negative")? {
+            0 => usize::MAX,
+            limit => limit as usize,
+        };
     }
-    let sources = by_size(inputs.sources(ks, call, &[]));
-    let mut shared = 0;
-    sources[0].source.visit(|member, _| {
-        shared += sources[1..].iter().all(|other| other.source.score(member).is_some()) as usize;
-        limit == 0 || shared < limit
-    });
+    let shared = count_shared(inputs.sources(ks, call, &[]), limit, ks.settings.limits.seed);
     call.reply.len_of(shared);
     Ok(())
-}
-
-fn by_size(mut sources: Vec<Weighted<'_>>) -> Vec<Weighted<'_>> {
-    sources.sort_by_key(|input| input.source.len());
-    sources
-}
-
-/// The result is in the big form whatever its size: a pack would turn a score of -0 into 0, which the reference does
-/// only when the result is stored.
-fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, limits: &Limits) -> Zset {
-    match op {
-        Op::Union => union(&by_size(sources), aggregate, limits),
-        Op::Inter => intersect(&by_size(sources), aggregate, limits),
-        Op::Diff => subtract(&sources, limits),
-    }
-}
-
-fn union(sources: &[Weighted<'_>], aggregate: Aggregate, limits: &Limits) -> Zset {
-    let largest = sources.last().map_or(0, |input| input.source.len());
-    let mut result = Zset::ranked(largest, limits);
-    for input in sources {
-        input.source.visit(|member, score| {
-            let weighted = not_nan(aggregate.weigh(score, input.weight));
-            result.update(member, limits, |present| {
-                Some(present.map_or(weighted, |present| aggregate.apply(present, weighted)))
-            });
-            true
-        });
-    }
-    result
-}
-
-fn intersect(sources: &[Weighted<'_>], aggregate: Aggregate, limits: &Limits) -> Zset {
-    let mut result = Zset::ranked(0, limits);
-    let (first, others) = sources.split_first().expect("there is at least one input");
-    first.source.visit(|member, score| {
-        let mut shared = Some(not_nan(aggregate.weigh(score, first.weight)));
-        for other in others {
-            let Some((present, more)) = shared.zip(other.source.score(member)) else {
-                shared = None;
-                break;
-            };
-            shared = Some(aggregate.apply(present, aggregate.weigh(more, other.weight)));
-        }
-        if let Some(score) = shared {
-            result.insert(member, score, limits);
-        }
-        true
-    });
-    result
-}
-
-fn subtract(sources: &[Weighted<'_>], limits: &Limits) -> Zset {
-    let mut result = Zset::ranked(0, limits);
-    let (first, others) = sources.split_first().expect("there is at least one input");
-    first.source.visit(|member, score| {
-        if others.iter().all(|other| other.source.score(member).is_none()) {
-            result.insert(member, score, limits);
-        }
-        true
-    });
-    result
 }

@@ -8,8 +8,6 @@ use super::{SetRef, Wanted};
 use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
 
-/// How many members can be gathered.
-pub const MOST: usize = 1024;
 /// With fewer questions than this, or fewer members, the search is quicker.
 const WORTH_IT: usize = 6;
 
@@ -17,42 +15,69 @@ const WORTH_IT: usize = 6;
 pub struct Gathered<'a> {
     seed: HashSeed,
     members: Vec<Elem<'a>>,
-    /// 16 bits of the hash, and above them the number of the member from 1 on; 0 is free. A power of two of them, at
-    /// least twice as many as members.
-    slots: Vec<u32>,
+    /// The number of a member from 1 on, and above it what its hash has beside the number of a slot; 0 is free. A power
+    /// of two of them, more than twice as many as members.
+    slots: Vec<u64>,
 }
 
 impl<'a> Gathered<'a> {
-    /// For so many members, `MOST` at most.
+    /// With room for so many members.
     pub fn new(room: usize, seed: HashSeed) -> Gathered<'a> {
-        debug_assert!(room <= MOST);
-        Gathered { seed, members: Vec::with_capacity(room), slots: vec![0; (2 * room).next_power_of_two()] }
+        Gathered { seed, members: Vec::with_capacity(room), slots: vec![0; (3 * room + 1).next_power_of_two()] }
     }
 
-    /// Where the member is, or the free slot where it would be, and what to write there.
+    /// Whether it pays to gather a pack of `len` members, for so many questions.
+    pub fn pays(len: usize, questions: usize) -> bool {
+        questions.min(len) >= WORTH_IT
+    }
+
+    /// The number of the member, or the free slot where it would be, and what to write there.
     #[inline(always)]
-    fn find(&self, member: Elem<'a>) -> Result<(), (usize, u32)> {
-        let hash = member.hash(&self.seed);
-        let tag = hash as u32 & 0xffff;
-        let mut at = (hash >> 32) as usize;
+    fn find(&self, member: Elem<'_>) -> Result<usize, (usize, u64)> {
+        let (hash, mask) = (member.hash(&self.seed), self.slots.len() - 1);
+        let (mut at, tag) = (hash as usize, hash & !(mask as u64));
         loop {
-            at &= self.slots.len() - 1;
-            match self.slots[at] {
-                0 => return Err((at, tag | (self.members.len() as u32 + 1) << 16)),
-                slot if slot & 0xffff == tag && self.members[(slot >> 16) as usize - 1] == member => return Ok(()),
-                _ => at += 1,
+            at &= mask;
+            let slot = self.slots[at];
+            if slot == 0 {
+                return Err((at, tag | (self.members.len() as u64 + 1)));
             }
+            let number = (slot ^ tag).wrapping_sub(1);
+            if number < mask as u64 && self.members[number as usize] == member {
+                return Ok(number as usize);
+            }
+            at += 1;
         }
     }
 
-    /// Adds a member, unless it is there.
+    /// How many came before this member, if it is there.
     #[inline(always)]
-    pub fn insert(&mut self, member: Elem<'a>) {
+    pub fn number_of(&self, member: Elem<'_>) -> Option<usize> {
+        self.find(member.canonical()).ok()
+    }
+
+    /// Adds a member. If it is there already, tells its number instead.
+    #[inline(always)]
+    pub fn insert(&mut self, member: Elem<'a>) -> Option<usize> {
         let member = member.canonical();
-        if let Err((at, slot)) = self.find(member) {
+        let (at, slot) = match self.find(member) {
+            Ok(number) => return Some(number),
+            Err(free) => free,
+        };
+        self.members.push(member);
+        if 2 * self.members.len() < self.slots.len() {
             self.slots[at] = slot;
-            self.members.push(member);
+        } else {
+            self.grow();
         }
+        None
+    }
+
+    #[cold]
+    fn grow(&mut self) {
+        let members = std::mem::take(&mut self.members);
+        *self = Gathered::new(members.len(), self.seed);
+        members.into_iter().for_each(|member| _ = self.insert(member));
     }
 
     pub fn into_members(self) -> Vec<Elem<'a>> {
@@ -70,18 +95,18 @@ impl<'a> Lookup<'a> {
     /// `questions`: how many members will be looked for.
     pub fn new(set: SetRef<'a>, questions: usize, seed: HashSeed) -> Lookup<'a> {
         let len = set.len();
-        if !matches!(set, SetRef::Packed(_)) || questions.min(len) < WORTH_IT || len > MOST {
+        if !matches!(set, SetRef::Packed(_)) || !Gathered::pays(len, questions) {
             return Lookup::Set(set);
         }
         let mut gathered = Gathered::new(len, seed);
-        set.iter().for_each(|member| gathered.insert(member));
+        set.iter().for_each(|member| _ = gathered.insert(member));
         Lookup::Gathered(gathered)
     }
 
     pub fn contains(&self, member: &'a [u8]) -> bool {
         match self {
             Lookup::Set(set) => set.contains(member),
-            Lookup::Gathered(gathered) => gathered.find(Elem::parse(member)).is_ok(),
+            Lookup::Gathered(gathered) => gathered.number_of(Elem::Str(member)).is_some(),
         }
     }
 

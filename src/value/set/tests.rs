@@ -169,6 +169,18 @@ fn many_are_found_as_one_is() {
 }
 
 #[test]
+fn gathered_members_keep_their_numbers_beyond_the_room_that_was_asked_for() {
+    let texts: Vec<_> = (0..5000).map(|n| if n % 2 == 0 { n.to_string() } else { format!("m{n}") }).collect();
+    let mut gathered = Gathered::new(0, limits().seed);
+    for (number, text) in texts.iter().enumerate() {
+        assert_eq!(gathered.number_of(Elem::Str(text.as_bytes())), None);
+        assert_eq!(gathered.insert(Elem::Str(text.as_bytes())), None);
+        assert_eq!(gathered.insert(Elem::parse(texts[number / 2].as_bytes())), Some(number / 2));
+    }
+    assert_eq!(gathered.into_members().len(), texts.len());
+}
+
+#[test]
 fn members_removed_together_count_once() {
     let mut set = Set::default();
     set.insert_all(["a", "1", "b", "c", "300", ""].map(str::as_bytes).into_iter(), &limits());

@@ -1,0 +1,259 @@
+//! Union, intersection and difference of sorted sets.
+//!
+//! *Duty:* several sets into one list of members in order, with weights and an aggregate. *Does not know:* keys, or who
+//! calls for the result. *Invariants:* inputs are read in the order of their sizes (but for a difference), as sums of
+//! doubles depend on it; members stay where they lie.
+
+use crate::base::hash::HashSeed;
+use crate::ds::element::{Elem, TextBuf};
+use crate::value::set::{Gathered, Lookup, Wanted};
+use crate::value::{SetRef, ZsetRef};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Op {
+    Union,
+    Inter,
+    Diff,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Aggregate {
+    Sum,
+    Min,
+    Max,
+    /// In how many inputs a member is, each worth its weight, as since 8.8.
+    Count,
+}
+
+impl Aggregate {
+    pub const NAMES: [(&str, Aggregate); 4] =
+        [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max), ("COUNT", Aggregate::Count)];
+
+    /// What one input says of a member.
+    fn weigh(self, score: f64, weight: f64) -> f64 {
+        if self == Aggregate::Count { weight } else { weight * score }
+    }
+
+    fn apply(self, present: f64, more: f64) -> f64 {
+        match self {
+            // Infinities of both signs add up to nothing.
+            Aggregate::Sum | Aggregate::Count => not_nan(present + more),
+            Aggregate::Min if more < present => more,
+            Aggregate::Max if more > present => more,
+            Aggregate::Min | Aggregate::Max => present,
+        }
+    }
+}
+
+fn not_nan(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+/// One input.
+#[derive(Clone, Copy)]
+pub enum Source<'a> {
+    Nothing,
+    Zset(ZsetRef<'a>),
+    /// All of its members have the score 1.
+    Set(SetRef<'a>),
+}
+
+#[derive(Clone, Copy)]
+pub struct Weighted<'a> {
+    pub source: Source<'a>,
+    pub weight: f64,
+}
+
+impl<'a> Source<'a> {
+    fn len(self) -> usize {
+        match self {
+            Source::Nothing => 0,
+            Source::Zset(zset) => zset.len(),
+            Source::Set(set) => set.len(),
+        }
+    }
+
+    /// Calls `visit` with every member until it returns `false`.
+    fn visit(self, mut visit: impl FnMut(Elem<'a>, f64) -> bool) {
+        match self {
+            Source::Nothing => {}
+            Source::Zset(zset) => _ = zset.iter().all(|(member, score)| visit(member, score)),
+            Source::Set(set) => _ = set.iter().all(|member| visit(member, 1.0)),
+        }
+    }
+}
+
+/// An input in which the members of another are looked for.
+enum Scores<'a> {
+    Nothing,
+    Zset(ZsetRef<'a>),
+    /// Of a pack, which would be searched from the front each time.
+    Gathered(Gathered<'a>, Vec<f64>),
+    Set(Lookup<'a>),
+}
+
+impl<'a> Scores<'a> {
+    fn new(source: Source<'a>, questions: usize, seed: HashSeed) -> Scores<'a> {
+        match source {
+            Source::Nothing => Scores::Nothing,
+            Source::Zset(zset @ ZsetRef::Packed(_)) if Gathered::pays(zset.len(), questions) => {
+                let mut members = Gathered::new(zset.len(), seed);
+                let gather = |(member, score)| {
+                    members.insert(member);
+                    score
+                };
+                let scores = zset.iter().map(gather).collect();
+                Scores::Gathered(members, scores)
+            }
+            Source::Zset(zset) => Scores::Zset(zset),
+            Source::Set(set) => Scores::Set(Lookup::new(set, questions, seed)),
+        }
+    }
+
+    #[inline]
+    fn of(&self, member: Elem<'a>) -> Option<f64> {
+        match self {
+            Scores::Nothing => None,
+            Scores::Zset(zset) => zset.score(member.text(&mut TextBuf::default())),
+            Scores::Gathered(members, scores) => members.number_of(member).map(|number| scores[number]),
+            Scores::Set(set) => set.has(&mut Wanted::new(member)).then_some(1.0),
+        }
+    }
+}
+
+/// The first input, and the others, made ready to be asked for its members.
+fn split<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> (Weighted<'a>, Vec<(Scores<'a>, f64)>) {
+    let (first, others) = sources.split_first().expect("there is at least one input");
+    let ready = |other: &Weighted<'a>| (Scores::new(other.source, first.source.len(), seed), other.weight);
+    (*first, others.iter().map(ready).collect())
+}
+
+fn by_size(mut sources: Vec<Weighted<'_>>) -> Vec<Weighted<'_>> {
+    sources.sort_by_key(|input| input.source.len());
+    sources
+}
+
+/// The members of the result with their scores, in the order of a sorted set.
+pub fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, seed: HashSeed) -> Vec<(Elem<'_>, f64)> {
+    let mut result = match op {
+        Op::Union if sources.len() > 1 => union(&by_size(sources), aggregate, seed),
+        // A single input has no member twice.
+        Op::Union | Op::Inter => intersect(&by_size(sources), aggregate, seed),
+        Op::Diff => subtract(&sources, seed),
+    };
+    // This sort makes use of what is in order already.
+    result.sort_by(|(one, one_score), (other, other_score)| {
+        let by_name = || one.text(&mut TextBuf::default()).cmp(other.text(&mut TextBuf::default()));
+        one_score.partial_cmp(other_score).expect("scores are numbers").then_with(by_name)
+    });
+    result
+}
+
+/// How many members all inputs have, `limit` at most.
+pub fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) -> usize {
+    let ((first, others), mut shared) = (split(&by_size(sources), seed), 0);
+    first.source.visit(|member, _| {
+        shared += usize::from(others.iter().all(|(other, _)| other.of(member).is_some()));
+        shared < limit
+    });
+    shared
+}
+
+fn union<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed) -> Vec<(Elem<'a>, f64)> {
+    let largest = sources.last().map_or(0, |input| input.source.len());
+    let (mut members, mut result) = (Gathered::new(largest, seed), Vec::<(_, f64)>::with_capacity(largest));
+    for input in sources {
+        input.source.visit(|member, score| {
+            let weighted = not_nan(aggregate.weigh(score, input.weight));
+            match members.insert(member) {
+                Some(number) => result[number].1 = aggregate.apply(result[number].1, weighted),
+                None => result.push((member, weighted)),
+            }
+            true
+        });
+    }
+    result
+}
+
+fn intersect<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed) -> Vec<(Elem<'a>, f64)> {
+    let ((first, others), mut result) = (split(sources, seed), Vec::new());
+    first.source.visit(|member, score| {
+        let shared =
+            others.iter().try_fold(not_nan(aggregate.weigh(score, first.weight)), |present, (other, weight)| {
+                other.of(member).map(|more| aggregate.apply(present, aggregate.weigh(more, *weight)))
+            });
+        result.extend(shared.map(|score| (member, score)));
+        true
+    });
+    result
+}
+
+fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)> {
+    let ((first, others), mut result) = (split(sources, seed), Vec::new());
+    first.source.visit(|member, score| {
+        if others.iter().all(|(other, _)| other.of(member).is_none()) {
+            result.push((member, score));
+        }
+        true
+    });
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::base::rng::Rng;
+    use crate::value::{Limits, Set, Zset};
+
+    type Model = BTreeMap<Vec<u8>, f64>;
+
+    /// Integers, which a pack and a table hold in different ways, and texts; many with the same score.
+    fn random_model(rng: &mut Rng, is_set: bool) -> Model {
+        let (len, texts) = ([0, 3, 20, 200][rng.index(4)], rng.below(2));
+        let mut pair = || {
+            let member = format!("{}{}", if rng.below(2) < texts { "m" } else { "" }, rng.below(150));
+            (member.into_bytes(), if is_set { 1.0 } else { rng.below(6) as f64 / 2.0 })
+        };
+        (0..len).map(|_| pair()).collect()
+    }
+
+    fn expected(op: Op, models: &[Model; 3]) -> Vec<(Vec<u8>, f64)> {
+        let mut sums = Model::new();
+        models.iter().flatten().for_each(|(member, score)| *sums.entry(member.clone()).or_default() += score);
+        sums.retain(|member, _| match op {
+            Op::Union => true,
+            Op::Inter => models.iter().all(|model| model.contains_key(member)),
+            Op::Diff => models[1..].iter().all(|model| !model.contains_key(member)),
+        });
+        let mut sorted: Vec<_> = sums.into_iter().collect();
+        sorted.sort_by(|one, other| one.1.total_cmp(&other.1));
+        sorted
+    }
+
+    #[test]
+    fn all_forms_give_what_maps_give() {
+        let (mut rng, limits) = (Rng::new(3), Limits::new(HashSeed::new(3)));
+        for round in 0..400 {
+            let models = [0, 1, 2].map(|at| random_model(&mut rng, at == round % 3));
+            let (mut zsets, mut set): ([Zset; 3], Set) = Default::default();
+            for (zset, model) in zsets.iter_mut().zip(&models) {
+                model.iter().for_each(|(member, score)| _ = zset.insert(member, *score, &limits));
+            }
+            models[round % 3].keys().for_each(|member| _ = set.insert(member, &limits));
+            let mut sources = zsets.each_ref().map(|zset| Source::Zset(zset.as_ref()));
+            sources[round % 3] = Source::Set(set.as_ref());
+            let sources = sources.map(|source| Weighted { source, weight: 1.0 }).to_vec();
+            for op in [Op::Union, Op::Inter, Op::Diff] {
+                let (result, expected) =
+                    (combine(sources.clone(), op, Aggregate::Sum, limits.seed), expected(op, &models));
+                let stored = Zset::from_sorted(&result, &limits);
+                assert!(result.iter().map(|(member, score)| (member.to_vec(), *score)).eq(expected.clone()), "{round}");
+                assert!(stored.as_ref().iter().map(|(member, score)| (member.to_vec(), score)).eq(expected), "{round}");
+                assert_eq!(matches!(stored, Zset::Packed(_)), stored.len() <= limits.zset_max_listpack_entries);
+            }
+            assert_eq!(count_shared(sources, 7, limits.seed), expected(Op::Inter, &models).len().min(7));
+        }
+    }
+}
