@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
             return Err("ids do not ascend");
         }
         *last = Some(id);
-        node.push(id, own, self.elements[from..from + elements].iter().copied());
+        node.push(id, own, self.elements[from..from + elements].iter().copied(), 0);
         Ok(())
     }
 }

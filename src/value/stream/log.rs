@@ -19,6 +19,8 @@ use crate::value::Limits;
 
 /// Entries of more bytes than this are refused.
 const MAX_ITEM_BYTES: usize = 1 << 30;
+/// An entry of so many bytes says nothing of the next one, and gets all its room at once.
+const LARGE_ENTRY: usize = 16 * 1024;
 /// Nodes that are freed at once; more go to whoever asked for the trimming.
 const FREE_AT_ONCE: usize = 16;
 
@@ -161,13 +163,17 @@ impl Log {
         let full = self.tail.take_if(|tail| tail.is_full(item_bytes, limits) || id <= tail.first);
         // A node behind the new id has no entries any more (XSETID went back), and is given up.
         if let Some(mut full) = full.filter(|full| id > full.first) {
-            room = full.byte_len();
+            room = full.byte_len().min(LARGE_ENTRY);
             full.shrink();
             self.sealed.insert(full.first, full);
         }
+        if item_bytes >= LARGE_ENTRY {
+            // Else the last bytes of the entry would have all before them copied.
+            room = item_bytes + item_bytes / 64;
+        }
         let names = item.clone().step_by(2).map(crate::ds::element::Elem::parse);
         let tail = self.tail.get_or_insert_with(|| Node::new(id, names, room));
-        tail.append(id, item);
+        tail.append(id, item, item_bytes);
         self.length += 1;
         self.entries_added = self.entries_added.wrapping_add(1);
         self.last_id = id;

@@ -21,6 +21,8 @@
 //!            └ bytes up to `nel`, varint; `nel` is the same number, its bytes in reverse order
 //! ```
 
+use std::ops::Range;
+
 use super::id::StreamId;
 use crate::ds::element::{self, Elem};
 use crate::ds::listpack::element_len;
@@ -128,21 +130,29 @@ impl Node {
             })
     }
 
-    /// Appends an entry; its id is greater than all there are.
-    pub(super) fn append<'a>(&mut self, id: StreamId, item: impl Item<'a>) {
+    /// Appends an entry of `item_bytes`; its id is greater than all there are.
+    pub(super) fn append<'a>(&mut self, id: StreamId, item: impl Item<'a>, item_bytes: usize) {
         if self.has_fields(&item) {
-            self.push(id, None, item.skip(1).step_by(2).map(Elem::parse));
+            self.push(id, None, item.skip(1).step_by(2).map(Elem::parse), item_bytes);
         } else {
-            self.push(id, Some(item.len() / 2), item.map(Elem::parse));
+            self.push(id, Some(item.len() / 2), item.map(Elem::parse), item_bytes);
         }
     }
 
-    /// Appends an entry of the node's fields, or of `own` fields that stand before their values.
-    pub(super) fn push<'a>(&mut self, id: StreamId, own: Option<usize>, elements: impl Iterator<Item = Elem<'a>>) {
+    /// Appends an entry of the node's fields, or of `own` fields that stand before their values. If they take `about`
+    /// as many bytes as they are said to, they are not moved again.
+    pub(super) fn push<'a>(
+        &mut self,
+        id: StreamId,
+        own: Option<usize>,
+        elements: impl Iterator<Item = Elem<'a>>,
+        about: usize,
+    ) {
         let start = self.bytes.len();
         let ms = id.ms.wrapping_sub(self.first.ms);
         let seq = id.seq.wrapping_sub(self.first.seq) as i64;
-        self.bytes.push(0);
+        write_varint(&mut self.bytes, about as u64);
+        let len_at = start..self.bytes.len();
         write_varint(&mut self.bytes, own.map_or(0, |n| n as u64 + 1));
         write_varint(&mut self.bytes, ms);
         write_varint(&mut self.bytes, zigzag(seq));
@@ -158,21 +168,21 @@ impl Node {
             count += 1;
         }
         self.listpack += (listpack + int_len(count as i64)) as u32;
-        self.close_entry(start);
+        self.close_entry(len_at);
         self.live += 1;
         self.last = id;
     }
 
-    /// Notes the lengths of an entry that begins with one byte of room for it.
-    fn close_entry(&mut self, start: usize) {
-        let len = self.bytes.len() - start - 1;
-        if len < 0x80 {
-            self.bytes[start] = len as u8;
+    /// Notes the length of the last entry at both its ends; `len_at` is the room for that at its beginning.
+    fn close_entry(&mut self, len_at: Range<usize>) {
+        let len = self.bytes.len() - len_at.end;
+        if len < 0x80 && len_at.len() == 1 {
+            self.bytes[len_at.start] = len as u8;
             self.bytes.push(len as u8);
             return;
         }
         let (text, width) = varint(len as u64);
-        self.bytes.splice(start..=start, text[..width].iter().copied());
+        self.bytes.splice(len_at, text[..width].iter().copied());
         self.bytes.extend(text[..width].iter().rev());
     }
 

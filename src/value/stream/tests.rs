@@ -40,6 +40,21 @@ fn random_fields(rng: &mut Rng) -> Fields {
     fields
 }
 
+/// The length before an entry takes one byte or more, and is guessed from the names, too, which are not written.
+#[test]
+fn entries_of_any_length_are_found_from_both_ends() {
+    let (mut log, mut all) = (Log::default(), Vec::new());
+    let lens = (0..140).chain(16_240..16_400);
+    for (ms, (name, len)) in (1..).zip([1, 130].into_iter().flat_map(|name| lens.clone().map(move |len| (name, len)))) {
+        let fields = vec![vec![b'n'; name], vec![b'v'; len]];
+        log.append(StreamId::new(ms, 0), item(&fields), &limits(0, 50));
+        all.push(fields);
+    }
+    let (first, last) = (StreamId::MIN, StreamId::MAX);
+    assert!(log.range(first, last).map(|entry| fields_of(&entry)).eq(all.iter().cloned()));
+    assert!(log.range_back(first, last).map(|entry| fields_of(&entry)).eq(all.into_iter().rev()));
+}
+
 struct Model {
     log: Log,
     oracle: BTreeMap<StreamId, Fields>,
