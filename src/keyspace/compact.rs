@@ -167,6 +167,30 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_pass_that_found_all_room_taken_again_does_not_prevent_the_next() {
+        let mut ks = Keyspace::new(1, 9);
+        let put = |ks: &mut Keyspace| {
+            for n in 0..50_000u32 {
+                ks.dbs[0].put(&n.to_le_bytes(), New::Bytes(&[b'v'; 150]), Expire::Clear, 0, Millis(0));
+            }
+        };
+        let thin_out = |ks: &mut Keyspace| {
+            (0..50_000u32).filter(|n| n % 10 != 0).for_each(|n| drop(ks.dbs[0].remove(&n.to_le_bytes())));
+        };
+        put(&mut ks);
+        thin_out(&mut ks);
+        ks.begin_compacting(WORTH);
+        assert!(ks.compaction.is_running());
+        put(&mut ks);
+        while ks.compaction.is_running() {
+            ks.go_on_compacting();
+        }
+        thin_out(&mut ks);
+        compact(&mut ks);
+        assert!(ks.spare_bytes() < WORTH.idle_bytes, "{}", ks.spare_bytes());
+    }
+
     fn value(n: u32) -> Vec<u8> {
         n.to_string().repeat(1 + n as usize % 60).into_bytes()
     }
