@@ -90,6 +90,9 @@ mod functions;
 #[path = "server/losses.rs"]
 mod losses;
 
+#[path = "server/large_values.rs"]
+mod large_values;
+
 #[path = "server/info.rs"]
 mod info;
 

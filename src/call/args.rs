@@ -100,6 +100,11 @@ impl<'a> Args<'a> {
         self.iter().for_each(|a| argv.push(a));
         argv
     }
+
+    /// The same without the bytes, for who will get the buffer that they lie in: see [`Argv::set_bytes`].
+    pub fn to_hollow_argv(self) -> Argv {
+        Argv::hollow(self.spans)
+    }
 }
 
 /// Up to eight first bytes of a text as a number.

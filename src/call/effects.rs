@@ -8,7 +8,7 @@
 
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::call::DbId;
+use crate::call::{DbId, Lends, Offer};
 use crate::resp::{Argv, encode};
 
 /// Who listens, asked once per unit.
@@ -22,6 +22,8 @@ pub struct Wants {
     pub events: Class,
     /// Somebody wants to know how long it takes to free overdue values.
     pub freeing: bool,
+    /// The append only file notes where replies stand in their buffers: none may leave anything out.
+    pub whole_replies: bool,
 }
 
 /// A set of keyspace event classes, one bit each (the letters of `notify-keyspace-events`).
@@ -272,67 +274,6 @@ pub struct Garbage {
     pub bytes: usize,
     /// An overdue value that is freed at the end of the unit, and measured ([`Wants::freeing`]).
     pub timed: bool,
-}
-
-/// A request that lies in a buffer of its own. When it has run nobody needs the buffer, so a large argument need not be
-/// copied: the key gets the bytes where they lie. Until then it holds an empty string, which nobody sees.
-#[derive(Debug, Default)]
-pub struct Offer {
-    /// The addresses of the buffer; none when nothing is offered.
-    pub buffer: std::ops::Range<usize>,
-    pub taken: Option<Kept>,
-}
-
-/// What is to become of an offered buffer.
-#[derive(Debug)]
-pub struct Kept {
-    pub db: DbId,
-    pub key: Vec<u8>,
-    /// Where the value lies in the buffer.
-    pub value: std::ops::Range<usize>,
-}
-
-/// Arguments from this size on are worth it: to copy them costs more than new memory for the next one.
-pub const WORTH_KEEPING: usize = 32 * 1024;
-
-impl Offer {
-    /// Keeps an argument for a key, if it lies in the buffer. `false`: it must be copied.
-    pub fn keep(&mut self, db: DbId, key: &[u8], value: &[u8]) -> bool {
-        let start = value.as_ptr() as usize;
-        if value.len() < WORTH_KEEPING || !self.buffer.contains(&start) || self.taken.is_some() {
-            return false;
-        }
-        let start = start - self.buffer.start;
-        self.taken = Some(Kept { db, key: key.to_vec(), value: start..start + value.len() });
-        true
-    }
-}
-
-/// Whether a client's own command may leave out its reply where that is a large string: whoever runs the command then
-/// sends the string from where it lies.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Lends {
-    /// Only shorter ones; 0: none.
-    pub below: usize,
-    /// The reply was left out.
-    pub lent: bool,
-}
-
-/// Strings from this size on take longer to copy than to be found a second time.
-const WORTH_LENDING: usize = 8 * 1024;
-
-impl Lends {
-    #[inline]
-    pub fn allows(&self, value: &[u8]) -> bool {
-        (WORTH_LENDING..self.below).contains(&value.len())
-    }
-
-    /// `false`: the reply must be written.
-    #[inline]
-    pub fn lend(&mut self, value: &[u8]) -> bool {
-        self.lent = self.allows(value);
-        self.lent
-    }
 }
 
 #[derive(Debug, Default)]

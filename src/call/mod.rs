@@ -8,11 +8,13 @@ pub mod args;
 pub mod call;
 pub mod effects;
 pub mod error;
+pub mod lends;
+pub mod offer;
 pub mod options;
 
 pub use args::Args;
 pub use call::{Call, Caller, ClientId, ClientRef, CmdResult, DbId, Origin};
-pub use effects::{
-    BlockOn, Class, Effects, Event, Garbage, Kept, Lends, Notice, Touched, WORTH_KEEPING, WaitFor, Wants,
-};
+pub use effects::{BlockOn, Class, Effects, Event, Garbage, Notice, Touched, WaitFor, Wants};
 pub use error::{CmdError, Lacking};
+pub use lends::{Lends, Loan, WORTH_LENDING};
+pub use offer::{Kept, Offer, Taker, WORTH_KEEPING};

@@ -26,7 +26,7 @@ use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::base::rng::Rng;
-use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage};
+use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage, Kept};
 use crate::value::{Limits, Typed};
 
 /// Appends the key of a text: texts are ordered as the bytes of their keys.
@@ -202,6 +202,21 @@ impl Keyspace {
                 call.notify(key, event::KEY_MISS);
                 None
             }
+        }
+    }
+
+    /// Gives a key the buffer in which its string came: see [`crate::call::Offer`].
+    pub fn hand_over(&mut self, kept: Kept, mut buffer: Vec<u8>) {
+        buffer.truncate(kept.value.end);
+        buffer.drain(..kept.value.start);
+        // Large blocks shrink where they are.
+        buffer.shrink_to_fit();
+        let entries = &mut self.db_mut(kept.db).entries;
+        // One whose deadline was past already may have gone.
+        if let Some(mut entry) = entries.get_mut(entries.hash(&kept.key), &kept.key)
+            && entry.entry().is_string()
+        {
+            entry.edit_string(|value| *value = buffer);
         }
     }
 

@@ -167,10 +167,26 @@ impl ReplyBuf {
 
     #[inline(never)]
     fn long_bulk(&mut self, bytes: &[u8]) {
-        self.bytes.reserve(bytes.len() + 16);
+        self.make_room(bytes.len() + 16);
         self.header(b'$', bytes.len() as i64);
         self.raw(bytes);
         self.crlf();
+    }
+
+    /// Makes room for so many bytes. Behind very many there is some for further replies: to grow would copy all again.
+    #[inline]
+    pub fn make_room(&mut self, bytes: usize) {
+        if self.bytes.capacity() - self.bytes.len() < bytes {
+            self.grow(bytes + (bytes / 32).min(16 * 1024));
+        }
+    }
+
+    fn grow(&mut self, more: usize) {
+        if more > self.bytes.capacity() {
+            // The allocator would copy the room that is not in use, too.
+            self.bytes.shrink_to_fit();
+        }
+        self.bytes.reserve(more);
     }
 
     /// The beginning of a string of so many bytes; these and a line end must follow.

@@ -570,6 +570,20 @@ impl Argv {
         argv
     }
 
+    /// Arguments of a buffer that is still to come.
+    pub fn hollow(spans: &[Span]) -> Argv {
+        Argv { bytes: Vec::new(), spans: spans.to_vec() }
+    }
+
+    /// The buffer that a [`hollow`](Argv::hollow) one has waited for.
+    pub fn set_bytes(&mut self, bytes: Vec<u8>) {
+        self.bytes = bytes;
+    }
+
+    pub fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+
     /// Forgets the arguments, and keeps the memory.
     pub fn clear(&mut self) {
         self.bytes.clear();

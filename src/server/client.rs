@@ -106,6 +106,8 @@ pub struct Client {
     pub counted: usize,
     /// The most that `input` held since it was last looked after.
     pub input_peak: u32,
+    /// The low bits of the length of `reply` when it was written to the kernel last: by them its growth is noticed.
+    pub reply_len_seen: u32,
     pub last_row: Option<RowId>,
     /// Bytes that came and went, and requests that were dealt with, one that waits included.
     pub received: u64,
@@ -143,6 +145,7 @@ impl Client {
             postponed: None,
             counted: size_of::<Client>(),
             input_peak: 0,
+            reply_len_seen: 0,
             last_row: None,
             received: 0,
             sent: 0,
@@ -201,14 +204,15 @@ impl Client {
         }
     }
 
-    /// Drops what has been written of the replies once that is most of them. To move the rest takes time, and who reads on
-    /// will soon have all of it.
+    /// Drops what has been written of the replies once that is most of them, if more keep coming. To move the rest takes
+    /// time, and who reads on will soon have all of it.
     fn forget_sent(&mut self) {
         let eighths = if self.flags.has(Flags::WRITE_BLOCKED) { 4 } else { 7 };
-        if self.reply.sent > self.reply.len() / 8 * eighths {
+        if self.reply.sent > self.reply.len() / 8 * eighths && self.reply.len() as u32 != self.reply_len_seen {
             let sent = std::mem::take(&mut self.reply.sent);
             self.reply.bytes_mut().drain(..sent);
         }
+        self.reply_len_seen = self.reply.len() as u32;
     }
 
     /// CLIENT SETNAME; an empty name is none.
@@ -334,19 +338,9 @@ impl Server {
             }
         }
         if client.reply.sent == client.reply.len() {
-            let mut bytes = std::mem::take(client.reply.bytes_mut());
-            client.reply.sent = 0;
             client.soft_limit_since_ms = 0;
-            client.large_replies = bytes.len() > POOLED_REPLY_MAX;
-            bytes.clear();
-            if self.exec.buffers.replies_stay {
-                *client.reply.bytes_mut() = bytes;
-            } else if client.fresh.is_some() {
-                bytes.shrink_to(FIXED_OUTPUT);
-                *client.reply.bytes_mut() = bytes;
-            } else {
-                self.exec.buffers.keep_reply(bytes, self.config.maxmemory == 0);
-            }
+            client.large_replies = client.reply.len() > POOLED_REPLY_MAX;
+            self.exec.buffers.take_back(&mut client.reply, client.fresh.is_some(), self.config.maxmemory == 0);
             if client.flags.has(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(slot);
             }

@@ -419,7 +419,12 @@ impl ClusterNode {
         if self.dropping.as_ref().is_some_and(|dropping| dropping.goes_on) { 0 } else { self.next_tick_us }
     }
 
-    /// Ends the connections of a node that goes.
+    /// Whether replies may leave in the middle of a turn: none tells of a change that a majority or the disk must back.
+    pub(super) fn holds_no_reply(&self) -> bool {
+        self.writers.is_empty() && self.ordered_by.is_empty() && !self.owes_config
+    }
+
+    /// The sockets on which it listens, for a child that must not keep them.
     pub(super) fn descriptors(&self) -> impl Iterator<Item = std::os::fd::RawFd> {
         self.listeners.iter().map(|(listener, _)| listener.fd())
     }

@@ -3,7 +3,7 @@
 //! *Duty:* look the command up, pass the gates, queue inside MULTI, else run one unit. *Does not know:* what
 //! commands do. *Counterpart in C Redis:* `processCommand`.
 
-use crate::call::{Args, CmdError, Effects, Lends};
+use crate::call::{Args, CmdError, Effects, Offer};
 use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, WRITE};
 use crate::config::AppendFsync;
 use crate::resp::ReplyBuf;
@@ -69,12 +69,15 @@ fn is_http(name: &[u8]) -> bool {
 
 #[cold]
 fn dispatch_gated(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, reply: &mut ReplyBuf, fx: &mut Effects) {
+    if fx.lends.bytes() > 0 {
+        // Keys may have to go.
+        srv.settle_loans_early(slot, reply, &mut fx.lends);
+    }
     if srv.exec.has_alarm(Alarm::ENDED) {
         // No answer: the connection closes with the process.
         return;
     }
     begin_reply_mode(srv, slot);
-    fx.lends = Lends::default();
     if !srv.exec.units.is_open() {
         srv.make_way();
         if srv.clients[slot].flags.has(Flags::CLOSE_ASAP) {
@@ -107,12 +110,15 @@ fn dispatch_gated(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, rep
     } else if srv.must_wait(slot, row, args) {
         return postpone(srv, slot, args);
     } else if srv.clients[slot].flags.has(Flags::MULTI) && !runs_inside_multi(srv.registry.row(row).spec.name) {
-        queue(srv, slot, row, args);
+        queue(srv, slot, row, args, &mut fx.offer);
         reply.raw(b"+QUEUED\r\n");
     } else if let Some(error) = srv.sort_refusal(slot, row, args) {
         refuse(srv, slot, Some(row), &error, reply);
     } else {
         let caller = srv.clients[slot].caller(slot);
+        // Such a reply is taken back.
+        let is_unheard = Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0 | Flags::REPLICA.0);
+        fx.lends.is_open &= !srv.clients[slot].flags.has(is_unheard);
         // The gates belong to no command either.
         srv.exec.start_timing();
         srv.run_unit(row, args, &caller, reply, fx);
@@ -201,13 +207,13 @@ pub(super) fn runs_inside_multi(name: &str) -> bool {
     matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
-pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>) {
+pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, offer: &mut Offer) {
     let client = &mut srv.clients[slot];
     // What can only fail anyway is not kept.
     if client.flags.has(Flags(Flags::DIRTY_EXEC.0 | Flags::DIRTY_CAS.0)) {
         return;
     }
-    let argv = args.to_argv();
+    let argv = if offer.keep_queued(args) { args.to_hollow_argv() } else { args.to_argv() };
     let transaction = client.transaction.get_or_insert_with(|| Box::new(Transaction::default()));
     transaction.memory += argv.memory();
     transaction.queue.push((row, argv));
@@ -316,6 +322,10 @@ impl Server {
         self.call(row, args, caller, reply, fx);
         if self.exec.promises && !fx.ops.is_empty() {
             self.promise(Promise { client: caller.client, start, end: reply.len() });
+        }
+        if !fx.touched.is_empty() && fx.lends.bytes() > 0 {
+            // Those who wait for these keys run next, and remove what is overdue.
+            self.copy_loans(caller.db, reply, &mut fx.lends);
         }
         self.finish_unit(row, args, caller, fx);
     }

@@ -110,6 +110,7 @@ impl Server {
         fx: &mut Effects,
     ) {
         let (start, dirty, began) = (reply.len(), fx.dirty, self.exec.last_ticks);
+        let lent = fx.lends.bytes();
         let first_run = woken_by.is_none();
         fx.wants = self.exec.wants;
         fx.replicate = Replicate::Verbatim;
@@ -153,7 +154,7 @@ impl Server {
             self.clock.refresh();
         }
         // What is read may be other requests of the batch: who hears of it looks closer.
-        let replied = reply.len().saturating_sub(start);
+        let replied = (reply.len() + fx.lends.bytes()).saturating_sub(start + lent);
         if spent >= self.exec.slow_ticks || self.exec.reading.max(replied) >= self.exec.large_bytes {
             self.observe(&Done { row, args, caller: *caller, ticks: spent, replied, first_run, parked });
         }
@@ -307,6 +308,7 @@ impl Server {
                 || self.is_writable_replica(),
             events: self.wanted_events(),
             freeing: self.config.latency_monitor_threshold > 0,
+            whole_replies: self.promises_disk(),
         };
     }
 }

@@ -11,7 +11,7 @@ use crate::call::Args;
 use crate::call::args::word_of;
 use crate::command::FAMILIES;
 use crate::command::spec::names::{Names, end_alike, lower_case, word_in_any_case};
-use crate::command::spec::{DataCommand, DataHandler, Spec};
+use crate::command::spec::{DataCommand, DataHandler, MAY_REPLICATE, Spec, WRITE};
 use crate::config::Mode;
 use crate::resp::{Proto, ReplyBuf};
 use crate::server::commands::{SERVER_FAMILIES, ServerCommand, ServerHandler};
@@ -48,6 +48,14 @@ pub struct Row {
 }
 
 impl Row {
+    /// Whether it leaves each string as it is that is not overdue, and has nothing to do with the connection.
+    pub fn only_reads(&self) -> bool {
+        match self.run {
+            Run::Data(_) => !self.spec.flags.has(WRITE.or(MAY_REPLICATE)),
+            Run::Server(_) => matches!(self.spec.name, "ping" | "echo"),
+        }
+    }
+
     /// Whether an append only file may hold it.
     pub fn belongs_in_aof(&self) -> bool {
         self.spec.belongs_in_aof(self.is_data)

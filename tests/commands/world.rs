@@ -135,7 +135,7 @@ impl World {
 
 /// Effects of which all are recorded.
 fn all_effects() -> Effects {
-    let wants = Wants { ops: true, touched: true, events: Class(u16::MAX), freeing: false };
+    let wants = Wants { ops: true, touched: true, events: Class(u16::MAX), ..Wants::default() };
     Effects { wants, ..Effects::default() }
 }
 

@@ -6,12 +6,12 @@
 
 use super::compare::deletion;
 use super::set::Expiry;
-use super::{STRING_SPEC, reply_string};
+use super::{STRING_SPEC, reply_or_lend, reply_string};
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult, Origin};
+use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{Keyspace, View, event};
+use crate::keyspace::{Keyspace, event};
 
 pub const GET: DataCommand = Command::new(
     get,
@@ -27,9 +27,9 @@ pub const GET: DataCommand = Command::new(
 );
 
 fn get(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    match ks.read(call.arg(1), call).map(|entry| entry.view()) {
-        Some(View::Str(value)) if call.caller.origin == Origin::Client && call.fx.lends.lend(value) => {}
-        Some(value) => reply_string(call.reply, value)?,
+    let key = call.arg(1);
+    match ks.read(key, call) {
+        Some(entry) => reply_or_lend(call, key, entry, None)?,
         None => call.reply.null(),
     }
     Ok(())
@@ -95,7 +95,11 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     let deadline = expiry.deadline(call.now, "getex")?;
     let volatile = entry.expires_at().is_some();
-    reply_string(call.reply, entry.view())?;
+    if deadline.is_some_and(|deadline| deadline <= call.now) {
+        reply_string(call.reply, entry.view())?;
+    } else {
+        reply_or_lend(call, key, entry, deadline)?;
+    }
     match deadline {
         Some(deadline) if expiry.is_absolute() && is_past(deadline, ks, call) => {
             ks.delete(key, call);

@@ -4,7 +4,7 @@
 //! both are told of. *Counterpart in C Redis:* `mgetCommand`, `msetGenericCommand`.
 
 use super::set::Expiry;
-use super::{SET_EVENT, STRING_SPEC, reply_string};
+use super::{SET_EVENT, STRING_SPEC, reply_or_lend};
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
@@ -30,7 +30,7 @@ fn mget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     for key in call.args.from(1) {
         let value = ks.read(key, call).filter(|entry| entry.is_string());
         match value {
-            Some(entry) => reply_string(call.reply, entry.view())?,
+            Some(entry) => reply_or_lend(call, key, entry, None)?,
             None => call.reply.null(),
         }
     }

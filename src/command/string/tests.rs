@@ -17,7 +17,7 @@ struct World {
 
 impl World {
     fn new(origin: Origin) -> World {
-        let wants = Wants { ops: true, touched: true, events: Class(u16::MAX), freeing: false };
+        let wants = Wants { ops: true, touched: true, events: Class(u16::MAX), ..Wants::default() };
         World { ks: Keyspace::new(1, 7), now: Millis(1000), origin, wants, fx: Effects::default() }
     }
 

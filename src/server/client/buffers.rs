@@ -3,8 +3,9 @@
 //! *Duty:* the read buffer, the [`Desk`], a pool of reply buffers. *Does not know:* connections. *Invariant:* what a
 //! function takes out it gives back.
 
+use super::FIXED_OUTPUT;
 use crate::call::Effects;
-use crate::resp::Batch;
+use crate::resp::{Batch, ReplyBuf};
 use crate::server::look_ahead::LookAhead;
 
 /// Bytes read from one connection in one go, before others get their turn.
@@ -46,11 +47,19 @@ impl Buffers {
         }
     }
 
-    /// Takes an emptied reply buffer into the pool, if it is worth it. With `maxmemory` keys would have to go for a large
-    /// one, of which others may have to be told in another.
+    /// All of `reply` has left: its buffer goes to the pool, if it is worth it. That of a new connection stays. With
+    /// `maxmemory` keys would have to go for a large one, of which others may have to be told in another.
     #[inline]
-    pub(super) fn keep_reply(&mut self, bytes: Vec<u8>, also_large: bool) {
-        if bytes.capacity() > POOLED_REPLY_MAX {
+    pub(super) fn take_back(&mut self, reply: &mut ReplyBuf, is_fresh: bool, also_large: bool) {
+        let mut bytes = std::mem::take(reply.bytes_mut());
+        reply.sent = 0;
+        bytes.clear();
+        if self.replies_stay {
+            *reply.bytes_mut() = bytes;
+        } else if is_fresh {
+            bytes.shrink_to(FIXED_OUTPUT);
+            *reply.bytes_mut() = bytes;
+        } else if bytes.capacity() > POOLED_REPLY_MAX {
             if also_large && bytes.capacity() <= LARGE_REPLY_MAX {
                 self.large_reply = bytes;
             }

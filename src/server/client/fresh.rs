@@ -57,8 +57,7 @@ impl Server {
         }
         client.fresh = None;
         if client.reply.is_empty() && !client.flags.has(Flags::WRITE_PENDING) {
-            let bytes = std::mem::take(client.reply.bytes_mut());
-            self.exec.buffers.keep_reply(bytes, false);
+            self.exec.buffers.take_back(&mut client.reply, false, false);
         }
     }
 }

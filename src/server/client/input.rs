@@ -8,11 +8,10 @@
 //! bulk is read straight into that.
 
 use super::buffers::READ_SIZE;
-use super::lend::Loans;
 use super::{Client, Desk, Flags};
 use crate::base::copy;
 use crate::base::errors::reason;
-use crate::call::{Args, Effects, Kept, Lends, WORTH_KEEPING};
+use crate::call::{Args, Effects, Offer, Taker, WORTH_KEEPING};
 use crate::net::stream::Moved;
 use crate::repl::replica::Lost;
 use crate::resp::request::{self, End};
@@ -50,11 +49,12 @@ impl Client {
         let needed = len + more;
         if needed > capacity {
             let doubled = needed.max(2 * capacity);
-            // Each time the bytes may be copied, which holds others: so a large argument gets all its room at once. One of
-            // many does not, or each would copy all before it.
+            // Each time the bytes may be copied, which holds others: so a large argument gets all its room at once, and
+            // from its beginning if the client has sent such a one of late. One of many does not, or each would copy all
+            // before it.
             let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.wanted() / 2);
             let wanted = partial.map_or(0, |partial| partial.room());
-            let is_near = capacity >= LARGE || wanted / 2 <= doubled;
+            let is_near = capacity >= LARGE || wanted / 2 <= doubled.max(self.input_peak as usize);
             let target = if wanted >= needed && is_near { wanted } else { doubled };
             self.input.reserve_exact(target - len);
         }
@@ -266,7 +266,7 @@ impl Server {
     }
 
     /// Reads of the rest of a large bulk what is there, or as much as a turn has time for, into the connection's own
-    /// buffer. That grows with what arrives: a promise alone reserves nothing. `true`: there may be more.
+    /// buffer. That grows with what arrives, or has arrived of late, and not with a mere promise. `true`: there may be more.
     fn read_big(&mut self, slot: usize) -> bool {
         self.let_value_begin(slot);
         let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_COUNTED };
@@ -331,15 +331,14 @@ impl Server {
         }
         let offered = self.may_give_away(slot, &input);
         if offered && let Some(desk) = &mut self.exec.buffers.desk {
-            let start = input.as_ptr() as usize;
-            desk.fx.offer.buffer = start..start + input.len();
+            desk.fx.offer = Offer::of(&input);
         }
         let consumed = self.process(slot, &mut input);
         if offered
             && let Some(desk) = &mut self.exec.buffers.desk
-            && let Some(kept) = std::mem::take(&mut desk.fx.offer).taken
+            && let Some(taker) = std::mem::take(&mut desk.fx.offer).taken
         {
-            return self.hand_over(slot, kept, input, consumed);
+            return self.hand_over(slot, taker, input, consumed);
         }
         input.drain(..consumed);
         let sends_big_commands = (KEPT_INPUT_MIN..=KEPT_INPUT_MAX).contains(&input.capacity());
@@ -348,7 +347,7 @@ impl Server {
         }
     }
 
-    /// Whether the buffer holds the command whose large argument was waited for, and little else: then a key may have it.
+    /// Whether the buffer holds the command whose large argument was waited for, and little else: then it may be kept.
     fn may_give_away(&self, slot: usize, input: &Vec<u8>) -> bool {
         let client = &self.clients[slot];
         let awaited = client.partial.as_ref().map_or(0, |partial| partial.wanted());
@@ -358,24 +357,22 @@ impl Server {
             && !client.flags.has(Flags::MASTER)
     }
 
-    /// Gives a key the buffer in which its value came, and runs what the client has sent behind that command.
-    fn hand_over(&mut self, slot: usize, kept: Kept, mut input: Vec<u8>, consumed: usize) {
-        let mut rest = input[consumed..].to_vec();
-        let room = input.capacity();
-        input.truncate(kept.value.end);
-        input.drain(..kept.value.start);
-        // Large blocks shrink where they are.
-        input.shrink_to_fit();
-        if rest.is_empty() && room <= KEPT_INPUT_MAX {
+    /// Gives away the buffer in which a command came, and runs what the client has sent behind it.
+    fn hand_over(&mut self, slot: usize, taker: Taker, mut input: Vec<u8>, consumed: usize) {
+        let mut rest = input.split_off(consumed);
+        if rest.is_empty() && input.capacity() <= KEPT_INPUT_MAX {
             // The next value is likely to be as long.
-            rest.reserve_exact(room);
+            rest.reserve_exact(input.capacity());
         }
-        let entries = &mut self.ks.db_mut(kept.db).entries;
-        // One whose deadline was past already may have gone.
-        if let Some(mut entry) = entries.get_mut(entries.hash(&kept.key), &kept.key)
-            && entry.entry().is_string()
-        {
-            entry.edit_string(|value| *value = input);
+        match taker {
+            Taker::Key(kept) => self.ks.hand_over(kept, input),
+            Taker::Queue => {
+                // The client may have been closed, and its transaction with it.
+                if let Some(transaction) = &mut self.clients[slot].transaction {
+                    transaction.memory += input.capacity();
+                    transaction.queue.last_mut().expect("the command that has taken the offer").1.set_bytes(input);
+                }
+            }
         }
         self.clients[slot].input = rest;
         let client = &self.clients[slot];
@@ -438,6 +435,11 @@ impl Server {
                 }
             }
         }
+        if fx.lends.bytes() > 0 {
+            self.settle_loans(slot, &mut reply, &mut fx.lends);
+        }
+        // A command that runs by itself, as one that was parked does, has nobody who would send what it lends.
+        fx.lends.is_open = false;
         self.settle_counts(fx);
         self.exec.buffers.desk = Some(desk);
         self.clients[slot].partial = partial;
@@ -456,18 +458,17 @@ impl Server {
         fx: &mut Effects,
     ) -> Option<usize> {
         let (mut requests, mut stopped_at) = (0, None);
-        let mut loans = Loans::new(buf, batch);
-        fx.lends = self.may_lend(slot, reply);
+        fx.lends.is_open = self.clients[slot].may_borrow();
         // Reading ahead belongs to no command.
         self.exec.start_timing();
         for i in 0..batch.len() {
             let command = batch.command(i);
             let args = Args::new(buf, batch.spans(command));
             requests += 1;
-            dispatch::dispatch(self, slot, ahead.of(i), args, reply, fx);
-            if fx.lends.lent {
-                fx.lends = self.take_loan(slot, &mut loans, i, reply);
+            if fx.lends.bytes() > 0 {
+                self.lend_across(slot, ahead.of(i), args, reply, &mut fx.lends);
             }
+            dispatch::dispatch(self, slot, ahead.of(i), args, reply, fx);
             // What the command pushed to its own client follows its reply.
             self.own_messages(slot, reply);
             let client = &self.clients[slot];
@@ -476,10 +477,7 @@ impl Server {
                 break;
             }
         }
-        debug_assert!(loans.are_settled(), "a GET that was expected to lend has not");
         self.clients[slot].requests += requests;
-        // A command that runs by itself, as one that was parked does, has nobody who would send what it lends.
-        fx.lends = Lends::default();
         stopped_at
     }
 

@@ -1,136 +1,181 @@
 //! Large replies that are written from where the value lies.
 //!
-//! *Duty:* GET leaves a large string out of its reply; the kernel gets it from the keyspace, behind what the client is
-//! owed already. To copy it first takes a fifth of the time of such a GET, and room for a second one. *Does not know:*
-//! who lends. *Invariants:* nothing runs between the command and the write but GETs that lend too, and so change nothing:
-//! their strings leave together, in fuller packets. Where a reply may not leave yet the string is
-//! copied after all, and so is what the kernel does not take.
+//! *Duty:* GET, GETEX and MGET leave large strings out of their replies ([`Lends`]); the kernel gets them from the keyspace, in
+//! one write with what stands between them. To copy one first takes a fifth of the time of its GET, and room for a second
+//! one. *Does not know:* who lends. *Invariants:* nothing runs between the command and the write but requests of the same
+//! client that change no string. Where a reply may not leave yet the string is copied after all, and so is what the kernel
+//! does not take.
 //! *Counterpart in Valkey:* `_addBulkStrRefToBufferOrList`.
 
 use std::io::IoSlice;
 
-use super::{Flags, WRITE_MAX};
-use crate::base::millis::Millis;
-use crate::call::{Args, Lends};
+use super::{Client, Flags, WRITE_MAX};
+use crate::call::{Args, DbId, Lends, Loan};
 use crate::keyspace::{Entries, View};
 use crate::net::stream::Moved;
-use crate::resp::{Batch, ReplyBuf};
+use crate::resp::ReplyBuf;
 use crate::server::Server;
+use crate::server::look_ahead::Ahead;
 
 /// Fewer bytes are copied if more replies follow, which would need a write of their own.
 const WORTH_A_WRITE: usize = 32 * 1024;
 
-/// The last commands of a batch, whose strings have not been written yet.
-pub(super) struct Loans<'a> {
-    buf: &'a [u8],
-    batch: &'a Batch,
-    commands: usize,
-    bytes: usize,
-}
-
-impl<'a> Loans<'a> {
-    pub(super) fn new(buf: &'a [u8], batch: &'a Batch) -> Loans<'a> {
-        Loans { buf, batch, commands: 0, bytes: 0 }
+impl Client {
+    /// Whether strings may be lent to its replies. CLIENT LIST tells of the buffer of a new connection.
+    #[inline]
+    pub(super) fn may_borrow(&self) -> bool {
+        self.fresh.is_none() && !self.flags.has(Flags::WRITE_BLOCKED) && self.stream.is_plain()
     }
-
-    pub(super) fn are_settled(&self) -> bool {
-        self.commands == 0
-    }
-
-    fn args(&self, i: usize) -> Args<'a> {
-        Args::new(self.buf, self.batch.spans(self.batch.command(i)))
-    }
-
-    /// What the command number `i` has lent. It counts even if its time has run out since.
-    fn lent<'e>(&self, entries: &'e Entries, i: usize) -> &'e [u8] {
-        string_at(entries, self.args(i).get(1), Millis(i64::MIN)).expect("nothing has changed since it was read")
-    }
-
-    /// The string that the command behind number `i` will find now, if it is a GET too.
-    fn read_next<'e>(&self, entries: &'e Entries, i: usize, now: Millis) -> Option<&'e [u8]> {
-        let next = (i + 1 < self.batch.len()).then(|| self.args(i + 1))?;
-        if next.len() == 2 && next.get(0) == self.args(i).get(0) { string_at(entries, next.get(1), now) } else { None }
-    }
-}
-
-fn string_at<'e>(entries: &'e Entries, key: &[u8], now: Millis) -> Option<&'e [u8]> {
-    let entry = entries.get(entries.hash(key), key).filter(|entry| !entry.is_expired(now))?;
-    if let View::Str(value) = entry.view() { Some(value) } else { None }
 }
 
 impl Server {
-    /// What the commands of a batch may lend. Limits, CLIENT LIST for a new connection and whoever is told of large replies
-    /// look at the buffer.
-    #[inline]
-    pub(super) fn may_lend(&self, slot: usize, reply: &ReplyBuf) -> Lends {
-        let client = &self.clients[slot];
-        let may = client.fresh.is_none()
-            && !client.flags.has(Flags(Flags::WRITE_BLOCKED.0 | Flags::GATED.0))
-            && reply.limit == usize::MAX
-            && client.stream.is_plain()
-            && self.may_tell_now();
-        Lends { below: if may { WRITE_MAX.min(self.exec.large_bytes) } else { 0 }, lent: false }
-    }
-
-    /// Whether what a reply shows is where it has to be before the reply leaves: on disk, with replicas.
-    #[inline]
-    fn may_tell_now(&self) -> bool {
-        self.exec.alarms == 0 && !self.exec.promises && self.persistence.aof.is_settled()
-    }
-
-    /// The command number `i` of a batch has lent a string. It is written, with those before it, unless the next command
-    /// will lend one too. Says what that may.
+    /// Strings are lent, and a further request is to run: they stay so if it only reads, and if they fit one turn.
     #[cold]
-    pub(super) fn take_loan(&mut self, slot: usize, loans: &mut Loans<'_>, i: usize, reply: &mut ReplyBuf) -> Lends {
-        let client = &self.clients[slot];
-        let entries = &self.ks.db(client.db).entries;
-        loans.commands += 1;
-        loans.bytes += loans.lent(entries, i).len();
-        let may = self.may_lend(slot, reply);
-        let goes_on = !client.flags.has(Flags::STOPPED) && client.reply.is_empty();
-        if goes_on
-            && let Some(next) = loans.read_next(entries, i, self.clock.now())
-            && may.allows(next)
-            && loans.bytes + next.len() <= WRITE_MAX
-        {
-            return may;
+    pub(super) fn lend_across(
+        &mut self,
+        slot: usize,
+        ahead: Ahead,
+        args: Args<'_>,
+        reply: &mut ReplyBuf,
+        lends: &mut Lends,
+    ) {
+        let only_reads = ahead.row(&self.registry, args).is_ok_and(|(row, _)| self.registry.row(row).only_reads());
+        if !only_reads || lends.bytes() >= WRITE_MAX || lends.is_overdue(self.clock.now()) {
+            self.settle_loans_early(slot, reply, lends);
         }
-        let pays = loans.bytes >= WORTH_A_WRITE || i + 1 == loans.batch.len();
-        self.write_lent(slot, loans, i, pays, reply);
-        (loans.commands, loans.bytes) = (0, 0);
-        if reply.is_empty() || !pays { self.may_lend(slot, reply) } else { Lends::default() }
     }
 
-    /// Replies with the strings that were lent, up to the command number `last`. `pays`: they are worth a write.
-    fn write_lent(&mut self, slot: usize, loans: &Loans<'_>, last: usize, pays: bool, reply: &mut ReplyBuf) {
-        // A command of the same batch may have changed something.
-        let may_leave = pays && self.may_tell_now();
+    /// Ends the loans although more replies follow.
+    #[cold]
+    pub(in crate::server) fn settle_loans_early(&mut self, slot: usize, reply: &mut ReplyBuf, lends: &mut Lends) {
+        if lends.bytes() < WORTH_A_WRITE {
+            return self.copy_loans(self.clients[slot].db, reply, lends);
+        }
+        self.write_lent(slot, reply, lends);
+        if !reply.is_empty() {
+            // The next write would be in vain.
+            lends.is_open = false;
+        }
+    }
+
+    /// Ends the loans without a write.
+    #[cold]
+    pub(in crate::server) fn copy_loans(&mut self, db: DbId, reply: &mut ReplyBuf, lends: &mut Lends) {
+        fill_in(reply, &lent(&self.ks.db(db).entries, &lends.take()), 0);
+        self.pass_time_of_loans();
+    }
+
+    /// Ends the loans behind the last request that was read.
+    #[cold]
+    pub(super) fn settle_loans(&mut self, slot: usize, reply: &mut ReplyBuf, lends: &mut Lends) {
+        self.write_lent(slot, reply, lends);
+        if reply.is_empty() {
+            self.exec.buffers.take_back(reply, false, self.config.maxmemory == 0);
+        }
+    }
+
+    /// Writes the replies so far, as far as they may leave and the kernel takes them. The buffer has all the rest.
+    fn write_lent(&mut self, slot: usize, reply: &mut ReplyBuf, lends: &mut Lends) {
+        let may_leave = self.may_tell_now();
         let client = &mut self.clients[slot];
-        let entries = &self.ks.db(client.db).entries;
-        let values = (last + 1 - loans.commands..=last).map(|i| loans.lent(entries, i));
-        let mut heads = ReplyBuf::new(reply.proto);
-        values.clone().for_each(|value| heads.bulk_head(value.len()));
-        let heads = heads.bytes().split_inclusive(|byte| *byte == b'\n');
-        let pieces = heads.zip(values).flat_map(|(head, value)| [head, value, b"\r\n"]);
+        let strings = lent(&self.ks.db(client.db).entries, &lends.take());
         let mut gone = 0;
         if may_leave {
             self.stats.writes_processed += 1;
-            let mut all = vec![IoSlice::new(reply.unsent())];
-            pieces.clone().for_each(|piece| all.push(IoSlice::new(piece)));
             // Whoever writes the rest meets the error, too.
-            if let Ok(Moved::Bytes(count)) = client.stream.write_vectored(&all) {
+            if let Ok(Moved::Bytes(count)) = client.stream.write_vectored(&pieces(reply, &strings)) {
                 gone = count;
             }
         }
         client.sent += gone as u64;
         self.stats.net_output_bytes += gone as u64;
-        let of_reply = gone.min(reply.unsent().len());
-        reply.pass(of_reply);
-        gone -= of_reply;
-        for piece in pieces {
-            let of_piece = gone.min(piece.len());
-            gone -= of_piece;
-            reply.raw(&piece[of_piece..]);
+        fill_in(reply, &strings, gone);
+        if reply.is_empty() {
+            client.soft_limit_since_ms = 0;
+        }
+        self.pass_time_of_loans();
+    }
+
+    /// The next command is not charged for the loans, and does not live in the past.
+    fn pass_time_of_loans(&mut self) {
+        self.exec.start_timing();
+        if self.clock.is_stale(self.exec.last_ticks()) && !self.exec.units.is_open() {
+            self.clock.refresh();
+        }
+    }
+
+    /// Whether replies may leave before the end of the turn: no change is still on its way to the disk or to replicas.
+    fn may_tell_now(&self) -> bool {
+        self.persistence.aof.is_settled()
+            && !self.owes_replicas()
+            && self.cluster.as_ref().is_none_or(|node| node.holds_no_reply())
+            && self.replication.lease.holds_no_reply()
+    }
+}
+
+/// A string, and where in the reply it belongs.
+type Lent<'a> = (usize, &'a [u8]);
+
+fn lent<'a>(entries: &'a Entries, loans: &[Loan]) -> Vec<Lent<'a>> {
+    let find = |loan: &Loan| match entries.get(entries.hash(&loan.key), &loan.key).map(|entry| entry.view()) {
+        Some(View::Str(value)) if value.len() == loan.len => (loan.at, value),
+        _ => unreachable!("a string has changed while it was lent"),
+    };
+    loans.iter().map(find).collect()
+}
+
+/// What has not left of `reply`, with the strings in their places. Of what follows them no more than a turn has time for.
+fn pieces<'a>(reply: &'a ReplyBuf, strings: &[Lent<'a>]) -> Vec<IoSlice<'a>> {
+    let (mut pieces, mut from) = (Vec::with_capacity(2 * strings.len() + 1), reply.sent);
+    for &(at, string) in strings {
+        pieces.extend([IoSlice::new(&reply.bytes()[from..at]), IoSlice::new(string)]);
+        from = at;
+    }
+    pieces.push(IoSlice::new(&reply.bytes()[from..reply.len().min(from + WRITE_MAX)]));
+    pieces
+}
+
+/// Puts into `reply` what is left of the strings, after `gone` bytes of its [`pieces`] have left.
+fn fill_in(reply: &mut ReplyBuf, strings: &[Lent<'_>], mut gone: usize) {
+    let (mut left, mut sent) = (Vec::new(), reply.sent);
+    for &(at, string) in strings {
+        let before = gone.min(at - sent);
+        let within = (gone - before).min(string.len());
+        (sent, gone) = (sent + before, gone - before - within);
+        if within < string.len() {
+            left.push((at, &string[within..]));
+        }
+    }
+    if let Some(&(first, _)) = left.first() {
+        let behind = reply.bytes_mut().split_off(first);
+        reply.make_room(behind.len() + left.iter().map(|(_, string)| string.len()).sum::<usize>());
+        let mut from = 0;
+        for (at, string) in left {
+            reply.raw(&behind[from..at - first]);
+            reply.raw(string);
+            from = at - first;
+        }
+        reply.raw(&behind[from..]);
+    }
+    reply.pass(sent + gone - reply.sent);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wherever_a_write_ends_the_buffer_has_the_rest() {
+        let strings: [Lent<'_>; 3] = [(4, b"one"), (6, b"second"), (9, b"3")];
+        let whole = b"bcdoneefsecondghi3jk";
+        for gone in 0..=whole.len() {
+            let mut reply = ReplyBuf::default();
+            reply.raw(b"abcdefghijk");
+            reply.pass(1);
+            let offered: Vec<u8> = pieces(&reply, &strings).iter().flat_map(|piece| piece.to_vec()).collect();
+            assert_eq!(offered, whole);
+            fill_in(&mut reply, &strings, gone);
+            assert_eq!(reply.unsent(), &whole[gone..], "after {gone}");
         }
     }
 }

@@ -124,6 +124,12 @@ impl Server {
         }
     }
 
+    /// Whether the stream has grown since it was offered to replicas.
+    pub(in crate::server) fn owes_replicas(&self) -> bool {
+        let master = &self.replication.master;
+        !master.peers.is_empty() && master.announced != self.replication.backlog.offset()
+    }
+
     /// What replicas are to get leaves now, and not in the order of all clients.
     pub(in crate::server) fn write_to_replicas(&mut self) {
         for at in 0..self.replication.master.peers.len() {

@@ -85,6 +85,11 @@ impl Leased {
         self.core.is_on()
     }
 
+    /// Whether replies may leave in the middle of a turn: none tells of a change that the lease must cover.
+    pub fn holds_no_reply(&self) -> bool {
+        self.writers.is_empty() && self.held.is_empty()
+    }
+
     /// Whether writes are refused, and the data set stands still.
     pub fn refuses(&self) -> bool {
         self.lapse.as_ref().is_some_and(|lapse| lapse.refuses)

@@ -10,7 +10,7 @@
 use super::Way;
 use crate::base::num;
 use crate::base::quote::repr;
-use crate::call::{Args, ClientRef, CmdError, Effects};
+use crate::call::{Args, ClientRef, CmdError, Effects, Offer};
 use crate::command::spec::WRITE;
 use crate::config::values::PropagationErrorBehavior;
 use crate::repl::replica::Lost;
@@ -240,7 +240,7 @@ impl Server {
         client.last_row = Some(row);
         client.requests += 1;
         if client.flags.has(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
-            return dispatch::queue(self, slot, row, args);
+            return dispatch::queue(self, slot, row, args, &mut Offer::default());
         }
         if self.exec.has_alarm(Alarm::DISK_ERROR) {
             self.complain_of_disk();

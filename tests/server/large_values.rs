@@ -1,0 +1,419 @@
+//! Large values on their way in and out, where they are not copied: nobody must see a difference.
+
+use crate::harness::{Client, Reply, Server, bulk, status, wait_until, wire};
+
+/// So many that a new connection has no buffers of its own.
+fn crowd(server: &Server) -> Vec<Client> {
+    (0..33).map(|_| server.client()).collect()
+}
+
+#[test]
+fn large_answers_to_a_pipeline_come_whole_and_in_order() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, mut other) = (server.client(), server.client());
+    let value = |n: usize| format!("{n:07}").repeat(20_000);
+    (0..4).for_each(|n| _ = client.ask(&["SET", &format!("k{n}"), &value(n)]));
+    // More than the kernel takes at once, and a command behind it that has no answer for now.
+    let requests: String = (0..120).map(|n| format!("GET k{}\r\nECHO {n}\r\n", n % 4)).collect();
+    client.send_raw(format!("{requests}BLPOP list 0\r\nPING\r\n").as_bytes());
+    wait_until("the client to wait", || other.info("blocked_clients") == "1");
+    for n in 0..120 {
+        assert!(client.reply() == bulk(&value(n % 4)), "answer {n} is another one");
+        assert_eq!(client.reply(), bulk(&n.to_string()));
+    }
+    other.ask(&["RPUSH", "list", "x"]);
+    assert_eq!(client.reply(), Reply::Array(vec![bulk("list"), bulk("x")]));
+    assert_eq!(client.reply(), status("PONG"));
+}
+
+/// Where nothing stands in the way, the reply to GET is written from where the value lies.
+#[test]
+fn a_large_value_is_read_like_a_small_one() {
+    let value = |size: usize| "0123456789".repeat(size / 10);
+    let pipeline = [
+        "PING",
+        "GET k",
+        "CLIENT REPLY SKIP",
+        "GET k",
+        "GET k",
+        "MULTI",
+        "GET k",
+        "EXEC",
+        "GET k",
+        "GET none",
+        "GET k",
+        "SET k new GET",
+        "GET k",
+        "CLIENT REPLY OFF",
+        "GET old",
+        "CLIENT REPLY ON",
+        "GET old",
+        "PING",
+        "MGET old k none old",
+        "STRLEN old",
+        "HGET old wrong-type",
+        "GET",
+        "GETEX old EX 1000",
+        "MULTI",
+        "GET old",
+        "MGET k old",
+        "EXEC",
+        "MULTI",
+        "GET old",
+        "SETRANGE old 0 0",
+        "RENAME old k",
+        "EXEC",
+        "GET k",
+        "SELECT 1",
+        "GET k",
+        "SELECT 0",
+        "GETEX k PXAT 1",
+        "GET k",
+        "QUIT\r\n",
+    ];
+    let restricted = "user default on nopass ~* &* +@all -debug\n";
+    for config in ["", "appendonly yes\n", "appendonly yes\nappendfsync always\n", "maxmemory 1gb\n", restricted] {
+        let server = Server::with_config(config);
+        let _crowd = crowd(&server);
+        let answers = |size: usize| {
+            let mut client = server.client();
+            client.ask(&["MSET", "k", &value(size), "old", &value(size)]);
+            client.send_raw(pipeline.join("\r\n").as_bytes());
+            String::from_utf8(client.until_closed()).unwrap()
+        };
+        let small = answers(100);
+        assert_eq!(small.matches(&value(100)).count(), 15, "{small}");
+        for size in [9_000, 20_000, 40_000, 1_500_000] {
+            let large = format!("${size}\r\n{}", value(size));
+            let expected =
+                small.replace(&format!("$100\r\n{}", value(100)), &large).replace(":100\r", &format!(":{size}\r"));
+            assert!(answers(size) == expected, "of {size} bytes, {config:?}");
+        }
+    }
+}
+
+/// Those of GETs in a row leave together. There are more than a batch holds and than the kernel takes at once.
+#[test]
+fn large_values_in_a_row_keep_their_order() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    let mut values = [9_000, 100_000, 40_000, 700_000, 5].map(|len| len.to_string().repeat(len)[..len].to_owned());
+    for (key, value) in values.iter().enumerate() {
+        client.ask(&["SET", &key.to_string(), value]);
+    }
+    let (mut requests, mut expected) = (String::new(), String::new());
+    for (i, key) in [0, 1, 1, 2, 0, 3, 3, 4, 2].into_iter().cycle().take(90).enumerate() {
+        requests += &format!("GET {key}\r\n");
+        expected += &format!("${}\r\n{}\r\n", values[key].len(), values[key]);
+        if i % 7 == 2 {
+            values[key].push('!');
+            requests += &format!("APPEND {key} !\r\n");
+            expected += &format!(":{}\r\n", values[key].len());
+        }
+    }
+    client.send_raw((requests + "QUIT\r\n").as_bytes());
+    assert!(client.until_closed() == (expected + "+OK\r\n").as_bytes());
+}
+
+/// `maxmemory` and a cluster have ways of their own through the server.
+#[test]
+fn large_values_leave_in_one_write_with_the_replies_between_them() {
+    let node = Server::nodes(1).remove(0);
+    node.client().ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    wait_until("the cluster to be up", || node.client().ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"));
+    for server in [Server::start(), Server::with_config("maxmemory 1gb\n"), node] {
+        let _crowd = crowd(&server);
+        let (mut client, value) = (server.client(), "x".repeat(33_000));
+        client.ask(&["SET", "k", &value]);
+        let writes = |client: &mut Client| client.info("total_writes_processed").parse::<usize>().unwrap();
+        // The kernel gives a new connection little room.
+        wait_until("all to leave in one write", || {
+            let before = writes(&mut client);
+            client.send_raw(b"GET k\r\nTTL k\r\nGET k\r\nPING\r\n");
+            assert!([(); 4].map(|()| client.reply()) == [bulk(&value), Reply::Int(-1), bulk(&value), status("PONG")]);
+            // The other one is that of INFO.
+            writes(&mut client) - before == 2
+        });
+    }
+}
+
+#[test]
+fn a_value_that_was_read_in_time_is_sent_although_a_later_reader_removes_it() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, value) = (server.client(), "x".repeat(20_000));
+    let mut len = 500;
+    wait_until("the key to expire while LCS runs", || {
+        len = (2 * len).min(8000);
+        client.ask(&["MSET", "k", &value, "a", &"ab".repeat(len / 2), "b", &"ba".repeat(len / 2)]);
+        client.send_raw(b"PEXPIRE k 3\r\nGET k\r\nLCS a b\r\nLCS b a\r\nEXISTS k\r\n");
+        let [_, got, _, _, exists] = [(); 5].map(|()| client.reply());
+        assert!(got == bulk(&value) || got == Reply::Nil);
+        got != Reply::Nil && exists == Reply::Int(0)
+    });
+}
+
+#[test]
+fn the_time_for_a_huge_value_is_that_of_its_command() {
+    let server = Server::with_config("slowlog-log-slower-than 1000\n");
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    client.ask(&["SETRANGE", "k", "50000000", "x"]);
+    client.ask(&["GET", "k"]);
+    let log = client.ask(&["SLOWLOG", "GET"]);
+    assert!(log.list().iter().any(|entry| entry.list()[3].list()[0] == bulk("GET")), "{log:?}");
+}
+
+/// A master that dies behind the GET would have told of a change that it has sent to nobody.
+#[test]
+fn a_large_value_takes_no_answer_to_a_write_out_before_replicas_are_served() {
+    let master = Server::start();
+    let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\n", master.port));
+    let _crowd = crowd(&master);
+    let mut client = master.client();
+    client.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+    wait_until("the link", || replica.client().info("master_link_status") == "up");
+    client.ask(&["SET", "large", &"x".repeat(40_000)]);
+    let sent = |info: Reply| field(&info, "total_net_output_bytes") - field(&info, "total_net_repl_output_bytes");
+    client.send_raw(b"INFO\r\nSET k v\r\nGET large\r\nINFO\r\n");
+    let [before, _, _, behind] = [(); 4].map(|()| client.reply());
+    assert_eq!(sent(behind), sent(before));
+}
+
+#[test]
+fn the_log_of_large_replies_counts_what_is_not_copied() {
+    let server = Server::with_config("commandlog-reply-larger-than 50000\n");
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    client.ask(&["SET", "k", &"x".repeat(20_000)]);
+    client.send_raw(b"GET k\r\nGET k\r\nGET k\r\nMGET k k k\r\n");
+    (0..4).for_each(|_| _ = client.reply());
+    let log = client.ask(&["COMMANDLOG", "GET", "-1", "large-reply"]);
+    let sizes: Vec<_> = log.list().iter().map(|entry| &entry.list()[2]).collect();
+    assert_eq!(sizes, [&Reply::Int(4 + 3 * 20_010)]);
+}
+
+/// The queue keeps the buffer in which a command came, and the key gets it from there.
+#[test]
+fn large_values_of_a_transaction_arrive_whole_and_are_there_once() {
+    let server = Server::with_config("appendonly yes\nenable-debug-command yes\n");
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    let [a, b, c] = ["a,", "bb,", "ccc,"].map(|text| text.repeat(100_000));
+    let queued: [&[&str]; 8] = [
+        &["SET", "a", &a],
+        &["APPEND", "a", &b],
+        &["SET", "a", &c, "NX"],
+        &["SET", &b, &c, "EX", "1000", "GET"],
+        &["GET", &b],
+        &["SET", "gone", &a, "PXAT", "1"],
+        &["HSET", "h", "f", &a, "g", &c],
+        &["GET", "a"],
+    ];
+    let commands: Vec<u8> = queued.iter().flat_map(|command| wire(command)).collect();
+    for end in ["DISCARD", "EXEC"] {
+        client.send_raw(&[wire(&["MULTI"]), commands.clone(), wire(&[end])].concat());
+        assert_eq!(client.reply(), status("OK"));
+        queued.iter().for_each(|_| assert_eq!(client.reply(), status("QUEUED")));
+        let (ok, both, reply) = (|| status("OK"), a.clone() + &b, client.reply());
+        let done = [ok(), Reply::Int(500_000), Reply::Nil, Reply::Nil, bulk(&c), ok(), Reply::Int(2), bulk(&both)];
+        assert!(reply == if end == "EXEC" { Reply::Array(done.to_vec()) } else { ok() });
+    }
+    assert_eq!(client.ask(&["EXISTS", "gone"]), Reply::Int(0));
+    let digest = client.ask(&["DEBUG", "DIGEST"]);
+    assert_eq!(client.ask(&["DEBUG", "LOADAOF"]), status("OK"));
+    assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
+
+    assert_eq!(client.ask(&["CONFIG", "SET", "appendonly", "no"]), status("OK"));
+    let before = used_memory(&client.ask(&["INFO"]));
+    client.ask(&["MULTI"]);
+    client.ask(&["SET", "k", &"x".repeat(10_000_000)]);
+    client.ask(&["INFO"]);
+    let during = used_memory(&client.ask(&["EXEC"]).list()[1]);
+    assert!((9_000_000..13_000_000).contains(&(during - before)), "{before}, then {during}");
+}
+
+/// Large commands in a row are read in one turn, but not while replies wait.
+#[test]
+fn who_reads_what_he_writes_in_large_pieces_stays_within_his_limit() {
+    let server = Server::with_config("client-output-buffer-limit normal 256kb 0 0\n");
+    let _crowd = crowd(&server);
+    let (mut client, value) = (server.client(), "x".repeat(40_000));
+    let pair = [wire(&["SET", "k", &value]), wire(&["GET", "k"])].concat();
+    for _ in 0..30 {
+        client.send_raw(&pair.repeat(10));
+        (0..10).for_each(|_| assert!(client.reply() == status("OK") && client.reply() == bulk(&value)));
+    }
+}
+
+#[test]
+fn commands_of_all_sizes_in_a_row_arrive_whole_wherever_a_read_ends() {
+    let server = Server::start();
+    let mut new = server.client();
+    let _crowd = crowd(&server);
+    let values: Vec<_> = (0..150).map(|n| format!("{n},").repeat(n * n * 7919 % [30, 3000, 20_000][n % 3])).collect();
+    let requests: Vec<_> = values.iter().flat_map(|value| wire(&["APPEND", "k", value])).collect();
+    for client in [&mut new, &mut server.client()] {
+        for piece in [requests.len(), 50_001, 4_999] {
+            for part in requests.chunks(piece) {
+                client.send_raw(part);
+                client.until_read();
+            }
+            values.iter().for_each(|_| assert!(matches!(client.reply(), Reply::Int(_))));
+            assert!(client.ask(&["GETDEL", "k"]) == bulk(&values.concat()), "in pieces of {piece}");
+        }
+    }
+}
+
+#[test]
+fn small_commands_behind_large_ones_are_read_in_large_pieces() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    (0..3).for_each(|_| _ = client.ask(&["SET", "k", &"x".repeat(100_000)]));
+    let reads = |client: &mut Client| client.info("total_reads_processed").parse::<usize>().unwrap();
+    let before = reads(&mut client);
+    // Their length divides that of any read.
+    client.send_raw(&b"EXISTS a b c d\r\n".repeat(20_000));
+    (0..20_000).for_each(|_| assert_eq!(client.reply(), Reply::Int(0)));
+    assert!(reads(&mut client) - before < 60);
+}
+
+fn field(info: &Reply, name: &str) -> usize {
+    let info = info.text();
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("INFO has it")
+}
+
+fn used_memory(info: &Reply) -> usize {
+    field(info, "used_memory")
+}
+
+#[test]
+fn a_command_of_many_arguments_takes_twice_its_size_at_most() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, mut other) = (server.client(), server.client());
+    for len in [1000, 100_000] {
+        let words: Vec<_> =
+            std::iter::once("EXISTS".to_owned()).chain(vec!["k".repeat(len); 30_000_000 / len]).collect();
+        let (command, before) = (wire(&words), used_memory(&other.ask(&["INFO"])));
+        for (part, mb) in command[..command.len() - 1].chunks(1_000_000).zip(1..) {
+            client.send_raw(part);
+            client.until_read();
+            let more = used_memory(&other.ask(&["INFO"])).saturating_sub(before);
+            assert!(more < (mb + 1) * 2_200_000, "{more} bytes for {mb} MB");
+        }
+        client.send_raw(b"\n");
+        assert_eq!(client.reply(), Reply::Int(0));
+    }
+}
+
+#[test]
+fn a_large_value_is_there_once_whatever_comes_with_its_end() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, value) = (server.client(), "x".repeat(10_000_000));
+    let behind = [wire(&["INFO", "memory"]), wire(&["EXISTS", &"y".repeat(20_000)])].concat();
+    for set in [wire(&["SET", "k", &value]), wire(&["SET", "k", &value, "EX", "1000"])] {
+        for late in [1, 10, 20_000] {
+            let (begun, end) = set.split_at(set.len() - late);
+            client.send_raw(begun);
+            client.until_read();
+            client.send_raw(&[end, &behind].concat());
+            assert_eq!(client.reply(), status("OK"));
+            let used = used_memory(&client.reply());
+            assert!(used < 18_000_000, "{used} bytes, with the last {late} late");
+            assert_eq!((client.reply(), client.ask(&["FLUSHALL", "SYNC"])), (Reply::Int(0), status("OK")));
+            wait_until("the value has gone", || used_memory(&client.ask(&["INFO"])) < 8_000_000);
+        }
+    }
+}
+
+#[test]
+fn a_large_value_comes_after_a_pause() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut monitor, mut first, mut second) = (server.client(), server.client(), server.client());
+    let value = "x".repeat(100_000);
+    first.ask(&["SET", "k", &value]);
+    monitor.ask(&["MONITOR"]);
+    first.ask(&["CLIENT", "PAUSE", "100000", "ALL"]);
+    first.send_raw(b"GET k\r\nPING\r\n");
+    first.until_read();
+    second.send_raw(b"GET k\r\n");
+    second.until_read();
+    monitor.send(&["CLIENT", "UNPAUSE"]);
+    assert!(first.reply() == bulk(&value) && first.reply() == status("PONG"));
+    assert!(second.reply() == bulk(&value));
+}
+
+#[test]
+fn a_large_value_arrives_whole_however_it_is_cut() {
+    let server = Server::start();
+    let mut client = server.client();
+    let value = "0123456789".repeat(500_000);
+    client.send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", value.len()).as_bytes());
+    for part in value.as_bytes().chunks(1_234_567) {
+        client.send_raw(part);
+    }
+    client.send_raw(b"\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
+    assert_eq!((client.reply(), client.reply()), (status("OK"), status("PONG")));
+    assert!(client.reply() == bulk(&value), "another value came back");
+    // What follows the value comes late, in pieces, and with the next request.
+    let head = format!("*5\r\n$3\r\nSET\r\n$1\r\nl\r\n${}\r\n", value.len());
+    client.send_raw([head.as_bytes(), value.as_bytes(), b"\r\n$2\r\nE"].concat().as_slice());
+    client.until_read();
+    client.send_raw(b"X\r\n$4\r\n10");
+    client.until_read();
+    client.send_raw(b"00\r\nTTL l\r\nGET l\r\n");
+    assert_eq!(client.reply(), status("OK"));
+    assert!(matches!(client.reply(), Reply::Int(999..=1000)));
+    assert!(client.reply() == bulk(&value), "another value came back");
+    assert_eq!(client.ask(&["NOSUCH"]).text().split(' ').next(), Some("ERR"));
+}
+
+/// A large value is not copied: the key gets the buffer in which it came, once the command is over.
+#[test]
+fn a_large_value_arrives_whole_whatever_stands_around_it() {
+    [5_000, 16_000, 300_000].into_iter().for_each(large_values_arrive_whole);
+}
+
+fn large_values_arrive_whole(numbers: usize) {
+    let config = "save \"\"\nappendonly yes\nappendfsync always\n";
+    let server = Server::with_config(config);
+    let (mut client, mut other) = (server.client(), server.client());
+    let value: String = (0..numbers).map(|i| format!("{i:07}")).collect();
+    let len = Reply::Int(value.len() as i64);
+    let is_whole = |client: &mut Client, key: &str| {
+        let Reply::Bulk(got) = client.ask(&["GET", key]) else { panic!("{key} has no text") };
+        assert!(got == value.as_bytes(), "{key}");
+    };
+    client.send(&["SET", "plain", &value]);
+    client.send(&["STRLEN", "plain"]);
+    client.send(&["APPEND", "plain", ""]);
+    client.send(&["SET", "options", &value, "EX", "1000", "GET"]);
+    client.send(&["SETEX", "ex", "1000", &value]);
+    client.send(&["TTL", "ex"]);
+    client.send(&["SET", "past", &value, "PXAT", "1"]);
+    client.send(&["EXISTS", "past"]);
+    for wanted in [status("OK"), len.clone(), len.clone(), Reply::Nil, status("OK")] {
+        assert_eq!(client.reply(), wanted);
+    }
+    assert!(matches!(client.reply(), Reply::Int(999..=1000)));
+    assert_eq!((client.reply(), client.reply()), (status("OK"), Reply::Int(0)));
+    client.send(&["MULTI"]);
+    client.send(&["SET", "queued", &value]);
+    client.send(&["STRLEN", "queued"]);
+    client.send(&["EXEC"]);
+    assert_eq!((client.reply(), client.reply(), client.reply()), (status("OK"), status("QUEUED"), status("QUEUED")));
+    assert_eq!(client.reply(), Reply::Array(vec![status("OK"), len.clone()]));
+    let script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('STRLEN', KEYS[1])";
+    assert_eq!(client.ask(&["EVAL", script, "1", "scripted", &value]), len);
+    let keys = ["plain", "options", "ex", "queued", "scripted"];
+    keys.iter().for_each(|key| is_whole(&mut other, key));
+    let server = Server::in_folder(server.into_folder(), config);
+    let mut client = server.client();
+    keys.iter().for_each(|key| is_whole(&mut client, key));
+}
