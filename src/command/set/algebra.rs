@@ -138,10 +138,10 @@ fn intersect<'a>(sets: Vec<Option<SetRef<'a>>>, limits: &Limits, mut visit: impl
     // The fewest candidates, and of the others first those that are likely to lack them.
     sets.sort_by_key(|set| set.len());
     let (first, others) = sets.split_first().expect("there is a key at least");
-    let others: Vec<Lookup<'a>> = others.iter().map(|set| Lookup::new(*set, first.len(), limits.seed)).collect();
+    let mut others: Vec<Lookup<'a>> = others.iter().map(|set| Lookup::new(*set, first.len(), limits.seed)).collect();
     for member in first.iter() {
         let mut wanted = Wanted::new(member);
-        if others.iter().all(|set| set.has(&mut wanted)) && !visit(wanted.member()) {
+        if others.iter_mut().all(|set| set.has(&mut wanted)) && !visit(wanted.member()) {
             return;
         }
     }
@@ -239,11 +239,11 @@ fn difference<'a>(sources: &[(&[u8], Option<SetRef<'a>>)], limits: &Limits) -> C
     if probes <= members {
         // Look each member up in all the others, in the largest first.
         others.sort_by_key(|set| std::cmp::Reverse(set.len()));
-        let others: Vec<_> = others.into_iter().map(|set| Lookup::new(set, first.len(), limits.seed)).collect();
+        let mut others: Vec<_> = others.into_iter().map(|set| Lookup::new(set, first.len(), limits.seed)).collect();
         let mut members = Vec::new();
         for member in first.iter() {
             let mut wanted = Wanted::new(member);
-            if !others.iter().any(|set| set.has(&mut wanted)) {
+            if !others.iter_mut().any(|set| set.has(&mut wanted)) {
                 members.push(wanted.member());
             }
         }

@@ -153,9 +153,9 @@ pub const SMISMEMBER: DataCommand = Command::new(
 
 fn smismember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (members, seed) = (call.args.from(2), ks.settings.limits.seed);
-    let set = ks.read_typed::<Set>(call.arg(1), call)?.map(|set| Lookup::new(set, members.len(), seed));
+    let mut set = ks.read_typed::<Set>(call.arg(1), call)?.map(|set| Lookup::new(set, members.len(), seed));
     call.reply.array(members.len());
-    members.for_each(|member| call.reply.int(set.as_ref().is_some_and(|set| set.contains(member)) as i64));
+    members.for_each(|member| call.reply.int(set.as_mut().is_some_and(|set| set.contains(member)) as i64));
     Ok(())
 }
 

@@ -7,6 +7,7 @@
 use crate::base::hash::HashSeed;
 use crate::ds::element::{Elem, TextBuf};
 use crate::value::set::{Gathered, Lookup, Wanted};
+use crate::value::zset::Items;
 use crate::value::{SetRef, ZsetRef};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,8 +88,8 @@ impl<'a> Source<'a> {
 enum Scores<'a> {
     Nothing,
     Zset(ZsetRef<'a>),
-    /// Of a pack, which would be searched from the front each time.
-    Gathered(Gathered<'a>, Vec<f64>),
+    /// Of a pack, which would be searched from the front each time: the first members, their scores, and the others.
+    Gathered(Gathered<'a>, Vec<f64>, Items<'a>),
     Set(Lookup<'a>),
 }
 
@@ -97,13 +98,7 @@ impl<'a> Scores<'a> {
         match source {
             Source::Nothing => Scores::Nothing,
             Source::Zset(zset @ ZsetRef::Packed(_)) if Gathered::pays(zset.len(), questions) => {
-                let mut members = Gathered::new(zset.len(), seed);
-                let gather = |(member, score)| {
-                    members.insert(member);
-                    score
-                };
-                let scores = zset.iter().map(gather).collect();
-                Scores::Gathered(members, scores)
+                Scores::Gathered(Gathered::new(zset.len(), seed), Vec::with_capacity(zset.len()), zset.iter())
             }
             Source::Zset(zset) => Scores::Zset(zset),
             Source::Set(set) => Scores::Set(Lookup::new(set, questions, seed)),
@@ -111,11 +106,14 @@ impl<'a> Scores<'a> {
     }
 
     #[inline]
-    fn of(&self, member: Elem<'a>) -> Option<f64> {
+    fn of(&mut self, member: Elem<'a>) -> Option<f64> {
         match self {
             Scores::Nothing => None,
             Scores::Zset(zset) => zset.score(member.text(&mut TextBuf::default())),
-            Scores::Gathered(members, scores) => members.number_of(member).map(|number| scores[number]),
+            Scores::Gathered(members, scores, rest) => {
+                let rest = rest.inspect(|(_, score)| scores.push(*score)).map(|(member, _)| member);
+                members.number_of(member.canonical(), rest).map(|number| scores[number])
+            }
             Scores::Set(set) => set.has(&mut Wanted::new(member)).then_some(1.0),
         }
     }
@@ -151,9 +149,9 @@ pub fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, seed: H
 
 /// How many members all inputs have, `limit` at most.
 pub fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) -> usize {
-    let ((first, others), mut shared) = (split(&by_size(sources), seed), 0);
+    let ((first, mut others), mut shared) = (split(&by_size(sources), seed), 0);
     first.source.visit(|member, _| {
-        shared += usize::from(others.iter().all(|(other, _)| other.of(member).is_some()));
+        shared += usize::from(others.iter_mut().all(|(other, _)| other.of(member).is_some()));
         shared < limit
     });
     shared
@@ -176,10 +174,10 @@ fn union<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed) -> 
 }
 
 fn intersect<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed) -> Vec<(Elem<'a>, f64)> {
-    let ((first, others), mut result) = (split(sources, seed), Vec::new());
+    let ((first, mut others), mut result) = (split(sources, seed), Vec::new());
     first.source.visit(|member, score| {
         let shared =
-            others.iter().try_fold(not_nan(aggregate.weigh(score, first.weight)), |present, (other, weight)| {
+            others.iter_mut().try_fold(not_nan(aggregate.weigh(score, first.weight)), |present, (other, weight)| {
                 other.of(member).map(|more| aggregate.apply(present, aggregate.weigh(more, *weight)))
             });
         result.extend(shared.map(|score| (member, score)));
@@ -189,9 +187,9 @@ fn intersect<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed)
 }
 
 fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)> {
-    let ((first, others), mut result) = (split(sources, seed), Vec::new());
+    let ((first, mut others), mut result) = (split(sources, seed), Vec::new());
     first.source.visit(|member, score| {
-        if others.iter().all(|(other, _)| other.of(member).is_none()) {
+        if others.iter_mut().all(|(other, _)| other.of(member).is_none()) {
             result.push((member, score));
         }
         true

@@ -7,6 +7,7 @@
 use super::{SetRef, Wanted};
 use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
+use crate::ds::pack;
 
 /// With fewer questions than this, or fewer members, the search is quicker.
 const WORTH_IT: usize = 6;
@@ -50,10 +51,24 @@ impl<'a> Gathered<'a> {
         }
     }
 
-    /// How many came before this member, if it is there.
+    /// How many came before this member, which is [canonical](Elem::canonical), if it is there or among the `rest`. Of those
+    /// only so many are gathered as it takes to know: who asks may have enough after the first answers.
     #[inline(always)]
-    pub fn number_of(&self, member: Elem<'_>) -> Option<usize> {
-        self.find(member.canonical()).ok()
+    pub fn number_of(&mut self, member: Elem<'_>, mut rest: impl Iterator<Item = Elem<'a>>) -> Option<usize> {
+        loop {
+            if let Ok(number) = self.find(member) {
+                return Some(number);
+            }
+            let next = rest.next()?;
+            self.insert_some(next, &mut rest);
+        }
+    }
+
+    /// Adds `next` and some of the `rest`, the more the more there are already.
+    #[inline(never)]
+    fn insert_some(&mut self, next: Elem<'a>, rest: impl Iterator<Item = Elem<'a>>) {
+        self.insert(next);
+        rest.take(3 * self.members.len()).for_each(|member| _ = self.insert(member));
     }
 
     /// Adds a member. If it is there already, tells its number instead.
@@ -88,34 +103,36 @@ impl<'a> Gathered<'a> {
 /// A set in which members are looked for.
 pub enum Lookup<'a> {
     Set(SetRef<'a>),
-    Gathered(Gathered<'a>),
+    /// The first members of a pack, and the others.
+    Gathered(Gathered<'a>, pack::Iter<'a>),
 }
 
 impl<'a> Lookup<'a> {
     /// `questions`: how many members will be looked for.
     pub fn new(set: SetRef<'a>, questions: usize, seed: HashSeed) -> Lookup<'a> {
-        let len = set.len();
-        if !matches!(set, SetRef::Packed(_)) || !Gathered::pays(len, questions) {
-            return Lookup::Set(set);
+        match set {
+            SetRef::Packed(pack) if Gathered::pays(pack.len(), questions) => {
+                Lookup::Gathered(Gathered::new(pack.len(), seed), pack.iter())
+            }
+            _ => Lookup::Set(set),
         }
-        let mut gathered = Gathered::new(len, seed);
-        set.iter().for_each(|member| _ = gathered.insert(member));
-        Lookup::Gathered(gathered)
     }
 
-    pub fn contains(&self, member: &'a [u8]) -> bool {
+    pub fn contains(&mut self, member: &'a [u8]) -> bool {
         match self {
             Lookup::Set(set) => set.contains(member),
-            Lookup::Gathered(gathered) => gathered.number_of(Elem::Str(member)).is_some(),
+            Lookup::Gathered(..) => self.has(&mut Wanted::new(Elem::Str(member))),
         }
     }
 
     /// [`Lookup::contains`] for a member that is looked for in several sets.
     #[inline]
-    pub fn has(&self, wanted: &mut Wanted<'a>) -> bool {
+    pub fn has(&mut self, wanted: &mut Wanted<'a>) -> bool {
         match self {
             Lookup::Set(set) => wanted.is_in(*set),
-            Lookup::Gathered(gathered) => gathered.find(wanted.member).is_ok(),
+            Lookup::Gathered(gathered, rest) => {
+                gathered.number_of(wanted.member, rest.map(|(_, member)| member)).is_some()
+            }
         }
     }
 }

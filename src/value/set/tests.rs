@@ -154,14 +154,14 @@ fn many_members_added_at_once_leave_what_one_after_the_other_leaves() {
 fn many_are_found_as_one_is() {
     let mut rng = Rng::new(10);
     let limits = Limits { set_max_listpack_entries: 2000, ..limits() };
+    let texts: Vec<_> = (0..3000).map(|number| number.to_string()).collect();
     for len in [0, 1, 5, 6, 7, 100, 1024, 1025] {
         let mut set = Set::default();
         set.insert(b"a", &limits);
         (1..len).for_each(|_| _ = set.insert(rng.below(3000).to_string().as_bytes(), &limits));
         let set = set.as_ref();
-        let lookup = Lookup::new(set, 1000, limits.seed);
-        for number in 0..3000 {
-            let text = number.to_string();
+        let mut lookup = Lookup::new(set, 1000, limits.seed);
+        for text in &texts {
             assert_eq!(lookup.has(&mut Wanted::new(Elem::Str(text.as_bytes()))), set.contains(text.as_bytes()));
         }
         assert_eq!(lookup.has(&mut Wanted::new(Elem::Str(b"a"))), set.contains(b"a"));
@@ -173,7 +173,7 @@ fn gathered_members_keep_their_numbers_beyond_the_room_that_was_asked_for() {
     let texts: Vec<_> = (0..5000).map(|n| if n % 2 == 0 { n.to_string() } else { format!("m{n}") }).collect();
     let mut gathered = Gathered::new(0, limits().seed);
     for (number, text) in texts.iter().enumerate() {
-        assert_eq!(gathered.number_of(Elem::Str(text.as_bytes())), None);
+        assert_eq!(gathered.number_of(Elem::parse(text.as_bytes()), std::iter::empty()), None);
         assert_eq!(gathered.insert(Elem::Str(text.as_bytes())), None);
         assert_eq!(gathered.insert(Elem::parse(texts[number / 2].as_bytes())), Some(number / 2));
     }
