@@ -12,6 +12,10 @@
 /// Texts up to this length are copied without `rep movsb`, whatever the registers the C library uses.
 const PIECE: usize = 1024;
 
+/// On these processors glibc does without `rep movsb` from the size of the second cache on, which is this at most. Pieces
+/// would then take a quarter longer.
+const SECOND_CACHE: usize = 1 << 20;
+
 const PAGE: usize = 4096;
 const SLOW_OFFSETS: std::ops::Range<usize> = 1..32;
 
@@ -82,7 +86,7 @@ fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
 #[inline]
 pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
     let offset = target.addr().wrapping_sub(bytes.as_ptr().addr()) % PAGE;
-    bytes.chunks(if SLOW_OFFSETS.contains(&offset) { PIECE } else { usize::MAX })
+    bytes.chunks(if SLOW_OFFSETS.contains(&offset) && bytes.len() < SECOND_CACHE { PIECE } else { usize::MAX })
 }
 
 #[cfg(test)]

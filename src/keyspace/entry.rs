@@ -25,6 +25,7 @@
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
+use crate::base::copy;
 use crate::base::millis::Millis;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
 use crate::value::{Rest, Value, ValueRef};
@@ -376,17 +377,29 @@ impl Pen {
         }
     }
 
+    /// The same for what may be kilobytes: see [`copy::pieces`].
+    ///
+    /// # Safety
+    /// As for `put`.
+    #[inline(never)]
+    unsafe fn put_long(&mut self, bytes: &[u8]) {
+        // SAFETY: the caller's promise.
+        copy::pieces(bytes, self.0).for_each(|piece| unsafe { self.put(piece) });
+    }
+
     /// # Safety
     /// As for `put`, with room for the length field too.
     #[inline]
     unsafe fn put_counted(&mut self, bytes: &[u8]) {
         // SAFETY: the caller's promise.
         unsafe {
-            match u8::try_from(bytes.len()) {
-                Ok(len) => self.put(&[len]),
-                Err(_) => self.put(&(bytes.len() as u32).to_ne_bytes()),
+            if let Ok(len) = u8::try_from(bytes.len()) {
+                self.put(&[len]);
+                self.put(bytes);
+            } else {
+                self.put(&(bytes.len() as u32).to_ne_bytes());
+                self.put_long(bytes);
             }
-            self.put(bytes);
         }
     }
 }
@@ -450,7 +463,7 @@ pub(super) unsafe fn write_restamped(at: NonNull<u8>, from: EntryRef<'_>, stamp:
         if let Some(stamp) = stamp {
             pen.put(&stamp.to_bytes());
         }
-        pen.put(from.slice(behind, from.block_len() - behind));
+        pen.put_long(from.slice(behind, from.block_len() - behind));
     }
 }
 
