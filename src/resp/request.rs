@@ -102,7 +102,7 @@ pub struct Partial {
 }
 
 /// Room for what may follow a large argument (`EX 10`): if the buffer grew for it, all would be copied.
-pub const ROOM_BEHIND: usize = 4096;
+pub const ROOM_BEHIND: usize = 2048;
 /// More than this before a large argument stays where it is.
 const HEAD_MAX: usize = 4096;
 
@@ -166,6 +166,11 @@ impl Partial {
     /// The length of the argument that is being read; 0 before that is known.
     pub fn bulk_len(&self) -> usize {
         self.bulk_len.unwrap_or(0) as usize
+    }
+
+    /// The length of the last argument that is whole.
+    pub fn last_len(&self) -> usize {
+        self.spans.last().map_or(0, |span| span.len as usize)
     }
 
     /// Keeps what has been cut, `spans[first..]` included, of a command that starts at `start`.

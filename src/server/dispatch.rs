@@ -69,7 +69,7 @@ fn is_http(name: &[u8]) -> bool {
 
 #[cold]
 fn dispatch_gated(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, reply: &mut ReplyBuf, fx: &mut Effects) {
-    if fx.lends.bytes() > 0 {
+    if fx.lends.bytes() > 0 && srv.exec.alarms & !Alarm::READ_ONLY.0 != 0 {
         // Keys may have to go.
         srv.settle_loans_early(slot, reply, &mut fx.lends);
     }

@@ -291,6 +291,20 @@ fn used_memory(info: &Reply) -> usize {
 }
 
 #[test]
+fn options_behind_large_values_in_a_row_do_not_make_the_buffer_grow() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, mut other) = (server.client(), server.client());
+    // The buffer that this leaves has more room than the values need.
+    client.ask(&["HSET", "h", "f", &"x".repeat(110_000)]);
+    client.send_raw(&wire(&["SET", "k", &"x".repeat(100_000), "EX", "1000"]).repeat(8));
+    (0..8).for_each(|_| assert_eq!(client.reply(), status("OK")));
+    let list = other.ask(&["CLIENT", "LIST"]).text();
+    let rooms = list.split(' ').filter_map(|word| word.strip_prefix("qbuf-free=")?.parse::<usize>().ok());
+    assert!(rooms.max().is_some_and(|room| room < 150_000), "{list}");
+}
+
+#[test]
 fn a_command_of_many_arguments_takes_twice_its_size_at_most() {
     let server = Server::start();
     let _crowd = crowd(&server);

@@ -14,7 +14,7 @@ use crate::base::errors::reason;
 use crate::call::{Args, Effects, Offer, Taker, WORTH_KEEPING};
 use crate::net::stream::Moved;
 use crate::repl::replica::Lost;
-use crate::resp::request::{self, End};
+use crate::resp::request::{self, End, ROOM_BEHIND};
 use crate::resp::{Argv, Batch, ProtocolError, ReplyBuf};
 use crate::server::Server;
 use crate::server::dispatch;
@@ -68,7 +68,8 @@ impl Client {
             // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
             0 if capacity >= KEPT_INPUT_MIN => HEAD_OF_BIG,
             // The options behind a large bulk have room there; the next commands have none.
-            BIG_BULK.. if (1..=request::ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
+            BIG_BULK.. if (1..=ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
+            BIG_BULK.. if self.partial.as_ref().is_some_and(|partial| partial.last_len() >= BIG_BULK) => ROOM_BEHIND,
             _ => usize::MAX,
         }
     }

@@ -18,7 +18,7 @@ use crate::server::Server;
 use crate::server::look_ahead::Ahead;
 
 /// Fewer bytes are copied if more replies follow, which would need a write of their own.
-const WORTH_A_WRITE: usize = 32 * 1024;
+const WORTH_A_WRITE: usize = 256 * 1024;
 
 impl Client {
     /// Whether strings may be lent to its replies. CLIENT LIST tells of the buffer of a new connection.
