@@ -305,6 +305,18 @@ fn options_behind_large_values_in_a_row_do_not_make_the_buffer_grow() {
 }
 
 #[test]
+fn arguments_of_middle_size_behind_large_ones_are_read_in_large_pieces() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, large, middle) = (server.client(), "x".repeat(40_000), "y".repeat(31_000));
+    let reads = |client: &mut Client| client.info("total_reads_processed").parse::<usize>().unwrap();
+    let before = reads(&mut client);
+    client.send(&[&["EXISTS"][..], &[large.as_str(), &middle].repeat(20)].concat());
+    assert_eq!(client.reply(), Reply::Int(0));
+    assert!(reads(&mut client) - before < 160);
+}
+
+#[test]
 fn a_command_of_many_arguments_takes_twice_its_size_at_most() {
     let server = Server::start();
     let _crowd = crowd(&server);

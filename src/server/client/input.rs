@@ -69,9 +69,16 @@ impl Client {
             0 if capacity >= KEPT_INPUT_MIN => HEAD_OF_BIG,
             // The options behind a large bulk have room there; the next commands have none.
             BIG_BULK.. if (1..=ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
-            BIG_BULK.. if self.partial.as_ref().is_some_and(|partial| partial.last_len() >= BIG_BULK) => ROOM_BEHIND,
+            // Nor in a buffer that an earlier command has left larger.
+            BIG_BULK.. if self.awaits_options() => ROOM_BEHIND,
             _ => usize::MAX,
         }
+    }
+
+    /// Whether a large bulk is whole, and what is known to follow it is short. A master's stream may lie unparsed.
+    fn awaits_options(&self) -> bool {
+        let Some(partial) = self.partial.as_ref().filter(|_| !self.flags.has(Flags::MASTER)) else { return false };
+        partial.last_len() >= BIG_BULK && partial.wanted() <= self.input.len() + ROOM_BEHIND
     }
 
     /// How many bytes that were left over go in front of those that are read next: all if they are few, else none. Who

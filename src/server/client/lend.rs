@@ -104,7 +104,7 @@ impl Server {
         }
     }
 
-    /// Whether replies may leave before the end of the turn: no change is still on its way to the disk or to replicas.
+    /// Whether replies may leave before the end of the turn: that has nothing to do for the disk or for replicas.
     fn may_tell_now(&self) -> bool {
         self.persistence.aof.is_settled()
             && !self.owes_replicas()

@@ -124,10 +124,12 @@ impl Server {
         }
     }
 
-    /// Whether the stream has grown since it was offered to replicas.
+    /// Whether the stream has grown since the last try to write it to replicas.
     pub(in crate::server) fn owes_replicas(&self) -> bool {
         let master = &self.replication.master;
-        !master.peers.is_empty() && master.announced != self.replication.backlog.offset()
+        let is_listed = |slot| self.clients.get(slot).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING));
+        let has_grown = master.announced != self.replication.backlog.offset();
+        master.peers.iter().any(|peer| has_grown || is_listed(peer.slot as usize))
     }
 
     /// What replicas are to get leaves now, and not in the order of all clients.

@@ -52,7 +52,7 @@ impl<'a> Gathered<'a> {
     }
 
     /// How many came before this member, which is [canonical](Elem::canonical), if it is there or among the `rest`. Of those
-    /// only so many are gathered as it takes to know: who asks may have enough after the first answers.
+    /// more are gathered only while it is missing: who asks may have enough after the first answers.
     #[inline(always)]
     pub fn number_of(&mut self, member: Elem<'_>, mut rest: impl Iterator<Item = Elem<'a>>) -> Option<usize> {
         loop {
