@@ -175,7 +175,7 @@ fn a_large_value_takes_no_answer_to_a_write_out_before_replicas_are_served() {
     let mut client = master.client();
     client.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
     wait_until("the link", || replica.client().info("master_link_status") == "up");
-    client.ask(&["SET", "large", &"x".repeat(40_000)]);
+    client.ask(&["SET", "large", &"x".repeat(300_000)]);
     let sent = |info: Reply| field(&info, "total_net_output_bytes") - field(&info, "total_net_repl_output_bytes");
     client.send_raw(b"INFO\r\nSET k v\r\nGET large\r\nINFO\r\n");
     let [before, _, _, behind] = [(); 4].map(|()| client.reply());
