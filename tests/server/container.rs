@@ -74,9 +74,7 @@ fn contained(prepare: &str, through: &str) -> Option<Server> {
 
 /// The user id of the server, as the kernel tells it.
 fn user(server: &Server) -> u32 {
-    let text = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix("Uid:")).unwrap();
-    line.split_whitespace().next().unwrap().parse().unwrap()
+    server.status("Uid").parse().unwrap()
 }
 
 #[test]

@@ -358,6 +358,13 @@ impl Server {
         Pid::from_raw(self.child.id() as i32)
     }
 
+    /// The first word of a line that the kernel has on the process.
+    pub fn status(&self, name: &str) -> String {
+        let text = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
+        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        line.and_then(|line| line.split_whitespace().next()).expect("the kernel has such a line").to_owned()
+    }
+
     /// What the server wrote to standard output and standard error.
     pub fn log(&self) -> String {
         self.folder.read("stdout")

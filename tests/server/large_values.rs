@@ -197,7 +197,7 @@ fn the_log_of_large_replies_counts_what_is_not_copied() {
 
 /// The queue keeps the buffer in which a command came, and the key gets it from there.
 #[test]
-fn large_values_of_a_transaction_arrive_whole_and_are_there_once() {
+fn large_values_of_a_transaction_arrive_whole() {
     let server = Server::with_config("appendonly yes\nenable-debug-command yes\n");
     let _crowd = crowd(&server);
     let mut client = server.client();
@@ -225,14 +225,20 @@ fn large_values_of_a_transaction_arrive_whole_and_are_there_once() {
     let digest = client.ask(&["DEBUG", "DIGEST"]);
     assert_eq!(client.ask(&["DEBUG", "LOADAOF"]), status("OK"));
     assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
+}
 
-    assert_eq!(client.ask(&["CONFIG", "SET", "appendonly", "no"]), status("OK"));
-    let before = used_memory(&client.ask(&["INFO"]));
+/// A copy in the queue would be gone before any command could ask for it, but the kernel keeps the highest count of pages.
+#[test]
+fn a_large_value_of_a_transaction_is_never_there_twice() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let mut client = server.client();
+    let peak_kb = || server.status("VmHWM").parse::<usize>().unwrap();
+    let before = peak_kb();
     client.ask(&["MULTI"]);
-    client.ask(&["SET", "k", &"x".repeat(10_000_000)]);
-    client.ask(&["INFO"]);
-    let during = used_memory(&client.ask(&["EXEC"]).list()[1]);
-    assert!((9_000_000..13_000_000).contains(&(during - before)), "{before}, then {during}");
+    client.ask(&["SET", "k", &"x".repeat(60 << 20)]);
+    assert_eq!(client.ask(&["EXEC"]), Reply::Array(vec![status("OK")]));
+    assert!(peak_kb() - before < 100 << 10, "{before} kB, then {}", peak_kb());
 }
 
 /// Large commands in a row are read in one turn, but not while replies wait.
