@@ -179,6 +179,11 @@ impl Client {
         self.reply.len() - self.reply.sent
     }
 
+    /// Whether the end of the turn is to write to it.
+    pub fn waits_for_write(&self) -> bool {
+        self.flags.has(Flags::WRITE_PENDING) && !self.flags.has(Flags::CLOSE_ASAP)
+    }
+
     /// Where a message goes that is no reply; `None`: nothing may follow what was written.
     pub fn push_buffer(&mut self) -> Option<&mut ReplyBuf> {
         let closing = Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0);

@@ -295,11 +295,12 @@ impl Server {
     pub fn write_replies(&mut self) {
         self.settle_cluster();
         self.release_replies();
+        // A master that dies in between has told no client of a change that it has sent to nobody.
+        self.write_to_replicas();
         let writers = self.clients.take_writers();
         for slot in &writers {
             let slot = *slot as usize;
-            let wants = |c: &Client| c.flags.has(Flags::WRITE_PENDING) && !c.flags.has(Flags::CLOSE_ASAP);
-            if self.clients.get(slot).is_some_and(wants) {
+            if self.clients.get(slot).is_some_and(Client::waits_for_write) {
                 self.write_client(slot);
             }
         }

@@ -2,8 +2,9 @@
 //!
 //! *Does not know:* the decisions themselves, which `repl`'s own tests cover.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -118,6 +119,25 @@ fn a_full_sync_then_every_change() {
     assert_eq!((client.info("connected_slaves"), client.info("sync_full")), ("1".into(), "1".into()));
     let line = client.info("slave0");
     assert!(line.starts_with("ip=127.0.0.1,port=7001,state=online,"), "{line}");
+}
+
+/// A master that dies in between must not have told of a change that it has sent to nobody.
+#[test]
+fn a_change_is_sent_to_replicas_before_its_writer_is_answered() {
+    let server = Server::with_config(&format!("{DISK}unixsocket redis.sock\n"));
+    let mut client = server.client();
+    // What is written to a Unix socket has arrived when the write is over. TCP may take its time.
+    let mut replica = UnixStream::connect(server.folder().join("redis.sock")).unwrap();
+    replica.write_all(b"SYNC\r\n").unwrap();
+    replica.set_nonblocking(true).unwrap();
+    let mut has_at_once = |value: &str| {
+        client.ask(&["SET", "k", value]);
+        let mut stream = Vec::new();
+        assert_eq!(replica.read_to_end(&mut stream).unwrap_err().kind(), ErrorKind::WouldBlock);
+        String::from_utf8_lossy(&stream).contains(&format!("\r\n{value}\r\n"))
+    };
+    wait_until("the stream to flow", || has_at_once("first"));
+    (0..2000).for_each(|round| assert!(has_at_once(&format!("round {round}")), "round {round}"));
 }
 
 #[test]

@@ -136,7 +136,7 @@ impl Server {
     pub(in crate::server) fn write_to_replicas(&mut self) {
         for at in 0..self.replication.master.peers.len() {
             let slot = self.replication.master.peers[at].slot as usize;
-            if self.clients.get(slot).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
+            if self.clients.get(slot).is_some_and(Client::waits_for_write) {
                 self.write_client(slot);
             }
         }
