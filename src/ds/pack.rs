@@ -11,6 +11,10 @@
 //! count u16, little endian   element …          a count of 65535 says "that many or more": they are counted
 //! ```
 
+mod index;
+
+pub use index::Index;
+
 use super::element::{self, Elem, Head, Pos, make_room};
 use crate::base::copy;
 
@@ -110,6 +114,13 @@ impl Pack {
     pub fn push_elem(&mut self, elem: Elem<'_>) {
         element::encode(&mut self.bytes, elem);
         self.count_up(1);
+    }
+
+    #[inline(always)]
+    pub fn push_pair(&mut self, [first, second]: [Elem<'_>; 2]) {
+        element::encode(&mut self.bytes, first);
+        element::encode(&mut self.bytes, second);
+        self.count_up(2);
     }
 
     /// Puts an element in front of the one at `at`, or at the end.

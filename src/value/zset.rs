@@ -248,8 +248,7 @@ impl Filling {
             && (self.seen.is_first(member, &limits.seed) || pack.as_ref().find(text, 2).is_none())
         {
             self.last = Some((pack.as_ref().end(), score));
-            pack.push_elem(member);
-            pack.push_elem(coded);
+            pack.push_pair([member, coded]);
             return true;
         }
         self.in_order = false;
@@ -289,7 +288,7 @@ fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
 
 /// The score of the member at `at`.
 #[inline(always)]
-fn score_behind(pack: PackRef<'_>, at: Pos) -> f64 {
+pub fn score_behind(pack: PackRef<'_>, at: Pos) -> f64 {
     score::read(pack.get(pack.next(at).expect("a member is followed by its score")))
 }
 

@@ -6,8 +6,9 @@
 
 use crate::base::hash::HashSeed;
 use crate::ds::element::{Elem, TextBuf};
+use crate::ds::pack::Index;
 use crate::value::set::{Gathered, Lookup, Wanted};
-use crate::value::zset::Items;
+use crate::value::zset::score_behind;
 use crate::value::{SetRef, ZsetRef};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,8 +89,7 @@ impl<'a> Source<'a> {
 enum Scores<'a> {
     Nothing,
     Zset(ZsetRef<'a>),
-    /// Of a pack, which would be searched from the front each time: the first members, their scores, and the others.
-    Gathered(Gathered<'a>, Vec<f64>, Items<'a>),
+    Indexed(Index<'a, 2>),
     Set(Lookup<'a>),
 }
 
@@ -97,8 +97,8 @@ impl<'a> Scores<'a> {
     fn new(source: Source<'a>, questions: usize, seed: HashSeed) -> Scores<'a> {
         match source {
             Source::Nothing => Scores::Nothing,
-            Source::Zset(zset @ ZsetRef::Packed(_)) if Gathered::pays(zset.len(), questions) => {
-                Scores::Gathered(Gathered::new(zset.len(), seed), Vec::with_capacity(zset.len()), zset.iter())
+            Source::Zset(zset @ ZsetRef::Packed(pack)) => {
+                Index::new(pack, questions, seed).map_or(Scores::Zset(zset), Scores::Indexed)
             }
             Source::Zset(zset) => Scores::Zset(zset),
             Source::Set(set) => Scores::Set(Lookup::new(set, questions, seed)),
@@ -110,10 +110,7 @@ impl<'a> Scores<'a> {
         match self {
             Scores::Nothing => None,
             Scores::Zset(zset) => zset.score(member.text(&mut TextBuf::default())),
-            Scores::Gathered(members, scores, rest) => {
-                let rest = rest.inspect(|(_, score)| scores.push(*score)).map(|(member, _)| member);
-                members.number_of(member.canonical(), rest).map(|number| scores[number])
-            }
+            Scores::Indexed(index) => index.find(member.canonical()).map(|at| score_behind(index.pack(), at)),
             Scores::Set(set) => set.has(&mut Wanted::new(member)).then_some(1.0),
         }
     }

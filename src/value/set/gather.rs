@@ -1,16 +1,12 @@
 //! Members of several sets, gathered or looked for in many steps.
 //!
 //! *Duty:* [`Gathered`], each member once, found by its hash; [`Lookup`], a set in which many members will be looked
-//! for. A packed set is searched from the front, so as many questions as it has members would take the square of them.
-//! *Does not know:* what the members are gathered for. *Invariants:* members lie where they lay; only places are kept.
+//! for. *Does not know:* what the members are gathered for. *Invariants:* members lie where they lay; only places are kept.
 
 use super::{SetRef, Wanted};
 use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
-use crate::ds::pack;
-
-/// With fewer questions than this, or fewer members, the search is quicker.
-const WORTH_IT: usize = 6;
+use crate::ds::pack::Index;
 
 /// Some members, each once, in the order in which they came.
 pub struct Gathered<'a> {
@@ -25,11 +21,6 @@ impl<'a> Gathered<'a> {
     /// With room for so many members.
     pub fn new(room: usize, seed: HashSeed) -> Gathered<'a> {
         Gathered { seed, members: Vec::with_capacity(room), slots: vec![0; (3 * room + 1).next_power_of_two()] }
-    }
-
-    /// Whether it pays to gather a pack of `len` members, for so many questions.
-    pub fn pays(len: usize, questions: usize) -> bool {
-        questions.min(len) >= WORTH_IT
     }
 
     /// The number of the member, or the free slot where it would be, and what to write there.
@@ -49,26 +40,6 @@ impl<'a> Gathered<'a> {
             }
             at += 1;
         }
-    }
-
-    /// How many came before this member, which is [canonical](Elem::canonical), if it is there or among the `rest`. Of those
-    /// more are gathered only while it is missing: who asks may have enough after the first answers.
-    #[inline(always)]
-    pub fn number_of(&mut self, member: Elem<'_>, mut rest: impl Iterator<Item = Elem<'a>>) -> Option<usize> {
-        loop {
-            if let Ok(number) = self.find(member) {
-                return Some(number);
-            }
-            let next = rest.next()?;
-            self.insert_some(next, &mut rest);
-        }
-    }
-
-    /// Adds `next` and some of the `rest`, the more the more there are already.
-    #[inline(never)]
-    fn insert_some(&mut self, next: Elem<'a>, rest: impl Iterator<Item = Elem<'a>>) {
-        self.insert(next);
-        rest.take(3 * self.members.len()).for_each(|member| _ = self.insert(member));
     }
 
     /// Adds a member. If it is there already, tells its number instead.
@@ -103,25 +74,22 @@ impl<'a> Gathered<'a> {
 /// A set in which members are looked for.
 pub enum Lookup<'a> {
     Set(SetRef<'a>),
-    /// The first members of a pack, and the others.
-    Gathered(Gathered<'a>, pack::Iter<'a>),
+    Indexed(Index<'a, 1>),
 }
 
 impl<'a> Lookup<'a> {
     /// `questions`: how many members will be looked for.
     pub fn new(set: SetRef<'a>, questions: usize, seed: HashSeed) -> Lookup<'a> {
         match set {
-            SetRef::Packed(pack) if Gathered::pays(pack.len(), questions) => {
-                Lookup::Gathered(Gathered::new(pack.len(), seed), pack.iter())
-            }
+            SetRef::Packed(pack) => Index::new(pack, questions, seed).map_or(Lookup::Set(set), Lookup::Indexed),
             _ => Lookup::Set(set),
         }
     }
 
-    pub fn contains(&mut self, member: &'a [u8]) -> bool {
+    pub fn contains(&mut self, member: &[u8]) -> bool {
         match self {
             Lookup::Set(set) => set.contains(member),
-            Lookup::Gathered(..) => self.has(&mut Wanted::new(Elem::Str(member))),
+            Lookup::Indexed(index) => index.find(Elem::parse(member)).is_some(),
         }
     }
 
@@ -130,9 +98,7 @@ impl<'a> Lookup<'a> {
     pub fn has(&mut self, wanted: &mut Wanted<'a>) -> bool {
         match self {
             Lookup::Set(set) => wanted.is_in(*set),
-            Lookup::Gathered(gathered, rest) => {
-                gathered.number_of(wanted.member, rest.map(|(_, member)| member)).is_some()
-            }
+            Lookup::Indexed(index) => index.find(wanted.member).is_some(),
         }
     }
 }

@@ -173,7 +173,6 @@ fn gathered_members_keep_their_numbers_beyond_the_room_that_was_asked_for() {
     let texts: Vec<_> = (0..5000).map(|n| if n % 2 == 0 { n.to_string() } else { format!("m{n}") }).collect();
     let mut gathered = Gathered::new(0, limits().seed);
     for (number, text) in texts.iter().enumerate() {
-        assert_eq!(gathered.number_of(Elem::parse(text.as_bytes()), std::iter::empty()), None);
         assert_eq!(gathered.insert(Elem::Str(text.as_bytes())), None);
         assert_eq!(gathered.insert(Elem::parse(texts[number / 2].as_bytes())), Some(number / 2));
     }
