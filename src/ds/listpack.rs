@@ -330,6 +330,25 @@ impl Listpack {
         check_count(stated, count)
     }
 
+    /// The same for elements that come in pairs. `false`: one was left over.
+    #[inline(always)]
+    pub fn check_pairs<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>, Elem<'a>)) -> Result<bool, &'static str> {
+        let (mut rest, stated) = checked_frame(bytes)?;
+        let mut count = 0;
+        while !rest.is_empty() {
+            let (first, len) = checked_element(rest)?;
+            rest = &rest[len + back_width(len)..];
+            if rest.is_empty() {
+                return check_count(stated, count + 1).map(|()| false);
+            }
+            let (second, len) = checked_element(rest)?;
+            rest = &rest[len + back_width(len)..];
+            each(first, second);
+            count += 2;
+        }
+        check_count(stated, count).map(|()| true)
+    }
+
     /// [`Listpack::check`], which makes a pack of the elements on its way. `each` is shown the number of each and how it is
     /// coded there: alike for those with the same text.
     #[inline]

@@ -4,7 +4,7 @@
 
 use std::io::Read;
 
-use super::{Form, element, expected, once, packed_pairs};
+use super::{Form, element, expected, listpack_pairs, once, packed_pairs};
 use crate::base::float;
 use crate::ds::element::Elem;
 use crate::ds::pack::Pack;
@@ -34,16 +34,24 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
         zset.pack_if_small(limits);
         return Ok(zset);
     }
-    let form = if code == kind::ZSET_ZIPLIST { Form::Ziplist(VALUE) } else { Form::Listpack(VALUE) };
     // What was packed stays so, however long its members: only their number is held against the limits.
     let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
     let mut filling = Filling::new(Zset::Packed(Pack::with_capacity(PACK_ROOM)));
-    packed_pairs(source, form, |member, score| once(filling.add_printed(member, score, limits).ok_or(NO_NUMBER)?))?;
+    if code == kind::ZSET_ZIPLIST {
+        packed_pairs(source, Form::Ziplist(VALUE), |member, score| add_printed(&mut filling, member, score, limits))?;
+    } else {
+        listpack_pairs(source, VALUE, |member, score| add_printed(&mut filling, member, score, limits))?;
+    }
     Ok(filling.finish())
 }
 
 fn add(filling: &mut Filling, member: Elem<'_>, score: f64, limits: &Limits) -> Checked<()> {
     if score.is_nan() { Err(NO_NUMBER) } else { once(filling.add(member, score, limits)) }
+}
+
+#[inline(always)]
+fn add_printed(filling: &mut Filling, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Checked<()> {
+    once(filling.add_printed(member, score, limits).ok_or(NO_NUMBER)?)
 }
 
 /// A byte of length and digits; 253 is "not a number", 254 and 255 are the infinities.
