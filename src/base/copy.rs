@@ -85,8 +85,14 @@ fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
 /// The pieces in which `bytes` are best copied to this address: mostly one.
 #[inline]
 pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
-    let offset = target.addr().wrapping_sub(bytes.as_ptr().addr()) % PAGE;
-    bytes.chunks(if SLOW_OFFSETS.contains(&offset) && bytes.len() < SECOND_CACHE { PIECE } else { usize::MAX })
+    let in_pieces = is_slow(bytes.as_ptr().addr(), target.addr()) && bytes.len() < SECOND_CACHE;
+    bytes.chunks(if in_pieces { PIECE } else { usize::MAX })
+}
+
+/// Whether `rep movsb` may be slow from the one address to the other.
+#[inline]
+pub fn is_slow(source: usize, target: usize) -> bool {
+    SLOW_OFFSETS.contains(&(target.wrapping_sub(source) % PAGE))
 }
 
 #[cfg(test)]
