@@ -16,5 +16,5 @@ pub use args::Args;
 pub use call::{Call, Caller, ClientId, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, Effects, Event, Garbage, Notice, Touched, WaitFor, Wants};
 pub use error::{CmdError, Lacking};
-pub use lends::{Lends, Loan, WORTH_LENDING};
+pub use lends::{Lends, Loan, PART_WORTH_LENDING, Part, WORTH_LENDING};
 pub use offer::{Kept, Offer, Taker, WORTH_KEEPING};

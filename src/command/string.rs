@@ -9,10 +9,9 @@
 //! *Counterpart in C Redis:* `t_string.c`.
 
 use super::spec::*;
-use crate::base::millis::Millis;
 use crate::base::num::{self, IntBuf};
-use crate::call::{Call, Class, CmdError, CmdResult, Event, Origin, WORTH_LENDING};
-use crate::keyspace::{EntryRef, View};
+use crate::call::{Call, Class, CmdError, CmdResult, Event, Part, WORTH_LENDING};
+use crate::keyspace::View;
 use crate::resp::ReplyBuf;
 
 mod compare;
@@ -73,20 +72,14 @@ fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The same for a command that leaves the string as it is, at most `until` then: a large one may be sent from where it
-/// lies.
+/// The same for a command that leaves the string as it is: a large one may be sent from where it lies.
 #[inline(always)]
-fn reply_or_lend(call: &mut Call<'_>, key: &[u8], entry: EntryRef<'_>, until: Option<Millis>) -> CmdResult {
-    let value = entry.view();
-    if let View::Str(bytes) = value
-        && bytes.len() >= WORTH_LENDING
-        && matches!(call.caller.origin, Origin::Client | Origin::Exec)
-        && !call.fx.wants.whole_replies
-        && call.fx.lends.lend(key, bytes.len(), until.or(entry.expires_at()), call.reply)
-    {
-        return Ok(());
+fn reply_or_lend(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
+    match value {
+        View::Str(bytes) if bytes.len() >= WORTH_LENDING => call.reply_large(key, Part::Whole, bytes),
+        _ => reply_string(call.reply, value)?,
     }
-    reply_string(call.reply, value)
+    Ok(())
 }
 
 /// A string's bytes; those of an integer are printed into `digits`.

@@ -149,14 +149,19 @@ impl Server {
             // The answer is that there is nothing.
             if wait.refused_with_null { reply.null() } else { reply.null_array() }
         }
-        // Whoever comes next in this turn must not live in the past, a master of a cluster least of all.
-        if self.clock.is_stale(now) && !self.exec.units.is_open() {
-            self.clock.refresh();
-        }
+        self.keep_up_with_time();
         // What is read may be other requests of the batch: who hears of it looks closer.
         let replied = (reply.len() + fx.lends.bytes()).saturating_sub(start + lent);
         if spent >= self.exec.slow_ticks || self.exec.reading.max(replied) >= self.exec.large_bytes {
             self.observe(&Done { row, args, caller: *caller, ticks: spent, replied, first_run, parked });
+        }
+    }
+
+    /// Whoever comes next in this turn must not live in the past, a master of a cluster least of all.
+    #[inline(always)]
+    pub(super) fn keep_up_with_time(&mut self) {
+        if self.clock.is_stale(self.exec.last_ticks) && !self.exec.units.is_open() {
+            self.clock.refresh();
         }
     }
 

@@ -93,6 +93,57 @@ fn a_large_value_is_read_like_a_small_one() {
     }
 }
 
+/// The same for what lies in a collection, and with writers between the readers.
+#[test]
+fn a_large_element_is_read_like_a_small_one() {
+    let value = |size: usize| "0123456789".repeat(size / 10);
+    let readers = "HGET h a; HMGET h b none a; HVALS one; HGETALL one; LINDEX l 2; LINDEX l 9; LRANGE l 0 -1; LRANGE l 2 3; \
+        XRANGE x - +; XREVRANGE x + - COUNT 1; XRANGE x - + COUNT 0; GET k";
+    let others = [
+        "SET other 1; DEL other; EXPIRE k 1000; PEXPIRE h 1000000; EXPIRE k soon",
+        "HSET h a changed",
+        "HDEL h b",
+        "LPUSH l first",
+        "LSET l 2 changed",
+        "XTRIM x MAXLEN 1",
+        "EXPIRE k 0",
+        "PEXPIRE one -1",
+        "MOVE l 1",
+        "SELECT 1",
+        "FLUSHALL",
+    ];
+    for config in ["", "appendonly yes\n", "list-compress-depth 1\n", "hash-max-listpack-value 1000000\n"] {
+        let server = Server::with_config(config);
+        let _crowd = crowd(&server);
+        let answers = |size: usize, between: &str| {
+            let (mut client, value) = (server.client(), value(size));
+            client.ask(&["FLUSHALL"]);
+            client.ask(&["SET", "k", &value]);
+            client.ask(&["HSET", "h", "a", &value, "b", &format!("{value}b"), "c", "small"]);
+            client.ask(&["HSET", "one", "7", &value]);
+            client.ask(&["RPUSH", "l", &format!("{value}0"), "1", &format!("{value}2"), &value, "4"]);
+            client.ask(&["XADD", "x", "1-1", "a", "1", "b", &value, "c", &format!("{value}c")]);
+            client.ask(&["XADD", "x", "1-2", "a", &value]);
+            let each: String = readers.split("; ").map(|reader| format!("{reader}; {between}; ")).collect();
+            let first =
+                readers.split("; ").filter(|reader| between.split(' ').nth(1) == reader.split(' ').nth(1)).take(1);
+            let first: String = first.map(|reader| format!("{reader}; {between}; ")).collect();
+            let requests = format!("{readers}; MULTI; {readers}; EXEC; SELECT 0; {first}{each}QUIT; ");
+            client.send_raw(requests.replace("; ", "\r\n").as_bytes());
+            String::from_utf8(client.until_closed()).unwrap()
+        };
+        for (between, size) in others.into_iter().flat_map(|between| [(between, 33_000), (between, 200_000)]) {
+            let expected = (0..2).fold(answers(100, between), |text, more| {
+                text.replace(
+                    &format!("${}\r\n{}", 100 + more, value(100)),
+                    &format!("${}\r\n{}", size + more, value(size)),
+                )
+            });
+            assert!(expected.len() > 30 * size && answers(size, between) == expected, "{size}, {between}, {config:?}");
+        }
+    }
+}
+
 /// Those of GETs in a row leave together. There are more than a batch holds and than the kernel takes at once.
 #[test]
 fn large_values_in_a_row_keep_their_order() {
@@ -143,16 +194,27 @@ fn large_values_leave_in_one_write_with_the_replies_between_them() {
 fn a_value_that_was_read_in_time_is_sent_although_a_later_reader_removes_it() {
     let server = Server::start();
     let _crowd = crowd(&server);
-    let (mut client, value) = (server.client(), "x".repeat(20_000));
-    let mut len = 500;
-    wait_until("the key to expire while LCS runs", || {
-        len = (2 * len).min(8000);
-        client.ask(&["MSET", "k", &value, "a", &"ab".repeat(len / 2), "b", &"ba".repeat(len / 2)]);
-        client.send_raw(b"PEXPIRE k 3\r\nGET k\r\nLCS a b\r\nLCS b a\r\nEXISTS k\r\n");
-        let [_, got, _, _, exists] = [(); 5].map(|()| client.reply());
-        assert!(got == bulk(&value) || got == Reply::Nil);
-        got != Reply::Nil && exists == Reply::Int(0)
-    });
+    let (mut client, value) = (server.client(), "x".repeat(40_000));
+    let forms = [
+        ("SET k", "PEXPIRE k 3\r\nGET k", 1, "EXISTS k"),
+        ("SET k", "GET k\r\nPEXPIRE k 3", 0, "EXISTS k"),
+        ("SET k", "PING\r\nGETEX k PX 3", 1, "EXISTS k"),
+        ("HSET k f", "PEXPIRE k 3\r\nHGET k f", 1, "EXISTS k"),
+        ("HSET k f", "HPEXPIRE k 3 FIELDS 1 f\r\nHGET k f", 1, "HEXISTS k f"),
+    ];
+    for (writer, readers, place, later) in forms {
+        let mut len = 500;
+        wait_until("the key to expire while LCS runs", || {
+            len = (2 * len).min(8000);
+            client.ask(&["FLUSHALL"]);
+            client.ask(&["MSET", "a", &"ab".repeat(len / 2), "b", &"ba".repeat(len / 2)]);
+            client.ask(&writer.split(' ').chain([value.as_str()]).collect::<Vec<_>>());
+            client.send_raw(format!("{readers}\r\nLCS a b\r\nLCS b a\r\n{later}\r\n").as_bytes());
+            let replies = [(); 5].map(|()| client.reply());
+            assert!(replies[place] == bulk(&value) || replies[place] == Reply::Nil);
+            replies[place] != Reply::Nil && replies[4] == Reply::Int(0)
+        });
+    }
 }
 
 #[test]
@@ -180,6 +242,25 @@ fn a_large_value_takes_no_answer_to_a_write_out_before_replicas_are_served() {
     client.send_raw(b"INFO\r\nSET k v\r\nGET large\r\nINFO\r\n");
     let [before, _, _, behind] = [(); 4].map(|()| client.reply());
     assert_eq!(sent(behind), sent(before));
+}
+
+/// Only what is lent leaves before a command that is no read, and the statistics that follow have counted it.
+#[test]
+fn large_values_are_not_copied_for_their_readers() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, value) = (server.client(), "x".repeat(150_000));
+    client.ask(&["SET", "k", &value]);
+    client.ask(&["HSET", "h", "f", &value]);
+    client.ask(&["RPUSH", "l", &value]);
+    client.ask(&["XADD", "x", "*", "f", &value]);
+    for reader in ["GET k", "MGET k", "HGET h f", "HGETALL h", "LINDEX l 0", "LRANGE l 0 0", "XRANGE x - +"] {
+        // One value alone would be copied after all: two leave only if the first stays lent across the writers.
+        let writers = format!("EXPIRE {} 1000\r\nSET other 1", reader.split(' ').nth(1).unwrap());
+        client.send_raw(format!("INFO\r\n{reader}\r\n{writers}\r\n{reader}\r\nINFO\r\n").as_bytes());
+        let [before, .., behind] = [(); 6].map(|()| client.reply());
+        assert!(field(&behind, "total_net_output_bytes") > field(&before, "total_net_output_bytes"), "{reader}");
+    }
 }
 
 #[test]

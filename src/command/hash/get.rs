@@ -4,7 +4,7 @@
 //! *Counterpart in C Redis:* `hgetCommand`, `genericHgetallCommand` and their neighbours.
 
 use super::{HASH_SPEC, read, reply_elem};
-use crate::call::{Call, CmdResult};
+use crate::call::{Call, CmdResult, PART_WORTH_LENDING, Part};
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
@@ -32,11 +32,23 @@ pub const HGET: DataCommand = Command::new(
 );
 
 fn hget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    match read(ks, call)?.and_then(|hash| hash.get(call.arg(2))) {
-        Some(value) => reply_elem(call.reply, value),
+    let field = call.arg(2);
+    match read(ks, call)?.and_then(|hash| hash.get(field)) {
+        Some(value) => reply_value(call, Elem::Str(field), value),
         None => call.reply.null(),
     }
     Ok(())
+}
+
+/// Replies with the value of a field: a large one may be sent from where it lies.
+#[inline(always)]
+fn reply_value(call: &mut Call<'_>, field: Elem<'_>, value: Elem<'_>) {
+    match value {
+        Elem::Str(text) if text.len() >= PART_WORTH_LENDING => {
+            call.reply_large(call.arg(1), Part::Field(field.to_vec().into()), text);
+        }
+        _ => reply_elem(call.reply, value),
+    }
 }
 
 pub const HMGET: DataCommand = Command::new(
@@ -57,7 +69,7 @@ fn hmget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.reply.array(fields.len());
     for field in fields {
         match hash.and_then(|hash| hash.get(field)) {
-            Some(value) => reply_elem(call.reply, value),
+            Some(value) => reply_value(call, Elem::Str(field), value),
             None => call.reply.null(),
         }
     }
@@ -77,29 +89,29 @@ fn hgetall(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.reply.map(hash.len());
     for (field, value) in hash.iter() {
         reply_elem(call.reply, field);
-        reply_elem(call.reply, value);
+        reply_value(call, field, value);
     }
     Ok(())
 }
 
 pub const HKEYS: DataCommand = Command::new(
-    |ks, call| list(ks, call, |(field, _)| field),
+    |ks, call| list(ks, call, |call, field, _| reply_elem(call.reply, field)),
     Spec { name: "hkeys", summary: "Returns all fields of a hash.", ..ALL_SPEC },
 );
 
 pub const HVALS: DataCommand = Command::new(
-    |ks, call| list(ks, call, |(_, value)| value),
+    |ks, call| list(ks, call, reply_value),
     Spec { name: "hvals", summary: "Returns all values of a hash.", ..ALL_SPEC },
 );
 
 /// Replies with one half of each pair.
-fn list(ks: &mut Keyspace, call: &mut Call<'_>, half: for<'e> fn((Elem<'e>, Elem<'e>)) -> Elem<'e>) -> CmdResult {
+fn list(ks: &mut Keyspace, call: &mut Call<'_>, reply_half: impl Fn(&mut Call<'_>, Elem<'_>, Elem<'_>)) -> CmdResult {
     let Some(hash) = read(ks, call)? else {
         call.reply.array(0);
         return Ok(());
     };
     call.reply.array(hash.len());
-    hash.iter().for_each(|pair| reply_elem(call.reply, half(pair)));
+    hash.iter().for_each(|(field, value)| reply_half(call, field, value));
     Ok(())
 }
 

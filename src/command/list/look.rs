@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 
 use super::{clip, write_element};
 use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
+use crate::call::{Call, CmdError, CmdResult, PART_WORTH_LENDING, Part};
 use crate::command::spec::*;
-use crate::ds::element::Needle;
+use crate::ds::element::{Elem, Needle};
 use crate::keyspace::Keyspace;
 use crate::value::list::End;
 use crate::value::{List, ListRef};
@@ -61,8 +61,23 @@ fn lrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let (start, count) = clip(start, stop, list.len());
     call.reply.array(count);
-    list.range(start, count, End::Right, |elem| write_element(call.reply, elem));
+    reply_range(call, list, start, count);
     Ok(())
+}
+
+/// Replies with so many elements: large ones may be sent from where they lie.
+#[inline(always)]
+fn reply_range(call: &mut Call<'_>, list: ListRef<'_>, start: usize, count: usize) {
+    let mut index = start;
+    list.range(start, count, End::Right, |elem| {
+        match elem {
+            Elem::Str(text) if text.len() >= PART_WORTH_LENDING && list.in_place(index).is_some() => {
+                call.reply_large(call.arg(1), Part::Element(index), text);
+            }
+            _ => write_element(call.reply, elem),
+        }
+        index += 1;
+    });
 }
 
 pub const LINDEX: DataCommand = Command::new(
@@ -84,8 +99,9 @@ fn lindex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let index = call.args.int(2)?;
     let (index, count) = clip(index, index, list.len());
-    let shown = if count == 1 { list.at(index, |elem| write_element(call.reply, elem)) } else { None };
-    if shown.is_none() {
+    if count == 1 {
+        reply_range(call, list, index, 1);
+    } else {
         call.reply.null();
     }
     Ok(())

@@ -3,12 +3,13 @@
 //! *Does not know:* groups. *Counterpart in C Redis:* `xrangeGenericCommand`, `xdelCommand`, `xsetidCommand`,
 //! `xlenCommand`.
 
-use super::{end_arg, id_arg, reply_entries, start_arg, stream_event};
-use crate::call::{Call, CmdError, CmdResult, Event};
+use super::{end_arg, id_arg, reply_elem, reply_id, start_arg, stream_event};
+use crate::call::{Call, CmdError, CmdResult, Event, PART_WORTH_LENDING, Part};
 use crate::command::spec::*;
+use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
 use crate::value::Stream;
-use crate::value::stream::StreamId;
+use crate::value::stream::{Entry, StreamId};
 
 const DELETED: Event = stream_event("xdel");
 const ID_SET: Event = stream_event("xsetid");
@@ -91,16 +92,36 @@ fn range(ks: &mut Keyspace, call: &mut Call<'_>, direction: Direction) -> CmdRes
         return Ok(());
     };
     let log = stream.log();
-    match (count, direction) {
-        (Some(0), _) => call.reply.null_array(),
-        (_, Direction::Forward) => {
-            reply_entries(call.reply, log.range(start, end), count.unwrap_or(0));
-        }
-        (_, Direction::Backward) => {
-            reply_entries(call.reply, log.range_back(start, end), count.unwrap_or(0));
-        }
+    let most = count.unwrap_or(usize::MAX);
+    match direction {
+        _ if most == 0 => call.reply.null_array(),
+        Direction::Forward => reply_range(call, log.range(start, end).take(most)),
+        Direction::Backward => reply_range(call, log.range_back(start, end).take(most)),
     }
     Ok(())
+}
+
+/// Replies with an array of entries: large values may be sent from where they lie.
+fn reply_range<'a>(call: &mut Call<'_>, entries: impl Iterator<Item = Entry<'a>>) {
+    let (start, mark, mut count) = (call.reply.len(), call.reply.defer(), 0);
+    for entry in entries {
+        call.reply.array(2);
+        reply_id(call.reply, entry.id);
+        call.reply.array(2 * entry.fields);
+        for (number, (field, value)) in entry.pairs().enumerate() {
+            reply_elem(call.reply, field);
+            match value {
+                Elem::Str(text) if text.len() >= PART_WORTH_LENDING => {
+                    call.reply_large(call.arg(1), Part::OfEntry { ms: entry.id.ms, seq: entry.id.seq, number }, text);
+                }
+                _ => reply_elem(call.reply, value),
+            }
+        }
+        count += 1;
+    }
+    let without_head = call.reply.len();
+    call.reply.close_array(mark, count);
+    call.fx.lends.make_way(start, call.reply.len() - without_head);
 }
 
 pub const XDEL: DataCommand = Command::new(

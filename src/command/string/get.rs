@@ -29,7 +29,7 @@ pub const GET: DataCommand = Command::new(
 fn get(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     match ks.read(key, call) {
-        Some(entry) => reply_or_lend(call, key, entry, None)?,
+        Some(entry) => reply_or_lend(call, key, entry.view())?,
         None => call.reply.null(),
     }
     Ok(())
@@ -98,7 +98,7 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if deadline.is_some_and(|deadline| deadline <= call.now) {
         reply_string(call.reply, entry.view())?;
     } else {
-        reply_or_lend(call, key, entry, deadline)?;
+        reply_or_lend(call, key, entry.view())?;
     }
     match deadline {
         Some(deadline) if expiry.is_absolute() && is_past(deadline, ks, call) => {

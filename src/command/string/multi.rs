@@ -30,7 +30,7 @@ fn mget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     for key in call.args.from(1) {
         let value = ks.read(key, call).filter(|entry| entry.is_string());
         match value {
-            Some(entry) => reply_or_lend(call, key, entry, None)?,
+            Some(entry) => reply_or_lend(call, key, entry.view())?,
             None => call.reply.null(),
         }
     }

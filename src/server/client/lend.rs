@@ -1,21 +1,27 @@
 //! Large replies that are written from where the value lies.
 //!
-//! *Duty:* GET, GETEX and MGET leave large strings out of their replies ([`Lends`]); the kernel gets them from the keyspace, in
-//! one write with what stands between them. To copy one first takes a fifth of the time of its GET, and room for a second
-//! one. *Does not know:* who lends. *Invariants:* nothing runs between the command and the write but requests of the same
-//! client that change no string. Where a reply may not leave yet the string is copied after all, and so is what the kernel
-//! does not take.
+//! *Duty:* some readers leave large strings out of their replies ([`Lends`]); the kernel gets them from the keyspace, in one
+//! write with what stands between them. To copy one first takes a fifth of the time of its GET, and room for a second one.
+//! *Does not know:* who lends. *Invariants:* nothing runs between the command and the write but requests of the same client
+//! that leave these strings as they are. Where a reply may not leave yet the string is copied after all, and so is what the
+//! kernel does not take.
 //! *Counterpart in Valkey:* `_addBulkStrRefToBufferOrList`.
 
 use std::io::IoSlice;
 
 use super::{Client, Flags, WRITE_MAX};
-use crate::call::{Args, DbId, Lends, Loan};
+use crate::base::millis::Millis;
+use crate::base::num::parse_i64;
+use crate::call::{Args, DbId, Lends, Loan, Part};
+use crate::ds::element::Elem;
 use crate::keyspace::{Entries, View};
 use crate::net::stream::Moved;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::look_ahead::Ahead;
+use crate::server::registry::Row;
+use crate::value::ValueRef;
+use crate::value::stream::StreamId;
 
 /// Fewer bytes are copied if more replies follow, which would need a write of their own.
 const WORTH_A_WRITE: usize = 256 * 1024;
@@ -29,7 +35,7 @@ impl Client {
 }
 
 impl Server {
-    /// Strings are lent, and a further request is to run: they stay so if it only reads, and if they fit one turn.
+    /// Strings are lent, and a further request is to run: they stay so if it leaves them alone, and if they fit one turn.
     #[cold]
     pub(super) fn lend_across(
         &mut self,
@@ -39,8 +45,14 @@ impl Server {
         reply: &mut ReplyBuf,
         lends: &mut Lends,
     ) {
-        let only_reads = ahead.row(&self.registry, args).is_ok_and(|(row, _)| self.registry.row(row).only_reads());
-        if !only_reads || lends.bytes() >= WRITE_MAX || lends.is_overdue(self.clock.now()) {
+        let entries = &self.ks.db(self.clients[slot].db).entries;
+        // Behind a change that others hear of they would be copied: it waits for the disk, or for replicas, or serves waiters.
+        let may_write = lends.bytes() < WORTH_A_WRITE || !(self.exec.wants.ops || self.exec.wants.touched);
+        let leaves_alone = |row: &Row, lends: &mut Lends| row.only_reads() || may_write && spares(row, args, lends);
+        let may_stay = lends.bytes() < WRITE_MAX
+            && !lends.is_overdue(self.clock.now(), |loan| deadline(entries, loan))
+            && ahead.row(&self.registry, args).is_ok_and(|(row, _)| leaves_alone(self.registry.row(row), lends));
+        if !may_stay {
             self.settle_loans_early(slot, reply, lends);
         }
     }
@@ -99,9 +111,7 @@ impl Server {
     /// The next command is not charged for the loans, and does not live in the past.
     fn pass_time_of_loans(&mut self) {
         self.exec.start_timing();
-        if self.clock.is_stale(self.exec.last_ticks()) && !self.exec.units.is_open() {
-            self.clock.refresh();
-        }
+        self.keep_up_with_time();
     }
 
     /// Whether replies may leave before the end of the turn: that has nothing to do for the disk or for replicas.
@@ -113,15 +123,48 @@ impl Server {
     }
 }
 
+/// Whether a writer leaves all that is lent as it is: it has another key, or gives one some time to live.
+fn spares(row: &Row, args: Args<'_>, lends: &mut Lends) -> bool {
+    let Some(key) = row.only_key(args) else { return false };
+    if !lends.is_of(key) {
+        return true;
+    }
+    lends.forget_deadlines();
+    matches!(row.spec.name, "expire" | "pexpire") && args.opt(2).and_then(parse_i64).is_some_and(|span| span > 0)
+}
+
+/// When the string of a loan would be removed.
+fn deadline(entries: &Entries, loan: &Loan) -> Option<Millis> {
+    let entry = entries.get(entries.hash(&loan.key), &loan.key)?;
+    let of_field = match (&loan.part, entry.view()) {
+        (Part::Field(field), View::Object(ValueRef::Hash(hash))) => hash.deadline(field),
+        _ => None,
+    };
+    entry.expires_at().into_iter().chain(of_field).min()
+}
+
 /// A string, and where in the reply it belongs.
 type Lent<'a> = (usize, &'a [u8]);
 
 fn lent<'a>(entries: &'a Entries, loans: &[Loan]) -> Vec<Lent<'a>> {
-    let find = |loan: &Loan| match entries.get(entries.hash(&loan.key), &loan.key).map(|entry| entry.view()) {
-        Some(View::Str(value)) if value.len() == loan.len => (loan.at, value),
+    let string = |loan: &Loan| match find(entries, loan) {
+        Some(Elem::Str(string)) if string.len() == loan.len => (loan.at, string),
         _ => unreachable!("a string has changed while it was lent"),
     };
-    loans.iter().map(find).collect()
+    loans.iter().map(string).collect()
+}
+
+fn find<'a>(entries: &'a Entries, loan: &Loan) -> Option<Elem<'a>> {
+    match (entries.get(entries.hash(&loan.key), &loan.key)?.view(), &loan.part) {
+        (View::Str(string), Part::Whole) => Some(Elem::Str(string)),
+        (View::Object(ValueRef::Hash(hash)), Part::Field(field)) => hash.get(field),
+        (View::Object(ValueRef::List(list)), Part::Element(index)) => list.in_place(*index),
+        (View::Object(ValueRef::Stream(stream)), &Part::OfEntry { ms, seq, number }) => {
+            let id = StreamId { ms, seq };
+            stream.log().range(id, id).next()?.pairs().nth(number).map(|(_, value)| value)
+        }
+        _ => None,
+    }
 }
 
 /// What has not left of `reply`, with the strings in their places. Of what follows them no more than a turn has time for.
