@@ -8,23 +8,42 @@ use std::num::NonZeroU64;
 
 use crate::base::num;
 use crate::call::CmdError;
-use crate::resp::{Argv, Span};
+use crate::resp::{Apart, Argv, Batch, Span};
 
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     buf: &'a [u8],
     spans: &'a [Span],
+    apart: Option<&'a Apart>,
     /// The hash of the argument behind the name, if it is a key whose memory was asked for ahead.
     key_hash: Option<NonZeroU64>,
 }
 
 impl<'a> Args<'a> {
     pub fn new(buf: &'a [u8], spans: &'a [Span]) -> Args<'a> {
-        Args { buf, spans, key_hash: None }
+        Args { buf, spans, apart: None, key_hash: None }
     }
 
     pub fn of(argv: &'a Argv) -> Args<'a> {
-        Args::new(argv.bytes(), argv.spans())
+        Args { apart: argv.apart(), ..Args::new(argv.bytes(), argv.spans()) }
+    }
+
+    /// Of the command number `i` of a batch that was cut out of `buf`.
+    #[inline(always)]
+    pub fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
+        Args { apart: Some(&batch.apart), ..Args::new(buf, batch.spans(batch.command(i))) }
+    }
+
+    #[inline(always)]
+    fn at(self, span: Span) -> &'a [u8] {
+        let start = span.at as usize;
+        self.buf.get(start..start + span.len as usize).unwrap_or_else(|| lying_apart(self.apart, span))
+    }
+
+    /// Which of those [`Apart`] the argument at `i` is.
+    #[inline]
+    pub fn number_apart(self, i: usize) -> Option<usize> {
+        self.spans[i].number_apart()
     }
 
     /// The first eight bytes of the command's name as a number, zeros behind a shorter one.
@@ -64,16 +83,16 @@ impl<'a> Args<'a> {
     /// The argument at `i`; arity has been checked, so commands index without fear up to their minimum.
     #[inline]
     pub fn get(self, i: usize) -> &'a [u8] {
-        self.spans[i].of(self.buf)
+        self.at(self.spans[i])
     }
 
     pub fn opt(self, i: usize) -> Option<&'a [u8]> {
-        self.spans.get(i).map(|s| s.of(self.buf))
+        self.spans.get(i).map(|s| self.at(*s))
     }
 
     /// All arguments from index `i` on; empty when there are fewer.
     pub fn from(self, i: usize) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone {
-        self.spans[i.min(self.spans.len())..].iter().map(move |s| s.of(self.buf))
+        self.spans[i.min(self.spans.len())..].iter().map(move |s| self.at(*s))
     }
 
     pub fn iter(self) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone {
@@ -92,19 +111,37 @@ impl<'a> Args<'a> {
 
     /// The bytes of all arguments, for accounting.
     pub fn total_len(self) -> usize {
-        self.spans.iter().map(|s| s.len as usize).sum()
+        self.iter().map(<[u8]>::len).sum()
     }
 
     pub fn to_argv(self) -> Argv {
-        let mut argv = Argv::with_room(self.len(), self.iter().map(<[u8]>::len).sum());
+        let mut argv = Argv::with_room(self.len(), self.total_len());
         self.iter().for_each(|a| argv.push(a));
         argv
     }
 
-    /// The same without the bytes, for who will get the buffer that they lie in: see [`Argv::set_bytes`].
+    /// The same without the bytes of those that are apart, for who will get their buffers: see [`Argv::set_apart`].
     pub fn to_hollow_argv(self) -> Argv {
-        Argv::hollow(self.spans)
+        let mut argv = Argv::with_room(self.len(), self.total_len() - self.apart.map_or(0, Apart::bytes));
+        for span in self.spans {
+            match span.number_apart() {
+                Some(number) => argv.push_apart(number),
+                None => argv.push(span.of(self.buf)),
+            }
+        }
+        argv
     }
+
+    pub fn has_any_apart(self) -> bool {
+        self.apart.is_some_and(|apart| !apart.is_empty())
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn lying_apart(apart: Option<&Apart>, span: Span) -> &[u8] {
+    let (apart, number) = apart.zip(span.number_apart()).expect("an argument lies in the buffer or apart");
+    apart.get(number)
 }
 
 /// Up to eight first bytes of a text as a number.

@@ -17,4 +17,4 @@ pub use call::{Call, Caller, ClientId, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, Effects, Event, Garbage, Notice, Touched, WaitFor, Wants};
 pub use error::{CmdError, Lacking};
 pub use lends::{Lends, Loan, PART_WORTH_LENDING, Part, WORTH_LENDING};
-pub use offer::{Kept, Offer, Taker, WORTH_KEEPING};
+pub use offer::{Kept, Offer};

@@ -300,6 +300,11 @@ impl<'a> EntryRef<'a> {
         self.kind() < OBJECT
     }
 
+    /// Whether it is a string with a buffer of its own that has no room at all.
+    pub(super) fn awaits_buffer(self) -> bool {
+        self.kind() == RAW && self.outside_len() == 0
+    }
+
     /// What OBJECT ENCODING says.
     pub fn encoding(self) -> &'static str {
         match self.view() {

@@ -27,6 +27,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::base::rng::Rng;
 use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage, Kept};
+use crate::resp::Apart;
 use crate::value::{Limits, Typed};
 
 /// Appends the key of a text: texts are ordered as the bytes of their keys.
@@ -205,18 +206,19 @@ impl Keyspace {
         }
     }
 
-    /// Gives a key the buffer in which its string came: see [`crate::call::Offer`].
-    pub fn hand_over(&mut self, kept: Kept, mut buffer: Vec<u8>) {
-        buffer.truncate(kept.value.end);
-        buffer.drain(..kept.value.start);
-        // Large blocks shrink where they are.
-        buffer.shrink_to_fit();
-        let entries = &mut self.db_mut(kept.db).entries;
-        // One whose deadline was past already may have gone.
-        if let Some(mut entry) = entries.get_mut(entries.hash(&kept.key), &kept.key)
-            && entry.entry().is_string()
-        {
-            entry.edit_string(|value| *value = buffer);
+    /// Gives keys the buffers in which their strings came: see [`crate::call::Offer`].
+    pub fn hand_over(&mut self, kept: Vec<Kept>, apart: &mut Apart) {
+        // Of a key that was named twice the last value counts, large or not. One whose deadline was past may have gone.
+        for Kept { db, key, number } in kept.into_iter().rev() {
+            let entries = &mut self.db_mut(db).entries;
+            if let Some(mut entry) = entries.get_mut(entries.hash(&key), &key)
+                && entry.entry().awaits_buffer()
+            {
+                let mut buffer = apart.take(number);
+                // Large blocks shrink where they are.
+                buffer.shrink_to_fit();
+                entry.edit_string(|value| *value = buffer);
+            }
         }
     }
 

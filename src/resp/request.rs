@@ -14,11 +14,17 @@
 //! An inline line with quotes is decoded in place: decoding never makes it longer. As that cannot be done twice, such a
 //! line is never parsed ahead of a command that may stop its client.
 
+mod apart;
+mod argv;
+mod partial;
 mod strict;
 
+pub use apart::Apart;
+pub use argv::Argv;
+pub use partial::{Partial, ROOM_BEHIND};
 pub use strict::{STRICT_MAX, StrictEnd, parse_strict};
 
-use crate::base::{copy, num, quote};
+use crate::base::{num, quote};
 
 /// Longest inline line, and longest `*N` or `$N` header, in bytes.
 pub const INLINE_MAX: usize = 64 * 1024;
@@ -28,7 +34,7 @@ pub const BATCH_MAX: usize = 32;
 const UNAUTH_ARGS: i64 = 10;
 const UNAUTH_BULK: i64 = 16 * 1024;
 
-/// One argument: where it lies in the buffer.
+/// One argument: where it lies in the buffer, or which of those [`Apart`] it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub at: u32,
@@ -36,6 +42,22 @@ pub struct Span {
 }
 
 impl Span {
+    /// It lies beyond the end of any buffer, so who looks there first pays nothing for these.
+    fn apart(number: usize) -> Span {
+        Span { at: !(number as u32), len: u32::MAX }
+    }
+
+    #[inline]
+    pub fn number_apart(self) -> Option<usize> {
+        (self.len == u32::MAX).then_some(!self.at as usize)
+    }
+
+    /// Where it is after the bytes have moved so far; the distance may wrap around.
+    fn moved(self, distance: u32) -> Span {
+        if self.number_apart().is_some() { self } else { Span { at: self.at.wrapping_add(distance), ..self } }
+    }
+
+    /// Of an argument that is not apart.
     #[inline]
     pub fn of(self, buf: &[u8]) -> &[u8] {
         &buf[self.at as usize..self.at as usize + self.len as usize]
@@ -55,12 +77,17 @@ pub struct Parsed {
 pub struct Batch {
     spans: Vec<Span>,
     commands: Vec<Parsed>,
+    /// Of the first command: only one that was resumed has any.
+    pub apart: Apart,
 }
 
 impl Batch {
     pub fn clear(&mut self) {
         self.spans.clear();
         self.commands.clear();
+        if !self.apart.is_empty() {
+            self.apart = Apart::default();
+        }
         if self.spans.capacity() > 64 * 1024 {
             self.spans = Vec::new();
         }
@@ -87,108 +114,6 @@ impl Batch {
     /// Arguments of all commands together.
     pub fn arg_count(&self) -> usize {
         self.spans.len()
-    }
-}
-
-/// What is known of a command whose rest has not arrived. Offsets count from the command's first byte.
-#[derive(Default, Debug)]
-pub struct Partial {
-    spans: Vec<Span>,
-    args_left: u32,
-    bulk_len: Option<u32>,
-    at: u32,
-    /// What stood before a large argument, while that has the buffer for itself: see [`Partial::put_first`].
-    head: Vec<u8>,
-}
-
-/// Room for what may follow a large argument (`EX 10`): if the buffer grew for it, all would be copied.
-pub const ROOM_BEHIND: usize = 2048;
-/// More than this before a large argument stays where it is.
-const HEAD_MAX: usize = 4096;
-
-impl Partial {
-    /// Bytes that the parser holds for the half command beside the buffer itself.
-    pub fn memory(&self) -> usize {
-        self.spans.capacity() * std::mem::size_of::<Span>() + self.head.capacity()
-    }
-
-    /// Lets the large argument that is being read begin where the buffer begins, so that who keeps it can keep the buffer:
-    /// what stands before it is taken out until it is whole. Nothing is done before its first byte has come.
-    pub fn put_first(&mut self, input: &mut Vec<u8>) {
-        let at = self.at as usize;
-        let is_longer = self.bulk_len.is_some_and(|len| len > self.at);
-        if is_longer && self.head.is_empty() && (1..HEAD_MAX.min(input.len())).contains(&at) {
-            self.head = input.drain(..at).collect();
-            self.at = 0;
-        }
-    }
-
-    /// Whether an argument has the buffer for itself, and is not whole yet.
-    pub fn is_first_and_half(&self, input: &[u8]) -> bool {
-        !self.head.is_empty() && input.len() < self.wanted()
-    }
-
-    /// Puts what stood before an argument behind it, now that this is whole. One that does not end as it should is left
-    /// to the parser, which refuses it.
-    pub fn put_head_behind(&mut self, input: &mut Vec<u8>) {
-        let (Some(len), false) = (self.bulk_len, self.head.is_empty()) else { return };
-        let end = len as usize + 2;
-        let head = std::mem::take(&mut self.head);
-        if !input[..end].ends_with(b"\r\n") {
-            return;
-        }
-        let behind = input.split_off(end);
-        // Else the buffer would double, whatever its size, for a few bytes of the next command.
-        input.reserve_exact(head.len() + behind.len());
-        input.extend_from_slice(&head);
-        input.extend_from_slice(&behind);
-        self.spans.iter_mut().for_each(|span| span.at += end as u32);
-        self.spans.push(Span { at: 0, len });
-        (self.at, self.bulk_len) = ((end + head.len()) as u32, None);
-        self.args_left -= 1;
-    }
-
-    /// How large a buffer is that holds the command up to the end of the argument that is being read.
-    pub fn room(&self) -> usize {
-        self.wanted() + self.head.len() + if self.args_left > 1 { ROOM_BEHIND } else { 0 }
-    }
-
-    /// Bytes of the command that have been cut into arguments, and bytes of these arguments.
-    pub fn cut(&self) -> (usize, usize) {
-        (self.at as usize, self.spans.iter().map(|span| span.len as usize).sum())
-    }
-
-    /// Bytes, counted from the command's first, that must be there before parsing can get on; a hint for reading.
-    pub fn wanted(&self) -> usize {
-        self.at as usize + self.bulk_len.map_or(1, |n| n as usize + 2)
-    }
-
-    /// The length of the argument that is being read; 0 before that is known.
-    pub fn bulk_len(&self) -> usize {
-        self.bulk_len.unwrap_or(0) as usize
-    }
-
-    /// The length of the last argument that is whole.
-    pub fn last_len(&self) -> usize {
-        self.spans.last().map_or(0, |span| span.len as usize)
-    }
-
-    /// Keeps what has been cut, `spans[first..]` included, of a command that starts at `start`.
-    fn save(start: usize, first: usize, cut: Cut, spans: &mut Vec<Span>) -> Box<Partial> {
-        let base = start as u32;
-        Box::new(Partial {
-            spans: spans.drain(first..).map(|s| Span { at: s.at - base, ..s }).collect(),
-            args_left: cut.args_left,
-            bulk_len: cut.bulk_len,
-            at: (cut.at - start) as u32,
-            head: Vec::new(),
-        })
-    }
-
-    /// Goes on where [`Partial::save`] was, with a command that starts at `start` now.
-    fn resume(&self, start: usize, spans: &mut Vec<Span>) -> Cut {
-        spans.extend(self.spans.iter().map(|s| Span { at: s.at + start as u32, ..*s }));
-        Cut { at: start + self.at as usize, args_left: self.args_left, bulk_len: self.bulk_len }
     }
 }
 
@@ -287,7 +212,7 @@ pub fn parse(
         let short = if partial.is_none() { short_command(buf, at, &mut batch.spans) } else { None };
         let step = match short {
             Some(end) => Step::Command { end },
-            None if partial.is_some() || buf[at] == b'*' => multibulk(buf, at, partial, limits, &mut batch.spans),
+            None if partial.is_some() || buf[at] == b'*' => multibulk(buf, at, partial, limits, batch),
             None => match inline(buf, at, !batch.commands.is_empty(), &mut batch.spans) {
                 Some(step) => step,
                 None => return Progress { consumed: at, end: End::BatchFull },
@@ -394,36 +319,35 @@ fn header(buf: &[u8], at: usize) -> Header {
 }
 
 /// How far one multibulk command has been cut.
+#[derive(Default)]
 struct Cut {
     /// The next byte to look at.
     at: usize,
     args_left: u32,
     bulk_len: Option<u32>,
+    /// The arguments that it was resumed with, their bytes in the buffer, and their bytes apart.
+    known_spans: usize,
+    known_bytes: usize,
+    apart: usize,
 }
 
 /// Parses one multibulk command that starts at `start`, from scratch or from where `partial` says.
-fn multibulk(
-    buf: &[u8],
-    start: usize,
-    partial: &mut Option<Box<Partial>>,
-    limits: Limits,
-    spans: &mut Vec<Span>,
-) -> Step {
-    let first = spans.len();
+fn multibulk(buf: &[u8], start: usize, partial: &mut Option<Box<Partial>>, limits: Limits, batch: &mut Batch) -> Step {
+    let first = batch.spans.len();
     let mut cut = match partial.take() {
-        Some(before) => before.resume(start, spans),
+        Some(before) => before.resume(start, batch),
         None => match count_header(buf, start, limits) {
             Ok(cut) => cut,
             Err(step) => return step,
         },
     };
-    if let Err(error) = cut_args(buf, &mut cut, limits, spans) {
+    if let Err(error) = cut_args(buf, &mut cut, limits, &mut batch.spans) {
         return Step::Error(error);
     }
     if cut.args_left == 0 {
         return Step::Command { end: cut.at };
     }
-    *partial = Some(Partial::save(start, first, cut, spans));
+    *partial = Some(Partial::save(start, first, cut, batch));
     Step::NeedMore
 }
 
@@ -439,7 +363,7 @@ fn count_header(buf: &[u8], start: usize, limits: Limits) -> Result<Cut, Step> {
             Err(Step::Error(ProtocolError::UnauthenticatedCount))
         }
         Header::Number(n, end) if n <= 0 => Err(Step::Skip { end }),
-        Header::Number(n, end) => Ok(Cut { at: end, args_left: n as u32, bulk_len: None }),
+        Header::Number(n, end) => Ok(Cut { at: end, args_left: n as u32, ..Cut::default() }),
     }
 }
 
@@ -450,8 +374,9 @@ fn cut_args(buf: &[u8], cut: &mut Cut, limits: Limits, spans: &mut Vec<Span>) ->
         let len = match cut.bulk_len {
             Some(len) => len,
             None => match bulk_header(buf, cut.at, limits)? {
-                // Places in a buffer are numbers of 32 bits. Said as soon as it is known, not when all has come.
-                Some((len, end)) if end as u64 + u64::from(len) + 2 > u64::from(u32::MAX) => {
+                // Places in a buffer are numbers of 32 bits, and replicas and files have all of a command in one. Said as
+                // soon as it is known, not when all has come.
+                Some((len, end)) if (cut.apart + end) as u64 + u64::from(len) + 2 > u64::from(u32::MAX) => {
                     return Err(ProtocolError::TooBigRequest);
                 }
                 Some((len, end)) => {
@@ -549,68 +474,6 @@ fn words(buf: &[u8], line: std::ops::Range<usize>, spans: &mut Vec<Span>) {
             spans.push(Span { at: at as u32, len: word.len() as u32 });
         }
         at += word.len() + 1;
-    }
-}
-
-/// A command that owns its bytes: queued by MULTI, parked by a blocking command, made by the server itself.
-#[derive(Clone, Debug, Default)]
-pub struct Argv {
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
-}
-
-impl Argv {
-    pub fn new() -> Argv {
-        Argv::default()
-    }
-
-    /// For so many arguments, of so many bytes together.
-    pub fn with_room(count: usize, bytes: usize) -> Argv {
-        Argv { bytes: Vec::with_capacity(bytes), spans: Vec::with_capacity(count) }
-    }
-
-    pub fn from_args(args: &[&[u8]]) -> Argv {
-        let mut argv = Argv::new();
-        args.iter().for_each(|a| argv.push(a));
-        argv
-    }
-
-    /// Arguments of a buffer that is still to come.
-    pub fn hollow(spans: &[Span]) -> Argv {
-        Argv { bytes: Vec::new(), spans: spans.to_vec() }
-    }
-
-    /// The buffer that a [`hollow`](Argv::hollow) one has waited for.
-    pub fn set_bytes(&mut self, bytes: Vec<u8>) {
-        self.bytes = bytes;
-    }
-
-    pub fn into_bytes(self) -> Vec<u8> {
-        self.bytes
-    }
-
-    /// Forgets the arguments, and keeps the memory.
-    pub fn clear(&mut self) {
-        self.bytes.clear();
-        self.spans.clear();
-    }
-
-    pub fn push(&mut self, arg: &[u8]) {
-        self.spans.push(Span { at: self.bytes.len() as u32, len: arg.len() as u32 });
-        copy::append(&mut self.bytes, arg);
-    }
-
-    pub fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    pub fn spans(&self) -> &[Span] {
-        &self.spans
-    }
-
-    /// Heap bytes held.
-    pub fn memory(&self) -> usize {
-        self.bytes.capacity() + self.spans.capacity() * std::mem::size_of::<Span>()
     }
 }
 

@@ -213,7 +213,8 @@ pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, o
     if client.flags.has(Flags(Flags::DIRTY_EXEC.0 | Flags::DIRTY_CAS.0)) {
         return;
     }
-    let argv = if offer.keep_queued(args) { args.to_hollow_argv() } else { args.to_argv() };
+    offer.is_queued = args.has_any_apart();
+    let argv = if offer.is_queued { args.to_hollow_argv() } else { args.to_argv() };
     let transaction = client.transaction.get_or_insert_with(|| Box::new(Transaction::default()));
     transaction.memory += argv.memory();
     transaction.queue.push((row, argv));

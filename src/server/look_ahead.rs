@@ -55,7 +55,7 @@ impl LookAhead {
             return self.look_and_fetch(registry, entries, buf, batch);
         }
         for i in 0..batch.len() {
-            let row = self.row_of(registry, Args::new(buf, batch.spans(batch.command(i))));
+            let row = self.row_of(registry, Args::in_batch(buf, batch, i));
             self.found.push(Ahead { row, key_hash: None });
         }
     }
@@ -63,7 +63,7 @@ impl LookAhead {
     #[inline(never)]
     fn look_and_fetch(&mut self, registry: &Registry, entries: &Entries, buf: &[u8], batch: &Batch) {
         for i in 0..batch.len() {
-            let args = Args::new(buf, batch.spans(batch.command(i)));
+            let args = Args::in_batch(buf, batch, i);
             let row = self.row_of(registry, args);
             let key_hash = row.and_then(|row| self.hash_keys(registry, entries, args, row));
             self.found.push(Ahead { row, key_hash });
@@ -175,7 +175,7 @@ mod tests {
         let mut ahead = LookAhead::default();
         ahead.look(&registry, &entries, &text, &batch);
         let hashed = |i: usize| {
-            let args = Args::new(&text, batch.spans(batch.command(i)));
+            let args = Args::in_batch(&text, &batch, i);
             let (row, args) = ahead.of(i).row(&registry, args).ok()?;
             assert_eq!(Ok(row), registry.lookup(args), "{i}");
             Some(args.opt(1).and_then(|key| args.hash_of(key)))
@@ -204,7 +204,7 @@ mod tests {
         let batch = parsed(&mut text);
         ahead.look(&registry, &entries, &text, &batch);
         for i in 0..batch.len() {
-            let args = Args::new(&text, batch.spans(batch.command(i)));
+            let args = Args::in_batch(&text, &batch, i);
             assert_eq!(ahead.of(i).row, registry.lookup(args).ok(), "{}", args.get(0).escape_ascii());
         }
         assert_eq!(batch.len(), 17);

@@ -308,18 +308,101 @@ fn large_values_of_a_transaction_arrive_whole() {
     assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
 }
 
-/// A copy in the queue would be gone before any command could ask for it, but the kernel keeps the highest count of pages.
+/// A copy would be gone before any command could ask for it, but the kernel keeps the highest count of pages.
 #[test]
-fn a_large_value_of_a_transaction_is_never_there_twice() {
-    let server = Server::start();
-    let _crowd = crowd(&server);
-    let mut client = server.client();
-    let peak_kb = || server.status("VmHWM").parse::<usize>().unwrap();
-    let before = peak_kb();
-    client.ask(&["MULTI"]);
-    client.ask(&["SET", "k", &"x".repeat(60 << 20)]);
-    assert_eq!(client.ask(&["EXEC"]), Reply::Array(vec![status("OK")]));
-    assert!(peak_kb() - before < 100 << 10, "{before} kB, then {}", peak_kb());
+fn large_values_are_never_there_twice_on_their_way_to_keys() {
+    let value = "x".repeat(20 << 20);
+    let mset: &[&str] = &["MSET", "a", &value, "b", &value, "c", &value];
+    for commands in [&[mset][..], &[&["MULTI"], mset, &["EXEC"]]] {
+        let server = Server::start();
+        let _crowd = crowd(&server);
+        let mut client = server.client();
+        let peak_kb = || server.status("VmHWM").parse::<usize>().unwrap();
+        let before = peak_kb();
+        commands.iter().for_each(|command| _ = client.ask(command));
+        assert_eq!(client.ask(&["STRLEN", "c"]), Reply::Int(20 << 20));
+        assert!(peak_kb() - before < 100 << 10, "{before} kB, then {}", peak_kb());
+    }
+}
+
+/// Commands in which `A` and `B` stand for large arguments, `-` for an empty one; `MANY` adds small ones before them.
+const WITH_LARGE_ARGUMENTS: [&str; 28] = [
+    "MSET a A b B c small",
+    "MSET twice A twice B",
+    "MSET shrunk A shrunk small empty B empty -",
+    "MSET grown small grown A",
+    "MSETNX a B new A",
+    "MSETNX A B B A",
+    "MSETEX 2 c A gone B PXAT 1",
+    "MSETEX 2 d A e B EX 100000",
+    "MSET odd A odd",
+    "MANY MSET last A but B",
+    "RPUSH l A 1 B",
+    "HSET h A B B A",
+    "EVAL return{redis.call('MSET',KEYS[1],ARGV[1]),ARGV[2]} 1 scripted A B",
+    "NOSUCH A B",
+    "A B",
+    "MULTI",
+    "MSET q A r B q B",
+    "APPEND q A",
+    "MGET q A B",
+    "EXEC",
+    "MULTI",
+    "MSET discarded A",
+    "DISCARD",
+    "PERSIST d",
+    "PERSIST e",
+    "MGET a b c twice shrunk empty grown new A B gone d e odd last but scripted q r discarded",
+    "LRANGE l 0 -1",
+    "HMGET h A B",
+];
+
+/// Each has a buffer of its own, wherever it stands and whoever reads the command.
+#[test]
+fn several_large_arguments_of_a_command_do_what_small_ones_do() {
+    let master = Server::with_config("appendonly yes\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n");
+    let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\nenable-debug-command yes\n", master.port));
+    let _crowd = crowd(&master);
+    let mut client = master.client();
+    wait_until("the link", || replica.client().info("master_link_status") == "up");
+    let mut answers = |size: usize| {
+        let [a, b] = ["<A>", "<B>"].map(|text| text.repeat(size / 3));
+        let word = |word: &'static str| match word {
+            "A" => a.as_str(),
+            "B" => &b,
+            "-" => "",
+            _ => word,
+        };
+        client.ask(&["FLUSHALL"]);
+        for line in WITH_LARGE_ARGUMENTS {
+            let mut words: Vec<_> = line.trim_start_matches("MANY ").split(' ').map(word).collect();
+            if line.starts_with("MANY") {
+                words.splice(1..1, ["pad"; 3000]);
+            }
+            client.send(&words);
+        }
+        let answers = WITH_LARGE_ARGUMENTS.map(|_| shortened(client.reply(), &a, &b));
+        assert_eq!(client.ask(&["WAIT", "1", "0"]), Reply::Int(1));
+        let digest = client.ask(&["DEBUG", "DIGEST"]);
+        assert_eq!(replica.client().ask(&["DEBUG", "DIGEST"]), digest);
+        answers
+    };
+    let small = answers(300);
+    for size in [33_000, 120_000, 1_500_000] {
+        assert_eq!(answers(size), small, "of {size} bytes");
+    }
+    let digest = client.ask(&["DEBUG", "DIGEST"]);
+    assert_eq!((client.ask(&["DEBUG", "LOADAOF"]), client.ask(&["DEBUG", "DIGEST"])), (status("OK"), digest));
+}
+
+/// A reply with these texts as `A` and `B`, and without numbers that are lengths of them.
+fn shortened(reply: Reply, a: &str, b: &str) -> Reply {
+    match reply {
+        Reply::Array(list) => Reply::Array(list.into_iter().map(|reply| shortened(reply, a, b)).collect()),
+        Reply::Bulk(bytes) => bulk(&String::from_utf8(bytes).unwrap().replace(a, "A").replace(b, "B")),
+        Reply::Int(len) if len as usize == a.len() + b.len() => bulk("both"),
+        other => other,
+    }
 }
 
 /// Large commands in a row are read in one turn, but not while replies wait.

@@ -9,7 +9,7 @@ use super::{SET_EVENT, STRING_SPEC, bytes_of, reply_string};
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::options::{ExpireUnit, expire_arg};
-use crate::call::{Args, Call, CmdError, CmdResult};
+use crate::call::{Args, Call, CmdError, CmdResult, Kept};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, New, event, string};
 use crate::resp::Argv;
@@ -35,9 +35,9 @@ pub const SET: DataCommand = Command::new(
 );
 
 fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let (key, value) = (call.arg(1), call.arg(2));
+    let key = call.arg(1);
     if call.args.len() == 3 {
-        let value = stored(key, value, call);
+        let value = stored(key, 2, call);
         ks.set(key, value, Expire::Clear, call);
         call.modified(key, SET_EVENT, 1);
         call.reply.ok();
@@ -49,10 +49,10 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
     match deadline {
-        Some(deadline) => set_until(ks, call, value, deadline),
+        Some(deadline) => set_until(ks, call, 2, deadline),
         None => {
             let expire = if options.expiry == Expiry::Word { Expire::Keep } else { Expire::Clear };
-            let value = stored(key, value, call);
+            let value = stored(key, 2, call);
             ks.set(key, value, expire, call);
             call.modified(key, SET_EVENT, 1);
             if options.get || matches!(options.condition, Some(Condition::Value(_))) {
@@ -66,10 +66,12 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The value as the key will hold it. A large one stays where it lies, if it can, and comes when the command is over.
-#[inline]
-fn stored<'a>(key: &[u8], value: &'a [u8], call: &mut Call<'_>) -> New<'a> {
-    if call.fx.offer.keep(call.db(), key, value) { New::Owned(Vec::new()) } else { string(value) }
+/// The argument at `i` as `key` will hold it. A large one keeps its buffer, which comes when the command is over.
+#[inline(always)]
+pub(super) fn stored<'a>(key: &[u8], i: usize, call: &mut Call<'a>) -> New<'a> {
+    let Some(number) = call.args.number_apart(i) else { return string(call.arg(i)) };
+    call.fx.offer.kept.push(Kept { db: call.db(), key: key.to_vec(), number });
+    New::Owned(Vec::new())
 }
 
 /// When a key is to expire, as SET and GETEX say it. Two kinds do not go together; of one kind the last one counts.
@@ -186,16 +188,16 @@ fn lasting_words(args: Args<'_>) -> Argv {
     argv
 }
 
-/// Sets the key of the request to `value` until `deadline`, and tells so.
-fn set_until(ks: &mut Keyspace, call: &mut Call<'_>, value: &[u8], deadline: Millis) {
+/// Sets the key of the request to the argument at `i` until `deadline`, and tells so.
+fn set_until(ks: &mut Keyspace, call: &mut Call<'_>, i: usize, deadline: Millis) {
     let key = call.arg(1);
-    let own = stored(key, value, call);
+    let own = stored(key, i, call);
     ks.set(key, own, Expire::At(deadline), call);
     call.modified(key, SET_EVENT, 1);
     call.notify(key, event::EXPIRE);
     if call.wants_ops() {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
-        call.replicate_as(&[b"SET", key, value, b"PXAT", num::format_i64(deadline.0, &mut digits)]);
+        call.replicate_as(&[b"SET", key, call.arg(i), b"PXAT", num::format_i64(deadline.0, &mut digits)]);
     }
 }
 
@@ -230,7 +232,7 @@ pub const PSETEX: DataCommand = Command::new(
 
 fn set_for(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, command: &'static str) -> CmdResult {
     let deadline = expire_arg(call.arg(2), unit, call.now, command)?;
-    set_until(ks, call, call.arg(3), deadline);
+    set_until(ks, call, 3, deadline);
     call.reply.ok();
     Ok(())
 }
@@ -254,7 +256,7 @@ fn setnx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     }
-    let value = stored(key, call.arg(2), call);
+    let value = stored(key, 2, call);
     ks.set(key, value, Expire::Clear, call);
     call.modified(key, SET_EVENT, 1);
     call.reply.int(1);
@@ -281,7 +283,7 @@ fn getset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(entry) => reply_string(call.reply, entry.view())?,
         None => call.reply.null(),
     }
-    let new = stored(key, value, call);
+    let new = stored(key, 2, call);
     ks.set(key, new, Expire::Clear, call);
     call.modified(key, SET_EVENT, 1);
     call.replicate_as(&[b"SET", key, value]);

@@ -38,10 +38,10 @@ pub fn parse_strict(
         }
         let first = batch.spans.len();
         let mut cut = match partial.take() {
-            Some(before) => before.resume(at, &mut batch.spans),
+            Some(before) => before.resume(at, batch),
             None => match line(buf, at, b'*') {
                 Line::Number(0, _) | Line::Bad => return (at, StrictEnd::NotACommand),
-                Line::Number(count, end) => Cut { at: end, args_left: count, bulk_len: None },
+                Line::Number(count, end) => Cut { at: end, args_left: count, ..Cut::default() },
                 Line::NotYet => return (at, StrictEnd::NeedMore),
             },
         };
@@ -50,7 +50,7 @@ pub fn parse_strict(
             return (at, StrictEnd::NotACommand);
         }
         if cut.args_left > 0 {
-            *partial = Some(Partial::save(at, first, cut, &mut batch.spans));
+            *partial = Some(Partial::save(at, first, cut, batch));
             return (at, StrictEnd::NeedMore);
         }
         at = cut.at;

@@ -193,68 +193,94 @@ fn the_short_way_takes_what_the_general_way_takes() {
     assert!(taken > samples.len(), "contents and line feeds may be anything");
 }
 
-/// Reads a command as a connection does that lets a large argument begin where its buffer begins.
-fn read_value_first(input: &[u8], cuts: &[usize]) -> (Vec<Vec<u8>>, Option<usize>, End) {
+/// Reads commands as a connection does that sets arguments of 100 bytes or more apart. Tells also how many it has set apart.
+fn read_setting_apart(input: &[u8], cuts: &[usize]) -> (Vec<Vec<Vec<u8>>>, usize, End) {
     let (mut batch, mut partial, mut buf) = (Batch::default(), None::<Box<Partial>>, Vec::new());
-    let mut end = End::NeedMore;
+    let (mut commands, mut apart, mut end) = (Vec::new(), 0, End::NeedMore);
     for piece in cuts.windows(2) {
+        if let Some(partial) = partial.as_mut().filter(|partial| partial.bulk_len() >= 100) {
+            partial.put_first(&mut buf);
+        }
         buf.extend_from_slice(&input[piece[0]..piece[1]]);
         if let Some(partial) = &mut partial {
-            partial.put_first(&mut buf);
             if partial.is_first_and_half(&buf) {
                 continue;
             }
-            partial.put_head_behind(&mut buf);
+            partial.set_apart(&mut buf);
         }
-        end = parse(&mut buf, 0, &mut partial, LIMITS, &mut batch).end;
-        if !batch.is_empty() {
-            let spans = batch.spans(batch.command(0));
-            let longest = spans.iter().max_by_key(|span| span.len).map(|span| span.at as usize);
-            return (spans.iter().map(|span| span.of(&buf).to_vec()).collect(), longest, end);
+        let progress = parse(&mut buf, 0, &mut partial, LIMITS, &mut batch);
+        for i in 0..batch.len() {
+            let spans = batch.spans(batch.command(i));
+            let arg = |span: &Span| span.number_apart().map_or_else(|| span.of(&buf), |number| batch.apart.get(number));
+            commands.push(spans.iter().map(|span| arg(span).to_vec()).collect());
+            apart += spans.iter().filter_map(|span| span.number_apart()).count();
+        }
+        buf.drain(..progress.consumed);
+        end = progress.end;
+        if end != End::NeedMore {
+            break;
         }
     }
-    (Vec::new(), None, end)
+    (commands, apart, end)
+}
+
+fn wire(commands: &[Vec<Vec<u8>>]) -> Vec<u8> {
+    let mut input = Vec::new();
+    for args in commands {
+        input.extend(format!("*{}\r\n", args.len()).bytes());
+        args.iter().for_each(|arg| input.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat()));
+    }
+    input
 }
 
 #[test]
-fn a_large_argument_can_have_the_beginning_of_the_buffer() {
-    let value = b"0123456789\r\n".repeat(9);
-    let args: [&[u8]; 5] = [b"SET", b"key", &value, b"EX", b"10"];
-    let mut input = format!("*{}\r\n", args.len()).into_bytes();
-    let mut starts = Vec::new();
-    for arg in args {
-        input.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        starts.push(input.len());
-        input.extend_from_slice(arg);
-        input.extend_from_slice(b"\r\n");
+fn arguments_are_the_same_whichever_are_set_apart() {
+    let (mut rng, mut all_apart) = (crate::base::rng::Rng::new(4), 0);
+    for _ in 0..2000 {
+        let arg = |rng: &mut crate::base::rng::Rng| {
+            let len = [0, 3, 99, 100, 300, 5000][rng.index(6)];
+            format!("{}\r\n", rng.below(1000)).bytes().cycle().take(len).collect::<Vec<u8>>()
+        };
+        let commands: Vec<Vec<_>> = (0..3).map(|_| (0..=rng.below(6)).map(|_| arg(&mut rng)).collect()).collect();
+        let input = wire(&commands);
+        let mut cuts: Vec<_> = (0..rng.below(60)).map(|_| rng.index(input.len())).chain([0, input.len()]).collect();
+        cuts.sort_unstable();
+        let (found, apart, end) = read_setting_apart(&input, &cuts);
+        assert!(found == commands && end == End::NeedMore, "{cuts:?}");
+        all_apart += apart;
     }
-    for first in starts[2] + 1..starts[2] + value.len() {
-        for second in (first..input.len()).step_by(7) {
-            let (found, at, _) = read_value_first(&input, &[0, first, second, input.len()]);
-            assert_eq!(found, args, "{first} {second}");
-            assert_eq!(at, Some(0), "{first} {second}");
-        }
-    }
-    // Its first byte has not come yet: it stays where it is.
-    assert_eq!(read_value_first(&input, &[0, starts[2], input.len()]).0, args);
-    let behind = starts[2] + value.len();
-    input[behind] = b'x';
-    let (_, _, end) = read_value_first(&input, &[0, starts[2] + 5, input.len()]);
-    assert_eq!(end, End::Error(ProtocolError::WrongBulkLength));
+    assert!(all_apart > 2000);
 }
 
 #[test]
-fn the_next_command_does_not_double_the_buffer_of_a_large_argument() {
-    let value = vec![b'v'; 1 << 20];
-    let set = [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048576\r\n", value.as_slice(), b"\r\n"].concat();
-    let (mut batch, mut partial) = (Batch::default(), None::<Box<Partial>>);
-    let mut buf = Vec::with_capacity(set.len());
-    buf.extend_from_slice(&set[..1000]);
-    assert_eq!(parse(&mut buf, 0, &mut partial, LIMITS, &mut batch).end, End::NeedMore);
-    let partial = partial.as_mut().unwrap();
-    partial.put_first(&mut buf);
-    buf.extend_from_slice(&set[1000..]);
-    buf.extend_from_slice(b"*1\r\n$4\r\nPI");
-    partial.put_head_behind(&mut buf);
-    assert!(buf.ends_with(b"PI") && buf.capacity() < buf.len() + 100, "{} for {}", buf.capacity(), buf.len());
+fn the_spans_of_many_arguments_are_not_copied_for_each_piece() {
+    let command: Vec<_> = (0..20_000).map(|n| n.to_string().into_bytes()).collect();
+    let mut input = wire(std::slice::from_ref(&command));
+    let (mut batch, mut partial, len) = (Batch::default(), None, input.len());
+    parse(&mut input[..len / 2], 0, &mut partial, LIMITS, &mut batch);
+    for end in (len / 2..len).step_by(1000) {
+        assert_eq!(parse(&mut input[..end], 0, &mut partial, LIMITS, &mut batch).end, End::NeedMore);
+        assert_eq!(batch.spans.capacity(), 0, "they have moved to the partial");
+    }
+    parse(&mut input[..len - 1], 0, &mut partial, LIMITS, &mut batch);
+    assert_eq!(partial.as_ref().map(|partial| partial.arguments()), Some(command[..19_999].concat().len()));
+    parse(&mut input, 0, &mut partial, LIMITS, &mut batch);
+    assert!(batch.spans(batch.command(0)).iter().map(|span| span.of(&input)).eq(&command));
+}
+
+#[test]
+fn an_argument_apart_must_end_where_it_says() {
+    let mut input = wire(&[vec![b"ECHO".to_vec(), vec![b'v'; 200]]]);
+    let len = input.len();
+    input[len - 2] = b'x';
+    assert_eq!(read_setting_apart(&input, &[0, 50, len]), (Vec::new(), 0, End::Error(ProtocolError::WrongBulkLength)));
+}
+
+#[test]
+fn arguments_apart_count_for_the_size_of_a_request() {
+    let limits = Limits { max_bulk: u64::MAX, ..LIMITS };
+    for (apart, expected) in [(0, Ok(())), (3 << 30, Err(ProtocolError::TooBigRequest))] {
+        let mut cut = Cut { args_left: 1, apart, ..Cut::default() };
+        assert_eq!(cut_args(b"$2000000000\r\n", &mut cut, limits, &mut Vec::new()), expected);
+    }
 }

@@ -5,17 +5,17 @@
 //!
 //! Bytes are parsed where the kernel put them, in the buffer that all connections share. Only the rest of a command that
 //! is not whole yet moves to a buffer of the connection's own, and back in front of the next bytes if it is short; a large
-//! bulk is read straight into that.
+//! bulk is read straight into that, and has it for itself ([`Apart`]).
 
 use super::buffers::READ_SIZE;
 use super::{Client, Desk, Flags};
 use crate::base::copy;
 use crate::base::errors::reason;
-use crate::call::{Args, Effects, Offer, Taker, WORTH_KEEPING};
+use crate::call::{Args, Effects};
 use crate::net::stream::Moved;
 use crate::repl::replica::Lost;
 use crate::resp::request::{self, End, ROOM_BEHIND};
-use crate::resp::{Argv, Batch, ProtocolError, ReplyBuf};
+use crate::resp::{Apart, Argv, Batch, ProtocolError, ReplyBuf};
 use crate::server::Server;
 use crate::server::dispatch;
 use crate::server::event_loop::Ready;
@@ -67,18 +67,12 @@ impl Client {
         match len {
             // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
             0 if capacity >= KEPT_INPUT_MIN => HEAD_OF_BIG,
-            // The options behind a large bulk have room there; the next commands have none.
+            // Options follow, or a key and the next large bulk.
+            1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_apart()) => HEAD_OF_BIG,
+            // The stream of a master stays in one piece. Options behind a large bulk have room there, the next commands none.
             BIG_BULK.. if (1..=ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
-            // Nor in a buffer that an earlier command has left larger.
-            BIG_BULK.. if self.awaits_options() => ROOM_BEHIND,
             _ => usize::MAX,
         }
-    }
-
-    /// Whether a large bulk is whole, and what is known to follow it is short. A master's stream may lie unparsed.
-    fn awaits_options(&self) -> bool {
-        let Some(partial) = self.partial.as_ref().filter(|_| !self.flags.has(Flags::MASTER)) else { return false };
-        partial.last_len() >= BIG_BULK && partial.wanted() <= self.input.len() + ROOM_BEHIND
     }
 
     /// How many bytes that were left over go in front of those that are read next: all if they are few, else none. Who
@@ -313,11 +307,10 @@ impl Server {
         matches!(ended, Ok(Moved::Bytes(_)))
     }
 
-    /// A value that a key may keep gets the buffer for itself, or it would have to be moved to the beginning later.
+    /// A large bulk gets the buffer for itself, but for that of a master: its stream is passed on as it came.
     fn let_value_begin(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         if let Some(partial) = &mut client.partial
-            && partial.wanted() >= WORTH_KEEPING
             && !client.flags.has(Flags::MASTER)
         {
             partial.put_first(&mut client.input);
@@ -335,57 +328,41 @@ impl Server {
                 client.input = input;
                 return;
             }
-            partial.put_head_behind(&mut input);
-        }
-        let offered = self.may_give_away(slot, &input);
-        if offered && let Some(desk) = &mut self.exec.buffers.desk {
-            desk.fx.offer = Offer::of(&input);
+            partial.set_apart(&mut input);
         }
         let consumed = self.process(slot, &mut input);
-        if offered
-            && let Some(desk) = &mut self.exec.buffers.desk
-            && let Some(taker) = std::mem::take(&mut desk.fx.offer).taken
-        {
-            return self.hand_over(slot, taker, input, consumed);
+        let client = &mut self.clients[slot];
+        // It has a buffer for its next large bulk.
+        if client.input.capacity() > 0 {
+            return client.keep_input(&input[consumed..]);
         }
         input.drain(..consumed);
         let sends_big_commands = (KEPT_INPUT_MIN..=KEPT_INPUT_MAX).contains(&input.capacity());
         if !input.is_empty() || sends_big_commands {
-            self.clients[slot].input = input;
+            client.input = input;
         }
     }
 
-    /// Whether the buffer holds the command whose large argument was waited for, and little else: then it may be kept.
-    fn may_give_away(&self, slot: usize, input: &Vec<u8>) -> bool {
-        let client = &self.clients[slot];
-        let awaited = client.partial.as_ref().map_or(0, |partial| partial.wanted());
-        awaited >= WORTH_KEEPING
-            && input.len() < awaited + WORTH_KEEPING
-            && input.capacity() - input.len() <= input.len() / 16
-            && !client.flags.has(Flags::MASTER)
-    }
-
-    /// Gives away the buffer in which a command came, and runs what the client has sent behind it.
-    fn hand_over(&mut self, slot: usize, taker: Taker, mut input: Vec<u8>, consumed: usize) {
-        let mut rest = input.split_off(consumed);
-        if rest.is_empty() && input.capacity() <= KEPT_INPUT_MAX {
-            // The next value is likely to be as long.
-            rest.reserve_exact(input.capacity());
-        }
-        match taker {
-            Taker::Key(kept) => self.ks.hand_over(kept, input),
-            Taker::Queue => {
-                // The client may have been closed, and its transaction with it.
-                if let Some(transaction) = &mut self.clients[slot].transaction {
-                    transaction.memory += input.capacity();
-                    transaction.queue.last_mut().expect("the command that has taken the offer").1.set_bytes(input);
-                }
+    /// Gives the large arguments of a command that has been dealt with to those who keep them.
+    #[cold]
+    fn hand_over(&mut self, slot: usize, mut apart: Apart, fx: &mut Effects) {
+        let (offer, client) = (std::mem::take(&mut fx.offer), &mut self.clients[slot]);
+        let room = apart.get(0).len() + 2;
+        self.ks.hand_over(offer.kept, &mut apart);
+        let spare = match &mut client.transaction {
+            Some(transaction) if offer.is_queued => {
+                apart.shrink_to_fit();
+                transaction.memory += apart.memory();
+                transaction.queue.last_mut().expect("the command that has taken the offer").1.set_apart(apart);
+                None
             }
-        }
-        self.clients[slot].input = rest;
-        let client = &self.clients[slot];
-        if !client.input.is_empty() && !client.flags.has(Flags::STOPPED) {
-            self.process_input(slot);
+            _ => apart.into_spare(),
+        };
+        // The next value is likely to be as long.
+        if room <= KEPT_INPUT_MAX {
+            client.input = spare.filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
+            client.input.clear();
+            client.input.reserve_exact(room);
         }
     }
 
@@ -420,7 +397,7 @@ impl Server {
         let Desk { batch, ahead, fx } = &mut *desk;
         let mut partial = self.clients[slot].partial.take();
         let mut reply = self.take_reply(slot);
-        self.exec.reading = buf.len();
+        self.exec.reading = buf.len() + partial.as_ref().map_or(0, |partial| partial.bytes_apart());
         let mut at = 0;
         loop {
             let limits = self.request_limits(slot);
@@ -438,6 +415,7 @@ impl Server {
                 End::NeedMore => break,
                 End::Error(error) => {
                     self.refuse_protocol(slot, error, &mut reply);
+                    batch.clear();
                     at = buf.len();
                     break;
                 }
@@ -460,7 +438,7 @@ impl Server {
         &mut self,
         slot: usize,
         buf: &[u8],
-        batch: &Batch,
+        batch: &mut Batch,
         ahead: &LookAhead,
         reply: &mut ReplyBuf,
         fx: &mut Effects,
@@ -470,18 +448,20 @@ impl Server {
         // Reading ahead belongs to no command.
         self.exec.start_timing();
         for i in 0..batch.len() {
-            let command = batch.command(i);
-            let args = Args::new(buf, batch.spans(command));
+            let args = Args::in_batch(buf, batch, i);
             requests += 1;
             if fx.lends.bytes() > 0 {
                 self.lend_across(slot, ahead.of(i), args, reply, &mut fx.lends);
             }
             dispatch::dispatch(self, slot, ahead.of(i), args, reply, fx);
+            if !batch.apart.is_empty() {
+                self.hand_over(slot, std::mem::take(&mut batch.apart), fx);
+            }
             // What the command pushed to its own client follows its reply.
             self.own_messages(slot, reply);
             let client = &self.clients[slot];
-            if client.flags.has(Flags::STOPPED) || reply.is_full() || fx.offer.taken.is_some() {
-                stopped_at = Some(command.end as usize);
+            if client.flags.has(Flags::STOPPED) || reply.is_full() {
+                stopped_at = Some(batch.command(i).end as usize);
                 break;
             }
         }

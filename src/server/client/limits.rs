@@ -64,7 +64,7 @@ impl Server {
         let client = &self.clients[slot];
         let exempt = Flags(Flags::CLOSE_ASAP.0 | Flags::MASTER.0);
         // Arguments that are whole are input no more: each may be as large as it likes within its own limit.
-        let cut = client.partial.as_ref().map_or(0, |partial| partial.cut().0);
+        let cut = client.partial.as_ref().map_or(0, |partial| partial.cut());
         let uncut = client.input.len().saturating_sub(cut) as u64;
         if uncut > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
             self.stats.query_buffer_limit_disconnections += 1;

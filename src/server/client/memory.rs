@@ -44,7 +44,7 @@ impl Memory {
         let waits = client.blocked.as_ref().map_or(0, |blocked| blocked.argument_memory());
         let postponed = client.postponed.as_ref().map_or(0, |argv| argv.memory());
         let partial = client.partial.as_ref().map_or(0, |p| size_of_val(&**p) + p.memory());
-        let (cut, arguments) = client.partial.as_ref().map_or((0, 0), |p| p.cut());
+        let (cut, arguments) = client.partial.as_ref().map_or((0, 0), |p| (p.cut(), p.arguments()));
         let input = client.input.len().saturating_sub(cut);
         let fresh = client.fresh.as_ref().map_or(0, |fresh| fresh.memory());
         Memory {
@@ -56,9 +56,8 @@ impl Memory {
             reply_used: client.reply.len(),
             unsent: client.output_len(),
             other: size_of::<Client>()
-                + (client.input.len() - input).saturating_sub(arguments)
+                + (client.input.len() - input + partial).saturating_sub(arguments)
                 + names
-                + partial
                 + client.subscriptions.as_ref().map_or(0, |s| s.memory())
                 + client.caching.as_ref().map_or(0, |c| c.memory()),
         }

@@ -5,7 +5,7 @@
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::effects::Replicate;
-use crate::call::{Args, Call, Caller, CmdError, CmdResult, Offer, Origin, Taker};
+use crate::call::{Args, Call, Caller, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
@@ -155,7 +155,6 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdR
     let began = srv.exec.last_ticks();
     srv.hosting.outer_slot = srv.slot_of_queue(&queue);
     call.fx.lends.is_open &= queue.iter().all(|(row, _)| srv.registry.row(*row).only_reads());
-    let outer_offer = std::mem::take(&mut call.fx.offer);
     for (row, argv) in queue {
         // A command may have changed the database, or the protocol.
         let caller = srv.clients[slot].caller(slot);
@@ -167,15 +166,13 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdR
             srv.stats.count_error(&message);
             continue;
         }
-        call.fx.offer = Offer::of(argv.bytes());
         srv.call(row, Args::of(&argv), &caller, call.reply, call.fx);
         srv.settle_tracking(call.fx, caller.client);
         srv.remember_keys(slot, row, Args::of(&argv));
-        if let Some(Taker::Key(kept)) = call.fx.offer.taken.take() {
-            srv.ks.hand_over(kept, argv.into_bytes());
+        if !call.fx.offer.kept.is_empty() {
+            srv.ks.hand_over(std::mem::take(&mut call.fx.offer.kept), &mut argv.into_apart());
         }
     }
-    call.fx.offer = outer_offer;
     srv.hosting.outer_slot = None;
     // The transaction is replayed by what its commands did.
     call.fx.replicate = Replicate::Rewritten;

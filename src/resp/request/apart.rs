@@ -1,0 +1,58 @@
+//! [`Apart`]: the large arguments of one command, each in a buffer of its own.
+//!
+//! *Duty:* hold them, so that none is moved when more arrives and a key can keep one as its string. *Does not know:* how
+//! large they are: whoever reads decides what is set apart. *Counterpart in C Redis:* `PROTO_MBULK_BIG_ARG`.
+
+/// In the order of the command; [`Span::apart`](super::Span::apart) stands for one of them.
+#[derive(Clone, Debug, Default)]
+pub struct Apart {
+    buffers: Vec<Vec<u8>>,
+    /// Of all of them as they came.
+    bytes: usize,
+    capacity: usize,
+}
+
+impl Apart {
+    /// Returns the number of the argument.
+    pub(super) fn push(&mut self, arg: Vec<u8>) -> usize {
+        self.bytes += arg.len();
+        self.capacity += arg.capacity();
+        self.buffers.push(arg);
+        self.buffers.len() - 1
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.buffers.is_empty()
+    }
+
+    pub fn get(&self, number: usize) -> &[u8] {
+        &self.buffers[number]
+    }
+
+    /// Takes an argument out, of a command that is over. An empty one stays in its place.
+    pub fn take(&mut self, number: usize) -> Vec<u8> {
+        std::mem::take(&mut self.buffers[number])
+    }
+
+    /// A buffer that nobody has taken.
+    pub fn into_spare(self) -> Option<Vec<u8>> {
+        self.buffers.into_iter().find(|buffer| !buffer.is_empty())
+    }
+
+    /// Gives back room that a buffer had from an earlier use.
+    pub fn shrink_to_fit(&mut self) {
+        self.buffers.iter_mut().for_each(Vec::shrink_to_fit);
+        self.capacity = self.bytes;
+    }
+
+    /// Bytes of the arguments.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Heap bytes held.
+    pub fn memory(&self) -> usize {
+        self.capacity + self.buffers.capacity() * size_of::<Vec<u8>>()
+    }
+}
