@@ -185,6 +185,25 @@ impl Clients {
         std::mem::take(&mut self.to_write)
     }
 
+    /// Those that are to be written to now, each once: who was served early and has more stands in the list twice, and
+    /// would get one share more with each turn. Replicas come first, so that a master that dies in between has offered them
+    /// each change that it has answered.
+    pub fn take_writers_in_order(&mut self) -> Vec<u32> {
+        let (mut writers, mut has_replica) = (self.take_writers(), false);
+        writers.retain(|slot| {
+            let Some(client) = self.slots.get_mut(*slot as usize).filter(|client| client.waits_for_write()) else {
+                return false;
+            };
+            client.flags.clear(Flags::WRITE_PENDING);
+            has_replica |= client.flags.has(Flags::REPLICA);
+            true
+        });
+        if has_replica {
+            writers.sort_by_key(|slot| !self.slots[*slot as usize].flags.has(Flags::REPLICA));
+        }
+        writers
+    }
+
     /// Gives the emptied list back, so that its memory is used again.
     pub fn return_writers(&mut self, mut list: Vec<u32>) {
         list.clear();
@@ -237,5 +256,26 @@ impl IndexMut<usize> for Clients {
     #[inline]
     fn index_mut(&mut self, slot: usize) -> &mut Client {
         &mut self.slots[slot]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::Stream;
+
+    #[test]
+    fn who_was_served_early_is_served_once_more_and_replicas_come_first() {
+        let mut clients = Clients::default();
+        for slot in 0..4 {
+            let id = clients.next_id();
+            assert_eq!(clients.insert(Client::new(id, Stream::nowhere(), mio::Token(slot), 0)), slot);
+            clients.wants_write(slot);
+        }
+        clients[2].flags.set(Flags::REPLICA);
+        // Two have been written to, and the replica has more.
+        [1, 2].into_iter().for_each(|slot| clients[slot].flags.clear(Flags::WRITE_PENDING));
+        clients.wants_write(2);
+        assert_eq!(clients.take_writers_in_order(), [2, 0, 3]);
     }
 }

@@ -295,15 +295,8 @@ impl Server {
     pub fn write_replies(&mut self) {
         self.settle_cluster();
         self.release_replies();
-        // A master that dies in between has told no client of a change that it has sent to nobody.
-        self.write_to_replicas();
-        let writers = self.clients.take_writers();
-        for slot in &writers {
-            let slot = *slot as usize;
-            if self.clients.get(slot).is_some_and(Client::waits_for_write) {
-                self.write_client(slot);
-            }
-        }
+        let writers = self.clients.take_writers_in_order();
+        writers.iter().for_each(|slot| self.write_client(*slot as usize));
         self.clients.return_writers(writers);
     }
 
