@@ -1,6 +1,6 @@
 //! `maxmemory`: the limit holds under churn, by every policy, and what cannot be kept is refused.
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, preload, status, wait_until};
+use crate::harness::{Client, Folder, Reply, Server, bulk, error, preload, status, wait_until, wire};
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -155,6 +155,21 @@ fn memory_on_its_way_is_waited_for_and_not_evicted_twice() {
     assert_eq!(client.info("evicted_keys"), "0");
     wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
     assert_eq!(client.info("lazyfreed_objects"), "20000");
+}
+
+#[test]
+fn no_key_goes_for_the_large_arguments_of_a_client_that_was_evicted() {
+    let server = Server::with_config("maxmemory-clients 100mb\n");
+    let (mut client, mut sender) = (server.client(), server.client());
+    client.ask(&["SET", "kept", "x"]);
+    limit_to(&mut client, 25 << 20, "allkeys-random");
+    let value = "v".repeat(2 << 20);
+    let command = wire(&[&["EXISTS"][..], &[value.as_str(); 9], &["last"]].concat());
+    sender.send_raw(&command[..command.len() - 1]);
+    sender.until_read();
+    client.send_raw(b"CONFIG SET maxmemory-clients 8mb\r\nSETRANGE large 15000000 x\r\nSET after x\r\n");
+    assert_eq!([(); 3].map(|()| client.reply()), [status("OK"), Reply::Int(15_000_001), status("OK")]);
+    assert_eq!((client.info("evicted_clients"), client.info("evicted_keys")), ("1".into(), "0".into()));
 }
 
 #[test]

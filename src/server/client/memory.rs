@@ -127,7 +127,7 @@ impl Server {
             // It goes with the end of the turn. Its memory goes now, or the next command would have keys evicted for
             // it.
             let client = &mut self.clients[slot];
-            client.input = Vec::new();
+            (client.input, client.partial) = (Vec::new(), None);
             *client.reply.bytes_mut() = Vec::new();
             client.reply.sent = 0;
         }
