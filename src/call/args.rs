@@ -120,7 +120,7 @@ impl<'a> Args<'a> {
         argv
     }
 
-    /// The same without the bytes of those that are apart, for who will get their buffers: see [`Argv::set_apart`].
+    /// The same without the bytes of those that are apart, for who will get their buffers: see [`Argv::attach`].
     pub fn to_hollow_argv(self) -> Argv {
         let mut argv = Argv::with_room(self.len(), self.total_len() - self.apart.map_or(0, Apart::bytes));
         for span in self.spans {

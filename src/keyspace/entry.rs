@@ -300,7 +300,8 @@ impl<'a> EntryRef<'a> {
         self.kind() < OBJECT
     }
 
-    /// Whether it is a string with a buffer of its own that has no room at all.
+    /// Whether it is what SET leaves for a string that is still to come: a buffer without room. An empty value of SET
+    /// lies in the entry.
     pub(super) fn awaits_buffer(self) -> bool {
         self.kind() == RAW && self.outside_len() == 0
     }

@@ -77,7 +77,7 @@ pub struct Parsed {
 pub struct Batch {
     spans: Vec<Span>,
     commands: Vec<Parsed>,
-    /// Of the first command: only one that was resumed has any.
+    /// Of the first command, if that was resumed. Whoever sets arguments apart takes them from here.
     pub apart: Apart,
 }
 
@@ -85,9 +85,6 @@ impl Batch {
     pub fn clear(&mut self) {
         self.spans.clear();
         self.commands.clear();
-        if !self.apart.is_empty() {
-            self.apart = Apart::default();
-        }
         if self.spans.capacity() > 64 * 1024 {
             self.spans = Vec::new();
         }
@@ -212,7 +209,8 @@ pub fn parse(
         let short = if partial.is_none() { short_command(buf, at, &mut batch.spans) } else { None };
         let step = match short {
             Some(end) => Step::Command { end },
-            None if partial.is_some() || buf[at] == b'*' => multibulk(buf, at, partial, limits, batch),
+            None if partial.is_some() => rest_of_multibulk(buf, at, partial, limits, batch),
+            None if buf[at] == b'*' => multibulk(buf, at, partial, limits, &mut batch.spans),
             None => match inline(buf, at, !batch.commands.is_empty(), &mut batch.spans) {
                 Some(step) => step,
                 None => return Progress { consumed: at, end: End::BatchFull },
@@ -319,35 +317,55 @@ fn header(buf: &[u8], at: usize) -> Header {
 }
 
 /// How far one multibulk command has been cut.
-#[derive(Default)]
 struct Cut {
     /// The next byte to look at.
     at: usize,
     args_left: u32,
     bulk_len: Option<u32>,
-    /// The arguments that it was resumed with, their bytes in the buffer, and their bytes apart.
-    known_spans: usize,
-    known_bytes: usize,
-    apart: usize,
 }
 
-/// Parses one multibulk command that starts at `start`, from scratch or from where `partial` says.
-fn multibulk(buf: &[u8], start: usize, partial: &mut Option<Box<Partial>>, limits: Limits, batch: &mut Batch) -> Step {
-    let first = batch.spans.len();
-    let mut cut = match partial.take() {
-        Some(before) => before.resume(start, batch),
-        None => match count_header(buf, start, limits) {
-            Ok(cut) => cut,
-            Err(step) => return step,
-        },
+/// Parses one multibulk command that starts at `start`.
+fn multibulk(
+    buf: &[u8],
+    start: usize,
+    partial: &mut Option<Box<Partial>>,
+    limits: Limits,
+    spans: &mut Vec<Span>,
+) -> Step {
+    let first = spans.len();
+    let mut cut = match count_header(buf, start, limits) {
+        Ok(cut) => cut,
+        Err(step) => return step,
     };
-    if let Err(error) = cut_args(buf, &mut cut, limits, &mut batch.spans) {
+    if let Err(error) = cut_args(buf, &mut cut, 0, limits, spans) {
         return Step::Error(error);
     }
     if cut.args_left == 0 {
         return Step::Command { end: cut.at };
     }
-    *partial = Some(Partial::save(start, first, cut, batch));
+    *partial = Some(Partial::save(None, start, first, cut, spans));
+    Step::NeedMore
+}
+
+/// The same from where `partial` says, for the first command of a batch.
+#[inline(never)]
+fn rest_of_multibulk(
+    buf: &[u8],
+    start: usize,
+    partial: &mut Option<Box<Partial>>,
+    limits: Limits,
+    batch: &mut Batch,
+) -> Step {
+    let mut before = partial.take().expect("the caller has seen it");
+    let mut cut = before.resume(start, &mut batch.spans);
+    if let Err(error) = cut_args(buf, &mut cut, before.bytes_apart(), limits, &mut batch.spans) {
+        return Step::Error(error);
+    }
+    if cut.args_left == 0 {
+        batch.apart = before.into_apart();
+        return Step::Command { end: cut.at };
+    }
+    *partial = Some(Partial::save(Some(before), start, 0, cut, &mut batch.spans));
     Step::NeedMore
 }
 
@@ -363,20 +381,26 @@ fn count_header(buf: &[u8], start: usize, limits: Limits) -> Result<Cut, Step> {
             Err(Step::Error(ProtocolError::UnauthenticatedCount))
         }
         Header::Number(n, end) if n <= 0 => Err(Step::Skip { end }),
-        Header::Number(n, end) => Ok(Cut { at: end, args_left: n as u32, ..Cut::default() }),
+        Header::Number(n, end) => Ok(Cut { at: end, args_left: n as u32, bulk_len: None }),
     }
 }
 
-/// Cuts arguments until there are no more, or no more bytes.
-#[inline]
-fn cut_args(buf: &[u8], cut: &mut Cut, limits: Limits, spans: &mut Vec<Span>) -> Result<(), ProtocolError> {
+/// Cuts arguments until there are no more, or no more bytes. `apart`: bytes of the command that do not lie in the buffer.
+#[inline(always)]
+fn cut_args(
+    buf: &[u8],
+    cut: &mut Cut,
+    apart: usize,
+    limits: Limits,
+    spans: &mut Vec<Span>,
+) -> Result<(), ProtocolError> {
     while cut.args_left > 0 && cut.at < buf.len() {
         let len = match cut.bulk_len {
             Some(len) => len,
             None => match bulk_header(buf, cut.at, limits)? {
                 // Places in a buffer are numbers of 32 bits, and replicas and files have all of a command in one. Said as
                 // soon as it is known, not when all has come.
-                Some((len, end)) if (cut.apart + end) as u64 + u64::from(len) + 2 > u64::from(u32::MAX) => {
+                Some((len, end)) if (apart + end) as u64 + u64::from(len) + 2 > u64::from(u32::MAX) => {
                     return Err(ProtocolError::TooBigRequest);
                 }
                 Some((len, end)) => {

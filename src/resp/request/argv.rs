@@ -38,12 +38,12 @@ impl Argv {
         copy::append(&mut self.bytes, arg);
     }
 
-    /// Adds an argument whose buffer, the one of this number, is still to come with [`Argv::set_apart`].
+    /// Adds an argument whose buffer, the one of this number, is still to come with [`Argv::attach`].
     pub fn push_apart(&mut self, number: usize) {
         self.spans.push(Span::apart(number));
     }
 
-    pub fn set_apart(&mut self, apart: Apart) {
+    pub fn attach(&mut self, apart: Apart) {
         self.apart = Some(Box::new(apart));
     }
 

@@ -37,11 +37,12 @@ pub fn parse_strict(
             return (at, StrictEnd::BatchFull);
         }
         let first = batch.spans.len();
-        let mut cut = match partial.take() {
-            Some(before) => before.resume(at, batch),
+        let mut before = partial.take();
+        let mut cut = match &mut before {
+            Some(before) => before.resume(at, &mut batch.spans),
             None => match line(buf, at, b'*') {
                 Line::Number(0, _) | Line::Bad => return (at, StrictEnd::NotACommand),
-                Line::Number(count, end) => Cut { at: end, args_left: count, ..Cut::default() },
+                Line::Number(count, end) => Cut { at: end, args_left: count, bulk_len: None },
                 Line::NotYet => return (at, StrictEnd::NeedMore),
             },
         };
@@ -50,7 +51,7 @@ pub fn parse_strict(
             return (at, StrictEnd::NotACommand);
         }
         if cut.args_left > 0 {
-            *partial = Some(Partial::save(at, first, cut, batch));
+            *partial = Some(Partial::save(before, at, first, cut, &mut batch.spans));
             return (at, StrictEnd::NeedMore);
         }
         at = cut.at;

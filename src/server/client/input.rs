@@ -332,7 +332,7 @@ impl Server {
         }
         let consumed = self.process(slot, &mut input);
         let client = &mut self.clients[slot];
-        // It has a buffer for its next large bulk.
+        // `hand_over` has left it a buffer for its next large bulk.
         if client.input.capacity() > 0 {
             return client.keep_input(&input[consumed..]);
         }
@@ -353,12 +353,13 @@ impl Server {
             Some(transaction) if offer.is_queued => {
                 apart.shrink_to_fit();
                 transaction.memory += apart.memory();
-                transaction.queue.last_mut().expect("the command that has taken the offer").1.set_apart(apart);
+                transaction.queue.last_mut().expect("the command that has taken the offer").1.attach(apart);
                 None
             }
             _ => apart.into_spare(),
         };
-        // The next value is likely to be as long.
+        // The next value is likely to be as long. The buffer of the request is with the caller, who puts its rest here.
+        debug_assert!(client.input.is_empty());
         if room <= KEPT_INPUT_MAX {
             client.input = spare.filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
             client.input.clear();
@@ -415,7 +416,6 @@ impl Server {
                 End::NeedMore => break,
                 End::Error(error) => {
                     self.refuse_protocol(slot, error, &mut reply);
-                    batch.clear();
                     at = buf.len();
                     break;
                 }
