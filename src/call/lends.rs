@@ -17,6 +17,8 @@ const LOANS_MAX: usize = 500;
 /// Bytes that are lent at a time. To write or copy them takes some milliseconds at most, which belong to no command:
 /// more would be missed in the slow log.
 const LENT_MAX: usize = 8 << 20;
+/// Each loan has a copy of its key and its field, and they are hashed again.
+const NAME_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub struct Lends {
@@ -53,24 +55,31 @@ pub enum Part {
     },
 }
 
+impl Part {
+    pub fn field(name: &[u8]) -> Option<Part> {
+        (name.len() <= NAME_MAX).then(|| Part::Field(name.into()))
+    }
+}
+
 impl Call<'_> {
     /// Replies with a large string of `key`, which the command leaves as it is: without its bytes, if it can be sent from
-    /// where it lies.
+    /// where it lies. `part` tells where it is found again, if it is.
+    #[cold]
     #[inline(never)]
-    pub fn reply_large(&mut self, key: &[u8], part: Part, bytes: &[u8]) {
+    pub fn reply_large(&mut self, key: &[u8], bytes: &[u8], part: impl FnOnce() -> Option<Part>) {
         let is_sent = matches!(self.caller.origin, Origin::Client | Origin::Exec) && !self.fx.wants.whole_replies;
         // A limit to replies counts what the buffer holds.
-        if is_sent && self.reply.limit == usize::MAX && self.fx.lends.has_room(bytes.len()) {
-            self.fx.lends.lend(key, part, bytes.len(), self.reply);
-        } else {
-            self.reply.bulk(bytes);
+        let may = is_sent && self.reply.limit == usize::MAX && self.fx.lends.has_room(key, bytes.len());
+        match may.then(part).flatten() {
+            Some(part) => self.fx.lends.lend(key, part, bytes.len(), self.reply),
+            None => self.reply.bulk(bytes),
         }
     }
 }
 
 impl Lends {
-    fn has_room(&self, len: usize) -> bool {
-        self.is_open && self.loans.len() < LOANS_MAX && self.bytes + len <= LENT_MAX
+    fn has_room(&self, key: &[u8], len: usize) -> bool {
+        self.is_open && key.len() <= NAME_MAX && self.loans.len() < LOANS_MAX && self.bytes + len <= LENT_MAX
     }
 
     fn lend(&mut self, key: &[u8], part: Part, len: usize, reply: &mut ReplyBuf) {
@@ -81,7 +90,7 @@ impl Lends {
     }
 
     /// So many bytes were put into the reply at `at`, where a reply begins.
-    pub fn make_way(&mut self, at: usize, bytes: usize) {
+    pub fn shift(&mut self, at: usize, bytes: usize) {
         self.loans.iter_mut().rev().take_while(|loan| loan.at > at).for_each(|loan| loan.at += bytes);
     }
 

@@ -76,7 +76,7 @@ fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
 #[inline(always)]
 fn reply_or_lend(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
     match value {
-        View::Str(bytes) if bytes.len() >= WORTH_LENDING => call.reply_large(key, Part::Whole, bytes),
+        View::Str(bytes) if bytes.len() >= WORTH_LENDING => call.reply_large(key, bytes, || Some(Part::Whole)),
         _ => reply_string(call.reply, value)?,
     }
     Ok(())

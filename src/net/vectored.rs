@@ -18,8 +18,8 @@ use crate::base::copy;
 
 /// So many bytes leave of the kernel's first block as much as it passes over.
 const FIRST_WRITE: usize = 32 * 1024 - 31;
-/// A shorter piece gains less than a system call takes.
-const WORTH_A_CUT: usize = 96 * 1024;
+/// A shorter piece gains little, and the system call is in vain whenever the kernel is in the middle of a block.
+const WORTH_A_CUT: usize = 256 * 1024;
 
 /// Writes pieces in a row, as far as the kernel takes them.
 pub(super) fn write(socket: &mut TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {

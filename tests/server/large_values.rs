@@ -264,6 +264,43 @@ fn large_values_are_not_copied_for_their_readers() {
 }
 
 #[test]
+fn a_large_value_of_a_damaged_stream_is_read_although_a_search_misses_it() {
+    let server = Server::with_config(
+        "rdbcompression no\nstream-node-max-entries 2\nstream-node-max-bytes 0\nenable-debug-command yes\n",
+    );
+    let _crowd = crowd(&server);
+    let (mut client, large) = (server.client(), "x".repeat(33_000));
+    for (id, value) in [("1", "v"), ("10", &large), ("20", "v"), ("40", "v")] {
+        client.ask(&["XADD", "x", id, "f", value]);
+    }
+    client.ask(&["XDEL", "x", "20"]);
+    let Reply::Bulk(mut payload) = client.ask(&["DUMP", "x"]) else { panic!("no payload") };
+    // The second node says that it begins in the middle of the first.
+    let first_id = payload.windows(16).position(|id| *id == (20u128 << 64).to_be_bytes()).unwrap();
+    payload[first_id + 7] = 5;
+    client.ask(&["DEBUG", "SET-SKIP-CHECKSUM-VALIDATION", "1"]);
+    let head = format!("*4\r\n$7\r\nRESTORE\r\n$1\r\ny\r\n$1\r\n0\r\n${}\r\n", payload.len());
+    client.send_raw(&[head.as_bytes(), &payload, b"\r\n"].concat());
+    assert_eq!(client.reply(), status("OK"));
+    assert!(client.ask(&["XRANGE", "y", "-", "+"]).list()[1].list()[1].list()[1] == bulk(&large));
+}
+
+#[test]
+fn a_long_key_is_not_copied_for_each_of_its_large_values() {
+    let server = Server::start();
+    let _crowd = crowd(&server);
+    let (mut client, key, value) = (server.client(), "k".repeat(2 << 20), "x".repeat(33_000));
+    client.ask(&[&["RPUSH", &key][..], &[value.as_str(); 200]].concat());
+    let before = peak_kb(&server);
+    assert_eq!(client.ask(&["LRANGE", &key, "0", "-1"]).list().len(), 200);
+    assert!(peak_kb(&server).saturating_sub(before) < 100 << 10, "{before} kB, then {}", peak_kb(&server));
+}
+
+fn peak_kb(server: &Server) -> usize {
+    server.status("VmHWM").parse().unwrap()
+}
+
+#[test]
 fn the_log_of_large_replies_counts_what_is_not_copied() {
     let server = Server::with_config("commandlog-reply-larger-than 50000\n");
     let _crowd = crowd(&server);
@@ -317,11 +354,10 @@ fn large_values_are_never_there_twice_on_their_way_to_keys() {
         let server = Server::start();
         let _crowd = crowd(&server);
         let mut client = server.client();
-        let peak_kb = || server.status("VmHWM").parse::<usize>().unwrap();
-        let before = peak_kb();
+        let before = peak_kb(&server);
         commands.iter().for_each(|command| _ = client.ask(command));
         assert_eq!(client.ask(&["STRLEN", "c"]), Reply::Int(20 << 20));
-        assert!(peak_kb() - before < 100 << 10, "{before} kB, then {}", peak_kb());
+        assert!(peak_kb(&server).saturating_sub(before) < 100 << 10, "{before} kB, then {}", peak_kb(&server));
     }
 }
 

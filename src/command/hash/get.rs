@@ -45,7 +45,7 @@ fn hget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 fn reply_value(call: &mut Call<'_>, field: Elem<'_>, value: Elem<'_>) {
     match value {
         Elem::Str(text) if text.len() >= PART_WORTH_LENDING => {
-            call.reply_large(call.arg(1), Part::Field(field.to_vec().into()), text);
+            call.reply_large(call.arg(1), text, move || Part::field(field.text(&mut Default::default())));
         }
         _ => reply_elem(call.reply, value),
     }

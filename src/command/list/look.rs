@@ -66,18 +66,30 @@ fn lrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Replies with so many elements: large ones may be sent from where they lie.
-#[inline(always)]
 fn reply_range(call: &mut Call<'_>, list: ListRef<'_>, start: usize, count: usize) {
-    let mut index = start;
-    list.range(start, count, End::Right, |elem| {
-        match elem {
-            Elem::Str(text) if text.len() >= PART_WORTH_LENDING && list.in_place(index).is_some() => {
-                call.reply_large(call.arg(1), Part::Element(index), text);
+    let (mut index, end) = (start, start + count);
+    if count == 0 {
+        return;
+    }
+    list.walk(
+        start,
+        End::Right,
+        #[inline(always)]
+        |elem| {
+            match elem {
+                Elem::Str(text) if text.len() >= PART_WORTH_LENDING => reply_large(call, list, index, text),
+                _ => write_element(call.reply, elem),
             }
-            _ => write_element(call.reply, elem),
-        }
-        index += 1;
-    });
+            index += 1;
+            if index == end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        },
+    );
+}
+
+#[cold]
+#[inline(never)]
+fn reply_large(call: &mut Call<'_>, list: ListRef<'_>, index: usize, text: &[u8]) {
+    call.reply_large(call.arg(1), text, || list.in_place(index).map(|_| Part::Element(index)));
 }
 
 pub const LINDEX: DataCommand = Command::new(

@@ -9,7 +9,7 @@ use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
 use crate::value::Stream;
-use crate::value::stream::{Entry, StreamId};
+use crate::value::stream::{Entry, Log, StreamId};
 
 const DELETED: Event = stream_event("xdel");
 const ID_SET: Event = stream_event("xsetid");
@@ -95,14 +95,14 @@ fn range(ks: &mut Keyspace, call: &mut Call<'_>, direction: Direction) -> CmdRes
     let most = count.unwrap_or(usize::MAX);
     match direction {
         _ if most == 0 => call.reply.null_array(),
-        Direction::Forward => reply_range(call, log.range(start, end).take(most)),
-        Direction::Backward => reply_range(call, log.range_back(start, end).take(most)),
+        Direction::Forward => reply_range(call, log, log.range(start, end).take(most)),
+        Direction::Backward => reply_range(call, log, log.range_back(start, end).take(most)),
     }
     Ok(())
 }
 
 /// Replies with an array of entries: large values may be sent from where they lie.
-fn reply_range<'a>(call: &mut Call<'_>, entries: impl Iterator<Item = Entry<'a>>) {
+fn reply_range<'a>(call: &mut Call<'_>, log: &Log, entries: impl Iterator<Item = Entry<'a>>) {
     let (start, mark, mut count) = (call.reply.len(), call.reply.defer(), 0);
     for entry in entries {
         call.reply.array(2);
@@ -112,7 +112,12 @@ fn reply_range<'a>(call: &mut Call<'_>, entries: impl Iterator<Item = Entry<'a>>
             reply_elem(call.reply, field);
             match value {
                 Elem::Str(text) if text.len() >= PART_WORTH_LENDING => {
-                    call.reply_large(call.arg(1), Part::OfEntry { ms: entry.id.ms, seq: entry.id.seq, number }, text);
+                    let id @ StreamId { ms, seq } = entry.id;
+                    // In a stream from a damaged file a search may miss what a walk meets.
+                    let is_found = move || log.range(id, id).next().is_some();
+                    call.reply_large(call.arg(1), text, move || {
+                        is_found().then_some(Part::OfEntry { ms, seq, number })
+                    });
                 }
                 _ => reply_elem(call.reply, value),
             }
@@ -121,7 +126,7 @@ fn reply_range<'a>(call: &mut Call<'_>, entries: impl Iterator<Item = Entry<'a>>
     }
     let without_head = call.reply.len();
     call.reply.close_array(mark, count);
-    call.fx.lends.make_way(start, call.reply.len() - without_head);
+    call.fx.lends.shift(start, call.reply.len() - without_head);
 }
 
 pub const XDEL: DataCommand = Command::new(

@@ -46,14 +46,16 @@ impl Server {
         lends: &mut Lends,
     ) {
         let entries = &self.ks.db(self.clients[slot].db).entries;
-        // Behind a change that others hear of they would be copied: it waits for the disk, or for replicas, or serves waiters.
+        if lends.bytes() >= WRITE_MAX || lends.is_overdue(self.clock.now(), |loan| deadline(entries, loan)) {
+            return self.settle_loans_early(slot, reply, lends);
+        }
+        // Behind a change that others hear of they would be copied: it waits for the disk or for replicas, or serves waiters.
         let may_write = lends.bytes() < WORTH_A_WRITE || !(self.exec.wants.ops || self.exec.wants.touched);
-        let leaves_alone = |row: &Row, lends: &mut Lends| row.only_reads() || may_write && spares(row, args, lends);
-        let may_stay = lends.bytes() < WRITE_MAX
-            && !lends.is_overdue(self.clock.now(), |loan| deadline(entries, loan))
-            && ahead.row(&self.registry, args).is_ok_and(|(row, _)| leaves_alone(self.registry.row(row), lends));
-        if !may_stay {
-            self.settle_loans_early(slot, reply, lends);
+        match ahead.row(&self.registry, args).map(|(row, _)| self.registry.row(row)) {
+            Ok(row) if row.only_reads() => {}
+            Ok(row) if may_write && row.only_key(args).is_some_and(|key| !lends.is_of(key)) => {}
+            Ok(row) if may_write && leaves_time_to_live(row, args) => lends.forget_deadlines(),
+            _ => self.settle_loans_early(slot, reply, lends),
         }
     }
 
@@ -123,13 +125,8 @@ impl Server {
     }
 }
 
-/// Whether a writer leaves all that is lent as it is: it has another key, or gives one some time to live.
-fn spares(row: &Row, args: Args<'_>, lends: &mut Lends) -> bool {
-    let Some(key) = row.only_key(args) else { return false };
-    if !lends.is_of(key) {
-        return true;
-    }
-    lends.forget_deadlines();
+/// Whether the request gives a key a deadline that lies ahead, if it does anything.
+fn leaves_time_to_live(row: &Row, args: Args<'_>) -> bool {
     matches!(row.spec.name, "expire" | "pexpire") && args.opt(2).and_then(parse_i64).is_some_and(|span| span > 0)
 }
 
