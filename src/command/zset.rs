@@ -18,7 +18,7 @@ pub(super) mod store;
 use super::spec::*;
 use crate::base::{float, num};
 use crate::call::{Call, Class, CmdError, Event};
-use crate::ds::element::{Elem, TextBuf};
+use crate::ds::element::Elem;
 use crate::resp::{Proto, ReplyBuf};
 
 pub const COMMANDS: &[DataCommand] = &[
@@ -91,12 +91,6 @@ fn pair(reply: &mut ReplyBuf, member: Elem<'_>, score: f64, with_scores: bool) {
     if with_scores {
         reply.double(score);
     }
-}
-
-/// A member's text.
-#[inline]
-pub(super) fn text<'b, 'a: 'b>(member: Elem<'a>, buf: &'b mut TextBuf) -> &'b [u8] {
-    member.text(buf)
 }
 
 pub(super) fn score_arg(arg: &[u8]) -> Result<f64, CmdError> {

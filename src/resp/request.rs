@@ -426,7 +426,7 @@ fn cut_args(
     Ok(())
 }
 
-#[inline]
+#[inline(always)]
 fn bulk_header(buf: &[u8], at: usize, limits: Limits) -> Result<Option<(u32, usize)>, ProtocolError> {
     if buf[at] != b'$' {
         // The line must be whole before its first byte is judged, as in C.

@@ -10,7 +10,7 @@ use crate::base::float;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::zset::store::store;
-use crate::command::zset::{bulk, event, text};
+use crate::command::zset::{bulk, event};
 use crate::ds::element::{Elem, TextBuf};
 use crate::keyspace::Keyspace;
 use crate::rdb;
@@ -492,7 +492,7 @@ impl<'a> Query<'a> {
         let mut result = Zset::ranked(found.len(), limits);
         for found in found {
             let score = if self.store_distance { found.distance / self.unit } else { found.score };
-            result.insert(text(found.member, &mut TextBuf::default()), score, limits);
+            result.insert(found.member.text(&mut TextBuf::default()), score, limits);
         }
         result.pack_if_small(limits);
         result
