@@ -14,7 +14,7 @@ use mio::event::Source;
 use mio::net::{TcpStream, UnixStream};
 use mio::{Interest, Registry, Token};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 
 use super::tls::{Acceptor, Certificate, Connector, Tls};
 use super::vectored;
@@ -26,12 +26,18 @@ const KEEPALIVE_MAX: u32 = 32_767;
 /// Plain bytes that are asked for at a time where much is to come.
 const MORE_SIZE: usize = 64 * 1024;
 
+/// Bytes that the kernel gathers before it wakes us, where so many are sure to come. To be woken for each packet takes as
+/// long as to copy it.
+const GATHERED: usize = 256 * 1024;
+
 pub struct Stream {
     socket: Socket,
     /// The last read has left something, or may have.
     more: bool,
     /// Reads go on until nothing comes, however short they are.
     drains: bool,
+    /// The kernel keeps quiet about less than [`GATHERED`] bytes.
+    gathers: bool,
 }
 
 enum Socket {
@@ -53,13 +59,13 @@ impl Socket {
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Stream {
-        Stream { socket: Socket::Tcp(socket), more: false, drains: false }
+        Stream { socket: Socket::Tcp(socket), more: false, drains: false, gathers: false }
     }
 }
 
 impl From<UnixStream> for Stream {
     fn from(socket: UnixStream) -> Stream {
-        Stream { socket: Socket::Unix(socket), more: false, drains: false }
+        Stream { socket: Socket::Unix(socket), more: false, drains: false, gathers: false }
     }
 }
 
@@ -76,7 +82,7 @@ pub enum Moved {
 impl Stream {
     /// No connection, or none any more: it is at its end, and takes whatever is written.
     pub const fn nowhere() -> Stream {
-        Stream { socket: Socket::Nowhere, more: false, drains: false }
+        Stream { socket: Socket::Nowhere, more: false, drains: false, gathers: false }
     }
 
     #[inline]
@@ -117,6 +123,26 @@ impl Stream {
     #[inline]
     pub fn drain(&mut self) {
         self.drains = true;
+    }
+
+    /// So many bytes must come before any are of use; 0 if that is not known. If they are many, the kernel may keep quiet
+    /// about the first ones. Whoever says so says it anew after each read, and looks now and then for what a slow peer has
+    /// sent.
+    pub fn expect(&mut self, missing: usize) {
+        let Socket::Tcp(tcp) = &self.socket else { return };
+        // Before Linux 4.18 a receive buffer that is full does not wake us below the mark.
+        let has_room = || getsockopt(&tcp.as_fd(), sockopt::RcvBuf).is_ok_and(|room| room >= 4 * GATHERED);
+        let gathers = missing >= GATHERED && (self.gathers || has_room());
+        // A kernel that refuses the mark wakes us for each packet.
+        if gathers != self.gathers && socket::set_low_water(tcp.as_raw_fd(), if gathers { GATHERED } else { 1 }).is_ok()
+        {
+            self.gathers = gathers;
+        }
+    }
+
+    /// Whether something may have come that the kernel keeps quiet about.
+    pub fn gathers(&self) -> bool {
+        self.gathers
     }
 
     /// Waits until there is something to read, or for `write` room to write, at most so long.

@@ -108,7 +108,7 @@ impl Server {
         let silent: Vec<usize> = self
             .clients
             .iter()
-            .filter(|(_, c)| !c.flags.has(exempt) && idle(c.last_seen_ms))
+            .filter(|(_, c)| !c.flags.has(exempt) && !c.stream.gathers() && idle(c.last_seen_ms))
             .map(|(slot, _)| slot)
             .collect();
         for slot in silent {

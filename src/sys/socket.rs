@@ -1,6 +1,6 @@
 //! System calls on sockets that no crate offers as they are needed here.
 //!
-//! *Duty:* those that each request takes, `listen`, and sockets of Multipath TCP. *Does not know:* whose socket it is.
+//! *Duty:* those that each request takes, `listen`, the low-water mark, and sockets of Multipath TCP. *Does not know:* whose socket it is.
 //! *Why not the C library's `recv` and `send`:* in a process with a second thread each of them is a point where the
 //! thread could be cancelled, which costs two locked operations and some thirty instructions a call. Nobody cancels a
 //! thread here.
@@ -43,6 +43,16 @@ pub fn listen(fd: BorrowedFd<'_>, backlog: u32) -> io::Result<()> {
     let backlog = i32::try_from(backlog).unwrap_or(i32::MAX);
     // SAFETY: a call with numbers only; the descriptor is open.
     if unsafe { libc::listen(fd.as_raw_fd(), backlog) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// The kernel tells that there is something to read only when so many bytes are there, or the connection is at its end. A
+/// read gets what there is all the same. nix has no name for this option.
+pub fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
+    let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
+    let len = size_of_val(&bytes) as libc::socklen_t;
+    // SAFETY: the kernel reads `len` bytes, which are those of `bytes`.
+    let outcome = unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, (&raw const bytes).cast(), len) };
+    moved(outcome.into()).map(drop)
 }
 
 /// A socket whose connection may take several paths at once, where the other side knows that too (Multipath TCP). It does

@@ -649,3 +649,21 @@ fn large_values_arrive_whole(numbers: usize) {
     let mut client = server.client();
     keys.iter().for_each(|key| is_whole(&mut client, key));
 }
+
+/// The kernel is asked to keep quiet until much of a large value has come, once it has made room for that.
+#[test]
+fn who_sends_a_large_value_slowly_is_read_and_is_idle_only_when_he_stops() {
+    let server = Server::start();
+    let (mut client, command) = (server.client(), wire(&["SET", "k", &"x".repeat(3_000_000)]));
+    client.send_raw(&command.repeat(20));
+    (0..20).for_each(|_| assert_eq!(client.reply(), status("OK")));
+    for piece in [&command[..1_000_000], &command[1_000_000..1_000_010], &command[1_000_010..]] {
+        client.send_raw(piece);
+        client.until_read();
+    }
+    assert_eq!((client.reply(), client.ask(&["PING"])), (status("OK"), status("PONG")));
+
+    client.send_raw(&command[..1_000_000]);
+    server.client().ask(&["CONFIG", "SET", "timeout", "1"]);
+    assert_eq!(client.until_closed(), b"");
+}

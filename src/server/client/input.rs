@@ -60,6 +60,11 @@ impl Client {
         }
     }
 
+    /// Bytes that must come before a half command gets on.
+    fn missing(&self) -> usize {
+        self.partial.as_ref().map_or(0, |partial| partial.wanted().saturating_sub(self.input.len()))
+    }
+
     /// The most that the next read to the shared buffer should bring.
     #[inline]
     fn worth_reading(&self) -> usize {
@@ -263,20 +268,20 @@ impl Server {
     /// Some of a large bulk is missing, and nothing stands in the way of reading on.
     fn wants_big_read(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
-        let partial = client.partial.as_ref().filter(|partial| partial.bulk_len() >= BIG_BULK);
-        partial.is_some_and(|partial| partial.wanted() > client.input.len()) && !client.flags.has(Flags::STOPPED)
+        let is_large = client.partial.as_ref().is_some_and(|partial| partial.bulk_len() >= BIG_BULK);
+        is_large && client.missing() > 0 && !client.flags.has(Flags::STOPPED)
     }
 
     /// Reads of the rest of a large bulk what is there, or as much as a turn has time for, into the connection's own
     /// buffer. That grows with what arrives, or has arrived of late, and not with a mere promise. `true`: there may be more.
     fn read_big(&mut self, slot: usize) -> bool {
         self.let_value_begin(slot);
+        let received = self.clients[slot].received;
         let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_COUNTED };
         let mut ended = Ok(Moved::Bytes(0));
         while left > 0 && matches!(ended, Ok(Moved::Bytes(_))) {
             let client = &mut self.clients[slot];
-            let before = client.input.len();
-            let missing = client.partial.as_ref().map_or(0, |partial| partial.wanted()).saturating_sub(before);
+            let (before, missing) = (client.input.len(), client.missing());
             if missing == 0 {
                 break;
             }
@@ -293,9 +298,16 @@ impl Server {
             }
         }
         self.stats.reads_processed += 1;
+        let is_counted = self.clients.memory_limit != 0;
         let client = &mut self.clients[slot];
-        client.last_seen_ms = self.clock.mono_us() / 1000;
-        if client.partial.as_ref().is_some_and(|partial| partial.wanted() <= client.input.len()) {
+        let (has_sent, missing) = (client.received > received, client.missing());
+        if has_sent {
+            client.last_seen_ms = self.clock.mono_us() / 1000;
+        }
+        // The stream of a master is also read in other ways, while it may not run.
+        let may_gather = has_sent && !is_counted && !client.flags.has(Flags::MASTER);
+        client.stream.expect(if may_gather { missing } else { 0 });
+        if missing == 0 {
             self.process_input(slot);
         }
         match &ended {
