@@ -27,7 +27,6 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::base::rng::Rng;
 use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage, Kept};
-use crate::resp::Apart;
 use crate::value::{Limits, Typed};
 
 /// Appends the key of a text: texts are ordered as the bytes of their keys.
@@ -206,15 +205,15 @@ impl Keyspace {
         }
     }
 
-    /// Gives keys the buffers in which their strings came: see [`crate::call::Offer`].
-    pub fn hand_over(&mut self, kept: Vec<Kept>, apart: &mut Apart) {
+    /// Gives keys the buffers in which their strings came, which `take` gives by their numbers: see [`crate::call::Offer`].
+    pub fn hand_over(&mut self, kept: Vec<Kept>, mut take: impl FnMut(usize) -> Vec<u8>) {
         // Of a key that was named twice the last value counts, large or not. One whose deadline was past may have gone.
         for Kept { db, key, number } in kept.into_iter().rev() {
             let entries = &mut self.db_mut(db).entries;
             if let Some(mut entry) = entries.get_mut(entries.hash(&key), &key)
                 && entry.entry().awaits_buffer()
             {
-                let mut buffer = apart.take(number);
+                let mut buffer = take(number);
                 // Large blocks shrink where they are.
                 buffer.shrink_to_fit();
                 entry.edit_string(|value| *value = buffer);

@@ -132,10 +132,12 @@ impl Stream {
         let Socket::Tcp(tcp) = &self.socket else { return };
         // Before Linux 4.18 a receive buffer that is full does not wake us below the mark.
         let has_room = || getsockopt(&tcp.as_fd(), sockopt::RcvBuf).is_ok_and(|room| room >= 4 * GATHERED);
-        let gathers = missing >= GATHERED && (self.gathers || has_room());
+        self.gather(missing >= GATHERED && (self.gathers || has_room()));
+    }
+
+    fn gather(&mut self, gathers: bool) {
         // A kernel that refuses the mark wakes us for each packet.
-        if gathers != self.gathers && socket::set_low_water(tcp.as_raw_fd(), if gathers { GATHERED } else { 1 }).is_ok()
-        {
+        if gathers != self.gathers && socket::set_low_water(self.fd(), if gathers { GATHERED } else { 1 }).is_ok() {
             self.gathers = gathers;
         }
     }
@@ -434,6 +436,22 @@ mod tests {
             net.wait(Duration::from_secs(30), &mut ready).unwrap();
         }
         ready.into()
+    }
+
+    #[test]
+    fn the_kernel_keeps_quiet_only_while_much_is_missing() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let near = listener.accept().unwrap().0;
+        peer.write_all(b"few").unwrap();
+        assert_eq!(near.peek(&mut [0; 3]).unwrap(), 3);
+        let mut stream = Stream::from(TcpStream::from_std(near.try_clone().unwrap()));
+        let is_told = || poll(&mut [PollFd::new(near.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1);
+        stream.gather(true);
+        stream.expect(GATHERED);
+        assert!(stream.gathers() && !is_told());
+        stream.expect(GATHERED - 1);
+        assert!(!stream.gathers() && is_told());
     }
 
     #[test]

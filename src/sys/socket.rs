@@ -1,6 +1,7 @@
 //! System calls on sockets that no crate offers as they are needed here.
 //!
-//! *Duty:* those that each request takes, `listen`, the low-water mark, and sockets of Multipath TCP. *Does not know:* whose socket it is.
+//! *Duty:* those that each request takes, `listen`, the low-water mark, and sockets of Multipath TCP.
+//! *Does not know:* whose socket it is.
 //! *Why not the C library's `recv` and `send`:* in a process with a second thread each of them is a point where the
 //! thread could be cancelled, which costs two locked operations and some thirty instructions a call. Nobody cancels a
 //! thread here.

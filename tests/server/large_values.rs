@@ -357,7 +357,7 @@ fn large_values_are_never_there_twice_on_their_way_to_keys() {
         let before = peak_kb(&server);
         commands.iter().for_each(|command| _ = client.ask(command));
         assert_eq!(client.ask(&["STRLEN", "c"]), Reply::Int(20 << 20));
-        assert!(peak_kb(&server).saturating_sub(before) < 100 << 10, "{before} kB, then {}", peak_kb(&server));
+        assert!(peak_kb(&server).saturating_sub(before) < 76 << 10, "{before} kB, then {}", peak_kb(&server));
     }
 }
 
@@ -652,7 +652,7 @@ fn large_values_arrive_whole(numbers: usize) {
 
 /// The kernel is asked to keep quiet until much of a large value has come, once it has made room for that.
 #[test]
-fn who_sends_a_large_value_slowly_is_read_and_is_idle_only_when_he_stops() {
+fn who_sends_a_large_value_slowly_is_read_and_is_idle_when_he_stops() {
     let server = Server::start();
     let (mut client, command) = (server.client(), wire(&["SET", "k", &"x".repeat(3_000_000)]));
     client.send_raw(&command.repeat(20));
@@ -666,4 +666,22 @@ fn who_sends_a_large_value_slowly_is_read_and_is_idle_only_when_he_stops() {
     client.send_raw(&command[..1_000_000]);
     server.client().ask(&["CONFIG", "SET", "timeout", "1"]);
     assert_eq!(client.until_closed(), b"");
+}
+
+#[test]
+fn who_ends_in_the_middle_of_a_large_value_and_reads_nothing_is_idle() {
+    let server = Server::start();
+    let mut client = server.client();
+    let command = wire(&["SET", "k", &"x".repeat(3_000_000)]);
+    client.send_raw(&command.repeat(20));
+    (0..20).for_each(|_| assert_eq!(client.reply(), status("OK")));
+    client.send_raw(&[&b"GET k\r\n".repeat(10), &command[..1_000_000]].concat());
+    client.until_read();
+    client.send_raw(b"the last");
+    client.half_close();
+    server.client().ask(&["CONFIG", "SET", "timeout", "2", "loglevel", "debug"]);
+    let address = format!("addr=127.0.0.1:{} ", client.port());
+    wait_until("it to be closed for that", || {
+        server.log().lines().any(|line| line.contains("idle client") && line.contains(&address))
+    });
 }

@@ -74,7 +74,7 @@ impl Client {
             0 if capacity >= KEPT_INPUT_MIN => HEAD_OF_BIG,
             // Options follow, or a key and the next large bulk.
             1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_apart()) => HEAD_OF_BIG,
-            // The stream of a master stays in one piece. Options behind a large bulk have room there, the next commands none.
+            // A master's stream stays in one buffer. Options behind a large bulk have room there; commands have none.
             BIG_BULK.. if (1..=ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
             _ => usize::MAX,
         }
@@ -304,8 +304,9 @@ impl Server {
         if has_sent {
             client.last_seen_ms = self.clock.mono_us() / 1000;
         }
+        let is_open = matches!(ended, Ok(Moved::Bytes(_) | Moved::WouldBlock));
         // The stream of a master is also read in other ways, while it may not run.
-        let may_gather = has_sent && !is_counted && !client.flags.has(Flags::MASTER);
+        let may_gather = has_sent && is_open && !is_counted && !client.flags.has(Flags::MASTER);
         client.stream.expect(if may_gather { missing } else { 0 });
         if missing == 0 {
             self.process_input(slot);
@@ -360,7 +361,7 @@ impl Server {
     fn hand_over(&mut self, slot: usize, mut apart: Apart, fx: &mut Effects) {
         let (offer, client) = (std::mem::take(&mut fx.offer), &mut self.clients[slot]);
         let room = apart.get(0).len() + 2;
-        self.ks.hand_over(offer.kept, &mut apart);
+        self.ks.hand_over(offer.kept, |number| apart.take(number));
         let spare = match &mut client.transaction {
             Some(transaction) if offer.is_queued => {
                 apart.shrink_to_fit();

@@ -49,7 +49,7 @@ impl Server {
         if lends.bytes() >= WRITE_MAX || lends.is_overdue(self.clock.now(), |loan| deadline(entries, loan)) {
             return self.settle_loans_early(slot, reply, lends);
         }
-        // Behind a change that others hear of they would be copied: it waits for the disk or for replicas, or serves waiters.
+        // Behind a change that others hear of they would be copied: for the disk, for replicas or for waiters.
         let may_write = lends.bytes() < WORTH_A_WRITE || !(self.exec.wants.ops || self.exec.wants.touched);
         match ahead.row(&self.registry, args).map(|(row, _)| self.registry.row(row)) {
             Ok(row) if row.only_reads() => {}

@@ -1,7 +1,8 @@
 //! What is done for each client about once a second.
 //!
 //! *Duty:* give back input buffers that became too large, read what the kernel has gathered of a slow sender, count
-//! memory, note the largest buffers for INFO, and find output that has been over its soft limit for too long with nothing new to add to it.
+//! memory, note the largest buffers for INFO, and find output that has been over its soft limit for too long with nothing
+//! new to add to it.
 //! *Does not know:* idle clients (`cron.rs` closes them). *Invariant:* one call looks after a share of the clients that
 //! depends on `hz`, and after five at least. *Counterpart in C Redis:* `clientsCron`.
 
