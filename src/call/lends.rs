@@ -25,7 +25,7 @@ pub struct Lends {
     pub is_open: bool,
     loans: Vec<Loan>,
     bytes: usize,
-    /// The earliest deadline among so many of the first loans.
+    /// How many of the first loans were asked for their deadlines, and the earliest of those.
     dated: usize,
     first_deadline: Option<Millis>,
 }

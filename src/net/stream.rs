@@ -130,7 +130,7 @@ impl Stream {
     /// sent.
     pub fn expect(&mut self, missing: usize) {
         let Socket::Tcp(tcp) = &self.socket else { return };
-        // Before Linux 4.18 a receive buffer that is full does not wake us below the mark.
+        // The mark must be reached with room to spare, also where the kernel does not enlarge the buffer for it.
         let has_room = || getsockopt(&tcp.as_fd(), sockopt::RcvBuf).is_ok_and(|room| room >= 4 * GATHERED);
         self.gather(missing >= GATHERED && (self.gathers || has_room()));
     }

@@ -298,12 +298,6 @@ impl<'a> ListRef<'a> {
         self.range(0, usize::MAX, End::Right, visit);
     }
 
-    pub fn at<R>(self, index: usize, show: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
-        let (mut show, mut shown) = (Some(show), None);
-        self.range(index, 1, End::Right, |elem| shown = show.take().map(|show| show(elem)));
-        shown
-    }
-
     /// An element of a long list where it lies, unless it is compressed there.
     pub fn in_place(self, index: usize) -> Option<Elem<'a>> {
         match self {

@@ -169,7 +169,7 @@ fn packed_pairs<R: Read>(
     form.damaged(source, HALF_A_PAIR)
 }
 
-/// The same for a listpack, the form of today: its pairs are handed on in registers, which takes a fifth less.
+/// The same for a listpack, the form of today: its pairs are handed on in registers, which takes an eighth less.
 #[inline(always)]
 fn listpack_pairs<R: Read>(
     source: &mut Source<R>,
