@@ -20,6 +20,8 @@ pub struct Owners {
     owners: Box<[u32; SLOTS]>,
     /// Those of this node once more: each request asks, and the whole table does not stay in the cache.
     own: SlotSet,
+    /// Slots that have another owner than the one before them.
+    borders: SlotSet,
     unowned: usize,
     /// Their owners claim them no longer, and whoever got them has not been heard yet. Until then clients go on asking the
     /// old owner, who knows better.
@@ -38,6 +40,7 @@ impl Default for Owners {
         Owners {
             owners: Box::new([NOBODY; SLOTS]),
             own: SlotSet::default(),
+            borders: SlotSet::default(),
             unowned: SLOTS,
             released: SlotSet::default(),
             version: 0,
@@ -71,7 +74,25 @@ impl Owners {
         if peer == MYSELF {
             return self.own.clone();
         }
-        Slot::all().filter(|slot| self.of(*slot) == Some(peer)).collect()
+        let mut slots = SlotSet::default();
+        self.ranges().filter(|(.., owner)| *owner == peer).for_each(|(first, last, _)| slots.insert_range(first, last));
+        slots
+    }
+
+    /// The slots that have an owner, in ascending ranges: first, last and owner of each.
+    pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
+        self.borders.pieces().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
+    }
+
+    fn enter(&mut self, slot: Slot, owner: Option<Peer>) {
+        self.owners[slot.index()] = owner.map_or(NOBODY, |peer| peer.0);
+        for border in [slot.index().max(1), slot.index() + 1].into_iter().filter_map(|at| Slot::new(at as u64)) {
+            if self.owners[border.index() - 1] == self.owners[border.index()] {
+                self.borders.remove(border);
+            } else {
+                self.borders.insert(border);
+            }
+        }
     }
 
     /// The same, remembered: each message needs it.
@@ -93,7 +114,7 @@ impl Owners {
         if before == to {
             return before;
         }
-        self.owners[slot.index()] = to.map_or(NOBODY, |peer| peer.0);
+        self.enter(slot, to);
         self.released.remove(slot);
         if to == Some(MYSELF) {
             self.own.insert(slot)
@@ -139,7 +160,7 @@ impl Owners {
     /// A node goes. Its slots are nobody's.
     pub fn leave(&mut self, peer: Peer) {
         for slot in self.slots_of(peer).iter() {
-            self.owners[slot.index()] = NOBODY;
+            self.enter(slot, None);
             self.released.remove(slot);
             self.unowned += 1;
             self.version += 1;
@@ -332,5 +353,25 @@ impl Cluster {
         self.update_state(facts);
         // Messages for subscribers go to the replicas that a master knows.
         self.tell(facts, |node| node.id == id || node.master == Some(master));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+
+    #[test]
+    fn the_ranges_follow_each_change_of_the_table() {
+        let (mut owners, mut rng) = (Owners::default(), Rng::new(2));
+        for _ in 0..400 {
+            let slot = Slot::new((SLOTS as u64 - 5 + rng.below(10)) % SLOTS as u64).unwrap();
+            owners.enter(slot, [None, Some(Peer(1)), Some(Peer(2))][rng.index(3)]);
+            let ranges: Vec<_> = owners.ranges().collect();
+            let told =
+                ranges.iter().flat_map(|&(first, last, owner)| Slot::range(first, last).map(move |slot| (slot, owner)));
+            assert!(told.eq(Slot::all().filter_map(|slot| Some((slot, owners.of(slot)?)))));
+            assert!(ranges.windows(2).all(|two| two[0].2 != two[1].2 || two[0].1.index() + 1 < two[1].0.index()));
+        }
     }
 }

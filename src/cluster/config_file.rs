@@ -85,10 +85,8 @@ impl Cluster {
     /// All slots, by who owns them.
     pub fn slots_by_owner(&self) -> std::collections::BTreeMap<Peer, SlotSet> {
         let mut by_owner: std::collections::BTreeMap<Peer, SlotSet> = Default::default();
-        for slot in Slot::all() {
-            if let Some(owner) = self.owners().of(slot) {
-                by_owner.entry(owner).or_default().insert(slot);
-            }
+        for (first, last, owner) in self.owners().ranges() {
+            by_owner.entry(owner).or_default().insert_range(first, last);
         }
         by_owner
     }

@@ -122,7 +122,7 @@ impl SlotSet {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|byte| *byte == 0)
+        self.words().all(|word| word == 0)
     }
 
     /// Whether some slot is in both.
@@ -147,30 +147,53 @@ impl SlotSet {
         Some(set)
     }
 
+    /// Both included.
+    pub fn insert_range(&mut self, first: Slot, last: Slot) {
+        let (from, to) = (first.index().div_ceil(8), (last.index() + 1) / 8);
+        if from >= to {
+            return Slot::range(first, last).for_each(|slot| self.insert(slot));
+        }
+        self.0[from..to].fill(0xff);
+        (first.index()..8 * from).chain(8 * to..=last.index()).for_each(|slot| self.insert(Slot(slot as u16)));
+    }
+
+    fn words(&self) -> impl Iterator<Item = u64> {
+        self.0.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
-        let set = self.0.iter().enumerate().filter(|(_, byte)| **byte != 0);
-        set.flat_map(|(at, byte)| {
-            (0..8).filter(move |bit| byte >> bit & 1 == 1).map(move |bit| Slot((at * 8 + bit) as u16))
-        })
+        places_of_ones(self.words()).map(Slot)
     }
 
     /// The slots in ranges: first and last of each.
     pub fn ranges(&self) -> Vec<(Slot, Slot)> {
-        let mut ranges: Vec<(Slot, Slot)> = Vec::new();
-        for slot in self.iter() {
-            match ranges.last_mut() {
-                Some((_, last)) if last.0 + 1 == slot.0 => *last = slot,
-                _ => ranges.push((slot, slot)),
-            }
-        }
-        ranges
+        // A 1 where a range begins, and behind where it ends.
+        let changes = self
+            .words()
+            .chain([0])
+            .scan(0, |before, word| Some(word ^ (word << 1 | std::mem::replace(before, word) >> 63)));
+        let places: Vec<u16> = places_of_ones(changes).collect();
+        places.as_chunks().0.iter().map(|[first, end]| (Slot(*first), Slot(end - 1))).collect()
+    }
+
+    /// All slots in pieces, of which each but the first begins at a slot of this set: first and last of each.
+    pub fn pieces(&self) -> impl Iterator<Item = (Slot, Slot)> {
+        let ends = places_of_ones(self.words()).filter(|place| *place > 0).chain([SLOTS as u16]);
+        ends.scan(0, |first, end| Some((Slot(std::mem::replace(first, end)), Slot(end - 1))))
     }
 
     /// A number that differs, as good as always, where the sets do.
     pub fn print(&self) -> u64 {
-        let words = self.0.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("eight bytes")));
-        words.fold(0, |print: u64, word| (print.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+        self.words().fold(0, |print: u64, word| (print.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
+}
+
+/// The numbers of the bits that are set.
+fn places_of_ones(words: impl Iterator<Item = u64>) -> impl Iterator<Item = u16> {
+    words.enumerate().filter(|(_, word)| *word != 0).flat_map(|(number, word)| {
+        let rests = std::iter::successors(Some(word), |rest| Some(rest & (rest - 1)).filter(|rest| *rest != 0));
+        rests.map(move |rest| 64 * number as u16 + rest.trailing_zeros() as u16)
+    })
 }
 
 impl Default for SlotSet {
@@ -240,5 +263,16 @@ mod tests {
         other.insert(number(8));
         assert_eq!((set.print(), &set), (other.print(), &other));
         assert_eq!(Slot::new(16_384), None);
+    }
+
+    #[test]
+    fn a_range_is_its_slots_wherever_it_ends() {
+        let ends = [0, 1, 6, 7, 8, 9, 15, 16, 62, 63, 64, 65, 127, 128, 16_319, 16_320, 16_382, 16_383].map(Slot);
+        for (first, last) in ends.iter().flat_map(|first| ends.map(|last| (*first, last))).filter(|(a, b)| a <= b) {
+            let mut set = SlotSet::default();
+            set.insert_range(first, last);
+            assert!(Slot::all().all(|slot| set.has(slot) == (first..=last).contains(&slot)), "{first}-{last}");
+            assert!(set.iter().eq(Slot::range(first, last)) && set.ranges() == [(first, last)], "{first}-{last}");
+        }
     }
 }

@@ -117,14 +117,9 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let core = core(srv)?;
     let offset = core.told_offset(&facts);
     let client = &srv.clients[call.caller.client.slot as usize];
-    let mut ranges: Vec<_> = core
-        .slots_by_owner()
-        .into_iter()
-        .flat_map(|(owner, slots)| slots.ranges().into_iter().map(move |range| (range, owner)))
-        .collect();
-    ranges.sort_unstable();
+    let ranges: Vec<_> = core.owners().ranges().collect();
     call.reply.array(ranges.len());
-    for ((first, last), owner) in ranges {
+    for (first, last, owner) in ranges {
         let shard = shard_of(core.nodes(), owner, offset);
         call.reply.array(2 + shard.len());
         call.reply.len_of(first.index());
