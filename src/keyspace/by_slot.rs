@@ -156,10 +156,10 @@ impl Prints {
     fn each(&self, visit: &mut impl FnMut(u32) -> bool) -> bool {
         match self {
             Prints::Leaf(prints) => {
-                let mut prints = prints.clone();
+                let mut prints: Vec<u32> = prints.iter().copied().map(bits_of).collect();
                 prints.sort_unstable();
                 prints.dedup();
-                prints.into_iter().all(|print| visit(bits_of(print)))
+                prints.into_iter().all(visit)
             }
             Prints::Fork(fork) => fork.below.iter().all(|below| below.each(visit)),
         }

@@ -95,6 +95,14 @@ impl Entries {
         found
     }
 
+    /// On a node of a cluster, all entries in the slot of this key, if that is quicker than to look at those of all slots.
+    pub fn few_in_slot_of(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
+        /// To find a key by its slot takes as long as to pass so many.
+        const PASSED: usize = 32;
+        let slot = self.by_slot.as_ref()?.0(key);
+        (PASSED * self.count_in_slot(slot) <= self.len()).then(|| self.some_in_slot(slot, usize::MAX))
+    }
+
     #[inline]
     pub fn hash(&self, key: &[u8]) -> u64 {
         self.seed.hash(key)

@@ -290,3 +290,18 @@ fn who_waits_for_a_key_is_sent_after_its_slot() {
     assert_eq!(stays.reply().text(), "CLUSTERDOWN The cluster is down");
     assert_eq!(stays.ask(&["PING"]), status("PONG"));
 }
+
+#[test]
+fn keys_finds_the_same_by_the_slot_of_a_tag_as_among_all() {
+    let node = Node::with_all_slots("");
+    let mut client = node.server.client();
+    let odd = ["{a}1", "{a}2", "x{a}1", "{b}{a}1", "{}{a}1", "{}1", "{ab}1", "{*}1", "{{a}}1", "a", "}{a}1"];
+    for key in (0..1000).map(|number| format!("key{number}")).chain(odd.map(String::from)) {
+        assert_eq!(client.ask(&["SET", &key, "v"]), status("OK"));
+    }
+    for (pattern, count) in
+        [("{a}*", 2), ("x{a}?", 1), ("*{a}1", 5), ("{}*", 2), ("{*}1", 7), ("{\\*}*", 1), ("{{a}*", 1), ("}{a}*", 1)]
+    {
+        assert_eq!(client.ask(&["KEYS", pattern]).list().len(), count, "{pattern}");
+    }
+}

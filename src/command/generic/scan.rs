@@ -39,9 +39,24 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
         return Ok(());
     }
-    let mark = call.reply.defer();
+    match tagged_prefix(pattern).and_then(|prefix| entries.few_in_slot_of(prefix)) {
+        Some(few) => reply_matching(call, pattern, few.into_iter()),
+        None => reply_matching(call, pattern, entries.iter()),
+    }
+    Ok(())
+}
+
+/// What all names that match begin with, if that holds a hash tag: in a cluster they have its slot.
+fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
+    let open = pattern.iter().position(|byte| *byte == b'{')?;
+    let close = open + pattern[open..].iter().position(|byte| *byte == b'}')?;
+    Some(&pattern[..=close]).filter(|prefix| close > open + 1 && glob::is_literal(prefix))
+}
+
+fn reply_matching<'a>(call: &mut Call<'_>, pattern: &[u8], entries: impl Iterator<Item = EntryRef<'a>>) {
+    let (mark, now) = (call.reply.defer(), call.now);
     let mut count = 0;
-    for entry in entries.iter() {
+    for entry in entries {
         if name_matches(pattern, entry.key()) && !entry.is_expired(now) {
             call.reply.bulk(entry.key());
             count += 1;
@@ -51,7 +66,6 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
     }
     call.reply.close_array(mark, count);
-    Ok(())
 }
 
 pub const SCAN: DataCommand = Command::new(
