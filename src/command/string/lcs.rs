@@ -1,9 +1,9 @@
 //! LCS: the longest common subsequence of two strings.
 //!
 //! *Duty:* the subsequence itself, its length, or where its runs lie in both strings.
-//! *Method:* the table of lengths for all pairs of prefixes, which costs four bytes per pair and is refused when
-//! that is more than `proto-max-bulk-len`. A walk from the table's last cell back to its edge meets the bytes of one
-//! longest subsequence in reverse; neighbouring ones are gathered into runs. LEN alone keeps one row of the table.
+//! *Method:* the table of lengths for all pairs of prefixes, a bit for each, 64 of them in a step (Hyyrö, 2004). It is refused
+//! where Redis' four bytes for each would be more than `proto-max-bulk-len`. A walk from the table's last cell back to its
+//! edge meets the bytes of one longest subsequence in reverse; neighbouring ones are gathered into runs.
 //! *Counterpart in C Redis:* `lcsCommand`. Of several longest subsequences it finds the same one, run by run.
 
 use super::{STRING_SPEC, bytes_of};
@@ -34,12 +34,10 @@ fn lcs(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (a, b) = (a?, b?);
     let options = Options::parse(call.args)?;
     check_size(a.len(), b.len(), ks.settings.max_string)?;
-    if options.len {
-        call.reply.len_of(length(&a, &b));
-        return Ok(());
-    }
     let table = Table::new(&a, &b)?;
-    if options.idx {
+    if options.len {
+        call.reply.len_of(table.length());
+    } else if options.idx {
         reply_runs(call.reply, &runs(&table, &a, &b), table.length(), &options);
     } else {
         let mut common: Vec<u8> = table.walk(&a, &b).map(|(i, _)| a[i]).collect();
@@ -92,7 +90,7 @@ impl Options {
     }
 }
 
-/// Refuses strings whose table would be too large. LEN needs no table, but is refused alike.
+/// Refuses strings whose table would be too large.
 fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     const LONGEST: usize = u32::MAX as usize - 2;
     if a > LONGEST || b > LONGEST {
@@ -105,53 +103,45 @@ fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     Ok(())
 }
 
-/// Writes the row of `byte`, whose cells are the lengths for the prefixes of `b`, from the row above it.
-fn fill_row(byte: u8, b: &[u8], above: &[u32], row: &mut [u32]) {
-    row[0] = 0;
-    for (j, &other) in b.iter().enumerate() {
-        row[j + 1] = if byte == other { above[j] + 1 } else { above[j + 1].max(row[j]) };
-    }
-}
-
-/// The length of the longest common subsequence.
-fn length(a: &[u8], b: &[u8]) -> usize {
-    let mut above = vec![0; b.len() + 1];
-    let mut row = above.clone();
-    for &byte in a {
-        fill_row(byte, b, &above, &mut row);
-        std::mem::swap(&mut above, &mut row);
-    }
-    above[b.len()] as usize
-}
-
-/// Cell (i, j) is the length for the first `i` bytes of one string and the first `j` of the other.
+/// Cell (i, j) is the length for the first `i` bytes of one string and the first `j` of the other. Of row i, bit j - 1 is 0
+/// where that is more than in the cell to its left.
 struct Table {
-    cells: Vec<u32>,
-    width: usize,
+    /// A strip of 64 columns after the other, each with its rows from 1 on.
+    words: Vec<u64>,
+    rows: usize,
 }
 
 impl Table {
     fn new(a: &[u8], b: &[u8]) -> Result<Table, CmdError> {
-        let width = b.len() + 1;
-        let len = (a.len() + 1) * width;
-        let mut cells = Vec::new();
-        cells
-            .try_reserve_exact(len)
+        let mut words = Vec::new();
+        words
+            .try_reserve_exact(a.len() * b.len().div_ceil(64))
             .map_err(|_| CmdError::Fixed("ERR Insufficient memory, failed allocating transient memory for LCS"))?;
-        cells.resize(len, 0);
-        for (i, &byte) in a.iter().enumerate() {
-            let (above, below) = cells.split_at_mut((i + 1) * width);
-            fill_row(byte, b, &above[i * width..], &mut below[..width]);
+        // Of each row's sum, from one strip to the next.
+        let mut carries = vec![false; a.len()];
+        let mut places_of = [0u64; 256];
+        for strip in b.chunks(64) {
+            strip.iter().enumerate().for_each(|(place, byte)| places_of[usize::from(*byte)] |= 1 << place);
+            let mut row = u64::MAX;
+            words.extend(a.iter().zip(&mut carries).map(|(byte, carry)| {
+                let equal = places_of[usize::from(*byte)];
+                let sum = u128::from(row) + u128::from(row & equal) + u128::from(*carry);
+                (row, *carry) = (sum as u64 | row & !equal, sum >> 64 != 0);
+                row
+            }));
+            strip.iter().for_each(|byte| places_of[usize::from(*byte)] = 0);
         }
-        Ok(Table { cells, width })
+        Ok(Table { words, rows: a.len() })
     }
 
-    fn at(&self, i: usize, j: usize) -> u32 {
-        self.cells[i * self.width + j]
+    /// Whether cell (i, j) has more than the one to its left; both count from 1.
+    fn grows_at(&self, i: usize, j: usize) -> bool {
+        self.words[(j - 1) / 64 * self.rows + i - 1] >> ((j - 1) % 64) & 1 == 0
     }
 
     fn length(&self) -> usize {
-        self.cells.last().map_or(0, |&len| len as usize)
+        let last_row = self.words.chunks(self.rows.max(1)).filter_map(<[u64]>::last);
+        last_row.map(|word| word.count_zeros() as usize).sum()
     }
 
     /// The index pairs of the common bytes, last pair first.
@@ -163,7 +153,7 @@ impl Table {
                     (i, j) = (i - 1, j - 1);
                     return Some((i, j));
                 }
-                if self.at(i - 1, j) > self.at(i, j - 1) {
+                if self.grows_at(i, j) {
                     i -= 1;
                 } else {
                     j -= 1;
@@ -218,27 +208,30 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    /// The length by definition, for short strings.
-    fn by_definition(a: &[u8], b: &[u8]) -> usize {
-        match (a.split_last(), b.split_last()) {
-            (Some((x, a)), Some((y, b))) if x == y => by_definition(a, b) + 1,
-            (Some((_, shorter)), Some((_, other))) => by_definition(shorter, b).max(by_definition(a, other)),
-            _ => 0,
+    /// The lengths for all pairs of prefixes, by definition.
+    fn by_definition(a: &[u8], b: &[u8]) -> Vec<Vec<usize>> {
+        let mut cells = vec![vec![0; b.len() + 1]; a.len() + 1];
+        for (i, j) in (0..a.len()).flat_map(|i| (0..b.len()).map(move |j| (i, j))) {
+            cells[i + 1][j + 1] = if a[i] == b[j] { cells[i][j] + 1 } else { cells[i][j + 1].max(cells[i + 1][j]) };
         }
+        cells
     }
 
     #[test]
     fn the_runs_spell_one_longest_common_subsequence() {
         let mut rng = Rng::new(3);
-        for _ in 0..500 {
+        for round in 0..500 {
             let mut text = || -> Vec<u8> {
-                let len = rng.index(9);
-                (0..len).map(|_| b"abc"[rng.index(3)]).collect()
+                let (longest, letters) = ([9, 70, 200][round % 3], 1 + rng.below(40));
+                (0..rng.index(longest)).map(|_| rng.below(letters) as u8).collect()
             };
             let (a, b) = (text(), text());
-            let table = Table::new(&a, &b).unwrap();
-            let wanted = by_definition(&a, &b);
-            assert_eq!((table.length(), length(&a, &b)), (wanted, wanted));
+            let (table, cells) = (Table::new(&a, &b).unwrap(), by_definition(&a, &b));
+            for (i, j) in (1..=a.len()).flat_map(|i| (1..=b.len()).map(move |j| (i, j))) {
+                assert_eq!(table.grows_at(i, j), cells[i][j] > cells[i][j - 1], "{i} {j} in round {round}");
+            }
+            let wanted = cells[a.len()][b.len()];
+            assert_eq!(table.length(), wanted);
             let runs = runs(&table, &a, &b);
             assert_eq!(runs.iter().map(|run| run.len).sum::<usize>(), wanted);
             for run in &runs {
