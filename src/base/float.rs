@@ -228,11 +228,10 @@ fn write_scientific(out: &mut Vec<u8>, digits: u64, exponent: i32) {
 
 /// The first seventeen digits of a positive finite `value`, correctly rounded, and the power of ten of the first.
 ///
-/// With `value = mantissa / 2^shift`, `mantissa * 10^k / 2^shift` is a number of seventeen digits for the right `k`.
-/// For scores of everyday size that product fits 128 bits and one multiplication does; the standard library, some
-/// ten times slower, does the rest.
+/// `value * 10^k` is a number of seventeen digits for the right `k`. For scores of everyday size, times in nanoseconds and
+/// small probabilities, integers of 128 bits tell it exactly; the standard library, some ten times slower, does the rest.
 fn seventeen_digits(value: f64) -> (u64, i32) {
-    if !(1e-5..(1u64 << 53) as f64).contains(&value) {
+    if !(1e-37..1e37).contains(&value) {
         let mut text = Text::default();
         write!(text, "{value:.16e}").expect("17 digits, a point and an exponent");
         return text.digits_and_exponent();
@@ -240,18 +239,36 @@ fn seventeen_digits(value: f64) -> (u64, i32) {
     let bits = value.to_bits();
     let binary_exponent = (bits >> FRACTION_BITS) as i32 - f64::MAX_EXP + 1;
     let mantissa = u128::from(bits & ((1 << FRACTION_BITS) - 1) | 1 << FRACTION_BITS);
-    let shift = (FRACTION_BITS as i32 - binary_exponent) as u32;
+    let shift = FRACTION_BITS as i32 - binary_exponent;
     // log10(2) is 1233/4096 from below: the guess is right or one too low.
     let mut exponent = (binary_exponent * 1233) >> 12;
     loop {
-        let scale = POWERS_OF_TEN[(DIGITS - 1 - exponent) as usize];
-        let digits = shift_right_half_even(mantissa * scale, shift);
+        let digits = match DIGITS - 1 - exponent {
+            k @ 0..=22 if shift >= 0 => shift_right_half_even(mantissa * POWERS_OF_TEN[k as usize], shift as u32),
+            k => far_from_one(mantissa, shift, k),
+        };
         if digits < TEN_TO_17 {
             debug_assert!(digits >= TEN_TO_16);
             return (digits as u64, exponent);
         }
         exponent += 1;
     }
+}
+
+/// `mantissa / 2^shift * 10^k`, rounded, for a whole number or a very small one.
+fn far_from_one(mantissa: u128, shift: i32, k: i32) -> u128 {
+    if shift < 0 {
+        let (whole, divisor) =
+            ((mantissa << -shift) * POWERS_OF_TEN[k.max(0) as usize], POWERS_OF_TEN[(-k).max(0) as usize]);
+        let (quotient, rest) = (whole / divisor, whole % divisor);
+        return quotient + u128::from(2 * rest + quotient % 2 > divisor);
+    }
+    // The twos of the power go into the shift. Of the product's 181 bits the low 64 only say whether something is left.
+    let fives = 5u128.pow(k as u32);
+    let (fives, shift) = (fives << fives.leading_zeros(), (shift - k) as u32 + fives.leading_zeros());
+    let low = mantissa * u128::from(fives as u64);
+    let high = mantissa * (fives >> 64) + (low >> 64);
+    shift_right_half_even(high | u128::from(low as u64 != 0), shift - 64)
 }
 
 /// What the standard library prints, without the heap.
@@ -390,7 +407,12 @@ mod tests {
             let random = rng.next_u64();
             quick_cases.push(random as f64 / (1u64 << (random % 64)) as f64);
             quick_cases.push((random % 10_000) as f64 / 1000.0);
+            quick_cases.push(f64::from_bits((890 + rng.below(266)) << FRACTION_BITS | random >> 12));
         }
+        let powers = (-40..40)
+            .map(|power| format!("1e{power}").parse().unwrap())
+            .chain((-130..130).map(|power| 2f64.powi(power)));
+        quick_cases.extend(powers.flat_map(|power: f64| [power.next_down(), power, power.next_up()]));
         for value in quick_cases {
             let mut text = Text::default();
             write!(text, "{value:.16e}").unwrap();
