@@ -11,8 +11,6 @@
 //! 1vvvvvll            1 to 4 registers are 1 to 32
 //! ```
 
-use std::hint::select_unpredictable;
-
 use super::{Corrupt, HEADER, REGISTERS};
 
 /// The highest value of a run.
@@ -114,34 +112,38 @@ impl Place {
     pub(super) const FIRST: Place = Place { at: HEADER, index: 0 };
 }
 
-/// How many registers the first byte of a run stands for; a second byte adds its own value.
-static REGISTERS_OF: [u16; 256] = {
-    let mut registers = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        registers[byte as usize] = 1 + [byte, (byte & 0x3f) << 8, byte & 3, byte & 3][byte as usize >> 6];
-        byte += 1;
-    }
-    registers
-};
-
-/// A place some runs in front of the one with this register, or `from`. The way there does not branch on the kind of each
-/// run, which the processor cannot foresee.
+/// A place some runs in front of the one with this register, or `from`.
 fn approach(hll: &[u8], from: Place, index: usize) -> Place {
     let (mut before, mut place) = (from, from);
-    while let Some([bytes @ .., behind]) = hll.get(place.at..).and_then(<[u8]>::first_chunk::<9>) {
-        let (mut reached, mut is_second) = (place.index, false);
-        for &byte in bytes {
-            reached += usize::from(select_unpredictable(is_second, byte.into(), REGISTERS_OF[usize::from(byte)]));
-            is_second = !is_second & (byte >> 6 == 1);
-        }
-        reached += usize::from(is_second) * usize::from(*behind);
-        if reached > index {
-            break;
-        }
-        (before, place) = (place, Place { at: place.at + bytes.len() + usize::from(is_second), index: reached });
+    while let Some((bytes, registers)) = hll.get(place.at..).and_then(<[u8]>::first_chunk).and_then(pass_eight)
+        && place.index + registers <= index
+    {
+        (before, place) = (place, Place { at: place.at + bytes, index: place.index + registers });
     }
     before
+}
+
+/// The bytes and the registers of the runs that begin in eight bytes, without a branch on the kind of each, which the
+/// processor cannot foresee. `None` where three bytes in a row look like the first of two: no writer leaves that.
+#[inline(always)]
+fn pass_eight(bytes: &[u8; 9]) -> Option<(usize, usize)> {
+    const ONES: u64 = u64::MAX / 0xff;
+    const PAIRS: u64 = u64::MAX / 0xffff;
+    let sum = |word: u64| ((word & (0xff * PAIRS)) + (word >> 8 & (0xff * PAIRS))).wrapping_mul(PAIRS) >> 48;
+    let ([first @ .., _], [_, behind @ ..]) = (*bytes, *bytes);
+    let (word, behind) = (u64::from_le_bytes(first), u64::from_le_bytes(behind));
+    // A 1 in each byte of that kind.
+    let values = word >> 7 & ONES;
+    let like_long = word >> 6 & !values & ONES;
+    if like_long & like_long << 8 & like_long << 16 != 0 {
+        return None;
+    }
+    let long = like_long & !(like_long << 8);
+    let (of_long, of_second) = (0xff * long, 0xff * (long << 8));
+    let lens = word & ((0x3f * ONES) ^ (0x3c * values)) & !of_second;
+    let runs = (ONES & !of_second).wrapping_mul(ONES) >> 56;
+    let registers = runs + sum(lens & !of_long | behind & of_long) + 256 * sum(lens & of_long);
+    Some((8 + (long >> 56) as usize, registers as usize))
 }
 
 /// Raises one register. The search begins at `from`, which then says where the one for a higher register may begin.
@@ -209,5 +211,25 @@ fn join_neighbours(hll: &mut Vec<u8>, mut at: usize) {
             }
             _ => at += run.size,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+
+    #[test]
+    fn eight_bytes_are_passed_as_their_runs_are() {
+        let (mut rng, mut passed) = (Rng::new(4), 0);
+        for _ in 0..20_000 {
+            let mut hll = [0; HEADER + 9];
+            rng.fill(&mut hll);
+            let Some(at_once) = pass_eight(hll.last_chunk().unwrap()) else { continue };
+            let begun = runs(&hll).take_while(|(at, _)| *at < HEADER + 8);
+            assert_eq!(at_once, begun.fold((0, 0), |(bytes, len), (_, run)| (bytes + run.size, len + run.len)));
+            passed += 1;
+        }
+        assert!(passed > 15_000, "{passed}");
     }
 }
