@@ -8,44 +8,49 @@
 
 use super::selector::{Access, KeyPattern, Selector};
 
+/// Each appends to `text`.
 impl Selector {
     /// Keys, channels and commands: what ACL LIST shows.
-    pub fn describe(&self) -> Vec<u8> {
-        let mut text = self.describe_keys();
-        if !text.is_empty() {
+    pub fn describe(&self, text: &mut Vec<u8>) {
+        if self.all_keys || !self.keys.is_empty() {
+            self.describe_keys(text);
             text.push(b' ');
         }
         if !self.all_channels {
             text.extend_from_slice(b"resetchannels ");
         }
-        let channels = self.describe_channels();
-        text.extend_from_slice(&channels);
-        if !channels.is_empty() {
+        if self.all_channels || !self.channels.is_empty() {
+            self.describe_channels(text);
             text.push(b' ');
         }
-        text.extend_from_slice(&self.describe_commands());
-        text
+        self.describe_commands(text);
     }
 
-    pub fn describe_keys(&self) -> Vec<u8> {
+    pub fn describe_keys(&self, text: &mut Vec<u8>) {
         if self.all_keys {
-            return b"~*".to_vec();
+            return text.extend_from_slice(b"~*");
         }
-        let shown = |known: &KeyPattern| {
-            let head: &[u8] = match known.access {
-                Access { read: true, write: true } => b"~",
-                Access { write: false, .. } => b"%R~",
-                Access { read: false, .. } => b"%W~",
-            };
-            [head, &known.pattern].concat()
+        let mark = |known: &KeyPattern| match known.access {
+            Access { read: true, write: true } => "~",
+            Access { write: false, .. } => "%R~",
+            Access { read: false, .. } => "%W~",
         };
-        self.keys.iter().map(shown).collect::<Vec<_>>().join(&b' ')
+        words(text, self.keys.iter().map(|known| (mark(known), &*known.pattern)));
     }
 
-    pub fn describe_channels(&self) -> Vec<u8> {
+    pub fn describe_channels(&self, text: &mut Vec<u8>) {
         if self.all_channels {
-            return b"&*".to_vec();
+            return text.extend_from_slice(b"&*");
         }
-        self.channels.iter().map(|channel| [b"&", &**channel].concat()).collect::<Vec<_>>().join(&b' ')
+        words(text, self.channels.iter().map(|channel| ("&", &**channel)));
+    }
+}
+
+/// Appends patterns, each behind its mark, with blanks between them.
+fn words<'a>(text: &mut Vec<u8>, patterns: impl Iterator<Item = (&'static str, &'a [u8])>) {
+    for (number, (mark, pattern)) in patterns.enumerate() {
+        text.extend((number > 0).then_some(b' '));
+        text.extend_from_slice(mark.as_bytes());
+        text.extend_from_slice(pattern);
     }
 }

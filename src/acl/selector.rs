@@ -241,14 +241,13 @@ impl Selector {
         self.command_rules.push(rule.into());
     }
 
-    /// What may be run, as it was said.
-    pub fn describe_commands(&self) -> Vec<u8> {
-        let mut text = if self.allowed.allow_future() { b"+@all" } else { b"-@all" }.to_vec();
+    /// Appends what may be run, as it was said.
+    pub fn describe_commands(&self, text: &mut Vec<u8>) {
+        text.extend_from_slice(if self.allowed.allow_future() { b"+@all" } else { b"-@all" });
         for rule in &self.command_rules {
             text.push(b' ');
             text.extend_from_slice(rule);
         }
-        text
     }
 
     /// `~pattern`, `%R~pattern` and its kin. Without a `~` behind `%R` the pattern is empty, as in 7.0.15.

@@ -39,15 +39,21 @@ fn described(rules: &[&str]) -> String {
     let commands = commands();
     let (user, refused) = made(&commands, rules);
     assert_eq!(refused, None, "{rules:?}");
-    let text = String::from_utf8(user.describe()).unwrap();
+    let text = rules_of(&user);
     // What is described makes the same user again.
     let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     let rules = merge_selectors(&words).unwrap();
     let grammar = Grammar { commands: &commands, all_channels: false };
     let mut again = User::new(b"bob", grammar);
     rules.iter().for_each(|rule| again.apply(grammar, rule).unwrap());
-    assert_eq!(String::from_utf8(again.describe()).unwrap(), text);
+    assert_eq!(rules_of(&again), text);
     text
+}
+
+fn rules_of(user: &User) -> String {
+    let mut line = Vec::new();
+    user.describe(&mut line);
+    String::from_utf8(line).unwrap().splitn(3, ' ').last().unwrap().to_owned()
 }
 
 fn refused(rules: &[&str]) -> &'static str {

@@ -167,22 +167,25 @@ impl User {
     }
 
     /// The words that stand for what the user is, in the order of ACL LIST.
-    pub fn flags(&self) -> Vec<&'static str> {
-        let mut flags = vec![if self.enabled { "on" } else { "off" }];
-        if self.any_password {
-            flags.push("nopass");
-        }
-        match self.payloads {
-            Payloads::Unsaid => {}
-            Payloads::Skip => flags.push("skip-sanitize-payload"),
-            Payloads::Sanitize => flags.push("sanitize-payload"),
-        }
-        flags
+    pub fn flags(&self) -> impl Iterator<Item = &'static str> {
+        let payloads = match self.payloads {
+            Payloads::Unsaid => None,
+            Payloads::Skip => Some("skip-sanitize-payload"),
+            Payloads::Sanitize => Some("sanitize-payload"),
+        };
+        [Some(if self.enabled { "on" } else { "off" }), self.any_password.then_some("nopass"), payloads]
+            .into_iter()
+            .flatten()
     }
 
-    /// All rules that make this user, name not included.
-    pub fn describe(&self) -> Vec<u8> {
-        let mut text = self.flags().join(" ").into_bytes();
+    /// Appends the user as a line of the file has it, without its end: the name, and all rules that make the user.
+    pub fn describe(&self, text: &mut Vec<u8>) {
+        text.extend_from_slice(b"user ");
+        text.extend_from_slice(&self.name);
+        for flag in self.flags() {
+            text.push(b' ');
+            text.extend_from_slice(flag.as_bytes());
+        }
         for password in &self.passwords {
             text.extend_from_slice(b" #");
             text.extend_from_slice(password);
@@ -190,10 +193,9 @@ impl User {
         for (index, selector) in self.selectors.iter().enumerate() {
             let (open, close): (&[u8], &[u8]) = if index == 0 { (b" ", b"") } else { (b" (", b")") };
             text.extend_from_slice(open);
-            text.extend_from_slice(&selector.describe());
+            selector.describe(text);
             text.extend_from_slice(close);
         }
-        text
     }
 }
 

@@ -113,8 +113,12 @@ impl Users {
 
     /// The lines of an ACL file.
     pub fn to_text(&self) -> Vec<u8> {
-        let line = |user: &User| [b"user ", &*user.name, b" ", &user.describe(), b"\n"].concat();
-        self.iter().map(line).collect::<Vec<_>>().concat()
+        let mut text = Vec::new();
+        for user in self.iter() {
+            user.describe(&mut text);
+            text.push(b'\n');
+        }
+        text
     }
 }
 

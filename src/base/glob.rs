@@ -22,10 +22,17 @@ const STARS_MAX: usize = 1000;
 ///
 /// Quirk: a pattern of more than [`STARS_MAX`] stars matches nothing, as Redis gives up so deep.
 /// Quirk: an empty text matches only the empty pattern, not `*` (`empty_text_matches_only_the_empty_pattern`).
+#[inline]
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
-    if text.is_empty() {
-        return pattern.is_empty();
+    match (pattern.first(), text.first()) {
+        (first, None) => first.is_none(),
+        // Of many patterns most fail here.
+        (Some(first), Some(own)) if first != own && case == Case::Sensitive && is_literal(&[*first]) => false,
+        _ => matches_whole(pattern, text, case),
     }
+}
+
+fn matches_whole(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let (mut p, mut t) = (0, 0);
     let (mut retry, mut stars) = (None, 0);
     while t < text.len() {

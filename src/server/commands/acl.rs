@@ -196,9 +196,8 @@ fn getuser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let reply = &mut *call.reply;
     reply.map(6);
     reply.bulk(b"flags");
-    let flags = user.flags();
-    reply.set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    reply.set(user.flags().count());
+    user.flags().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.bulk(b"passwords");
     reply.array(user.passwords.len());
     user.passwords.iter().for_each(|digits| reply.bulk(digits));
@@ -214,11 +213,14 @@ fn getuser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 fn show_selector(selector: &Selector, reply: &mut ReplyBuf) {
     let parts = [
-        ("commands", selector.describe_commands()),
-        ("keys", selector.describe_keys()),
-        ("channels", selector.describe_channels()),
+        ("commands", Selector::describe_commands as fn(&_, &mut _)),
+        ("keys", Selector::describe_keys),
+        ("channels", Selector::describe_channels),
     ];
-    for (name, text) in parts {
+    let mut text = Vec::new();
+    for (name, describe) in parts {
+        text.clear();
+        describe(selector, &mut text);
         reply.bulk(name.as_bytes());
         reply.bulk(&text);
     }
@@ -236,10 +238,13 @@ pub const LIST: ServerCommand = row(
 );
 
 fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let text = srv.acl.users.to_text();
-    let lines = text.strip_suffix(b"\n").unwrap_or(&text).split(|byte| *byte == b'\n');
+    let mut line = Vec::with_capacity(256);
     call.reply.array(srv.acl.users.iter().len());
-    lines.for_each(|line| call.reply.bulk(line));
+    for user in srv.acl.users.iter() {
+        line.clear();
+        user.describe(&mut line);
+        call.reply.bulk(&line);
+    }
     Ok(())
 }
 
