@@ -119,7 +119,7 @@ fn draw(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 pub const LATENCY_DOCTOR: ServerCommand = row(
     |srv, call| {
-        let report = doctor(&srv.observation.latency, &srv.config, process::huge_page_bytes(), now_s());
+        let report = doctor(&srv.observation.latency, &srv.config, process::huge_page_bytes, now_s());
         call.reply.verbatim("txt", report.as_bytes());
         Ok(())
     },

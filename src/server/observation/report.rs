@@ -138,7 +138,7 @@ const ADVICE: &[Advice] = &[
 ];
 
 /// The report. `huge_pages`: bytes of the process that lie in transparent huge pages.
-pub fn doctor(latency: &Latency, config: &Config, huge_pages: u64, now_s: i64) -> String {
+pub fn doctor(latency: &Latency, config: &Config, huge_pages: fn() -> u64, now_s: i64) -> String {
     if latency.is_empty() && config.latency_monitor_threshold == 0 {
         return "Latency monitoring is off, so there is nothing to report. CONFIG SET latency-monitor-threshold \
                 <milliseconds> turns it on.\n"
@@ -149,7 +149,7 @@ pub fn doctor(latency: &Latency, config: &Config, huge_pages: u64, now_s: i64) -
         .filter(|advice| (advice.applies)(config) && latency.iter().any(|(event, _)| advice.events.contains(&event)))
         .map(|advice| advice.text)
         .collect();
-    if huge_pages > 0 {
+    if huge_pages() > 0 {
         advice.push(
             "Memory of this process lies in transparent huge pages. They make forks and the copying of pages that \
              follows slow. Turn them off (echo never > /sys/kernel/mm/transparent_hugepage/enabled) and start the \
@@ -219,14 +219,14 @@ mod tests {
     #[test]
     fn the_doctor_says_what_was_seen_and_what_helps_here() {
         let mut config = Config::default();
-        assert!(doctor(&Latency::default(), &config, 0, 1).contains("monitoring is off"));
+        assert!(doctor(&Latency::default(), &config, || 0, 1).contains("monitoring is off"));
         config.latency_monitor_threshold = 1;
-        assert!(doctor(&Latency::default(), &config, 0, 1).starts_with("Nothing took"));
-        let report = doctor(&command(), &config, 0, 17);
+        assert!(doctor(&Latency::default(), &config, || 0, 1).starts_with("Nothing took"));
+        let report = doctor(&command(), &config, || 0, 17);
         assert!(report.contains("1. command: 6 latency spikes (average 20ms, mean deviation 15ms, period 1.17 sec)."));
         assert!(report.contains("lower slowlog-log-slower-than") && !report.contains("huge pages"));
         config.slowlog_log_slower_than = 0;
-        let report = doctor(&command(), &config, 4096, 17);
+        let report = doctor(&command(), &config, || 4096, 17);
         assert!(!report.contains("lower slowlog-log-slower-than") && report.contains("huge pages"));
     }
 }
