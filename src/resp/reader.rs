@@ -61,8 +61,19 @@ pub struct Malformed;
 const PARTS_MAX: i64 = 1 << 32;
 
 /// The first element of `bytes`, and what lies behind it. `None`: it is not whole yet.
-#[inline]
+#[inline(always)]
 pub fn next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
+    // Most elements of most replies.
+    match *bytes {
+        [b'$', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => text_of(b'$', usize::from(ones - b'0'), rest),
+        [b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => {
+            text_of(b'$', usize::from(10 * (tens - b'0') + (ones - b'0')), rest)
+        }
+        _ => any_next(bytes),
+    }
+}
+
+fn any_next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
     let (line, rest) = (&bytes[..end], &bytes[end + 1..]);
     let (kind, text) = line.strip_suffix(b"\r").and_then(<[u8]>::split_first).ok_or(Malformed)?;
@@ -96,7 +107,7 @@ pub fn next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
 }
 
 /// An element whose text of `len` bytes stands behind its first line.
-#[inline]
+#[inline(always)]
 fn text_of(kind: u8, len: usize, rest: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
     let Some((text, behind)) = rest.split_at_checked(len).filter(|(_, behind)| behind.len() >= 2) else {
         return Ok(None);

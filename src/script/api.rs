@@ -205,13 +205,15 @@ unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
             return wrong(state, "ERR Invalid debug level.");
         }
         with(lua_of(state), |run| {
-            let mut words = Argv::new();
+            run.argv.clear();
             for at in 2..=ffi::lua_gettop(state) {
                 // What is neither a string nor a number is left out.
-                push_argument(&mut words, state, at);
+                push_argument(&mut run.argv, state, at);
             }
-            let text: Vec<&[u8]> = Args::of(&words).iter().collect();
-            run.lent.with(|host| host.log(level as u8, &text.join(b" ".as_slice())))
+            run.lent.with(|host| host.log(level as u8, Args::of(&run.argv)));
+            if run.argv.memory() > KEPT {
+                run.argv = Argv::new();
+            }
         });
         ffi::lua_pushnil(state);
     }

@@ -310,7 +310,7 @@ mod tests {
             Verdict::GoOn
         }
 
-        fn log(&mut self, _: u8, _: &[u8]) {}
+        fn log(&mut self, _: u8, _: Args<'_>) {}
 
         fn replicate_to(&mut self, _: bool, _: bool) {}
 

@@ -72,7 +72,7 @@ pub trait Host {
     fn on_tick(&mut self) -> Verdict;
 
     /// `redis.log`: 0 is debug, 3 a warning.
-    fn log(&mut self, level: u8, text: &[u8]);
+    fn log(&mut self, level: u8, words: Args<'_>);
 
     /// Who hears of what the script writes from here on (`redis.set_repl`).
     fn replicate_to(&mut self, aof: bool, replicas: bool);

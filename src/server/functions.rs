@@ -148,8 +148,8 @@ impl Host for Loading {
         if ms > LOAD_TIMEOUT_MS && self.from == Source::Client { Verdict::Stop } else { Verdict::GoOn }
     }
 
-    fn log(&mut self, level: u8, text: &[u8]) {
-        super::session::log_of_script(level, text);
+    fn log(&mut self, level: u8, words: Args<'_>) {
+        super::session::log_of_script(level, words);
     }
 
     fn replicate_to(&mut self, _: bool, _: bool) {}

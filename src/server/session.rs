@@ -191,13 +191,13 @@ impl Server {
 }
 
 /// `redis.log`.
-pub fn log_of_script(level: u8, text: &[u8]) {
-    let text = String::from_utf8_lossy(text);
+pub fn log_of_script(level: u8, words: Args<'_>) {
+    let text = || words.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ");
     match level {
-        0 => log::trace!("{text}"),
-        1 => log::debug!("{text}"),
-        2 => log::info!("{text}"),
-        _ => log::warn!("{text}"),
+        0 => log::trace!("{}", text()),
+        1 => log::debug!("{}", text()),
+        2 => log::info!("{}", text()),
+        _ => log::warn!("{}", text()),
     }
 }
 
@@ -224,8 +224,8 @@ impl Host for Session<'_> {
         verdict
     }
 
-    fn log(&mut self, level: u8, text: &[u8]) {
-        log_of_script(level, text);
+    fn log(&mut self, level: u8, words: Args<'_>) {
+        log_of_script(level, words);
     }
 
     fn replicate_to(&mut self, aof: bool, replicas: bool) {

@@ -155,6 +155,7 @@ impl<'a> Search<'a> {
     }
 
     /// Where the pattern goes on behind the item that begins here.
+    #[inline(always)]
     fn item_end(&self, place: usize) -> Result<usize, Trouble> {
         match self.at(place) {
             b'%' if self.at(place + 1) == 0 => Err(Trouble::Pattern("malformed pattern (ends with '%')")),
@@ -177,6 +178,7 @@ impl<'a> Search<'a> {
         }
     }
 
+    #[inline(always)]
     fn item(&self, place: usize, end: usize) -> Item<'a> {
         match self.at(place) {
             b'.' => Item::Any,
@@ -188,6 +190,7 @@ impl<'a> Search<'a> {
 }
 
 impl Item<'_> {
+    #[inline(always)]
     fn fits(&self, byte: u8) -> bool {
         match self {
             Item::Any => true,
@@ -198,6 +201,7 @@ impl Item<'_> {
     }
 
     /// How many bytes in front fit.
+    #[inline(always)]
     fn run(&self, text: &[u8]) -> usize {
         let first = match self {
             Item::Any => None,
@@ -245,8 +249,17 @@ const fn classes() -> [u16; 256] {
 
 /// The bit of a class, and whether its members are meant: an upper-case letter means all others.
 fn class_bit(class: u8) -> Option<(u16, bool)> {
-    let letter = LETTERS.iter().position(|letter| *letter == class.to_ascii_lowercase())?;
-    Some((1 << letter, class.is_ascii_lowercase()))
+    const BITS: [u16; 256] = {
+        let (mut bits, mut letter) = ([0; 256], 0);
+        while letter < LETTERS.len() {
+            bits[LETTERS[letter] as usize] = 1 << letter;
+            bits[LETTERS[letter].to_ascii_uppercase() as usize] = 1 << letter;
+            letter += 1;
+        }
+        bits
+    };
+    let bit = BITS[usize::from(class)];
+    (bit != 0).then_some((bit, class.is_ascii_lowercase()))
 }
 
 fn in_class(byte: u8, class: u8) -> bool {
@@ -290,6 +303,7 @@ struct Attempt<'s, 'a> {
 type Way = Option<(usize, usize)>;
 
 impl Attempt<'_, '_> {
+    #[inline(always)]
     fn push(&mut self, other: Other) {
         match self.found.few.get_mut(self.count) {
             Some(place) => *place = other,
@@ -316,7 +330,7 @@ impl Attempt<'_, '_> {
             while way.is_none() {
                 let Some(other) = self.pop() else { return spent(steps, pace).map(|()| None) };
                 steps += 1;
-                way = self.instead(other)?;
+                way = self.instead(other, &mut steps)?;
             }
             spent(steps, pace)?;
             (at, place) = way.unwrap_or_default();
@@ -392,10 +406,31 @@ impl Attempt<'_, '_> {
         }
     }
 
+    /// What the next byte must fit for the pattern to go on from this place, where that is plain to see and nothing on the
+    /// way can be wrong with the pattern.
+    #[inline]
+    fn needed(&self, place: usize) -> Option<Item<'_>> {
+        let rest = match (&self.search.pattern[place..], self.found.captures()) {
+            ([b')', rest @ ..], [.., Capture::Open(_)]) | (rest, _) => rest,
+        };
+        match rest {
+            [b'%', b'b' | b'f' | b'0'..=b'9', ..] | [b'%', _, b'*' | b'?' | b'-', ..] => None,
+            [b'%', class, ..] => Some(Item::Class(*class)),
+            [b'$' | b'.' | b'(' | b')' | b'[' | b'%', ..] | [_, b'*' | b'?' | b'-', ..] | [] => None,
+            [byte, ..] => Some(Item::Byte(*byte)),
+        }
+    }
+
     /// The next thing to try.
-    fn instead(&mut self, other: Other) -> Result<Way, Trouble> {
+    fn instead(&mut self, other: Other, steps: &mut usize) -> Result<Way, Trouble> {
         match other {
-            Other::Fewer(start, left, place) => {
+            Other::Fewer(start, mut left, place) => {
+                if let Some(next) = self.needed(place) {
+                    let fitting = self.search.text[start..start + left].iter().rposition(|byte| next.fits(*byte));
+                    *steps += left - fitting.unwrap_or(0);
+                    let Some(fitting) = fitting else { return Ok(None) };
+                    left = fitting + 1;
+                }
                 if left > 1 {
                     self.push(Other::Fewer(start, left - 1, place));
                 }
