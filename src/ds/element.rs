@@ -21,7 +21,7 @@ mod walk;
 
 use std::num::NonZeroUsize;
 
-pub(super) use walk::{after, find, find_each};
+pub(super) use walk::{after, find};
 
 use crate::base::hash::HashSeed;
 use crate::base::{copy, num};
@@ -248,7 +248,13 @@ pub fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
 fn encode_long(out: &mut Vec<u8>, elem: Elem<'_>) {
     let mut buf = [0; 9];
     let len = head(elem, &mut buf);
-    out.extend_from_slice(&buf[..len]);
+    if out.capacity() - out.len() >= buf.len() {
+        // A piece of a fixed size takes no call.
+        out.extend_from_slice(&buf);
+        out.truncate(out.len() - buf.len() + len);
+    } else {
+        out.extend_from_slice(&buf[..len]);
+    }
     if let Elem::Str(text) = elem {
         copy::append(out, text);
     }
@@ -339,12 +345,17 @@ pub(super) fn plain_len(bytes: &[u8; 32]) -> Option<usize> {
     // The integer of so many bits behind the head, if fewer would not do.
     let needs = |bits: u32, fewer: u32| !matches!(word << (56 - bits) >> (64 - bits) >> (fewer - 1), 0 | -1);
     match bytes[0] {
-        head @ 0x80..=0x9e => (!matches!(bytes[1], b'-'..=b'9')).then_some(usize::from(head) - 0x7f),
+        head @ 0x80..=0x9e => {
+            let len = usize::from(head) - 0x7f;
+            (!matches!(bytes[1], b'-'..=b'9') || !bytes[len - 1].is_ascii_digit()).then_some(len)
+        }
         0x00..=0x7f => Some(1),
+        0xc0 => (bytes[1] > 0x7f).then_some(2),
         0xc1..=0xdf => Some(2),
         0xf1 => needs(16, 13).then_some(3),
         0xf2 => needs(24, 16).then_some(4),
         0xf3 => needs(32, 24).then_some(5),
+        0xf4 => i32::try_from(i64::from_le_bytes(*bytes[1..].first_chunk()?)).is_err().then_some(9),
         _ => None,
     }
 }

@@ -12,8 +12,14 @@
 //! element    coding (see element.rs), its length: 7 bits a byte, high ones first, all but the leftmost marked
 //! ```
 
+mod reader;
+mod writer;
+
+pub use reader::Reader;
+pub use writer::Writer;
+
 use super::element::{self, Elem, Needle, Pos, make_room};
-use super::pack::{self, MANY, Pack, fill};
+use super::pack::{MANY, fill};
 use super::quicklist::PackRun;
 
 const HEADER: usize = 6;
@@ -47,7 +53,7 @@ fn back_width(len: usize) -> usize {
 }
 
 /// The most that [`back_width`] says.
-const MAX_BACK_WIDTH: usize = 5;
+pub const MAX_BACK_WIDTH: usize = 5;
 
 /// Elements up to this length are copied with a few bytes of what is behind them.
 const SHORT_COPY: usize = 32;
@@ -64,17 +70,6 @@ fn write_back(room: &mut [u8], len: usize) {
         *byte = rest as u8 & 0x7f | if i > 0 { 0x80 } else { 0 };
         rest >>= 7;
     }
-}
-
-/// Whether `bytes` begin with what [`write_back`] writes.
-#[inline(always)]
-fn begins_with_back(bytes: &[u8], len: usize) -> bool {
-    if back_width(len) == 1 {
-        return bytes.first() == Some(&(len as u8));
-    }
-    let mut back = [0; MAX_BACK_WIDTH];
-    write_back(&mut back, len);
-    bytes.starts_with(&back[..back_width(len)])
 }
 
 /// How many bytes an element takes in a listpack.
@@ -261,24 +256,21 @@ impl Listpack {
         self.settle(more);
     }
 
-    /// Appends elements of a pack or of a list. They are coded in the same way, so their bytes are taken as they are.
+    /// Appends elements of a pack or of a list.
     pub fn append_run(&mut self, elements: PackRun<'_>) {
-        let (mut run, count) = (elements.coded(), elements.count);
-        let mut at = self.bytes.len() - 1;
-        self.bytes.resize(at + run.len() + count * MAX_BACK_WIDTH + SHORT_COPY, 0);
-        while !run.is_empty() {
-            let len = element::skip(run);
-            let room = &mut self.bytes[at..];
-            // A copy of a fixed size is two instructions; what it writes too much is overwritten by the next.
-            match (run.first_chunk::<SHORT_COPY>(), room.first_chunk_mut()) {
-                (Some(coded), Some(room)) if len <= SHORT_COPY => *room = *coded,
-                _ => room[..len].copy_from_slice(&run[..len]),
-            }
-            write_back(&mut room[len..], len);
-            at += len + back_width(len);
-            run = &run[len..];
-        }
-        self.bytes.truncate(at);
+        let run = elements.coded();
+        self.append_with(run.len() + elements.count * MAX_BACK_WIDTH, |writer| _ = writer.run(run));
+    }
+
+    /// Appends what `write` writes, which takes `room` bytes at most.
+    #[inline(always)]
+    pub fn append_with(&mut self, room: usize, write: impl FnOnce(&mut Writer<'_>)) {
+        let start = self.bytes.len() - 1;
+        self.bytes.resize(start + room + SHORT_COPY, 0);
+        let mut writer = Writer::new(&mut self.bytes[start..]);
+        write(&mut writer);
+        let (len, count) = writer.written();
+        self.bytes.truncate(start + len);
         self.bytes.push(END);
         self.settle(count);
     }
@@ -319,92 +311,12 @@ impl Listpack {
     /// [`Listpack::check`], which shows `each` the elements on its way, up to where something is wrong.
     #[inline]
     pub fn check_each<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Result<(), &'static str> {
-        let (mut rest, stated) = checked_frame(bytes)?;
-        let mut count = 0;
-        while !rest.is_empty() {
-            let (elem, len) = checked_element(rest)?;
+        let mut reader = Reader::new(bytes)?;
+        while let Some(elem) = reader.read()? {
             each(elem);
-            rest = &rest[len + back_width(len)..];
-            count += 1;
         }
-        check_count(stated, count)
+        Ok(())
     }
-
-    /// The same for elements that come in pairs. `false`: one was left over.
-    #[inline(always)]
-    pub fn check_pairs<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>, Elem<'a>)) -> Result<bool, &'static str> {
-        let (mut rest, stated) = checked_frame(bytes)?;
-        let mut count = 0;
-        while !rest.is_empty() {
-            let (first, len) = checked_element(rest)?;
-            rest = &rest[len + back_width(len)..];
-            if rest.is_empty() {
-                return check_count(stated, count + 1).map(|()| false);
-            }
-            let (second, len) = checked_element(rest)?;
-            rest = &rest[len + back_width(len)..];
-            each(first, second);
-            count += 2;
-        }
-        check_count(stated, count).map(|()| true)
-    }
-
-    /// [`Listpack::check`], which makes a pack of the elements on its way. `each` is shown the number of each and how it is
-    /// coded there: alike for those with the same text.
-    #[inline]
-    pub fn check_into_pack(bytes: &[u8], mut each: impl FnMut(usize, &[u8])) -> Result<Pack, &'static str> {
-        let (mut rest, stated) = checked_frame(bytes)?;
-        // No element grows: an integer takes fewer bytes than its text.
-        let mut packed = vec![0; pack::HEADER + rest.len()];
-        let (mut at, mut count) = (pack::HEADER, 0);
-        while !rest.is_empty() {
-            if let (Some(coded), Some(room)) = (rest.first_chunk::<SHORT_COPY>(), packed[at..].first_chunk_mut())
-                && let Some(len) = element::plain_len(coded)
-                && usize::from(coded[len]) == len
-            {
-                *room = *coded;
-                each(count, &coded[..len]);
-                (at, rest) = (at + len, &rest[len + 1..]);
-            } else {
-                let (elem, len) = checked_element(rest)?;
-                let elem = elem.canonical();
-                let room = &mut packed[at..][..element::encoded_len(elem)];
-                fill(room, elem);
-                each(count, room);
-                (at, rest) = (at + room.len(), &rest[len + back_width(len)..]);
-            }
-            count += 1;
-        }
-        check_count(stated, count)?;
-        packed.truncate(at);
-        Ok(Pack::with_count(packed, count))
-    }
-}
-
-/// The elements of what may be a listpack, and how many it says they are.
-fn checked_frame(bytes: &[u8]) -> Result<(&[u8], usize), &'static str> {
-    let [a, b, c, d, e, f, elements @ .., END] = bytes else {
-        return Err("a listpack has no header or no end");
-    };
-    if u32::from_le_bytes([*a, *b, *c, *d]) as usize != bytes.len() {
-        return Err("a listpack is longer or shorter than it says");
-    }
-    Ok((elements, usize::from(u16::from_le_bytes([*e, *f]))))
-}
-
-/// The element that `bytes` begin with, and how many it takes without the length behind it.
-#[inline(always)]
-fn checked_element(bytes: &[u8]) -> Result<(Elem<'_>, usize), &'static str> {
-    let (elem, len) = element::decode(bytes).ok_or("a listpack element is damaged")?;
-    if begins_with_back(&bytes[len..], len) {
-        Ok((elem, len))
-    } else {
-        Err("the length behind a listpack element is wrong")
-    }
-}
-
-fn check_count(stated: usize, count: usize) -> Result<(), &'static str> {
-    if stated == count || stated == MANY { Ok(()) } else { Err("the number of packed elements is not what is stated") }
 }
 
 /// The bytes of a [`Listpack`], wherever they lie.

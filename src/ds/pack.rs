@@ -18,9 +18,6 @@ pub use index::Index;
 use super::element::{self, Elem, Head, Pos, make_room};
 use crate::base::copy;
 
-/// From so many texts on [`PackRef::find_each`] is quicker than a search for each.
-pub const WORTH_FINDING_TOGETHER: usize = 6;
-
 pub(super) const MANY: usize = 0xffff;
 pub(super) const HEADER: usize = 2;
 const EMPTY: [u8; HEADER] = [0; HEADER];
@@ -244,7 +241,7 @@ impl<'a> PackRef<'a> {
 
     /// The elements as they are coded, without the count.
     #[inline]
-    pub(super) fn run(self) -> &'a [u8] {
+    pub fn run(self) -> &'a [u8] {
         &self.bytes[HEADER..]
     }
 
@@ -369,11 +366,6 @@ impl<'a> PackRef<'a> {
     #[inline]
     pub fn find_from(self, start: Pos, text: &[u8], step: usize) -> Option<Pos> {
         element::find(self.bytes, start.offset(), text, step).map(Pos::at)
-    }
-
-    /// [`PackRef::find_from`] for each of several texts, in fewer steps.
-    pub fn find_each(self, start: Pos, texts: &[&[u8]], step: usize) -> Vec<Option<Pos>> {
-        element::find_each(self.bytes, start.offset(), texts, step)
     }
 
     /// All elements that have this text.

@@ -13,7 +13,7 @@ use crate::ds::element::Elem;
 use crate::ds::listpack::Listpack;
 use crate::ds::quicklist::PackRun;
 use crate::value::stream::{Group, StreamId};
-use crate::value::zset::with_printed_scores;
+use crate::value::zset::write_listpack;
 use crate::value::{HashRef, ListRef, SetRef, Stream, ValueRef, ZsetRef};
 
 impl<W: Write> Output<W> {
@@ -120,9 +120,7 @@ impl<W: Write> Output<W> {
 
     fn zset(&mut self, zset: ZsetRef<'_>) -> io::Result<()> {
         if let ZsetRef::Packed(pack) = zset {
-            let printed = with_printed_scores(pack);
-            let pack = printed.as_ref().map_or(pack, |printed| printed.as_ref());
-            return self.listpack(|listpack| listpack.append_run(PackRun::of(pack)));
+            return self.listpack(|listpack| write_listpack(pack, listpack));
         }
         self.length(zset.len() as u64)?;
         // From the greatest down: whoever inserts them then always inserts at the front.
@@ -138,7 +136,7 @@ impl<W: Write> Output<W> {
         self.length(log.node_count() as u64)?;
         for node in log.nodes() {
             self.text(&node.first().to_bytes())?;
-            self.text(&node.to_listpack())?;
+            self.listpack(|listpack| node.write_listpack(listpack))?;
         }
         self.length(log.len())?;
         self.id(log.last_id())?;

@@ -6,7 +6,7 @@
 //! *Invariants:* a field is there once; a packed hash is within the [`Limits`] that held when it was last changed.
 //! *Counterpart in C Redis:* the first half of `t_hash.c`; `hash-max-listpack-entries`, `hash-max-listpack-value`.
 
-use super::{Limits, Rest, Seen, seen};
+use super::{Limits, Rest, seen};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
@@ -16,9 +16,13 @@ use crate::ds::element::Elem;
 use crate::ds::pack::{self, Pack, PackRef};
 
 mod deadlines;
+mod filling;
+mod lookup;
 mod triples;
 
 use deadlines::Deadlines;
+pub use filling::Filling;
+pub use lookup::Lookup;
 use triples::{Triples, TriplesRef};
 
 /// A pack does not grow beyond this, whatever the limits say.
@@ -115,21 +119,18 @@ impl Hash {
         is_new
     }
 
-    /// [`set`](Hash::set) for a hash that has all its fields from here, with this `seen`.
-    #[inline(always)]
-    pub fn fill(&mut self, field: Elem<'_>, value: Elem<'_>, seen: &mut Seen, limits: &Limits) -> bool {
-        if let Hash::Packed(pack) = self {
-            let (field, value) = (field.canonical(), value.canonical());
-            if seen.is_first(field, &limits.seed)
-                && pack.len() / 2 < limits.hash_max_listpack_entries
-                && may_pack(field.text_len(), value.text_len(), pack.as_ref().byte_len(), limits)
-            {
-                pack.push_elem(field);
-                pack.push_elem(value);
-                return true;
-            }
+    /// [`set`](Hash::set), and a deadline for the field.
+    pub fn set_until(&mut self, field: &[u8], value: &[u8], at: Millis, limits: &Limits) -> bool {
+        if let Hash::Triples(triples) = self
+            && may_pack(field.len(), value.len(), triples.as_ref().bytes().len(), limits)
+            && triples.as_ref().len() <= limits.hash_max_listpack_entries
+            && triples.replace(field, value, at)
+        {
+            return false;
         }
-        self.set(field.text(&mut Default::default()), value.text(&mut Default::default()), limits)
+        let is_new = self.set_value(field, value, limits);
+        self.set_deadline(field, Some(at), limits.seed);
+        is_new
     }
 
     /// Takes a field out; `false` if it was not there.
@@ -158,7 +159,7 @@ impl Hash {
         if let Hash::Packed(pack) = self
             && pack.as_ref().find(field, 2).is_some()
         {
-            *self = Hash::Triples(Triples::of_pairs(pack.as_ref()));
+            *self = Hash::Triples(Triples::of_pairs(pack.as_ref(), &[]));
         }
         match self {
             Hash::Triples(triples) if triples.as_ref().bytes().len() <= PACK_MAX => {
@@ -178,16 +179,15 @@ impl Hash {
         &mut self,
         fields: &[&'f [u8]],
         at: Millis,
+        seed: HashSeed,
         decide: impl FnMut(&'f [u8], Option<Option<Millis>>) -> bool,
     ) -> bool {
         match self {
             Hash::Triples(triples)
-                if fields.len() >= pack::WORTH_FINDING_TOGETHER
-                    && triples.as_ref().bytes().len() <= PACK_MAX
+                if triples.as_ref().bytes().len() <= PACK_MAX
                     && triples.as_ref().deadline_bound().is_some_and(|bound| bound <= at) =>
             {
-                triples.set_deadlines(fields, at, decide);
-                true
+                triples.set_deadlines(fields, at, seed, decide)
             }
             _ => false,
         }

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 pub use gather::{Gathered, Lookup};
 
 use super::{Limits, Rest, Seen};
+use crate::base::hash::HashSeed;
 use crate::base::rng::Rng;
 use crate::ds::dict::{self, Dict};
 use crate::ds::element::{Elem, encoded_len};
@@ -249,13 +250,11 @@ impl Set {
     }
 
     /// Takes members out. Returns how many were there.
-    pub fn remove_all<'a>(&mut self, members: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
+    pub fn remove_all<'a>(&mut self, members: impl ExactSizeIterator<Item = &'a [u8]>, seed: HashSeed) -> usize {
         if let Set::Packed(pack) = self
-            && members.len() >= pack::WORTH_FINDING_TOGETHER
-            && let Some(first) = pack.as_ref().first()
+            && let Some(mut index) = pack::Index::<1>::new(pack.as_ref(), members.len(), seed)
         {
-            let found = pack.as_ref().find_each(first, &members.collect::<Vec<_>>(), 1);
-            let mut places: Vec<_> = found.into_iter().flatten().collect();
+            let mut places: Vec<_> = members.filter_map(|member| index.find(Elem::parse(member))).collect();
             places.sort_unstable();
             places.dedup();
             // From the back, so that the other places stay what they are.
@@ -353,6 +352,16 @@ impl<'a> SetRef<'a> {
 
     pub fn is_empty(self) -> bool {
         self.len() == 0
+    }
+
+    /// Whether both are one set, and not two that are alike.
+    pub fn is(self, other: SetRef<'_>) -> bool {
+        match (self, other) {
+            (SetRef::Ints(one), SetRef::Ints(other)) => std::ptr::eq(one.bytes(), other.bytes()),
+            (SetRef::Packed(one), SetRef::Packed(other)) => std::ptr::eq(one.bytes(), other.bytes()),
+            (SetRef::Table(one), SetRef::Table(other)) => std::ptr::eq(one, other),
+            _ => false,
+        }
     }
 
     #[inline]

@@ -15,7 +15,8 @@ use std::ops::Range;
 
 use super::{Limits, Rest, Seen};
 use crate::base::rng::Rng;
-use crate::ds::element::{Elem, Pos, TextBuf};
+use crate::ds::element::{self, Elem, Pos, TextBuf};
+use crate::ds::listpack::{self, Listpack};
 use crate::ds::pack::{self, Pack, PackRef};
 use crate::ds::ranked::{self, Ranked};
 
@@ -66,7 +67,7 @@ impl Zset {
     pub fn from_sorted(members: &[(Elem<'_>, f64)], limits: &Limits) -> Zset {
         let lens = members.iter().map(|(member, _)| member.text(&mut TextBuf::default()).len());
         let longest = lens.take(limits.zset_max_listpack_entries).max().unwrap_or(0);
-        let mut filling = Filling::new(Zset::sized(members.len(), longest, limits));
+        let mut filling = Filling::new(Zset::sized(members.len(), longest, limits), members.len());
         members.iter().for_each(|&(member, score)| _ = filling.add(member, score, limits));
         filling.finish()
     }
@@ -74,12 +75,10 @@ impl Zset {
     /// Takes the small form, if the limits allow it.
     pub fn pack_if_small(&mut self, limits: &Limits) {
         let Zset::Ranked(ranked) = self else { return };
-        let fits = ranked.len() <= limits.zset_max_listpack_entries
-            && ranked.iter().all(|(member, _)| member.len() <= limits.zset_max_listpack_value);
-        if !fits {
+        if !ZsetRef::Ranked(ranked).is_small(limits) {
             return;
         }
-        let mut packed = Filling::new(Zset::new());
+        let mut packed = Filling::new(Zset::new(), ranked.len());
         ranked.iter().for_each(|(member, score)| _ = packed.add(Elem::Str(member), score, limits));
         *self = packed.finish();
     }
@@ -156,16 +155,17 @@ impl Zset {
             if has_room(pack, member.len(), limits) {
                 return insert_in_pack(pack, member, score);
             }
-            self.rank_all(limits);
+            self.rank_all(1, limits);
         }
         let Zset::Ranked(ranked) = self else { unreachable!("just made so") };
         ranked.insert(member, score);
     }
 
-    /// Takes the big form.
-    pub fn rank_all(&mut self, limits: &Limits) {
+    /// Takes the big form, with room for so many members more.
+    pub fn rank_all(&mut self, more: usize, limits: &Limits) {
         if let Zset::Packed(pack) = self {
             let mut ranked = Box::new(Ranked::new(limits.seed));
+            ranked.reserve(pack.len() / 2 + more);
             for (member, score) in ZsetRef::Packed(pack.as_ref()).iter() {
                 ranked.insert(member.text(&mut TextBuf::default()), score);
             }
@@ -212,9 +212,10 @@ pub struct Filling {
 }
 
 impl Filling {
-    pub fn new(empty: Zset) -> Filling {
+    /// More members than are `expected` may come, or fewer.
+    pub fn new(empty: Zset, expected: usize) -> Filling {
         debug_assert!(empty.is_empty());
-        Filling { zset: empty, seen: Seen::default(), last: None, in_order: true }
+        Filling { zset: empty, seen: Seen::new(expected), last: None, in_order: true }
     }
 
     /// Adds a member. `false`: it was there.
@@ -263,21 +264,21 @@ impl Filling {
     }
 }
 
-/// The pack of a small sorted set as files have it, with scores that are not whole as texts; `None` if it has none.
-pub fn with_printed_scores(pack: PackRef<'_>) -> Option<Pack> {
-    if pack.pairs_while(|_, score| score.as_int().is_some()) == pack.len() / 2 {
-        return None;
-    }
-    let (mut printed, mut text) = (Pack::with_capacity(2 * pack.byte_len()), Vec::new());
-    let mut elements = pack.iter();
-    while let (Some((_, member)), Some((_, score))) = (elements.next(), elements.next()) {
-        printed.push_elem(member);
-        printed.push_elem(match score {
-            Elem::Str(bytes) => Elem::Str(score::text(bytes, &mut text)),
-            whole => whole,
-        });
-    }
-    Some(printed)
+/// Appends a small sorted set as files have it, with scores that are not whole as texts.
+pub fn write_listpack(pack: PackRef<'_>, listpack: &mut Listpack) {
+    let (mut run, mut room) = (pack.run(), score::TextRoom::default());
+    let for_each_pair = 2 * listpack::MAX_BACK_WIDTH + size_of::<TextBuf>();
+    listpack.append_with(run.len() + pack.len() / 2 * for_each_pair, |out| {
+        while !run.is_empty() {
+            run = out.first_of(run);
+            if let Some((Elem::Str(bytes), len)) = element::decode(run) {
+                out.push(Elem::Str(score::text(bytes, &mut room)));
+                run = &run[len..];
+            } else {
+                run = out.first_of(run);
+            }
+        }
+    });
 }
 
 fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
@@ -340,6 +341,21 @@ impl<'a> ZsetRef<'a> {
             ZsetRef::Packed(pack) => pack.is_empty(),
             ZsetRef::Ranked(ranked) => ranked.is_empty(),
         }
+    }
+
+    /// Whether both are one sorted set, and not two that are alike.
+    pub fn is(self, other: ZsetRef<'_>) -> bool {
+        match (self, other) {
+            (ZsetRef::Packed(one), ZsetRef::Packed(other)) => std::ptr::eq(one.bytes(), other.bytes()),
+            (ZsetRef::Ranked(one), ZsetRef::Ranked(other)) => std::ptr::eq(one, other),
+            _ => false,
+        }
+    }
+
+    /// Whether the limits allow the small form.
+    pub fn is_small(self, limits: &Limits) -> bool {
+        self.len() <= limits.zset_max_listpack_entries
+            && self.iter().all(|(member, _)| member.text_len() <= limits.zset_max_listpack_value)
     }
 
     pub fn score(self, member: &[u8]) -> Option<f64> {

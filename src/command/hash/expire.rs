@@ -15,7 +15,7 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
 use crate::resp::{Argv, ReplyBuf};
-use crate::value::Hash;
+use crate::value::{Hash, Limits};
 
 /// What is replied for each field.
 const NO_FIELD: i64 = -2;
@@ -132,7 +132,7 @@ fn move_all<'a>(
     let at = moved.at;
     while let [field, rest @ ..] = fields {
         if !moved.is_past
-            && hash.set_deadlines_together(fields, at, |field, old| {
+            && hash.set_deadlines_together(fields, at, moved.seed, |field, old| {
                 let result = match old {
                     None => NO_FIELD,
                     Some(old) if holds.is_some_and(|holds| !holds(old, at)) => CONDITION_FAILED,
@@ -188,6 +188,17 @@ impl<'a> Moved<'a> {
             self.fields.push(field);
         }
         was_there
+    }
+
+    /// The same for a field that gets a value first, and so is there.
+    pub(super) fn apply_with(&mut self, hash: &mut Hash, field: &'a [u8], value: &[u8], limits: &Limits) {
+        if self.is_past {
+            hash.set_value(field, value, limits);
+            hash.remove(field);
+        } else {
+            hash.set_until(field, value, self.at, limits);
+        }
+        self.fields.push(field);
     }
 
     /// Raises the event, and replicates what was done as the point in time or the removal.

@@ -236,10 +236,7 @@ fn hsetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     for i in options.pairs.clone().step_by(2) {
         let (field, value) = (call.arg(i), call.arg(i + 1));
         match &mut moved {
-            Some(moved) => {
-                hash.set_value(field, value, &limits);
-                moved.apply(&mut hash, field);
-            }
+            Some(moved) => moved.apply_with(&mut hash, field, value, &limits),
             None if options.time.is_word => _ = hash.set_value(field, value, &limits),
             None => _ = hash.set(field, value, &limits),
         }

@@ -8,6 +8,7 @@ use crate::call::{Call, CmdResult, PART_WORTH_LENDING, Part};
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
+use crate::value::hash::Lookup;
 
 /// Rows of commands that hand out what a hash holds.
 const GET_SPEC: Spec =
@@ -64,11 +65,11 @@ pub const HMGET: DataCommand = Command::new(
 );
 
 fn hmget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let hash = read(ks, call)?;
-    let fields = call.args.from(2);
+    let (fields, seed) = (call.args.from(2), ks.settings.limits.seed);
+    let mut hash = read(ks, call)?.map(|hash| Lookup::new(hash, fields.len(), seed));
     call.reply.array(fields.len());
     for field in fields {
-        match hash.and_then(|hash| hash.get(field)) {
+        match hash.as_mut().and_then(|hash| hash.get(field)) {
             Some(value) => reply_value(call, Elem::Str(field), value),
             None => call.reply.null(),
         }

@@ -10,6 +10,7 @@ use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
 use crate::value::Hash;
+use crate::value::hash::Lookup;
 
 const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
@@ -55,13 +56,15 @@ pub const HPEXPIRETIME: DataCommand = Command::new(
 );
 
 fn ask(ks: &mut Keyspace, call: &mut Call<'_>, answer: fn(Millis, Millis) -> i64) -> CmdResult {
+    let seed = ks.settings.limits.seed;
     let hash = read(ks, call)?;
     let fields = named(call, 2, NOT_POSITIVE)?;
+    let mut hash = hash.map(|hash| Lookup::new(hash, fields.len(), seed));
     call.reply.array(fields.len());
     for field in fields {
-        call.reply.int(match hash.filter(|hash| hash.contains(field)) {
+        call.reply.int(match hash.as_mut().and_then(|hash| hash.deadline(field)) {
             None => NO_FIELD,
-            Some(hash) => hash.deadline(field).map_or(NO_DEADLINE, |at| answer(at, call.now)),
+            Some(deadline) => deadline.map_or(NO_DEADLINE, |at| answer(at, call.now)),
         });
     }
     Ok(())
@@ -91,13 +94,11 @@ fn hpersist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     drop_overdue(&mut hash, key, fields.clone(), call);
     let mut persisted = 0;
     for field in fields {
-        if !hash.as_ref().contains(field) {
-            call.reply.int(NO_FIELD);
-        } else if hash.as_ref().deadline(field).is_some() && hash.set_deadline(field, None, seed) {
+        if hash.as_ref().deadline(field).is_some() && hash.set_deadline(field, None, seed) {
             persisted += 1;
             call.reply.int(1);
         } else {
-            call.reply.int(NO_DEADLINE);
+            call.reply.int(if hash.as_ref().contains(field) { NO_DEADLINE } else { NO_FIELD });
         }
     }
     let is_gone = hash.is_empty();

@@ -138,7 +138,8 @@ fn intersect<'a>(sets: Vec<Option<SetRef<'a>>>, limits: &Limits, mut visit: impl
     // The fewest candidates, and of the others first those that are likely to lack them.
     sets.sort_by_key(|set| set.len());
     let (first, others) = sets.split_first().expect("there is a key at least");
-    let mut others: Vec<Lookup<'a>> = others.iter().map(|set| Lookup::new(*set, first.len(), limits.seed)).collect();
+    let others = others.iter().filter(|set| !set.is(*first));
+    let mut others: Vec<Lookup<'a>> = others.map(|set| Lookup::new(*set, first.len(), limits.seed)).collect();
     for member in first.iter() {
         let mut wanted = Wanted::new(member);
         if others.iter_mut().all(|set| set.has(&mut wanted)) && !visit(wanted.member()) {
@@ -174,8 +175,8 @@ enum Combined<'a> {
     Set(Set),
 }
 
-/// Makes one set of several; a set that comes twice may be told by its key.
-type Combine = for<'a> fn(&[(&[u8], Option<SetRef<'a>>)], &Limits) -> Combined<'a>;
+/// Makes one set of several.
+type Combine = for<'a> fn(&[Option<SetRef<'a>>], &Limits) -> Combined<'a>;
 
 fn combined<'a>(
     ks: &'a mut Keyspace,
@@ -184,9 +185,7 @@ fn combined<'a>(
     combine: Combine,
 ) -> Result<Combined<'a>, CmdError> {
     let limits = ks.settings.limits;
-    let sets = read_sets(ks, keys.clone(), call)?;
-    let sources: Vec<_> = keys.zip(sets).collect();
-    Ok(combine(&sources, &limits))
+    Ok(combine(&read_sets(ks, keys, call)?, &limits))
 }
 
 fn collect(ks: &mut Keyspace, call: &mut Call<'_>, combine: Combine) -> CmdResult {
@@ -213,8 +212,8 @@ fn collect_and_store(ks: &mut Keyspace, call: &mut Call<'_>, combine: Combine, s
     Ok(())
 }
 
-fn union<'a>(sources: &[(&[u8], Option<SetRef<'a>>)], limits: &Limits) -> Combined<'a> {
-    let sets = || sources.iter().filter_map(|(_, set)| *set);
+fn union<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'a> {
+    let sets = || sources.iter().flatten().copied();
     let members = sets().map(SetRef::len).sum();
     if members <= MOST_GATHERED && !sets().all(|set| matches!(set, SetRef::Ints(_))) {
         let mut gathered = Gathered::new(members, limits.seed);
@@ -226,14 +225,14 @@ fn union<'a>(sources: &[(&[u8], Option<SetRef<'a>>)], limits: &Limits) -> Combin
     Combined::Set(result)
 }
 
-fn difference<'a>(sources: &[(&[u8], Option<SetRef<'a>>)], limits: &Limits) -> Combined<'a> {
-    let (first_key, Some(first)) = sources[0] else {
+fn difference<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'a> {
+    let Some(first) = sources[0] else {
         return Combined::Members(Vec::new());
     };
-    if sources[1..].iter().any(|(key, _)| *key == first_key) {
+    let mut others: Vec<SetRef<'_>> = sources[1..].iter().flatten().copied().collect();
+    if others.iter().any(|set| set.is(first)) {
         return Combined::Members(Vec::new());
     }
-    let mut others: Vec<SetRef<'_>> = sources[1..].iter().filter_map(|(_, set)| *set).collect();
     let probes = first.len() * (others.len() + 1) / 2;
     let members = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
     if probes <= members {

@@ -58,8 +58,9 @@ fn srem(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let mut removed = 0;
     let mut empty = false;
+    let seed = ks.settings.limits.seed;
     if let Some(mut set) = ks.write_typed::<Set>(key, call)? {
-        removed = set.remove_all(call.args.from(2));
+        removed = set.remove_all(call.args.from(2), seed);
         empty = set.is_empty();
     }
     if removed > 0 {

@@ -171,10 +171,12 @@ fn apply<'a>(
     };
     // Many members at once make the big form, which is quicker to fill than to come to. While the small one would have
     // held them all, a score of -0 becomes 0, as it does there.
-    let many = zset.is_empty() && pairs.len() > limits.zset_max_listpack_entries;
+    let many = pairs.len() > limits.zset_max_listpack_entries
+        && matches!(*zset, Zset::Packed(_))
+        && zset.as_ref().is_small(&limits);
     let mut small = many;
     if many {
-        *zset = Zset::ranked(pairs.len(), &limits);
+        zset.rank_all(pairs.len(), &limits);
     }
     for (given, member) in pairs {
         let fits = || zset.len() < limits.zset_max_listpack_entries && member.len() <= limits.zset_max_listpack_value;

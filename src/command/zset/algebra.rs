@@ -75,6 +75,15 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// Whether both are the value of one key.
+    fn is(self, other: Source<'_>) -> bool {
+        match (self, other) {
+            (Source::Zset(one), Source::Zset(other)) => one.is(other),
+            (Source::Set(one), Source::Set(other)) => one.is(other),
+            _ => false,
+        }
+    }
+
     /// Calls `visit` with every member until it returns `false`.
     fn visit(self, mut visit: impl FnMut(Elem<'a>, f64) -> bool) {
         match self {
@@ -82,6 +91,16 @@ impl<'a> Source<'a> {
             Source::Zset(zset) => _ = zset.iter().all(|(member, score)| visit(member, score)),
             Source::Set(set) => _ = set.iter().all(|member| visit(member, 1.0)),
         }
+    }
+
+    /// The members that are `wanted`, with their scores.
+    fn those(self, mut wanted: impl FnMut(Elem<'a>) -> bool) -> Vec<(Elem<'a>, f64)> {
+        let mut result = Vec::new();
+        self.visit(|member, score| {
+            result.extend(wanted(member).then_some((member, score)));
+            true
+        });
+        result
     }
 }
 
@@ -146,7 +165,12 @@ pub fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, seed: H
 
 /// How many members all inputs have, `limit` at most.
 pub fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) -> usize {
-    let ((first, mut others), mut shared) = (split(&by_size(sources), seed), 0);
+    let mut sources = by_size(sources);
+    sources.dedup_by(|next, input| next.source.is(input.source));
+    let ((first, mut others), mut shared) = (split(&sources, seed), 0);
+    if others.is_empty() {
+        return first.source.len().min(limit);
+    }
     first.source.visit(|member, _| {
         shared += usize::from(others.iter_mut().all(|(other, _)| other.of(member).is_some()));
         shared < limit
@@ -184,14 +208,24 @@ fn intersect<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed)
 }
 
 fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)> {
-    let ((first, mut others), mut result) = (split(sources, seed), Vec::new());
-    first.source.visit(|member, score| {
-        if others.iter_mut().all(|(other, _)| other.of(member).is_none()) {
-            result.push((member, score));
+    let (first, others) = (sources[0].source, &sources[1..]);
+    if others.iter().any(|other| other.source.is(first)) {
+        return Vec::new();
+    }
+    let taken: usize = others.iter().map(|other| other.source.len()).sum();
+    // To gather a member takes about as long as to look for one.
+    if first.len() + taken < first.len() * others.len() {
+        let mut gathered = Gathered::new(taken, seed);
+        for other in others {
+            other.source.visit(|member, _| {
+                gathered.insert(member);
+                true
+            });
         }
-        true
-    });
-    result
+        return first.those(|member| !gathered.contains(member));
+    }
+    let (_, mut others) = split(sources, seed);
+    first.those(|member| others.iter_mut().all(|(other, _)| other.of(member).is_none()))
 }
 
 #[cfg(test)]
@@ -248,6 +282,9 @@ mod tests {
                 assert!(stored.as_ref().iter().map(|(member, score)| (member.to_vec(), score)).eq(expected), "{round}");
                 assert_eq!(matches!(stored, Zset::Packed(_)), stored.len() <= limits.zset_max_listpack_entries);
             }
+            let twice = vec![sources[0]; 2];
+            assert!(combine(twice.clone(), Op::Diff, Aggregate::Sum, limits.seed).is_empty());
+            assert_eq!(count_shared(twice, 7, limits.seed), models[0].len().min(7));
             assert_eq!(count_shared(sources, 7, limits.seed), expected(Op::Inter, &models).len().min(7));
         }
     }

@@ -3,6 +3,7 @@
 //! *Duty:* `(1.5 +inf`, `[a (b`, `0 -1`: their grammar, their errors, and which ranks they mean in a given set.
 //! *Counterpart in C Redis:* `zslParseRange`, `zslParseLexRange`, `zzlFirstInRange` and their kin.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::base::float::parse_f64;
@@ -89,9 +90,15 @@ fn lex_rank(zset: ZsetRef<'_>, edge: LexEdge<'_>, upper: bool) -> usize {
     match edge {
         LexEdge::First => 0,
         LexEdge::Last => zset.len(),
-        LexEdge::At(Edge { at, exclusive }) if exclusive == upper => zset.partition(|member| member < at),
-        LexEdge::At(Edge { at, .. }) => zset.partition(|member| member <= at),
+        LexEdge::At(Edge { at, exclusive }) if exclusive == upper => zset.partition(|member| order(member, at).is_lt()),
+        LexEdge::At(Edge { at, .. }) => zset.partition(|member| order(member, at).is_le()),
     }
+}
+
+/// Without a call where the first bytes tell.
+#[inline(always)]
+fn order(one: &[u8], other: &[u8]) -> Ordering {
+    one.first().cmp(&other.first()).then_with(|| one.cmp(other))
 }
 
 /// A score as `strtod` reads it, with `(` in front if it is not included.

@@ -5,7 +5,9 @@
 //! stands around the run. *Invariant:* elements are coded as [`encode`](super::encode) does it, from what [`Elem::parse`]
 //! gave: one has a text if its bytes are those of the text's coding.
 
-use super::{Elem, Pos, decode, head, skip};
+use std::iter::zip;
+
+use super::{Elem, head, skip};
 use crate::base::bytes::is_same;
 
 /// Fewer bytes or elements than this are passed step by step: nothing else pays.
@@ -17,115 +19,86 @@ pub fn find(run: &[u8], mut at: usize, text: &[u8], step: usize) -> Option<usize
     let (elem, mut buf) = (Elem::parse(text), [0; 9]);
     let head_len = head(elem, &mut buf);
     let (head, text) = (&buf[..head_len], if let Elem::Str(text) = elem { text } else { &[] });
-    let ends = Ends::of(head, text);
-    if run.len() >= at + FEW_BYTES {
-        at = ends.pass_many(run, at, step)?;
-    }
+    let mut probe = Probe::of(head, text);
     loop {
+        if run.len() >= at + FEW_BYTES {
+            at = probe.pass_many(run, at, step);
+        }
         at = match step {
-            1 => ends.first(run, at, 1),
-            2 => ends.first(run, at, 2),
-            _ => ends.first(run, at, step),
+            1 => probe.first(run, at, 1),
+            2 => probe.first(run, at, 2),
+            3 => probe.first(run, at, 3),
+            _ => probe.first(run, at, step),
         }?;
-        if is_same(&run[at + head_len..][..text.len()], text) && (head_len == 1 || run[at..].starts_with(head)) {
+        let other = run.get(at + head_len..)?.get(..text.len())?;
+        if is_same(other, text) && (head_len == 1 || run[at..].starts_with(head)) {
             return Some(at);
         }
+        probe.learn(head_len, text, other);
         at = step_by_step(run, at, step);
     }
 }
 
-/// [`find`] for each of several texts: one way through the run serves as many as a word has bits.
-pub fn find_each(run: &[u8], from: usize, texts: &[&[u8]], step: usize) -> Vec<Option<Pos>> {
-    const TOGETHER: usize = u32::BITS as usize;
-    let mut places = vec![None; texts.len()];
-    for (texts, places) in texts.chunks(TOGETHER).zip(places.chunks_mut(TOGETHER)) {
-        let (mut wanted, mut by_mark, mut missing) = ([Elem::Int(0); TOGETHER], [0u32; 256], 0);
-        for (i, text) in texts.iter().enumerate() {
-            wanted[i] = Elem::parse(text);
-            by_mark[usize::from(mark(wanted[i]))] |= 1 << i;
-            missing |= 1 << i;
-        }
-        let mut at = from;
-        while missing != 0
-            && let Some((elem, len)) = decode(&run[at..])
-        {
-            let mut alike = by_mark[usize::from(mark(elem))] & missing;
-            while alike != 0 {
-                let i = alike.trailing_zeros() as usize;
-                if wanted[i] == elem {
-                    places[i] = Some(Pos::at(at));
-                    missing &= !(1 << i);
-                }
-                alike &= alike - 1;
-            }
-            at = step_by_step(run, at + len, step - 1);
-        }
-    }
-    places
-}
-
-/// Tells most elements apart, by their length and their end.
-#[inline(always)]
-fn mark(elem: Elem<'_>) -> u8 {
-    let word = match elem {
-        Elem::Int(value) => value as u32,
-        Elem::Str(text @ [.., a, b]) => u32::from_le_bytes([*a, *b, text.len() as u8, text[0]]),
-        Elem::Str(text) => text.first().copied().map_or(0, u32::from),
-    };
-    (word.wrapping_mul(0x9e37_79b1) >> 24) as u8
-}
-
-/// The first and the last two bytes of the element that is looked for. Elements that begin alike mostly end otherwise, as
-/// numbers stand at the end: so few are compared whole.
+/// The first byte of the element that is looked for, and two more in which others are likely to differ: so few are compared
+/// whole.
 #[derive(Clone, Copy)]
-struct Ends {
+struct Probe {
     head: u8,
     /// Of an element of one byte there are none.
-    tail: Option<[u8; 2]>,
+    pair: Option<[u8; 2]>,
     /// How far behind the head these begin.
     distance: usize,
 }
 
-impl Ends {
+impl Probe {
+    /// The end of a text, where numbers mostly stand; the low bytes of an integer.
     #[inline(always)]
-    fn of(head: &[u8], text: &[u8]) -> Ends {
-        let tail = match (head, text) {
-            (_, [.., a, b]) | ([.., a], [b]) | ([.., a, b], []) => Some([*a, *b]),
-            _ => None,
+    fn of(head: &[u8], text: &[u8]) -> Probe {
+        let end = (head.len() + text.len()).saturating_sub(2);
+        let (pair, distance) = match (head, text) {
+            ([_, a, b, ..], []) => (Some([*a, *b]), 1),
+            (_, [.., a, b]) | ([.., a], [b]) | ([a, b], []) => (Some([*a, *b]), end),
+            _ => (None, 0),
         };
-        Ends { head: head[0], tail, distance: (head.len() + text.len()).saturating_sub(2) }
+        Probe { head: head[0], pair, distance }
     }
 
-    /// The first element with these ends.
+    /// Another text has passed for the wanted one: from now on the place counts where the two part.
+    fn learn(&mut self, head_len: usize, text: &[u8], other: &[u8]) {
+        let Some(last) = text.len().checked_sub(2) else { return };
+        let words = zip(text.as_chunks::<8>().0, other.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
+        let alike = 8 * words + zip(&text[8 * words..], &other[8 * words..]).take_while(|(a, b)| a == b).count();
+        let at = alike.min(last);
+        (self.pair, self.distance) = (Some([text[at], text[at + 1]]), head_len + at);
+    }
+
+    /// The first element that has these bytes.
     #[inline(always)]
     fn first(self, run: &[u8], mut at: usize, step: usize) -> Option<usize> {
-        let Some(tail) = self.tail else {
+        let Some(pair) = self.pair else {
             while *run.get(at)? != self.head {
                 at = step_by_step(run, at, step);
             }
             return Some(at);
         };
-        let tails = run.get(self.distance..)?;
-        while *tails.get(at..at + 2)? != tail || run[at] != self.head {
+        let pairs = run.get(self.distance..)?;
+        while *pairs.get(at..at + 2)? != pair || run[at] != self.head {
             at = step_by_step(run, at, step);
         }
         Some(at)
     }
 
-    /// Passes elements with other ends where that takes less than a step for each; `None`: all have others.
+    /// Passes elements that have other bytes, where that takes less than a step for each.
     #[inline(never)]
-    fn pass_many(self, run: &[u8], mut at: usize, step: usize) -> Option<usize> {
-        let Some(tail) = self.tail else { return Some(at) };
-        let tails = run.get(self.distance..)?;
-        if let Some(stride) = Stride::of(&run[at..], step) {
-            while stride.is_at(run, at) {
-                if *tails.get(at..at + 2)? == tail {
-                    return Some(at);
-                }
-                at += stride.len;
-            }
-        }
-        Some(at)
+    fn pass_many(self, run: &[u8], at: usize, step: usize) -> usize {
+        let (Some(pair), Some(stride)) = (self.pair, Stride::of(&run[at..], step)) else { return at };
+        let differs = |group: &&[u8]| group.get(self.distance..).and_then(<[u8]>::first_chunk) != Some(&pair);
+        let run = &run[at..];
+        let passed = match step {
+            1 => run.chunks_exact(stride.len).take_while(|own| own[0] == stride.heads[0] && differs(own)).count(),
+            _ => stride.groups(run).take_while(differs).count(),
+        };
+        at + stride.len * passed
     }
 }
 
@@ -148,9 +121,10 @@ impl Stride {
         Some(Stride { heads: [first, head(last)?], last, len: last + skip(&run[last..]) })
     }
 
+    /// As many of them as `run` begins with.
     #[inline(always)]
-    fn is_at(&self, run: &[u8], at: usize) -> bool {
-        run.get(at) == Some(&self.heads[0]) && run.get(at + self.last) == Some(&self.heads[1])
+    fn groups<'a>(&self, run: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        run.chunks_exact(self.len).take_while(|group| group[0] == self.heads[0] && group[self.last] == self.heads[1])
     }
 }
 
@@ -162,9 +136,8 @@ pub fn after(run: &[u8], at: usize, elements: usize) -> usize {
 
 fn far_after(run: &[u8], mut at: usize, mut elements: usize) -> usize {
     if let Some(stride) = Stride::of(&run[at..], 2) {
-        while elements >= 2 && stride.is_at(run, at) {
-            (at, elements) = (at + stride.len, elements - 2);
-        }
+        let groups = stride.groups(&run[at..]).take(elements / 2).count();
+        (at, elements) = (at + groups * stride.len, elements - 2 * groups);
     }
     step_by_step(run, at, elements)
 }
@@ -186,7 +159,7 @@ mod tests {
     use crate::base::rng::Rng;
     use crate::ds::element::encode;
 
-    /// Of one length for each kind but the last two; some hold what looks like elements.
+    /// Most kinds are of one length; some hold what looks like elements, some differ in their middle only.
     fn text(kind: u64, rng: &mut Rng) -> Vec<u8> {
         match kind {
             0 => format!("id:{:03}", rng.below(200)).into_bytes(),
@@ -194,7 +167,9 @@ mod tests {
             2 => (0..2).map(|_| [0x82, 0x81, 1, b'a'][rng.index(4)]).collect(),
             3 => rng.below(3).to_string().into_bytes(),
             4 => vec![0x82; rng.index(4)],
-            _ => vec![b'a'; 62 + rng.index(6)],
+            5 => format!("/items/{:03}/{}/page", rng.below(30), rng.below(2)).into_bytes(),
+            6 => (1_000_000_000_000 + (rng.below(3) << 16) + rng.below(3)).to_string().into_bytes(),
+            _ => [vec![b'a'; 30], vec![b'a' + rng.below(2) as u8], vec![b'a'; 31 + rng.index(6)]].concat(),
         }
     }
 
@@ -202,25 +177,20 @@ mod tests {
     fn the_short_ways_lead_where_single_steps_do() {
         let mut rng = Rng::new(1);
         for _ in 0..3000 {
-            let (kinds, regular) = ([rng.below(6), rng.below(6)], rng.index(120));
+            let (kinds, regular) = ([rng.below(8), rng.below(8)], rng.index(120));
             let (mut run, mut places, mut texts) = (Vec::new(), Vec::new(), Vec::new());
             for i in 0..rng.index(120) {
-                texts.push(text(if i < regular { kinds[i % 2] } else { rng.below(6) }, &mut rng));
+                texts.push(text(if i < regular { kinds[i % 2] } else { rng.below(8) }, &mut rng));
                 places.push(run.len());
                 encode(&mut run, Elem::parse(&texts[i]));
             }
             places.push(run.len());
             for step in [1, 2, 3, 1, 2, 3] {
-                let (from, far, wanted) = (rng.index(places.len()), rng.index(130), text(rng.below(6), &mut rng));
+                let (from, far, wanted) = (rng.index(places.len()), rng.index(130), text(rng.below(8), &mut rng));
                 assert_eq!(after(&run, places[from], far), places[(from + far).min(texts.len())]);
                 let expected = (from..texts.len()).step_by(step).find(|i| texts[*i] == wanted);
                 assert_eq!(find(&run, places[from], &wanted, step), expected.map(|i| places[i]));
             }
-            let several: Vec<_> = (0..rng.index(70)).map(|_| text(rng.below(6), &mut rng)).collect();
-            let several: Vec<&[u8]> = several.iter().map(Vec::as_slice).collect();
-            let (from, step) = (places[rng.index(places.len())], 1 + rng.index(3));
-            let singly: Vec<_> = several.iter().map(|text| find(&run, from, text, step).map(Pos::at)).collect();
-            assert_eq!(find_each(&run, from, &several, step), singly);
         }
     }
 }

@@ -237,7 +237,7 @@ fn a_pack_is_made_of_what_is_accepted_and_of_nothing_else() {
         bytes[at] = [bytes[at], 0, 0xff, rng.next_u64() as u8][rng.index(4)];
         let (mut expected, mut shown) = (Pack::new(), Vec::new());
         let checked = Listpack::check_each(&bytes, |elem| expected.push(&elem.to_vec()));
-        let made = Listpack::check_into_pack(&bytes, |_, coded| shown.extend_from_slice(coded));
+        let made = Reader::new(&bytes).and_then(|reader| reader.into_pack(|_, coded| shown.extend_from_slice(coded)));
         assert!(checked.is_err() || shown == expected.as_ref().run());
         assert_eq!(made, checked.map(|()| expected));
     }

@@ -36,6 +36,11 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
         })
     }
 
+    /// The element at this place is number 0, not the first. Before any question.
+    pub fn beginning_at(self, start: Pos) -> Self {
+        Index { rest: start.offset(), ..self }
+    }
+
     pub fn pack(&self) -> PackRef<'a> {
         self.pack
     }

@@ -310,10 +310,16 @@ impl Node {
     /// The way to the last `wanted` elements with this text in what [`Node::elements`] gave: where one with it begins, and
     /// how many from there on are not among them.
     pub(super) fn last_matches(&self, run: &[u8], text: &[u8], wanted: usize) -> Option<(usize, usize)> {
-        let from = |at| element::find(run, at, text, 1).map(|first| (first, matches(run, first, text)));
-        let near_end = (wanted <= NEAR).then(|| self.offset_among(run, self.count().saturating_sub(NEAR)));
-        let (first, count) = near_end.and_then(from).filter(|(_, count)| *count >= wanted).or_else(|| from(0))?;
-        Some((first, count.saturating_sub(wanted)))
+        // Among more and more of the last elements, so that not all are counted where many have the text.
+        let mut last = wanted.max(NEAR);
+        loop {
+            let from = self.offset_among(run, self.count().saturating_sub(last));
+            let found = element::find(run, from, text, 1).map(|first| (first, matches(run, first, text)));
+            if from == 0 || found.is_some_and(|(_, count)| count >= wanted) {
+                return found.map(|(first, count)| (first, count.saturating_sub(wanted)));
+            }
+            last = if found.is_some() { 4 * last } else { self.count() };
+        }
     }
 
     /// Removes elements with this text, the first of which begins at `first`: not the first `skip` ones, and at most

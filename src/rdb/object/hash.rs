@@ -20,7 +20,9 @@ use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
+use crate::rdb::packed::Checked;
 use crate::rdb::source::{Result, Source};
+use crate::value::hash::Filling;
 use crate::value::{Hash, Limits, Seen};
 
 const VALUE: &str = "Hash";
@@ -29,33 +31,34 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     if code == kind::HASH_LISTPACK {
         return of_listpack(source, limits);
     }
-    let mut hash = Hash::default();
-    let mut seen = Seen::default();
     let form = match code {
         kind::HASH => {
             let (count, mut field, mut digits) = (source.count()?, Vec::new(), [0; MAX_DECIMAL_LEN]);
-            hash.expect(expected(count), limits);
+            let mut hash = Filling::new(expected(count), limits);
             for _ in 0..count {
                 source.text()?.store(&mut field);
-                let is_new =
-                    hash.fill(Elem::Str(&field), Elem::Str(source.text()?.bytes(&mut digits)), &mut seen, limits);
+                let is_new = hash.add(Elem::Str(&field), Elem::Str(source.text()?.bytes(&mut digits)), None, limits);
                 element(source, VALUE, once(is_new))?;
             }
-            return Ok(hash);
+            return Ok(hash.finish());
         }
         kind::HASH_ZIPMAP => Form::Zipmap,
         _ => Form::Ziplist(VALUE),
     };
-    packed_pairs(source, form, |field, value| once(hash.fill(field, value, &mut seen, limits)))?;
-    Ok(hash)
+    let mut hash = Filling::new(0, limits);
+    packed_pairs(source, form, |field, value| once(hash.add(field, value, None, limits)))?;
+    Ok(hash.finish())
 }
 
 fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
-    let (form, mut seen, mut all_differ) = (Form::Listpack(VALUE), Seen::default(), true);
-    let pack = listpack(source, VALUE, |number, coded| {
-        if number % 2 == 0 {
-            all_differ &= seen.is_first_of(limits.seed.quick_hash(coded));
-        }
+    let (form, mut all_differ) = (Form::Listpack(VALUE), true);
+    let pack = listpack(source, VALUE, |reader| {
+        let mut seen = Seen::new(reader.promised() / 2);
+        reader.into_pack(|number, coded| {
+            if number % 2 == 0 {
+                all_differ &= seen.is_first_of(limits.seed.quick_hash(coded));
+            }
+        })
     })?;
     if !pack.len().is_multiple_of(2) {
         return form.damaged(source, HALF_A_PAIR);
@@ -69,20 +72,18 @@ fn packed_before(limits: &Limits) -> Limits {
 }
 
 pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Hash> {
-    let mut hash = Hash::default();
     // A ttl of 1 means this point of time.
     let first = match code {
         kind::HASH_EXPIRING | kind::HASH_EXPIRING_LISTPACK => i64::from_le_bytes(source.array()?),
         _ => 1,
     };
     if matches!(code, kind::HASH_EXPIRING_LISTPACK | kind::HASH_EXPIRING_ABSOLUTE_LISTPACK) {
-        triples(source, &mut hash, &packed_before(limits))?;
-        return Ok(hash);
+        return triples(source, &packed_before(limits));
     }
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut field = Vec::new();
     let count = source.count()?;
-    hash.expect(expected(count), limits);
+    let mut hash = Filling::new(expected(count), limits);
     for _ in 0..count {
         let ttl = source.length()?;
         source.text()?.store(&mut field);
@@ -91,18 +92,17 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
             _ => i64::try_from(ttl - 1).ok().and_then(|later| first.checked_add(later)).map(Some).ok_or(NO_TIME),
         };
         let value = source.text()?;
-        let fault = deadline.and_then(|at| set_until(&mut hash, &field, value.bytes(&mut digits), at, limits));
+        let fault = deadline.and_then(|at| add(&mut hash, &field, value.bytes(&mut digits), at, limits));
         drop(value);
         element(source, VALUE, fault)?;
     }
-    Ok(hash)
+    Ok(hash.finish())
 }
 
 pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
-    let mut hash = Hash::default();
     let (mut field, mut value) = (Vec::new(), Vec::new());
     let count = source.count()?;
-    hash.expect(expected(count), limits);
+    let mut hash = Filling::new(expected(count), limits);
     for _ in 0..count {
         source.text()?.store(&mut field);
         source.text()?.store(&mut value);
@@ -111,36 +111,26 @@ pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) ->
             at @ 0.. => Ok(Some(at)),
             _ => Err(NO_TIME),
         };
-        let fault = deadline.and_then(|at| set_until(&mut hash, &field, &value, at, limits));
+        let fault = deadline.and_then(|at| add(&mut hash, &field, &value, at, limits));
         fault.or_else(|reason| source.fail(Kind::BadValue(reason)))?;
     }
-    Ok(hash)
+    Ok(hash.finish())
 }
 
 const NO_TIME: &str = "a deadline that is no time";
 
-fn triples<R: Read>(source: &mut Source<R>, hash: &mut Hash, limits: &Limits) -> Result<()> {
-    let (mut field_digits, mut value_digits) = Default::default();
+fn triples<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
+    let mut hash = Filling::new(0, limits);
     let is_whole = packed_groups(source, Form::Listpack(VALUE), |[field, value, at]| {
         let at = at.canonical().as_int().filter(|&at| at >= 0).ok_or(NO_TIME)?;
-        set_until(hash, field.text(&mut field_digits), value.text(&mut value_digits), (at > 0).then_some(at), limits)
+        once(hash.add(field, value, (at > 0).then_some(Millis(at)), limits))
     })?;
     if is_whole {
-        return Ok(());
+        return Ok(hash.finish());
     }
     source.fail(Kind::BadValue("the last field of a hash has no deadline"))
 }
 
-fn set_until(
-    hash: &mut Hash,
-    field: &[u8],
-    value: &[u8],
-    deadline: Option<i64>,
-    limits: &Limits,
-) -> std::result::Result<(), &'static str> {
-    once(hash.set(field, value, limits))?;
-    if let Some(at) = deadline {
-        hash.set_deadline(field, Some(Millis(at)), limits.seed);
-    }
-    Ok(())
+fn add(hash: &mut Filling, field: &[u8], value: &[u8], deadline: Option<i64>, limits: &Limits) -> Checked<()> {
+    once(hash.add(Elem::Str(field), Elem::Str(value), deadline.map(Millis), limits))
 }

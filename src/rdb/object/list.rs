@@ -34,7 +34,10 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
             for _ in 0..source.count()? {
                 match source.length()? {
                     node::PLAIN => plain_node(source, &mut list, limits)?,
-                    node::PACKED => list.append(listpack(source, VALUE, |_, _| ())?.as_ref(), limits),
+                    node::PACKED => {
+                        let pack = listpack(source, VALUE, |reader| reader.into_pack(|_, _| ()))?;
+                        list.append(pack.as_ref(), limits);
+                    }
                     other => return source.fail(Kind::BadNodeForm(other)),
                 }
             }

@@ -20,8 +20,7 @@ use super::packed;
 use super::source::{Result, Source};
 use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
-use crate::ds::listpack::Listpack;
-use crate::ds::pack::Pack;
+use crate::ds::listpack::Reader;
 use crate::value::{Limits, Typed, Value};
 
 pub(super) enum Decoded {
@@ -142,10 +141,15 @@ fn packed_groups<R: Read, const N: usize>(
     Ok(filled == 0)
 }
 
-/// Reads a listpack whose elements stay together; `each` as for [`Listpack::check_into_pack`].
-fn listpack<R: Read>(source: &mut Source<R>, value: &'static str, each: impl FnMut(usize, &[u8])) -> Result<Pack> {
-    let pack = Listpack::check_into_pack(source.text()?.bytes(&mut [0; MAX_DECIMAL_LEN]), each);
-    pack.or_else(|reason| Form::Listpack(value).damaged(source, reason))
+/// Reads a listpack in a way of the caller's, who reads it to its end.
+#[inline(always)]
+fn listpack<R: Read, T>(
+    source: &mut Source<R>,
+    value: &'static str,
+    read: impl FnOnce(Reader<'_>) -> packed::Checked<T>,
+) -> Result<T> {
+    let result = Reader::new(source.text()?.bytes(&mut [0; MAX_DECIMAL_LEN])).and_then(read);
+    result.or_else(|reason| Form::Listpack(value).damaged(source, reason))
 }
 
 /// [`packed_groups`] for single elements.
@@ -167,22 +171,6 @@ fn packed_pairs<R: Read>(
         return Ok(());
     }
     form.damaged(source, HALF_A_PAIR)
-}
-
-/// The same for a listpack, the form of today: its pairs are handed on in registers, which takes an eighth less.
-#[inline(always)]
-fn listpack_pairs<R: Read>(
-    source: &mut Source<R>,
-    value: &'static str,
-    mut each: impl FnMut(Elem<'_>, Elem<'_>) -> packed::Checked<()>,
-) -> Result<()> {
-    let (form, mut fault) = (Form::Listpack(value), Ok(()));
-    let are_pairs = Listpack::check_pairs(source.text()?.bytes(&mut [0; MAX_DECIMAL_LEN]), |first, second| {
-        fault = fault.and_then(|()| each(first, second));
-    });
-    let are_pairs = are_pairs.or_else(|reason| form.damaged(source, reason))?;
-    fault.or_else(|reason| form.bad_element(source, reason))?;
-    if are_pairs { Ok(()) } else { form.damaged(source, HALF_A_PAIR) }
 }
 
 /// Reads so many texts and hands each to `each`.

@@ -15,14 +15,15 @@ use crate::value::{Limits, Seen, Set};
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Set> {
     let mut set = Set::default();
-    let mut seen = Seen::default();
     match code {
         kind::SET => {
             let count = source.count()?;
+            let mut seen = Seen::new(expected(count).min(limits.set_max_listpack_entries));
             set = Set::sized(expected(count), limits);
             texts(source, count, "Set", |member| once(set.fill(Elem::Str(member), &mut seen, limits)))?;
         }
         kind::SET_LISTPACK => {
+            let mut seen = Seen::new(0);
             packed_text(source, Form::Listpack("Set"), |member| once(set.fill(member, &mut seen, limits)))?
         }
         _ => {

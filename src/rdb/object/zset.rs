@@ -4,7 +4,7 @@
 
 use std::io::Read;
 
-use super::{Form, element, expected, listpack_pairs, once, packed_pairs};
+use super::{Form, HALF_A_PAIR, element, expected, listpack, once, packed_pairs};
 use crate::base::float;
 use crate::ds::element::Elem;
 use crate::ds::pack::Pack;
@@ -16,15 +16,13 @@ use crate::value::zset::Filling;
 use crate::value::{Limits, Zset};
 
 const VALUE: &str = "Zset";
-/// Most packs fit, and need not grow.
-const PACK_ROOM: usize = 3000;
 const NO_NUMBER: &str = "a score that is no number";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Zset> {
     if matches!(code, kind::ZSET | kind::ZSET_2) {
         let (count, mut member) = (source.count()?, Vec::new());
         // As in the reference, which shows in scores of -0: in the small form they are 0.
-        let mut filling = Filling::new(Zset::ranked(expected(count), limits));
+        let mut filling = Filling::new(Zset::ranked(expected(count), limits), 0);
         for _ in 0..count {
             source.text()?.store(&mut member);
             let score = if code == kind::ZSET_2 { f64::from_le_bytes(source.array()?) } else { printed_score(source)? };
@@ -36,13 +34,27 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     }
     // What was packed stays so, however long its members: only their number is held against the limits.
     let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
-    let mut filling = Filling::new(Zset::Packed(Pack::with_capacity(PACK_ROOM)));
-    if code == kind::ZSET_ZIPLIST {
-        packed_pairs(source, Form::Ziplist(VALUE), |member, score| add_printed(&mut filling, member, score, limits))?;
-    } else {
-        listpack_pairs(source, VALUE, |member, score| add_printed(&mut filling, member, score, limits))?;
+    if code == kind::ZSET_LISTPACK {
+        return of_listpack(source, limits);
     }
+    let mut filling = Filling::new(Zset::new(), 0);
+    packed_pairs(source, Form::Ziplist(VALUE), |member, score| add_printed(&mut filling, member, score, limits))?;
     Ok(filling.finish())
+}
+
+/// The form of today. Its pairs are handed on in registers, which takes an eighth less than [`packed_pairs`].
+fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset> {
+    let (form, mut fault) = (Form::Listpack(VALUE), Ok(()));
+    let (filling, are_pairs) = listpack(source, VALUE, |mut reader| {
+        let mut filling = Filling::new(Zset::Packed(Pack::with_capacity(reader.bytes_left())), reader.promised() / 2);
+        while let Some(member) = reader.read()? {
+            let Some(score) = reader.read()? else { return Ok((filling, false)) };
+            fault = fault.and_then(|()| add_printed(&mut filling, member, score, limits));
+        }
+        Ok((filling, true))
+    })?;
+    fault.or_else(|reason| form.bad_element(source, reason))?;
+    if are_pairs { Ok(filling.finish()) } else { form.damaged(source, HALF_A_PAIR) }
 }
 
 fn add(filling: &mut Filling, member: Elem<'_>, score: f64, limits: &Limits) -> Checked<()> {

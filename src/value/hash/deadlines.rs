@@ -57,9 +57,14 @@ impl Deadlines {
     }
 
     pub(super) fn set(&mut self, field: &[u8], deadline: Millis) {
-        self.clear(field);
-        self.at.insert(field, &deadline.0.to_le_bytes());
-        self.order.insert((deadline.0, self.at.hash(field)));
+        let hash = self.at.hash(field);
+        match self.at.get_hashed(hash, field).map(read) {
+            Some(old) if old == deadline => return,
+            Some(old) => _ = self.order.remove(&(old.0, hash)),
+            None => {}
+        }
+        self.at.insert_hashed(hash, field, &deadline.0.to_le_bytes());
+        self.order.insert((deadline.0, hash));
     }
 
     /// Takes a field's deadline away; `false` if it had none.

@@ -267,13 +267,45 @@ fn deadlines_given_together_are_those_given_one_by_one() {
     for _ in 0..300 {
         let fields: Vec<_> = (0..6 + rng.below(70)).map(|_| names[rng.index(names.len())].as_bytes()).collect();
         let at = Millis(1000 + (rng.next_u64() >> (20 + rng.below(44))) as i64);
-        assert!(!together.set_deadlines_together(&fields, Millis(999), |_, _| unreachable!("it is before all")));
+        assert!(
+            !together
+                .set_deadlines_together(&fields, Millis(999), limits.seed, |_, _| unreachable!("it is before all"))
+        );
         let mut asked = fields.iter();
-        assert!(together.set_deadlines_together(&fields, at, |field, old| {
+        assert!(together.set_deadlines_together(&fields, at, limits.seed, |field, old| {
             assert_eq!(asked.next(), Some(&field));
             assert_eq!(old, singly.as_ref().contains(field).then(|| singly.as_ref().deadline(field)));
             rng.below(3) > 0 && singly.set_deadline(field, Some(at), limits.seed)
         }));
         assert_eq!((asked.next(), together.rest()), (None, singly.rest()));
+    }
+}
+
+#[test]
+fn many_fields_are_found_as_single_ones_and_set_with_their_deadline_as_in_two_steps() {
+    let mut rng = Rng::new(7);
+    for round in 0..200 {
+        let limits = Limits { hash_max_listpack_entries: 40, ..limits() };
+        let name = |rng: &mut Rng| format!("{}{}", rng.below(round % 30 + 1), ["", "f"][rng.index(2)]).into_bytes();
+        let (mut at_once, mut in_steps) = (Hash::default(), Hash::default());
+        for _ in 0..100 {
+            let (field, value) = (name(&mut rng), vec![b'v'; rng.index(60 + round as usize % 7)]);
+            let is_new = in_steps.set(&field, &value, &limits);
+            if rng.below(3) < round % 3 {
+                let at = Millis((rng.next_u64() >> (24 + rng.below(40))) as i64);
+                in_steps.set_deadline(&field, Some(at), limits.seed);
+                assert_eq!(at_once.set_until(&field, &value, at, &limits), is_new);
+            } else {
+                at_once.set(&field, &value, &limits);
+            }
+            assert_eq!(at_once.rest(), in_steps.rest());
+        }
+        let (now, questions) = (Millis(1 << 20), rng.index(30));
+        let (mut lookup, hash) =
+            (Lookup::new(at_once.as_ref().at(now), questions, limits.seed), in_steps.as_ref().at(now));
+        for field in (0..questions).map(|_| name(&mut rng)) {
+            assert_eq!(lookup.get(&field), hash.get(&field));
+            assert_eq!(lookup.deadline(&field), hash.contains(&field).then(|| hash.deadline(&field)));
+        }
     }
 }

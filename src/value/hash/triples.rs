@@ -16,9 +16,10 @@
 //! deadline   empty, or an integer: ms after the bound
 //! ```
 
+use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::ds::element::{Elem, Pos};
-use crate::ds::pack::{self, Pack, PackRef};
+use crate::ds::pack::{self, Index, Pack, PackRef};
 
 const NOTHING: Elem<'static> = Elem::Str(b"");
 /// The bound of a hash whose fields have no deadlines.
@@ -87,14 +88,17 @@ impl Head {
 }
 
 impl Triples {
-    /// The triples of fields without deadlines.
-    pub(super) fn of_pairs(pairs: PackRef<'_>) -> Triples {
+    /// The triples of these fields. Those that have a deadline are named by their numbers, which ascend.
+    pub(super) fn of_pairs(pairs: PackRef<'_>, deadlines: &[(usize, Millis)]) -> Triples {
         let mut pack = Pack::with_capacity(pairs.byte_len() + pairs.len() / 2 + 2 * Head::LEN);
-        Head { bound: NEVER, record: None, is_late: false }.write(&mut pack);
+        let bound = deadlines.iter().map(|(_, at)| *at).min().unwrap_or(NEVER);
+        let head = Head { bound, record: None, is_late: false };
+        head.write(&mut pack);
+        let mut deadlines = deadlines.iter().peekable();
         for (i, (_, elem)) in pairs.iter().enumerate() {
             pack.push_elem(elem);
             if i % 2 == 1 {
-                pack.push_elem(NOTHING);
+                pack.push_elem(head.pack(deadlines.next_if(|(number, _)| *number == i / 2).map(|(_, at)| *at)));
             }
         }
         Triples(pack)
@@ -128,6 +132,16 @@ impl Triples {
         found.is_none()
     }
 
+    /// Gives a field that is there another value and deadline, if that is not before the bound. `false`: nothing was done.
+    pub(super) fn replace(&mut self, field: &[u8], value: &[u8], at: Millis) -> bool {
+        let (own, head) = (self.as_ref(), self.as_ref().head());
+        let Some(found) = (at >= head.bound).then(|| own.find(field)).flatten() else { return false };
+        let (value_at, deadline_at) = (own.behind(found, 1), own.behind(found, 2));
+        self.0.replace_elem(deadline_at, head.pack(Some(at)));
+        self.0.replace(value_at, value);
+        true
+    }
+
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
         let found = self.as_ref().find(field);
         if let Some(at) = found {
@@ -157,14 +171,16 @@ impl Triples {
         &mut self,
         fields: &[&'f [u8]],
         at: Millis,
+        seed: HashSeed,
         mut decide: impl FnMut(&'f [u8], Option<Option<Millis>>) -> bool,
-    ) {
+    ) -> bool {
         let (own, pack) = (self.as_ref(), self.0.as_ref());
+        let Some(mut index) = own.index(fields.len(), seed) else { return false };
         let head = own.head();
         // Places of deadlines, in order.
         let mut chosen = Vec::with_capacity(fields.len());
-        for (field, found) in fields.iter().zip(pack.find_each(own.first_field(), fields, 3)) {
-            let Some(place) = found.map(|field| own.behind(field, 2)) else {
+        for field in fields {
+            let Some(place) = index.find(Elem::parse(field)).map(|field| own.behind(field, 2)) else {
                 decide(field, None);
                 continue;
             };
@@ -176,6 +192,7 @@ impl Triples {
         }
         // From the back, so that the other places stay what they are.
         chosen.into_iter().rev().for_each(|place| self.0.replace_elem(place, head.pack(Some(at))));
+        true
     }
 
     /// As [`Hash::expire`](super::Hash::expire). The bound is the first deadline afterwards.
@@ -246,6 +263,11 @@ impl<'a> TriplesRef<'a> {
         self.pack.find_from(self.first_field(), field, 3)
     }
 
+    /// For so many questions after fields, if that pays.
+    pub(super) fn index(self, questions: usize, seed: HashSeed) -> Option<Index<'a, 3>> {
+        Index::new(self.pack, questions, seed).map(|index| index.beginning_at(self.first_field()))
+    }
+
     /// The place behind the head.
     fn first_field(self) -> Pos {
         self.pack.first().and_then(|head| self.pack.next(head)).unwrap_or(self.pack.end())
@@ -261,8 +283,14 @@ impl<'a> TriplesRef<'a> {
     }
 
     pub(super) fn get(self, field: &[u8]) -> Option<Elem<'a>> {
-        let at = self.find(field)?;
-        (!is_hidden(self.deadline_at(at), self.now)).then(|| self.pack.get(self.behind(at, 1)))
+        self.behind_field(self.find(field)?).map(|(value, _)| value)
+    }
+
+    /// The value and the deadline of the field at this place, unless it is overdue.
+    #[inline]
+    pub(super) fn behind_field(self, at: Pos) -> Option<(Elem<'a>, Option<Millis>)> {
+        let deadline = self.deadline_at(at);
+        (!is_hidden(deadline, self.now)).then(|| (self.pack.get(self.behind(at, 1)), deadline))
     }
 
     /// A field's deadline, if it has one, past or not.
@@ -310,6 +338,7 @@ pub struct Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = (Elem<'a>, Elem<'a>, Option<Millis>);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let (_, field) = self.elements.next()?;

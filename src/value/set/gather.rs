@@ -59,6 +59,10 @@ impl<'a> Gathered<'a> {
         None
     }
 
+    pub fn contains(&self, member: Elem<'_>) -> bool {
+        self.find(member.canonical()).is_ok()
+    }
+
     #[cold]
     fn grow(&mut self) {
         let members = std::mem::take(&mut self.members);

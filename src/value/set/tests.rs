@@ -183,6 +183,7 @@ fn gathered_members_keep_their_numbers_beyond_the_room_that_was_asked_for() {
 fn members_removed_together_count_once() {
     let mut set = Set::default();
     set.insert_all(["a", "1", "b", "c", "300", ""].map(str::as_bytes).into_iter(), &limits());
-    assert_eq!(set.remove_all(["300", "a", "none", "a", "", "0300", "300"].map(str::as_bytes).into_iter()), 3);
+    let named = ["300", "a", "none", "a", "", "0300", "300"].map(str::as_bytes);
+    assert_eq!(set.remove_all(named.into_iter(), limits().seed), 3);
     assert_eq!(members(set.as_ref()), BTreeSet::from(["1", "b", "c"].map(Vec::from)));
 }

@@ -174,13 +174,17 @@ impl Node {
     }
 
     /// Notes the length of the last entry at both its ends; `len_at` is the room for that at its beginning.
+    #[inline(always)]
     fn close_entry(&mut self, len_at: Range<usize>) {
         let len = self.bytes.len() - len_at.end;
-        if len < 0x80 && len_at.len() == 1 {
-            self.bytes[len_at.start] = len as u8;
-            self.bytes.push(len as u8);
-            return;
+        if len >= 0x80 || len_at.len() > 1 {
+            return self.close_long_entry(len_at, len);
         }
+        self.bytes[len_at.start] = len as u8;
+        self.bytes.push(len as u8);
+    }
+
+    fn close_long_entry(&mut self, len_at: Range<usize>, len: usize) {
         let (text, width) = varint(len as u64);
         self.bytes.splice(len_at, text[..width].iter().copied());
         self.bytes.extend(text[..width].iter().rev());
@@ -198,6 +202,7 @@ impl Node {
         (self.entries_at as usize, self.bytes.len())
     }
 
+    #[inline(always)]
     fn head(&self, at: usize) -> Head {
         let (len, width) = read_varint(&self.bytes[at..]);
         let mut from = at + width;
@@ -214,6 +219,7 @@ impl Node {
     }
 
     /// The entry at `at`, and where the next one begins.
+    #[inline]
     pub(super) fn entry(&self, at: usize) -> (Entry<'_>, usize) {
         let head = self.head(at);
         let elements = &self.bytes[head.elements..head.elements_end];
@@ -334,8 +340,8 @@ impl<'a> Entry<'a> {
     }
 
     /// The elements as they are kept: values, or fields and values.
-    pub(super) fn elements(&self) -> Elements<'a> {
-        Elements(self.elements)
+    pub(super) fn coded(&self) -> &'a [u8] {
+        self.elements
     }
 
     /// Fields with their values.
@@ -353,7 +359,7 @@ impl<'a> Entry<'a> {
 
 /// Elements one behind the other.
 #[derive(Clone)]
-pub(super) struct Elements<'a>(pub(super) &'a [u8]);
+struct Elements<'a>(&'a [u8]);
 
 impl<'a> Iterator for Elements<'a> {
     type Item = Elem<'a>;
@@ -375,6 +381,7 @@ fn read_element(bytes: &[u8]) -> (Elem<'_>, usize) {
 }
 
 /// Bytes of an integer in a listpack.
+#[inline(always)]
 pub(super) fn int_len(value: i64) -> usize {
     element_len(Elem::Int(value))
 }
@@ -389,13 +396,13 @@ fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
-#[inline]
-fn write_varint(out: &mut Vec<u8>, value: u64) {
-    if value < 0x80 {
-        return out.push(value as u8);
+#[inline(always)]
+fn write_varint(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
     }
-    let (text, width) = varint(value);
-    out.extend_from_slice(&text[..width]);
+    out.push(value as u8);
 }
 
 /// A number, seven bits a byte, low ones first, all but the last byte marked; and how many bytes that takes.

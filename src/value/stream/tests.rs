@@ -156,7 +156,7 @@ impl Model {
     fn exchange(&self) {
         let mut loading = Loading::new();
         for node in self.log.nodes() {
-            let listpack = node.to_listpack();
+            let listpack = listpack_of(&node);
             assert!(listpack.len() <= node.listpack_len());
             loading.node(node.first(), &listpack).unwrap();
         }
@@ -172,7 +172,7 @@ impl Model {
         assert_eq!(entries(back.log()), entries(&self.log));
         assert_eq!(back.log().first_id(), self.log.first_id());
         for node in back.log().nodes() {
-            assert_eq!(node.to_listpack().len(), node.listpack_len(), "nothing is deleted in a node just read");
+            assert_eq!(listpack_of(&node).len(), node.listpack_len(), "nothing is deleted in a node just read");
         }
     }
 }
@@ -211,7 +211,7 @@ fn nodes_are_as_long_as_the_reference_says() {
     for ms in 1..=100 {
         log.append(StreamId::new(ms, 0), item(&fields), &limits);
         let node = log.nodes().next().unwrap();
-        assert_eq!(node.listpack_len(), node.to_listpack().len());
+        assert_eq!(node.listpack_len(), listpack_of(&node).len());
     }
     assert_eq!(log.node_count(), 1);
     log.append(StreamId::new(101, 0), item(&fields), &limits);
@@ -242,7 +242,7 @@ fn hostile_nodes_are_refused_and_never_believed() {
         log.append(StreamId::new(i, i), item(&random_fields(&mut rng)), &limits);
     }
     let first = log.nodes().next().unwrap();
-    let good = first.to_listpack();
+    let good = listpack_of(&first);
     assert!(Node::from_listpack(first.first(), &good).is_ok());
     let mut survivors = 0;
     for _ in 0..40_000 {
@@ -253,7 +253,7 @@ fn hostile_nodes_are_refused_and_never_believed() {
         }
         if let Ok(node) = Node::from_listpack(first.first(), &bytes) {
             survivors += 1;
-            let again = Node::from_listpack(node.first(), &node.to_listpack()).unwrap();
+            let again = Node::from_listpack(node.first(), &listpack_of(&node)).unwrap();
             assert_eq!(again.len(), node.len());
         }
     }
@@ -320,4 +320,10 @@ fn parts_that_make_no_stream_are_refused() {
     assert!(orphan.finish().is_err());
     assert!(loading.group(b"g", id, None).is_err());
     assert!(loading.figures(Figures { length: 1, ..figures }).is_err());
+}
+
+fn listpack_of(node: &Node) -> Vec<u8> {
+    let mut listpack = crate::ds::listpack::Listpack::new();
+    node.write_listpack(&mut listpack);
+    listpack.into_bytes()
 }

@@ -120,16 +120,23 @@ pub(super) fn parse<'a>(text: &[u8], room: &'a mut [u8; 8]) -> Option<(f64, Elem
     parse_f64(text).map(|score| (score, element(score, room)))
 }
 
+/// Where a [`text`] is written.
+#[derive(Default)]
+pub(super) struct TextRoom {
+    short: TextBuf,
+    any: Vec<u8>,
+}
+
 /// The text of a score that is kept in these bytes: 3.1 as it was given, as Redis writes it from 7.2 on.
 #[inline(always)]
-pub(super) fn text<'a>(bytes: &[u8], room: &'a mut Vec<u8>) -> &'a [u8] {
+pub(super) fn text<'a>(bytes: &[u8], room: &'a mut TextRoom) -> &'a [u8] {
     let short = (bytes.len() < size_of::<f64>()).then(|| Decimal::read(bytes));
     let Some(Decimal { mut digits, decimals: decimals @ 1.., negative }) = short else {
-        room.clear();
-        write_f64(room, read(Elem::Str(bytes)));
-        return room;
+        room.any.clear();
+        write_f64(&mut room.any, read(Elem::Str(bytes)));
+        return &room.any;
     };
-    room.resize(size_of::<TextBuf>(), 0);
+    let room = &mut room.short;
     let (point, mut start) = (room.len() - 1 - decimals, room.len());
     while start >= point || digits > 0 {
         start -= 1;
@@ -155,7 +162,7 @@ mod tests {
         let elem = element(score, &mut room);
         assert_eq!(read(elem), score);
         let Elem::Str(bytes) = elem else { return (0, score.to_string()) };
-        let text = String::from_utf8(text(bytes, &mut Vec::new()).to_vec()).unwrap();
+        let text = String::from_utf8(text(bytes, &mut TextRoom::default()).to_vec()).unwrap();
         assert_eq!(text.parse(), Ok(score));
         (bytes.len(), text)
     }

@@ -103,8 +103,9 @@ fn files_get_scores_as_texts() {
         let mut zset = Zset::new();
         zset.insert(b"m", text.parse().unwrap(), &limits());
         let ZsetRef::Packed(pack) = zset.as_ref() else { panic!("one member is packed") };
-        let printed = with_printed_scores(pack).unwrap();
+        let mut printed = Listpack::new();
+        write_listpack(pack, &mut printed);
         assert!(printed.as_ref().iter().map(|(_, elem)| elem).eq([Elem::Str(b"m"), Elem::Str(text.as_bytes())]));
-        assert!(pack.byte_len() < printed.as_ref().byte_len());
+        assert!(Listpack::validate(printed.as_ref().bytes()) && pack.byte_len() <= 4 + 1 + text.len());
     }
 }

@@ -10,13 +10,15 @@ use std::io::Write as _;
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::ds::element::Elem;
+use crate::ds::listpack::Listpack;
 use crate::ds::pack::PackRef;
+use crate::ds::quicklist::PackRun;
 use crate::ds::table::TableStats;
 use crate::keyspace::{EntryRef, View};
 use crate::rdb::dump_payload;
 use crate::server::Server;
 use crate::server::memory::entry_bytes;
-use crate::value::zset::with_printed_scores;
+use crate::value::zset::write_listpack;
 use crate::value::{Limits, ListRef, Rest, SetRef, ValueRef, ZsetRef};
 
 pub(super) fn find<'s>(srv: &'s Server, call: &Call<'_>, key: &[u8]) -> Option<EntryRef<'s>> {
@@ -90,12 +92,13 @@ pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// DEBUG LISTPACK: the elements of a collection in its packed form, on standard output.
 pub(super) fn listpack(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
-    let (pack, printed) = match entry.small() {
-        Some((Rest::Hash, bytes)) => (PackRef::new(bytes), None),
-        Some((Rest::Zset, bytes)) => (PackRef::new(bytes), with_printed_scores(PackRef::new(bytes))),
+    let mut listpack = Listpack::new();
+    match entry.small() {
+        Some((Rest::Hash, bytes)) => listpack.append_run(PackRun::of(PackRef::new(bytes))),
+        Some((Rest::Zset, bytes)) => write_listpack(PackRef::new(bytes), &mut listpack),
         _ => return Err(CmdError::Fixed("ERR Not a listpack encoded object.")),
-    };
-    let pack = printed.as_ref().map_or(pack, |printed| printed.as_ref());
+    }
+    let pack = listpack.as_ref();
     let mut text = format!("{{total bytes {}}} {{num entries {}}}\n", pack.byte_len(), pack.len());
     dump_elements(&mut text, pack.iter().map(|(_, elem)| elem));
     print_out(&text);
