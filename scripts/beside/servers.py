@@ -45,13 +45,15 @@ class Client:
         kind, rest = line[:1], line[1:-2]
         if kind == b"-":
             return self.refused(line[:-2])
-        if kind == b"+":
+        if kind in b"+,#(":
             return rest
+        if kind == b"_":
+            return None
         if kind == b":":
             return int(rest)
-        if kind == b"$":
+        if kind in b"$=":
             return None if rest == b"-1" else self.stream.read(int(rest) + 2)[:-2]
-        return None if rest == b"-1" else [self.reply() for _ in range(int(rest))]
+        return None if rest == b"-1" else [self.reply() for _ in range(int(rest) * (2 if kind == b"%" else 1))]
 
     def refused(self, error):
         return error
