@@ -7,7 +7,11 @@
 //! ready at the end of a unit, so that what MULTI does in between is not seen.
 //! *Counterpart in C Redis:* `blocked.c`.
 
+mod queue;
+
 use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use queue::{Queue, Ticket};
 
 use super::Server;
 use super::access::no_permission;
@@ -24,6 +28,7 @@ use crate::resp::{Argv, ReplyBuf};
 /// What a client waits for.
 #[derive(Debug)]
 pub struct Blocked {
+    ticket: Ticket,
     row: RowId,
     /// What runs when a key is ready.
     argv: Argv,
@@ -62,14 +67,13 @@ pub type Key = (DbId, Box<[u8]>);
 
 #[derive(Default)]
 pub struct Blocking {
-    waiting: HashMap<Key, VecDeque<ClientRef>>,
+    waiting: HashMap<Key, Queue>,
+    next_ticket: Ticket,
     /// When something is to be done about a wait.
     deadlines: BTreeSet<(Millis, ClientRef)>,
     /// Touched keys that somebody waits for, in the order in which they were touched.
     ready: VecDeque<Key>,
     serving: bool,
-    /// Waits that end when their key goes.
-    for_groups: usize,
     /// Clients that wait no more: their left-over input is run before the loop sleeps.
     resumed: VecDeque<ClientRef>,
 }
@@ -86,7 +90,7 @@ impl Blocking {
 
     /// Who waits for a key.
     pub fn clients(&self) -> BTreeSet<ClientRef> {
-        self.waiting.values().flatten().copied().collect()
+        self.waiting.values().flat_map(Queue::clients).collect()
     }
 
     /// Waits with a deadline.
@@ -99,8 +103,19 @@ impl Blocking {
             return;
         }
         let key = (db, Box::from(key));
-        if self.waiting.contains_key(&key) && !self.ready.contains(&key) {
+        if self.waiting.get_mut(&key).is_some_and(|queue| !std::mem::replace(&mut queue.is_ready, true)) {
             self.ready.push_back(key);
+        }
+    }
+
+    /// The next key to be served, if somebody still waits for it.
+    fn next_ready(&mut self) -> Option<Key> {
+        loop {
+            let key = self.ready.pop_front()?;
+            if let Some(queue) = self.waiting.get_mut(&key) {
+                queue.is_ready = false;
+                return Some(key);
+            }
         }
     }
 
@@ -130,7 +145,7 @@ impl Blocking {
         for key in &blocked.keys {
             let key = (blocked.db, key.clone());
             if let Some(queue) = self.waiting.get_mut(&key) {
-                queue.retain(|c| *c != who);
+                queue.leave(blocked.ticket, blocked.what);
                 if queue.is_empty() {
                     self.waiting.remove(&key);
                 }
@@ -139,7 +154,6 @@ impl Blocking {
         if let Some(at) = blocked.due() {
             self.deadlines.remove(&(at, who));
         }
-        self.for_groups -= usize::from(blocked.what == WaitFor::Group);
     }
 }
 
@@ -177,21 +191,19 @@ impl Server {
     pub(super) fn block_client(&mut self, row: RowId, args: Args<'_>, caller: Caller, on: BlockOn) {
         let who = caller.client;
         let mut keys: Vec<Box<[u8]>> = Vec::new();
+        let ticket = self.blocking.next_ticket;
+        self.blocking.next_ticket += 1;
         for key in on.keys {
-            // A key may be named twice: then the client is the last in its queue already.
-            let queue = self.blocking.waiting.entry((caller.db, key.clone())).or_default();
-            if queue.back() != Some(&who) {
-                queue.push_back(who);
+            if self.blocking.waiting.entry((caller.db, key.clone())).or_default().join(ticket, who, on.what) {
                 keys.push(key);
             }
         }
-        self.blocking.for_groups += usize::from(on.what == WaitFor::Group);
         self.clients.park(who.slot as usize);
         let client = &mut self.clients[who.slot as usize];
         let argv = on.rerun.unwrap_or_else(|| args.to_argv());
         let by_steady = |at| self.clock.steadily(at);
         let (what, deadline, again) = (on.what, on.deadline.map(by_steady), on.again.map(by_steady));
-        let blocked = Blocked { row, argv, db: caller.db, what, keys, deadline, again };
+        let blocked = Blocked { ticket, row, argv, db: caller.db, what, keys, deadline, again };
         self.blocking.deadlines.extend(blocked.due().map(|at| (at, who)));
         client.blocked = Some(Box::new(blocked));
         self.refresh_wants();
@@ -221,17 +233,15 @@ impl Server {
             return;
         }
         self.blocking.serving = true;
-        while let Some(key) = self.blocking.ready.pop_front() {
-            let waiting = self.blocking.waiting.get(&key).map(|q| q.iter().copied().collect::<Vec<_>>());
-            let waiting = waiting.unwrap_or_default();
-            if !waiting.is_empty() {
-                self.take_out_if_overdue(&key);
-            }
-            for who in waiting {
-                // Behind the last element there may be thousands who wait on.
-                if self.blocking.for_groups == 0 && self.type_at(&key).is_none() {
-                    break;
-                }
+        while let Some(key) = self.blocking.next_ready() {
+            self.take_out_if_overdue(&key);
+            let mut from = 0;
+            // Behind the last element there may be thousands who wait on.
+            while let Some(queue) = self.blocking.waiting.get(&key)
+                && (queue.minds_absence() || self.type_at(&key).is_some())
+                && let Some((ticket, who)) = queue.first_from(from)
+            {
+                from = ticket + 1;
                 self.serve_one(who, &key);
             }
         }

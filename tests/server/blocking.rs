@@ -172,3 +172,25 @@ fn what_another_consumer_leaves_pending_ends_a_wait_that_claims() {
     let in_vain = ["XREADGROUP", "GROUP", "g", "me", "BLOCK", "20", "CLAIM", "100000", "STREAMS", "s", ">"];
     assert_eq!(worker.ask(&in_vain), Reply::Nil);
 }
+
+#[test]
+fn those_who_leave_the_middle_of_a_queue_leave_the_order_of_the_others() {
+    let server = Server::start();
+    let (mut watcher, mut waiters) = (server.client(), [(); 9].map(|()| server.client()));
+    let ids = waiters.each_mut().map(|waiter| match waiter.ask(&["CLIENT", "ID"]) {
+        Reply::Int(id) => id.to_string(),
+        other => panic!("{other:?}"),
+    });
+    waiters.iter_mut().for_each(|waiter| park(&mut watcher, waiter, &["BLPOP", "other", "jobs", "other", "0"]));
+    for leaves in [4, 0, 8, 5] {
+        assert_eq!(watcher.ask(&["CLIENT", "UNBLOCK", &ids[leaves]]), Reply::Int(1));
+        waiters[leaves].reply();
+    }
+    park(&mut watcher, &mut waiters[0], &["BLPOP", "jobs", "0"]);
+    watcher.ask(&["RPUSH", "jobs", "1", "2", "3", "6", "7", "0", "left"]);
+    for served in [1, 2, 3, 6, 7, 0] {
+        assert_eq!(waiters[served].reply(), pair("jobs", &served.to_string()));
+    }
+    watcher.ask(&["RPUSH", "other", "left"]);
+    assert_eq!(watcher.ask(&["EXISTS", "jobs", "other"]), Reply::Int(2));
+}
