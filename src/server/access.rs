@@ -3,7 +3,7 @@
 //! *Duty:* find the keys and channels of a request and ask the user ([`Server::acl_check`]); log refusals; keep each
 //! client's flag `RESTRICTED` true. *Does not know:* the language of rules (`acl`), how the commands answer
 //! (`commands/acl.rs`). *Invariants:* a client whose user may do everything has no flag set for it, so the short way
-//! through `dispatch` never asks; whatever changes a user calls [`Server::refresh_rights`] in the same command. A
+//! through `dispatch` never asks; a command that changes whether a user may do so calls [`Server::refresh_rights`]. A
 //! client without a user is the server itself and may do everything. Nobody is connected as a user who was removed:
 //! such clients become strangers and are closed. *Counterpart in C Redis:* the callers of `ACLCheckAllPerm` and
 //! `addACLLogEntry`, `ACLFreeUserAndKillClients`.
@@ -215,9 +215,7 @@ impl Server {
 
     /// Users have changed: finds out anew who is restricted.
     pub(super) fn refresh_rights(&mut self) {
-        let slots: Vec<usize> = self.clients.iter().map(|(slot, _)| slot).collect();
-        for slot in slots {
-            let client = &mut self.clients[slot];
+        for client in self.clients.iter_mut() {
             let Some(id) = client.user else { continue };
             set_restricted(client, !self.acl.users.get(id).is_some_and(User::is_unrestricted));
         }
@@ -227,10 +225,12 @@ impl Server {
     pub(super) fn put_user(&mut self, user: User, own: usize) {
         let before = self.acl.users.by_name(&user.name).cloned();
         let id = self.acl.users.put(user);
-        if let Some(before) = before {
-            self.close_listeners(id, &before, own);
+        // Nobody is connected as a new one.
+        let Some(before) = before else { return };
+        self.close_listeners(id, &before, own);
+        if self.acl.users.get(id).is_none_or(|now| now.is_unrestricted() != before.is_unrestricted()) {
+            self.refresh_rights();
         }
-        self.refresh_rights();
     }
 
     /// A user is no longer what it was `before`: closes who listens as this user to a channel that it lost.

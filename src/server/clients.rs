@@ -5,7 +5,7 @@
 //! have been freed since, so whoever drains a queue checks; clients are freed in `before_sleep` only.
 //! *Counterpart in C Redis:* `server.clients`, `clients_pending_write`, `clients_to_close`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Index, IndexMut};
 
 use slab::Slab;
@@ -17,6 +17,8 @@ use crate::net::Stream;
 #[derive(Default)]
 pub struct Clients {
     slots: Slab<Box<Client>>,
+    /// Of all but the stand-ins.
+    slot_of: BTreeMap<ClientId, u32>,
     last_id: u64,
     to_write: Vec<u32>,
     to_read: VecDeque<u32>,
@@ -38,6 +40,9 @@ impl Clients {
 
     pub fn insert(&mut self, client: Client) -> usize {
         self.memory += client.counted;
+        if client.id != ClientId(0) {
+            self.slot_of.insert(client.id, self.vacant_slot() as u32);
+        }
         self.slots.insert(Box::new(client))
     }
 
@@ -57,6 +62,7 @@ impl Clients {
 
     pub fn remove(&mut self, slot: usize) -> Box<Client> {
         self.set_counted(slot, 0);
+        self.slot_of.remove(&self.slots[slot].id);
         self.slots.remove(slot)
     }
 
@@ -113,6 +119,10 @@ impl Clients {
         self.slots.iter().map(|(slot, client)| (slot, &**client))
     }
 
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Client> {
+        self.slots.iter_mut().map(|(_, client)| &mut **client)
+    }
+
     /// Those that are not about to be freed: for everybody who asks, the others are gone already.
     pub fn open(&self) -> impl Iterator<Item = (usize, &Client)> {
         self.iter().filter(|(_, client)| !client.flags.has(Flags::CLOSE_ASAP) && client.id != ClientId(0))
@@ -123,7 +133,7 @@ impl Clients {
     }
 
     pub fn by_id(&self, id: ClientId) -> Option<usize> {
-        self.open().find(|(_, c)| c.id == id).map(|(slot, _)| slot)
+        self.slot_of.get(&id).map(|slot| *slot as usize).filter(|slot| !self.slots[*slot].flags.has(Flags::CLOSE_ASAP))
     }
 
     /// The client waits, for whatever it may be: nothing that it sends is dealt with until [`Clients::unpark`].

@@ -9,14 +9,15 @@ use std::mem::discriminant;
 use super::{Kind, client_id, list};
 use crate::acl::UserId;
 use crate::base::num;
-use crate::call::{Args, CmdError};
+use crate::call::{Args, ClientId, CmdError};
 use crate::server::Server;
 use crate::server::client::{Client, Flags as ClientFlags};
 
 enum Test<'a> {
     Ids(Vec<u64>),
     Kind(Kind),
-    Addr(&'a [u8]),
+    /// With the port that it ends in, which spares most connections the text of their address.
+    Addr(&'a [u8], Option<u64>),
     Laddr(&'a [u8]),
     Ip(&'a [u8]),
     User(UserId),
@@ -36,7 +37,7 @@ enum Test<'a> {
 pub(super) struct Filter<'a> {
     tests: Vec<(Test<'a>, bool)>,
     /// The one that asks is not meant.
-    pub skip_caller: bool,
+    skip_caller: bool,
 }
 
 /// The words of filters, those that may be negated first.
@@ -59,7 +60,7 @@ pub(super) fn word(args: Args<'_>, i: usize) -> Option<(&'static str, bool)> {
 
 impl<'a> Filter<'a> {
     pub fn by_address(addr: &'a [u8]) -> Filter<'a> {
-        Filter { tests: vec![(Test::Addr(addr), true)], skip_caller: false }
+        Filter { tests: vec![(Test::addr(addr), true)], skip_caller: false }
     }
 
     /// Reads filters to the end of `args`.
@@ -94,8 +95,24 @@ impl<'a> Filter<'a> {
         }
     }
 
-    pub fn meets(&self, srv: &Server, client: &Client) -> bool {
-        self.tests.iter().all(|(test, wanted)| test.holds(srv, client) == *wanted)
+    /// The slots of the connections that are meant, when the one in `own` asks; ascending.
+    pub fn meant(&self, srv: &mut Server, own: usize) -> Vec<usize> {
+        if self.tests.iter().any(|(test, _)| matches!(test, Test::Addr(..) | Test::Laddr(_))) {
+            srv.clients.iter_mut().for_each(Client::remember_ends);
+        }
+        let srv = &*srv;
+        let mut slots: Vec<usize> = match &self.tests[..] {
+            [(Test::Ids(ids), true), ..] => ids.iter().filter_map(|id| srv.clients.by_id(ClientId(*id))).collect(),
+            [(Test::Kind(kind), true), ..] => {
+                srv.clients.open().filter(|(_, client)| Kind::of(client) == *kind).map(|(slot, _)| slot).collect()
+            }
+            _ => srv.clients.open().map(|(slot, _)| slot).collect(),
+        };
+        slots.sort_unstable();
+        slots.dedup();
+        let meets = |client| self.tests.iter().all(|(test, wanted)| test.holds(srv, client) == *wanted);
+        slots.retain(|slot| !(self.skip_caller && *slot == own) && meets(&srv.clients[*slot]));
+        slots
     }
 }
 
@@ -106,7 +123,7 @@ impl<'a> Test<'a> {
         let test = match word {
             "ID" => return Test::ids(args, at),
             "TYPE" => Test::Kind(Kind::parse(args, at)?),
-            "ADDR" => Test::Addr(value),
+            "ADDR" => Test::addr(value),
             "LADDR" => Test::Laddr(value),
             "IP" => Test::Ip(value),
             "USER" => {
@@ -134,6 +151,10 @@ impl<'a> Test<'a> {
         Ok((test, at + 1))
     }
 
+    fn addr(text: &'a [u8]) -> Test<'a> {
+        Test::Addr(text, text.rsplit(|byte| *byte == b':').next().and_then(num::parse_u64))
+    }
+
     /// One id or more, as far as there are numbers.
     fn ids(args: Args<'a>, at: usize) -> Result<(Test<'a>, usize), CmdError> {
         let end = (at + 1..args.len()).find(|i| num::parse_i64(args.get(*i)).is_none()).unwrap_or(args.len());
@@ -141,13 +162,17 @@ impl<'a> Test<'a> {
         Ok((Test::Ids(ids.collect::<Result<_, _>>()?), end))
     }
 
+    #[inline]
     fn holds(&self, srv: &Server, client: &Client) -> bool {
         let names = client.names.as_deref();
         let said = |name: Option<&'_ Vec<u8>>, wanted: &[u8]| name.map_or(b"".as_slice(), |n| n) == wanted;
         match self {
             Test::Ids(ids) => ids.contains(&client.id.0),
             Test::Kind(kind) => Kind::of(client) == *kind,
-            Test::Addr(addr) => list::peer(srv, client).as_bytes() == *addr,
+            Test::Addr(addr, port) => {
+                client.ends().peer.is_none_or(|peer| Some(peer.port().into()) == *port)
+                    && list::peer(srv, client).as_bytes() == *addr
+            }
             Test::Laddr(addr) => list::local(srv, client).as_bytes() == *addr,
             Test::Ip(ip) => client.stream.peer().is_some_and(|peer| peer.ip().to_string().as_bytes() == *ip),
             Test::User(user) => client.user == Some(*user),

@@ -40,12 +40,7 @@ fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let old_form = call.args.len() == 3;
     let filter = if old_form { Filter::by_address(call.arg(2)) } else { Filter::parse(srv, call.args, 2, true)? };
     let own = call.caller.client.slot as usize;
-    let meant: Vec<usize> = srv
-        .clients
-        .open()
-        .filter(|(slot, client)| !(filter.skip_caller && *slot == own) && filter.meets(srv, client))
-        .map(|(slot, _)| slot)
-        .collect();
+    let meant = filter.meant(srv, own);
     match (old_form, meant.len()) {
         (true, 0) => return Err(CmdError::Fixed("ERR No such client")),
         (true, _) => call.reply.ok(),

@@ -51,10 +51,8 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
     } else {
         let filter = Filter::parse(srv, call.args, 2, false)?;
-        let own = call.caller.client.slot as usize;
-        let all = srv.clients.open().filter(|(slot, _)| !(filter.skip_caller && *slot == own));
-        let wanted = all.filter(|(_, client)| filter.meets(srv, client));
-        shown.extend(wanted.map(|(slot, client)| (client.id, slot)));
+        let meant = filter.meant(srv, call.caller.client.slot as usize);
+        shown.extend(meant.into_iter().map(|slot| (srv.clients[slot].id, slot)));
         // Slots are used again; ids tell who came first.
         shown.sort();
     }
