@@ -34,11 +34,13 @@ fn lcs(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (a, b) = (a?, b?);
     let options = Options::parse(call.args)?;
     check_size(a.len(), b.len(), ks.settings.max_string)?;
-    let table = Table::new(&a, &b)?;
     if options.len {
-        call.reply.len_of(table.length());
-    } else if options.idx {
-        reply_runs(call.reply, &runs(&table, &a, &b), table.length(), &options);
+        call.reply.len_of(length(&a, &b));
+        return Ok(());
+    }
+    let table = Table::new(&a, &b)?;
+    if options.idx {
+        reply_runs(call.reply, &runs(&table, &a, &b), table.length, &options);
     } else {
         let mut common: Vec<u8> = table.walk(&a, &b).map(|(i, _)| a[i]).collect();
         common.reverse();
@@ -90,7 +92,7 @@ impl Options {
     }
 }
 
-/// Refuses strings whose table would be too large.
+/// Refuses strings whose table would be too large. LEN needs no table, but is refused alike.
 fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     const LONGEST: usize = u32::MAX as usize - 2;
     if a > LONGEST || b > LONGEST {
@@ -103,45 +105,56 @@ fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
     Ok(())
 }
 
+/// Shows `each` the words of the [`Table`] in their order, and returns the length. `carries` has one for each byte of `a`, from
+/// one strip to the next.
+#[inline(always)]
+fn sweep(a: &[u8], b: &[u8], carries: &mut [bool], mut each: impl FnMut(u64)) -> usize {
+    let (mut places_of, mut length) = ([0u64; 256], 0);
+    for strip in b.chunks(64) {
+        strip.iter().enumerate().for_each(|(place, byte)| places_of[usize::from(*byte)] |= 1 << place);
+        let mut row = u64::MAX;
+        for (byte, carry) in a.iter().zip(&mut *carries) {
+            let equal = places_of[usize::from(*byte)];
+            let sum = u128::from(row) + u128::from(row & equal) + u128::from(*carry);
+            (row, *carry) = (sum as u64 | row & !equal, sum >> 64 != 0);
+            each(row);
+        }
+        length += row.count_zeros() as usize;
+        strip.iter().for_each(|byte| places_of[usize::from(*byte)] = 0);
+    }
+    length
+}
+
+/// The length of the longest common subsequence.
+fn length(a: &[u8], b: &[u8]) -> usize {
+    let (short, long) = if a.len() <= b.len() { (a, b) } else { (b, a) };
+    sweep(short, long, &mut vec![false; short.len()], |_| ())
+}
+
 /// Cell (i, j) is the length for the first `i` bytes of one string and the first `j` of the other. Of row i, bit j - 1 is 0
 /// where that is more than in the cell to its left.
 struct Table {
     /// A strip of 64 columns after the other, each with its rows from 1 on.
     words: Vec<u64>,
     rows: usize,
+    length: usize,
 }
 
 impl Table {
     fn new(a: &[u8], b: &[u8]) -> Result<Table, CmdError> {
-        let mut words = Vec::new();
+        let (mut words, mut carries) = (Vec::new(), Vec::new());
         words
             .try_reserve_exact(a.len() * b.len().div_ceil(64))
+            .and_then(|()| carries.try_reserve_exact(a.len()))
             .map_err(|_| CmdError::Fixed("ERR Insufficient memory, failed allocating transient memory for LCS"))?;
-        // Of each row's sum, from one strip to the next.
-        let mut carries = vec![false; a.len()];
-        let mut places_of = [0u64; 256];
-        for strip in b.chunks(64) {
-            strip.iter().enumerate().for_each(|(place, byte)| places_of[usize::from(*byte)] |= 1 << place);
-            let mut row = u64::MAX;
-            words.extend(a.iter().zip(&mut carries).map(|(byte, carry)| {
-                let equal = places_of[usize::from(*byte)];
-                let sum = u128::from(row) + u128::from(row & equal) + u128::from(*carry);
-                (row, *carry) = (sum as u64 | row & !equal, sum >> 64 != 0);
-                row
-            }));
-            strip.iter().for_each(|byte| places_of[usize::from(*byte)] = 0);
-        }
-        Ok(Table { words, rows: a.len() })
+        carries.resize(a.len(), false);
+        let length = sweep(a, b, &mut carries, |word| words.push(word));
+        Ok(Table { words, rows: a.len(), length })
     }
 
     /// Whether cell (i, j) has more than the one to its left; both count from 1.
     fn grows_at(&self, i: usize, j: usize) -> bool {
         self.words[(j - 1) / 64 * self.rows + i - 1] >> ((j - 1) % 64) & 1 == 0
-    }
-
-    fn length(&self) -> usize {
-        let last_row = self.words.chunks(self.rows.max(1)).filter_map(<[u64]>::last);
-        last_row.map(|word| word.count_zeros() as usize).sum()
     }
 
     /// The index pairs of the common bytes, last pair first.
@@ -231,7 +244,7 @@ mod tests {
                 assert_eq!(table.grows_at(i, j), cells[i][j] > cells[i][j - 1], "{i} {j} in round {round}");
             }
             let wanted = cells[a.len()][b.len()];
-            assert_eq!(table.length(), wanted);
+            assert_eq!((table.length, length(&a, &b)), (wanted, wanted));
             let runs = runs(&table, &a, &b);
             assert_eq!(runs.iter().map(|run| run.len).sum::<usize>(), wanted);
             for run in &runs {
