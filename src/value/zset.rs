@@ -155,17 +155,16 @@ impl Zset {
             if has_room(pack, member.len(), limits) {
                 return insert_in_pack(pack, member, score);
             }
-            self.rank_all(1, limits);
+            self.rank_all(limits);
         }
         let Zset::Ranked(ranked) = self else { unreachable!("just made so") };
         ranked.insert(member, score);
     }
 
-    /// Takes the big form, with room for so many members more.
-    pub fn rank_all(&mut self, more: usize, limits: &Limits) {
+    /// Takes the big form.
+    pub fn rank_all(&mut self, limits: &Limits) {
         if let Zset::Packed(pack) = self {
             let mut ranked = Box::new(Ranked::new(limits.seed));
-            ranked.reserve(pack.len() / 2 + more);
             for (member, score) in ZsetRef::Packed(pack.as_ref()).iter() {
                 ranked.insert(member.text(&mut TextBuf::default()), score);
             }

@@ -296,6 +296,29 @@ fn a_long_key_is_not_copied_for_each_of_its_large_values() {
     assert!(peak_kb(&server).saturating_sub(before) < 100 << 10, "{before} kB, then {}", peak_kb(&server));
 }
 
+#[test]
+fn the_length_of_a_common_subsequence_takes_no_table() {
+    let server = Server::start();
+    let mut client = server.client();
+    client.ask(&["SETRANGE", "long", "8000000", "x"]);
+    client.ask(&["SET", "short", "x"]);
+    let before = peak_kb(&server);
+    assert_eq!(client.ask(&["LCS", "long", "short", "LEN"]), Reply::Int(1));
+    assert!(peak_kb(&server) < before + 32_000, "the table has 64 MB");
+}
+
+#[test]
+fn a_sorted_set_keeps_no_room_for_members_that_were_named_again() {
+    let server = Server::start();
+    let mut client = server.client();
+    client.ask(&["ZADD", "z", "1", "0"]);
+    let members: Vec<String> = (0..20_000).map(|number| (number % 200).to_string()).collect();
+    let pairs = members.iter().flat_map(|member| ["1", member]);
+    assert_eq!(client.ask(&["ZADD", "z"].into_iter().chain(pairs).collect::<Vec<_>>()), Reply::Int(199));
+    let usage = client.ask(&["MEMORY", "USAGE", "z"]);
+    assert!(matches!(usage, Reply::Int(..20_000)), "{usage:?}");
+}
+
 fn peak_kb(server: &Server) -> usize {
     server.status("VmHWM").parse().unwrap()
 }

@@ -395,7 +395,7 @@ fn load(
         // Quirk: a sorted set that was sorted has its large form from then on.
         if let Some(mut zset) = ks.write_typed::<Zset>(key, call)?.filter(|zset| zset.as_ref().encoding() == "listpack")
         {
-            zset.rank_all(0, &limits);
+            zset.rank_all(&limits);
         }
     }
     let whole = 0..elements.items.len();

@@ -153,6 +153,9 @@ pub(in crate::command) fn add_pairs<'a>(
     Ok(changes > 0)
 }
 
+/// From so many members on the small form takes longer to miss one than the big form.
+const SLOW_TO_SEARCH: usize = 32;
+
 fn apply<'a>(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
@@ -172,11 +175,13 @@ fn apply<'a>(
     // Many members at once make the big form, which is quicker to fill than to come to. While the small one would have
     // held them all, a score of -0 becomes 0, as it does there.
     let many = pairs.len() > limits.zset_max_listpack_entries
+        && (!options.xx || zset.len() >= SLOW_TO_SEARCH)
         && matches!(*zset, Zset::Packed(_))
         && zset.as_ref().is_small(&limits);
     let mut small = many;
     if many {
-        zset.rank_all(pairs.len(), &limits);
+        // Of those for a set that has members, any number may be there already.
+        if zset.is_empty() { *zset = Zset::ranked(pairs.len(), &limits) } else { zset.rank_all(&limits) }
     }
     for (given, member) in pairs {
         let fits = || zset.len() < limits.zset_max_listpack_entries && member.len() <= limits.zset_max_listpack_value;

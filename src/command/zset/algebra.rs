@@ -92,16 +92,6 @@ impl<'a> Source<'a> {
             Source::Set(set) => _ = set.iter().all(|member| visit(member, 1.0)),
         }
     }
-
-    /// The members that are `wanted`, with their scores.
-    fn those(self, mut wanted: impl FnMut(Elem<'a>) -> bool) -> Vec<(Elem<'a>, f64)> {
-        let mut result = Vec::new();
-        self.visit(|member, score| {
-            result.extend(wanted(member).then_some((member, score)));
-            true
-        });
-        result
-    }
 }
 
 /// An input in which the members of another are looked for.
@@ -212,20 +202,37 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
     if others.iter().any(|other| other.source.is(first)) {
         return Vec::new();
     }
-    let taken: usize = others.iter().map(|other| other.source.len()).sum();
-    // To gather a member takes about as long as to look for one.
-    if first.len() + taken < first.len() * others.len() {
-        let mut gathered = Gathered::new(taken, seed);
-        for other in others {
-            other.source.visit(|member, _| {
-                gathered.insert(member);
-                true
-            });
+    // Each member is looked for in one input after the other, until that has taken longer than to read them all.
+    let mut patience = 1 + others.iter().map(|other| other.source.len()).sum::<usize>();
+    let ((_, mut asked), mut left) = (split(sources, seed), Vec::new());
+    first.visit(|member, score| {
+        let mut is_taken = false;
+        if patience > 0 {
+            let found = asked.iter_mut().position(|(other, _)| other.of(member).is_some());
+            patience = patience.saturating_sub(found.unwrap_or(others.len().saturating_sub(1)));
+            is_taken = found.is_some();
         }
-        return first.those(|member| !gathered.contains(member));
+        left.extend((!is_taken).then_some((member, score)));
+        true
+    });
+    if patience == 0 {
+        strike_out(&mut left, others, seed);
     }
-    let (_, mut others) = split(sources, seed);
-    first.those(|member| others.iter_mut().all(|(other, _)| other.of(member).is_none()))
+    left
+}
+
+/// Takes the members of the `others` out of these.
+fn strike_out<'a>(members: &mut Vec<(Elem<'a>, f64)>, others: &[Weighted<'a>], seed: HashSeed) {
+    let (mut gathered, mut stays) = (Gathered::new(members.len(), seed), vec![true; members.len()]);
+    members.iter().for_each(|(member, _)| _ = gathered.insert(*member));
+    for other in others {
+        other.source.visit(|member, _| {
+            gathered.number_of(member).into_iter().for_each(|number| stays[number] = false);
+            true
+        });
+    }
+    let mut stays = stays.into_iter();
+    members.retain(|_| stays.next() == Some(true));
 }
 
 #[cfg(test)]
@@ -259,6 +266,23 @@ mod tests {
         let mut sorted: Vec<_> = sums.into_iter().collect();
         sorted.sort_by(|one, other| one.1.total_cmp(&other.1));
         sorted
+    }
+
+    /// With room for the members of all inputs, or a look at each of them, this would not end.
+    #[test]
+    fn a_difference_is_quick_with_many_large_inputs_and_with_many_small_ones() {
+        let limits = Limits::new(HashSeed::new(3));
+        let of = |members: std::ops::Range<i64>| {
+            let mut zset = Zset::new();
+            members.for_each(|member| _ = zset.insert(member.to_string().as_bytes(), 0.0, &limits));
+            zset
+        };
+        let all = of(0..100_000);
+        for (other, left) in [(of(3..100_000), 3), (of(99_998..100_001), 99_998)] {
+            let input = |zset| Weighted { source: Source::Zset(Zset::as_ref(zset)), weight: 1.0 };
+            let sources = std::iter::once(input(&all)).chain(std::iter::repeat_n(input(&other), 100_000));
+            assert_eq!(combine(sources.collect(), Op::Diff, Aggregate::Sum, limits.seed).len(), left);
+        }
     }
 
     #[test]

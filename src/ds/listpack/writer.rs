@@ -46,13 +46,16 @@ impl<'a> Writer<'a> {
     #[inline(always)]
     pub fn first_of<'r>(&mut self, run: &'r [u8]) -> &'r [u8] {
         let (len, room) = (element::skip(run), &mut self.room[self.at..]);
+        self.count += 1;
         // A copy of a fixed size is two instructions; what it writes too much is overwritten by the next.
-        match (run.first_chunk::<SHORT_COPY>(), room.first_chunk_mut()) {
-            (Some(coded), Some(room)) if len <= SHORT_COPY => *room = *coded,
-            _ => room[..len].copy_from_slice(&run[..len]),
-        }
-        write_back(&mut room[len..], len);
-        (self.at, self.count) = (self.at + len + back_width(len), self.count + 1);
+        self.at += match (run.first_chunk::<SHORT_COPY>(), room.first_chunk_mut()) {
+            (Some(coded), Some(room)) if len < SHORT_COPY => {
+                *room = *coded;
+                room[len] = len as u8;
+                len + 1
+            }
+            _ => copy_with_back(room, &run[..len]),
+        };
         &run[len..]
     }
 
@@ -65,4 +68,12 @@ impl<'a> Writer<'a> {
         }
         self.count - before
     }
+}
+
+/// Returns how many bytes it has written. Apart, or the compiler makes one call of both kinds of copies.
+#[inline(never)]
+fn copy_with_back(room: &mut [u8], coded: &[u8]) -> usize {
+    room[..coded.len()].copy_from_slice(coded);
+    write_back(&mut room[coded.len()..], coded.len());
+    coded.len() + back_width(coded.len())
 }

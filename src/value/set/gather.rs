@@ -59,8 +59,9 @@ impl<'a> Gathered<'a> {
         None
     }
 
-    pub fn contains(&self, member: Elem<'_>) -> bool {
-        self.find(member.canonical()).is_ok()
+    /// How many came before this one, if it is among them.
+    pub fn number_of(&self, member: Elem<'_>) -> Option<usize> {
+        self.find(member.canonical()).ok()
     }
 
     #[cold]

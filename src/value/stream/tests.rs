@@ -156,7 +156,7 @@ impl Model {
     fn exchange(&self) {
         let mut loading = Loading::new();
         for node in self.log.nodes() {
-            let listpack = listpack_of(&node);
+            let listpack = listpack_of(node);
             assert!(listpack.len() <= node.listpack_len());
             loading.node(node.first(), &listpack).unwrap();
         }
@@ -172,7 +172,7 @@ impl Model {
         assert_eq!(entries(back.log()), entries(&self.log));
         assert_eq!(back.log().first_id(), self.log.first_id());
         for node in back.log().nodes() {
-            assert_eq!(listpack_of(&node).len(), node.listpack_len(), "nothing is deleted in a node just read");
+            assert_eq!(listpack_of(node).len(), node.listpack_len(), "nothing is deleted in a node just read");
         }
     }
 }
@@ -211,7 +211,7 @@ fn nodes_are_as_long_as_the_reference_says() {
     for ms in 1..=100 {
         log.append(StreamId::new(ms, 0), item(&fields), &limits);
         let node = log.nodes().next().unwrap();
-        assert_eq!(node.listpack_len(), listpack_of(&node).len());
+        assert_eq!(node.listpack_len(), listpack_of(node).len());
     }
     assert_eq!(log.node_count(), 1);
     log.append(StreamId::new(101, 0), item(&fields), &limits);
@@ -242,7 +242,7 @@ fn hostile_nodes_are_refused_and_never_believed() {
         log.append(StreamId::new(i, i), item(&random_fields(&mut rng)), &limits);
     }
     let first = log.nodes().next().unwrap();
-    let good = listpack_of(&first);
+    let good = listpack_of(first);
     assert!(Node::from_listpack(first.first(), &good).is_ok());
     let mut survivors = 0;
     for _ in 0..40_000 {
