@@ -308,7 +308,7 @@ fn the_length_of_a_common_subsequence_takes_no_table() {
 }
 
 #[test]
-fn a_sorted_set_keeps_no_room_for_members_that_were_named_again() {
+fn a_sorted_set_that_has_members_gets_no_room_for_each_pair_of_zadd() {
     let server = Server::start();
     let mut client = server.client();
     client.ask(&["ZADD", "z", "1", "0"]);

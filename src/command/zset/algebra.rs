@@ -202,8 +202,9 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
     if others.iter().any(|other| other.source.is(first)) {
         return Vec::new();
     }
-    // Each member is looked for in one input after the other, until that has taken longer than to read them all.
-    let mut patience = 1 + others.iter().map(|other| other.source.len()).sum::<usize>();
+    // Each member is looked for in one input after the other, until that has taken longer than to read them all and
+    // to gather the first, which is some four lookups for each of its members.
+    let mut patience = 1 + 4 * first.len() + others.iter().map(|other| other.source.len()).sum::<usize>();
     let ((_, mut asked), mut left) = (split(sources, seed), Vec::new());
     first.visit(|member, score| {
         let mut is_taken = false;
