@@ -309,3 +309,15 @@ fn many_fields_are_found_as_single_ones_and_set_with_their_deadline_as_in_two_st
         }
     }
 }
+
+#[test]
+fn a_loaded_hash_with_deadlines_keeps_little_room() {
+    let (limits, mut filling) = (limits(), Filling::new(40, &limits()));
+    for number in 0..40 {
+        assert!(filling.add(Elem::Int(number), Elem::Str(b"value"), Some(Millis(number << 20)), &limits));
+    }
+    let mut hash = filling.finish();
+    hash.set_filed(Some((Millis(0), 1)));
+    let bytes = hash.into_buffer();
+    assert!(!bytes.is_empty() && bytes.capacity() < bytes.len() + 16, "{} for {}", bytes.capacity(), bytes.len());
+}

@@ -101,6 +101,14 @@ impl Triples {
                 pack.push_elem(head.pack(deadlines.next_if(|(number, _)| *number == i / 2).map(|(_, at)| *at)));
             }
         }
+        if bound != NEVER {
+            // Deadlines take more than the byte that was kept for each, so the room may have doubled. It would double again
+            // if there were none for the head, which grows when the hash is filed.
+            let mut bytes = pack.into_bytes();
+            bytes.reserve_exact(Head::LEN);
+            bytes.shrink_to(bytes.len() + Head::LEN);
+            return Triples::from_bytes(bytes);
+        }
         Triples(pack)
     }
 
