@@ -5,6 +5,8 @@
 
 #[path = "sim/cases.rs"]
 mod cases;
+#[path = "sim/operations.rs"]
+mod operations;
 #[path = "sim/scenarios.rs"]
 mod scenarios;
 #[path = "sim/sentinel.rs"]

@@ -14,6 +14,8 @@ use super::slots::{SLOTS, Slot, SlotSet};
 use super::wire::{Body, Message};
 
 const NOBODY: u32 = u32::MAX;
+/// For this long after a promotion, messages from before it may still arrive on the other link.
+const REORDER_MS: i64 = 1_000;
 
 /// The table of slots.
 pub struct Owners {
@@ -137,7 +139,7 @@ impl Owners {
         before
     }
 
-    /// Slots were marked as moving, or are not any more: claims have to be looked at again.
+    /// Slots were marked as moving or are not any more, or an owner has a new epoch: claims have to be looked at again.
     pub fn moves_changed(&mut self) {
         self.version += 1;
     }
@@ -171,12 +173,24 @@ impl Owners {
 }
 
 impl Cluster {
+    /// Returns true if a node that has just been promoted sent this message while it was still a replica.
+    pub(super) fn predates_promotion(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
+        let node = &self.nodes[sender];
+        let is_recent = node.promoted_at.is_some_and(|at| facts.now.since(at) < REORDER_MS);
+        is_recent && node.is_voter() && message.master.is_some() && message.config_epoch < node.config_epoch
+    }
+
     /// What a node says of its role.
-    pub(super) fn learn_role(&mut self, sender: Peer, message: &Message) {
+    pub(super) fn learn_role(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         let Some(master) = message.master else { return self.set_master_role(sender) };
         // Nobody counts who has not answered yet.
         let is_known = |master: &Peer| *master != sender && !self.nodes[*master].is_in_handshake();
         let master = self.nodes.find(master).filter(is_known);
+        // The header has the claim of the new master, whose own message may come later. The slots stay covered that way.
+        let node = &self.nodes[sender];
+        if let Some(master) = master.filter(|_| node.is_voter() && message.config_epoch > node.config_epoch) {
+            self.on_update(facts, self.nodes[master].id, message.config_epoch, &message.slots);
+        }
         let node = &mut self.nodes[sender];
         if node.is_master() {
             node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), false);
@@ -198,6 +212,9 @@ impl Cluster {
         if node.is_master() {
             return;
         }
+        node.promoted_at = Some(self.watch.looked);
+        // These votes were about its previous term as a master.
+        (node.voted_at, node.given_up) = (None, None);
         node.flags.set(Flags::REPLICA, false);
         node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), true);
         self.nodes.set_master(peer, None);
@@ -335,7 +352,7 @@ impl Cluster {
         if self.nodes.me().master != Some(master) {
             self.data.is_foreign |= !is_kept;
         }
-        self.data.bereft_until = None;
+        self.empty_restart = None;
         let shard = self.nodes[master].shard;
         let me = self.nodes.me_mut();
         me.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), false);
@@ -347,8 +364,9 @@ impl Cluster {
         self.take_slots_of(MYSELF);
         let (address, id) = (self.nodes[master].address, self.nodes[master].id);
         self.act(Action::Follow(address));
+        self.act(Action::OwnersChanged);
         self.end_election();
-        self.forget_handover();
+        self.forget_handover(facts);
         self.save_later();
         self.update_state(facts);
         // Messages for subscribers go to the replicas that a master knows.

@@ -6,12 +6,13 @@
 //!
 //! ```text
 //! ID HOST:PORT@BUSPORT[,HOSTNAME] FLAGS MASTER PING-SENT PONG-RECEIVED CONFIG-EPOCH LINK SLOTS...
-//! vars currentEpoch N lastVoteEpoch N shardId ID [hadKeys 1] [foreignKeys 1] [dataAt MS] [votersEpoch N]
+//! vars currentEpoch N lastVoteEpoch N shardId ID [hadKeys 1] [foreignKeys 1] [votersEpoch N] [votersPinned 1]
 //! ```
 
 use std::fmt::Write;
 
 use super::NodeId;
+use super::addresses::ClientTransport;
 use super::core::{Cluster, Facts, Level, Settings};
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Peer};
 use super::slots::{Slot, SlotSet};
@@ -54,11 +55,12 @@ impl Cluster {
         if words.is_empty() { "noflags".to_owned() } else { words.join(",") }
     }
 
-    /// A line of CLUSTER NODES, without its end. The port is the one for who speaks TLS, or for who does not.
-    pub fn describe(&self, facts: &Facts, peer: Peer, slots: &SlotSet, speaks_tls: bool) -> String {
+    /// Returns a line of CLUSTER NODES for this client, or a line of nodes.conf if there is none, without the line end.
+    pub fn describe(&self, facts: &Facts, peer: Peer, slots: &SlotSet, client: Option<ClientTransport>) -> String {
         let node = &self.nodes()[peer];
-        let address = &node.address;
-        let mut text = format!("{} {}:{}@{}", node.id, address.host, address.port_for(speaks_tls), address.bus_port);
+        let (host, port) =
+            client.map_or((node.address.host, node.address.port), |client| self.client_address(node, client));
+        let mut text = format!("{} {host}:{port}@{}", node.id, node.address.bus_port);
         if !node.hostname.is_empty() {
             let _ = write!(text, ",{}", String::from_utf8_lossy(&node.hostname));
         }
@@ -72,7 +74,8 @@ impl Cluster {
         if !slots.is_empty() {
             let _ = write!(text, " {slots}");
         }
-        if peer == MYSELF {
+        // A replica's copy of the open slots lags behind, and tools would take it for an unfinished migration.
+        if peer == MYSELF && (node.is_master() || client.is_none()) {
             for (moves, arrow) in [(&self.owners().migrating, "->-"), (&self.owners().importing, "-<-")] {
                 for (slot, other) in moves {
                     let _ = write!(text, " [{slot}{arrow}{}]", self.nodes()[*other].id);
@@ -92,10 +95,10 @@ impl Cluster {
     }
 
     /// All nodes, a line each; without those that have no name yet, if it is for the file.
-    pub fn nodes_text(&self, facts: &Facts, is_file: bool, speaks_tls: bool) -> String {
+    pub fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
         let (slots, none) = (self.slots_by_owner(), SlotSet::default());
-        let shown = self.nodes().iter().filter(|(_, node)| !(is_file && node.is_in_handshake()));
-        let line = |peer| self.describe(facts, peer, slots.get(&peer).unwrap_or(&none), speaks_tls) + "\n";
+        let shown = self.nodes().iter().filter(|(_, node)| !(client.is_none() && node.is_in_handshake()));
+        let line = |peer| self.describe(facts, peer, slots.get(&peer).unwrap_or(&none), client) + "\n";
         shown.map(|(peer, _)| line(peer)).collect()
     }
 
@@ -104,11 +107,11 @@ impl Cluster {
         let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
         let keys = if self.data.had_keys { " hadKeys 1" } else { "" };
         let foreign = if self.data.is_foreign { " foreignKeys 1" } else { "" };
-        let dated = self.data_at().map_or_else(String::new, |at| format!(" dataAt {}", at.0));
+        let pinned = if self.voters.list.is_pinned { " votersPinned 1" } else { "" };
         let list = self.newest_list().map_or_else(String::new, |epoch| format!(" votersEpoch {epoch}"));
         let shard = self.nodes().me().shard.map_or_else(String::new, |id| format!(" shardId {id}"));
-        let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{dated}{list}\n");
-        self.nodes_text(facts, true, true) + &vars
+        let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{list}{pinned}\n");
+        self.nodes_text(facts, None) + &vars
     }
 
     /// The node that this file is about.
@@ -131,8 +134,8 @@ impl Cluster {
         let own = nodes.remove(own.ok_or_else(|| whole("no line is marked 'myself'"))?);
         let mut cluster = Cluster::new(own.1.id, settings, seed, now);
         (cluster.current_epoch, cluster.last_vote_epoch) = (vars.current_epoch, vars.last_vote_epoch);
-        (cluster.data.had_keys, cluster.data.is_foreign, cluster.data.dated) =
-            (vars.had_keys, vars.is_foreign, vars.data_at);
+        (cluster.data.had_keys, cluster.data.is_foreign) = (vars.had_keys, vars.is_foreign);
+        cluster.voters.list.is_pinned = vars.is_pinned;
         cluster.expect_list(vars.list_epoch);
         let all: Vec<(usize, Line<'_>)> = std::iter::once(own).chain(nodes).collect();
         for (line, node) in &all {
@@ -254,7 +257,7 @@ fn parse_place(text: &[u8]) -> Option<Address> {
         // Before 4.0 the bus was always at the same distance.
         None => number(ports).and_then(|port| Some((port, port.checked_add(super::BUS_DISTANCE)?)))?,
     };
-    Some(Address { host, port, plain_port: 0, bus_port })
+    Some(Address { host, port, secondary_port: 0, bus_port })
 }
 
 fn parse_flags(text: &[u8]) -> Result<Flags, &[u8]> {
@@ -291,7 +294,7 @@ struct Vars {
     last_vote_epoch: u64,
     had_keys: bool,
     is_foreign: bool,
-    data_at: Option<Millis>,
+    is_pinned: bool,
     list_epoch: u64,
     shard: Option<NodeId>,
 }
@@ -306,7 +309,7 @@ fn vars(words: &[&[u8]]) -> Result<Vars, String> {
             b"lastVoteEpoch" => vars.last_vote_epoch = number?,
             b"hadKeys" => vars.had_keys = number? > 0,
             b"foreignKeys" => vars.is_foreign = number? > 0,
-            b"dataAt" => vars.data_at = i64::try_from(number?).ok().map(Millis),
+            b"votersPinned" => vars.is_pinned = number? > 0,
             b"votersEpoch" => vars.list_epoch = number?,
             b"shardId" => vars.shard = RunId::parse(value),
             _ => {}

@@ -7,9 +7,11 @@
 use std::collections::VecDeque;
 
 use super::NodeId;
+use super::addresses::{ClientAddress, announced_address};
 use super::claims::Owners;
 use super::data::Holdings;
 use super::election::Election;
+use super::empty_restart::EmptyRestart;
 use super::failure::{State, Watch};
 use super::gossip::Rounds;
 use super::manual_failover::Handover;
@@ -20,6 +22,9 @@ use super::wire::{Body, Message};
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 
+/// How long a MEET is repeated to a node that answers but does not connect back.
+const MEET_RETRY_MS: i64 = 60_000;
+
 /// What the core cannot know by itself, at this instant.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
@@ -29,7 +34,8 @@ pub struct Facts {
     pub wall: Millis,
     /// Up to where this node has the stream of its shard.
     pub offset: u64,
-    /// For a replica: how long ago it had all that its master said, or its file was written. `None`: it has no data.
+    /// For a replica: the time since it last received data from its master. `None`: it has not synchronized since it
+    /// started or became a replica.
     pub data_age: Option<i64>,
     /// The data set is not there yet.
     pub is_loading: bool,
@@ -52,11 +58,11 @@ pub struct Settings {
     pub allow_migration: bool,
     pub require_full_coverage: bool,
     pub voters: Policy,
-    /// `cluster-announce-ip`; empty: found out.
-    pub host: Host,
-    pub port: u16,
-    pub plain_port: u16,
-    pub bus_port: u16,
+    /// `tls-cluster`.
+    pub is_tls: bool,
+    /// The announced address. The host is `cluster-announce-ip`; if it is empty, peers use the address that they see.
+    pub address: Address,
+    pub client_address: ClientAddress,
     pub hostname: Vec<u8>,
     pub human_name: Vec<u8>,
 }
@@ -134,11 +140,12 @@ pub struct Cluster {
     pub(super) handover: Handover,
     pub(super) rng: Rng,
     pub(super) data: Holdings,
+    pub(super) empty_restart: Option<EmptyRestart>,
     pub(super) watch: Watch,
     pub(super) no_vote_until: Option<Millis>,
     pub(super) voters: Voters,
     /// The first connection of a known node since then has told where this node is.
-    knows_own_host: bool,
+    pub(super) knows_own_host: bool,
     actions: VecDeque<Action>,
     /// Something has changed that the file does not have yet.
     unsaved: bool,
@@ -147,8 +154,7 @@ pub struct Cluster {
 impl Cluster {
     /// A node that knows nobody.
     pub fn new(id: NodeId, settings: Settings, seed: u64, now: Millis) -> Cluster {
-        let address = settings.address();
-        let mut me = Node::new(id, Flags::MYSELF.or(Flags::MASTER), address, now);
+        let mut me = Node::new(id, Flags::MYSELF.or(Flags::MASTER), settings.address, now);
         me.shard = Some(NodeId::random(&mut Rng::new(seed ^ 1)));
         Cluster {
             settings,
@@ -162,6 +168,7 @@ impl Cluster {
             handover: Handover::default(),
             rng: Rng::new(seed),
             data: Holdings::default(),
+            empty_restart: None,
             watch: Watch::new(now),
             no_vote_until: None,
             voters: Voters::new(seed),
@@ -234,12 +241,18 @@ impl Cluster {
                 self.learn_own_host(local);
             }
             if is_meet && known.is_none() {
-                self.shake_hands(facts, remote, message);
+                self.greet(facts, announced_address(remote, message), None);
             }
         }
         if let Some(sender) = self.identify(facts, via, known, message) {
-            self.learn_role(sender, message);
-            self.learn_claims(facts, via, sender, message);
+            if !self.predates_promotion(facts, sender, message) {
+                self.learn_role(facts, sender, message);
+                self.learn_claims(facts, via, sender, message);
+            }
+            // A broadcast has no extensions that depend on the receiver.
+            if !matches!((via, &message.body), (Via::Incoming { .. }, Body::Pong(_))) {
+                self.nodes[sender].client_address = greeting.client_address;
+            }
             self.learn_names(facts, sender, greeting);
             self.learn_gossip(facts, sender, greeting);
         }
@@ -257,7 +270,8 @@ impl Cluster {
             Via::Incoming { remote, .. } => {
                 let sender = known.filter(|sender| *sender != MYSELF);
                 if let Some(sender) = sender {
-                    self.learn_address(facts, sender, remote, message);
+                    self.nodes[sender].meet_until = None;
+                    self.learn_address_of_caller(facts, sender, remote, message);
                 }
                 sender
             }
@@ -275,8 +289,14 @@ impl Cluster {
         node.stamp = message.stamp;
         node.offset = message.offset;
         node.flags.set(Flags::NO_FAILOVER, message.flags.has(Flags::NO_FAILOVER));
-        if message.config_epoch > node.config_epoch {
+        node.is_valkey = message.flags.has(Flags::VALKEY);
+        // The header of a replica has its master's epoch. It must not count for the slots that the sender has just lost.
+        let is_demoted = node.is_voter() && message.master.is_some();
+        if message.config_epoch > node.config_epoch && !is_demoted {
             node.config_epoch = message.config_epoch;
+            if node.is_voter() {
+                self.owners.moves_changed();
+            }
             self.save_later();
         }
         self.note_pause(sender, message);
@@ -297,8 +317,9 @@ impl Cluster {
             Body::VoteRequest => self.on_vote_request(facts, sender, message),
             Body::Vote => self.on_vote(facts, sender, message),
             Body::Voters(word) => self.on_word(facts, sender, message, word),
+            Body::Update { node, slots, .. } if *node == self.nodes.me().id => self.on_handoff(facts, sender, slots),
             Body::Update { node, config_epoch, slots } => self.on_update(facts, *node, *config_epoch, slots),
-            Body::ManualFailover => self.on_handover_request(facts, sender),
+            Body::ManualFailover => self.on_handover_request(facts, sender, message),
             Body::Module | Body::Ping(_) | Body::Pong(_) | Body::Meet(_) => {}
         }
     }
@@ -312,7 +333,7 @@ impl Cluster {
                 let host = node.address.host;
                 self.drop_node(peer);
                 if known != MYSELF {
-                    self.learn_address(facts, known, host, message);
+                    self.learn_address_of_caller(facts, known, host, message);
                 }
                 return None;
             }
@@ -346,9 +367,7 @@ impl Cluster {
                 self.note_grant(peer, stamp);
             }
             self.on_pong(facts, peer);
-            if message.stamp.is_some_and(|stamp| stamp.is_leased) {
-                self.note_lead(facts, peer);
-            }
+            self.learn_announced_address(facts, peer, message);
         }
         Some(peer)
     }
@@ -357,6 +376,7 @@ impl Cluster {
     fn admit(&mut self, facts: &Facts, peer: Peer, message: &Message) {
         self.nodes.rename(peer, message.sender);
         let node = &mut self.nodes[peer];
+        node.meet_until = node.flags.has(Flags::MEET).then(|| facts.now.plus(MEET_RETRY_MS));
         node.flags.set(Flags::HANDSHAKE.or(Flags::MEET), false);
         node.flags.set(message.flags.role(), true);
         node.heard = Some(facts.now);
@@ -369,77 +389,6 @@ impl Cluster {
         self.save_later();
     }
 
-    /// Somebody wants to become acquainted.
-    fn shake_hands(&mut self, facts: &Facts, remote: Host, message: &Message) {
-        let address = Address { host: seen_or_told(remote, message.address.host), ..message.address };
-        self.greet(facts, address, None);
-    }
-
-    /// Enters a node that has to show its name first. With an `id`, that is the name it must have.
-    pub(super) fn greet(&mut self, facts: &Facts, address: Address, id: Option<NodeId>) {
-        let is_there = |node: &Node| {
-            node.is_in_handshake() && (node.address.host, node.address.bus_port) == (address.host, address.bus_port)
-        };
-        if address.host.is_empty() || address.bus_port == 0 || self.nodes.iter().any(|(_, node)| is_there(node)) {
-            return;
-        }
-        let flags = if id.is_some() { Flags::HANDSHAKE } else { Flags::HANDSHAKE.or(Flags::MEET) };
-        let name = id.unwrap_or_else(|| NodeId::random(&mut self.rng));
-        let node = Node { is_expected: id.is_some(), ..Node::new(name, flags, address, facts.now) };
-        let peer = self.nodes.insert(node);
-        self.connect(facts, peer);
-    }
-
-    /// Where this node is: the other nodes have found it there.
-    fn learn_own_host(&mut self, local: Host) {
-        let own = self.nodes.me().address.host;
-        let is_worse = is_loopback(local) && !own.is_empty() && !is_loopback(own);
-        if !self.settings.host.is_empty() || self.knows_own_host || is_worse || local.is_empty() {
-            return;
-        }
-        self.knows_own_host = !is_loopback(local);
-        if own != local {
-            self.nodes.me_mut().address.host = local;
-            self.log(Level::Notice, format!("IP address for this node updated to {local}"));
-            self.save_later();
-        }
-    }
-
-    /// A known node speaks from another address. It moves there if it does not answer at the old one.
-    fn learn_address(&mut self, facts: &Facts, sender: Peer, remote: Host, message: &Message) {
-        let address = Address { host: seen_or_told(remote, message.address.host), ..message.address };
-        let node = &self.nodes[sender];
-        let answers = matches!(node.link, Link::Up { .. }) && node.ping_sent.is_none() && !node.is_by_name;
-        if address == node.address || address.host != node.address.host && answers {
-            return;
-        }
-        let is_elsewhere = (address.host, address.bus_port) != (node.address.host, node.address.bus_port);
-        let text = format!("Address updated for node {}, now {}:{}", node.shown(), address.host, address.port);
-        let node = &mut self.nodes[sender];
-        node.address = address;
-        node.flags.set(Flags::NO_ADDRESS, false);
-        self.log(Level::Notice, text);
-        if is_elsewhere {
-            self.reconnect(facts, sender);
-        }
-        if self.nodes.me().master == Some(sender) {
-            self.act(Action::Follow(address));
-        }
-        self.save_later();
-    }
-
-    /// Nobody knows where this node is.
-    fn lose_address(&mut self, peer: Peer) {
-        let node = &mut self.nodes[peer];
-        node.flags.set(Flags::NO_ADDRESS, true);
-        // Where a name leads somewhere the ports are still good.
-        let kept = if node.hostname.is_empty() { Address::default() } else { node.address };
-        node.address = Address { host: Host::default(), ..kept };
-        node.link = Link::Down;
-        self.act(Action::Disconnect(peer));
-        self.save_later();
-    }
-
     pub(super) fn drop_node(&mut self, peer: Peer) {
         self.owners.leave(peer);
         if self.nodes.remove(peer).is_some() {
@@ -448,32 +397,19 @@ impl Cluster {
         }
     }
 
-    /// What the directives say of this node. They may have changed.
-    fn announce(&mut self) {
-        let address = self.settings.address();
-        let (hostname, human_name) = (&self.settings.hostname, &self.settings.human_name);
-        let me = self.nodes.me_mut();
-        let host = if address.host.is_empty() { me.address.host } else { address.host };
-        let address = Address { host, ..address };
-        if (me.address, &me.hostname, &me.human_name) != (address, hostname, human_name) {
-            me.address = address;
-            me.hostname.clone_from(hostname);
-            me.human_name.clone_from(human_name);
-            self.unsaved = true;
-        }
-        me.flags.set(Flags::NO_FAILOVER, self.settings.no_failover);
-    }
-
     /// Time has passed. To be called ten times a second.
     pub fn tick(&mut self, facts: &Facts) {
         self.look(facts.now);
-        self.announce();
+        self.announce(facts);
         self.look_at_data(facts);
+        self.check_empty_restart(facts);
         self.speak_again(facts);
         self.follow_the_head(facts);
         self.end_handshakes(facts);
+        self.check_pending_addresses(facts);
         self.keep_links(facts);
         self.ping_in_turn(facts);
+        self.report_late_master(facts);
         self.judge_silence(facts);
         self.end_handover(facts);
         self.tick_voters(facts);
@@ -485,20 +421,10 @@ impl Cluster {
         }
         self.update_state(facts);
     }
-}
 
-impl Settings {
-    fn address(&self) -> Address {
-        Address { host: self.host, port: self.port, plain_port: self.plain_port, bus_port: self.bus_port }
+    /// The server is about to exit cleanly.
+    pub fn shut_down(&mut self, facts: &Facts) {
+        self.record_final_data_state(facts);
+        self.resign(facts);
     }
-}
-
-/// An address that is only good on the machine itself.
-fn is_loopback(host: Host) -> bool {
-    host.as_str().starts_with("127.") || host.as_str() == "::1"
-}
-
-/// What a node says of its address goes before what is seen of it.
-fn seen_or_told(seen: Host, told: Host) -> Host {
-    if told.is_empty() { seen } else { told }
 }

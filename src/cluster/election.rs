@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use super::core::{Action, Cluster, Facts, Level, To};
-use super::nodes::{Flags, MYSELF, Node, Peer};
+use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, Message};
 use crate::base::millis::Millis;
 
@@ -25,6 +25,9 @@ const REPEAT_MS: i64 = 100;
 const EPOCH_MS: i64 = 500;
 /// An election without a majority ends after this, or after two node timeouts.
 const PATIENCE_MIN_MS: i64 = 2_000;
+
+/// A manual failover is refused for this long after a vote for another replica of the same master, which may be winning.
+pub(super) const FORCED_VOTE_GAP_MS: i64 = 500;
 
 /// This node's candidature.
 #[derive(Debug, Default)]
@@ -96,19 +99,30 @@ impl Cluster {
         if self.settings.no_failover {
             return Some("cluster-replica-no-failover is set.");
         }
-        // The time in which the failure was found does not count.
+        if facts.is_loading {
+            return Some("This replica is loading its data.");
+        }
         let (factor, timeout) = (self.settings.validity_factor, self.settings.node_timeout);
+        // With factor 0 Redis promotes any replica. It has no failover where a voter set is needed, so there an empty
+        // replica is not promoted.
+        let is_any_age_accepted = factor == 0 && if facts.has_keys { !self.data.is_foreign } else { !self.has_list() };
         let age = match facts.data_age {
-            Some(age) if !self.data.is_foreign => age.max(self.unled_ms(facts)),
-            // What it had when it was started again is of any age, and that may be good enough.
-            None if !self.data.is_foreign && factor == 0 && facts.has_keys => 0,
-            _ => return Some("This replica has no data of its master."),
+            Some(age) if !self.data.is_foreign => age,
+            _ if is_any_age_accepted => 0,
+            // The age of its files says nothing about the writes that the master has accepted since.
+            _ => return Some("This replica has not synchronized with its master since it started or changed masters."),
         };
+        // The time that it takes to detect the failure does not count.
         let limit = self.settings.replica_ping_ms.saturating_add(timeout.saturating_mul(factor));
         (factor > 0 && age - timeout.min(age) > limit).then_some(
             "Disconnected from master for longer than allowed. Please check the 'cluster-replica-validity-factor' \
              configuration option.",
         )
+    }
+
+    /// Returns true for a replica that would stand for election if its master failed.
+    pub(super) fn is_eligible(&self, facts: &Facts) -> bool {
+        self.nodes.me().master.is_some() && self.obstacle(facts, false).is_none()
     }
 
     fn schedule(&mut self, facts: &Facts, master: Peer, is_ordered: bool) {
@@ -126,10 +140,13 @@ impl Cluster {
         }
     }
 
-    /// How many siblings have more of the master's data.
+    /// Returns the number of eligible siblings that have more of the master's data. The id breaks ties, so that the votes
+    /// are not split.
     pub(super) fn rank(&self, facts: &Facts, master: Peer) -> usize {
         let is_better = |(peer, node): &(Peer, &Node)| {
-            *peer != MYSELF && !node.flags.has(Flags::NO_FAILOVER) && !node.is_silent() && node.offset > facts.offset
+            *peer != MYSELF
+                && (node.offset, node.id) > (facts.offset, self.nodes.me().id)
+                && self.is_candidate(facts, *peer, node)
         };
         self.nodes.replicas_of(master).filter(is_better).count()
     }
@@ -180,10 +197,11 @@ impl Cluster {
         }
         self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));
         self.end_election();
-        self.forget_handover();
+        self.forget_handover(facts);
         self.save_now();
         self.act(Action::Lead);
         self.act(Action::OwnersChanged);
+        self.request_lease(facts);
         self.update_state(facts);
         self.tell(facts, |_| true);
     }
@@ -214,7 +232,7 @@ impl Cluster {
         if message.current_epoch < self.current_epoch {
             return Some("its epoch is not the current one");
         }
-        if self.no_vote_until.is_some_and(|until| facts.now < until) {
+        if !message.is_forced && self.no_vote_until.is_some_and(|until| facts.now < until) {
             return Some("this node does not know how it voted last");
         }
         // What it has answered, and whom it has given up, is in no file.
@@ -234,10 +252,13 @@ impl Cluster {
             return Some("its master is up");
         }
         let is_fresh = |at: Millis| facts.now.since(at) <= self.settings.node_timeout;
-        if !message.is_forced && self.nodes[master].answered_at.is_some_and(is_fresh) {
+        if !message.is_forced
+            && self.nodes[master].answered_at.is_some_and(is_fresh)
+            && !self.has_mixed_election(master)
+        {
             return Some("its master had an answer from this node a moment ago, and may still write");
         }
-        let limit = 2 * self.settings.node_timeout;
+        let limit = if message.is_forced { FORCED_VOTE_GAP_MS } else { 2 * self.settings.node_timeout };
         if self.nodes[master].voted_at.is_some_and(|at| facts.now.since(at) < limit) {
             return Some("already voted for a successor of this master a moment ago");
         }

@@ -38,7 +38,7 @@ pub enum Why {
     #[default]
     Starting,
     /// This node has lost its data, and its replicas have them.
-    Bereft,
+    RestartedEmpty,
     /// Slots that nobody owns.
     Uncovered(usize),
     /// Slots whose owner has failed.
@@ -56,7 +56,9 @@ impl std::fmt::Display for Why {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Why::Starting => f.write_str("it has just started and has not heard of a majority of the masters yet"),
-            Why::Bereft => f.write_str("this master came back without its data and waits for a replica to take over"),
+            Why::RestartedEmpty => {
+                f.write_str("this master has restarted without its data and waits for a replica to take over")
+            }
             Why::Uncovered(1) => f.write_str("1 slot belongs to nobody"),
             Why::Uncovered(slots) => write!(f, "{slots} slots belong to nobody"),
             Why::Failed(slots) => write!(f, "the master of {slots} slots has failed"),
@@ -114,10 +116,8 @@ impl Cluster {
         }
         self.may_have_recovered(facts, peer);
         self.renew_lease(facts);
-        // The answer to an old question does not end the doubt of a master that was kept busy.
-        let is_old = |at: Millis| facts.now.since(at) > self.settings.node_timeout / 2;
-        let is_in_doubt = self.nodes.me().is_voter() && !self.may_write(facts.now);
-        if is_in_doubt && self.nodes[peer].is_voter() && self.nodes[peer].reached.is_some_and(is_old) {
+        // Leases count from the oldest unanswered ping, so the first reply after an outage renews nothing.
+        if self.nodes[peer].reached.is_some_and(|at| facts.now.since(at) > self.settings.node_timeout / 2) {
             self.ping(facts, peer);
         }
     }
@@ -132,7 +132,7 @@ impl Cluster {
     }
 
     /// Until when a majority that has answered lets this node write.
-    fn renew_lease(&mut self, facts: &Facts) {
+    pub(super) fn renew_lease(&mut self, facts: &Facts) {
         if self.has_list() || self.is_behind() {
             return self.renew_listed_lease(facts);
         }
@@ -144,7 +144,9 @@ impl Cluster {
         let mut times: Vec<Millis> = self.nodes.voters().filter_map(reached).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         let newest = times.get(self.nodes.quorum() - 1).filter(|_| !self.awaits_others(facts));
-        self.state.writable_until = newest.map(|at| at.plus(self.settings.node_timeout));
+        // A change of masters can end the lease early. It then ends now, so that writes wait for the next replies.
+        let ended = self.state.writable_until.map(|until| until.min(facts.now));
+        self.state.writable_until = newest.map(|at| at.plus(self.settings.node_timeout)).max(ended);
     }
 
     /// Who has not answered for `cluster-node-timeout` is silent for this node.
@@ -157,7 +159,7 @@ impl Cluster {
         let is_late = |at: Option<Millis>| at.is_none_or(|at| facts.now.since(at) > limit);
         let is_new = |(peer, node): &(Peer, &Node)| {
             let waits = node.ping_sent.is_some() && is_late(node.ping_sent) && is_late(node.heard);
-            *peer != MYSELF && waits && !node.is_silent() && !node.flags.has(Flags::HANDSHAKE.or(Flags::NO_ADDRESS))
+            *peer != MYSELF && waits && !node.is_silent() && !node.is_in_handshake()
         };
         let silent: Vec<Peer> = self.nodes.iter().filter(is_new).map(|(peer, _)| peer).collect();
         for peer in &silent {
@@ -231,19 +233,24 @@ impl Cluster {
         self.set_failed(facts, peer);
     }
 
-    /// A failed node answers. A master whose slots were not taken over in time keeps them.
+    /// Returns true if Redis or Valkey nodes take part in the election for this master. They replace a failed master even if
+    /// it has returned, and keep its FAIL flag for that. Redstart nodes let it continue.
+    pub(super) fn has_mixed_election(&self, master: Peer) -> bool {
+        let takes_part = |node: &Node| node.is_voter() || node.master == Some(master);
+        self.nodes
+            .iter()
+            .any(|(peer, node)| peer != MYSELF && takes_part(node) && node.heard.is_some() && !node.is_kin())
+    }
+
+    /// A failed node answers.
     fn may_have_recovered(&mut self, facts: &Facts, peer: Peer) {
         let node = &self.nodes[peer];
         let is_old = node.failed_at.is_none_or(|at| facts.now.since(at) > HOLDS * self.settings.node_timeout);
-        if !node.has_failed() || node.is_voter() && !is_old {
+        let may_be_replaced = || self.has_mixed_election(peer) && self.has_candidate(facts, peer);
+        if !node.has_failed() || node.is_voter() && !is_old && may_be_replaced() {
             return;
         }
-        let kind = if node.is_voter() {
-            "is reachable again and nobody is serving its slots after some time"
-        } else {
-            "is reachable again"
-        };
-        self.log(Level::Notice, format!("Clear FAIL state for node {}: it {kind}.", self.nodes[peer].shown()));
+        self.log(Level::Notice, format!("Clear FAIL state for node {}: it is reachable again.", node.shown()));
         self.nodes[peer].flags.set(Flags::FAIL, false);
         self.save_later();
     }
@@ -274,8 +281,8 @@ impl Cluster {
     }
 
     fn find_fault(&self, facts: &Facts) -> Why {
-        if self.is_bereft() {
-            return Why::Bereft;
+        if self.has_restarted_empty() {
+            return Why::RestartedEmpty;
         }
         if self.is_behind() {
             return Why::NoList;
@@ -298,7 +305,9 @@ impl Cluster {
                 voters.iter().any(|(peer, node)| *peer != MYSELF && node.reached.is_none() && !node.is_silent());
             return if is_new { Why::Starting } else { Why::Minority(reached, voters.len()) };
         }
-        if self.nodes.me().is_voter() && self.doubt_ends(facts.now).is_none_or(|ends| facts.now >= ends) {
+        // During a manual failover writes wait, although the lease has been released.
+        let needs_lease = self.nodes.me().is_voter() && !self.handover.is_paused();
+        if needs_lease && self.doubt_ends(facts.now).is_none_or(|ends| facts.now >= ends) {
             return Why::Minority(reached, voters.len());
         }
         Why::None
@@ -327,7 +336,7 @@ impl Cluster {
 
     /// Whether a majority has answered of late, so that nobody has taken this master's place.
     pub fn may_write(&self, now: Millis) -> bool {
-        self.state.writable_until.is_some_and(|until| now < until) && !self.is_held()
+        self.state.writable_until.is_some_and(|until| now < until) && !self.is_behind()
     }
 
     /// Until when writes wait for the majority: it has not been asked for long, because this node was kept busy.
@@ -336,17 +345,11 @@ impl Cluster {
         (self.state.is_ok && self.nodes.me().is_voter() && !self.may_write(now) && now < ends).then_some(ends)
     }
 
-    /// Whether this node keeps silent on the bus, so that a replica takes over: it loads, or has lost its data.
+    /// Whether this node keeps silent on the bus, so that a replica takes over: it loads, as a Redis master does, or
+    /// [`Cluster::must_appear_failed`].
     pub(super) fn is_mute(&self, facts: &Facts) -> bool {
-        self.is_bereft()
+        self.must_appear_failed()
             || facts.is_loading && self.nodes.me().is_master() && self.nodes.replicas_of(MYSELF).next().is_some()
-    }
-
-    /// Whether the masters that would be left could replace any one of them by a replica.
-    pub fn may_fail_over(&self) -> bool {
-        let voters = if self.has_list() { self.voters.list.seats.len() } else { self.nodes.voters().count() };
-        let is_safe = |(peer, _): (Peer, &Node)| self.nodes.replicas_of(peer).any(|(_, node)| !node.is_silent());
-        voters > 2 && self.nodes.voters().any(is_safe)
     }
 
     /// For people: whether a link to this node is there.

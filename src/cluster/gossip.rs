@@ -6,6 +6,7 @@
 //! its address may belong to another cluster by now. *Counterpart in C Redis:* `clusterSendPing`,
 //! `clusterProcessGossipSection`, `clusterProcessPingExtensions`, the first half of `clusterCron`.
 
+use super::addresses::ClientAddress;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Flags, Link, MYSELF, Node, Peer};
 use super::slots::Slot;
@@ -22,8 +23,14 @@ const GOSSIP_MIN: usize = 3;
 const CLOCKS_DIFFER_MS: i64 = 500;
 /// The least time that a handshake may take.
 const HANDSHAKE_MIN_MS: i64 = 1_000;
+/// A replica pings its master often and reports a late reply. The voters then ping the master at once, so the node timeout
+/// starts to run soon after the master has frozen.
+const MASTER_PING_MS: i64 = 350;
+const LATE_REPLY_MS: i64 = 150;
+/// The longest interval between pings to the members of a voter set, which is changed when one of them stops responding.
+const VOTER_PING_MS: i64 = 500;
 
-fn is_hostname(name: &[u8]) -> bool {
+pub fn is_hostname(name: &[u8]) -> bool {
     name.len() < 256 && name.iter().all(|b| b.is_ascii_alphanumeric() || b"-.".contains(b))
 }
 
@@ -31,6 +38,8 @@ fn is_hostname(name: &[u8]) -> bool {
 #[derive(Default)]
 pub struct Rounds {
     last: Option<Millis>,
+    /// The send time of the unanswered ping to the master that has been reported.
+    reported_ping: Option<Millis>,
 }
 
 impl Cluster {
@@ -46,7 +55,7 @@ impl Cluster {
             offset: self.told_offset(facts),
             slots,
             master: me.master.map(|_| leader.id),
-            address: super::Address { host: self.settings.host, ..me.address },
+            address: super::Address { host: self.settings.address.host, ..me.address },
             flags: me.flags,
             is_ok: self.state.is_ok,
             is_paused: self.handover.is_paused(),
@@ -60,7 +69,8 @@ impl Cluster {
         if self.is_mute(facts) {
             return;
         }
-        let message = self.message(facts, body);
+        let mut message = self.message(facts, body);
+        self.hide_tls_port(&mut message, &to, None);
         self.act(Action::Send(to, message));
     }
 
@@ -71,7 +81,7 @@ impl Cluster {
         }
         let greeting = self.greeting(facts, Some(peer));
         let node = &mut self.nodes[peer];
-        let is_meet = node.flags.has(Flags::MEET);
+        let is_meet = node.flags.has(Flags::MEET) || node.meet_until.is_some_and(|until| facts.now < until);
         // The oldest that is not answered counts.
         node.ping_sent.get_or_insert(facts.now);
         node.pinged = Some(facts.now);
@@ -88,7 +98,7 @@ impl Cluster {
 
     pub(super) fn answer(&mut self, facts: &Facts, link: u64, sender: Option<Peer>, stamp: Option<Stamp>) {
         if self.is_mute(facts) {
-            return self.answer_later(link, sender);
+            return self.answer_later(link, sender.map(|peer| self.nodes[peer].id));
         }
         let (patience, has_list) = (self.election_ms(), self.has_list());
         if let Some(sender) = sender.and_then(|peer| self.nodes.get_mut(peer)) {
@@ -102,6 +112,7 @@ impl Cluster {
         let greeting = self.greeting(facts, sender);
         let mut message = self.message(facts, Body::Pong(greeting));
         message.stamp = stamp.or(message.stamp);
+        self.hide_tls_port(&mut message, &To::Incoming(link), sender);
         self.act(Action::Send(To::Incoming(link), message));
     }
 
@@ -123,11 +134,13 @@ impl Cluster {
     fn greeting(&mut self, facts: &Facts, to: Option<Peer>) -> Greeting {
         let wanted = (self.nodes.len() / 10).max(GOSSIP_MIN);
         let is_told = |peer: Peer, node: &Node| {
-            peer != MYSELF && Some(peer) != to && !node.flags.has(Flags::HANDSHAKE.or(Flags::NO_ADDRESS))
+            let is_useful = !node.flags.has(Flags::NO_ADDRESS) || node.is_silent();
+            peer != MYSELF && Some(peer) != to && !node.is_in_handshake() && is_useful
         };
         let (mut silent, mut others) = (Vec::new(), Vec::with_capacity(self.nodes.len()));
         for (peer, node) in self.nodes.iter().filter(|(peer, node)| is_told(*peer, node)) {
-            if node.is_silent() { silent.push(peer) } else { others.push(peer) }
+            let is_late_master = self.nodes.me().master == Some(peer) && self.late_master_ping(facts).is_some();
+            if node.is_silent() || is_late_master { silent.push(peer) } else { others.push(peer) }
         }
         let count = wanted.min(others.len());
         for at in 0..count {
@@ -147,8 +160,10 @@ impl Cluster {
         let named = |name: &Vec<u8>| (!name.is_empty()).then(|| name.clone());
         // 7.0.15 writes a line to its log for each thing that it does not know.
         let is_newer = to.is_some_and(|to| self.nodes[to].is_newer());
+        let reads_client_address = to.is_some_and(|to| self.nodes[to].is_kin() || self.nodes[to].is_valkey);
         Greeting {
             gossip,
+            client_address: if reads_client_address { me.client_address } else { ClientAddress::default() },
             hostname: named(&me.hostname),
             human_name: named(&me.human_name),
             shard: me.shard.filter(|_| is_newer),
@@ -188,7 +203,8 @@ impl Cluster {
         let timeout = self.settings.node_timeout;
         let node = &mut self.nodes[peer];
         node.link = Link::Asked;
-        node.is_by_name = node.is_silent_and_named() && node.looks_up(facts.now, timeout);
+        let is_met_by_name = node.is_in_handshake() && node.address.host.is_empty();
+        node.is_by_name = is_met_by_name || node.is_silent_and_named() && node.looks_up(facts.now, timeout);
         if node.is_by_name {
             node.looked_up_at = Some(facts.now);
             return self.act(Action::LookUp(peer));
@@ -216,6 +232,12 @@ impl Cluster {
     }
 
     pub(super) fn keep_links(&mut self, facts: &Facts) {
+        // A node without an address cannot be pinged, and times out like one that does not answer.
+        for (_, node) in
+            self.nodes.iter_mut().filter(|(peer, node)| *peer != MYSELF && node.flags.has(Flags::NO_ADDRESS))
+        {
+            node.ping_sent.get_or_insert(facts.now);
+        }
         let patience = self.settings.node_timeout / 2;
         let mut down = Vec::new();
         let timeout = self.settings.node_timeout;
@@ -257,12 +279,15 @@ impl Cluster {
         // This node may write only while a majority of those who decide has answered itself. Of others it is enough that
         // somebody has heard them.
         let limit = self.settings.node_timeout / if self.has_list() { 4 } else { 2 };
+        let voter_limit = if self.is_lease_short(facts) { 0 } else { VOTER_PING_MS };
         let heard = |node: &Node| node.pong_received.map_or(i64::MAX, |at| facts.now.since(at));
         // Whom a replica follows it has to say itself.
         let is_unclear = |node: &Node| !node.is_master() && node.master.is_none();
-        let list = &self.voters.list;
+        let (list, own_master) = (&self.voters.list, self.nodes.me().master.map(|master| self.nodes[master].id));
         let is_due = |node: &Node| {
             age(node) > limit && (node.is_voter() || list.has(node.id) || heard(node) > limit || is_unclear(node))
+                || age(node) > voter_limit && list.has(node.id)
+                || age(node) > MASTER_PING_MS && own_master == Some(node.id)
         };
         let follower = self.handover.follower();
         let due = self
@@ -274,6 +299,21 @@ impl Cluster {
         }
     }
 
+    /// Returns the send time of an overdue ping to this replica's master.
+    fn late_master_ping(&self, facts: &Facts) -> Option<Millis> {
+        let sent = self.nodes[self.nodes.me().master?].ping_sent;
+        sent.filter(|at| facts.now.since(*at) > LATE_REPLY_MS)
+    }
+
+    pub(super) fn report_late_master(&mut self, facts: &Facts) {
+        let late = self.late_master_ping(facts);
+        if late.is_some() && std::mem::replace(&mut self.rounds.reported_ping, late) != late {
+            // The siblings rank themselves by the offset in this message.
+            let master = self.nodes.me().master;
+            self.tell(facts, |node| node.is_voter() && node.is_revision_2() || node.master == master);
+        }
+    }
+
     pub(super) fn end_handshakes(&mut self, facts: &Facts) {
         let patience = self.settings.node_timeout.max(HANDSHAKE_MIN_MS);
         let is_over = |node: &Node| node.is_in_handshake() && facts.now.since(node.created) > patience;
@@ -281,7 +321,9 @@ impl Cluster {
         for peer in over {
             let (address, is_met) = (self.nodes[peer].address, self.nodes[peer].flags.has(Flags::MEET));
             if is_met {
-                let text = format!("No answer to MEET from the bus port of {}:{}.", address.host, address.bus_port);
+                let name = String::from_utf8_lossy(&self.nodes[peer].hostname);
+                let host = if name.is_empty() { address.host.as_str() } else { &name };
+                let text = format!("No answer to MEET from the bus port of {host}:{}.", address.bus_port);
                 self.log(Level::Warning, text);
             }
             self.drop_node(peer);
@@ -317,7 +359,7 @@ impl Cluster {
                 self.log(Level::Notice, format!("Node {gone} is forgotten, as node {by} tells."));
                 self.nodes.forget(*id, until);
                 self.drop_node(peer);
-                self.give_seat_away(facts, *id);
+                self.on_forgotten(facts, *id);
             }
         }
     }
@@ -335,6 +377,10 @@ impl Cluster {
                 continue;
             }
             self.learn_report(facts, sender, peer, told.flags.has(Flags::FAIL.or(Flags::PFAIL)));
+            let is_idle = Cluster::is_linked(&self.nodes[peer]) && self.nodes[peer].ping_sent.is_none();
+            if told.ping_sent != 0 && self.nodes[sender].master == Some(peer) && is_idle {
+                self.ping(facts, peer);
+            }
             let node = &mut self.nodes[peer];
             let is_told_well = !told.flags.has(Flags::FAIL.or(Flags::PFAIL).or(Flags::NO_ADDRESS));
             if !node.is_silent() && node.ping_sent.is_none() && node.reports.is_empty() {
@@ -343,15 +389,10 @@ impl Cluster {
                     node.pong_received = Some(at.min(facts.now));
                 }
             }
-            let is_lost = node.is_silent() || node.flags.has(Flags::NO_ADDRESS);
+            let is_lost = node.is_silent() && node.ping_sent.is_some() || node.flags.has(Flags::NO_ADDRESS);
             if is_lost && is_told_well && told.address != node.address && !told.address.host.is_empty() {
                 // It does not answer here, and another node has it elsewhere.
-                node.address = told.address;
-                node.flags.set(Flags::NO_ADDRESS, false);
-                self.reconnect(facts, peer);
-                if self.nodes.me().master == Some(peer) {
-                    self.act(Action::Follow(told.address));
-                }
+                self.set_address(facts, peer, told.address);
             }
         }
     }

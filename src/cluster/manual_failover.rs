@@ -71,13 +71,13 @@ impl Cluster {
         if is_away && manner == Manner::Agreed {
             return Err("Master is down or failed, please use CLUSTER FAILOVER FORCE");
         }
-        if manner == Manner::Forced && self.data.is_foreign && !facts.is_in_sync {
-            return Err(
-                "This replica has no data of its master yet. CLUSTER FAILOVER TAKEOVER makes it the master without \
-                        them",
-            );
+        if manner != Manner::Alone && self.nodes[master].slots == 0 {
+            return Err("The master has no slots, so no election can be held. Use CLUSTER FAILOVER TAKEOVER");
         }
-        self.forget_handover();
+        if manner != Manner::Alone && !self.may_reach_quorum(facts) {
+            return Err("Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
+        }
+        self.forget_handover(facts);
         self.end_election();
         let ends = facts.now.plus(PATIENCE_MS);
         match manner {
@@ -88,27 +88,35 @@ impl Cluster {
             }
             Manner::Forced => {
                 self.log(Level::Notice, "Forced failover user request accepted.");
-                self.handover = Handover::Ready { ends };
-                if !self.has_list() {
-                    self.stand_for_election(facts);
-                }
+                self.force_failover(facts);
             }
             Manner::Alone => {
                 self.log(Level::Notice, "Taking over the master (user request).");
                 self.current_epoch += 1;
                 let epoch = self.current_epoch;
-                self.go_unvoted(facts);
+                self.record_takeover(facts);
                 self.take_over(facts, epoch);
             }
         }
         Ok(())
     }
 
-    pub(super) fn on_handover_request(&mut self, facts: &Facts, from: Peer) {
+    fn force_failover(&mut self, facts: &Facts) {
+        self.handover = Handover::Ready { ends: facts.now.plus(PATIENCE_MS) };
+        if self.has_list() { self.stand_by_list(facts) } else { self.stand_for_election(facts) }
+    }
+
+    pub(super) fn on_handover_request(&mut self, facts: &Facts, from: Peer, message: &Message) {
+        let is_from_empty_master =
+            self.nodes.me().master == Some(from) && message.stamp.is_some_and(|stamp| stamp.is_released);
+        if is_from_empty_master && !self.handover.may_begin() {
+            self.log(Level::Warning, "The master has restarted without its data. Starting a forced failover.");
+            self.end_election();
+            return self.force_failover(facts);
+        }
         if !self.nodes.me().is_master() || self.nodes[from].master != Some(MYSELF) {
             return;
         }
-        self.forget_handover();
         self.handover = Handover::Granted { ends: facts.now.plus(PATIENCE_MS), to: from };
         self.act(Action::PauseWrites { until: facts.now.plus(2 * PATIENCE_MS) });
         self.release_lease(facts);
@@ -142,7 +150,7 @@ impl Cluster {
                 if facts.now >= ends =>
             {
                 self.log(Level::Warning, "Manual failover timed out.");
-                self.forget_handover();
+                self.forget_handover(facts);
             }
             // The offset of other data says nothing: this replica may have been given to its master a moment ago.
             Handover::Wanted { ends, offset: Some(offset) } if facts.is_in_sync && facts.offset >= offset => {
@@ -153,10 +161,10 @@ impl Cluster {
         }
     }
 
-    pub(super) fn forget_handover(&mut self) {
-        if self.handover.is_paused() {
+    pub(super) fn forget_handover(&mut self, facts: &Facts) {
+        if std::mem::take(&mut self.handover).is_paused() {
+            self.request_lease(facts);
             self.act(Action::ResumeWrites);
         }
-        self.handover = Handover::None;
     }
 }

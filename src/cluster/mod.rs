@@ -6,17 +6,20 @@
 //! that was met, or that a known node vouches for and that has answered under its name, changes anything here.
 //! *Counterpart in C Redis:* `cluster.c`.
 
+pub mod addresses;
 pub mod claims;
 pub mod config_file;
 pub mod core;
 pub mod data;
 pub mod election;
+pub mod empty_restart;
 pub mod failure;
 pub mod gossip;
 pub mod manual_failover;
 pub mod nodes;
 pub mod orders;
 pub mod publish;
+pub mod quorum;
 pub mod replica_migration;
 pub mod slots;
 pub mod voters;
@@ -28,6 +31,7 @@ pub const BUS_DISTANCE: u16 = 10_000;
 /// The name of a node.
 pub type NodeId = crate::base::ids::RunId;
 
+pub use addresses::{ClientAddress, ClientTransport};
 pub use core::{Action, Cluster, Facts, Settings, To, Via};
 pub use nodes::{Address, Flags, Host, MYSELF, Node, Peer};
 pub use slots::{SLOTS, Slot, SlotSet};

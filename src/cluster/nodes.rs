@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::NodeId;
+use super::addresses::ClientAddress;
 use super::voters::Grant;
 use super::wire::Stamp;
 use crate::base::millis::Millis;
@@ -39,6 +40,8 @@ impl Flags {
     /// It had replicas, so replicas of others may come to its help.
     pub const MIGRATE_TO: Flags = Flags(256);
     pub const NO_FAILOVER: Flags = Flags(512);
+    /// Valkey sets this in its headers (support for light headers). Redis does not.
+    pub const VALKEY: Flags = Flags(2048);
 
     pub fn from_bits(bits: u16) -> Flags {
         Flags(bits)
@@ -120,18 +123,11 @@ impl fmt::Display for Host {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Address {
     pub host: Host,
-    /// For clients.
+    /// The client port with the transport of the bus: the TLS port if `tls-cluster` is set, otherwise the plain port.
     pub port: u16,
-    /// For clients without TLS, where `port` speaks TLS.
-    pub plain_port: u16,
+    /// The client port with the other transport, or 0.
+    pub secondary_port: u16,
     pub bus_port: u16,
-}
-
-impl Address {
-    /// The port for a client, who speaks TLS or not.
-    pub fn port_for(&self, speaks_tls: bool) -> u16 {
-        if speaks_tls || self.plain_port == 0 { self.port } else { self.plain_port }
-    }
 }
 
 /// A node of the table, whatever its name is by now.
@@ -157,6 +153,7 @@ pub struct Node {
     pub id: NodeId,
     pub flags: Flags,
     pub address: Address,
+    pub client_address: ClientAddress,
     pub hostname: Vec<u8>,
     pub human_name: Vec<u8>,
     pub shard: Option<NodeId>,
@@ -201,6 +198,17 @@ pub struct Node {
     /// for.
     pub granted: Option<Grant>,
     pub grant: Option<Millis>,
+    /// Its last reply refused this node a lease because it has voted in a newer epoch.
+    pub needs_new_epoch: bool,
+    /// The token in its last ping. A node that pings this node knows it.
+    pub ping_token: Option<u32>,
+    /// It has answered a MEET but has not connected back. Until this time pings to it are sent as MEET.
+    pub meet_until: Option<Millis>,
+    /// When this node saw it change from replica to master.
+    pub promoted_at: Option<Millis>,
+    pub is_valkey: bool,
+    /// A different address from which it has connected, and when. It is adopted unless the recorded one still answers.
+    pub pending_address: Option<(Address, Millis)>,
 }
 
 impl Node {
@@ -209,6 +217,7 @@ impl Node {
             id,
             flags,
             address,
+            client_address: ClientAddress::default(),
             hostname: Vec::new(),
             human_name: Vec::new(),
             shard: None,
@@ -236,6 +245,12 @@ impl Node {
             stamp: None,
             granted: None,
             grant: None,
+            needs_new_epoch: false,
+            ping_token: None,
+            meet_until: None,
+            promoted_at: None,
+            is_valkey: false,
+            pending_address: None,
         }
     }
 
@@ -278,6 +293,11 @@ impl Node {
     /// It knows what only Redstart says.
     pub fn is_kin(&self) -> bool {
         self.stamp.is_some()
+    }
+
+    /// Returns true for a Redstart node with [`Stamp::is_revision_2`].
+    pub fn is_revision_2(&self) -> bool {
+        self.stamp.is_some_and(|stamp| stamp.is_revision_2)
     }
 
     /// Its name, and how people call it.
@@ -437,6 +457,11 @@ impl Nodes {
     pub fn is_forgotten(&mut self, id: NodeId, now: Millis) -> bool {
         self.forgotten.retain(|_, until| now.since(*until) < SAME_FORGET_MS);
         self.forgotten.get(&id).is_some_and(|until| *until > now)
+    }
+
+    /// Returns true if this id was forgotten about a minute ago or less.
+    pub fn was_forgotten(&self, id: NodeId) -> bool {
+        self.forgotten.contains_key(&id)
     }
 
     /// Whether this node has heard of that FORGET before. If it knows the other all the same, that was met again since.

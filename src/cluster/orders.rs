@@ -5,10 +5,11 @@
 //! half of `clusterCommand`, `clusterReset`, `clusterBumpConfigEpochWithoutConsensus`.
 
 use super::NodeId;
-use super::core::{Action, Cluster, Facts, Level};
+use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Address, Flags, MYSELF, Node, Peer};
 use super::slots::{Slot, SlotSet};
 use super::voters::Voters;
+use super::wire::Body;
 use crate::base::ids::RunId;
 
 /// How long a forgotten node cannot come back by hearsay.
@@ -46,14 +47,13 @@ impl Cluster {
         if self.nodes.me().master == Some(peer) {
             return Err("Can't forget my master!".to_owned());
         }
-        self.may_forget(facts, id)?;
         self.nodes.forget(id, facts.now.plus(FORGOTTEN_MS));
         self.drop_node(peer);
         // At once, before somebody who still knows it brings it back elsewhere.
         for other in self.linked(Node::is_newer) {
             self.ping(facts, other);
         }
-        self.give_seat_away(facts, id);
+        self.on_forgotten(facts, id);
         self.update_state(facts);
         Ok(())
     }
@@ -67,6 +67,7 @@ impl Cluster {
             self.owners.importing.remove(&slot);
             self.owners.give(&mut self.nodes, slot, Some(MYSELF));
         }
+        self.request_lease(facts);
         self.owners_changed(facts);
         self.tell(facts, |_| true);
         Ok(())
@@ -113,6 +114,9 @@ impl Cluster {
                     return Err(format!("I'm not the owner of hash slot {slot}"));
                 }
                 let to = master(self, id, "I don't know about node")?;
+                if to == MYSELF {
+                    return Err(format!("Can't migrate hash slot {slot} to myself"));
+                }
                 self.owners.migrating.insert(slot, to);
             }
             SlotOrder::Importing(id) => {
@@ -120,6 +124,9 @@ impl Cluster {
                     return Err(format!("I'm already the owner of hash slot {slot}"));
                 }
                 let from = master(self, id, "I don't know about node")?;
+                if from == MYSELF {
+                    return Err(format!("Can't import hash slot {slot} from myself"));
+                }
                 self.owners.importing.insert(slot, from);
             }
             SlotOrder::Stable => {
@@ -164,6 +171,18 @@ impl Cluster {
         self.owners_changed(facts);
     }
 
+    /// The owner of these slots has been told that they belong to this node. If this node is importing them it finishes the
+    /// migration, because otherwise both nodes would redirect clients to each other.
+    pub(super) fn on_handoff(&mut self, facts: &Facts, from: Peer, slots: &SlotSet) {
+        for slot in slots.iter() {
+            if self.nodes.me().is_master() && self.owners.importing.get(&slot) == Some(&from) {
+                self.assign(facts, slot, MYSELF);
+                self.tell_replicas(facts);
+                self.owners_changed(facts);
+            }
+        }
+    }
+
     fn assign(&mut self, facts: &Facts, slot: Slot, to: Peer) {
         self.owners.migrating.remove(&slot);
         let was_mine = self.owners.of(slot) == Some(MYSELF);
@@ -174,12 +193,20 @@ impl Cluster {
         self.owners.give(&mut self.nodes, slot, Some(to));
         if is_new {
             // The claim has to be newer than that of the node that had the slot.
-            if let Some(epoch) = self.bump_epoch(facts) {
+            if let Some(epoch) = self.bump_epoch() {
                 self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
             }
             // A killed node must not forget what it has told. The epoch alone is worth waiting for the disk.
             self.act(Action::SaveConfig { sync: false });
             self.tell(facts, |_| true);
+            if self.nodes.me().slots == 1 {
+                self.request_lease(facts);
+            }
+        }
+        if was_mine && to != MYSELF && self.nodes[to].is_revision_2() {
+            let (node, config_epoch) = (self.nodes[to].id, self.nodes[to].config_epoch);
+            let handoff = Body::Update { node, config_epoch, slots: std::iter::once(slot).collect() };
+            self.send(facts, To::Peers(vec![to]), handoff);
         }
         if was_mine && self.nodes.me().slots == 0 && self.settings.allow_migration {
             let text = format!(
@@ -192,10 +219,10 @@ impl Cluster {
     }
 
     /// Takes the newest epoch of all for this node, without asking. `None`: it has it.
-    pub fn bump_epoch(&mut self, facts: &Facts) -> Option<u64> {
+    pub fn bump_epoch(&mut self) -> Option<u64> {
         let newest = self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0).max(self.current_epoch);
         let own = self.nodes.me().config_epoch;
-        if own != 0 && own == newest || !self.may_take_epoch(facts) {
+        if own != 0 && own == newest {
             return None;
         }
         self.current_epoch = newest + 1;
@@ -229,7 +256,9 @@ impl Cluster {
         if me.is_master() && (me.slots > 0 || has_keys) {
             return Err("To set a master the node must be empty and without assigned slots.".to_owned());
         }
-        self.follow(facts, master, false);
+        // A replica that has missed a failover is pointed to the new master of its own shard.
+        let is_same_shard = me.master.is_some() && me.shard.is_some() && me.shard == self.nodes[master].shard;
+        self.follow(facts, master, is_same_shard);
         // All want to know, and would be told in pings, of which there are few.
         self.tell(facts, |_| true);
         Ok(())
@@ -237,14 +266,19 @@ impl Cluster {
 
     /// Forgets everybody and all slots; with `hard` also who this node was.
     pub fn reset(&mut self, facts: &Facts, hard: bool) {
-        if self.nodes.me().master.is_some() {
+        let was_replica = self.nodes.me().master.is_some();
+        if was_replica {
             self.set_master_role(MYSELF);
             self.act(Action::Lead);
         }
+        if was_replica || hard {
+            self.nodes.me_mut().shard = Some(RunId::random(&mut self.rng));
+        }
         self.end_election();
-        self.forget_handover();
         self.voters = Voters::new(self.rng.next_u64());
-        self.data.bereft_until = None;
+        self.forget_handover(facts);
+        self.empty_restart = None;
+        self.data.is_foreign = false;
         let all: Vec<Peer> = self.nodes.iter().map(|(peer, _)| peer).filter(|peer| *peer != MYSELF).collect();
         all.into_iter().for_each(|peer| self.drop_node(peer));
         self.nodes.forgive_all();
@@ -255,10 +289,8 @@ impl Cluster {
             let id = RunId::random(&mut self.rng);
             self.log(Level::Notice, format!("Node hard reset, now I'm {id}"));
             self.nodes.rename(MYSELF, id);
-            let shard = RunId::random(&mut self.rng);
             let me = self.nodes.me_mut();
             me.config_epoch = 0;
-            me.shard = Some(shard);
             me.flags.set(Flags::MIGRATE_TO, false);
         }
         self.save_now();

@@ -1,11 +1,12 @@
 //! Voters: a list of nodes who decide, so that a cluster of one or two masters can replace one that is lost.
 //!
 //! *Duty:* the state ([`Voters`]) and which rule is in force: with a list its nodes decide, masters or not; without one the
-//! masters with slots do. `lease` says who may write, `vote` who takes over, `wanted` which list fits, `change` how it comes into force, `file` what is on
-//! disk. *Does not know:* slots beyond sets of them. *Invariants:* whoever decides remembers on disk what he decided; a
-//! change of the list is agreed to by a majority of both lists. *Counterpart in C Redis:* none.
+//! masters with slots do. `lease` says who may write, `vote` who takes over, `wanted` which list fits, `change` how it comes into force,
+//! `fallback` what happens without a quorum, `file` what is on disk. *Does not know:* slots beyond sets of them. *Invariants:* whoever decides remembers on disk what he decided; a
+//! change of the list is agreed to by a majority of both lists, except in `fallback`. *Counterpart in C Redis:* none.
 
 mod change;
+mod fallback;
 mod file;
 mod lease;
 mod list;
@@ -32,9 +33,9 @@ pub struct Voters {
     pub token: u32,
     pub list: List,
     voted: Vec<Voted>,
-    /// This node has taken over without asking: whom it replaced may still write for a while.
+    /// This node was promoted by CLUSTER FAILOVER TAKEOVER and has not held a lease since.
     unvoted: bool,
-    leased_since: Option<Millis>,
+    takeover_at: Option<Millis>,
     stored_at: Option<Millis>,
     /// What this node was granted until then counts no more.
     released_at: Option<Millis>,
@@ -93,14 +94,14 @@ impl Cluster {
     }
 
     /// The same, and it has not lost what it must remember for that.
-    fn has_say(&self, peer: Peer) -> bool {
+    pub fn has_say(&self, peer: Peer) -> bool {
         self.decides(peer) && (!self.has_list() || self.voters.list.all().any(|seat| self.peer_of(seat) == Some(peer)))
     }
 
     /// Whether those nodes are a majority of those who decide.
     pub(super) fn is_majority(&self, holds: impl Fn(Peer) -> bool) -> bool {
         if !self.has_list() {
-            return self.nodes.voters().filter(|(peer, _)| holds(*peer)).count() >= self.nodes.quorum();
+            return self.masters_agree(holds);
         }
         self.voters.list.agrees(|seat| self.nodes.find(seat.node).is_some_and(&holds))
     }
@@ -135,14 +136,21 @@ impl Cluster {
             time: facts.now.0 as u64,
             token: self.voters.token,
             is_granted: false,
-            is_released: self.handover.is_paused(),
+            is_released: self.has_released_lease(),
             is_leased: self.may_write(facts.now),
+            is_revision_2: true,
+            is_eligible: self.is_eligible(facts),
+            has_keys: facts.has_keys && !facts.is_loading && !self.data.is_foreign,
+            needs_new_epoch: false,
         }
     }
 
     /// What each message says of its sender.
     pub(super) fn note_stamp(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         let Some(stamp) = message.stamp else { return };
+        if matches!(message.body, Body::Ping(_) | Body::Meet(_)) {
+            self.nodes[sender].ping_token = Some(stamp.token);
+        }
         if stamp.list < self.voters.list.number {
             if !matches!(message.body, Body::Voters(Word::Stored(_))) {
                 self.send_record(facts, vec![sender]);
@@ -186,14 +194,14 @@ impl Cluster {
 
     /// Time has passed.
     pub(super) fn tick_voters(&mut self, facts: &Facts) {
-        self.watch_unvoted(facts);
+        self.check_fallback(facts);
         if self.has_list() {
             self.stand_by_list(facts);
         }
         self.mind_the_list(facts);
     }
 
-    /// With a new epoch a master that was replaced would take its slots back.
+    /// Returns false for a master without a lease. It may have been replaced, and a new epoch would take its slots back.
     pub(super) fn may_take_epoch(&self, facts: &Facts) -> bool {
         !self.has_list() || !self.nodes.me().is_voter() || self.may_write(facts.now)
     }

@@ -10,15 +10,17 @@
 //!   16 current epoch u64      24 config epoch u64           32 replication offset u64
 //!   40 sender [40]            80 slots [2048]             2128 master [40]
 //! 2168 address [46]         2214 extensions u16           2216 reserved [30]
-//! 2246 port without TLS u16 2248 bus port u16             2250 node's flags u16
+//! 2246 secondary port u16   2248 bus port u16             2250 node's flags u16
 //! 2252 state u8             2253 flags [3]                2256 what belongs to the type
 //! ```
 
 use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::base::ids::RunId;
 
 use super::NodeId;
+use super::addresses::ClientAddress;
 use super::nodes::{Address, Flags, Host};
 use super::slots::{Slot, SlotSet};
 use super::voters::Number;
@@ -45,6 +47,15 @@ const SETTLED: u8 = 1;
 const GRANTED: u8 = 2;
 const RELEASED: u8 = 4;
 const LEASED: u8 = 8;
+const REVISION_2: u8 = 16;
+const ELIGIBLE: u8 = 32;
+const HAS_KEYS: u8 = 64;
+const NEEDS_NEW_EPOCH: u8 = 128;
+/// Valkey's extensions for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so they are never sent to it.
+const CLIENT_IPV4: u16 = 4;
+const CLIENT_IPV6: u16 = 5;
+const CLIENT_PORT: u16 = 6;
+const CLIENT_TLS_PORT: u16 = 7;
 /// The extension with slots on the move; others would log that they do not know it.
 const MOVES: u16 = 0x5253;
 const MOVE: usize = 3 + RunId::LEN;
@@ -92,6 +103,15 @@ pub struct Stamp {
     pub is_released: bool,
     /// The sender may write.
     pub is_leased: bool,
+    /// The sender sets the fields below, falls back to the masters' rule, takes over from a master that restarted empty, and
+    /// accepts a slot that its owner hands over. Nodes of revision 1 leave these bits zero and ignore them.
+    pub is_revision_2: bool,
+    /// The sender is a replica that would stand for election if its master failed.
+    pub is_eligible: bool,
+    /// The sender has keys of its own shard.
+    pub has_keys: bool,
+    /// In a reply: the lease is refused because the sender has voted on the receiver's slots in a newer epoch.
+    pub needs_new_epoch: bool,
 }
 
 impl Stamp {
@@ -109,6 +129,10 @@ impl Stamp {
             is_granted: marks & GRANTED != 0,
             is_released: marks & RELEASED != 0,
             is_leased: marks & LEASED != 0,
+            is_revision_2: marks & REVISION_2 != 0,
+            is_eligible: marks & ELIGIBLE != 0,
+            has_keys: marks & HAS_KEYS != 0,
+            needs_new_epoch: marks & NEEDS_NEW_EPOCH != 0,
         })
     }
 
@@ -119,6 +143,10 @@ impl Stamp {
             (self.is_granted, GRANTED),
             (self.is_released, RELEASED),
             (self.is_leased, LEASED),
+            (self.is_revision_2, REVISION_2),
+            (self.is_eligible, ELIGIBLE),
+            (self.has_keys, HAS_KEYS),
+            (self.needs_new_epoch, NEEDS_NEW_EPOCH),
         ];
         out.extend(KIN);
         out.push(marks_of(&marks));
@@ -152,13 +180,14 @@ pub enum Body {
     },
     VoteRequest,
     Vote,
-    /// Who owns slots in truth, for a node that claims them.
+    /// Who owns slots in truth, for a node that claims them. Sent to the named node itself, it hands these slots over.
     Update {
         node: NodeId,
         config_epoch: u64,
         slots: SlotSet,
     },
-    /// A replica asks its master to stop writing, so that it can take over without loss.
+    /// A replica asks its master to stop writing, so that it can take over without loss. Sent by a master that has
+    /// restarted empty, it asks the replica to take over.
     ManualFailover,
     /// About those who decide, between nodes of Redstart. To others it is a message of a module that they do not have.
     Voters(Word),
@@ -173,6 +202,7 @@ pub struct Greeting {
     pub hostname: Option<Vec<u8>>,
     pub human_name: Option<Vec<u8>>,
     pub shard: Option<NodeId>,
+    pub client_address: ClientAddress,
     /// Nodes to forget, and for how many seconds.
     pub forgotten: Vec<(NodeId, u64)>,
     /// Between nodes of Redstart, from a master to its replicas: slots on the move. `None`: nothing is said of them.
@@ -354,7 +384,7 @@ impl Message {
         let master = if master.is_empty() { None } else { Some(RunId::parse(master).ok_or(WireError::Name)?) };
         let (host, extensions) = (fields.host()?, fields.u16()?);
         let stamp = Stamp::parse(fields.take(RESERVED)?);
-        let (plain_port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits(fields.u16()?));
+        let (secondary_port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits(fields.u16()?));
         let &[state, marks, _, _] = fields.array()?;
         let extensions = if marks & HAS_EXTENSIONS == 0 { 0 } else { extensions };
         let body = parse_body(kind, count, extensions, &mut fields)?;
@@ -368,7 +398,7 @@ impl Message {
             offset,
             slots,
             master: master.filter(|master| *master != RunId::ZERO),
-            address: Address { host, port, plain_port, bus_port },
+            address: Address { host, port, secondary_port, bus_port },
             flags,
             is_ok: state == 0,
             is_paused: marks & PAUSED != 0,
@@ -399,7 +429,7 @@ impl Message {
             stamp.put(&mut out);
         }
         out.resize(reserved, 0);
-        put16(&mut out, [self.address.plain_port, self.address.bus_port, self.flags.bits()]);
+        put16(&mut out, [self.address.secondary_port, self.address.bus_port, self.flags.bits()]);
         let marks =
             [(self.is_paused, PAUSED), (self.is_forced, FORCED), (self.body.greeting().is_some(), HAS_EXTENSIONS)];
         out.extend([u8::from(!self.is_ok), marks_of(&marks), 0, 0]);
@@ -445,7 +475,13 @@ impl Greeting {
             fields.take(2)?;
             let body = fields.take(length.checked_sub(EXTENSION).ok_or(WireError::Length)?)?;
             let named = |bytes: &[u8]| RunId::parse(bytes.get(..RunId::LEN)?);
+            let host = |is_valid: fn(&str) -> bool| Host::parse(text(body)).filter(|host| is_valid(host.as_str()));
+            let (client, port) = (&mut greeting.client_address, Fields(body).u16().unwrap_or(0));
             match kind {
+                CLIENT_IPV4 => client.ipv4 = host(|ip| ip.parse::<Ipv4Addr>().is_ok()).unwrap_or_default(),
+                CLIENT_IPV6 => client.ipv6 = host(|ip| ip.parse::<Ipv6Addr>().is_ok()).unwrap_or_default(),
+                CLIENT_PORT => client.port = port,
+                CLIENT_TLS_PORT => client.tls_port = port,
                 0 => greeting.hostname = Some(text(body).to_vec()),
                 1 => greeting.human_name = Some(text(body).to_vec()),
                 2 => {
@@ -463,7 +499,9 @@ impl Greeting {
 
     fn extensions(&self) -> u16 {
         let single = [self.hostname.is_some(), self.human_name.is_some(), self.shard.is_some(), self.moves.is_some()];
-        single.iter().filter(|is_there| **is_there).count() as u16 + self.forgotten.len() as u16
+        let client = &self.client_address;
+        let client = [!client.ipv4.is_empty(), !client.ipv6.is_empty(), client.port != 0, client.tls_port != 0];
+        single.iter().chain(&client).filter(|is_there| **is_there).count() as u16 + self.forgotten.len() as u16
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -479,6 +517,17 @@ impl Greeting {
         }
         if let Some(shard) = &self.shard {
             put_extension(out, 3, &[shard.as_bytes()]);
+        }
+        let client = &self.client_address;
+        for (kind, host) in [(CLIENT_IPV4, client.ipv4), (CLIENT_IPV6, client.ipv6)] {
+            if !host.is_empty() {
+                put_extension(out, kind, &[host.as_bytes(), b"\0"]);
+            }
+        }
+        for (kind, port) in [(CLIENT_PORT, client.port), (CLIENT_TLS_PORT, client.tls_port)] {
+            if port != 0 {
+                put_extension(out, kind, &[&port.to_be_bytes()]);
+            }
         }
         if let Some(moves) = &self.moves {
             let mut body = (moves.len() as u16).to_be_bytes().to_vec();
@@ -509,9 +558,9 @@ impl Gossip {
         let node = fields.node()?;
         let (ping_sent, pong_received, host) = (fields.u32()?, fields.u32()?, fields.host()?);
         let (port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits(fields.u16()?));
-        let plain_port = fields.u16()?;
+        let secondary_port = fields.u16()?;
         fields.take(2)?;
-        Ok(Gossip { node, ping_sent, pong_received, address: Address { host, port, plain_port, bus_port }, flags })
+        Ok(Gossip { node, ping_sent, pong_received, address: Address { host, port, secondary_port, bus_port }, flags })
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -520,7 +569,7 @@ impl Gossip {
         out.extend(self.ping_sent.to_be_bytes());
         out.extend(self.pong_received.to_be_bytes());
         put_text(out, self.address.host.as_bytes(), Host::MAX + 1);
-        put16(out, [self.address.port, self.address.bus_port, self.flags.bits(), self.address.plain_port, 0]);
+        put16(out, [self.address.port, self.address.bus_port, self.flags.bits(), self.address.secondary_port, 0]);
         debug_assert_eq!(out.len() - begin, GOSSIP);
     }
 }

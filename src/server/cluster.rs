@@ -33,7 +33,7 @@ use crate::call::ClientRef;
 use crate::cluster::nodes::Link;
 use crate::cluster::voters::Policy;
 use crate::cluster::wire::Kind;
-use crate::cluster::{Cluster, Facts, Host, Message, NodeId, Peer, Settings, To};
+use crate::cluster::{Address, ClientAddress, Cluster, Facts, Host, Message, NodeId, Peer, Settings, To};
 use crate::config::{ClusterVoters, Config};
 use crate::net::Listener;
 use crate::sys::clock::monotonic_ns;
@@ -68,8 +68,8 @@ pub struct ClusterNode {
     costs: Option<slot_stats::Costs>,
     /// For tests: messages of this kind are lost.
     dropped_kind: Option<usize>,
-    /// When the files were written from which the data set came.
-    data_from: Option<Millis>,
+    /// The dataset is loaded from an existing AOF, so it is complete even if it is empty.
+    loads_aof: bool,
     /// Whose replies tell of changes, and until when a majority had let this node make them.
     writers: Vec<ClientRef>,
     owed_until: Option<Millis>,
@@ -104,10 +104,9 @@ pub fn settings(config: &Config) -> Settings {
     let base = base_port(config);
     let bus_port = announced(config.cluster_port, base.saturating_add(crate::cluster::BUS_DISTANCE));
     let plain_port = announced(config.cluster_announce_port, config.port);
-    let (port, plain_port) = match config.tls_cluster {
-        true => (announced(config.cluster_announce_tls_port, base), plain_port),
-        false => (plain_port, 0),
-    };
+    let tls_port = announced(config.cluster_announce_tls_port, config.tls_port);
+    let (port, secondary_port) = if config.tls_cluster { (tls_port, plain_port) } else { (plain_port, tls_port) };
+    let host = |text: &str| Host::parse(text.as_bytes()).unwrap_or_default();
     Settings {
         node_timeout: i64::try_from(config.cluster_node_timeout).unwrap_or(i64::MAX / 8).min(i64::MAX / 8),
         validity_factor: i64::from(config.cluster_replica_validity_factor),
@@ -121,10 +120,19 @@ pub fn settings(config: &Config) -> Settings {
             ClusterVoters::Masters => Policy::Masters,
             ClusterVoters::These(nodes) => Policy::These(nodes.clone()),
         },
-        host: Host::parse(config.cluster_announce_ip.as_bytes()).unwrap_or_default(),
-        port,
-        plain_port,
-        bus_port: announced(config.cluster_announce_bus_port, bus_port),
+        is_tls: config.tls_cluster,
+        address: Address {
+            host: host(&config.cluster_announce_ip),
+            port,
+            secondary_port,
+            bus_port: announced(config.cluster_announce_bus_port, bus_port),
+        },
+        client_address: ClientAddress {
+            ipv4: host(&config.cluster_announce_client_ipv4),
+            ipv6: host(&config.cluster_announce_client_ipv6),
+            port: config.cluster_announce_client_port,
+            tls_port: config.cluster_announce_client_tls_port,
+        },
         hostname: config.cluster_announce_hostname.clone().into_bytes(),
         human_name: Vec::new(),
     }
@@ -181,7 +189,6 @@ impl Server {
             let token = token.map_err(|error| format!("Can't watch the cluster bus: {}", reason(&error)))?;
             listeners.push((listener, token));
         }
-        let (written_at, known_at) = (self.data_written_at(), core.data_at());
         self.cluster = Some(Box::new(ClusterNode {
             core,
             outgoing: BTreeMap::new(),
@@ -202,7 +209,7 @@ impl Server {
             dropping: None,
             costs: None,
             dropped_kind: None,
-            data_from: written_at.map(|at| known_at.map_or(at, |known| at.min(known))),
+            loads_aof: self.has_aof_to_load(),
             writers: Vec::new(),
             owed_until: None,
         }));
@@ -216,7 +223,7 @@ impl Server {
             && let Some(master) = node.core.nodes().me().master.map(|master| node.core.nodes()[master].address)
             && !master.host.is_empty()
         {
-            self.config.replicaof = Some(self.place_of_master(&master));
+            self.config.replicaof = Some(self.master_address(&node.core, &master));
         }
         Ok(())
     }
@@ -228,8 +235,8 @@ impl Server {
         if node.core.nodes().me().is_master() && self.ks.dbs.iter().skip(1).any(|db| !db.is_empty()) {
             return Err("You can't have keys in a DB different than DB 0 when in Cluster mode. Exiting.".to_owned());
         }
-        // What has run out in the meantime was not lost.
-        facts.has_keys |= self.persistence.rdb_last_load_keys_expired > 0;
+        // Keys that have expired or that the AOF deletes were not lost.
+        facts.has_keys |= node.loads_aof || self.persistence.rdb_last_load_keys_expired > 0;
         let filled = keys::filled_slots(&self.ks);
         node.core.loaded(&facts, &filled);
         self.carry_out_cluster();
@@ -255,7 +262,17 @@ impl Server {
 
     /// Why nobody may copy the data set of this node.
     pub fn refuses_copies(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|node| node.core.is_bereft())
+        self.cluster.as_ref().is_some_and(|node| node.core.has_restarted_empty())
+    }
+
+    /// Part of a clean shutdown.
+    pub(super) fn shut_down_cluster(&mut self) {
+        let facts = self.cluster_facts();
+        if let Some(node) = &mut self.cluster {
+            node.core.shut_down(&facts);
+            self.carry_out_cluster();
+            self.settle_cluster();
+        }
     }
 
     /// Milliseconds that nobody sets back.
@@ -265,20 +282,14 @@ impl Server {
 
     pub fn cluster_facts(&self) -> Facts {
         let follow = self.replication.follow.as_ref();
-        let has_keys = !self.ks.dbs[0].is_empty();
-        let is_read = has_keys && self.persistence.loading.is_none();
-        let data_from = self.cluster.as_ref().and_then(|node| node.data_from).filter(|_| is_read);
-        let data_age = follow
-            .and_then(|follow| follow.data_age(self.clock.steady()))
-            .or_else(|| data_from.map(|at| self.clock.now().since(at).max(0)));
         Facts {
             now: self.mono_ms(),
             wall: self.clock.now(),
             offset: self.replication.backlog.offset(),
-            data_age,
+            data_age: follow.and_then(|follow| follow.data_age(self.clock.steady())),
             is_loading: self.persistence.loading.is_some(),
             is_in_sync: follow.is_some_and(|follow| follow.is_up()),
-            has_keys,
+            has_keys: !self.ks.dbs[0].is_empty(),
         }
     }
 
@@ -311,7 +322,7 @@ impl Server {
                 return;
             }
             if self.config.cluster_announce_bus_port == 0 {
-                settings.bus_port = node.bus_port;
+                settings.address.bus_port = node.bus_port;
             }
             node.core.settings = settings;
             node.core.tick(&facts);
@@ -439,7 +450,10 @@ impl ClusterNode {
             let unsent = links.unsent(from.link);
             Some(DescribedLink { direction: "from", node: from.node?, since: from.since, unsent })
         });
-        to.chain(from).collect()
+        // Clients expect the two links of a node next to each other, the outgoing one first.
+        let mut described: Vec<DescribedLink> = to.chain(from).collect();
+        described.sort_by_key(|link| link.node);
+        described
     }
 
     fn forget(&mut self, net: &mut Reactor, links: &mut super::links::Links, peer: Peer) {

@@ -208,6 +208,7 @@ impl Server {
             saved = false;
         }
         self.end_watch();
+        self.shut_down_cluster();
         self.serve_replicas();
         self.write_replies();
         // Who finds its connection closed shall not find somebody who listens.

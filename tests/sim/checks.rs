@@ -24,7 +24,7 @@ pub struct Ledger {
 }
 
 impl World {
-    fn fail(&self, what: &str) -> ! {
+    pub fn fail(&self, what: &str) -> ! {
         // Without a rule that is what should come.
         if self.without.is_none() {
             self.show();
@@ -90,6 +90,16 @@ impl World {
         if list.number.epoch == 0 {
             return;
         }
+        // A set that appears without a change leading to it is a fallback. From then on only Redis' guarantees hold.
+        let change = Number { is_settled: false, ..list.number };
+        let is_new = !self.ledger.lists.contains_key(&change) && !self.ledger.lists.contains_key(&list.number);
+        if list.number.is_settled && is_new {
+            self.fallbacks += 1;
+            (self.has_unvoted, self.has_two_writers, self.may_lack) = (true, true, None);
+        }
+        if self.has_two_writers && self.has_unvoted {
+            return;
+        }
         match self.ledger.lists.insert(list.number, list.clone()) {
             Some(known) if known != list => self.fail(&format!("two lists have the number {:?}", list.number)),
             None if !list.number.is_settled => self.check_winner(number, list.number.epoch, before),
@@ -120,7 +130,7 @@ impl World {
     }
 
     /// The first of a node's own slots. Shards change hands as a whole where this is asked.
-    pub(super) fn first_slot(&mut self, number: usize) -> Option<Slot> {
+    pub fn first_slot(&mut self, number: usize) -> Option<Slot> {
         let node = &mut self.nodes[number];
         let owners = node.core.owners();
         if node.first_slot.0 != owners.version() {

@@ -4,7 +4,7 @@ use redstart::base::ids::RunId;
 use redstart::cluster::manual_failover::Manner;
 use redstart::cluster::orders::SlotOrder;
 use redstart::cluster::voters::Policy;
-use redstart::cluster::{Cluster, MYSELF, Slot};
+use redstart::cluster::{MYSELF, Slot};
 
 use crate::world::{TIMEOUT, World};
 
@@ -133,16 +133,69 @@ fn a_cluster_that_is_restarted_as_a_whole_goes_on() {
     }
 }
 
+/// Its file may lack any number of writes that the master has acknowledged.
 #[test]
-fn a_replica_that_is_back_alone_takes_over_with_what_its_file_has() {
-    for seed in 0..10 {
-        let mut world = World::formed(3, 1, seed);
-        [0, 3].into_iter().for_each(|node| world.kill(node));
-        world.run(TIMEOUT);
-        world.start(3);
-        world.until("it takes over", 5 * TIMEOUT, |w| w.writes(3));
-        assert!(world.nodes[3].offset > 0);
+fn restarted_replica_takes_over_unsynchronized_only_with_validity_factor_0() {
+    for masters in [2, 3] {
+        let mut world = World::formed(masters, 1, 1);
+        world.run(3 * TIMEOUT);
+        [0, masters].into_iter().for_each(|node| world.kill(node));
+        world.start(masters);
+        world.run(10 * TIMEOUT);
+        assert!(!world.nodes[masters].core.nodes().me().is_master());
+        world.nodes[masters].core.settings.validity_factor = 0;
+        world.until("it takes over", 2 * TIMEOUT, |w| w.writes(masters));
     }
+}
+
+/// A frozen master closes no connection, so only unanswered pings show the failure.
+#[test]
+fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
+    const LONG: i64 = 10_000;
+    for seed in 0..20 {
+        let masters = 2 + seed as usize % 2;
+        let mut world = World::new(2 * masters, seed, LONG);
+        world.form(masters);
+        world.run(2 * LONG + 337 * seed as i64);
+        // A shorter stall is no reason for a failover.
+        world.pause(0, LONG - 600);
+        world.run(2 * LONG);
+        assert!(world.writes(0));
+        world.pause(0, 3 * LONG);
+        world.until("its replica takes over", LONG + 1_000, |w| w.writes(masters));
+    }
+}
+
+/// The election has one vote too few, and the master returns. It must get that voter's grants back, or the loss of the
+/// tie-breaker would stop it although both masters run.
+#[test]
+fn master_regains_a_voter_after_an_election_without_a_winner() {
+    let mut world = World::formed(2, 1, 1);
+    world.run(3 * TIMEOUT);
+    let (master, other, candidate, tie_breaker) =
+        if voters_of(&world, 0).contains(&world.id(2)) { (1, 0, 3, 2) } else { (0, 1, 2, 3) };
+    let epoch = world.nodes[master].core.nodes().me().config_epoch;
+    world.cuts.extend([(master, other), (other, master), (master, candidate), (candidate, master)]);
+    world.until("the other master votes", 3 * TIMEOUT, |w| w.nodes[other].core.voters_text().contains("voted"));
+    world.cuts.clear();
+    world.until("a new epoch", 5 * TIMEOUT, |w| w.nodes[master].core.nodes().me().config_epoch > epoch);
+    [candidate, tie_breaker].into_iter().for_each(|node| world.kill(node));
+    for _ in 0..300 {
+        world.run(10);
+        assert!(world.writes(master));
+    }
+}
+
+#[test]
+fn meet_is_repeated_until_the_other_node_connects_back() {
+    let mut world = World::new(2, 1, TIMEOUT);
+    let address = world.address(1);
+    world.order(0, |core, facts| core.meet(facts, address));
+    world.late.push((1, 0, |message| matches!(message.body, redstart::cluster::wire::Body::Meet(_))));
+    world.run(3 * TIMEOUT);
+    assert_eq!((world.nodes[0].known(), world.nodes[1].known()), (2, 1));
+    world.late.clear();
+    world.until("both know each other", 5 * TIMEOUT, |w| w.nodes[1].known() == 2);
 }
 
 /// As containers do: the files tell of addresses where nobody is any more, and only the names are still good.
@@ -240,7 +293,7 @@ fn a_large_cluster_forms_and_replaces_a_master() {
 }
 
 /// Seeds of random runs: `REDSTART_SIM_SEEDS` of them, from `REDSTART_SIM_SEED` on.
-fn seeds(usual: u64) -> std::ops::Range<u64> {
+pub fn seeds(usual: u64) -> std::ops::Range<u64> {
     let first = number("REDSTART_SIM_SEED").unwrap_or(1);
     first..first + number("REDSTART_SIM_SEEDS").unwrap_or(usual)
 }
@@ -262,15 +315,12 @@ fn trouble(name: &str, masters: usize, replicas: usize, orders: Orders) {
         println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
         let mut world = World::formed(masters, replicas, seed);
         world.has_unvoted = orders > Orders::Lists;
-        // Without a list TAKEOVER does not wait for anybody.
-        world.has_two_writers = orders > Orders::Lists && masters > 2;
+        // FORCE and TAKEOVER do not wait for the old master's lease.
+        world.has_two_writers = orders > Orders::Lists;
         world.loss = 200;
         for node in 0..world.nodes.len() {
             let excess = world.rng.below(21) as i64 - 10;
             world.set_clock(node, excess);
-        }
-        if orders <= Orders::Lists {
-            world.limit_data_age();
         }
         // What a node does right after a decision matters most, so most runs strike there.
         let waits = !seed.is_multiple_of(3);
@@ -299,6 +349,11 @@ fn trouble(name: &str, masters: usize, replicas: usize, orders: Orders) {
         (0..world.nodes.len()).for_each(|node| close_open_slots(&mut world, node));
         cover_slots(&mut world);
         world.until("all agree", 60 * TIMEOUT, World::is_whole);
+        // Liveness: with all nodes up, every master becomes writable without an administrator.
+        world.until("all masters are writable", 10 * TIMEOUT, |w| {
+            (0..w.nodes.len()).all(|at| w.writes(at) || !w.nodes[at].core.nodes().me().is_voter())
+        });
+        println!("fallbacks: {}", world.fallbacks);
     }
 }
 
@@ -378,7 +433,6 @@ fn two_masters_with_two_replicas_get_over_any_trouble() {
     trouble("two_masters_with_two", 2, 2, Orders::None);
 }
 
-/// Not even an order lets two nodes write the same slots.
 #[test]
 fn two_masters_get_over_failovers_by_order() {
     trouble("two_masters_get_over_failovers", 2, 1, Orders::Failovers);
@@ -416,7 +470,7 @@ fn cover_slots(world: &mut World) {
         world.order(heir, |core, facts| core.set_slot(facts, *slot, SlotOrder::Node(id), false)).unwrap();
     }
     if !free.is_empty() {
-        world.order(heir, Cluster::bump_epoch);
+        world.order(heir, |core, _| core.bump_epoch());
     }
 }
 
@@ -507,18 +561,32 @@ fn voters_that_are_forgotten_have_successors_at_once() {
     }
 }
 
+/// The one case in which a master stops and a Redis master would not, and the way out of it.
 #[test]
-fn the_last_voters_that_answer_are_not_forgotten() {
-    let mut world = World::formed(2, 1, 1);
+fn single_master_that_loses_both_tie_breakers_at_once_resumes_after_forget() {
+    let mut world = World::formed(1, 2, 1);
     world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_list()));
-    let voters = voters_of(&world, 0);
-    let at = |world: &World, id: RunId| world.nodes.iter().position(|n| n.core.nodes().me().id == id).unwrap();
-    let [left, lost, other] = [0, 1, 2].map(|seat| at(&world, voters[seat]));
-    world.kill(lost);
-    world.kill(other);
-    world.run(2 * TIMEOUT);
-    let refusal = world.order(left, |core, facts| core.forget(facts, voters[1])).unwrap_err();
-    assert!(refusal.contains("CLUSTER VOTERS"), "{refusal}");
+    [1, 2].into_iter().for_each(|node| world.kill(node));
+    world.run(5 * TIMEOUT);
+    assert!(!world.writes(0));
+    let id = world.id(1);
+    world.order(0, |core, facts| core.forget(facts, id)).unwrap();
+    world.until("the master is writable", 200, |w| w.writes(0));
+}
+
+#[test]
+fn voters_chosen_by_command_stay_until_one_fails() {
+    let mut world = World::formed(2, 1, 1);
+    world.run(3 * TIMEOUT);
+    let mut chosen = [1, 2, 3].map(|node| world.id(node));
+    chosen.sort_unstable();
+    world.order(1, |core, facts| core.set_voters(facts, &chosen, false)).unwrap();
+    world.run(5 * TIMEOUT);
+    world.restart(1);
+    world.run(5 * TIMEOUT);
+    assert_eq!(voters_of(&world, 0), chosen);
+    world.kill(3);
+    world.until("both masters vote", 3 * TIMEOUT, |w| voters_of(w, 0).contains(&w.id(0)));
 }
 
 /// Who hears a voter does not agree that he is silent.

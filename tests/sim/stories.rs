@@ -60,10 +60,6 @@ fn record(message: &Message) -> bool {
 }
 
 impl World {
-    fn id(&self, node: usize) -> RunId {
-        self.nodes[node].core.nodes().me().id
-    }
-
     /// `cluster-voters` with these nodes, everywhere and for long.
     fn name_voters(&mut self, voters: &[usize]) {
         let named: Vec<RunId> = voters.iter().map(|node| self.id(*node)).collect();
@@ -82,18 +78,10 @@ impl World {
     /// CLUSTER VOTERS at a node.
     fn choose_voters(&mut self, at: usize, voters: &[usize]) {
         let ids: Vec<RunId> = voters.iter().map(|node| self.id(*node)).collect();
-        self.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::Auto);
+        self.nodes[at].core.settings.voters = Policy::Auto;
         self.order(at, |core, facts| core.set_voters(facts, &ids, false)).unwrap();
-    }
-
-    /// S1 is left with the data of M1, which was replaced by R1 long ago, and both of these are dead.
-    fn leave_old_data(&mut self) {
-        self.name_voters(&[M2, S2, R2]);
-        self.limit_data_age();
-        self.split(&[M1, S1]);
-        self.run(10 * TIMEOUT);
-        self.kill(R1);
-        self.kill(M1);
+        // An unknown id in `cluster-voters` prevents all automatic changes.
+        self.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::These(vec![RunId::ZERO]));
     }
 
     fn cut(&mut self, one: usize, others: &[usize]) {
@@ -222,9 +210,8 @@ const STORIES: &[Story] = &[
             w.cut(master, &[third]);
             w.run(2 * TIMEOUT);
             w.delay(&[master], &[second], answer);
-            w.run(600);
-            w.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::Masters);
             w.when("it has a majority", |w| w.has_voted(second));
+            w.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::Masters);
             w.cuts.extend([0, 1, 2, first, second].map(|other| (third, other)));
             w.when("its replica takes over", |w| w.writes(third));
             w.run(2 * TIMEOUT);
@@ -286,19 +273,6 @@ const STORIES: &[Story] = &[
             w.split(&[M1]);
             w.run(TIMEOUT / 3);
             w.let_go(M1);
-            w.run(2 * TIMEOUT);
-        },
-        finds: TWO_WRITE,
-    },
-    // S1 takes over by order, asks nobody, and does not reach M1.
-    Story {
-        without: Rule::TakeoverWaits,
-        world: (TIMEOUT, 2, 1),
-        tell: |w| {
-            w.name_voters(&[M2, S1, S2]);
-            w.has_unvoted = true;
-            w.split(&[M1]);
-            w.order(S1, |core, facts| core.fail_over(facts, Manner::Alone)).unwrap();
             w.run(2 * TIMEOUT);
         },
         finds: TWO_WRITE,
@@ -562,29 +536,6 @@ const STORIES: &[Story] = &[
         },
         finds: TWO_WRITE,
     },
-    // S1 copies M1, which was replaced by R1 long ago. Then R1 is lost, and S1 seems to have the newest data.
-    Story {
-        without: Rule::DataAsOldAsTheLease,
-        world: (TIMEOUT, 2, 2),
-        tell: |w| {
-            w.leave_old_data();
-            w.cuts.clear();
-            w.run(10 * TIMEOUT);
-        },
-        finds: WRITES_LOST,
-    },
-    // The same, and S1 starts again: what its file has is as old.
-    Story {
-        without: Rule::DataAsOldAsTheLease,
-        world: (TIMEOUT, 2, 2),
-        tell: |w| {
-            w.leave_old_data();
-            w.restart(S1);
-            w.cuts.clear();
-            w.run(10 * TIMEOUT);
-        },
-        finds: WRITES_LOST,
-    },
     // S2 has changed the list and is cut off before it tells. Who goes on must not begin with another change.
     Story {
         without: Rule::ListBegunIsFinished,
@@ -595,6 +546,7 @@ const STORIES: &[Story] = &[
             w.when("they have both lists", |w| [M2, R1, R2].iter().all(|node| !w.has_settled(*node)));
             w.split(&[S2]);
             w.delay(&[M1, M2, S1, R2], &[R1], record);
+            w.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::Auto);
             w.run(10 * TIMEOUT);
         },
         finds: TWO_LISTS,
@@ -659,25 +611,6 @@ const STORIES: &[Story] = &[
             w.run(100);
             w.let_go(S1);
             w.run(TIMEOUT);
-        },
-        finds: TWO_WRITE,
-    },
-    // S1 has not heard that the list changes, and votes for a change after that. M1 writes by the next list, S1 by the old.
-    Story {
-        without: Rule::VoteForSameList,
-        world: (10 * TIMEOUT, 2, 1),
-        tell: |w| {
-            w.name_voters(&[M2, S1, S2]);
-            let [other, first] = w.by_name([M2, S2]);
-            w.cut(M1, &[other, S1]);
-            w.delay(&[first], &[S1], record);
-            w.delay(&[S1], &[other], answer);
-            w.choose_voters(first, &[M1, M2, S2]);
-            w.when("the other one has both lists", |w| !w.has_settled(other));
-            w.cut(first, &[other]);
-            w.when("it goes on with the change", |w| w.last_vote(S1) > w.list_epoch(other));
-            w.let_go(other);
-            w.run(2 * w.timeout());
         },
         finds: TWO_WRITE,
     },

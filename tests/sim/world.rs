@@ -77,8 +77,8 @@ pub struct Node {
     /// Whom it copies, and when it last had all of it.
     source: Option<usize>,
     fresh_at: Option<i64>,
-    /// When its file was written.
-    written_at: Option<i64>,
+    /// Whether the replication link is up.
+    is_in_sync: bool,
     writes_paused_until: i64,
     /// After a start it reads its data set; `None`: that is done.
     loads_until: Option<i64>,
@@ -146,6 +146,8 @@ pub struct World {
     differed: Cell<usize>,
     /// An administrator's order has given a node an epoch without a vote: two may have the same until they hear of it.
     pub has_unvoted: bool,
+    /// How often the masters have ended a voter set without its quorum.
+    pub fallbacks: u32,
     /// After some orders the master that was replaced may write for a moment.
     pub has_two_writers: bool,
     without: Option<Rule>,
@@ -161,10 +163,9 @@ fn settings(number: usize, node_timeout: i64) -> Settings {
         allow_migration: true,
         require_full_coverage: true,
         voters: Policy::Auto,
-        host: Host::default(),
-        port: number as u16,
-        plain_port: 0,
-        bus_port: number as u16 + 10_000,
+        is_tls: false,
+        address: Address { port: number as u16, bus_port: number as u16 + 10_000, ..Address::default() },
+        client_address: Default::default(),
         hostname: format!("node-{number}").into_bytes(),
         human_name: Vec::new(),
     }
@@ -181,7 +182,6 @@ fn host(place: usize) -> Host {
 
 impl World {
     pub fn new(count: usize, seed: u64, timeout: i64) -> World {
-        let mut rng = Rng::new(seed);
         let mut world = World {
             now: EPOCH,
             nodes: Vec::new(),
@@ -189,7 +189,7 @@ impl World {
             events: BinaryHeap::new(),
             payload: BTreeMap::new(),
             count: 0,
-            rng: rng.clone(),
+            rng: Rng::new(seed),
             cuts: BTreeSet::new(),
             loss: 0,
             delay: 2,
@@ -204,41 +204,72 @@ impl World {
             messages: 0,
             bytes: 0,
             timeout,
-            places: (0..count).collect(),
+            places: Vec::new(),
             is_unchecked: true,
             differed: Cell::new(0),
             has_unvoted: false,
+            fallbacks: 0,
             has_two_writers: false,
             without: None,
         };
-        for number in 0..count {
-            let core = Cluster::new(RunId::random(&mut rng), settings(number, timeout), rng.next_u64(), Millis(EPOCH));
-            let (disk, votes) = (core.config_text(&world.facts_of(None)), core.voters_text());
-            world.nodes.push(Node {
-                core,
-                is_up: true,
-                life: 0,
-                disk,
-                votes,
-                list: List::default(),
-                token: 0,
-                is_unwritten: false,
-                paused_until: 0,
-                clock: Clock { since: EPOCH, shown: EPOCH, excess: 0 },
-                offset: 0,
-                has_until: EPOCH,
-                source: None,
-                fresh_at: None,
-                written_at: None,
-                writes_paused_until: 0,
-                loads_until: None,
-                first_slot: (u64::MAX, None),
-                conns: BTreeMap::new(),
-                log: Vec::new(),
-            });
-            world.at(rng.below(TICK as u64) as i64, Event::Tick(number, 0));
-        }
+        (0..count).for_each(|_| _ = world.add_node(None));
         world
+    }
+
+    /// Starts a node with a new id and an empty disk, at a new address or at that of a node that is down.
+    pub fn add_node(&mut self, at_address_of: Option<usize>) -> usize {
+        let number = self.nodes.len();
+        let mut settings = settings(number, self.timeout);
+        self.places.push(number);
+        if let Some(old) = at_address_of {
+            self.places[number] = self.places[old];
+            self.move_away(old);
+            settings.address = self.nodes[old].core.settings.address;
+        }
+        let core = Cluster::new(RunId::random(&mut self.rng), settings, self.rng.next_u64(), Millis(self.now));
+        let (disk, votes) = (core.config_text(&self.facts_of(None)), core.voters_text());
+        self.nodes.push(Node {
+            core,
+            is_up: true,
+            life: 0,
+            disk,
+            votes,
+            list: List::default(),
+            token: 0,
+            is_unwritten: false,
+            paused_until: 0,
+            clock: Clock { since: self.now, shown: self.now, excess: 0 },
+            offset: 0,
+            has_until: self.now,
+            source: None,
+            fresh_at: None,
+            is_in_sync: false,
+            writes_paused_until: 0,
+            loads_until: None,
+            first_slot: (u64::MAX, None),
+            conns: BTreeMap::new(),
+            log: Vec::new(),
+        });
+        let delay = self.rng.below(TICK as u64) as i64;
+        self.at(delay, Event::Tick(number, 0));
+        number
+    }
+
+    pub fn id(&self, node: usize) -> RunId {
+        self.nodes[node].core.nodes().me().id
+    }
+
+    pub fn address(&self, node: usize) -> Address {
+        Address { host: host(self.places[node]), ..self.nodes[node].core.settings.address }
+    }
+
+    pub fn facts(&self, node: usize) -> Facts {
+        self.facts_of(Some(&self.nodes[node]))
+    }
+
+    /// The time as the logs show it.
+    pub fn elapsed(&self) -> i64 {
+        self.now - EPOCH
     }
 
     /// `masters` masters that share all slots, each with `replicas` replicas.
@@ -259,7 +290,7 @@ impl World {
             self.order(master, |core, _| core.set_config_epoch(master as u64 + 1).unwrap());
         }
         for other in 1..self.nodes.len() {
-            let address = Address { host: host(0), port: 0, plain_port: 0, bus_port: 10_000 };
+            let address = Address { host: host(0), port: 0, secondary_port: 0, bus_port: 10_000 };
             self.order(other, |core, facts| core.meet(facts, address));
         }
         let count = self.nodes.len();
@@ -276,9 +307,9 @@ impl World {
     fn facts_of(&self, node: Option<&Node>) -> Facts {
         let wall = Millis(self.now);
         let now = node.map_or(wall, |node| node.clock.at(self.now));
-        let age = node.and_then(|node| node.fresh_at.or(node.written_at).map(|at| self.now - at));
+        let age = node.and_then(|node| node.fresh_at.map(|at| self.now - at));
         let offset = node.map_or(0, |node| node.offset);
-        let is_in_sync = node.is_some_and(|node| node.fresh_at.is_some());
+        let is_in_sync = node.is_some_and(|node| node.is_in_sync);
         let is_loading = node.is_some_and(|node| node.loads_until.is_some());
         Facts { now, wall, offset, data_age: age, is_loading, is_in_sync, has_keys: offset > 0 }
     }
@@ -336,10 +367,11 @@ impl World {
                 Action::Follow(address) => {
                     let source = self.find(address);
                     let node = &mut self.nodes[number];
-                    (node.source, node.fresh_at) = (source, None);
+                    (node.source, node.is_in_sync) = (source, false);
                 }
                 Action::Lead => {
-                    (self.nodes[number].source, self.nodes[number].fresh_at) = (None, None);
+                    let node = &mut self.nodes[number];
+                    (node.source, node.fresh_at, node.is_in_sync) = (None, None, false);
                     self.moment = Some(number);
                 }
                 Action::PauseWrites { until } => self.nodes[number].writes_paused_until = until.0,
@@ -542,12 +574,16 @@ impl World {
         let Some(source) = self.nodes[number].source.filter(|_| self.nodes[number].loads_until.is_none()) else {
             return;
         };
-        let is_served = |node: &Node| node.is_up && node.loads_until.is_none();
-        if is_served(&self.nodes[source]) && !self.sleeps(source) && !self.is_cut(source, number) {
-            self.nodes[number].offset = self.nodes[source].offset;
-            self.nodes[number].has_until = self.nodes[source].has_until;
-            self.nodes[number].fresh_at = Some(self.now);
-            self.nodes[number].written_at = Some(self.now);
+        // As in the replication handshake, the server at the address must be this replica's master.
+        let (master, nodes) = (&self.nodes[source], self.nodes[number].core.nodes());
+        let is_master = nodes.me().master.is_some_and(|peer| nodes[peer].id == master.core.nodes().me().id);
+        let serves = master.is_up && master.loads_until.is_none() && !master.core.has_restarted_empty();
+        let (offset, has_until) = (master.offset, master.has_until);
+        let is_stalled = self.sleeps(source) || self.is_cut(source, number);
+        let node = &mut self.nodes[number];
+        node.is_in_sync = is_master && serves && (node.is_in_sync || !is_stalled);
+        if node.is_in_sync && !is_stalled {
+            (node.offset, node.has_until, node.fresh_at) = (offset, has_until, Some(self.now));
         }
     }
 
@@ -565,6 +601,12 @@ impl World {
             && now.0 >= node.writes_paused_until
     }
 
+    /// Returns true if writes at this node wait for a lease instead of being refused.
+    pub fn holds_writes(&self, number: usize) -> bool {
+        let node = &self.nodes[number];
+        node.core.asks_until(node.clock.at(self.now)).is_some()
+    }
+
     fn write_disk(&mut self, number: usize) {
         let facts = self.facts_of(Some(&self.nodes[number]));
         let node = &mut self.nodes[number];
@@ -575,6 +617,12 @@ impl World {
             self.moment = Some(number);
             self.check_lists(number, &before);
         }
+    }
+
+    /// A clean shutdown.
+    pub fn stop(&mut self, number: usize) {
+        self.order(number, |core, facts| core.shut_down(facts));
+        self.kill(number);
     }
 
     pub fn kill(&mut self, number: usize) {
@@ -626,8 +674,7 @@ impl World {
             core.recall_votes(node.votes.as_bytes()).unwrap();
         }
         core.take_away(self.without);
-        // As the server does it.
-        node.written_at = node.written_at.map(|at| core.data_at().map_or(at, |known| at.min(known.0)));
+        node.is_in_sync = false;
         self.is_unchecked = true;
         node.life += 1;
         node.first_slot = (u64::MAX, None);
@@ -645,6 +692,11 @@ impl World {
     pub fn restart(&mut self, number: usize) {
         self.kill(number);
         self.start(number);
+        self.finish_loading(number);
+    }
+
+    /// A node that has just started has its data at its first tick.
+    pub fn finish_loading(&mut self, number: usize) {
         self.nodes[number].loads_until = Some(self.now);
     }
 
@@ -721,7 +773,7 @@ impl World {
                     let view = node.core.config_text(&self.facts_of(Some(node)));
                     println!("node {number}\n{}\n{view}{}", node.log.join("\n"), node.core.voters_text());
                 }
-                panic!("not within {limit} ms: {what}");
+                panic!("not within {limit} ms: {what} at {}", self.elapsed());
             }
             self.run(step);
         }
@@ -767,6 +819,10 @@ impl World {
 type View = (Vec<(Slot, Option<RunId>)>, Vec<(RunId, Option<RunId>)>);
 
 impl Node {
+    pub fn knows(&self, id: RunId) -> bool {
+        self.core.nodes().find(id).is_some_and(|peer| !self.core.nodes()[peer].is_in_handshake())
+    }
+
     pub fn known(&self) -> usize {
         self.core.nodes().iter().filter(|(_, node)| !node.is_in_handshake()).count()
     }

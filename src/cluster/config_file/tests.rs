@@ -19,10 +19,9 @@ fn settings() -> Settings {
         allow_migration: true,
         require_full_coverage: true,
         voters: Policy::Auto,
-        host: Host::default(),
-        port: 7_000,
-        plain_port: 0,
-        bus_port: 17_000,
+        is_tls: false,
+        address: Address { host: Host::default(), port: 7_000, secondary_port: 0, bus_port: 17_000 },
+        client_address: Default::default(),
         hostname: Vec::new(),
         human_name: Vec::new(),
     }

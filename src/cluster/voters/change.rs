@@ -3,15 +3,15 @@
 //! *Duty:* be elected to change the list; write the record with both lists and then the new one. *Does not know:* which
 //! list is better (`wanted`), nor what the voters decide. *Invariants:* only who was elected in an epoch writes a record
 //! with it; a change that somebody has begun is brought to its end before the next; a new voter knows the votes and owners
-//! that the old ones knew; nobody who is heard loses his seat for being silent.
+//! that the old ones knew.
 //!
 //! ```text
-//! proposer  Ask(who is silent) ──> voters     Agree(what they know) ──> Record(both lists) ──> all     Stored ──> Record(new list) ──> all
+//! proposer  Ask ──> voters     Agree(what they know) ──> Record(both lists) ──> all     Stored ──> Record(new list) ──> all
 //! ```
 
 use std::collections::BTreeSet;
 
-use super::wanted::Wanted;
+use super::fallback::STARTUP_GRACE_MS;
 use super::{List, Number, Policy, Rule, Seat};
 use crate::base::millis::Millis;
 use crate::cluster::NodeId;
@@ -30,7 +30,7 @@ const PAUSE_RANDOM_MS: u64 = 500;
 /// This node wants to change the list.
 #[derive(Debug)]
 pub(super) struct Change {
-    wanted: Wanted,
+    wanted: List,
     epoch: u64,
     list: Number,
     ends: Millis,
@@ -49,43 +49,31 @@ impl Cluster {
             }
             self.voters.change = None;
         }
-        self.look_for_the_list(facts);
         if self.is_mute(facts) || self.is_behind() || !self.is_proposer(facts) {
             return;
         }
         if !self.voters.list.number.is_settled && !self.lacks(Rule::ListBegunIsFinished) {
-            let begun = Wanted { list: self.voters.list.clone(), silent: Vec::new() };
-            return self.begin_change(facts, begun);
+            return self.begin_change(facts, self.voters.list.clone());
         }
         let wanted = self.wanted_list(facts);
         self.voters.misfits_since = wanted.as_ref().map(|_| self.voters.misfits_since.unwrap_or(facts.now));
         if let (Some(wanted), Some(since)) = (wanted, self.voters.misfits_since)
-            && facts.now.since(since) >= SETTLES_MS
+            && (wanted.is_urgent || facts.now.since(since) >= SETTLES_MS)
         {
-            self.begin_change(facts, wanted);
+            self.begin_change(facts, wanted.list);
         }
     }
 
-    /// This node waits for a list that others have. If all are there and none has it, all have lost it, as after a restore
-    /// from a backup, and it is as if there had been none.
-    fn look_for_the_list(&mut self, facts: &Facts) {
-        let has_none = |node: &Node| self.is_live(facts, node) && node.stamp.is_some_and(|stamp| stamp.list.epoch == 0);
-        let is_over = facts.now.since(self.watch.started) > 2 * self.grants_end();
-        if self.is_behind() && is_over && self.nodes.iter().all(|(peer, node)| peer == MYSELF || has_none(node)) {
-            self.voters.heard = self.voters.list.number;
-            self.log(Level::Warning, "No node has the list of voters any more: the masters with slots decide.");
-            self.save_now();
-            self.update_state(facts);
-        }
-    }
-
-    /// Of all that could change the list one does: two would only take each other's epochs.
+    /// Returns true if this node is the one voter that proposes changes, so that proposals do not compete. Masters go
+    /// first, because their view of the other nodes decides whether they can write.
     fn is_proposer(&self, facts: &Facts) -> bool {
         let is_up_to_date = |node: &Node| node.stamp.is_some_and(|stamp| stamp.list >= self.voters.list.number);
-        let is_other = |node: &Node| self.is_live(facts, node) && is_up_to_date(node);
-        let may = |peer: Peer| self.has_say(peer) && (peer == MYSELF || is_other(&self.nodes[peer]));
-        let first = self.nodes.iter().filter(|(peer, _)| may(*peer)).map(|(_, node)| node.id).min();
-        first == Some(self.nodes.me().id)
+        let is_able = |(peer, node): &(Peer, &Node)| {
+            let is_current = *peer == MYSELF || node.is_revision_2() && is_up_to_date(node);
+            is_current && self.has_say(*peer) && self.is_responsive(facts, *peer)
+        };
+        let first = self.nodes.iter().filter(is_able).min_by_key(|(_, node)| (!node.is_voter(), node.id));
+        first.is_some_and(|(peer, _)| peer == MYSELF) && facts.now.since(self.watch.started) > STARTUP_GRACE_MS
     }
 
     /// CLUSTER VOTERS: these nodes are to decide. `forced`: from now on, because most of those who do are gone for good.
@@ -97,7 +85,7 @@ impl Cluster {
         for id in ids {
             let unknown = || format!("Unknown node {id}");
             let peer = self.nodes.find(*id).filter(|peer| !self.nodes[*peer].is_in_handshake()).ok_or_else(unknown)?;
-            let seat = self.seat_of(peer).filter(|_| peer == MYSELF || self.is_live(facts, &self.nodes[peer]));
+            let seat = self.seat_of(peer).filter(|_| self.is_responsive(facts, peer));
             next.push(seat.ok_or_else(|| format!("Node {id} does not answer, or knows no voters"))?);
         }
         next.sort_unstable();
@@ -106,14 +94,7 @@ impl Cluster {
             return Err("Voters are an odd number of different nodes".to_owned());
         }
         if forced {
-            self.current_epoch += 1;
-            let number = Number { epoch: self.current_epoch, is_settled: true };
-            self.voters.change = None;
-            let list = List { number, seats: next, ..List::default() };
-            let known = self.knowledge();
-            self.store(facts, &list, &known);
-            let all = self.linked(Node::is_kin);
-            self.say(facts, all, Word::Record(list, known));
+            self.force_list(facts, next);
             return Ok(());
         }
         if !self.has_list() || !self.decides(MYSELF) {
@@ -124,31 +105,19 @@ impl Cluster {
             return Err("The voters are being changed: try again in a moment".to_owned());
         }
         let seats = self.voters.list.seats.clone();
-        let list = List { seats, next, ..List::default() };
-        self.begin_change(facts, Wanted { list, silent: Vec::new() });
+        self.begin_change(facts, List { seats, next, is_pinned: true, ..List::default() });
         Ok(())
     }
 
-    /// A node is to be forgotten: if it has a seat, another one gets it at once. Refused if too few voters would be left.
-    pub(in crate::cluster) fn may_forget(&self, facts: &Facts, id: NodeId) -> Result<(), String> {
-        let stays = |seat: &Seat| {
-            let peer = self.peer_of(seat).filter(|_| seat.node != id);
-            peer.is_some_and(|peer| peer == MYSELF || self.answers(facts, &self.nodes[peer]))
-        };
-        if !self.voters.list.has(id) || self.voters.list.agrees(stays) {
-            return Ok(());
-        }
-        Err("It is a voter, and without it too few of them answer to change that: see CLUSTER VOTERS".to_owned())
-    }
-
-    pub(in crate::cluster) fn give_seat_away(&mut self, facts: &Facts, id: NodeId) {
+    /// A node has been forgotten. If it was a voter it is replaced at once, because the next one may follow immediately.
+    pub(in crate::cluster) fn on_forgotten(&mut self, facts: &Facts, id: NodeId) {
         if self.voters.list.has(id) {
-            self.voters.misfits_since = Some(facts.now.plus(-SETTLES_MS));
+            self.check_fallback(facts);
             self.mind_the_list(facts);
         }
     }
 
-    fn begin_change(&mut self, facts: &Facts, wanted: Wanted) {
+    fn begin_change(&mut self, facts: &Facts, wanted: List) {
         self.current_epoch += 1;
         let epoch = self.current_epoch;
         let pause = PAUSE_MS << self.voters.attempts.min(DOUBLINGS);
@@ -170,8 +139,7 @@ impl Cluster {
         }
         let peers = self.linked_but(&change.agreed);
         let peers = peers.into_iter().filter(|peer| self.decides(*peer)).collect();
-        let silent = change.wanted.silent.clone();
-        self.say(facts, peers, Word::Ask(silent));
+        self.say(facts, peers, Word::Ask(Vec::new()));
         self.count_agreement(facts);
     }
 
@@ -179,13 +147,13 @@ impl Cluster {
         self.linked(|node| node.stamp.is_some()).into_iter().filter(|peer| !done.contains(peer)).collect()
     }
 
-    /// Somebody wants to change the list, and take these seats away because nobody answers there.
+    /// A voter proposes a change. One of revision 1 names the voters that it wants to remove for not responding.
     pub(super) fn on_ask(&mut self, facts: &Facts, from: Peer, message: &Message, silent: &[Seat]) {
         let is_older = message.stamp.is_none_or(|stamp| stamp.list < self.voters.list.number);
         if self.is_mute(facts) || self.is_behind() || is_older || !self.has_say(MYSELF) {
             return;
         }
-        let answers = |peer: Peer| peer == MYSELF || self.answers(facts, &self.nodes[peer]);
+        let answers = |peer: Peer| self.is_responsive(facts, peer);
         let is_refused = self.refusal_of_epoch(message.current_epoch).is_some()
             || self.no_vote_until.is_some_and(|until| facts.now < until)
             || silent.iter().any(|seat| self.peer_of(seat).is_some_and(answers));
@@ -228,7 +196,7 @@ impl Cluster {
         let (own, lacks_both) = (self.knowledge(), self.lacks(Rule::ListByBothMajorities));
         let Some(change) = &mut self.voters.change else { return };
         change.known.add(&own);
-        let mut record = List { number: Number { epoch, is_settled: false }, ..change.wanted.list.clone() };
+        let mut record = List { number: Number { epoch, is_settled: false }, ..change.wanted.clone() };
         if lacks_both {
             record.seats.clone_from(&record.next);
         }
@@ -281,7 +249,12 @@ impl Cluster {
         })
     }
 
-    fn store(&mut self, facts: &Facts, list: &List, known: &Knowledge) {
+    /// Returns true for a Redis or Valkey node that responds. It cannot confirm a change, and follows the masters' rule.
+    fn is_foreign(&self, facts: &Facts, peer: Peer) -> bool {
+        peer != MYSELF && !self.nodes[peer].is_kin() && self.is_responsive(facts, peer)
+    }
+
+    pub(super) fn store(&mut self, facts: &Facts, list: &List, known: &Knowledge) {
         for (node, epoch, slots) in &known.owners {
             self.on_update(facts, *node, *epoch, slots);
         }
@@ -305,11 +278,15 @@ impl Cluster {
             self.nodes.iter_mut().for_each(|(_, node)| node.grant = None);
         }
         self.save_now();
-        if list.number.is_settled || !had_list {
-            let names: Vec<String> = list.all().map(|seat| seat.node.to_string()).collect();
+        if list.number.is_settled && (had_list || list.is_on()) {
+            let name = |seat: &Seat| match self.nodes.find(seat.node).map(|peer| self.nodes[peer].address) {
+                Some(address) => format!("{} ({}:{})", seat.node, address.host, address.port),
+                None => seat.node.to_string(),
+            };
+            let names: Vec<String> = list.seats.iter().map(name).collect();
             let text = match list.is_on() {
-                true => format!("Who decides is changed, epoch {}: {}", list.number.epoch, names.join(" ")),
-                false => format!("The masters with slots decide again, epoch {}.", list.number.epoch),
+                true => format!("Voter set changed in epoch {}: {}", list.number.epoch, names.join(", ")),
+                false => format!("Voter set ended in epoch {}: only masters with slots vote.", list.number.epoch),
             };
             self.log(Level::Notice, text);
         }
@@ -326,7 +303,7 @@ impl Cluster {
     }
 
     /// What this node knows of slots.
-    fn knowledge(&mut self) -> Knowledge {
+    pub(super) fn knowledge(&mut self) -> Knowledge {
         let owners: Vec<(Peer, u64)> = self.nodes.voters().map(|(peer, node)| (peer, node.config_epoch)).collect();
         let owners = owners.into_iter().map(|(peer, epoch)| (self.nodes[peer].id, epoch, self.owners.slots_of(peer)));
         let voted = self.voters.voted.iter().map(|voted| (voted.epoch, voted.slots.clone()));

@@ -73,6 +73,8 @@ impl Cluster {
                         seats: set().ok_or_else(lost)?,
                         next: set().ok_or_else(lost)?,
                         ends: *state == b"ending",
+                        // This comes from nodes.conf: a new word here would make the file unreadable after a downgrade.
+                        is_pinned: self.voters.list.is_pinned,
                     };
                 }
                 [b"voted", epoch, ranges @ ..] => {

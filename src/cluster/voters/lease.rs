@@ -14,7 +14,10 @@ impl Cluster {
     /// The stamp of the answer to a ping.
     pub(in crate::cluster) fn answer_stamp(&mut self, facts: &Facts, sender: Option<Peer>, ping: &Message) -> Stamp {
         let asked = ping.stamp.map_or(0, |stamp| stamp.time);
-        let is_granted = sender.is_some_and(|sender| self.grants(facts, sender, ping));
+        let is_acceptable = sender.is_some_and(|sender| self.accepts_claim(facts, sender, ping));
+        let needs_new_epoch =
+            is_acceptable && ping.config_epoch < self.voted_about(&ping.slots) && !self.lacks(Rule::GrantKnowsVotes);
+        let is_granted = is_acceptable && !needs_new_epoch;
         if let Some(sender) = sender {
             if is_granted {
                 let grant = Grant { at: facts.now, asked, slots: ping.slots.clone() };
@@ -23,7 +26,7 @@ impl Cluster {
                 self.take_back(sender, asked);
             }
         }
-        Stamp { time: asked, is_granted, ..self.stamp(facts) }
+        Stamp { time: asked, is_granted, needs_new_epoch, ..self.stamp(facts) }
     }
 
     /// The master has stopped, and asks for nothing that it was allowed before.
@@ -32,7 +35,7 @@ impl Cluster {
         self.nodes[master].granted.take_if(|grant| grant.asked < asked || is_any);
     }
 
-    fn grants(&self, facts: &Facts, sender: Peer, ping: &Message) -> bool {
+    fn accepts_claim(&self, facts: &Facts, sender: Peer, ping: &Message) -> bool {
         let Some(stamp) = ping.stamp.filter(|stamp| !stamp.is_released) else { return false };
         let node = &self.nodes[sender];
         let is_owner = |slot| self.owners.of(slot) == Some(sender);
@@ -45,13 +48,13 @@ impl Cluster {
             && node.is_voter()
             && node.config_epoch == ping.config_epoch
             && ping.slots.iter().all(is_owner)
-            && (ping.config_epoch >= self.voted_about(&ping.slots) || self.lacks(Rule::GrantKnowsVotes))
             && node.reached.is_some_and(hears)
     }
 
     /// A node has answered a ping, and said whether this one may write.
     pub(in crate::cluster) fn note_grant(&mut self, by: Peer, stamp: &Stamp) {
         let asked = Millis(stamp.time as i64);
+        self.nodes[by].needs_new_epoch = stamp.needs_new_epoch;
         let is_released =
             self.voters.released_at.is_some_and(|at| asked <= at) && !self.lacks(Rule::ReleaseVoidsAnswers);
         // Whoever has said so before he had the list may not know what it hands on.
@@ -89,39 +92,40 @@ impl Cluster {
         }
     }
 
-    /// This node takes over without asking.
-    pub(in crate::cluster) fn go_unvoted(&mut self, facts: &Facts) {
-        self.voters.unvoted = (self.has_list() || self.is_behind()) && !self.lacks(Rule::TakeoverWaits);
-        self.voters.leased_since = None;
-        // What it was allowed as a master before is no sign that its predecessor has stopped.
+    /// Returns true while this master waits for a replica to take over, and asks for no lease.
+    pub(in crate::cluster) fn has_released_lease(&self) -> bool {
+        self.handover.is_paused() || self.has_restarted_empty()
+    }
+
+    /// This node has become a master with slots, or resumes after a manual failover. If it has no lease it asks the voters
+    /// now, and writes wait for the replies instead of being refused.
+    pub(in crate::cluster) fn request_lease(&mut self, facts: &Facts) {
+        self.renew_lease(facts);
+        if self.has_list() && self.nodes.me().is_voter() && !self.may_write(facts.now) {
+            self.state.writable_until = Some(facts.now);
+            for peer in self.linked(|node| self.voters.list.has(node.id)) {
+                self.ping(facts, peer);
+            }
+        }
+    }
+
+    /// Returns true if the voters should be asked at every tick, because half of the lease has passed without a renewal.
+    pub(in crate::cluster) fn is_lease_short(&self, facts: &Facts) -> bool {
+        let is_needed = self.has_list() && self.nodes.me().is_voter() && !self.has_released_lease();
+        is_needed && !self.may_write(facts.now.plus(self.settings.node_timeout / 2))
+    }
+
+    /// Records CLUSTER FAILOVER TAKEOVER: if the voters grant no lease, `fallback` ends the voter set.
+    pub(in crate::cluster) fn record_takeover(&mut self, facts: &Facts) {
+        (self.voters.unvoted, self.voters.takeover_at) = (self.has_list() || self.is_behind(), Some(facts.now));
         self.release_lease(facts);
     }
 
-    /// Whom this node has replaced without a vote may write until his lease is over.
-    pub(super) fn watch_unvoted(&mut self, facts: &Facts) {
-        if !self.voters.unvoted {
-            return;
-        }
-        let is_leased = self.state.writable_until.is_some_and(|until| facts.now < until);
-        self.voters.leased_since = is_leased.then(|| self.voters.leased_since.unwrap_or(facts.now));
-        if !self.has_list() && !self.is_behind()
-            || self.voters.leased_since.is_some_and(|at| facts.now.since(at) > self.grants_end())
-        {
-            self.voters.unvoted = false;
-            self.save_now();
-        }
-    }
-
-    /// The list has just ended, and this master has no lease. Another one may still have it: who was voted for in its place,
-    /// or who had these slots before it.
+    /// The list has just ended, and this master has no lease. A replica that was voted for in its place may still
+    /// have one.
     pub(in crate::cluster) fn awaits_others(&self, facts: &Facts) -> bool {
         let is_leased = self.state.writable_until.is_some_and(|until| facts.now < until);
         let epoch = self.nodes.me().config_epoch.max(1);
-        !is_leased && self.has_just_stored(facts) && self.voted_about(&self.owners.slots_of(MYSELF)) >= epoch
-    }
-
-    /// Whether something else than the lease keeps this node from writing.
-    pub(in crate::cluster) fn is_held(&self) -> bool {
-        self.is_behind() || self.voters.unvoted && self.has_list()
+        !is_leased && self.has_just_stored(facts) && self.voted_about(&self.owners.slots_of(MYSELF)) > epoch
     }
 }

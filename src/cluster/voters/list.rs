@@ -46,6 +46,8 @@ pub struct List {
     pub next: Vec<Seat>,
     /// With this change the masters with slots decide again.
     pub ends: bool,
+    /// An administrator has chosen these voters with CLUSTER VOTERS.
+    pub is_pinned: bool,
 }
 
 impl List {
@@ -88,6 +90,6 @@ impl List {
     /// What the change leads to.
     pub fn settled(&self) -> List {
         let seats = if self.ends { Vec::new() } else { self.next.clone() };
-        List { number: Number { is_settled: true, ..self.number }, seats, next: Vec::new(), ends: false }
+        List { number: Number { is_settled: true, ..self.number }, seats, next: Vec::new(), ends: false, ..*self }
     }
 }

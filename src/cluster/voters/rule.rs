@@ -25,7 +25,6 @@ pub enum Rule {
     AnswerTellsQuestion,
     ReleaseVoidsAnswers,
     ReleaseIsNewer,
-    TakeoverWaits,
     ListByElection,
     ListByBothMajorities,
     ListBegunIsFinished,
@@ -36,7 +35,6 @@ pub enum Rule {
     ListHandsOnOwners,
     SeatHasToken,
     NodesConfKnowsTheList,
-    DataAsOldAsTheLease,
 }
 
 impl Cluster {

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 use super::{Grant, Number, Rule};
 use crate::base::millis::Millis;
+use crate::cluster::NodeId;
 use crate::cluster::core::{Action, Cluster, Facts, Level, To};
+use crate::cluster::election::FORCED_VOTE_GAP_MS;
 use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::slots::SlotSet;
 use crate::cluster::wire::{Body, Message, Stamp};
@@ -19,8 +21,9 @@ const EPOCH_RANDOM_MS: u64 = 200;
 /// The first epochs in vain double it. A vote is on disk before it leaves, and where that takes longer than an epoch lasts,
 /// all votes would come too late for ever.
 const DOUBLINGS: u32 = 3;
-/// Better replicas begin earlier.
-const DELAY_PER_RANK_MS: i64 = 100;
+/// Better replicas begin earlier. Their lead must outlast the voters' last grants, which are up to one ping interval younger
+/// than the replicas' last contact with the master.
+const DELAY_PER_RANK_MS: i64 = 1_000;
 
 /// This node stands for its shard.
 #[derive(Debug, Default)]
@@ -32,13 +35,16 @@ pub(super) struct Candidate {
     /// Epochs until now.
     attempts: u32,
     list: Number,
+    /// This master asks while it holds a lease. No other node can write then, so the voters need not wait, but their votes
+    /// count only while the lease lasts.
+    relies_on_lease: bool,
     /// Who has voted, and when he was asked.
     votes: BTreeMap<Peer, Millis>,
     obstacle: Option<&'static str>,
 }
 
 impl Cluster {
-    pub(super) fn stand_by_list(&mut self, facts: &Facts) {
+    pub(in crate::cluster) fn stand_by_list(&mut self, facts: &Facts) {
         let shard = self.shard_master();
         if !self.wants_votes(facts, shard) {
             self.voters.candidate = Candidate::default();
@@ -61,7 +67,7 @@ impl Cluster {
             Some(begins) => begins,
             None => {
                 let rank = if shard == MYSELF || is_ordered { 0 } else { self.rank(facts, shard) };
-                let begins = facts.now.plus(rank as i64 * DELAY_PER_RANK_MS);
+                let begins = facts.now.plus(rank as i64 * (DELAY_PER_RANK_MS + self.grants_end() - limit));
                 self.voters.candidate.begins = Some(begins);
                 begins
             }
@@ -75,22 +81,49 @@ impl Cluster {
         self.voters.candidate = Candidate::default();
     }
 
-    /// The master has answered nothing for long, or this master has not been allowed to write for long.
+    /// Returns true if this replica should replace its master, or this master needs a new epoch to get its lease back.
     fn wants_votes(&self, facts: &Facts, shard: Peer) -> bool {
         let limit = self.settings.node_timeout;
         let is_late = |at: Millis| facts.now.since(at) > limit;
+        if shard == MYSELF && self.has_released_lease() {
+            return false;
+        }
+        if shard == MYSELF && self.nodes.me().is_voter() && !self.is_mute(facts) && self.is_outvoted(facts) {
+            return !self.supports_other(facts, 2 * FORCED_VOTE_GAP_MS);
+        }
         if self.nodes[shard].slots == 0 || !is_late(self.watch.started) || self.is_mute(facts) {
             return self.nodes[shard].slots > 0 && self.handover.may_begin();
         }
         if shard == MYSELF {
-            return self.state.writable_until.is_none_or(is_late) && !self.handover.is_paused();
+            return self.state.writable_until.is_none_or(is_late);
         }
-        self.handover.may_begin() || self.nodes[shard].reached.is_none_or(is_late)
+        // A new master may not have been pinged for long, because it was a replica.
+        let has_timed_out = self.nodes[shard].reached.is_none_or(is_late) && !self.is_responsive(facts, shard);
+        self.handover.may_begin() || has_timed_out && !self.supports_other(facts, self.grants_end())
+    }
+
+    /// Returns true if this node has voted within `ms` for another node of its shard. If it stood too, each might end up
+    /// with the other's vote and without its own.
+    fn supports_other(&self, facts: &Facts, ms: i64) -> bool {
+        let (own, slots) = (self.nodes.me().id, self.owners.slots_of(self.shard_master()));
+        let is_for_other = |(at, whom): (Millis, NodeId)| whom != own && facts.now.since(at) <= ms;
+        self.voters.voted.iter().any(|voted| voted.last.is_some_and(is_for_other) && voted.slots.meets(&slots))
+    }
+
+    /// Returns true if a voter has voted on this master's slots in an election that had no winner. That voter grants no
+    /// lease until the master has won a newer epoch.
+    fn is_outvoted(&self, facts: &Facts) -> bool {
+        let refuses = |peer: Peer| match peer {
+            MYSELF => self.nodes.me().config_epoch < self.voted_about(&self.owners.slots_of(MYSELF)),
+            _ => self.nodes[peer].needs_new_epoch && self.is_responsive(facts, peer),
+        };
+        self.voters.list.all().filter_map(|seat| self.peer_of(seat)).any(refuses)
     }
 
     fn ask_the_list(&mut self, facts: &Facts, is_ordered: bool) {
         let candidate = &self.voters.candidate;
         let is_over = candidate.epoch_ends.is_none_or(|at| facts.now >= at);
+        let is_leased = self.nodes.me().is_voter() && self.may_write(facts.now);
         if is_over || self.is_for_another_list() {
             self.current_epoch += 1;
             let lasts = EPOCH_MS + self.rng.below(EPOCH_RANDOM_MS) as i64;
@@ -100,13 +133,14 @@ impl Cluster {
             (candidate.epoch, candidate.epoch_at, candidate.epoch_ends) =
                 (self.current_epoch, Some(facts.now), Some(ends));
             candidate.list = self.voters.list.number;
+            candidate.relies_on_lease = is_leased;
             candidate.votes.clear();
             self.log(Level::Notice, format!("Starting a failover election for epoch {}.", self.current_epoch));
             self.save_now();
         }
         let peers = self.linked(|node| self.voters.list.has(node.id));
         let mut request = self.message(facts, Body::VoteRequest);
-        request.is_forced = is_ordered;
+        request.is_forced = is_ordered || self.voters.candidate.relies_on_lease;
         request.current_epoch = self.voters.candidate.epoch;
         self.act(Action::Send(To::Peers(peers), request));
         self.count_votes(facts);
@@ -162,13 +196,14 @@ impl Cluster {
         }
         // Who gives way has not asked in this epoch himself.
         let stands = candidate != MYSELF && self.voters.candidate.epoch_at.is_some();
-        if stands && self.owners.slots_of(self.shard_master()).meets(slots) {
+        if stands && !message.is_forced && self.owners.slots_of(self.shard_master()).meets(slots) {
             let own = (self.told_offset(facts), self.nodes.me().id);
             if (message.offset, message.sender) < own {
                 return Some("this node has more of the data");
             }
         }
-        self.refusal_of_epoch(message.current_epoch).or_else(|| self.must_wait(facts, self.nodes[candidate].id, slots))
+        let id = self.nodes[candidate].id;
+        self.refusal_of_epoch(message.current_epoch).or_else(|| self.must_wait(facts, id, slots, message.is_forced))
     }
 
     pub(super) fn refusal_of_epoch(&self, epoch: u64) -> Option<&'static str> {
@@ -185,9 +220,19 @@ impl Cluster {
         self.voters.stored_at.is_some_and(is_fresh) && !self.lacks(Rule::VoteWaitsAfterList)
     }
 
-    /// Whether somebody else may still write these slots, by what this node has said.
-    fn must_wait(&self, facts: &Facts, candidate: crate::cluster::NodeId, slots: &SlotSet) -> Option<&'static str> {
-        let is_fresh = |at: Millis| facts.now.since(at) <= self.grants_end();
+    /// Returns the reason why another node may still write these slots. A forced request does not wait for leases.
+    fn must_wait(&self, facts: &Facts, candidate: NodeId, slots: &SlotSet, is_forced: bool) -> Option<&'static str> {
+        let limit = if is_forced { FORCED_VOTE_GAP_MS } else { self.grants_end() };
+        let is_fresh = |at: Millis| facts.now.since(at) <= limit;
+        let has_won = |id: NodeId| self.nodes.find(id).is_some_and(|peer| self.owners.slots_of(peer).meets(slots));
+        let is_other =
+            |(at, whom): (Millis, NodeId)| whom != candidate && is_fresh(at) && !(is_forced && has_won(whom));
+        if self.voters.voted.iter().any(|voted| voted.last.is_some_and(is_other) && voted.slots.meets(slots)) {
+            return Some("already voted for a successor of this master a moment ago");
+        }
+        if is_forced {
+            return None;
+        }
         let has_started = is_fresh(self.watch.started) && !self.lacks(Rule::VoteWaitsAfterStart);
         if has_started || self.no_vote_until.is_some_and(|until| facts.now < until) {
             return Some("this node has just started");
@@ -200,10 +245,6 @@ impl Cluster {
         let mut others = self.nodes.iter().filter(|(_, node)| node.id != candidate);
         if others.any(|(_, node)| node.granted.as_ref().is_some_and(may_write)) {
             return Some("its master had an answer from this node a moment ago, and may still write");
-        }
-        let is_other = |(at, whom): (Millis, crate::cluster::NodeId)| whom != candidate && is_fresh(at);
-        if self.voters.voted.iter().any(|voted| voted.last.is_some_and(is_other) && voted.slots.meets(slots)) {
-            return Some("already voted for a successor of this master a moment ago");
         }
         let is_own = self.nodes.me().id != candidate && self.owners.slots_of(MYSELF).meets(slots);
         let may_write = self.may_write(facts.now) && !self.lacks(Rule::VoteWaitsForOwnLease);
@@ -228,14 +269,18 @@ impl Cluster {
         let votes = &self.voters.candidate.votes;
         let has_voted =
             |seat: &super::Seat| self.peer_of(seat).is_some_and(|peer| peer == MYSELF || votes.contains_key(&peer));
-        if self.is_for_another_list() || !self.voters.list.agrees(has_voted) {
+        let relies_on_lease = self.voters.candidate.relies_on_lease;
+        let has_lost_lease = relies_on_lease && !self.may_write(facts.now);
+        if self.is_for_another_list() || has_lost_lease || !self.voters.list.agrees(has_voted) {
             return;
         }
         let slots = self.owners.slots_of(shard);
         if self.own_seat().is_some() {
             let own = self.nodes.me().id;
             let has_others = |seat: &super::Seat| self.peer_of(seat).is_some_and(|peer| votes.contains_key(&peer));
-            let refusal = self.refusal_of_epoch(epoch).or_else(|| self.must_wait(facts, own, &slots));
+            let refusal = self
+                .refusal_of_epoch(epoch)
+                .or_else(|| self.must_wait(facts, own, &slots, relies_on_lease || self.handover.may_begin()));
             match refusal {
                 Some(_) if !self.voters.list.agrees(has_others) => return,
                 Some(_) => {}
@@ -243,16 +288,20 @@ impl Cluster {
             }
         }
         let votes = std::mem::take(&mut self.voters.candidate).votes;
-        self.log(Level::Notice, "Failover election won: I'm the new master.");
         if shard == MYSELF {
+            self.log(Level::Notice, format!("The voters have confirmed this master in epoch {epoch}."));
             self.nodes.me_mut().config_epoch = epoch;
             self.save_now();
         }
-        votes.into_iter().for_each(|(peer, asked)| self.nodes[peer].grant = Some(asked));
+        for (peer, node) in self.nodes.iter_mut() {
+            node.grant = votes.get(&peer).copied().or(node.grant);
+            node.needs_new_epoch = false;
+        }
         if shard == MYSELF {
             self.update_state(facts);
             self.tell(facts, |_| true);
         } else {
+            self.log(Level::Notice, "Failover election won: I'm the new master.");
             self.state.writable_until = None;
             self.take_over(facts, epoch);
         }

@@ -1,176 +1,160 @@
-//! Which list of voters fits how things are.
+//! Chooses the voter set that fits the current topology.
 //!
-//! *Duty:* say that there should be another list, and which. *Does not know:* how it comes into force. *Invariant:* nobody
-//! gets a seat who does not answer and know lists.
+//! With one or two masters the set is the masters plus tie-breakers, three nodes in all, so a majority of the masters is
+//! also a majority of a two-master set. If there are too few tie-breakers the masters' rule applies. `change` puts the
+//! choice into force.
 
-use super::{List, Number, Policy, Seat};
+use super::{List, Policy, Seat};
+use crate::cluster::NodeId;
 use crate::cluster::core::{Cluster, Facts};
-use crate::cluster::nodes::{MYSELF, Node, Peer};
+use crate::cluster::nodes::{MYSELF, Peer};
 
-/// Three nodes decide, of which one may be lost.
+/// Three voters tolerate the loss of one.
 const SEATS: usize = 3;
+/// For this many node timeouts after a master stops responding the set stays as it is: a new set would delay the election.
+const FAILOVER_TIMEOUTS: i64 = 3;
 
-/// A list that fits better than the one that is there.
+/// A change of the voter set that should be made.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub list: List,
-    /// Who loses his seat because he is silent.
-    pub silent: Vec<Seat>,
+    /// The current set tolerates fewer failures than it should, so the change does not wait for the topology to settle.
+    pub is_urgent: bool,
 }
 
-/// Why one or two masters have no list.
+/// Why a cluster of one or two masters has no voter set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoList {
     /// `cluster-voters masters`.
     Policy,
-    /// Some node is no Redstart.
+    /// Some node is not Redstart.
     Foreign,
+    /// Fewer than three nodes respond.
     TooFew,
-    /// Some of those that `cluster-voters` names are not known here.
+    /// `cluster-voters` names a node that this node does not know.
     Unknown,
-    /// It is made as soon as all nodes answer.
+    /// The set is about to be created.
     Soon,
 }
 
 impl Cluster {
-    pub fn lacks_list(&self) -> NoList {
-        let mut others = self.nodes.iter().filter(|(peer, _)| *peer != MYSELF).map(|(_, node)| node);
-        let is_foreign = others.any(|node| node.heard.is_some() && !node.is_kin());
+    pub fn lacks_list(&self, facts: &Facts) -> NoList {
+        let responsive = self.nodes.iter().filter(|(peer, _)| self.is_responsive(facts, *peer)).count();
         match &self.settings.voters {
             Policy::Masters => NoList::Policy,
-            _ if is_foreign => NoList::Foreign,
+            _ if self.has_foreign_node() => NoList::Foreign,
             Policy::These(nodes) if nodes.iter().any(|id| self.nodes.find(*id).is_none()) => NoList::Unknown,
-            Policy::Auto if self.nodes.len() < SEATS => NoList::TooFew,
+            Policy::Auto if responsive < SEATS => NoList::TooFew,
             _ => NoList::Soon,
         }
     }
 
-    /// `None`: the list that is there fits, or nothing can be done.
+    fn has_foreign_node(&self) -> bool {
+        self.nodes.iter().any(|(peer, node)| peer != MYSELF && node.heard.is_some() && !node.is_kin())
+    }
+
+    /// Returns the change to propose, or `None` if the current set fits or cannot be improved now.
     pub(super) fn wanted_list(&self, facts: &Facts) -> Option<Wanted> {
         let masters: Vec<Peer> = self.nodes.voters().map(|(peer, _)| peer).collect();
-        // Who has not spoken since the start may be of any kind.
-        let is_foreign = |(peer, node): (Peer, &Node)| peer != MYSELF && node.heard.is_some() && !node.is_kin();
-        let all_know = !self.nodes.iter().filter(|(_, node)| !node.is_in_handshake()).any(is_foreign);
-        let needs_one = match self.settings.voters {
-            Policy::Masters => false,
-            // Three masters and more replace one of them without a list.
-            Policy::Auto => masters.len() < SEATS && self.nodes.len() >= SEATS,
-            Policy::These(_) => true,
-        };
-        // Without masters nobody is there who could take over.
-        match (all_know && needs_one, self.has_list()) {
+        match &self.settings.voters {
             _ if masters.is_empty() => None,
-            (false, true) => self.no_list(facts, &masters),
-            (false, false) => None,
-            (true, false) => self.first_list(facts, &masters),
-            (true, true) => self.next_list(facts),
+            _ if self.has_foreign_node() => self.end_of_list(facts, &masters),
+            Policy::Masters => self.end_of_list(facts, &masters),
+            Policy::These(ids) => self.configured_list(facts, &masters, ids),
+            Policy::Auto if masters.len() >= SEATS => self.end_of_list(facts, &masters),
+            Policy::Auto if self.keeps_pinned_list() || self.awaits_failover(facts, &masters) => None,
+            Policy::Auto => match self.with_tie_breakers(facts, &masters) {
+                Some(voters) => self.change_to(facts, &masters, &voters),
+                None => self.end_of_list(facts, &masters),
+            },
         }
     }
 
-    /// The masters decide again.
-    fn no_list(&self, facts: &Facts, masters: &[Peer]) -> Option<Wanted> {
-        let all_answer = masters.iter().all(|peer| *peer == MYSELF || self.answers(facts, &self.nodes[*peer]));
-        let next = self.seats_of_masters(masters).filter(|_| all_answer)?;
-        Some(Wanted { list: List { ends: true, ..self.change_to(next) }, silent: Vec::new() })
-    }
-
-    /// Made when all are there, by the masters that decide until then.
-    fn first_list(&self, facts: &Facts, masters: &[Peer]) -> Option<Wanted> {
-        let chosen = match &self.settings.voters {
-            Policy::These(nodes) => nodes.iter().map(|id| self.nodes.find(*id)).collect(),
-            _ => self.fill_up(facts, masters.to_vec()),
+    /// A set chosen with CLUSTER VOTERS stays until one of its members fails or leaves.
+    fn keeps_pinned_list(&self) -> bool {
+        let is_present = |seat: &Seat| self.peer_of(seat).is_some_and(|peer| !self.nodes[peer].is_silent());
+        let is_unheard = |seat: &Seat| {
+            let node = self.nodes.find(seat.node).filter(|peer| *peer != MYSELF).map(|peer| &self.nodes[peer]);
+            node.is_some_and(|node| node.heard.is_none() && !node.is_silent())
         };
-        let all_live = self.nodes.iter().all(|(peer, _)| self.is_here(facts, peer));
-        let next = self.seats_of(&chosen?).filter(|_| all_live)?;
-        Some(Wanted { list: List { seats: self.seats_of(masters)?, ..self.change_to(next) }, silent: Vec::new() })
+        self.voters.list.is_pinned && self.voters.list.all().all(|seat| is_present(seat) || is_unheard(seat))
     }
 
-    fn next_list(&self, facts: &Facts) -> Option<Wanted> {
-        let seats = &self.voters.list.seats;
-        if let Policy::These(nodes) = &self.settings.voters {
-            let next = self.seats_of(&nodes.iter().map(|id| self.nodes.find(*id)).collect::<Option<Vec<_>>>()?)?;
-            let is_new = |seat: &&Seat| !seats.contains(seat);
-            let answers = |seat: &Seat| self.peer_of(seat).is_some_and(|peer| self.is_here(facts, peer));
-            let differs = next.len() != seats.len() || next.iter().any(|seat| is_new(&seat));
-            return (differs && next.iter().filter(is_new).all(answers))
-                .then(|| Wanted { list: self.change_to(next), silent: Vec::new() });
-        }
-        let (silent, kept): (Vec<Seat>, Vec<Seat>) = seats.iter().partition(|seat| self.is_lost(facts, seat));
-        if silent.is_empty() {
+    fn awaits_failover(&self, facts: &Facts, masters: &[Peer]) -> bool {
+        masters.iter().any(|peer| {
+            let last_heard = self.nodes[*peer].heard.unwrap_or(self.watch.started);
+            let is_recent = facts.now.since(last_heard) <= FAILOVER_TIMEOUTS * self.settings.node_timeout;
+            is_recent && !self.is_responsive(facts, *peer)
+        })
+    }
+
+    /// The change back to the masters' rule.
+    fn end_of_list(&self, facts: &Facts, masters: &[Peer]) -> Option<Wanted> {
+        if !self.has_list() || !masters.iter().all(|peer| self.is_responsive(facts, *peer)) {
             return None;
         }
-        let kept = kept.into_iter().filter_map(|seat| self.nodes.find(seat.node)).collect();
-        let next = self.seats_of(&self.fill_up(facts, kept)?)?;
-        Some(Wanted { list: self.change_to(next), silent })
+        // A Redis or Valkey master has no token.
+        let seat = |peer: &Peer| self.seat_of(*peer).unwrap_or(Seat { node: self.nodes[*peer].id, token: 0 });
+        let (seats, next) = (self.voters.list.seats.clone(), masters.iter().map(seat).collect());
+        Some(Wanted { list: List { seats, next, ends: true, ..List::default() }, is_urgent: true })
     }
 
-    fn change_to(&self, next: Vec<Seat>) -> List {
-        List { number: Number::default(), seats: self.voters.list.seats.clone(), next, ends: false }
+    /// The nodes that `cluster-voters` names. They stay voters while they are down.
+    fn configured_list(&self, facts: &Facts, masters: &[Peer], ids: &[NodeId]) -> Option<Wanted> {
+        let voters: Vec<Peer> = ids.iter().map(|id| self.nodes.find(*id)).collect::<Option<_>>()?;
+        let is_ready = |peer: &Peer| self.is_seated(*peer) || self.can_vote(facts, *peer);
+        voters.iter().all(is_ready).then(|| self.change_to(facts, masters, &voters))?
     }
 
-    pub(super) fn answers(&self, facts: &Facts, node: &Node) -> bool {
-        let limit = self.settings.node_timeout;
-        !node.is_silent() && node.reached.is_some_and(|at| facts.now.since(at) <= limit)
-    }
-
-    pub(super) fn is_live(&self, facts: &Facts, node: &Node) -> bool {
-        node.is_kin() && self.answers(facts, node)
-    }
-
-    fn is_here(&self, facts: &Facts, peer: Peer) -> bool {
-        peer == MYSELF || self.is_live(facts, &self.nodes[peer])
-    }
-
-    /// A node of another kind knows no list, and goes by the rule that comes when the list ends.
-    pub(super) fn is_foreign(&self, facts: &Facts, peer: Peer) -> bool {
-        peer != MYSELF && !self.nodes[peer].is_kin() && self.answers(facts, &self.nodes[peer])
-    }
-
-    /// A voter that is gone: its failover comes first, and then its successor in the list.
-    fn is_lost(&self, facts: &Facts, seat: &Seat) -> bool {
-        let Some(peer) = self.nodes.find(seat.node) else { return true };
-        if peer == MYSELF {
-            return seat.token != self.voters.token;
+    fn change_to(&self, facts: &Facts, masters: &[Peer], voters: &[Peer]) -> Option<Wanted> {
+        let seats_of = |peers: &[Peer]| peers.iter().map(|peer| self.seat_of(*peer)).collect::<Option<Vec<_>>>();
+        let (current, next) = (&self.voters.list.seats, seats_of(voters)?);
+        let is_same = next.len() == current.len() && next.iter().all(|seat| current.contains(seat));
+        // A change that the new set cannot confirm would block the old set too.
+        let can_finish = voters.iter().filter(|peer| self.is_responsive(facts, **peer)).count() > voters.len() / 2;
+        if is_same || !can_finish {
+            return None;
         }
+        let is_healthy = |seat: &Seat| self.peer_of(seat).is_some_and(|peer| self.is_responsive(facts, peer));
+        let is_urgent =
+            self.has_list() && !(current.iter().all(is_healthy) && masters.iter().all(|peer| self.is_seated(*peer)));
+        let seats = if self.has_list() { current.clone() } else { seats_of(masters)? };
+        Some(Wanted { list: List { seats, next, ..List::default() }, is_urgent })
+    }
+
+    /// Returns the masters and enough tie-breakers, or `None` if there are too few. The order of preference is a master
+    /// without slots, a node on a host without another voter, and a node that votes already.
+    fn with_tie_breakers(&self, facts: &Facts, masters: &[Peer]) -> Option<Vec<Peer>> {
+        let mut chosen = masters.to_vec();
+        while chosen.len() < SEATS {
+            let candidates =
+                self.nodes.iter().filter(|(peer, _)| !chosen.contains(peer) && self.can_vote(facts, *peer));
+            let (best, _) = candidates.min_by_key(|(peer, node)| {
+                let shares_host = chosen.iter().any(|other| self.nodes[*other].address.host == node.address.host);
+                (!node.is_master(), shares_host, !self.is_seated(*peer), node.id)
+            })?;
+            chosen.push(best);
+        }
+        Some(chosen)
+    }
+
+    /// Returns true if the node responds and takes part in this cluster. A node that was reset still answers pings, but
+    /// sends none.
+    pub(super) fn can_vote(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
-        let timeout = self.settings.node_timeout;
-        let patience = if node.is_voter() { 3 * timeout } else { timeout + timeout / 4 };
-        let is_silent = facts.now.since(node.heard.unwrap_or(self.watch.started)) > patience;
-        is_silent || node.stamp.is_some_and(|stamp| stamp.token != seat.token)
+        let knows_this_node = node.stamp.is_some_and(|stamp| node.ping_token == Some(stamp.token));
+        self.is_responsive(facts, peer) && (peer == MYSELF || knows_this_node || self.is_seated(peer))
+    }
+
+    fn is_seated(&self, peer: Peer) -> bool {
+        self.voters.list.seats.iter().any(|seat| self.peer_of(seat) == Some(peer))
     }
 
     pub(super) fn seat_of(&self, peer: Peer) -> Option<Seat> {
         let node = &self.nodes[peer];
-        let token = if peer == MYSELF { self.voters.token } else { node.stamp?.token };
-        Some(Seat { node: node.id, token })
-    }
-
-    fn seats_of(&self, peers: &[Peer]) -> Option<Vec<Seat>> {
-        peers.iter().map(|peer| self.seat_of(*peer)).collect()
-    }
-
-    /// Masters of another kind have no token, and cannot say that they know the list. `None`: one was not heard yet.
-    fn seats_of_masters(&self, masters: &[Peer]) -> Option<Vec<Seat>> {
-        let foreign = |peer: Peer| self.nodes[peer].heard.map(|_| Seat { node: self.nodes[peer].id, token: 0 });
-        masters.iter().map(|peer| self.seat_of(*peer).or_else(|| foreign(*peer))).collect()
-    }
-
-    /// With others that answer: best is one without slots and data, which has nothing to lose, then one on another machine.
-    /// `None`: there are too few.
-    fn fill_up(&self, facts: &Facts, mut chosen: Vec<Peer>) -> Option<Vec<Peer>> {
-        while chosen.len() < SEATS {
-            let is_free = |(peer, node): &(Peer, &Node)| {
-                !chosen.contains(peer) && self.is_here(facts, *peer) && !node.is_in_handshake()
-            };
-            let is_apart =
-                |node: &Node| chosen.iter().all(|other| self.nodes[*other].address.host != node.address.host);
-            let best = self
-                .nodes
-                .iter()
-                .filter(is_free)
-                .min_by_key(|(_, node)| (!node.is_master(), !is_apart(node), node.id))?;
-            chosen.push(best.0);
-        }
-        Some(chosen)
+        let token = if peer == MYSELF { Some(self.voters.token) } else { node.stamp.map(|stamp| stamp.token) };
+        // A voter that has been down since this node started keeps the token that the set has for it.
+        let recorded = || self.voters.list.seats.iter().find(|seat| seat.node == node.id && node.heard.is_none());
+        token.map(|token| Seat { node: node.id, token }).or_else(|| recorded().copied())
     }
 }

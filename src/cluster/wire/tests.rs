@@ -8,7 +8,7 @@ use crate::cluster::voters::{List, Seat};
 fn address(rng: &mut Rng) -> Address {
     let host = format!("10.{}.0.1", rng.below(250));
     let mut port = || rng.below(65_536) as u16;
-    Address { host: Host::parse(host.as_bytes()).unwrap(), port: port(), plain_port: port(), bus_port: port() }
+    Address { host: Host::parse(host.as_bytes()).unwrap(), port: port(), secondary_port: port(), bus_port: port() }
 }
 
 fn slots(rng: &mut Rng) -> SlotSet {
@@ -32,7 +32,10 @@ fn greeting(rng: &mut Rng) -> Greeting {
     });
     let shard = (rng.below(2) == 0).then(|| RunId::random(rng));
     let forgotten = (0..rng.below(3)).map(|_| (RunId::random(rng), rng.next_u64())).collect();
-    Greeting { gossip, hostname, human_name, shard, forgotten, moves }
+    let mut host = |text: &[u8]| Host::parse(text).filter(|_| rng.below(2) == 0).unwrap_or_default();
+    let (ipv4, ipv6) = (host(b"192.0.2.1"), host(b"2001:db8::1"));
+    let client_address = ClientAddress { ipv4, ipv6, port: rng.below(2) as u16, tls_port: 6_380 * rng.below(2) as u16 };
+    Greeting { gossip, hostname, human_name, shard, client_address, forgotten, moves }
 }
 
 fn number(rng: &mut Rng) -> Number {
@@ -42,8 +45,20 @@ fn number(rng: &mut Rng) -> Number {
 fn stamp(rng: &mut Rng) -> Stamp {
     let mut coin = || rng.below(2) == 0;
     let (is_granted, is_released, is_leased) = (coin(), coin(), coin());
+    let (is_revision_2, is_eligible, has_keys, needs_new_epoch) = (coin(), coin(), coin(), coin());
     let (list, time, token) = (number(rng), rng.next_u64(), rng.next_u64() as u32);
-    Stamp { list, time, token, is_granted, is_released, is_leased }
+    Stamp {
+        list,
+        time,
+        token,
+        is_granted,
+        is_released,
+        is_leased,
+        is_revision_2,
+        is_eligible,
+        has_keys,
+        needs_new_epoch,
+    }
 }
 
 fn word(rng: &mut Rng) -> Word {
@@ -57,7 +72,10 @@ fn word(rng: &mut Rng) -> Word {
     match rng.below(4) {
         0 => Word::Ask(now),
         1 => Word::Agree(known),
-        2 => Word::Record(List { number: number(rng), seats: now, next, ends: rng.below(2) == 0 }, known),
+        2 => Word::Record(
+            List { number: number(rng), seats: now, next, ends: rng.below(2) == 0, is_pinned: rng.below(2) == 0 },
+            known,
+        ),
         _ => Word::Stored(number(rng)),
     }
 }

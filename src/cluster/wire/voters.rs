@@ -15,6 +15,7 @@ use crate::cluster::voters::{List, Number, Seat};
 const MODULE: &[u8; 8] = b"RSvoters";
 const SETTLED: u8 = 1;
 const ENDS: u8 = 2;
+const PINNED: u8 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Word {
@@ -89,12 +90,13 @@ impl List {
     fn parse(fields: &mut Fields<'_>) -> Result<List, WireError> {
         let (epoch, &[marks]) = (fields.u64()?, fields.array()?);
         let (seats, next) = (parse_seats(fields)?, parse_seats(fields)?);
-        Ok(List { number: Number { epoch, is_settled: marks & SETTLED != 0 }, seats, next, ends: marks & ENDS != 0 })
+        let number = Number { epoch, is_settled: marks & SETTLED != 0 };
+        Ok(List { number, seats, next, ends: marks & ENDS != 0, is_pinned: marks & PINNED != 0 })
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         out.extend(self.number.epoch.to_be_bytes());
-        out.push(super::marks_of(&[(self.number.is_settled, SETTLED), (self.ends, ENDS)]));
+        out.push(super::marks_of(&[(self.number.is_settled, SETTLED), (self.ends, ENDS), (self.is_pinned, PINNED)]));
         for seats in [&self.seats, &self.next] {
             put_seats(seats, out);
         }

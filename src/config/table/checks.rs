@@ -37,6 +37,16 @@ pub(super) fn announced_hostname(name: &[u8]) -> Outcome {
     refuse_when(!name.iter().all(fits), "Hostnames may only contain alphanumeric characters, hyphens or dots")
 }
 
+pub(super) fn optional_ipv4(text: &[u8]) -> Outcome {
+    let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<std::net::Ipv4Addr>().is_ok();
+    refuse_when(!is_valid, "Invalid IPv4 address")
+}
+
+pub(super) fn optional_ipv6(text: &[u8]) -> Outcome {
+    let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<std::net::Ipv6Addr>().is_ok();
+    refuse_when(!is_valid, "Invalid IPv6 address")
+}
+
 /// INFO shows it as the rest of a line.
 pub(super) fn availability_zone(name: &[u8]) -> Outcome {
     refuse_when(name.iter().any(u8::is_ascii_control), "the name of a zone is one line")

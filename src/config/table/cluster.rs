@@ -3,7 +3,8 @@
 //! *Duty:* the rows of the parameters that the cluster core and its driver read.
 //! *Does not know:* how words are read and printed (`directive`, `special`), and what a change entails.
 //! *Invariants:* the bounds lie within the field's type; flags are those of 7.0.15 (`table/tests.rs`).
-//! *Counterpart in C Redis:* the same rows of `static_configs[]`; `cluster-slot-stats-enabled` is Valkey's.
+//! *Counterpart in C Redis:* the same rows of `static_configs[]`; `cluster-slot-stats-enabled` and
+//! `cluster-announce-client-*` are Valkey's.
 
 use super::{checks, special};
 use crate::config::directive::{Directive, Kind};
@@ -20,6 +21,10 @@ pub(super) const ROWS: &[Directive] = &[
     number!("cluster-announce-port", cluster_announce_port, 0, 65535),
     number!("cluster-announce-tls-port", cluster_announce_tls_port, 0, 65535),
     number!("cluster-announce-bus-port", cluster_announce_bus_port, 0, 65535),
+    text!("cluster-announce-client-ipv4", cluster_announce_client_ipv4).check(checks::optional_ipv4),
+    text!("cluster-announce-client-ipv6", cluster_announce_client_ipv6).check(checks::optional_ipv6),
+    number!("cluster-announce-client-port", cluster_announce_client_port, 0, 65535),
+    number!("cluster-announce-client-tls-port", cluster_announce_client_tls_port, 0, 65535),
     choice!("cluster-preferred-endpoint-type", cluster_preferred_endpoint_type),
     number!("cluster-replica-validity-factor", cluster_replica_validity_factor, 0, i32::MAX)
         .alias("cluster-slave-validity-factor"),

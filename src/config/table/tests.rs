@@ -6,9 +6,13 @@ use crate::config::table::{lookup, table};
 use std::collections::BTreeSet;
 
 /// Parameters that 7.0.15 does not have; those of COMMANDLOG, SLOT-STATS and zones are Valkey's, `locale-collate` came with 7.2.
-const OURS: [&str; 18] = [
+const OURS: [&str; 22] = [
     "aof-checksum",
     "availability-zone",
+    "cluster-announce-client-ipv4",
+    "cluster-announce-client-ipv6",
+    "cluster-announce-client-port",
+    "cluster-announce-client-tls-port",
     "cluster-slot-stats-enabled",
     "cluster-voters",
     "commandlog-execution-slower-than",

@@ -13,7 +13,7 @@ use crate::base::errors::reason;
 use crate::call::ClientRef;
 use crate::cluster::core::Level;
 use crate::cluster::wire::Body;
-use crate::cluster::{Action, Address, Host, Message, Peer, To, Via, wire};
+use crate::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
 use crate::config::MasterAddr;
 use crate::net::Listener;
 use crate::server::Server;
@@ -132,6 +132,8 @@ impl Server {
             End::Outgoing(peer) if node.outgoing.get(&peer) == Some(&link) => {
                 if !is_up {
                     node.outgoing.remove(&peer);
+                } else if let Some((remote, _)) = self.links.ends(link) {
+                    node.core.on_resolved(peer, host_of(Some(SocketAddr::new(remote, 0))));
                 }
                 node.core.on_link(&facts, peer, is_up);
                 self.carry_out_cluster();
@@ -365,16 +367,14 @@ impl Server {
     }
 
     fn follow_node(&mut self, address: &Address) {
-        self.now_or_later(PutOff::Follow(self.place_of_master(address)));
+        if let Some(node) = &self.cluster {
+            self.now_or_later(PutOff::Follow(self.master_address(&node.core, address)));
+        }
     }
 
     /// Where a replica connects to: TLS is spoken there as `tls-replication` says, whatever the bus speaks.
-    pub(super) fn place_of_master(&self, address: &Address) -> MasterAddr {
-        let port = match address.port_for(self.config.tls_replication) {
-            0 => address.plain_port,
-            port => port,
-        };
-        MasterAddr { host: address.host.to_string(), port }
+    pub(super) fn master_address(&self, core: &Cluster, address: &Address) -> MasterAddr {
+        MasterAddr { host: address.host.to_string(), port: core.port_of(address, self.config.tls_replication) }
     }
 
     /// What must not happen in the middle of a unit happens at its end.

@@ -10,6 +10,7 @@ use super::{slot_stats, tell, voters};
 use crate::base::ids::RunId;
 use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult, Origin};
+use crate::cluster::gossip::is_hostname;
 use crate::cluster::manual_failover::Manner;
 use crate::cluster::orders::SlotOrder;
 use crate::cluster::{Address, BUS_DISTANCE, Cluster, Facts, Host, NodeId, Slot, SlotSet};
@@ -196,9 +197,8 @@ fn about_node(
 }
 
 fn bump_epoch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let facts = srv.cluster_facts();
     let node = srv.cluster.as_mut().ok_or(DISABLED)?;
-    let (bumped, epoch) = (node.core.bump_epoch(&facts).is_some(), node.core.nodes().me().config_epoch);
+    let (bumped, epoch) = (node.core.bump_epoch().is_some(), node.core.nodes().me().config_epoch);
     srv.carry_out_cluster();
     is_on_disk(srv, call)?;
     call.reply.status(&format!("{} {epoch}", if bumped { "BUMPED" } else { "STILL" }));
@@ -256,12 +256,21 @@ fn meet(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         CmdError::text(format!("ERR Invalid node address specified: {host}:{port}"))
     };
     let port_of = |number: i64| u16::try_from(number).ok().filter(|port| *port > 0).ok_or_else(invalid);
-    // A name would stand as the node's address, and clients would be sent to it.
-    let ip = std::str::from_utf8(call.arg(2)).ok().and_then(|text| text.parse::<IpAddr>().ok());
-    let host = ip.and_then(|ip| Host::parse(ip.to_string().as_bytes())).ok_or_else(invalid)?;
-    let address = Address { host, port: port_of(port)?, plain_port: 0, bus_port: port_of(bus_port)? };
+    let target = call.arg(2);
+    let host = match std::str::from_utf8(target).ok().and_then(|text| text.parse::<IpAddr>().ok()) {
+        Some(ip) => Some(Host::parse(ip.to_string().as_bytes()).ok_or_else(invalid)?),
+        // A mistyped IP address is not a host name.
+        None if is_hostname(target) && target.iter().any(u8::is_ascii_alphabetic) => None,
+        None => return Err(invalid()),
+    };
+    let (port, bus_port) = (port_of(port)?, port_of(bus_port)?);
+    let (address, name) =
+        (Address { host: host.unwrap_or_default(), port, secondary_port: 0, bus_port }, target.to_vec());
     order(srv, call, |core, facts| {
-        core.meet(facts, address);
+        match host {
+            Some(_) => core.meet(facts, address),
+            None => core.meet_by_name(facts, &name, address),
+        }
         Ok(())
     })
 }
@@ -422,7 +431,7 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "    Tells how the cluster is.",
             "KEYSLOT <key>",
             "    Tells the slot of a key.",
-            "MEET <ip> <port> [<bus-port>]",
+            "MEET <ip or host name> <port> [<bus-port>]",
             "    Makes this node and another one know each other.",
             "MYID",
             "    Tells the id of this node.",

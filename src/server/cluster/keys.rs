@@ -149,7 +149,7 @@ impl Server {
         let blocked = client.blocked.as_ref()?;
         // Also where reads are allowed: it takes a write to end the wait.
         if !core.state().is_ok {
-            return Some(self.redirection(Elsewhere::IsDown, false));
+            return Some(self.redirection(Elsewhere::IsDown, Default::default()));
         }
         let reads = client.flags.has(Flags::READS_REPLICA) && !self.registry.row(blocked.row()).spec.flags.has(WRITE);
         let (owners, master) = (core.owners(), core.nodes().me().master);
@@ -157,9 +157,9 @@ impl Server {
             let slot = Slot::of(key);
             match owners.of(slot) {
                 _ if owners.importing.contains_key(&slot) => None,
-                None => Some(self.redirection(Elsewhere::NotServed, false)),
+                None => Some(self.redirection(Elsewhere::NotServed, Default::default())),
                 Some(owner) if owner == MYSELF || reads && master == Some(owner) => None,
-                Some(owner) => Some(self.redirection(Elsewhere::Moved(slot, owner), client.stream.is_tls())),
+                Some(owner) => Some(self.redirection(Elsewhere::Moved(slot, owner), self.transport_of(client))),
             }
         })
     }

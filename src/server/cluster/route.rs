@@ -7,7 +7,7 @@
 
 use crate::base::millis::Millis;
 use crate::call::{Args, CmdError, DbId};
-use crate::cluster::{MYSELF, Node, Peer, Slot};
+use crate::cluster::{ClientTransport, MYSELF, Node, Peer, Slot};
 use crate::command::spec::{MOVABLEKEYS, WRITE};
 use crate::config::ClusterEndpointType;
 use crate::resp::Argv;
@@ -110,7 +110,7 @@ impl Server {
         let requests = std::iter::once((row, args)).chain(queue.map(|(row, argv)| (*row, Args::of(argv))));
         self.place_of(requests, client.flags, false)
             .map(drop)
-            .map_err(|why| self.redirection(why, client.stream.is_tls()))
+            .map_err(|why| self.redirection(why, self.transport_of(client)))
     }
 
     /// The same for a command of a script that runs for a client with these flags. The slot of its keys, if it has some.
@@ -230,12 +230,13 @@ impl Server {
     }
 
     /// As clients are told.
-    pub(super) fn redirection(&self, why: Elsewhere, speaks_tls: bool) -> CmdError {
+    pub(super) fn redirection(&self, why: Elsewhere, client: ClientTransport) -> CmdError {
         let to = |word: &str, slot: Slot, peer: Peer| match self.cluster.as_ref().and_then(|n| n.core.nodes().get(peer))
         {
             Some(node) => {
-                let port = node.address.port_for(speaks_tls);
-                CmdError::text(format!("{word} {slot} {}:{port}", self.endpoint(node)))
+                let (host, port) =
+                    self.cluster.as_ref().map(|n| n.core.client_address(node, client)).unwrap_or_default();
+                CmdError::text(format!("{word} {slot} {}:{port}", self.endpoint(node, host.as_str())))
             }
             None => CmdError::Fixed("CLUSTERDOWN Hash slot not served"),
         };
@@ -251,9 +252,9 @@ impl Server {
     }
 
     /// How a node is named to clients.
-    pub fn endpoint(&self, node: &Node) -> String {
+    pub fn endpoint(&self, node: &Node, host: &str) -> String {
         match self.config.cluster_preferred_endpoint_type {
-            ClusterEndpointType::Ip => node.address.host.to_string(),
+            ClusterEndpointType::Ip => host.to_owned(),
             ClusterEndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
             ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
             ClusterEndpointType::UnknownEndpoint => String::new(),

@@ -7,10 +7,11 @@
 use std::fmt::Write;
 
 use super::commands::{core, node_of};
+use super::voters::count_voters;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::cluster::nodes::Nodes;
 use crate::cluster::wire::Kind;
-use crate::cluster::{Flags, MYSELF, Node, Peer, SLOTS, SlotSet};
+use crate::cluster::{ClientTransport, Cluster, Flags, MYSELF, Node, Peer, SLOTS, SlotSet};
 use crate::config::ClusterEndpointType;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
@@ -22,6 +23,15 @@ pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 impl Server {
+    pub(super) fn transport_of(&self, client: &Client) -> ClientTransport {
+        // Looking at the address takes a system call, and most clusters announce no address for clients.
+        let announces_host = |node: &Node| !node.client_address.ipv4.is_empty() || !node.client_address.ipv6.is_empty();
+        let matters =
+            self.cluster.as_ref().is_some_and(|own| own.core.nodes().iter().any(|(_, node)| announces_host(node)));
+        let is_ipv6 = matters && client.stream.local().is_some_and(|address| address.ip().to_canonical().is_ipv6());
+        ClientTransport { is_tls: client.stream.is_tls(), is_ipv6 }
+    }
+
     pub fn cluster_info(&self) -> String {
         let Some(node) = &self.cluster else { return String::new() };
         let (core, nodes) = (&node.core, node.core.nodes());
@@ -50,11 +60,12 @@ impl Server {
             line(&format!("cluster_stats_messages_{direction}"), counts.iter().sum());
         }
         line("total_cluster_links_buffer_limit_exceeded", node.over_limit);
-        let (voters, quorum, reachable) = self.counted_voters();
+        let facts = self.cluster_facts();
+        let (voters, quorum, reachable) = count_voters(core, &facts);
         line("cluster_voters", voters as u64);
         line("cluster_quorum", quorum as u64);
         line("cluster_voters_reachable", reachable as u64);
-        line("cluster_failover_possible", u64::from(core.may_fail_over()));
+        line("cluster_failover_possible", u64::from(core.failover_blocker(&facts).is_none()));
         // As clients find it: see `route`.
         let is_ok = core.state().is_ok && !node.waits_for_disk;
         format!("cluster_state:{}\r\n{text}", if is_ok { "ok" } else { "fail" })
@@ -69,20 +80,19 @@ pub(super) fn failure_reports(srv: &mut Server, call: &mut Call<'_>) -> CmdResul
     Ok(())
 }
 
-/// Whether a client is to be told the ports for TLS.
-fn speaks_tls(srv: &Server, call: &Call<'_>) -> bool {
-    srv.clients[call.caller.client.slot as usize].stream.is_tls()
+fn caller_transport(srv: &Server, call: &Call<'_>) -> ClientTransport {
+    srv.transport_of(&srv.clients[call.caller.client.slot as usize])
 }
 
 pub(super) fn nodes(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let facts = srv.cluster_facts();
-    let speaks_tls = speaks_tls(srv, call);
-    call.reply.verbatim("txt", core(srv)?.nodes_text(&facts, false, speaks_tls).as_bytes());
+    let client = Some(caller_transport(srv, call));
+    call.reply.verbatim("txt", core(srv)?.nodes_text(&facts, client).as_bytes());
     Ok(())
 }
 
 pub(super) fn replicas(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let speaks_tls = speaks_tls(srv, call);
+    let client = Some(caller_transport(srv, call));
     let (facts, id) = (srv.cluster_facts(), node_of(call.arg(2), "Unknown node")?);
     let core = core(srv)?;
     let master = core.nodes().find(id).ok_or_else(|| CmdError::text(format!("ERR Unknown node {id}")))?;
@@ -91,7 +101,7 @@ pub(super) fn replicas(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     let none = SlotSet::default();
     let replicas = replicas_in_order(core.nodes(), master);
-    let lines: Vec<String> = replicas.iter().map(|(peer, _)| core.describe(&facts, *peer, &none, speaks_tls)).collect();
+    let lines: Vec<String> = replicas.iter().map(|(peer, _)| core.describe(&facts, *peer, &none, client)).collect();
     call.reply.array(lines.len());
     lines.iter().for_each(|line| call.reply.bulk(line.as_bytes()));
     Ok(())
@@ -117,6 +127,7 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let core = core(srv)?;
     let offset = core.told_offset(&facts);
     let client = &srv.clients[call.caller.client.slot as usize];
+    let transport = srv.transport_of(client);
     let ranges: Vec<_> = core.owners().ranges().collect();
     call.reply.array(ranges.len());
     for (first, last, owner) in ranges {
@@ -127,13 +138,13 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         for peer in shard {
             let node = &core.nodes()[peer];
             call.reply.array(4);
-            let host = host_for(node, client);
+            let (host, port) = address_for(core, node, client, transport);
             match srv.config.cluster_preferred_endpoint_type {
                 ClusterEndpointType::Ip => call.reply.bulk(host.as_bytes()),
-                ClusterEndpointType::Hostname => call.reply.bulk(srv.endpoint(node).as_bytes()),
+                ClusterEndpointType::Hostname => call.reply.bulk(srv.endpoint(node, &host).as_bytes()),
                 ClusterEndpointType::UnknownEndpoint => call.reply.null(),
             }
-            call.reply.int(node.address.port_for(client.stream.is_tls()).into());
+            call.reply.int(port.into());
             call.reply.bulk(node.id.as_bytes());
             other_names(call.reply, node, &host, srv.config.cluster_preferred_endpoint_type);
         }
@@ -141,13 +152,11 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Where a node is. One that nobody has told where it is itself tells its clients what they have reached.
-fn host_for(node: &Node, client: &Client) -> String {
-    let reached = client.stream.local().filter(|_| node.address.host.is_empty() && node.flags.has(Flags::MYSELF));
-    match reached {
-        Some(address) => address.ip().to_canonical().to_string(),
-        None => node.address.host.to_string(),
-    }
+/// Returns a node's address for a client. A node that does not know its own host gives the one that the client has reached.
+fn address_for(core: &Cluster, node: &Node, client: &Client, transport: ClientTransport) -> (String, u16) {
+    let (host, port) = core.client_address(node, transport);
+    let reached = (host.is_empty() && node.flags.has(Flags::MYSELF)).then(|| client.stream.local()).flatten();
+    (reached.map_or_else(|| host.to_string(), |address| address.ip().to_canonical().to_string()), port)
 }
 
 /// What a node is called beside the endpoint that was told.
@@ -169,10 +178,17 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let core = core(srv)?;
     let client = &srv.clients[call.caller.client.slot as usize];
     let (nodes, slots) = (core.nodes(), core.slots_by_owner());
-    let masters: Vec<Peer> =
-        nodes.iter().filter(|(_, node)| !node.flags.has(Flags::REPLICA)).map(|(peer, _)| peer).collect();
+    let transport = srv.transport_of(client);
+    let masters = nodes.iter().filter(|(_, node)| !node.flags.has(Flags::REPLICA));
+    // A failed master that has been replaced stays in its shard.
+    let successor = |node: &Node| {
+        let is_replaced = node.slots == 0 && node.is_silent() && node.shard.is_some();
+        Some(is_replaced.then(|| nodes.voters().find(|(_, other)| other.shard == node.shard))??.0)
+    };
+    let (replaced, masters): (Vec<_>, Vec<_>) =
+        masters.map(|(peer, node)| (peer, successor(node))).partition(|(_, successor)| successor.is_some());
     call.reply.array(masters.len());
-    for master in masters {
+    for (master, _) in masters {
         call.reply.map(2);
         call.reply.bulk(b"slots");
         let ranges = slots.get(&master).map(SlotSet::ranges).unwrap_or_default();
@@ -184,28 +200,27 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call.reply.bulk(b"nodes");
         let mut members = vec![(master, &nodes[master])];
         members.extend(replicas_in_order(nodes, master));
+        for (former, _) in replaced.iter().filter(|(_, successor)| *successor == Some(master)) {
+            members.push((*former, &nodes[*former]));
+            members.extend(replicas_in_order(nodes, *former));
+        }
         call.reply.array(members.len());
         for (peer, node) in members {
             let offset = if peer == MYSELF { core.told_offset(&facts) } else { node.offset };
-            let host = host_for(node, client);
-            let endpoint = match srv.config.cluster_preferred_endpoint_type {
-                ClusterEndpointType::Ip => host.clone(),
-                _ => srv.endpoint(node),
-            };
-            describe_member(call.reply, node, (&host, &endpoint), offset, client.stream.is_tls());
+            let (host, port) = address_for(core, node, client, transport);
+            describe_member(call.reply, node, (&host, &srv.endpoint(node, &host), port), offset);
         }
     }
     Ok(())
 }
 
-fn describe_member(reply: &mut ReplyBuf, node: &Node, (host, endpoint): (&str, &str), offset: u64, speaks_tls: bool) {
+fn describe_member(reply: &mut ReplyBuf, node: &Node, (host, endpoint, port): (&str, &str, u16), offset: u64) {
     let health = match () {
         () if node.is_silent() => "fail",
         () if node.master.is_some() && offset == 0 => "loading",
         () => "online",
     };
-    let (port, role) =
-        (node.address.port_for(speaks_tls).to_string(), if node.is_master() { "master" } else { "replica" });
+    let (port, role) = (port.to_string(), if node.is_master() { "master" } else { "replica" });
     let offset = offset.to_string();
     let hostname = (!node.hostname.is_empty()).then_some(("hostname", node.hostname.as_slice()));
     let all = [

@@ -4,8 +4,9 @@
 
 use super::commands::{core, node_of, order};
 use crate::call::{Call, CmdError, CmdResult};
+use crate::cluster::quorum::FailoverBlocker;
 use crate::cluster::voters::{NoList, Seat};
-use crate::cluster::{MYSELF, Node, NodeId};
+use crate::cluster::{Cluster, Facts, NodeId};
 use crate::server::Server;
 
 /// `CLUSTER VOTERS [id ... [FORCE]]`
@@ -42,43 +43,51 @@ fn show(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-impl Server {
-    /// How many decide, how many of them it takes, and how many of them answer.
-    pub(super) fn counted_voters(&self) -> (usize, usize, usize) {
-        let Some(node) = &self.cluster else { return (0, 0, 0) };
-        let (core, list) = (&node.core, node.core.voters_list());
-        let answers = |peer, node: &Node| peer == MYSELF || !node.is_silent() && node.reached.is_some();
-        let live = core.nodes().iter().filter(|(peer, node)| core.decides(*peer) && answers(*peer, node)).count();
-        match list.is_on() {
-            true => (list.seats.len(), list.quorum(), live),
-            false => (core.nodes().voters().count(), core.nodes().quorum(), live),
-        }
+/// Returns the number of voters, the quorum, and the number of voters that respond.
+pub(super) fn count_voters(core: &Cluster, facts: &Facts) -> (usize, usize, usize) {
+    let list = core.voters_list();
+    let live = core.nodes().iter().filter(|(peer, _)| core.has_say(*peer) && core.is_responsive(facts, *peer)).count();
+    match list.is_on() {
+        true => (list.seats.len(), list.quorum(), live.min(list.seats.len())),
+        false => (core.nodes().voters().count(), core.nodes().quorum(), live),
     }
+}
 
-    /// For people: what is wrong with the cluster, and whether a replica could take over. No text has a comma and `=`
-    /// together, which some readers of INFO take for a list.
+impl Server {
+    /// Returns the texts of `cluster_fault` and `cluster_failover` in INFO. No text has both a comma and `=`, which some
+    /// clients would parse as a list.
     pub fn cluster_in_words(&self) -> Option<(String, String)> {
-        let core = &self.cluster.as_ref()?.core;
-        let (masters, voters) = (core.nodes().voters().count(), self.counted_voters());
-        let failover = match masters {
-            _ if core.may_fail_over() => "possible for masters that have a replica".to_owned(),
-            0 => "no master has slots: no failover is possible; add slots".to_owned(),
-            _ if core.has_list() && voters.2 <= voters.1 => {
-                let (all, quorum, live) = voters;
-                format!("{live} of {all} voters answer and {quorum} must agree: no further failover is possible")
-            }
-            1 | 2 if !core.has_list() => {
+        let (core, facts) = (&self.cluster.as_ref()?.core, self.cluster_facts());
+        let masters = core.nodes().voters().count();
+        let failover = match core.failover_blocker(&facts) {
+            None => "possible for masters that have a replica".to_owned(),
+            Some(FailoverBlocker::NoMasters) => "no master has slots: no failover is possible; add slots".to_owned(),
+            Some(FailoverBlocker::NoQuorum) if masters < 3 && !core.has_list() => {
                 let who = if masters == 1 { "1 master" } else { "2 masters, and both must agree" };
-                let advice = match core.lacks_list() {
+                let advice = match core.lacks_list(&facts) {
                     NoList::Policy => "set 'cluster-voters auto', or add masters until there are three",
                     NoList::Foreign => "add masters until there are three, or let all nodes be Redstart",
                     NoList::TooFew => "add replicas until there are three nodes",
                     NoList::Unknown => "let this node meet those that 'cluster-voters' names",
-                    NoList::Soon => "the nodes are about to agree on who decides",
+                    NoList::Soon => "the nodes are about to agree on the voters",
                 };
                 format!("{who}: no failover is possible; {advice}")
             }
-            _ => format!("{masters} masters, and none has a replica: no failover is possible; add replicas"),
+            Some(FailoverBlocker::NoQuorum) => {
+                let (all, quorum, live) = count_voters(core, &facts);
+                format!("{live} of {all} voters answer and {quorum} must agree: no further failover is possible")
+            }
+            Some(FailoverBlocker::NoReplicas) => {
+                format!("{masters} masters, and none has a replica: no failover is possible; add replicas")
+            }
+            Some(FailoverBlocker::NoCandidate(master)) => {
+                let address = core.nodes()[master].address;
+                format!(
+                    "no failover is possible for {}:{}: each of its replicas is down, has not synchronized, or has \
+                     'cluster-replica-no-failover' set",
+                    address.host, address.port
+                )
+            }
         };
         Some((core.state().why.to_string(), failover))
     }

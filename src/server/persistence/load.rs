@@ -10,7 +10,6 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::aof::Found;
@@ -119,13 +118,10 @@ pub(super) struct Loader {
 }
 
 impl Server {
-    /// When the files that a start loads were written to last. `None`: there are none.
-    pub fn data_written_at(&self) -> Option<Millis> {
-        let written = |path: &Path| std::fs::metadata(path).ok().map(|meta| Millis(meta.mtime() * 1000));
-        let folder = self.data_folder().join(&self.config.appenddirname);
-        let appended = std::fs::read_dir(folder).ok().filter(|_| self.config.appendonly);
-        let newest = appended.into_iter().flatten().flatten().filter_map(|file| written(&file.path())).max();
-        newest.or_else(|| written(&self.snapshot_path()))
+    /// Returns true if the start will load an existing AOF.
+    pub fn has_aof_to_load(&self) -> bool {
+        let directory = self.data_folder().join(&self.config.appenddirname);
+        self.config.appendonly && std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
     }
 
     /// Clears away what killed saves left, and loads the snapshot if there is one. Details of an error have been

@@ -332,7 +332,11 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
         Some(said) => said == "1",
         None => there > quorum,
     };
-    if !masters.is_empty() && !is_possible {
+    let count = |name: &str| cluster.info.number(name);
+    if !is_possible && count("cluster_voters_reachable") > count("cluster_quorum") {
+        let what = "a master that fails now may not be replaced: it has no replica that is up and synchronized";
+        found.push(Verdict::new(Level::Warning, what, "see cluster_failover in INFO, and the replicas' logs"));
+    } else if !masters.is_empty() && !is_possible {
         let what = format!(
             "a master that fails now is not replaced: {quorum} of {} must agree, and {} would be left",
             masters.len(),
@@ -429,6 +433,8 @@ mod tests {
         assert_eq!(told(&[(true, true); 3], ""), 0);
         assert_eq!(told(&[(true, true); 2], ""), 1, "2 of 2 must agree");
         assert_eq!(told(&[(true, true); 2], "cluster_failover_possible:1"), 0, "voters help");
+        let no_data = "cluster_failover_possible:0\r\ncluster_voters_reachable:3\r\ncluster_quorum:2";
+        assert_eq!(told(&[(true, true); 3], no_data), 1, "the replicas have no data");
         assert_eq!(told(&[(true, true), (true, false), (true, true)], ""), 1);
         // The one that is down is named, and another loss could not be borne.
         assert_eq!(told(&[(true, true), (false, true), (true, true)], ""), 2);

@@ -1,0 +1,210 @@
+//! Node addresses: how this node learns its own and those of its peers, and which one a client is given.
+//!
+//! A node is identified by its id, never by its address. *Counterpart in C Redis:* `nodeUpdateAddressIfNeeded`,
+//! `clusterUpdateMyselfIp`.
+
+use super::NodeId;
+use super::core::{Action, Cluster, Facts, Level, To};
+use super::nodes::{Address, Flags, Host, Link, Node, Peer};
+use super::wire::Message;
+
+/// How long a node's recorded address may take to answer when the node seems to have moved.
+const PROBE_MS: i64 = 1_000;
+
+/// What `cluster-announce-client-*` tells clients instead of the address that the other nodes use. Empty or 0: not set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientAddress {
+    pub ipv4: Host,
+    pub ipv6: Host,
+    pub port: u16,
+    pub tls_port: u16,
+}
+
+/// How a client is connected to this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientTransport {
+    pub is_tls: bool,
+    pub is_ipv6: bool,
+}
+
+impl Cluster {
+    /// Returns the address of a node as a client is to see it.
+    pub fn client_address(&self, node: &Node, client: ClientTransport) -> (Host, u16) {
+        let announced = &node.client_address;
+        let host = if client.is_ipv6 { announced.ipv6 } else { announced.ipv4 };
+        let port = if client.is_tls { announced.tls_port } else { announced.port };
+        let port = if port == 0 { self.port_of(&node.address, client.is_tls) } else { port };
+        (if host.is_empty() { node.address.host } else { host }, port)
+    }
+
+    /// Returns the TLS port or the plain port. If the node has announced only one port, that one is returned.
+    pub fn port_of(&self, address: &Address, is_tls: bool) -> u16 {
+        let is_primary = is_tls == self.settings.is_tls && address.port != 0 || address.secondary_port == 0;
+        if is_primary { address.port } else { address.secondary_port }
+    }
+
+    /// Removes the TLS port from a message on a plain bus if a receiver may be of revision 1, which takes every secondary
+    /// port for a plain one. `sender` is the node at the other end of an incoming link.
+    pub(super) fn hide_tls_port(&self, message: &mut Message, to: &To, sender: Option<Peer>) {
+        let understands = |peer: &Peer| {
+            self.nodes.get(*peer).is_some_and(|node| node.heard.is_some() && (!node.is_kin() || node.is_revision_2()))
+        };
+        let all_understand = || match to {
+            To::Peers(peers) => peers.iter().all(understands),
+            To::Incoming(_) => sender.as_ref().is_some_and(understands),
+        };
+        if !self.settings.is_tls && message.address.secondary_port != 0 && !all_understand() {
+            message.address.secondary_port = 0;
+        }
+    }
+
+    /// Starts a handshake with the node at this address. With an `id`, the node must have that id.
+    pub(super) fn greet(&mut self, facts: &Facts, address: Address, id: Option<NodeId>) {
+        if !address.host.is_empty() {
+            self.start_handshake(facts, address, Vec::new(), id);
+        }
+    }
+
+    /// CLUSTER MEET with a host name. The driver resolves the name and reports the result to [`Cluster::on_resolved`].
+    pub fn meet_by_name(&mut self, facts: &Facts, name: &[u8], address: Address) {
+        self.start_handshake(facts, address, name.to_vec(), None);
+        self.save_later();
+    }
+
+    fn start_handshake(&mut self, facts: &Facts, address: Address, hostname: Vec<u8>, id: Option<NodeId>) {
+        let is_pending = |node: &Node| {
+            let target = (node.address.host, node.address.bus_port, &node.hostname);
+            node.is_in_handshake() && target == (address.host, address.bus_port, &hostname)
+        };
+        if address.bus_port == 0 || self.nodes.iter().any(|(_, node)| is_pending(node)) {
+            return;
+        }
+        let flags = if id.is_some() { Flags::HANDSHAKE } else { Flags::HANDSHAKE.or(Flags::MEET) };
+        let name = id.unwrap_or_else(|| NodeId::random(&mut self.rng));
+        let node = Node { is_expected: id.is_some(), hostname, ..Node::new(name, flags, address, facts.now) };
+        let peer = self.nodes.insert(node);
+        self.connect(facts, peer);
+    }
+
+    /// A connection to this node has been established at `host`. A node that was met by name keeps that address.
+    pub fn on_resolved(&mut self, peer: Peer, host: Host) {
+        if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.is_in_handshake() && node.is_by_name) {
+            (node.address.host, node.is_by_name) = (host, false);
+        }
+    }
+
+    /// Adopts the local address of a connection that another node has opened.
+    pub(super) fn learn_own_host(&mut self, local: Host) {
+        let own = self.nodes.me().address.host;
+        let is_worse = is_loopback(local) && !own.is_empty() && !is_loopback(own);
+        if !self.settings.address.host.is_empty() || self.knows_own_host || is_worse || local.is_empty() {
+            return;
+        }
+        self.knows_own_host = !is_loopback(local);
+        if own != local {
+            self.nodes.me_mut().address.host = local;
+            self.log(Level::Notice, format!("IP address for this node updated to {local}"));
+            self.save_later();
+        }
+    }
+
+    /// A known node has connected from `remote`. While the node at the recorded address answers, a different address is not
+    /// adopted from here: the sender may be a clone with a copy of its nodes.conf.
+    pub(super) fn learn_address_of_caller(&mut self, facts: &Facts, sender: Peer, remote: Host, message: &Message) {
+        let (node, address) = (&mut self.nodes[sender], announced_address(remote, message));
+        if address == node.address {
+            return;
+        }
+        if Cluster::is_linked(node) && !node.is_by_name {
+            node.pending_address = Some((address, node.pending_address.map_or(facts.now, |(_, since)| since)));
+        } else {
+            self.set_address(facts, sender, address);
+        }
+    }
+
+    /// Pings each node that seems to have moved at its recorded address, and adopts the new one if there is no answer.
+    pub(super) fn check_pending_addresses(&mut self, facts: &Facts) {
+        let pending = self.nodes.iter().filter_map(|(peer, node)| Some((peer, node.pending_address?)));
+        for (peer, (address, since)) in pending.collect::<Vec<_>>() {
+            let awake_since = self.awake_since(facts.now);
+            let node = &mut self.nodes[peer];
+            let is_overdue = node.ping_sent.is_some_and(|at| facts.now.since(at.max(awake_since)) > PROBE_MS);
+            if node.reached.is_some_and(|at| at >= since) {
+                node.pending_address = None;
+            } else if is_overdue || !Cluster::is_linked(node) {
+                self.set_address(facts, peer, address);
+            } else if node.ping_sent.is_none() && node.pinged.is_none_or(|at| facts.now.since(at) > PROBE_MS / 2) {
+                self.ping(facts, peer);
+            }
+        }
+    }
+
+    /// The node at the recorded address has replied, so what it announces is authentic.
+    pub(super) fn learn_announced_address(&mut self, facts: &Facts, peer: Peer, message: &Message) {
+        let node = &self.nodes[peer];
+        let address = announced_address(node.address.host, message);
+        if address != node.address && !address.host.is_empty() {
+            self.set_address(facts, peer, address);
+        }
+    }
+
+    pub(super) fn set_address(&mut self, facts: &Facts, peer: Peer, address: Address) {
+        let node = &mut self.nodes[peer];
+        let before = std::mem::replace(&mut node.address, address);
+        node.pending_address = None;
+        node.flags.set(Flags::NO_ADDRESS, false);
+        if (address.host, address.port) != (before.host, before.port) {
+            let text = format!("Address updated for node {}, now {}:{}", node.shown(), address.host, address.port);
+            self.log(Level::Notice, text);
+        }
+        if (address.host, address.bus_port) != (before.host, before.bus_port) {
+            self.reconnect(facts, peer);
+        }
+        if self.nodes.me().master == Some(peer) {
+            self.act(Action::Follow(address));
+        }
+        self.save_later();
+    }
+
+    /// Another node answers at this node's address. It counts as failed after the node timeout unless it shows up elsewhere.
+    pub(super) fn lose_address(&mut self, peer: Peer) {
+        let node = &mut self.nodes[peer];
+        node.flags.set(Flags::NO_ADDRESS, true);
+        // The ports are still needed to connect by host name.
+        let kept = if node.hostname.is_empty() { Address::default() } else { node.address };
+        node.address = Address { host: Host::default(), ..kept };
+        node.link = Link::Down;
+        self.act(Action::Disconnect(peer));
+        self.save_later();
+    }
+
+    /// Applies the directives that describe this node, and pings the peers if they have changed.
+    pub(super) fn announce(&mut self, facts: &Facts) {
+        let settings = &self.settings;
+        let me = self.nodes.me_mut();
+        let host = if settings.address.host.is_empty() { me.address.host } else { settings.address.host };
+        let address = Address { host, ..settings.address };
+        let announced = (address, settings.client_address, &settings.hostname, &settings.human_name);
+        me.flags.set(Flags::NO_FAILOVER, settings.no_failover);
+        if (me.address, me.client_address, &me.hostname, &me.human_name) == announced {
+            return;
+        }
+        (me.address, me.client_address) = (address, settings.client_address);
+        me.hostname.clone_from(&settings.hostname);
+        me.human_name.clone_from(&settings.human_name);
+        self.save_later();
+        for peer in self.linked(|_| true) {
+            self.ping(facts, peer);
+        }
+    }
+}
+
+/// Returns the address in a message's header, with `seen` as the host unless the sender announces one.
+pub(super) fn announced_address(seen: Host, message: &Message) -> Address {
+    let host = if message.address.host.is_empty() { seen } else { message.address.host };
+    Address { host, ..message.address }
+}
+
+fn is_loopback(host: Host) -> bool {
+    host.as_str().starts_with("127.") || host.as_str() == "::1"
+}

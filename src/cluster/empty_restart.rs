@@ -1,0 +1,82 @@
+//! A master that restarts without its data hands its slots to a replica that still has them.
+//!
+//! Redis lets the replicas copy the empty dataset. Here the master refuses clients and synchronization for a bounded time,
+//! and asks its best replica for a forced failover. It keeps voting meanwhile, so several masters can do this at once.
+
+use super::core::{Cluster, Facts, Level, To};
+use super::nodes::{Flags, MYSELF, Node, Peer};
+use super::wire::Body;
+use crate::base::millis::Millis;
+
+/// How long the master waits for a replica with data. A Redis master refuses writes for as long after its start.
+const DISCOVERY_MS: i64 = 2_000;
+/// How long it waits for the remaining replicas, which may have more data, before it chooses one.
+const CHOICE_MS: i64 = 500;
+/// How long the chosen replica may take for its election.
+const ELECTION_MS: i64 = 3_000;
+
+#[derive(Clone, Copy, Debug)]
+pub struct EmptyRestart {
+    /// The start of the current wait.
+    since: Millis,
+    successor: Option<Peer>,
+}
+
+impl Cluster {
+    /// Returns true while this master refuses clients and replicas because it has restarted without its data.
+    pub fn has_restarted_empty(&self) -> bool {
+        self.empty_restart.is_some()
+    }
+
+    pub(super) fn begin_empty_restart(&mut self, facts: &Facts) {
+        let text = "This master had keys and has restarted without any. A replica that has them is asked to take over.";
+        self.log(Level::Warning, text);
+        self.empty_restart = Some(EmptyRestart { since: facts.now, successor: None });
+    }
+
+    /// Returns true if the chosen replica does not understand the request. It takes over only if this master stops
+    /// answering on the bus.
+    pub(super) fn must_appear_failed(&self) -> bool {
+        let successor = self.empty_restart.and_then(|restart| self.nodes.get(restart.successor?));
+        successor.is_some_and(|node| !node.is_revision_2())
+    }
+
+    pub(super) fn check_empty_restart(&mut self, facts: &Facts) {
+        let Some(mut restart) = self.empty_restart else { return };
+        let must_appear_failed = self.must_appear_failed();
+        // Without a quorum the cluster is down anyway, and no election could succeed.
+        if !must_appear_failed && !self.is_majority(|peer| self.is_responsive(facts, peer)) {
+            restart.since = facts.now;
+        }
+        let replicas = || self.nodes.replicas_of(MYSELF);
+        let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
+        let with_data = || replicas().filter(|(peer, node)| self.is_responsive(facts, *peer) && has_usable_data(node));
+        let is_useless = all_respond && with_data().next().is_none();
+        if restart.successor.is_none() && (all_respond || facts.now.since(restart.since) > CHOICE_MS) {
+            let best = with_data().max_by_key(|(_, node)| (node.offset, node.is_revision_2()));
+            restart = best.map_or(restart, |(peer, _)| EmptyRestart { since: facts.now, successor: Some(peer) });
+        }
+        let limit = match restart.successor {
+            None => DISCOVERY_MS,
+            Some(_) if must_appear_failed => ELECTION_MS + 2 * self.settings.node_timeout,
+            Some(_) => ELECTION_MS,
+        };
+        if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().is_voter() {
+            self.log(Level::Warning, "No replica has taken over. This master continues with an empty dataset.");
+            self.empty_restart = None;
+            return;
+        }
+        self.empty_restart = Some(restart);
+        if let Some(successor) = restart.successor {
+            self.send(facts, To::Peers(vec![successor]), Body::ManualFailover);
+        }
+    }
+}
+
+fn has_usable_data(replica: &Node) -> bool {
+    let has_keys = match replica.stamp {
+        Some(stamp) if stamp.is_revision_2 => stamp.has_keys,
+        _ => replica.offset > 0,
+    };
+    has_keys && !replica.flags.has(Flags::NO_FAILOVER)
+}

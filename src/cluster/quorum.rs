@@ -1,0 +1,97 @@
+//! Which nodes respond, whether they form a quorum, and whether a failover would succeed now.
+//!
+//! The failure detector in `failure` waits a full node timeout, because its verdict starts an election. The tests here
+//! react sooner: they serve decisions that are safe even if a slow node is taken for a dead one.
+
+use super::core::{Cluster, Facts};
+use super::nodes::{Flags, MYSELF, Node, Peer};
+
+/// A node does not respond if a ping has been unanswered for this long, or for half the node timeout if that is shorter.
+const PING_LIMIT_MS: i64 = 2_000;
+/// The same while there is no connection to the node.
+const RECONNECT_LIMIT_MS: i64 = 200;
+
+/// Why a master would not be replaced if it failed now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailoverBlocker {
+    NoMasters,
+    /// No master has a replica.
+    NoReplicas,
+    /// Without the failed master too few voters respond.
+    NoQuorum,
+    /// This master has replicas, but none responds and is eligible.
+    NoCandidate(Peer),
+}
+
+impl Cluster {
+    /// Returns true if the node has answered since this node started and no ping to it is overdue.
+    pub fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
+        let node = &self.nodes[peer];
+        let limit = match Cluster::is_linked(node) {
+            true => PING_LIMIT_MS.min(self.settings.node_timeout / 2),
+            false => RECONNECT_LIMIT_MS,
+        };
+        // After a stall of this node the answer may be waiting to be read.
+        let awake_since = self.awake_since(facts.now);
+        let is_on_time = node.ping_sent.is_none_or(|at| facts.now.since(at.max(awake_since)) <= limit);
+        peer == MYSELF || node.reached.is_some() && is_on_time && !node.flags.has(Flags::PFAIL)
+    }
+
+    /// Returns true if these nodes are a majority of the masters with slots: the quorum of Redis.
+    pub(super) fn masters_agree(&self, includes: impl Fn(Peer) -> bool) -> bool {
+        self.nodes.voters().filter(|(peer, _)| includes(*peer)).count() >= self.nodes.quorum()
+    }
+
+    /// Returns false only if an election cannot get a quorum, because too many voters are disconnected or have timed out.
+    pub(super) fn may_reach_quorum(&self, facts: &Facts) -> bool {
+        let may_answer = |peer: Peer| {
+            let node = &self.nodes[peer];
+            let is_pending = |at| Cluster::is_linked(node) && facts.now.since(at) <= self.settings.node_timeout;
+            peer == MYSELF || node.ping_sent.is_none_or(is_pending)
+        };
+        self.is_majority(may_answer) || self.masters_override_voters() && self.masters_agree(may_answer)
+    }
+
+    /// Returns true if this replica responds and would stand for election if its master failed.
+    pub(super) fn is_candidate(&self, facts: &Facts, peer: Peer, node: &Node) -> bool {
+        let is_eligible = match node.stamp {
+            _ if peer == MYSELF => self.obstacle(facts, false).is_none(),
+            Some(stamp) if stamp.is_revision_2 => stamp.is_eligible,
+            _ => node.offset > 0 && !node.flags.has(Flags::NO_FAILOVER),
+        };
+        is_eligible && self.is_responsive(facts, peer)
+    }
+
+    pub(super) fn has_candidate(&self, facts: &Facts, master: Peer) -> bool {
+        self.nodes.replicas_of(master).any(|(peer, node)| self.is_candidate(facts, peer, node))
+    }
+
+    /// Returns `None` if every master that has replicas would be replaced if it failed now.
+    pub fn failover_blocker(&self, facts: &Facts) -> Option<FailoverBlocker> {
+        let masters: Vec<Peer> = self.nodes.voters().map(|(peer, _)| peer).collect();
+        let responsive: Vec<Peer> = self
+            .nodes
+            .iter()
+            .map(|(peer, _)| peer)
+            .filter(|peer| self.has_say(*peer) && self.is_responsive(facts, *peer))
+            .collect();
+        // With the masters' rule it does not matter which of the responsive masters fails.
+        let has_quorum_without = |master: &Peer| match self.has_list() {
+            true => self.is_majority(|peer| peer != *master && responsive.contains(&peer)),
+            false => responsive.len() > masters.len() / 2 + usize::from(responsive.binary_search(master).is_ok()),
+        };
+        let mut replicated: Vec<Peer> = self.nodes.iter().filter_map(|(_, node)| node.master).collect();
+        replicated.retain(|master| self.nodes[*master].is_voter());
+        if masters.is_empty() {
+            Some(FailoverBlocker::NoMasters)
+        } else if !masters.iter().all(has_quorum_without) {
+            Some(FailoverBlocker::NoQuorum)
+        } else if replicated.is_empty() {
+            Some(FailoverBlocker::NoReplicas)
+        } else {
+            let candidates = self.nodes.iter().filter(|(peer, node)| self.is_candidate(facts, *peer, node));
+            let covered: std::collections::BTreeSet<Peer> = candidates.filter_map(|(_, node)| node.master).collect();
+            replicated.into_iter().find(|master| !covered.contains(master)).map(FailoverBlocker::NoCandidate)
+        }
+    }
+}
