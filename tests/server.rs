@@ -42,6 +42,9 @@ mod cluster;
 #[path = "server/cluster_keys.rs"]
 mod cluster_keys;
 
+#[path = "server/cluster_master_link.rs"]
+mod cluster_master_link;
+
 #[path = "server/cluster_routes.rs"]
 mod cluster_routes;
 

@@ -101,12 +101,11 @@ impl Review<'_> {
 
     fn replication(&mut self) {
         let config = self.config();
-        let is_replicated = config.replicaof.is_some() || config.cluster_enabled;
-        if is_replicated && !config.requirepass.is_empty() && config.masterauth.is_empty() {
-            let name = if config.cluster_enabled { "cluster-enabled" } else { "replicaof" };
+        // A cluster node falls back to its own requirepass.
+        if config.replicaof.is_some() && !config.requirepass.is_empty() && config.masterauth.is_empty() {
             let reason = "requirepass is set and masterauth is not: \
                           if the master has the same password, this server cannot replicate from it";
-            self.warn(name, reason, "set masterauth to the master's password");
+            self.warn("replicaof", reason, "set masterauth to the master's password");
         }
     }
 
@@ -198,13 +197,13 @@ mod tests {
     }
 
     #[test]
-    fn replicas_and_cluster_nodes_with_a_password_need_masterauth() {
+    fn replicas_with_a_password_need_masterauth_outside_a_cluster() {
         let password = "requirepass 0123456789abcdef\n";
         assert_eq!(
             told(&format!("{password}slaveof 10.5.6.195 6379\n")),
             [(Severity::Warning, 2, "requirepass".to_owned())]
         );
-        assert_eq!(told(&format!("{password}cluster-enabled yes\n")).len(), 1);
+        assert_eq!(told(&format!("{password}cluster-enabled yes\n")), []);
         assert_eq!(told(&format!("{password}slaveof 10.5.6.195 6379\nmasterauth x\n")), []);
     }
 

@@ -72,12 +72,22 @@ pub struct Settings {
     /// `masteruser`, `masterauth`.
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
+    /// Tried when the master replies NOAUTH and there is no `password`: a cluster node's own `requirepass`.
+    pub fallback_password: Option<Vec<u8>>,
     /// `replica-announce-port`, or the port this server listens on.
     pub listening_port: u16,
     /// `replica-announce-ip`.
     pub announce_ip: Option<Vec<u8>>,
     /// `repl-timeout`.
     pub timeout_secs: u32,
+}
+
+/// The cluster node that this replica follows. Another server may come to listen at its address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MasterNode {
+    pub id: RunId,
+    /// The cluster bus has found a different node at the master's address (the flag `noaddr`).
+    pub address_lost: bool,
 }
 
 /// From where a lost stream can be continued: the data set is that of `id` at `offset`.
@@ -243,6 +253,8 @@ pub struct MasterLink {
     pub failover: bool,
     /// How much of the stream is on this server's disk, if it has an append only file: told with each ACK.
     pub on_disk: Option<u64>,
+    /// `None` outside cluster mode.
+    node: Option<MasterNode>,
     state: State,
     resume: Option<Resume>,
     last_io: Millis,
@@ -254,6 +266,9 @@ pub struct MasterLink {
     /// Of the commands that not every handshake has, whether this one has sent them.
     sent_auth: bool,
     sent_ip: bool,
+    sent_myid: bool,
+    /// The use of `fallback_password` is logged only once.
+    logged_fallback: bool,
     /// Reconnections without a pause since something useful came, and failures by damage in a row.
     quick: u32,
     damage: u32,
@@ -276,6 +291,7 @@ impl MasterLink {
             settings,
             failover: false,
             on_disk: None,
+            node: None,
             state: State::Over,
             resume,
             last_io: now,
@@ -285,6 +301,8 @@ impl MasterLink {
             trouble: None,
             sent_auth: false,
             sent_ip: false,
+            sent_myid: false,
+            logged_fallback: false,
             quick: 0,
             damage: 0,
             actions: VecDeque::new(),
@@ -305,6 +323,19 @@ impl MasterLink {
         self.quick = 0;
         self.damage = 0;
         self.connect(now, "Connecting to MASTER", "");
+    }
+
+    /// Records which cluster node must answer at the address. A connection that was accepted earlier is checked again
+    /// when the id changes or the bus finds a different node there.
+    pub fn expect_node(&mut self, node: MasterNode, now: Millis) {
+        let Some(before) = self.node.replace(node) else { return };
+        let is_in_doubt = node.id != before.id || node.address_lost && !before.address_lost;
+        // A load cannot be interrupted, so the change is handled after it.
+        if is_in_doubt && self.is_loading() {
+            self.node = Some(before);
+        } else if is_in_doubt && self.phase() != Phase::Connecting {
+            self.retarget(self.address.clone(), now);
+        }
     }
 
     /// REPLICAOF NO ONE: closes what is open. The link does nothing after that.

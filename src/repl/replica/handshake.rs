@@ -1,4 +1,4 @@
-//! The dialogue before the transfer: PING, AUTH, REPLCONF, PSYNC, and what each answer means.
+//! The dialogue before the transfer: PING, AUTH, REPLCONF, CLUSTER MYID, PSYNC, and what each answer means.
 //!
 //! *Duty:* line by line, from the answer to PING to the header of the transfer or the beginning of the stream.
 //! *Does not know:* payload and stream. *Invariants:* AUTH and all REPLCONF are sent at once, their answers read one by
@@ -30,6 +30,9 @@ pub enum Step {
     Ip,
     Capa,
     Version,
+    /// The reply to CLUSTER MYID: an error, or the length line of the id.
+    NodeIdHeader,
+    NodeId,
     Psync,
 }
 
@@ -63,7 +66,11 @@ impl MasterLink {
             Step::Auth => match line.first() {
                 Some(b'-') => {
                     self.warning(format!("Unable to AUTH to MASTER: {}", quote(line)));
-                    self.give_up(now, Cause::WrongPassword(quote(&line[1..])), Retry::Soon);
+                    let cause = match self.settings.password {
+                        Some(_) => Cause::WrongPassword(quote(&line[1..])),
+                        None => Cause::FallbackPasswordRejected,
+                    };
+                    self.give_up(now, cause, Retry::Soon);
                 }
                 _ => self.next_step(Step::Auth),
             },
@@ -72,6 +79,8 @@ impl MasterLink {
             Step::Capa => self.on_optional(step, "capa", line),
             // Only Valkey knows the option, so no other has to hear that it does not.
             Step::Version => self.next_step(step),
+            Step::NodeIdHeader => self.on_node_id_header(now, line),
+            Step::NodeId => self.on_node_id(now, line),
             Step::Psync if line.is_empty() => {}
             Step::Psync => self.on_psync_reply(now, line),
         }
@@ -85,12 +94,7 @@ impl MasterLink {
             return self.give_up(now, cause_of(line), Retry::Soon);
         }
         self.notice("Master replied to PING, replication can continue...");
-        if let Some(password) = self.settings.password.clone() {
-            match self.settings.user.clone() {
-                Some(user) => self.send(&[b"AUTH", &user, &password]),
-                None => self.send(&[b"AUTH", &password]),
-            }
-        }
+        self.sent_auth = self.send_auth(line.starts_with(b"-NOAUTH"));
         let port = self.settings.listening_port.to_string();
         self.send(&[b"REPLCONF", b"listening-port", port.as_bytes()]);
         if let Some(ip) = self.settings.announce_ip.clone() {
@@ -98,9 +102,65 @@ impl MasterLink {
         }
         self.send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]);
         self.send(&[b"REPLCONF", b"version", READS_AS_VALKEY]);
-        self.sent_auth = self.settings.password.is_some();
+        self.sent_myid = self.node.is_some();
+        if self.sent_myid {
+            self.send(&[b"CLUSTER", b"MYID"]);
+        }
         self.sent_ip = self.settings.announce_ip.is_some();
         self.next_step(Step::Pong);
+    }
+
+    /// Sends AUTH if there is a password to try, and returns whether it did.
+    fn send_auth(&mut self, is_required: bool) -> bool {
+        if let Some(password) = self.settings.password.clone() {
+            match self.settings.user.clone() {
+                Some(user) => self.send(&[b"AUTH", &user, &password]),
+                None => self.send(&[b"AUTH", &password]),
+            }
+            return true;
+        }
+        // A server that is known not to be the master does not get this node's password.
+        let may_try = is_required && !self.is_address_lost();
+        let Some(password) = self.settings.fallback_password.clone().filter(|_| may_try) else { return false };
+        if !std::mem::replace(&mut self.logged_fallback, true) {
+            self.notice("The master requires a password and masterauth is not set: trying this node's requirepass.");
+        }
+        // `requirepass` belongs to the default user, whatever `masteruser` says.
+        self.send(&[b"AUTH", &password]);
+        true
+    }
+
+    fn is_address_lost(&self) -> bool {
+        self.node.is_some_and(|node| node.address_lost)
+    }
+
+    fn on_node_id_header(&mut self, now: Millis, line: &[u8]) {
+        if line == b"$40" {
+            return self.next_step(Step::NodeIdHeader);
+        }
+        if line.starts_with(b"-ERR This instance has cluster support disabled") {
+            return self.reject_node(now, "a server without cluster support");
+        }
+        match cause_of(line) {
+            // PSYNC might be accepted a moment later, so a temporary error must not skip the check.
+            cause @ (Cause::Loading | Cause::Busy | Cause::NotRedis(_)) => self.give_up(now, cause, Retry::Soon),
+            // The command is renamed or not permitted: only the bus can tell who is there.
+            _ if self.is_address_lost() => self.reject_node(now, "a different node, according to the cluster bus"),
+            _ => self.next_step(Step::NodeId),
+        }
+    }
+
+    fn on_node_id(&mut self, now: Millis, line: &[u8]) {
+        if self.node.is_some_and(|node| parse_id(line) != Some(node.id)) {
+            return self.reject_node(now, &format!("node {}", quote(line)));
+        }
+        self.next_step(Step::NodeId);
+    }
+
+    /// Ends the attempt before PSYNC, so the data set, its age and the resume point stay as they are.
+    fn reject_node(&mut self, now: Millis, found: &str) {
+        let expected = self.node.map(|node| node.id.to_string()).unwrap_or_default();
+        self.give_up(now, Cause::WrongNode { expected, found: found.to_owned() }, Retry::Soon);
     }
 
     fn on_optional(&mut self, step: Step, option: &str, line: &[u8]) {
@@ -118,7 +178,9 @@ impl MasterLink {
             Step::Port if self.sent_ip => Step::Ip,
             Step::Port | Step::Ip => Step::Capa,
             Step::Capa => Step::Version,
-            Step::Version | Step::Psync => Step::Psync,
+            Step::Version if self.sent_myid => Step::NodeIdHeader,
+            Step::NodeIdHeader => Step::NodeId,
+            Step::Version | Step::NodeId | Step::Psync => Step::Psync,
         };
         self.state = State::Handshake(next);
         if next == Step::Psync {

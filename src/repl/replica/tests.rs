@@ -4,7 +4,14 @@ use super::*;
 use crate::base::rng::Rng;
 
 fn settings() -> Settings {
-    Settings { user: None, password: None, listening_port: 6380, announce_ip: None, timeout_secs: 60 }
+    Settings {
+        user: None,
+        password: None,
+        fallback_password: None,
+        listening_port: 6380,
+        announce_ip: None,
+        timeout_secs: 60,
+    }
 }
 
 fn id(seed: u64) -> RunId {
@@ -252,6 +259,86 @@ fn passwords_that_are_missing_or_wrong_are_named() {
     assert!(probe.said("Unable to AUTH to MASTER: -WRONGPASS"));
     assert!(probe.error().contains("does not accept masterauth"), "{}", probe.error());
     assert!(!probe.error().contains("secret"));
+}
+
+const NOAUTH: &str = "-NOAUTH Authentication required.";
+
+fn with_fallback(password: Option<&[u8]>) -> Probe {
+    let (password, fallback_password) = (password.map(<[u8]>::to_vec), Some(b"own-secret".to_vec()));
+    Probe::with(Settings { password, fallback_password, ..settings() }, None)
+}
+
+#[test]
+fn the_fallback_password_is_sent_only_after_noauth_and_without_masterauth() {
+    assert!(!with_fallback(None).connect().line("+PONG").sent().contains("AUTH"));
+    assert!(!with_fallback(Some(b"other")).connect().line(NOAUTH).sent().contains("own-secret"));
+    assert!(!with_fallback(None).expect(7, true).connect().line(NOAUTH).sent().contains("AUTH"));
+
+    let mut probe = with_fallback(None);
+    for _ in 0..3 {
+        assert!(probe.connect().line(NOAUTH).sent().contains("*2|$4|AUTH|$10|own-secret|"));
+        probe.line("-WRONGPASS invalid username-password pair or user is disabled.").after(1).actions();
+    }
+    assert!(probe.error().contains("rejects this node's requirepass: set masterauth"), "{}", probe.error());
+    assert_eq!(probe.log.iter().filter(|line| line.contains("trying this node's requirepass")).count(), 1);
+    assert!(!probe.said("own-secret"));
+}
+
+impl Probe {
+    fn expect(&mut self, seed: u64, address_lost: bool) -> &mut Probe {
+        self.link.expect_node(MasterNode { id: id(seed), address_lost }, self.now);
+        self
+    }
+
+    /// Runs a handshake with these reply lines to CLUSTER MYID, and returns whether PSYNC follows.
+    fn syncs_after(&mut self, reply: &[&str]) -> bool {
+        self.actions();
+        assert!(self.handshake().sent().ends_with("CLUSTER|$4|MYID|"));
+        for line in reply {
+            self.line(line);
+        }
+        matches!(&self.actions()[..], [Action::Send(bytes)] if bytes.starts_with(b"*3\r\n$5\r\nPSYNC"))
+    }
+}
+
+#[test]
+fn a_wrong_node_id_leaves_the_resume_point_and_the_data_age_alone() {
+    let mut probe = Probe::new(None);
+    probe.online().expect(7, false);
+    probe.link.on_closed(probe.now, Lost::Eof);
+    let resume = probe.link.resume();
+    for _ in 0..3 {
+        assert!(!probe.syncs_after(&["$40", id(8).as_str()]));
+        probe.after(1);
+    }
+    let expected = format!("is not the master {} but node {}", id(7), id(8));
+    assert!(probe.error().contains(&expected), "{}", probe.error());
+    assert_eq!(probe.log.iter().filter(|line| line.contains(&expected)).count(), 1);
+    assert_eq!((probe.link.resume(), probe.link.data_age(probe.now)), (resume, Some(3_000)));
+    assert!(probe.syncs_after(&["$40", id(7).as_str()]));
+}
+
+#[test]
+fn the_bus_decides_only_when_cluster_myid_is_unavailable() {
+    let syncs = |address_lost, reply: &[&str]| Probe::new(None).expect(7, address_lost).syncs_after(reply);
+    for reply in ["-NOPERM User r has no permissions to run the 'cluster|myid' command", "-ERR unknown command"] {
+        assert!(syncs(false, &[reply]) && !syncs(true, &[reply]), "{reply}");
+    }
+    for reply in ["-ERR This instance has cluster support disabled", "-LOADING wait", "-BUSY wait", "$-1"] {
+        assert!(!syncs(false, &[reply]), "{reply}");
+    }
+    assert!(syncs(true, &["$40", id(7).as_str()]));
+}
+
+#[test]
+fn an_open_link_is_checked_again_when_the_master_node_changes() {
+    for (seed, address_lost) in [(8, false), (7, true)] {
+        let mut probe = Probe::new(None);
+        assert_eq!(probe.online().expect(7, false).expect(7, false).actions(), []);
+        let again = [Action::Close, Action::Offline, Action::Connect(Address::new("10.0.0.1", 6379))];
+        assert_eq!(probe.expect(seed, address_lost).actions(), again);
+        assert_eq!(probe.expect(seed, address_lost).actions(), []);
+    }
 }
 
 #[test]

@@ -27,6 +27,13 @@ pub enum Cause {
     },
     NeedsPassword,
     WrongPassword(String),
+    /// There is no `masterauth`, and the master rejected this node's `requirepass`.
+    FallbackPasswordRejected,
+    /// The server at the master's address is not the cluster node that this replica follows.
+    WrongNode {
+        expected: String,
+        found: String,
+    },
     NotPermitted(String),
     NotRedis(String),
     Loading,
@@ -91,6 +98,13 @@ impl Cause {
             Cause::WrongPassword(reply) => {
                 format!("{at} does not accept masterauth (and masteruser) of this server: {reply}")
             }
+            Cause::FallbackPasswordRejected => format!(
+                "{at} asks for a password and rejects this node's requirepass: set masterauth (and masteruser) here"
+            ),
+            Cause::WrongNode { expected, found } => format!(
+                "{at} is not the master {expected} but {found}, so this replica keeps its data and does not sync; \
+                 restore the master, promote a replica, or choose another master with CLUSTER REPLICATE"
+            ),
             Cause::NotPermitted(reply) => {
                 format!("the user of this link at {at} needs +ping +replconf +psync +sync: {reply}")
             }
@@ -190,10 +204,12 @@ impl Cause {
             | Cause::BadSnapshot(text)
             | Cause::Nonsense(text)
             | Cause::Store(text)
+            | Cause::WrongNode { found: text, .. }
             | Cause::Cut { how: text, .. } => *text = quote(text.as_bytes()),
             Cause::Refused
             | Cause::Silent { .. }
             | Cause::NeedsPassword
+            | Cause::FallbackPasswordRejected
             | Cause::Loading
             | Cause::Busy
             | Cause::NoMasterLink => {}

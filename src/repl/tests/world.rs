@@ -404,6 +404,7 @@ fn settings(at: usize) -> Settings {
     Settings {
         user: None,
         password: at.is_multiple_of(2).then(|| b"pass".to_vec()),
+        fallback_password: None,
         listening_port: at as u16,
         announce_ip: at.is_multiple_of(3).then(|| b"sim".to_vec()),
         timeout_secs: TIMEOUT_SECS,

@@ -19,9 +19,10 @@ mod way;
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::call::ClientRef;
+use crate::cluster::nodes::Flags as NodeFlags;
 use crate::config::MasterAddr;
 use crate::repl::ids::Standing;
-use crate::repl::replica::{Address, Lost, Settings};
+use crate::repl::replica::{Address, Lost, MasterNode, Settings};
 use crate::repl::{Action, Level, LogLine, MasterLink, Resume, Saved, Start};
 use crate::server::Server;
 use crate::server::apply_config::set_oom_score;
@@ -84,6 +85,9 @@ impl Server {
     /// REPLICAOF host port. `false`: that master is followed already.
     pub fn follow_master(&mut self, master: MasterAddr) -> bool {
         if self.follows(&master) {
+            // In a cluster the same address may now stand for a different node.
+            self.update_master_node();
+            self.carry_out_link();
             return false;
         }
         let now = self.clock.steady();
@@ -217,6 +221,7 @@ impl Server {
     /// Part of cron: timeouts, retries, acknowledgements.
     pub(in crate::server) fn replica_cron(&mut self) {
         self.expire_own_keys();
+        self.update_master_node();
         let now = self.clock.steady();
         let Some(follow) = &mut self.replication.follow else { return };
         follow.link.tick(now);
@@ -258,12 +263,23 @@ impl Server {
         self.refresh_wants();
     }
 
+    /// In cluster mode, passes the master's node id to the link. The caller carries out the link's actions.
+    fn update_master_node(&mut self) {
+        let (Some(cluster), Some(follow)) = (&self.cluster, &mut self.replication.follow) else { return };
+        let nodes = cluster.core.nodes();
+        if let Some(master) = nodes.me().master.and_then(|master| nodes.get(master)) {
+            let node = MasterNode { id: master.id, address_lost: master.flags.has(NodeFlags::NO_ADDRESS) };
+            follow.link.expect_node(node, self.clock.steady());
+        }
+    }
+
     fn link_settings(&self) -> Settings {
         let config = &self.config;
         let given = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
         Settings {
             user: given(config.masteruser.as_bytes()),
             password: given(&config.masterauth),
+            fallback_password: given(&config.requirepass).filter(|_| config.cluster_enabled),
             listening_port: match config.replica_announce_port {
                 0 if config.tls_replication && config.tls_port != 0 => config.tls_port,
                 0 => config.port,

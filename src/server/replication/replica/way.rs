@@ -56,6 +56,9 @@ impl Server {
     }
 
     pub(in crate::server) fn on_master_link(&mut self, id: LinkId, event: Event) {
+        // Before the event is handled: this may close the connection that it belongs to.
+        self.update_master_node();
+        self.carry_out_link();
         let now = self.clock.steady();
         let Some(follow) = &mut self.replication.follow else { return };
         if !matches!(follow.way, Way::Link(ours) if ours == id) {
