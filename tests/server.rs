@@ -39,6 +39,9 @@ mod chaos;
 #[path = "server/cluster.rs"]
 mod cluster;
 
+#[path = "server/cluster_config_file.rs"]
+mod cluster_config_file;
+
 #[path = "server/cluster_keys.rs"]
 mod cluster_keys;
 

@@ -28,6 +28,8 @@ pub struct ConfigFile {
     is_good: bool,
     /// What the file of votes has.
     votes: Option<String>,
+    /// What this process last read from the file or wrote to it. `None` after the file was found missing.
+    contents: Option<Vec<u8>>,
 }
 
 const MODE: u32 = 0o644;
@@ -66,6 +68,15 @@ fn beside(path: &Path, end: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(end);
     PathBuf::from(name)
+}
+
+/// Saves a version of the file that is about to be overwritten. Returns a sentence for the log that says where.
+fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
+    let copy = beside(path, suffix);
+    match files::replace_file(&copy, text, MODE) {
+        Ok(()) => format!("That version is kept as {}.", copy.display()),
+        Err(error) => format!("That version could not be kept as {}: {}.", copy.display(), reason(&error)),
+    }
 }
 
 /// What this node has decided until now. Without it the node has no say in what was agreed before.
@@ -119,12 +130,16 @@ impl ConfigFile {
             (Cluster::new(id, settings(config), seed.rotate_left(17), now), false)
         } else {
             let (core, is_good) = recall(&path, &text, config, seed, now)?;
+            if !is_good && !text.is_empty() {
+                // The damage may be a manual edit with a mistake in it.
+                log::warn!("The damaged {shown} will be overwritten. {}", keep_copy(&path, ".damaged", &text));
+            }
             log::info!("Node configuration loaded, I'm {}", core.nodes().me().id);
             (core, is_good)
         };
         let votes = recall_votes(&path, &mut core);
         let is_new_voter = votes.is_none();
-        let mut file = ConfigFile { path, grip, is_good, votes };
+        let mut file = ConfigFile { path, grip, is_good, votes, contents: Some(text) };
         // A seat belongs to a token. With another one after the next start this node would have lost its own.
         if is_new_voter && let Err(error) = file.save_votes(core.voters_text()) {
             log::warn!("Can't write {}: {}", votes_of(&file.path).display(), reason(&error));
@@ -161,6 +176,35 @@ impl ConfigFile {
         written
     }
 
+    /// Warns, and keeps a copy, if another program has changed the file. Comparing the bytes costs little next to the
+    /// write, and unlike a timestamp it ignores `touch`.
+    fn keep_manual_edit(&mut self) {
+        let found = match std::fs::read(&self.path) {
+            Ok(text) => Some(text),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(_) => return,
+        };
+        if found == self.contents {
+            return;
+        }
+        let shown = self.path.display();
+        match &found {
+            Some(text) => log::warn!(
+                "{shown} was edited while this node was running. The node reads it only at startup and is overwriting \
+                 it now, so the edit has no effect. {} Use CLUSTER commands such as ADDSLOTSRANGE instead, or stop the \
+                 node before editing the file.",
+                keep_copy(&self.path, ".edited", text)
+            ),
+            None => log::warn!(
+                "{shown} was removed while this node was running, and is written again. To make this a new node, use \
+                 CLUSTER RESET HARD, or stop the node before removing the file."
+            ),
+        }
+        // An unchecked edit must not replace the last good copy.
+        self.is_good = false;
+        self.contents = found;
+    }
+
     fn put(&mut self, beside: &Path, text: &str, sync: bool) -> io::Result<()> {
         let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(beside)?;
         file.write_all(text.as_bytes())?;
@@ -169,6 +213,7 @@ impl ConfigFile {
         }
         // Who finds it under its name finds it locked.
         let grip = Grip::take(beside, Hold::Alone).ok();
+        self.keep_manual_edit();
         // The last one stays, for the case that this one is damaged one day.
         if self.is_good {
             let copy = copy_of(&self.path);
@@ -177,6 +222,7 @@ impl ConfigFile {
         }
         std::fs::rename(beside, &self.path)?;
         self.is_good = true;
+        self.contents = Some(text.into());
         self.grip = grip;
         if sync { files::fsync_dir(files::folder_of(&self.path)) } else { Ok(()) }
     }
