@@ -54,6 +54,9 @@ mod cluster_routes;
 #[path = "server/config.rs"]
 mod config;
 
+#[path = "server/config_errors.rs"]
+mod config_errors;
+
 #[path = "server/config_refused.rs"]
 mod config_refused;
 

@@ -5,6 +5,7 @@
 //! *Does not know:* where it is printed, and which findings there can be.
 //! *Counterpart in C Redis:* the `loaderr` end of `loadServerConfigFromString`, which knows one error only.
 
+use super::parse::{ARGUMENTS, STDIN};
 use super::repair::nearest_name;
 use super::table::is_secret;
 use super::values::Origin;
@@ -59,6 +60,11 @@ impl Finding {
         Finding { suggestion, ..self }
     }
 
+    /// Returns true if the finding points at a line of a file, not at arguments or standard input.
+    pub fn is_in_file(&self) -> bool {
+        self.line > 0 && ![ARGUMENTS, STDIN].contains(&self.source.as_str())
+    }
+
     /// The block that announces a fatal finding. `main` is the name of the configuration file proper, whose lines
     /// need no further name; `version` is the release that is announced.
     pub fn fatal_block(&self, main: &str, version: &str) -> String {
@@ -71,6 +77,10 @@ impl Finding {
         block += &format!("{}\n", self.reason);
         if let Some(suggestion) = &self.suggestion {
             block += &format!("{suggestion}\n");
+        }
+        // On a line of its own, because scripts match the lines above as Redis prints them.
+        if self.is_in_file() {
+            block += &format!("Location: {}:{}\n", self.source, self.line);
         }
         block
     }

@@ -41,6 +41,27 @@ pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
     (fixed, findings)
 }
 
+/// Returns the `--fix` command, as advice, for each file in which it would correct one of the `findings`.
+pub fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
+    let mut files: Vec<&str> = Vec::new();
+    for finding in findings {
+        if finding.is_in_file() && !files.contains(&&*finding.source) && correct(finding.text.as_bytes()).is_some() {
+            files.push(&finding.source);
+        }
+    }
+    let option = if mode == Mode::Sentinel { " --sentinel" } else { "" };
+    let hint = |file| {
+        let file = shell_word(file);
+        format!("To correct the lines whose meaning is clear, run: redis-server --check-config {file} --fix{option}")
+    };
+    files.into_iter().map(hint).collect()
+}
+
+fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
 /// How one line is corrected.
 struct Correction {
     why: String,

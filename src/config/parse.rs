@@ -259,7 +259,10 @@ impl Loader {
             self.do_without_data();
         }
         if self.config.cluster_enabled && self.config.replicaof.is_some() {
-            self.refuse(&Origin::default(), "replicaof directive not allowed in cluster mode", None);
+            let given = self.given.iter().rev().find(|(directive, _)| directive.name == "replicaof");
+            let origin = given.map(|(_, origin)| origin.clone()).unwrap_or_default();
+            let advice = "remove this line; a cluster node becomes a replica with CLUSTER REPLICATE";
+            self.refuse(&origin, "replicaof directive not allowed in cluster mode", Some(advice.to_owned()));
         }
         Loaded { config: self.config, findings: self.findings, given: self.given }
     }

@@ -35,7 +35,10 @@ impl Server {
             return Err(BOTH.to_owned());
         }
         for index in 0..self.config.user.len() {
-            self.load_user_line(index)?;
+            self.load_user_line(index).map_err(|error| {
+                let origin = &self.config.user[index].origin;
+                format!("{error} ({}:{})", origin.source, origin.line)
+            })?;
         }
         if self.config.aclfile.is_empty() {
             return Ok(());

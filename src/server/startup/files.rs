@@ -16,7 +16,7 @@ use crate::base::errors::reason;
 use crate::base::glob::{self, Case};
 use crate::config::arguments::CommandLine;
 use crate::config::parse::{self, Include, Loader, Mode};
-use crate::config::{Config, Finding, Severity, finding, repair};
+use crate::config::{Config, Finding, Severity, finding, fix, repair};
 use crate::net::listener;
 use crate::server::{sentinel, version::REDIS_VERSION};
 use crate::sys::file_lock::{FileLock, Hold, LockError, LockInfo};
@@ -43,7 +43,9 @@ pub fn load(line: &CommandLine, mode: Mode) -> Result<Source, Refusal> {
     parse::parse_lines(&line.options, parse::ARGUMENTS, &mut loader, &mut read_include);
     let source = judged(loader, file, mode);
     if finding::is_fatal(&source.loaded.findings) {
-        return Err(finding::fatal_text(&source.loaded.findings, &name, REDIS_VERSION));
+        let mut parts = vec![finding::fatal_text(&source.loaded.findings, &name, REDIS_VERSION)];
+        parts.extend(fix::hints(&source.loaded.findings, mode));
+        return Err(parts.join("\n"));
     }
     Ok(source)
 }

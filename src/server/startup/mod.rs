@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use crate::base::errors::reason;
 use crate::config::arguments::CommandLine;
 use crate::config::parse::Loaded;
-use crate::config::{Config, Mode};
+use crate::config::{Config, Mode, fix};
 use crate::server::Server;
 use crate::server::observation::testify;
 use crate::sys::clock::Clock;
@@ -164,6 +164,9 @@ fn begin(config: &mut Config, source: &Source) -> Result<Clock, Refusal> {
     says::starting(config, source, &clock);
     for finding in &source.loaded.findings {
         log::warn!("{finding}");
+    }
+    for hint in fix::hints(&source.loaded.findings, source.mode) {
+        log::info!("{hint}");
     }
     limit_clients(config)?;
     if config.disable_thp {

@@ -58,6 +58,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     }
     findings.sort_by_key(|finding| finding.severity);
     findings.iter().for_each(|f| println!("{f}"));
+    fix::hints(&findings, mode).iter().for_each(|hint| println!("{hint}"));
     let bad = finding::is_fatal(&findings);
     println!("{file}: {}", if bad { "not usable" } else { "usable" });
     bad as i32
