@@ -13,7 +13,7 @@ FROM debian:bookworm-slim
 RUN groupadd --system --gid 999 redis && useradd --system --uid 999 --gid redis --home-dir /data redis && \
     install -d -o redis -g redis /data
 COPY --from=build /built/bin/ /usr/local/bin/
-COPY packaging/docker-entrypoint.sh /usr/local/bin/
+COPY packaging/docker-entrypoint.sh scripts/start-cluster.sh /usr/local/bin/
 VOLUME /data
 WORKDIR /data
 EXPOSE 6379

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs the built programs: scripts/install.sh PREFIX
+# Installs the built programs: scripts/install.sh [--programs-only] PREFIX
 #
-#   PREFIX/bin                   the programs; it names those that have not been built
+#   PREFIX/bin                   the programs and start-cluster.sh; it names those that have not been built
 #   PREFIX/etc/redis.conf        the shipped configuration, its data folder and pid file below PREFIX/var
 #   PREFIX/var                   data; the server's user owns it
 #   PREFIX/etc/sentinel.conf     the same for a sentinel, which goes on writing it
@@ -10,7 +10,7 @@
 # It can be run again at any time: what is the same is left alone, and a configuration file that somebody changed is
 # kept (the new one is put beside it as redis.conf.new). Nothing is started; the user of the server is made if it is
 # missing. BIN_DIR names another folder of built programs (default: target/release), SERVICE_USER another user (default:
-# redis).
+# redis). With --programs-only it writes PREFIX/bin and nothing else.
 set -euo pipefail
 
 usage() { sed -n '2,13s/^# \{0,1\}//p' "$0"; }
@@ -21,6 +21,11 @@ case ${1:-} in
     exit 0
     ;;
 esac
+programs_only=
+if [ "${1:-}" = --programs-only ]; then
+    programs_only=yes
+    shift
+fi
 if [ $# -ne 1 ] || [[ -z $1 || $1 == -* ]]; then
     usage
     exit 1
@@ -41,7 +46,7 @@ case $1 in
 /*) prefix=$1 ;;
 *) prefix=$PWD/$1 ;;
 esac
-if [[ $prefix == *[[:space:][:cntrl:]\"\'\\%\&\|\$]* ]]; then
+if [[ -z $programs_only && $prefix == *[[:space:][:cntrl:]\"\'\\%\&\|\$]* ]]; then
     echo "install: $prefix has a blank or one of \" ' \\ % & | \$ in its name, which systemd or redis.conf would misread" >&2
     exit 1
 fi
@@ -92,6 +97,8 @@ other_names | while read -r name program; do
         link "$program" "$prefix/bin/$name"
     fi
 done
+place "$root/scripts/start-cluster.sh" "$prefix/bin/start-cluster.sh" 755
+[ -z "$programs_only" ] || exit 0
 
 # The shipped file, with this installation's paths after it: the later line counts.
 folder "$prefix/etc" 750

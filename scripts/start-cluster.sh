@@ -8,7 +8,7 @@
 #   --port                  of the first node; the others follow, and each also takes its port + 10000 (default: 7000)
 #   --dir                   the nodes keep everything in folders below it
 #   --password              asks for one, or reads it from standard input: everybody sees command lines
-#   --bin                   where redis-server and redis-cli are (default: ../bin or ../target/release beside this script)
+#   --bin                   where redis-server and redis-cli are (default: this script's directory, ../bin, ../target/release)
 #
 # It can be run again at any time: it starts what does not run and leaves alone what is right. `status` tells how the
 # nodes are, `stop` ends them, `clean` removes their data and everything else that was made here.
@@ -188,7 +188,7 @@ last_words() {
 
 find_programs() {
     local folder
-    for folder in ${bin:+"$bin"} "$here/../bin" "$here/../target/release"; do
+    for folder in ${bin:+"$bin"} "$here" "$here/../bin" "$here/../target/release"; do
         server=$folder/redis-server client=$folder/redis-cli
         [ ! -x "$server" ] || [ ! -x "$client" ] || return 0
         [ -z "$bin" ] || fail "redis-server and redis-cli are not both in $bin"

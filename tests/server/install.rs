@@ -1,6 +1,6 @@
 //! The install script puts everything in place, twice without harm, also where there is no user for the server.
 
-use crate::harness::{Folder, Server, binary, left_out, status};
+use crate::harness::{Folder, Server, binary, cluster_ports, left_out, status};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -64,6 +64,7 @@ fn a2_what_was_installed_runs_and_a_second_time_changes_nothing() {
     for name in [
         "bin/redis-server",
         "bin/redis-stat",
+        "bin/start-cluster.sh",
         "etc/redis.conf",
         "etc/sentinel.conf",
         "lib/systemd/system/redstart.service",
@@ -81,6 +82,30 @@ fn a2_what_was_installed_runs_and_a_second_time_changes_nothing() {
     let server = Server::with_args(folder, |port| vec![conf.clone(), "--port".to_string(), port.to_string()]);
     assert_eq!(server.client().config("dir"), format!("{prefix}/var"));
     assert_eq!(server.client().ask(&["SAVE"]), status("OK"));
+}
+
+#[test]
+fn make_install_writes_only_the_programs_and_start_cluster_finds_them() {
+    let folder = Folder::new();
+    let mut make = Command::new("make");
+    // `true` stands in for Cargo: the programs of this test run are built already.
+    make.args(["-C", env!("CARGO_MANIFEST_DIR"), "install", "CARGO=true", "PREFIX=/opt/a blank"]);
+    make.arg(format!("BIN_DIR={}", binary().parent().unwrap().display()));
+    let Ok(made) = make.arg(format!("DESTDIR={}", folder.path().display())).output() else { return left_out("make") };
+    assert!(made.status.success(), "{made:?}");
+    let prefix = folder.join("opt/a blank");
+    assert_eq!(std::fs::read_dir(&prefix).unwrap().count(), 1);
+    for (name, _) in programs() {
+        assert!(prefix.join("bin").join(name).is_file(), "{name}");
+    }
+
+    let script = |args: &[&str]| {
+        let mut command = Command::new(prefix.join("bin/start-cluster.sh"));
+        command.args(args).arg("--dir").arg(folder.join("cluster")).output().unwrap()
+    };
+    let started = script(&["--masters", "1", "--replicas", "0", "--port", &cluster_ports(1).to_string()]);
+    let stopped = script(&["stop"]);
+    assert!(started.status.success() && stopped.status.success(), "{started:?} {stopped:?}");
 }
 
 #[test]
