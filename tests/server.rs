@@ -39,14 +39,23 @@ mod chaos;
 #[path = "server/cluster.rs"]
 mod cluster;
 
+#[path = "server/cluster_config_file.rs"]
+mod cluster_config_file;
+
 #[path = "server/cluster_keys.rs"]
 mod cluster_keys;
+
+#[path = "server/cluster_master_link.rs"]
+mod cluster_master_link;
 
 #[path = "server/cluster_routes.rs"]
 mod cluster_routes;
 
 #[path = "server/config.rs"]
 mod config;
+
+#[path = "server/config_errors.rs"]
+mod config_errors;
 
 #[path = "server/config_refused.rs"]
 mod config_refused;
