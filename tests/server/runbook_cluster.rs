@@ -417,7 +417,8 @@ fn d20_a_replica_takes_over_by_order(nodes: &mut Nodes) {
     let replica = &nodes[2];
     let refusal = error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
     wait_until("the replica to miss its master", || replica.ask(&["CLUSTER", "FAILOVER"]) == refusal);
-    assert_eq!(replica.ask(&["CLUSTER", "FAILOVER", "FORCE"]), status("OK"));
+    let refusal = error("ERR Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
+    assert_eq!(replica.ask(&["CLUSTER", "FAILOVER", "FORCE"]), refusal);
     assert_eq!(replica.client().info("role"), "slave");
     assert_eq!(replica.ask(&["CLUSTER", "FAILOVER", "TAKEOVER"]), status("OK"));
     wait_until("it to be served", || replica.ask(&["GET", "password"]) == bulk("123"));

@@ -514,9 +514,11 @@ fn the_doctor_finds_what_is_wrong() {
     let nodes = Nodes::ours(3, 3);
     let first = nodes.0[0].place();
     nodes.0[1].says(&["config", "set", "masterauth", ""]);
+    assert!(!nodes.run(&["doctor", &first], "").out.contains("masterauth"), "its own password serves");
+    nodes.0[1].says(&["config", "set", "masterauth", "other"]);
     let said = nodes.run(&["doctor", &first], "");
     assert_eq!(said.code, Some(1));
-    for fault in ["It has no replica that answers", "masterauth is missing", "none has a replica"] {
+    for fault in ["It has no replica that answers", "masterauth is not the password", "none has a replica"] {
         assert!(said.out.contains(fault), "{fault}: {}", said.out);
     }
     let (id, to) = (nodes.0[0].id(), nodes.0[1].id());

@@ -237,7 +237,9 @@ fn replication(info: &Info, settings: &Settings) -> Vec<Verdict> {
     let mut found = Vec::new();
     let is_replica = info.is("role", "slave");
     let may_become_one = is_replica || info.is("cluster_enabled", "1") || info.replicas().next().is_some();
-    if may_become_one && settings.has("requirepass") && !settings.has("masterauth") {
+    // A Redstart cluster node tries its own password.
+    let has_fallback = info.text("cluster_failover").is_some();
+    if may_become_one && !has_fallback && settings.has("requirepass") && !settings.has("masterauth") {
         let what =
             "it has a password and no masterauth: as a replica it could not log in at a master that has the same one";
         found.push(Verdict::new(Level::Warning, what, "CONFIG SET masterauth, then CONFIG REWRITE"));

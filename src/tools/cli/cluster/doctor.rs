@@ -129,8 +129,10 @@ fn faults_of(cluster: &Cluster<'_>, node: &Node, own: &Facts, all: &[Facts]) -> 
     }
     // Any node may become the replica of any other.
     let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
+    // Without masterauth a Redstart node tries its own password.
+    let fallback = own.password.as_ref().filter(|_| own.word("cluster_failover").is_some());
     match &own.master_password {
-        Some(given) if given.is_empty() && passwords.clone().next().is_some() => {
+        Some(given) if given.is_empty() && passwords.clone().any(|password| Some(password) != fallback) => {
             faults.push("masterauth is missing: it gets no data from a master that wants a password".to_owned());
         }
         // Another user has another password.
