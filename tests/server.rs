@@ -39,6 +39,9 @@ mod chaos;
 #[path = "server/cluster.rs"]
 mod cluster;
 
+#[path = "server/cluster_admin/mod.rs"]
+mod cluster_admin;
+
 #[path = "server/cluster_keys.rs"]
 mod cluster_keys;
 

@@ -278,6 +278,15 @@ impl Server {
         Err((server.into_folder(), Ended { code, output }))
     }
 
+    /// Like `on_port`, but returns as soon as the server answers, which may be while it loads its data.
+    #[track_caller]
+    pub fn loading_on_port(folder: Folder, command: &mut Command, port: u16) -> Server {
+        let server = Server { child: spawn_as(&folder, command.args(["--port", &port.to_string()])), port, folder };
+        let ping = || Client::try_connect(port, PATIENCE)?.try_ask(&[&["PING"]]);
+        wait_until("a reply to PING", || ping().is_some());
+        server
+    }
+
     /// So many nodes that do not know each other, on ports in a row.
     #[track_caller]
     pub fn nodes(count: u16) -> Vec<Server> {

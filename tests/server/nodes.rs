@@ -5,6 +5,7 @@
 use crate::harness::{Client, Folder, Reply, Server, cluster_ports, status, wait_until};
 use crate::tls;
 use nix::sys::signal::Signal;
+use std::ops::{Index, IndexMut};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -13,18 +14,39 @@ pub const NODE_TIMEOUT: Duration = Duration::from_millis(1000);
 
 pub struct Node {
     pub program: PathBuf,
-    host: &'static str,
+    pub host: &'static str,
     /// For clients. Other nodes know it by `known`, which is the same unless they speak TLS.
     pub port: u16,
     pub known: u16,
+    /// Command line options that override the defaults.
+    options: Vec<String>,
     /// While it runs; else its folder waits for the next start.
     server: Option<Server>,
     folder: Option<Folder>,
 }
 
 impl Node {
-    #[track_caller]
-    pub fn start(&mut self) {
+    /// Returns a node with a free port and an empty directory. It is not started yet.
+    pub fn new(program: PathBuf) -> Node {
+        Node::on_port(program, cluster_ports(1))
+    }
+
+    fn on_port(program: PathBuf, port: u16) -> Node {
+        let folder = Some(Folder::new());
+        Node { program, host: "127.0.0.1", port, known: port, options: Vec::new(), server: None, folder }
+    }
+
+    /// Adds command line options, separated by spaces, for every later start.
+    pub fn add_options(&mut self, options: &str) {
+        self.options.extend(options.split_whitespace().map(str::to_owned));
+    }
+
+    pub fn with(mut self, options: &str) -> Node {
+        self.add_options(options);
+        self
+    }
+
+    fn command(&self) -> Command {
         let timeout = NODE_TIMEOUT.as_millis().to_string();
         let mut command = Command::new(&self.program);
         command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout, "--save", ""]);
@@ -35,8 +57,24 @@ impl Node {
             command.args(["--tls-cert-file", &tls::file("server.crt"), "--tls-key-file", &tls::file("server.key")]);
             command.args(["--tls-ca-cert-file", &tls::file("ca.crt")]);
         }
-        let started = Server::on_port(self.folder.take().unwrap(), &mut command, self.port);
+        command.args(&self.options);
+        command
+    }
+
+    #[track_caller]
+    pub fn start(&mut self) {
+        let started = Server::on_port(self.folder.take().unwrap(), &mut self.command(), self.port);
         self.server = Some(started.unwrap_or_else(|(_, ended)| panic!("the node does not start: {}", ended.output)));
+    }
+
+    /// Starts the node without waiting until it has loaded its data.
+    #[track_caller]
+    pub fn start_loading(&mut self) {
+        self.server = Some(Server::loading_on_port(self.folder.take().unwrap(), &mut self.command(), self.port));
+    }
+
+    pub fn folder(&self) -> &Folder {
+        self.server.as_ref().map(Server::folder).or(self.folder.as_ref()).unwrap()
     }
 
     pub fn is_up(&self) -> bool {
@@ -47,12 +85,25 @@ impl Node {
         self.folder = self.server.take().map(Server::into_folder);
     }
 
+    /// Shuts the node down cleanly.
     #[track_caller]
-    pub fn restart(&mut self) {
+    pub fn stop(&mut self) {
         // 7.0.15 does not end while it writes its first append only file, and does not come back to that.
         wait_until("its file to be whole", || self.client().info("aof_rewrite_in_progress") == "0");
-        assert_eq!(self.server.as_mut().unwrap().stop(), Some(0));
+        self.signal(Signal::SIGTERM);
+        self.wait_for_exit();
+    }
+
+    /// Waits for the end of a shutdown that has been requested.
+    #[track_caller]
+    pub fn wait_for_exit(&mut self) {
+        assert_eq!(self.server.as_mut().unwrap().wait(), Some(0));
         self.kill();
+    }
+
+    #[track_caller]
+    pub fn restart(&mut self) {
+        self.stop();
         self.start();
     }
 
@@ -96,12 +147,33 @@ impl Node {
         is_ok && (client.info("role") == "master" || client.info("master_link_status") == "up")
     }
 
+    /// Returns true if this node has completed the handshake with every running node of `cluster`.
+    pub fn knows_all_of(&self, cluster: &Cluster) -> bool {
+        let text = self.ask(&["CLUSTER", "NODES"]).text();
+        !text.contains("handshake")
+            && cluster.0.iter().filter(|node| node.is_up()).all(|node| text.contains(&node.id()))
+    }
+
     pub fn follows(&self, master: &Node) -> bool {
         self.line().contains(&format!("slave {} ", master.id())) && self.is_well()
     }
 }
 
 pub struct Cluster(pub Vec<Node>);
+
+impl Index<usize> for Cluster {
+    type Output = Node;
+
+    fn index(&self, index: usize) -> &Node {
+        &self.0[index]
+    }
+}
+
+impl IndexMut<usize> for Cluster {
+    fn index_mut(&mut self, index: usize) -> &mut Node {
+        &mut self.0[index]
+    }
+}
 
 impl Cluster {
     /// The first of the nodes are masters, with an equal part of the slots; the others are their replicas in turn.
@@ -129,46 +201,56 @@ impl Cluster {
     #[track_caller]
     fn on_ports(first: u16, known: u16, hosts: &[&'static str], programs: Vec<PathBuf>, masters: usize) -> Cluster {
         let node = |((program, port), host): ((PathBuf, u16), &&'static str)| Node {
-            program,
             host,
-            port,
             known: known + port - first,
-            server: None,
-            folder: Some(Folder::new()),
+            ..Node::on_port(program, port)
         };
-        let mut nodes: Vec<Node> = programs.into_iter().zip(first..).zip(hosts).map(node).collect();
+        Cluster::from_nodes(programs.into_iter().zip(first..).zip(hosts).map(node).collect(), masters)
+    }
+
+    /// Like `form`, from nodes that are not started yet.
+    #[track_caller]
+    pub fn from_nodes(mut nodes: Vec<Node>, masters: usize) -> Cluster {
         for (node, epoch) in nodes.iter_mut().zip(1..) {
             node.start();
             node.obeys(&["CLUSTER", "SET-CONFIG-EPOCH", &i32::to_string(&epoch)]);
         }
-        // A handshake that takes longer than a node may be silent is given up, maybe by one side alone.
-        let meet_missing = || {
-            let knows = |node: &Node, other: &Node| {
-                node.ask(&["CLUSTER", "NODES"]).text().contains(&format!("@{}", other.known + 10_000))
-            };
-            let is_missing = |other: &&Node| !knows(&nodes[0], other) || !knows(other, &nodes[0]);
-            for other in nodes[1..].iter().filter(is_missing) {
-                nodes[0].obeys(&["CLUSTER", "MEET", other.host, &other.known.to_string()]);
-            }
-        };
-        let knows_all = |node: &Node| {
-            let text = node.ask(&["CLUSTER", "NODES"]).text();
-            !text.contains("handshake") && text.lines().count() == nodes.len()
-        };
-        wait_until("all nodes to know each other", || {
-            meet_missing();
-            nodes.iter().all(knows_all)
-        });
         for (at, node) in nodes[..masters].iter().enumerate() {
             let (from, to) = (16384 * at / masters, 16384 * (at + 1) / masters - 1);
             node.obeys(&["CLUSTER", "ADDSLOTSRANGE", &from.to_string(), &to.to_string()]);
         }
-        for (at, node) in nodes[masters..].iter().enumerate() {
-            node.obeys(&["CLUSTER", "REPLICATE", &nodes[at % masters].id()]);
-        }
         let cluster = Cluster(nodes);
+        cluster.meet_all();
+        for (at, node) in cluster.0[masters..].iter().enumerate() {
+            node.obeys(&["CLUSTER", "REPLICATE", &cluster[at % masters].id()]);
+        }
         cluster.until_well();
         cluster
+    }
+
+    /// Starts `node`, introduces it to the running nodes as a master without slots, and returns its index.
+    #[track_caller]
+    pub fn join(&mut self, mut node: Node) -> usize {
+        node.start();
+        self.0.push(node);
+        self.meet_all();
+        self.0.len() - 1
+    }
+
+    /// Introduces every pair of running nodes, because gossip is slow with a long node timeout.
+    #[track_caller]
+    fn meet_all(&self) {
+        let running: Vec<&Node> = self.0.iter().filter(|node| node.is_up()).collect();
+        // MEET is repeated because a handshake that exceeds the node timeout is abandoned, possibly by one side only.
+        wait_until("all nodes to know each other", || {
+            for node in &running {
+                let text = node.ask(&["CLUSTER", "NODES"]).text();
+                for other in running.iter().filter(|other| !text.contains(&format!("@{}", other.known + 10_000))) {
+                    node.obeys(&["CLUSTER", "MEET", other.host, &other.known.to_string()]);
+                }
+            }
+            running.iter().all(|node| node.knows_all_of(self))
+        });
     }
 
     #[track_caller]

@@ -1,0 +1,12 @@
+//! Routine cluster administration on real processes: resharding, failovers, restarts, voters and addresses.
+//!
+//! A test uses the short node timeout only if a timeout has to expire. All other tests use the long one, so that a
+//! loaded machine causes no failover and a server that waits for the timeout fails the test.
+
+mod addresses;
+mod failover;
+mod fixture;
+mod resharding;
+mod restarts;
+mod topology;
+mod voters;

@@ -1,0 +1,66 @@
+//! What CLUSTER SHARDS, LINKS, INFO and MYSHARDID report as the cluster changes.
+
+use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, slot_of};
+use crate::harness::{Reply, bulk};
+use crate::nodes::Node;
+
+#[test]
+fn cluster_shards_keeps_a_failed_master_in_its_shard() {
+    let mut cluster = form(3, 1, SHORT_TIMEOUT);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 3);
+    let (failed, promoted) = (cluster[0].id(), cluster[3].id());
+    cluster[0].kill();
+    cluster.wait("the replica is promoted", || {
+        cluster.running().all(|node| node.owner_of(slot_of("b")).as_ref() == Some(&promoted))
+    });
+    for node in cluster.running() {
+        let shards = node.run("CLUSTER SHARDS");
+        assert_eq!(shards.list().len(), 3, "number of shards at port {}", node.port);
+        let has = |shard: &Reply, id: &str| field(shard, "nodes").list().iter().any(|n| *field(n, "id") == bulk(id));
+        let shard = shards.list().iter().find(|shard| has(shard, &promoted)).unwrap();
+        assert!(has(shard, &failed) && !field(shard, "slots").list().is_empty(), "{shard:?}");
+    }
+}
+
+#[test]
+fn cluster_reset_gives_a_former_replica_a_new_shard_id() {
+    let cluster = form(1, 2, LONG_TIMEOUT);
+    let shard = cluster[0].text("CLUSTER MYSHARDID");
+    for (replica, mode) in [(&cluster[1], "SOFT"), (&cluster[2], "HARD")] {
+        cluster.wait("the replica is in its master's shard", || replica.text("CLUSTER MYSHARDID") == shard);
+        replica.ok(&format!("CLUSTER RESET {mode}"));
+        assert_ne!(replica.text("CLUSTER MYSHARDID"), shard, "CLUSTER RESET {mode}");
+    }
+}
+
+/// The tests of redis-py rely on this order.
+#[test]
+fn cluster_links_lists_both_links_of_a_peer_together() {
+    let cluster = form(4, 0, LONG_TIMEOUT);
+    for node in cluster.running() {
+        let mut peers = Vec::new();
+        cluster.wait("all links are up", || {
+            peers = node.run("CLUSTER LINKS").list().iter().map(|link| field(link, "node").text()).collect();
+            peers.len() == 6
+        });
+        assert!(peers.chunks(2).all(|pair| pair[0] == pair[1]), "{peers:?}");
+    }
+}
+
+/// redis-py splits each line at the colon, and redis_exporter parses each value as a number.
+#[test]
+fn cluster_info_has_only_numeric_values_also_while_a_master_is_down() {
+    let assert_numeric = |node: &Node| {
+        for line in node.text("CLUSTER INFO").lines() {
+            let (name, value) = line.split_once(':').unwrap();
+            let is_state = name == "cluster_state" && matches!(value, "ok" | "fail");
+            assert!(is_state || value.parse::<u64>().is_ok(), "{line}");
+        }
+    };
+    let mut cluster = form(3, 0, SHORT_TIMEOUT);
+    assert_numeric(&cluster[0]);
+    cluster[2].kill();
+    cluster.wait("the cluster is down", || cluster[0].cluster_info("cluster_state") == "fail");
+    assert_numeric(&cluster[0]);
+}
