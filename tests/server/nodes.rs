@@ -150,8 +150,12 @@ impl Node {
     /// Returns true if this node has completed the handshake with every running node of `cluster`.
     pub fn knows_all_of(&self, cluster: &Cluster) -> bool {
         let text = self.ask(&["CLUSTER", "NODES"]).text();
-        !text.contains("handshake")
-            && cluster.0.iter().filter(|node| node.is_up()).all(|node| text.contains(&node.id()))
+        let is_known = |node: &Node| {
+            let bus_port = format!("@{}", node.known + 10_000);
+            text.contains(&node.id())
+                && !text.lines().any(|line| line.contains(&bus_port) && line.contains("handshake"))
+        };
+        cluster.0.iter().filter(|node| node.is_up()).all(is_known)
     }
 
     pub fn follows(&self, master: &Node) -> bool {

@@ -5,6 +5,17 @@ use super::fixture::{
 };
 use crate::harness::{Reply, error, status, wire};
 use crate::nodes::{Cluster, Node};
+use std::time::Duration;
+
+/// Short enough to let expire after a node has joined, and long enough for a migration on a loaded machine.
+const MEDIUM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lets one node timeout pass, so that the new node at index `added` holds no lease from the time it joined.
+#[track_caller]
+fn let_new_master_idle(cluster: &Cluster, added: usize) {
+    cluster.assert_holds_for(MEDIUM_TIMEOUT, "the new node is a master", || cluster[added].is_master());
+    cluster.until_well();
+}
 
 /// Waits until every node agrees that `owner` has the slot.
 #[track_caller]
@@ -17,7 +28,7 @@ fn wait_for_owner(cluster: &Cluster, slot: u16, owner: usize) {
 
 #[test]
 fn rebalance_to_a_third_master_keeps_all_keys() {
-    let mut cluster = form(2, 2, LONG_TIMEOUT);
+    let mut cluster = form(2, 2, MEDIUM_TIMEOUT);
     cluster.wait_for_voters(&[]);
     // Rebalancing takes the lowest slots of each master.
     let keys_from = |first: u16| -> Vec<String> {
@@ -28,13 +39,13 @@ fn rebalance_to_a_third_master_keeps_all_keys() {
     cluster[0].set_all(&keys[0]);
     cluster[1].set_all(&keys[1]);
 
-    let mut added = node(LONG_TIMEOUT);
+    let mut added = node(MEDIUM_TIMEOUT);
     added.start();
     let (entry, id) = (cluster[0].address(), added.id());
     cli(&format!("--cluster add-node {} {entry}", added.address()));
     cluster.0.push(added);
     cluster.wait("all nodes know the new one", || cluster.running().all(|node| node.knows_all_of(&cluster)));
-    cluster.until_well();
+    let_new_master_idle(&cluster, 4);
     // The small weight moves about 40 slots instead of 5,461.
     cli(&format!("--cluster rebalance {entry} --cluster-use-empty-masters --cluster-weight {id}=0.005"));
 
@@ -47,18 +58,21 @@ fn rebalance_to_a_third_master_keeps_all_keys() {
 
 /// Moves one slot by hand from the last master to a node that has just joined.
 fn move_slot_to_new_master(masters: usize) {
-    let mut cluster = form(masters, 2, LONG_TIMEOUT);
+    let mut cluster = form(masters, 2, MEDIUM_TIMEOUT);
     cluster.wait_for_voters(&[]);
-    let added = cluster.join(node(LONG_TIMEOUT));
-    cluster.until_well();
+    let added = cluster.join(node(MEDIUM_TIMEOUT));
+    let_new_master_idle(&cluster, added);
     let (source, target, slot) = (&cluster[masters - 1], &cluster[added], slot_of("a"));
     source.ok("MSET {a}1 v {a}2 v");
     open_slot(slot, source, target);
     migrate("{a}1", source, target);
     migrate("{a}2", source, target);
-    close_slot(slot, source, target);
-
+    // The claim of the target must win even before the source is told.
+    let assign = format!("CLUSTER SETSLOT {slot} NODE {}", target.id());
+    target.ok(&assign);
     wait_for_owner(&cluster, slot, added);
+    source.ok(&assign);
+
     // The additional master changes who votes. The slot has to outlast that change.
     match masters {
         1 => cluster.wait_for_voters(&[0, added]),

@@ -65,10 +65,9 @@ fn two_of_three_masters_restarted_empty_hand_over_together() {
     cluster.assert_key_kept("{c}");
 }
 
-#[test]
-fn cache_restarted_as_a_whole_serves_empty() {
-    let mut cluster = form(2, 2, LONG_TIMEOUT);
-    cluster.wait_for_voters(&[]);
+/// Restarts every node of a cluster of two masters and two replicas without its data.
+#[track_caller]
+fn assert_restarted_cache_serves(mut cluster: Cluster) {
     for (master, replica, key) in [(0, 2, "{b}"), (1, 3, "{a}")] {
         cluster[master].ok(&format!("SET {key} v"));
         cluster.wait_replicated(master, replica);
@@ -76,6 +75,21 @@ fn cache_restarted_as_a_whole_serves_empty() {
     cluster.0.iter_mut().for_each(Node::kill);
     cluster.0.iter_mut().for_each(Node::start);
     cluster.wait_at_most(PROMPTLY, "all shards accept writes", || cluster.is_writable());
+}
+
+#[test]
+fn cache_restarted_as_a_whole_serves_empty() {
+    let cluster = form(2, 2, LONG_TIMEOUT);
+    cluster.wait_for_voters(&[]);
+    assert_restarted_cache_serves(cluster);
+}
+
+#[test]
+fn cache_with_redis_replicas_restarted_as_a_whole_serves_empty() {
+    let Some(redis) = reference("redis-server") else { return };
+    let mut nodes: Vec<Node> = (0..4).map(|_| node(LONG_TIMEOUT)).collect();
+    nodes[2..].iter_mut().for_each(|replica| replica.program = redis.clone());
+    assert_restarted_cache_serves(form_from(nodes, 2));
 }
 
 #[test]
