@@ -494,6 +494,19 @@ fn nodes_come_with_functions_and_go() {
 }
 
 #[test]
+fn del_node_removes_a_dead_node_unless_it_owns_slots() {
+    let mut nodes = Nodes::ours(4, 3);
+    let (first, owner, empty) = (nodes.0[0].place(), nodes.0[2].id(), nodes.0[3].id());
+    nodes.well(&["add-node", &nodes.0[3].place(), &first]);
+    nodes.0[3].kill();
+    assert!(nodes.well(&["del-node", &first, &empty]).contains("is unreachable and was not reset"));
+    assert!(nodes.0[..3].iter().all(|node| !node.says(&["cluster", "nodes"]).contains(&empty)));
+    nodes.refuses(&["del-node", &first, &empty], "No such node ID");
+    nodes.0[2].kill();
+    nodes.refuses(&["del-node", &first, &owner], "is unreachable and still owns slots");
+}
+
+#[test]
 fn a_backup_has_the_data_of_each_master() {
     let nodes = Nodes::ours(3, 3);
     let (first, folder) = (nodes.0[0].place(), &nodes.0[0].folder);

@@ -93,26 +93,23 @@ impl Cluster<'_> {
         node.must(&[b"FUNCTION".as_slice(), b"RESTORE", &functions]).map(drop)
     }
 
-    /// Makes all others forget a node without slots, and the node forget them.
+    /// Makes all others forget a node without slots, and the node forget them if it can be reached.
     pub fn remove(&mut self, id: &str) -> Result<i32, Stop> {
-        let gone = self.find(id).ok_or_else(|| voice::refuse(format!("[ERR] No such node ID {id}")))?;
-        let (place, id) = (self.nodes[gone].place.clone(), self.nodes[gone].own.id.clone());
-        if !self.nodes[gone].own.slots.is_empty() {
-            return Err(voice::refuse(format!("[ERR] Node {place} is not empty! Reshard data away and try again.")));
-        }
+        let gone = self.find(id);
+        let (place, id) = self.removable(id, gone)?;
         voice::step(">>> Sending CLUSTER FORGET messages to the cluster...");
         // First of all, since a node of ours tells all others to forget too, and a replica keeps its master.
         for at in 0..self.nodes.len() {
             if self.nodes[at].own.master.as_ref() != Some(&id) {
                 continue;
             }
-            let master = self.needs_replica(Some(gone)).ok_or_else(|| voice::refuse("[ERR] It is the only master."))?;
+            let master = self.needs_replica(gone).ok_or_else(|| voice::refuse("[ERR] It is the only master."))?;
             let (master, id) = (self.nodes[master].place.clone(), self.nodes[master].own.id.clone());
             voice::step(format!(">>> {} as replica of {master}", self.nodes[at].place));
             self.nodes[at].must(&["CLUSTER", "REPLICATE", &id])?;
             self.nodes[at].own.master = Some(id);
         }
-        for at in (0..self.nodes.len()).filter(|at| *at != gone) {
+        for at in (0..self.nodes.len()).filter(|at| Some(*at) != gone) {
             match self.nodes[at].ask(&["CLUSTER", "FORGET", &id]) {
                 // Another one has told it.
                 Err(text) if text.contains("Unknown node") => {}
@@ -121,8 +118,38 @@ impl Cluster<'_> {
                 }
             }
         }
+        let Some(gone) = gone else {
+            voice::warn(format!(
+                "*** Node {place} is unreachable and was not reset. If it comes back, send it CLUSTER RESET."
+            ));
+            return Ok(0);
+        };
         voice::step(">>> Sending CLUSTER RESET SOFT to the deleted node.");
         self.nodes[gone].must(&["CLUSTER", "RESET", "SOFT"])?;
         Ok(0)
+    }
+
+    /// Returns the address and the id of a node that owns no slots. `reached` is its index, if it answers.
+    fn removable(&self, id: &str, reached: Option<usize>) -> Result<(String, String), Stop> {
+        if let Some(node) = reached.map(|at| &self.nodes[at]) {
+            let place = node.place.clone();
+            if !node.own.slots.is_empty() {
+                return Err(voice::refuse(format!(
+                    "[ERR] Node {place} is not empty! Reshard data away and try again."
+                )));
+            }
+            return Ok((place, node.own.id.clone()));
+        }
+        // The node cannot speak for itself, so all others must agree that it has no slots.
+        let views = || self.nodes.iter().flat_map(|node| &node.others).filter(|line| line.id.eq_ignore_ascii_case(id));
+        let line = views().next().ok_or_else(|| voice::refuse(format!("[ERR] No such node ID {id}")))?;
+        if views().any(|line| !line.slots.is_empty()) {
+            return Err(voice::refuse(format!(
+                "[ERR] Node {} is unreachable and still owns slots. Fail over to one of its replicas, or reassign the \
+                slots with --cluster fix --cluster-fix-with-unreachable-masters, and try again.",
+                line.place
+            )));
+        }
+        Ok((line.place.clone(), line.id.clone()))
     }
 }
