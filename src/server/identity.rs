@@ -23,6 +23,8 @@ pub struct Identity {
     pub executable: String,
     /// The absolute path of the main configuration file; empty without one.
     pub config_file: PathBuf,
+    /// The data directory at startup; CONFIG SET may choose another one.
+    pub initial_dir: PathBuf,
     /// The pid file, if this process has made one.
     pub pidfile: Option<PidFile>,
     /// The absolute path of the Unix socket, if this process has made one.
@@ -42,6 +44,7 @@ impl Identity {
             started_mono_us: clock.mono_us(),
             executable: std::env::current_exe().map(text).unwrap_or_else(|_| program.clone()),
             program,
+            initial_dir: std::env::current_dir().unwrap_or_default(),
             pidfile: None,
             unix_socket: None,
             temp_names: TempNames::default(),

@@ -55,9 +55,23 @@ pub fn may_execute(program: &Path) -> bool {
     nix::unistd::access(program, nix::unistd::AccessFlags::X_OK).is_ok()
 }
 
+/// The working directory in which the process was started.
+static START_DIR: std::sync::OnceLock<std::path::PathBuf> = std::sync::OnceLock::new();
+
+/// Records the working directory for [`become_program`]. Must be called before the process changes it.
+pub fn remember_start_dir() {
+    if let Ok(dir) = std::env::current_dir() {
+        let _ = START_DIR.set(dir);
+    }
+}
+
 /// Replaces this process by a program that is called as `argv` says. Returns only with the reason why not. Every
 /// descriptor of ours is closed by the kernel, save the three standard ones.
 pub fn become_program(program: &Path, argv: &[OsString]) -> io::Error {
+    // Relative paths in the arguments and in the configuration start there. Absolute ones work even if it is gone.
+    if let Some(dir) = START_DIR.get() {
+        let _ = std::env::set_current_dir(dir);
+    }
     let mut command = std::process::Command::new(program);
     if let Some((name, arguments)) = argv.split_first() {
         command.arg0(name).args(arguments);

@@ -118,3 +118,29 @@ fn small_ones() {
     assert!(table.starts_with("bucket          0 -      32767: tot-mem: "), "{table}");
     assert!(table.lines().next().unwrap().ends_with(", clients: 1"), "{table}");
 }
+
+#[test]
+fn restart_resolves_relative_paths_as_the_first_start_did() {
+    let arguments = |folder: &Folder, port: u16| {
+        std::fs::create_dir_all(folder.join("data/other")).unwrap();
+        folder.write("included.conf", "maxclients 77\n");
+        folder.write("redis.conf", &format!("port {port}\n{DEBUG}include included.conf\ndir ./data\n"));
+        ["./redis.conf", "--enable-protected-configs", "yes"].map(String::from).to_vec()
+    };
+    let server = Server::launch(Folder::new(), arguments, &[]);
+    let mut runs = 1;
+    let mut restart = |how: &str| {
+        let mut client = server.client();
+        let dir = client.config("dir");
+        client.send(&["DEBUG", how]);
+        client.until_closed();
+        runs += 1;
+        wait_until("the next run", || server.log().matches("Ready to accept connections").count() == runs);
+        let mut client = server.client();
+        assert_eq!((client.config("dir"), client.config("maxclients")), (dir, "77".to_owned()), "{how}");
+    };
+    restart("CRASH-AND-RECOVER");
+    assert_eq!(server.client().ask(&["CONFIG", "SET", "dir", "other"]), status("OK"));
+    restart("CRASH-AND-RECOVER");
+    restart("RESTART");
+}

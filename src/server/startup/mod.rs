@@ -36,6 +36,7 @@ pub use open::{build, open_tcp};
 /// Runs a server as the command line says; returns the exit code.
 pub fn main() -> i32 {
     let argv = title::init();
+    crate::sys::process::remember_start_dir();
     match arguments::understand(&argv) {
         Asked::Say { text, code } => {
             print!("{text}");

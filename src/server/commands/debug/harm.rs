@@ -21,7 +21,14 @@ pub(super) fn crash_and_recover(srv: &mut Server, call: &mut Call<'_>) -> CmdRes
 
 fn start_again(srv: &mut Server, call: &Call<'_>, gracefully: bool) -> CmdResult {
     let delay = if call.args.len() > 2 { call.args.int(2)?.max(0) } else { 0 };
+    let argv = srv.identity.argv.clone();
+    // After CONFIG SET dir, the original arguments would lead away from the data.
+    if let Some(dir) = std::env::current_dir().ok().filter(|dir| *dir != srv.identity.initial_dir) {
+        let end = argv.len() - usize::from(argv.len() > 2 && argv[argv.len() - 1] == "-");
+        srv.identity.argv.splice(end..end, ["--dir".into(), dir.into()]);
+    }
     let reason = srv.start_again(gracefully, Duration::from_millis(delay as u64));
+    srv.identity.argv = argv;
     log::warn!("Can't restart: {reason}");
     Err(CmdError::Fixed("ERR failed to restart the server. Check server logs."))
 }
