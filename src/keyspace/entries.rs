@@ -71,6 +71,11 @@ impl Entries {
         self.by_slot = Some(Box::new((slot_of, KeysBySlot::default())));
     }
 
+    /// Returns the hash slot of a key, or `None` outside cluster mode.
+    pub fn slot_of(&self, key: &[u8]) -> Option<usize> {
+        self.by_slot.as_ref().map(|by_slot| by_slot.0(key))
+    }
+
     /// The number of keys in a slot of a cluster.
     pub fn count_in_slot(&self, slot: usize) -> usize {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.count(slot))

@@ -47,7 +47,7 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// What all names that match begin with, if that holds a hash tag: in a cluster they have its slot.
-fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
+pub(super) fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
     let open = pattern.iter().position(|byte| *byte == b'{')?;
     let close = open + pattern[open..].iter().position(|byte| *byte == b'}')?;
     Some(&pattern[..=close]).filter(|prefix| close > open + 1 && glob::is_literal(prefix))

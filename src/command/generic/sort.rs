@@ -12,7 +12,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::base::float;
+use super::scan::tagged_prefix;
+use crate::base::{float, glob};
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event, Origin};
 use crate::command::hash::settle_field;
 use crate::command::spec::*;
@@ -131,7 +132,8 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(args: Args<'a>, read_only: bool, cluster: bool) -> Result<Options<'a>, CmdError> {
+    /// `is_local` returns true for a pattern that may be used here.
+    fn parse(args: Args<'a>, read_only: bool, is_local: impl Fn(&[u8]) -> bool) -> Result<Options<'a>, CmdError> {
         let mut options = Options {
             descending: false,
             alpha: false,
@@ -161,15 +163,16 @@ impl<'a> Options<'a> {
                 options.by = Some(Pattern::parse(pattern));
                 if !pattern.contains(&b'*') {
                     options.unsorted = true;
-                } else if cluster {
-                    return Err(CmdError::Fixed("ERR BY option of SORT denied in Cluster mode."));
+                } else if !is_local(pattern) {
+                    return Err(cross_slot_pattern("BY"));
                 }
                 i += 1;
             } else if is("get", 1) {
-                if cluster {
-                    return Err(CmdError::Fixed("ERR GET option of SORT denied in Cluster mode."));
+                let pattern = args.get(i + 1);
+                if pattern != b"#" && !is_local(pattern) {
+                    return Err(cross_slot_pattern("GET"));
                 }
-                options.get.push(Pattern::parse(args.get(i + 1)));
+                options.get.push(Pattern::parse(pattern));
                 i += 1;
             } else {
                 return Err(CmdError::Syntax);
@@ -306,8 +309,22 @@ fn weight(text: &[u8]) -> Option<f64> {
     float::parse_f64(&text[blanks..]).map(|weight| weight + 0.0)
 }
 
+fn cross_slot_pattern(option: &str) -> CmdError {
+    CmdError::text(format!(
+        "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+    ))
+}
+
+/// Returns true if every key that the pattern can name is in the hash slot of the sorted key.
+fn stays_in_slot(ks: &Keyspace, call: &Call<'_>, pattern: &[u8]) -> bool {
+    let entries = &ks.db(call.db()).entries;
+    let fixed = if glob::is_literal(pattern) { Some(pattern) } else { tagged_prefix(pattern) };
+    fixed.is_some_and(|fixed| entries.slot_of(fixed) == entries.slot_of(call.arg(1)))
+}
+
 fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
-    let mut options = Options::parse(call.args, read_only, ks.settings.cluster)?;
+    let is_local = |pattern: &[u8]| !ks.settings.cluster || stays_in_slot(ks, call, pattern);
+    let mut options = Options::parse(call.args, read_only, is_local)?;
     let (mut elements, wanted) = load(ks, call, &mut options)?;
     if !options.unsorted {
         elements.weigh(ks, call, &options)?;
