@@ -24,6 +24,9 @@ mod acknowledged;
 #[path = "server/aof.rs"]
 mod aof;
 
+#[path = "server/atomic_migration.rs"]
+mod atomic_migration;
+
 #[path = "server/blocking.rs"]
 mod blocking;
 

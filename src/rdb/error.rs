@@ -67,8 +67,6 @@ pub enum RdbErrorKind {
     BadModuleData(&'static str),
     /// A key about which a module has noted something.
     KeyMeta,
-    /// A snapshot of a Valkey node to which a slot was moving: its keys are not all there.
-    SlotImport,
     /// A function library as release candidates of 7.0 wrote it.
     PreReleaseFunction,
     WrongChecksum {
@@ -114,11 +112,6 @@ impl fmt::Display for RdbErrorKind {
             BadNodeForm(form) => write!(f, "a list node is of the unknown form {form}"),
             EmptyValue => write!(f, "a collection has no elements"),
             KeyMeta => write!(f, "a module has added data of its own to the next key, which this server cannot load"),
-            SlotImport => write!(
-                f,
-                "a slot was moving to this node when Valkey saved it, so its keys are not all there: save again once \
-                 CLUSTER GETSLOTMIGRATIONS shows the move as ended"
-            ),
             PreReleaseFunction => write!(f, "Pre-release function format not supported."),
             BadModuleData(reason) => write!(f, "data of a module: {reason}"),
             WrongChecksum { stored, computed } => {

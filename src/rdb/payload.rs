@@ -98,11 +98,17 @@ fn payload_version(payload: &[u8]) -> Option<u32> {
     Some(u32::from(footer[0]) | u32::from(footer[1]) << 8)
 }
 
+/// Returns true if the checksum is zero, which means that none was computed. Redis 8 sends such payloads when it migrates
+/// a slot atomically.
+pub fn lacks_checksum(payload: &[u8]) -> bool {
+    payload.ends_with(&[0; SUM_BYTES])
+}
+
 /// How a payload reaches those who know no more than 7.0 does.
 pub enum Retold {
     /// They read it, or have no words for what is in it: deadlines of fields.
     AsItIs,
-    /// Nothing but its version is new.
+    /// Only its footer changes: an older version, or a checksum where it had none.
     Renumbered(Vec<u8>),
     /// It has a form of its own for a value that they know: who has that value dumps it.
     Anew,
@@ -111,16 +117,24 @@ pub enum Retold {
 pub fn retold(payload: &[u8]) -> Retold {
     let code = payload.first().copied().unwrap_or_default();
     if payload_version(payload) <= Some(VERSION) || matches!(code, kind::HASH_EXPIRING | kind::HASH_EXPIRING_LISTPACK) {
-        return Retold::AsItIs;
+        return match payload_version(payload) {
+            Some(version) if lacks_checksum(payload) => Retold::Renumbered(with_footer(payload, version)),
+            _ => Retold::AsItIs,
+        };
     }
     if code > kind::STREAM_2 {
         return Retold::Anew;
     }
+    Retold::Renumbered(with_footer(payload, VERSION))
+}
+
+/// Returns the payload with this version and a checksum that matches.
+fn with_footer(payload: &[u8], version: u32) -> Vec<u8> {
     let mut bytes = payload[..payload.len() - FOOTER_BYTES].to_vec();
-    bytes.extend_from_slice(&u16::try_from(VERSION).expect("a small number").to_le_bytes());
+    bytes.extend_from_slice(&u16::try_from(version).expect("a small number").to_le_bytes());
     let sum = crc64::update(0, &bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
-    Retold::Renumbered(bytes)
+    bytes
 }
 
 /// What stands before version and sum, and whose version that is, if both are right.

@@ -26,6 +26,12 @@ const MAX_INT_TEXT: usize = num::MAX_DECIMAL_LEN;
 /// What a database may announce when nothing tells how much can come.
 const MAX_ANNOUNCED: u64 = 1 << 20;
 
+/// The aux field as which Valkey's record of an unfinished slot import is reported: `<id> <first>-<last> ...`.
+pub const SLOT_IMPORT_FIELD: &[u8] = b"slot-import";
+
+/// A cluster has no more slots than this.
+const MAX_SLOT_RANGES: u64 = 16_384;
+
 pub struct Reader<R> {
     source: Source<R>,
     options: ReadOptions,
@@ -193,10 +199,8 @@ impl<R: Read> Reader<R> {
                 }
                 op::IDLE => self.before.idle = Some(self.source.length()?),
                 op::FREQ => self.before.frequency = Some(self.source.byte()?),
-                op::KEY_META_OR_SLOT_IMPORT => {
-                    let valkey = version == VALKEY_VERSION;
-                    return self.source.fail(if valkey { Kind::SlotImport } else { Kind::KeyMeta });
-                }
+                op::KEY_META_OR_SLOT_IMPORT if version == VALKEY_VERSION => return self.slot_import(),
+                op::KEY_META_OR_SLOT_IMPORT => return self.source.fail(Kind::KeyMeta),
                 op::SLOT_INFO => {
                     for _ in 0..3 {
                         self.source.length()?;
@@ -295,6 +299,20 @@ impl<R: Read> Reader<R> {
         self.source.text()?.store(&mut self.key);
         self.source.text()?.store(&mut self.text);
         Ok(Item::Aux { name: &self.key, value: &self.text })
+    }
+
+    fn slot_import(&mut self) -> Result<Item<'_>> {
+        self.doing = Doing::ReadAux;
+        self.source.text()?.store(&mut self.text);
+        let ranges = self.source.length()?;
+        if ranges > MAX_SLOT_RANGES {
+            return self.source.fail(Kind::LengthOutOfRange(ranges));
+        }
+        for _ in 0..ranges {
+            let (first, last) = (self.source.length()?, self.source.length()?);
+            self.text.extend_from_slice(format!(" {first}-{last}").as_bytes());
+        }
+        Ok(Item::Aux { name: SLOT_IMPORT_FIELD, value: &self.text })
     }
 
     fn module_aux(&mut self) -> Result<Item<'_>> {

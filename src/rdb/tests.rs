@@ -400,8 +400,8 @@ fn older_and_foreign_versions_are_read() {
     assert_eq!(read(b"REDIS0014\xff\0\0\0\0\0\0\0\0").unwrap().0, []);
     let refused = read(b"REDIS0014\xf3\x01kmet\x02\x05\x00\x00\x01k\x01v").unwrap_err();
     assert!(matches!(refused.kind, RdbErrorKind::KeyMeta), "{refused}");
-    let refused = read(b"VALKEY080\xf3\x28").unwrap_err();
-    assert!(matches!(refused.kind, RdbErrorKind::SlotImport), "{refused}");
+    let importing = read(b"VALKEY080\xf3\x02id\x02\x01\x02\x4c\xe4\x4c\xe4\xff\0\0\0\0\0\0\0\0").unwrap().0;
+    assert_eq!(importing, [Seen::Aux(b"slot-import".to_vec(), b"id 1-2 3300-3300".to_vec())]);
     // A library as 7.0-rc1 wrote it is refused, as 7.0.15 does.
     let refused = read(&file_of(b"\xf6\x02ab\x03LUA\x01\x04desc\x04code")).unwrap_err();
     assert!(matches!(refused.kind, RdbErrorKind::PreReleaseFunction), "{refused}");

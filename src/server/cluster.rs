@@ -5,7 +5,9 @@
 //! *Invariant:* a server has it exactly with `cluster-enabled yes`. *Counterpart in C Redis:* `clusterInit`.
 
 mod aside;
+pub mod atomic_migration;
 mod bus;
+mod bus_stats;
 pub mod commands;
 mod file;
 mod keys;

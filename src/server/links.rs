@@ -239,6 +239,11 @@ impl Links {
         self.get(id).map_or(0, |link| link.out.len() - link.sent)
     }
 
+    /// Returns the bytes that a link and its buffers take.
+    pub fn memory(&self, id: LinkId) -> usize {
+        self.get(id).map_or(0, |link| size_of::<Link>() + link.out.capacity() + link.input.capacity())
+    }
+
     /// What has come and was not taken.
     pub fn input(&self, id: LinkId) -> &[u8] {
         self.get(id).map_or(&[], |link| link.input.rest())

@@ -20,6 +20,7 @@ pub struct MemoryReport {
     /// Before the first key.
     pub startup: u64,
     pub clients: u64,
+    pub cluster_links: u64,
     /// The replication stream: the backlog, and what slow replicas keep.
     pub stream: crate::repl::backlog::Memory,
     pub aof_buffer: u64,
@@ -118,7 +119,9 @@ impl Server {
         let stream = self.replication.backlog.memory();
         let aof_buffer = self.persistence.aof.buffer_memory() as u64;
         let (scripts, functions) = (self.scripts.cache().memory() as u64, self.functions.libraries().memory() as u64);
-        let not_data = startup + clients + grown_tables + stream.total + aof_buffer + scripts + functions;
+        let cluster_links = self.bus_memory() as u64;
+        let not_data =
+            startup + clients + cluster_links + grown_tables + stream.total + aof_buffer + scripts + functions;
         let overhead = not_data.min(used);
         let Footprint { mut allocator, rss } = self.stats.footprint(self.clock.mono_us());
         // To the allocator an arena is one block, but its empty room is what others call fragmentation.
@@ -128,6 +131,7 @@ impl Server {
             peak: used.max(self.stats.peak_memory as u64),
             startup,
             clients,
+            cluster_links,
             stream,
             aof_buffer,
             scripts,
@@ -224,6 +228,7 @@ mod tests {
 
     fn report() -> MemoryReport {
         MemoryReport {
+            cluster_links: 0,
             used: 100 << 20,
             peak: 100 << 20,
             startup: 1 << 20,

@@ -282,7 +282,9 @@ impl Spec {
         let frames = ["select", "multi", "exec", "discard"].contains(&self.name);
         // Up to 6.2 scripts went there as they were, and what became of them.
         let scripts = ["eval", "evalsha", "script|load", "script|flush"].contains(&self.name);
-        frames || scripts || is_data || self.flags.has(WRITE)
+        // Valkey marks the start and the end of a slot import there.
+        let marks = self.name == "cluster|syncslots";
+        frames || scripts || marks || is_data || self.flags.has(WRITE)
     }
 
     /// The legacy triple of COMMAND: first key, last key, step; zeros when there is none. `shard_channels`: they count

@@ -108,6 +108,7 @@ fn keys_of_a_lost_slot_go_and_are_gone_when_it_comes_back() {
         }
     }
     wait_until("the keys are gone", || here.ask(&["DBSIZE"]) == Reply::Int(1));
+    assert_eq!(loser.server.log().matches("Deleting 50000 keys of slots that another node now owns: 3300").count(), 2);
     // The append only file has heard of it.
     here.ask(&["DEBUG", "LOADAOF"]);
     assert_eq!((here.ask(&["DBSIZE"]), here.ask(&["GET", "a"]).text()), (Reply::Int(1), "stays".to_owned()));

@@ -269,8 +269,6 @@ fn a_node_has_one_database_and_one_way_to_follow() {
         ("copy {b} {b}x db 1", "ERR Copying to another database is not allowed in cluster mode"),
         ("replicaof no one", "ERR REPLICAOF not allowed in cluster mode."),
         ("failover", "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."),
-        ("sort {b} by {b}*", "ERR BY option of SORT denied in Cluster mode."),
-        ("sort {b} get {b}*", "ERR GET option of SORT denied in Cluster mode."),
     ];
     for (line, refusal) in refusals {
         assert_eq!(client.ask(&words(line)), error(refusal));
@@ -394,4 +392,128 @@ fn info_says_what_is_wrong_and_whether_a_replica_could_take_over() {
         let (name, value) = line.split_once(':').unwrap();
         assert!(name == "cluster_state" || value.parse::<u64>().is_ok(), "{line}");
     }
+}
+
+#[test]
+fn replica_redirects_reads_of_migrated_keys_as_its_master_does() {
+    let nodes = Nodes::start(true);
+    let (mut source, mut replica) = (nodes.client(0), nodes.client(2));
+    source.ask(&words("mset {b}gone 1 {b}here 2"));
+    nodes.client(1).ask(&["CLUSTER", "SETSLOT", "3300", "IMPORTING", &nodes.id(0)]);
+    source.ask(&["CLUSTER", "SETSLOT", "3300", "MIGRATING", &nodes.id(1)]);
+    let port = nodes.servers[1].port.to_string();
+    assert_eq!(source.ask(&["MIGRATE", "127.0.0.1", &port, "{b}gone", "0", "10000"]), status("OK"));
+    replica.ask(&["READONLY"]);
+    wait_until("the replica has the key that stays", || replica.ask(&["GET", "{b}here"]) == bulk("2"));
+    wait_until("the replica redirects", || replica.ask(&["GET", "{b}gone"]) == nodes.sent("ASK", 3300, 1));
+    assert!(replica.ask(&words("mget {b}gone {b}here")).text().starts_with("TRYAGAIN"));
+    assert_eq!(replica.ask(&words("set {b}gone 3")), nodes.sent("MOVED", 3300, 0));
+
+    // A channel is no missing key, and a replica accepts SPUBLISH without READONLY.
+    let transaction = |client: &mut Client, lines: &[&str]| {
+        client.ask(&["MULTI"]);
+        lines.iter().for_each(|line| assert_eq!(client.ask(&words(line)), status("QUEUED")));
+        client.ask(&["EXEC"])
+    };
+    let published = Reply::Array(vec![Reply::Int(0)]);
+    assert_eq!(transaction(&mut nodes.client(2), &["spublish {b} x"]), published);
+    assert_eq!(transaction(&mut source, &["spublish {b} x"]), published);
+    let both = Reply::Array(vec![Reply::Int(0), bulk("2")]);
+    assert_eq!(transaction(&mut source, &["spublish {b} x", "get {b}here"]), both);
+}
+
+#[test]
+fn replica_that_changes_shard_releases_subscribers_and_blocked_readers() {
+    let nodes = Nodes::start(true);
+    let (mut replica, mut subscriber, mut reader) = (nodes.client(2), nodes.client(2), nodes.client(2));
+    subscriber.ask(&["SSUBSCRIBE", "{b}"]);
+    reader.ask(&["READONLY"]);
+    reader.send(&words("xread block 0 streams {b} $"));
+    wait_until("the reader is blocked", || replica.info("blocked_clients") == "1");
+    assert_eq!(replica.ask(&["CLUSTER", "REPLICATE", &nodes.id(1)]), status("OK"));
+    assert_eq!(subscriber.reply(), Reply::Array(vec![bulk("sunsubscribe"), bulk("{b}"), Reply::Int(0)]));
+    assert_eq!(reader.reply(), nodes.sent("MOVED", 3300, 0));
+}
+
+#[test]
+fn manual_failover_holds_writes_redirects_blocked_writers_and_keeps_readers() {
+    let nodes = Nodes::start(true);
+    let (mut master, mut replica) = (nodes.client(0), nodes.client(2));
+    master.ask(&words("xgroup create {b}g group $ mkstream"));
+    let send = |readonly: bool, line: &str| {
+        let mut client = nodes.client(0);
+        client.ask(&[if readonly { "READONLY" } else { "READWRITE" }]);
+        client.send(&words(line));
+        client
+    };
+    let mut reader = send(true, "xread block 0 streams {b}s $");
+    let mut redirected = vec![
+        send(false, "xread block 0 streams {b}s $"),
+        send(false, "blpop {b}l 0"),
+        send(true, "blpop {b}l 0"),
+        send(true, "xreadgroup group group c block 0 streams {b}g >"),
+    ];
+    wait_until("all are blocked", || master.info("blocked_clients") == "5");
+
+    // The paused replica cannot reach the master's offset, so the master stays paused until the test goes on.
+    replica.ask(&words("client pause 60000 write"));
+    master.ask(&words("set {b} 1"));
+    assert_eq!(replica.ask(&["CLUSTER", "FAILOVER"]), status("OK"));
+    wait_until("the master pauses", || nodes.servers[0].log().contains("Manual failover requested by replica"));
+    redirected.push(send(false, "set {b} 2"));
+    wait_until("the write is held", || master.info("blocked_clients") == "6");
+    replica.ask(&["CLIENT", "UNPAUSE"]);
+
+    for client in &mut redirected {
+        assert_eq!(client.reply(), nodes.sent("MOVED", 3300, 2));
+        assert_eq!(client.ask(&["PING"]), status("PONG"));
+    }
+    wait_until("the new master accepts writes", || replica.ask(&words("xadd {b}s 1-1 f v")) == bulk("1-1"));
+    assert_eq!(reader.reply().list()[0].list()[0], bulk("{b}s"));
+}
+
+#[test]
+fn blocked_reader_at_a_replica_is_served_from_a_full_sync() {
+    let nodes = Nodes::start(true);
+    let (mut master, mut replica, mut reader) = (nodes.client(0), nodes.client(2), nodes.client(2));
+    reader.ask(&["READONLY"]);
+    reader.send(&words("xread block 0 streams {b}s $"));
+    wait_until("the reader is blocked", || replica.info("blocked_clients") == "1");
+    for line in ["multi", "client kill type replica", "debug change-repl-id", "xadd {b}s 1-1 f v", "exec"] {
+        master.ask(&words(line));
+    }
+    assert_eq!(reader.reply().list()[0].list()[0], bulk("{b}s"));
+    assert_eq!(master.info("sync_full"), "2");
+}
+
+#[test]
+fn sort_accepts_patterns_that_stay_in_the_slot_of_the_key() {
+    let server = alone();
+    let mut client = server.client();
+    client.ask(&words("rpush {u}ids 1 2"));
+    client.ask(&words("mset {u}w1 20 {u}w2 10"));
+    client.ask(&words("hset {u}h2 name two"));
+    let sorted = Reply::Array(vec![bulk("2"), bulk("two"), bulk("1"), Reply::Nil]);
+    for command in ["sort", "sort_ro"] {
+        assert_eq!(client.ask(&words(&format!("{command} {{u}}ids by {{u}}w* get # get {{u}}h*->name"))), sorted);
+    }
+    for option in ["BY", "GET"] {
+        let refusal = format!(
+            "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+        );
+        for pattern in ["w*", "{b}*", "*{u}", "?{u}*", "{u*}", "{}{u}*"] {
+            assert_eq!(client.ask(&["SORT", "{u}ids", option, pattern]), error(&refusal), "{pattern}");
+        }
+    }
+}
+
+#[test]
+fn info_and_memory_stats_count_the_bus_connections() {
+    let nodes = Nodes::start(false);
+    let mut client = nodes.client(0);
+    wait_until("both directions are counted", || client.info("cluster_connections") == "2");
+    assert_ne!(client.info("mem_cluster_links"), "0");
+    let stats = client.ask(&["MEMORY", "STATS"]);
+    let at = stats.list().iter().position(|name| *name == bulk("cluster.links")).unwrap();
+    assert_ne!(stats.list()[at + 1], Reply::Int(0));
 }

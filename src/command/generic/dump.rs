@@ -131,8 +131,13 @@ impl Options {
 
 fn restore(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let options = admit(ks, call)?;
-    let value = rdb::parse_payload(call.arg(3), &ks.settings.limits, ks.settings.checksums);
+    let value = rdb::parse_payload(call.arg(3), &ks.settings.limits, verifies_checksum(ks, call));
     store(ks, call, &options, value)
+}
+
+/// Returns true if RESTORE must verify the checksum. Only a master or the append only file may leave it out.
+pub fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
+    ks.settings.checksums && !(call.caller.repeats() && rdb::lacks_checksum(call.arg(3)))
 }
 
 /// What RESTORE looks at before it reads the payload, which may take long.

@@ -50,7 +50,8 @@ impl Server {
 
     /// Reads a payload; a long one in a thread, while this one serves the bus.
     fn read_payload(&mut self, call: &Call<'_>) -> Result<ValueOwned, PayloadError> {
-        let (payload, limits, checksums) = (call.arg(3), self.ks.settings.limits, self.ks.settings.checksums);
+        let (payload, limits, checksums) =
+            (call.arg(3), self.ks.settings.limits, dump::verifies_checksum(&self.ks, call));
         if payload.len() >= LONG && call.caller.origin == Origin::Client && self.may_serve_bus() {
             let copy = payload.to_vec();
             let question = Question::ask("restore", move || rdb::parse_payload(&copy, &limits, checksums));

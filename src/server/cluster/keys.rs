@@ -12,6 +12,7 @@ use crate::command::spec::WRITE;
 use crate::keyspace::{Keyspace, discard};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::pause::Sake;
 use crate::sys::clock::{ns_since, ticks};
 
 /// A node of a cluster has this database alone.
@@ -65,8 +66,12 @@ impl Server {
     /// The keys of these slots go, in the turns to come.
     pub(super) fn drop_keys_of(&mut self, slots: &SlotSet) {
         let entries = &self.ks.db(DB).entries;
-        let Some(node) = &mut self.cluster else { return };
-        for slot in slots.iter().filter(|slot| entries.count_in_slot(slot.index()) > 0) {
+        let count = |slot: Slot| entries.count_in_slot(slot.index());
+        let filled: SlotSet = slots.iter().filter(|slot| count(*slot) > 0 && !self.is_dropped(*slot)).collect();
+        let Some(node) = self.cluster.as_mut().filter(|_| !filled.is_empty()) else { return };
+        let keys: usize = filled.iter().map(count).sum();
+        log::warn!("Deleting {keys} keys of slots that another node now owns: {filled}");
+        for slot in filled.iter() {
             let nothing = || Dropping { slots: SlotSet::default(), goes_on: true };
             node.dropping.get_or_insert_with(nothing).slots.insert(slot);
         }
@@ -119,6 +124,7 @@ impl Server {
     /// Slots have other owners, or the cluster can be used no more, or again.
     pub(in crate::server) fn owners_changed(&mut self) {
         self.leave_lost_channels();
+        self.abort_atomic_migrations();
         self.finish_what_comes_back();
         self.forget_costs_elsewhere();
         let waiting = self.blocking.clients();
@@ -147,20 +153,22 @@ impl Server {
         let core = &self.cluster.as_ref()?.core;
         let client = self.clients.get(who.slot as usize)?;
         let blocked = client.blocked.as_ref()?;
-        // Also where reads are allowed: it takes a write to end the wait.
-        if !core.state().is_ok {
-            return Some(self.redirection(Elsewhere::IsDown, false));
-        }
         let reads = client.flags.has(Flags::READS_REPLICA) && !self.registry.row(blocked.row()).spec.flags.has(WRITE);
-        let (owners, master) = (core.owners(), core.nodes().me().master);
-        blocked.keys().find_map(|key| {
-            let slot = Slot::of(key);
-            match owners.of(slot) {
-                _ if owners.importing.contains_key(&slot) => None,
-                None => Some(self.redirection(Elsewhere::NotServed, false)),
-                Some(owner) if owner == MYSELF || reads && master == Some(owner) => None,
-                Some(owner) => Some(self.redirection(Elsewhere::Moved(slot, owner), client.stream.is_tls())),
-            }
-        })
+        let (owners, me) = (core.owners(), core.nodes().me());
+        let elsewhere = blocked.keys().map(Slot::of).find_map(|slot| match owners.of(slot) {
+            _ if owners.importing.contains_key(&slot) && (me.is_master() || reads) => None,
+            None => Some(Elsewhere::NotServed),
+            Some(owner) if owner == MYSELF || reads && me.master == Some(owner) => None,
+            Some(owner) => Some(Elsewhere::Moved(slot, owner)),
+        });
+        // A manual failover is no outage: its end decides where the client goes.
+        let is_down = !core.state().is_ok && !self.pause.is_on_for(Sake::Failover);
+        let why = match elsewhere {
+            Some(moved @ Elsewhere::Moved(..)) => moved,
+            // Also where reads are allowed: it takes a write to end the wait.
+            _ if is_down => Elsewhere::IsDown,
+            other => other?,
+        };
+        Some(self.redirection(why, client.stream.is_tls()))
     }
 }

@@ -50,7 +50,7 @@ struct Visit {
     /// READONLY: it takes what a replica has.
     reads: bool,
     writes: bool,
-    /// Sharded channels, which are no keys.
+    /// It names sharded channels and no key.
     is_channel: bool,
     /// MIGRATE knows what it does.
     migrates: bool,
@@ -157,21 +157,23 @@ impl Server {
         goes_on: bool,
     ) -> Result<Option<Slot>, Elsewhere> {
         let Some(node) = &self.cluster else { return Ok(None) };
-        let (mut keys, mut visit) = (Vec::new(), Visit { goes_on, ..Visit::default() });
+        let (mut keys, mut channels, mut visit) = (Vec::new(), Vec::new(), Visit { goes_on, ..Visit::default() });
         (visit.asks, visit.reads) = (client.has(Flags::ASKING), client.has(Flags::READS_REPLICA));
         for (at, (row, args)) in requests.enumerate() {
             let name = self.registry.row(row).spec.name;
-            keys.extend(self.keys_of(row, args));
+            let names = if is_about_channels(name) { &mut channels } else { &mut keys };
+            names.extend(self.keys_of(row, args));
             visit.writes |= self.flags_of(row, args).has(WRITE);
             if at == 0 {
                 visit.asks |= name == "restore-asking";
-                (visit.is_channel, visit.migrates) = (is_about_channels(name), name == "migrate");
+                visit.migrates = name == "migrate";
             }
         }
-        let Some(first) = keys.first() else { return Ok(None) };
+        visit.is_channel = keys.is_empty();
+        let Some(first) = keys.first().or(channels.first()) else { return Ok(None) };
         let slot = Slot::of(first);
         let owner = node.core.owners().of(slot).ok_or(Elsewhere::NotServed)?;
-        if keys.iter().any(|key| Slot::of(key) != slot) {
+        if keys.iter().chain(&channels).any(|name| Slot::of(name) != slot) {
             return Err(Elsewhere::CrossSlot);
         }
         self.may_use(node, owner, visit)?;
@@ -184,8 +186,9 @@ impl Server {
         if visit.goes_on && owner == MYSELF {
             return Ok(());
         }
-        // In doubt writes wait, and are asked again.
-        let may_write = node.core.may_write(self.mono_ms()) || self.pause.is_on_for(Sake::Majority);
+        // During these pauses a write is held, and routed again when the pause ends.
+        let is_held = self.pause.is_on_for(Sake::Majority) || self.pause.is_on_for(Sake::Failover);
+        let may_write = is_held || node.core.may_write(self.mono_ms());
         let is_up = node.core.state().is_ok && !node.waits_for_disk && (owner != MYSELF || !visit.writes || may_write);
         match () {
             () if is_up => Ok(()),
@@ -208,7 +211,10 @@ impl Server {
         // One that has run out is gone, whether it was taken out or not.
         let is_there = |key: &&&[u8]| entries.get(entries.hash(key), key).is_some_and(|entry| !entry.is_expired(now));
         let count_here = || keys.iter().filter(is_there).count();
-        if owner == MYSELF {
+        let me = core.nodes().me();
+        // A replica answers reads as its master would, also while a slot migrates.
+        let acts_for_shard = me.is_master() || (visit.reads || visit.is_channel) && !visit.writes;
+        if owner == MYSELF || acts_for_shard && me.master == Some(owner) {
             let to = core.owners().migrating.get(&slot).filter(|_| !visit.migrates && !visit.is_channel);
             return match to.map(|to| (to, count_here())) {
                 Some((_, here)) if here == keys.len() => Ok(()),
@@ -217,14 +223,10 @@ impl Server {
                 None => Ok(()),
             };
         }
-        if core.owners().importing.contains_key(&slot) && (visit.asks || visit.migrates) {
+        if acts_for_shard && core.owners().importing.contains_key(&slot) && (visit.asks || visit.migrates) {
             // One key that is not here may be made here. Of several, some may be where the slot comes from.
             let is_one = visit.migrates || visit.is_channel || keys.iter().all(|key| *key == keys[0]);
             return if is_one || count_here() == keys.len() { Ok(()) } else { Err(Elsewhere::Unstable) };
-        }
-        let follows = core.nodes().me().master == Some(owner);
-        if follows && (visit.reads || visit.is_channel) && !visit.writes {
-            return Ok(());
         }
         Err(Elsewhere::Moved(slot, owner))
     }

@@ -11,7 +11,7 @@ use crate::command::help;
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
-use crate::server::cluster::commands as node;
+use crate::server::cluster::{atomic_migration, commands as node};
 
 pub const COMMANDS: &[ServerCommand] = &[
     ASKING,
@@ -26,6 +26,7 @@ pub const COMMANDS: &[ServerCommand] = &[
     DELSLOTS,
     DELSLOTSRANGE,
     CLUSTER_FAILOVER,
+    FLUSHSLOT,
     FLUSHSLOTS,
     FORGET,
     GETKEYSINSLOT,
@@ -47,7 +48,9 @@ pub const COMMANDS: &[ServerCommand] = &[
     SLAVES,
     SLOT_STATS,
     SLOTS,
+    SYNCSLOTS,
     VOTERS,
+    TRIMSLOTS,
 ];
 
 const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
@@ -369,6 +372,52 @@ pub const SLOTS: ServerCommand = of_cluster(Spec {
     history: &[("4.0.0", "Added node IDs."), ("7.0.0", "Added additional networking metadata field.")],
     ..LOOK
 });
+
+// A standalone server runs the next three too, when they come from its master or its append only file.
+
+pub const FLUSHSLOT: ServerCommand = Command::new(
+    atomic_migration::flush_slot,
+    Spec {
+        name: "cluster|flushslot",
+        arity: -3,
+        flags: WRITE.or(ADMIN).or(NO_ASYNC_LOADING),
+        acl: Categories::KEYSPACE,
+        complexity: "O(N) where N is the number of keys in the slot",
+        summary: "Deletes all keys of a slot.",
+        syntax: "slot [<ASYNC|SYNC>:flush-type]",
+        since: "9.0.0",
+        ..LOOK
+    },
+);
+
+pub const SYNCSLOTS: ServerCommand = Command::new(
+    atomic_migration::sync_slots,
+    Spec {
+        name: "cluster|syncslots",
+        arity: -3,
+        complexity: "O(1)",
+        summary: "Internal: reports the progress of a master's atomic slot migration to its replicas.",
+        syntax: "subcommand [argument [argument ...]]",
+        since: "8.4.0",
+        ..CHANGE
+    },
+);
+
+pub const TRIMSLOTS: ServerCommand = Command::new(
+    atomic_migration::trim_slots,
+    Spec {
+        name: "trimslots",
+        arity: -5,
+        flags: WRITE,
+        acl: Categories::KEYSPACE.or(Categories::DANGEROUS),
+        group: Group::Server,
+        complexity: "O(N) where N is the number of keys in the slots",
+        summary: "Deletes the keys of slots that this node does not serve.",
+        syntax: "RANGES numranges start-slot end-slot [start-slot end-slot ...]",
+        since: "8.4.0",
+        ..Spec::BASE
+    },
+);
 
 /// Ours.
 pub const VOTERS: ServerCommand = of_cluster(Spec {

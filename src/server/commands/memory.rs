@@ -93,7 +93,7 @@ fn stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             ("replication.backlog", report.stream.backlog),
             ("clients.slaves", report.stream.replicas),
             ("clients.normal", report.clients),
-            ("cluster.links", 0),
+            ("cluster.links", report.cluster_links),
             ("aof.buffer", report.aof_buffer),
             ("lua.caches", report.scripts),
             ("functions.caches", report.functions),

@@ -35,7 +35,7 @@ pub fn write(srv: &Server, out: &mut Text) {
         ("mem_total_replication_buffers", stream.total),
         ("mem_clients_slaves", stream.replicas),
         ("mem_clients_normal", report.clients),
-        ("mem_cluster_links", 0),
+        ("mem_cluster_links", report.cluster_links),
         ("mem_aof_buffer", srv.persistence.aof.buffer_memory() as u64),
     ]);
     out.line("mem_allocator", alloc::allocator_name());

@@ -96,7 +96,7 @@ pub fn clients(srv: &Server, out: &mut Text) {
     let (input, output) = srv.clients.upkeep.recent_peaks();
     out.numbers(&[
         ("connected_clients", srv.clients.open_count().saturating_sub(srv.replication.replicas.len()) as u64),
-        ("cluster_connections", 0),
+        ("cluster_connections", srv.bus_connections() as u64),
         ("maxclients", srv.config.maxclients as u64),
         ("client_recent_max_input_buffer", input as u64),
         ("client_recent_max_output_buffer", output as u64),

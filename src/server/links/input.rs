@@ -22,6 +22,10 @@ impl Input {
         &self.bytes[self.from..self.held]
     }
 
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     pub fn take(&mut self, count: usize) {
         self.from = self.held.min(self.from + count);
     }

@@ -24,6 +24,7 @@ use crate::keyspace::{Db, Expire, Met, New};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::Saved;
 use crate::server::Server;
+use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::functions::Functions;
 use crate::server::gates::Alarm;
 use crate::server::propagate::Wrap;
@@ -372,6 +373,7 @@ pub(super) fn unfit(item: &Item<'_>, databases: usize) -> Option<String> {
 impl Loader {
     pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), Stop> {
         reader.header()?;
+        let mut migrations = AtomicMigrations::default();
         loop {
             match reader.next_item()? {
                 Item::Entry(entry) => {
@@ -380,7 +382,10 @@ impl Loader {
                     }
                     self.delay.pause();
                 }
-                Item::Aux { name, value } => self.aux(srv, name, value),
+                Item::Aux { name, value } => {
+                    migrations.read_aux_field(name, value);
+                    self.aux(srv, name, value);
+                }
                 Item::SelectDb(id) if id < srv.ks.databases as u64 => {
                     srv.ks.database(id).into_iter().for_each(|db| self.select(srv, db));
                 }
@@ -401,6 +406,7 @@ impl Loader {
                     if checksum == Checksum::NotWritten {
                         log::warn!("RDB file was saved with checksum disabled: no check performed.");
                     }
+                    srv.replication.atomic_migrations = migrations;
                     return Ok(());
                 }
                 item @ (Item::SelectDb(_) | Item::Unsupported { .. } | Item::ModuleAux { .. }) => {

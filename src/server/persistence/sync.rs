@@ -114,6 +114,10 @@ impl Server {
         let result = match outcome {
             Ok(()) => {
                 self.end_loading(&loader);
+                if self.cluster.is_some() && loader.spare.is_none() {
+                    // Blocked readers stay connected through a change of master, and their keys may have arrived.
+                    self.everything_replaced();
+                }
                 let (spare, spare_functions) = (loader.spare.take(), loader.spare_functions.take());
                 Ok(Arrived { len: reader.offset(), stream_db: loader.stream_db(), spare, spare_functions })
             }

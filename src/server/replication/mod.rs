@@ -11,6 +11,7 @@ use crate::base::millis::Millis;
 use crate::call::effects::{Ops, Targets};
 use crate::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use crate::server::Server;
+use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::propagate::{Feed, Wrap};
 use crate::server::sentinel::lease::Leased;
 
@@ -38,6 +39,8 @@ pub struct Replication {
     resume_at_start: Option<Resume>,
     /// What clients of a writable replica have made and nobody else will end.
     pub own: OwnKeys,
+    /// Slot migrations of a Redis or Valkey master that are under way at this point of the stream.
+    pub atomic_migrations: AtomicMigrations,
     /// This server is a replica, or will be one as soon as everything is loaded.
     replica: bool,
     feed: Feed,
@@ -59,6 +62,7 @@ impl Replication {
             follow: None,
             resume_at_start: None,
             own: OwnKeys::default(),
+            atomic_migrations: AtomicMigrations::default(),
             replica: false,
             feed: Feed::default(),
             scratch: Vec::new(),

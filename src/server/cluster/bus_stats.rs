@@ -1,0 +1,23 @@
+//! The connections of the cluster bus as INFO and MEMORY STATS report them.
+//!
+//! *Counterpart in C Redis:* `getClusterConnectionsCount`, `stat_cluster_links_memory`.
+
+use crate::server::Server;
+use crate::server::links::LinkId;
+
+impl Server {
+    fn bus_links(&self) -> impl Iterator<Item = LinkId> {
+        let nodes = self.cluster.iter();
+        nodes.flat_map(|node| node.outgoing.values().copied().chain(node.incoming.values().map(|from| from.link)))
+    }
+
+    /// Returns the number of inbound and outbound bus connections.
+    pub fn bus_connections(&self) -> usize {
+        self.bus_links().count()
+    }
+
+    /// Returns the bytes that the bus connections and their buffers take.
+    pub fn bus_memory(&self) -> usize {
+        self.bus_links().map(|link| self.links.memory(link)).sum()
+    }
+}

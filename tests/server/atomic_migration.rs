@@ -1,0 +1,222 @@
+//! A replica of a Redis 8.8 or Valkey 9 master that migrates slots atomically. The test plays the master, with the
+//! commands that those servers send.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+
+use crate::harness::{Client, Folder, Reply, Server, bulk, error, free_port, status, wait_until};
+
+const MASTER_ID: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
+const OTHER_ID: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
+const REPLICA_ID: &str = "cccccccccccccccccccccccccccccccccccccccc";
+const CONFIG: &str = "save \"\"\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n";
+const REDIS_HEADER: &[u8] = b"REDIS0014";
+const VALKEY_HEADER: &[u8] = b"VALKEY080";
+
+/// Payloads of version 14 with a zero checksum: a string, a set, and a hash with a field TTL.
+const PAYLOADS: [(&str, &[u8]); 3] = [
+    ("{a}string", b"\x00\x01v"),
+    ("{a}set", b"\x14\n\n\x00\x00\x00\x01\x00\x81a\x02\xff"),
+    ("{a}hash", b"\x18\x00\x00\x00\x00\x00\x10\x00\x00\x01\x01\x01f\x01v"),
+];
+
+/// The master's end of a replication link. It owns slots 0-8191, with `{b}` (3300); `{a}` (15495) is another node's.
+struct Master {
+    stream: TcpStream,
+    offset: usize,
+    /// Stands for the bus ports of both masters, and never answers.
+    _bus: TcpListener,
+}
+
+fn read_request(input: &mut impl BufRead) -> Vec<String> {
+    let mut line = || {
+        let mut line = String::new();
+        assert!(input.read_line(&mut line).unwrap() > 0, "the replica closed the connection");
+        line.trim_end().to_ascii_uppercase()
+    };
+    let count: usize = line().strip_prefix('*').map_or(0, |count| count.parse().unwrap());
+    (0..2 * count).map(|_| line()).skip(1).step_by(2).collect()
+}
+
+impl Master {
+    /// Starts a replica and sends it a snapshot that begins with `snapshot`.
+    fn with_replica(is_cluster: bool, config: &str, snapshot: &[u8]) -> (Master, Server) {
+        let [listener, bus] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [port, bus_port] = [&listener, &bus].map(|listener| listener.local_addr().unwrap().port());
+        let folder = Folder::new();
+        let role = if is_cluster {
+            let nodes = format!(
+                "{MASTER_ID} 127.0.0.1:{port}@{bus_port} master - 0 0 1 connected 0-8191\n\
+                 {OTHER_ID} 127.0.0.1:{bus_port}@{bus_port} master - 0 0 2 connected 8192-16383\n\
+                 {REPLICA_ID} :0@0 myself,slave {MASTER_ID} 0 0 1 connected\n\
+                 vars currentEpoch 2 lastVoteEpoch 0\n"
+            );
+            folder.write("nodes.conf", &nodes);
+            format!("cluster-enabled yes\ncluster-node-timeout 60000\ncluster-port {}\n", free_port())
+        } else {
+            format!("replicaof 127.0.0.1 {port}\n")
+        };
+        let replica = Server::in_folder(folder, &format!("{CONFIG}{role}{config}"));
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut input = BufReader::new(stream.try_clone().unwrap());
+        loop {
+            let answer = match read_request(&mut input).first().map(String::as_str) {
+                None => continue,
+                Some("PSYNC") => break,
+                Some("PING") => "+PONG\r\n".to_owned(),
+                Some("CLUSTER") => format!("$40\r\n{MASTER_ID}\r\n"),
+                Some(_) => "+OK\r\n".to_owned(),
+            };
+            stream.write_all(answer.as_bytes()).unwrap();
+        }
+        let snapshot = [snapshot, b"\xff\0\0\0\0\0\0\0\0"].concat();
+        write!(stream, "+FULLRESYNC {MASTER_ID} 0\r\n${}\r\n", snapshot.len()).unwrap();
+        stream.write_all(&snapshot).unwrap();
+        wait_until("the link is up", || replica.client().info("master_link_status") == "up");
+        (Master { stream, offset: 0, _bus: bus }, replica)
+    }
+
+    fn send(&mut self, args: &[&[u8]]) {
+        let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+        for arg in args {
+            bytes.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
+        }
+        self.stream.write_all(&bytes).unwrap();
+        self.offset += bytes.len();
+    }
+
+    /// Sends commands, and waits until the replica has run them without an error.
+    #[track_caller]
+    fn run(&mut self, replica: &mut Client, lines: &[&str]) {
+        for line in lines {
+            self.send(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        }
+        wait_until("the replica has caught up", || replica.info("slave_repl_offset") == self.offset.to_string());
+        assert_eq!(replica.info("unexpected_error_replies"), "0");
+    }
+}
+
+fn redis_task(state: &str, slot: u16) -> String {
+    format!("task:{OTHER_ID}:{MASTER_ID}:{state}:{slot}-{slot}")
+}
+
+fn redis_update(state: &str, slot: u16) -> String {
+    format!("CLUSTER SYNCSLOTS CONF ASM-TASK {}", redis_task(state, slot))
+}
+
+fn keys(client: &mut Client) -> Vec<String> {
+    let mut keys: Vec<String> = client.ask(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
+    keys.sort();
+    keys
+}
+
+#[test]
+fn redis_migration_reaches_the_replica_its_aof_and_its_sub_replica() {
+    for is_cluster in [true, false] {
+        let (mut master, server) = Master::with_replica(is_cluster, "appendonly yes\n", REDIS_HEADER);
+        let mut replica = server.client();
+        let sub_server = Server::with_config(&format!("{CONFIG}replicaof 127.0.0.1 {}\n", server.port));
+        let mut sub_replica = sub_server.client();
+        wait_until("the sub-replica is in sync", || sub_replica.info("master_link_status") == "up");
+        wait_until("the AOF is on", || {
+            ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].iter().all(|field| replica.info(field) == "0")
+        });
+
+        let started = redis_update("import:none", 15495);
+        master.run(&mut replica, &[&started, "SELECT 0", "CLUSTER SYNCSLOTS CONF SLOT-INFO 15495:3:0"]);
+        for (key, body) in PAYLOADS {
+            let payload = [body, b"\x0e\0\0\0\0\0\0\0\0\0"].concat();
+            master.send(&[b"RESTORE", key.as_bytes(), b"0", &payload, b"ABSTTL"]);
+        }
+        master.run(&mut replica, &[&redis_update("import:completed", 15495), "MSET {b}1 v {b}2 v", "SET {c} v"]);
+        let moved = redis_update("migrate:completed", 3300);
+        master.run(&mut replica, &[&moved, "MULTI", "TRIMSLOTS RANGES 2 1 2 3299 3300", "SET {b}3 v", "EXEC"]);
+        master.run(&mut replica, &["cluster flushslot 7365 async"]);
+
+        let expected = ["{a}hash", "{a}set", "{a}string", "{b}3"];
+        assert_eq!(keys(&mut replica), expected);
+        wait_until("the sub-replica has the same keys", || keys(&mut sub_replica) == expected);
+        let digest = replica.ask(&["DEBUG", "DIGEST"]);
+        assert_eq!(replica.ask(&["DEBUG", "LOADAOF"]), status("OK"));
+        assert_eq!(replica.ask(&["DEBUG", "DIGEST"]), digest);
+
+        // Older servers can read the file too.
+        let files = std::fs::read_dir(server.folder().join("appendonlydir")).unwrap().map(|file| file.unwrap().path());
+        let increments = files.filter(|path| path.to_str().unwrap().ends_with(".incr.aof"));
+        let aof: Vec<u8> = increments.flat_map(|path| std::fs::read(path).unwrap()).collect();
+        let aof = String::from_utf8_lossy(&aof).to_ascii_uppercase();
+        assert!(aof.contains("RESTORE") && !aof.contains("SLOT") && !aof.contains("\0\0\0\0\0\0\0\0\r\n"), "{aof:?}");
+    }
+}
+
+#[test]
+fn takeover_deletes_the_keys_of_an_unfinished_import() {
+    let task = redis_task("import:accumulate-buffer", 15495);
+    let redis_snapshot = [REDIS_HEADER, b"\xfa\x10cluster-asm-task\x40", &[task.len() as u8], task.as_bytes()].concat();
+    let valkey_snapshot = [VALKEY_HEADER, b"\xf3\x03job\x01\x7c\x87\x7c\x87"].concat();
+    let (started, failed) = (redis_update("import:none", 15495), redis_update("import:failed", 15495));
+    let completed = redis_update("import:completed", 15495);
+    let establish = format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {OTHER_ID} NAME job SLOTSRANGE 15495 15495");
+    let import = "SET {a} imported";
+    let cases: [(&[u8], &[&str], bool); 7] = [
+        (REDIS_HEADER, &[&started, import], false),
+        (REDIS_HEADER, &[&started, import, &failed], false),
+        (&redis_snapshot, &[import], false),
+        (VALKEY_HEADER, &[&establish, "CLUSTER SYNCSLOTS ACK", import, "CLUSTER SYNCSLOTS SNAPSHOT-EOF"], false),
+        (&valkey_snapshot, &[import], false),
+        // After a finished import these are the only copies, even if gossip has not reported the new owner yet.
+        (&redis_snapshot, &[import, &completed], true),
+        (&valkey_snapshot, &[import, "CLUSTER SYNCSLOTS FINISH STATE SUCCESS NAME job"], true),
+    ];
+    for (snapshot, stream, is_kept) in cases {
+        let (mut master, server) = Master::with_replica(true, "", snapshot);
+        let mut replica = server.client();
+        master.run(&mut replica, &[&["SELECT 0", "SET {b} own"], stream].concat());
+        assert_eq!(replica.ask(&["CLUSTER", "FAILOVER", "TAKEOVER"]), status("OK"));
+        wait_until("the replica is a master", || replica.info("role") == "master");
+        assert_eq!(replica.ask(&["CLUSTER", "COUNTKEYSINSLOT", "15495"]), Reply::Int(is_kept.into()), "{stream:?}");
+        assert_eq!(replica.ask(&["CLUSTER", "NODES"]).text().contains("[15495-<-"), is_kept, "{stream:?}");
+        wait_until("the keys are deleted", || replica.ask(&["DBSIZE"]) == Reply::Int(1 + i64::from(is_kept)));
+    }
+}
+
+#[test]
+fn aof_with_migration_commands_loads() {
+    let folder = Folder::new();
+    let lines = [
+        "CLUSTER SYNCSLOTS ESTABLISH SOURCE x NAME job SLOTSRANGE 3300 3300",
+        "MSET {a} 1 {b} 2 {c} 3",
+        "CLUSTER SYNCSLOTS FINISH STATE SUCCESS NAME job",
+        "TRIMSLOTS RANGES 1 15495 15495",
+        "CLUSTER FLUSHSLOT 7365",
+    ];
+    let aof = lines.map(|line| crate::harness::wire(&line.split(' ').collect::<Vec<_>>())).concat();
+    std::fs::write(folder.join("appendonly.aof"), aof).unwrap();
+    let server = Server::in_folder(folder, "appendonly yes\n");
+    assert_eq!(keys(&mut server.client()), ["{b}"]);
+}
+
+#[test]
+fn clients_cannot_trim_served_slots_or_start_an_import() {
+    let server = Server::with_config(&format!("{CONFIG}cluster-enabled yes\ncluster-port {}\n", free_port()));
+    let mut client = server.client();
+    client.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    wait_until("the cluster is up", || client.ask(&["MSET", "{b}1", "v", "{b}2", "v"]) == status("OK"));
+    client.ask(&["SET", "{a}", "v"]);
+    let refusals = [
+        ("trimslots ranges 1 3300 3301", "ERR the slot 3300 is served by this node"),
+        ("trimslots slots 1 5 5", "ERR missing ranges argument"),
+        ("trimslots ranges 2 5 5", "ERR invalid number of ranges"),
+        ("trimslots ranges 1 6 5", "ERR start slot number 6 is greater than end slot number 5"),
+        ("trimslots ranges 1 5 16384", "ERR Invalid or out of range slot"),
+        ("cluster flushslot 3300 later", "ERR syntax error"),
+        ("restore {b}3 0 \0\u{1}v\n\0\0\0\0\0\0\0\0\0", "ERR DUMP payload version or checksum are wrong"),
+    ];
+    for (line, refusal) in refusals {
+        assert_eq!(client.ask(&line.split(' ').collect::<Vec<_>>()), error(refusal));
+    }
+    assert!(client.ask(&["CLUSTER", "SYNCSLOTS", "ACK"]).text().contains("does not support atomic slot migration"));
+    assert_eq!(client.ask(&["CLUSTER", "FLUSHSLOT", "3300"]), status("OK"));
+    assert_eq!((client.ask(&["DBSIZE"]), client.ask(&["GET", "{a}"])), (Reply::Int(1), bulk("v")));
+    assert!(server.log().contains("CLUSTER FLUSHSLOT deleted 2 keys of slots 3300"));
+}
