@@ -328,7 +328,8 @@ fn with_two_masters_a_replica_takes_over_by_order_alone() {
     let refusal = error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
     wait_until("the replica to miss its master", || heir.ask(&["CLUSTER", "FAILOVER"]) == refusal);
     // One of two votes is no majority.
-    heir.obeys(&["CLUSTER", "FAILOVER", "FORCE"]);
+    let refusal = error("ERR Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
+    assert_eq!(heir.ask(&["CLUSTER", "FAILOVER", "FORCE"]), refusal);
     assert!(!heir.is_master());
     heir.obeys(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
     assert!(heir.is_master());
@@ -373,13 +374,14 @@ fn a_master_that_was_replaced_while_it_worked_claims_nothing() {
 }
 
 #[test]
-fn a_replica_that_is_back_alone_takes_over_with_what_its_file_has() {
+fn failover_force_promotes_a_restarted_replica_with_the_data_of_its_files() {
     let mut cluster = Cluster::form(vec![binary(); 4], 3);
     let key = format!("{{{}}}", cluster.tag_of(0));
     cluster.0[0].obeys(&["SET", &key, "kept"]);
     wait_until("the replica to have it", || cluster.0[3].ask(&["DBSIZE"]) == Reply::Int(1));
     [0, 3].into_iter().for_each(|node| cluster.0[node].kill());
     cluster.0[3].start();
+    cluster.0[3].obeys(&["CLUSTER", "FAILOVER", "FORCE"]);
     wait_until("it to take over", || cluster.0[3].is_master() && cluster.0[3].is_well());
     assert_eq!(cluster.0[3].ask(&["GET", &key]).text(), "kept");
 }

@@ -289,7 +289,7 @@ fn orders_to_a_node_are_refused_as_7_0_refuses_them() {
         ("meet 127.0.0.1 70000", "ERR Invalid node address specified: 127.0.0.1:70000".to_owned()),
         ("meet 127.0.0.1 1 0", "ERR Invalid node address specified: 127.0.0.1:1".to_owned()),
         ("meet 127.0.0.1 1 2 3", misused("meet")),
-        ("meet localhost 7000", "ERR Invalid node address specified: localhost:7000".to_owned()),
+        ("meet 127.0.0.256 7000", "ERR Invalid node address specified: 127.0.0.256:7000".to_owned()),
         ("reset hard x", misused("reset")),
         ("failover force x", misused("failover")),
         ("countkeysinslot x", "ERR value is not an integer or out of range".to_owned()),

@@ -44,9 +44,9 @@ fn master_restarted_empty_hands_over_at_once_in_a_cluster_of_two_nodes() {
 }
 
 #[test]
-fn master_restarted_empty_hands_over_at_once_to_a_redis_replica() {
+fn master_restarted_empty_hands_over_to_a_redis_replica_after_the_node_timeout() {
     let Some(redis) = reference("redis-server") else { return };
-    let mut nodes: Vec<Node> = (0..4).map(|_| node(LONG_TIMEOUT)).collect();
+    let mut nodes: Vec<Node> = (0..4).map(|_| node(SHORT_TIMEOUT)).collect();
     nodes[3].program = redis;
     assert_empty_master_hands_over(form_from(nodes, 3), 3);
 }
