@@ -1,0 +1,298 @@
+"""One side's cluster: its intended topology and the administrator's basic steps.
+
+Each writer uses one slot. The first shard also owns all other slots, so that any other shard can be emptied quickly.
+"""
+
+import math
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from .cluster_client import SLOTS, ClusterClient, hash_tag
+from .load import Load, Risk
+from .nodes import Fleet, Node
+from .waiting import Stuck, poll, require
+
+WRITER_SLOTS = range(4)
+PREFIXES = [hash_tag(slot) for slot in WRITER_SLOTS]
+UNHEALTHY = {"fail", "fail?", "handshake", "noaddr", "disconnected"}
+
+
+@dataclass
+class ShardLayout:
+    slots: list[int]
+    replicas: int
+
+
+@dataclass
+class Layout:
+    """The logical topology, which is the same on both sides between actions."""
+
+    shards: list[ShardLayout]
+    witness: bool
+
+    @property
+    def size(self) -> int:
+        return sum(1 + shard.replicas for shard in self.shards) + self.witness
+
+
+@dataclass(frozen=True)
+class Role:
+    """A node by its current role: member 0 of a shard is its master. The witness has no shard."""
+
+    shard: int | None
+    member: int = 0
+
+    @property
+    def is_master(self) -> bool:
+        return self.shard is not None and self.member == 0
+
+    def __repr__(self) -> str:
+        if self.shard is None:
+            return "witness"
+        return f"replica {self.shard}.{self.member}" if self.member else f"master {self.shard}"
+
+
+@dataclass(eq=False)
+class Shard:
+    slots: list[int]
+    # The master comes first.
+    members: list[Node]
+
+    @property
+    def master(self) -> Node:
+        return self.members[0]
+
+    @property
+    def replicas(self) -> list[Node]:
+        return self.members[1:]
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A line of CLUSTER NODES."""
+
+    flags: set[str]
+    master: str
+    slots: set[int]
+    migrating: bool
+
+
+def read_view(node: Node) -> dict[str, Entry]:
+    """Returns CLUSTER NODES by node id. Of the slots, only those of the writers are kept."""
+    view = {}
+    for line in str(node.query("CLUSTER", "NODES")).splitlines():
+        node_id, _, flags, master, _, _, _, link, *ranges = line.split()
+        bounds = [text.split("-") for text in ranges if not text.startswith("[")]
+        slots = {slot for slot in WRITER_SLOTS for ends in bounds if int(ends[0]) <= slot <= int(ends[-1])}
+        view[node_id] = Entry({*flags.split(","), link}, master, slots, len(bounds) < len(ranges))
+    return view
+
+
+def is_master(node: Node) -> bool:
+    return node.fields("INFO", "replication")["role"] == "master"
+
+
+class Cluster:
+    def __init__(
+        self, fleet: Fleet, layout: Layout, timeout: float, *, persistent: bool, programs: Path | None = None
+    ) -> None:
+        self.fleet = fleet
+        self.timeout = timeout
+        # Leaves Redis the time to repeat an election.
+        self.limit = 6 * timeout + 8
+        self.load = Load([ClusterClient(prefix, fleet.addresses) for prefix in PREFIXES], self.limit, fleet.log)
+        self.ids: dict[Node, str] = {}
+        self._programs = programs
+        self._settings = {
+            "cluster-enabled": "yes",
+            "cluster-node-timeout": str(round(timeout * 1000)),
+            # Replicas stay in their shards, or the two sides would drift apart.
+            "cluster-migration-barrier": "99",
+            "repl-diskless-sync-delay": "0",
+            "save": "",
+            "appendonly": "yes" if persistent else "no",
+            "appendfsync": "always",
+        }
+        self._last_election: dict[Node, float] = {}
+        self.shards = [
+            Shard(list(shard.slots), [self.new_node() for _ in range(1 + shard.replicas)]) for shard in layout.shards
+        ]
+        self.witness = self.new_node() if layout.witness else None
+
+    @property
+    def nodes(self) -> list[Node]:
+        return [node for shard in self.shards for node in shard.members] + ([self.witness] if self.witness else [])
+
+    @property
+    def running(self) -> list[Node]:
+        return [node for node in self.nodes if node.running]
+
+    def node(self, role: Role) -> Node:
+        if role.shard is None:
+            assert self.witness
+            return self.witness
+        return self.shards[role.shard].members[role.member]
+
+    def shard_of(self, node: Node) -> Shard | None:
+        return next((shard for shard in self.shards if node in shard.members), None)
+
+    def new_node(self) -> Node:
+        return self.fleet.new_node(self._settings, self._programs)
+
+    def form(self) -> None:
+        for node in self.nodes:
+            node.launch()
+        for epoch, node in enumerate(self.nodes, 1):
+            node.await_ready()
+            self._identify(node)
+            node.command("CLUSTER", "SET-CONFIG-EPOCH", epoch)
+        first = self.shards[0].master
+        first.command("CLUSTER", "ADDSLOTSRANGE", len(WRITER_SLOTS), SLOTS - 1)
+        for shard in self.shards:
+            shard.master.command("CLUSTER", "ADDSLOTS", *shard.slots)
+        for node in self.nodes[1:]:
+            node.command("CLUSTER", "MEET", *first.address)
+        require(self.limit, self._strangers)
+        for shard in self.shards:
+            for replica in shard.replicas:
+                replica.command("CLUSTER", "REPLICATE", self.ids[shard.master])
+        self.settle()
+
+    def _identify(self, node: Node) -> None:
+        self.ids[node] = str(node.query("CLUSTER", "MYID"))
+        self.fleet.log(f"{node} has the id {self.ids[node]}")
+
+    def _strangers(self) -> str | None:
+        for node in self.running:
+            view = read_view(node)
+            for other in self.running:
+                if self.ids[other] not in view:
+                    return f"{node} does not know {other}"
+        return None
+
+    def join(self, node: Node) -> None:
+        """Introduces a running member that knows no other node, as `redis-cli --cluster add-node` does."""
+        self._identify(node)
+        node.command("CLUSTER", "MEET", *next(other for other in self.running if other is not node).address)
+        require(self.limit, self._strangers)
+        if (shard := self.shard_of(node)) and node is not shard.master:
+            master = self.ids[shard.master]
+            require(self.limit, lambda: None if "master" in read_view(node)[master].flags else f"{node} sees no master")
+            node.command("CLUSTER", "REPLICATE", master)
+
+    def remove(self, node: Node) -> None:
+        """Takes a node out of the intended topology."""
+        if shard := self.shard_of(node):
+            shard.members.remove(node)
+        else:
+            self.witness = None
+
+    def forget(self, node_id: str) -> None:
+        for node in self.running:
+            # A replica refuses to forget its master, and may not have heard of the successor yet.
+            self._await_new_master(node, node_id)
+        for node in self.running:
+            # Redstart passes FORGET on to the other nodes.
+            node.command("CLUSTER", "FORGET", node_id, tolerate="Unknown node")
+
+    def _await_new_master(self, node: Node, old: str) -> None:
+        def obstacle() -> str | None:
+            follows = any("myself" in entry.flags and entry.master == old for entry in read_view(node).values())
+            return f"{node} still follows its former master" if follows else None
+
+        require(self.limit, obstacle)
+
+    def move_slot(self, slot: int, source: Shard, target: Shard) -> None:
+        """Sends the commands of `redis-cli --cluster reshard`, slowly enough for clients to meet the open slot."""
+        old, new = source.master, target.master
+        new.command("CLUSTER", "SETSLOT", slot, "IMPORTING", self.ids[old])
+        old.command("CLUSTER", "SETSLOT", slot, "MIGRATING", self.ids[new])
+        while keys := old.query("CLUSTER", "GETKEYSINSLOT", slot, 10):
+            assert isinstance(keys, list)
+            old.command("MIGRATE", *new.address, "", 0, 5000, "KEYS", *map(str, keys))
+            time.sleep(0.05)
+        for master in [new, old, *(shard.master for shard in self.shards if shard not in (source, target))]:
+            # A master that has lost its last slot may already be a replica.
+            master.command("CLUSTER", "SETSLOT", slot, "NODE", self.ids[new], tolerate="only with masters")
+        source.slots.remove(slot)
+        target.slots.append(slot)
+
+    def checkpoint(self, shard: Shard) -> Risk:
+        """Waits until the replicas have all writes so far. Later writes at this master are not judged."""
+        risk = self.load.at_risk(shard.master.address)
+        offset = int(shard.master.fields("INFO", "replication")["master_repl_offset"])
+
+        def obstacle() -> str | None:
+            for replica in shard.replicas:
+                if replica.running and int(replica.fields("INFO", "replication").get("slave_repl_offset", 0)) < offset:
+                    return f"{replica} has not caught up"
+            return None
+
+        require(self.limit, obstacle)
+        return risk
+
+    def await_election_backoff(self, shard: Shard) -> None:
+        """Waits until Redis lets the replicas run for election again, so that the result does not depend on luck."""
+        last = max((self._last_election.get(node, -math.inf) for node in shard.replicas), default=-math.inf)
+        time.sleep(max(0.0, last + 4 * max(self.timeout, 1) - time.monotonic()))
+
+    def await_promotion(self, shard: Shard, candidates: list[Node], seconds: float) -> bool:
+        """Returns true, and records the new master, as soon as one of the candidates has taken over."""
+        if not poll(seconds, lambda: any(map(is_master, candidates))):
+            return False
+        shard.members.sort(key=lambda node: not (node in candidates and is_master(node)))
+        self._last_election.update(dict.fromkeys(candidates, time.monotonic()))
+        self.fleet.log(f"{shard.master} has taken over")
+        return True
+
+    def fail_over(self, shard: Shard, replica: Node, *options: str) -> None:
+        replica.command("CLUSTER", "FAILOVER", *options)
+        # After the master's death another replica may win an election first.
+        candidates = [replica] if shard.master.running else [node for node in shard.replicas if node.running]
+        if not self.await_promotion(shard, candidates, self.limit):
+            raise Stuck(f"{replica} answered OK to {' '.join(['CLUSTER FAILOVER', *options])} and is still a replica")
+
+    def settle(self) -> None:
+        require(self.limit, self._unsettled)
+
+    def _unsettled(self) -> str | None:
+        views = {node: read_view(node) for node in self.nodes}
+        for shard in self.shards:
+            masters = [node for node in shard.members if "master" in views[node][self.ids[node]].flags]
+            if len(masters) != 1:
+                return f"the shard of {shard.master} has {len(masters)} masters"
+            shard.members.sort(key=lambda node: node not in masters)
+        for node, view in views.items():
+            if difference := self._difference(view):
+                return f"in the view of {node}, {difference}"
+            if node.fields("CLUSTER", "INFO")["cluster_state"] != "ok":
+                return f"{node} reports that the cluster is down"
+        for shard in self.shards:
+            for replica in shard.replicas:
+                fields = replica.fields("INFO", "replication")
+                if (fields.get("master_host"), fields.get("master_link_status")) != (shard.master.address.host, "up"):
+                    return f"{replica} is not in sync with {shard.master}"
+        return None
+
+    def _difference(self, view: dict[str, Entry]) -> str | None:
+        if view.keys() != {self.ids[node] for node in self.nodes}:
+            return f"the {len(view)} nodes are not the {len(self.nodes)} members"
+        for node in self.nodes:
+            entry, shard = view[self.ids[node]], self.shard_of(node)
+            if flags := entry.flags & UNHEALTHY:
+                return f"{node} is {','.join(sorted(flags))}"
+            if entry.master != (self.ids[shard.master] if shard and node is not shard.master else "-"):
+                return f"{node} has the wrong master ({entry.master[:8]})"
+            if entry.migrating or entry.slots != set(shard.slots if shard and node is shard.master else ()):
+                return f"{node} has the wrong slots"
+        return None
+
+    def describe(self) -> str:
+        parts = []
+        for node in self.running:
+            try:
+                parts.append(f"view of {node}:\n{node.query('CLUSTER', 'NODES')}{node.fields('CLUSTER', 'INFO')}")
+            except Stuck as error:
+                parts.append(str(error))
+        return "\n".join(parts)

@@ -1,0 +1,326 @@
+"""The routine operations on a cluster.
+
+An action goes through the same phases on both sides. It calls `await_service` only where Redis serves, and
+`checkpoint` before each fault that lets asynchronous replication lose writes. The runner settles the cluster afterwards.
+"""
+
+import time
+from collections.abc import Sequence
+from typing import Literal
+
+from .cluster import Cluster, Role, Shard
+from .nodes import Fault, Node
+from .waiting import Stuck
+
+Comeback = Literal["unchanged", "new address", "new disk", "new disk and address"]
+Removal = Literal["del-node", "stop", "kill"]
+
+
+def detection_time(cluster: Cluster) -> float:
+    """Returns the time after which all nodes have noticed that one is silent: a ping is due every half timeout."""
+    return 1.5 * cluster.timeout + 0.5
+
+
+def is_accepted_outage(cluster: Cluster, absent_without_notice: int) -> bool:
+    """The only case in which Redstart may refuse writes that Redis accepts: one master, two of three voters gone."""
+    return len(cluster.shards) == 1 and len(cluster.nodes) == 3 and absent_without_notice >= 2
+
+
+def _recover(cluster: Cluster) -> None:
+    cluster.settle()
+    cluster.load.await_service()
+
+
+def _hold(cluster: Cluster) -> None:
+    """Leaves the cluster as it is until the absent nodes are missed. It must serve then."""
+    time.sleep(detection_time(cluster))
+    cluster.load.await_service()
+
+
+def _bring_back(cluster: Cluster, node: Node, comeback: Comeback) -> None:
+    if "address" in comeback:
+        node.change_address()
+    if "disk" in comeback:
+        cluster.forget(cluster.ids[node])
+        node.erase_disk()
+    node.resume()
+    if "disk" in comeback:
+        cluster.join(node)
+
+
+def _join_replica(cluster: Cluster, shard: Shard) -> None:
+    node = cluster.new_node()
+    shard.members.append(node)
+    node.resume()
+    cluster.join(node)
+
+
+def _remove(cluster: Cluster, node: Node, removal: Removal) -> None:
+    cluster.remove(node)
+    if removal == "del-node":
+        cluster.forget(cluster.ids[node])
+        node.command("CLUSTER", "RESET", "SOFT")
+        node.interrupt("stop")
+    else:
+        node.interrupt(removal)
+        cluster.forget(cluster.ids[node])
+
+
+def _promises_failover(shard: Shard) -> bool:
+    return shard.replicas[0].fields("CLUSTER", "INFO").get("cluster_failover_possible") == "1"
+
+
+def _await_successor(cluster: Cluster, shard: Shard, *, automatic: bool) -> None:
+    """Waits for the failover that can be expected. Otherwise an administrator steps in after a fixed time."""
+    patience = cluster.limit if automatic else detection_time(cluster) + 1
+    if not cluster.await_promotion(shard, shard.replicas, patience):
+        if automatic:
+            raise Stuck(f"after {patience:.0f} s no replica has replaced {shard.master}")
+        cluster.fail_over(shard, shard.replicas[0], "TAKEOVER")
+    cluster.load.await_service()
+
+
+def add_replica(cluster: Cluster, shard: int) -> None:
+    cluster.load.phase("joining")
+    _join_replica(cluster, cluster.shards[shard])
+
+
+def add_witness(cluster: Cluster) -> None:
+    cluster.load.phase("joining")
+    cluster.witness = cluster.new_node()
+    cluster.witness.resume()
+    cluster.join(cluster.witness)
+
+
+def remove_node(cluster: Cluster, role: Role, removal: Removal) -> None:
+    cluster.load.phase("removing")
+    _remove(cluster, cluster.node(role), removal)
+    _hold(cluster)
+
+
+def add_master(cluster: Cluster, source: int, slot: int, replicas: int) -> None:
+    cluster.load.phase("joining")
+    shard = Shard([], [cluster.new_node()])
+    cluster.shards.append(shard)
+    shard.master.resume()
+    cluster.join(shard.master)
+    cluster.settle()
+    cluster.load.phase("resharding")
+    cluster.move_slot(slot, cluster.shards[source], shard)
+    for _ in range(replicas):
+        _join_replica(cluster, shard)
+    _hold(cluster)
+
+
+def remove_master(cluster: Cluster, shard: int, target: int) -> None:
+    cluster.load.phase("resharding")
+    leaving = cluster.shards[shard]
+    for slot in list(leaving.slots):
+        cluster.move_slot(slot, leaving, cluster.shards[target])
+    cluster.load.await_service()
+    cluster.load.phase("removing")
+    for node in leaving.members[::-1]:
+        _remove(cluster, node, "del-node")
+    cluster.shards.remove(leaving)
+    _hold(cluster)
+
+
+def reshard(cluster: Cluster, source: int, target: int, slot: int) -> None:
+    cluster.load.phase("resharding")
+    cluster.move_slot(slot, cluster.shards[source], cluster.shards[target])
+
+
+def failover(cluster: Cluster, role: Role, option: str = "") -> None:
+    """CLUSTER FAILOVER while the master is running. Without an option no write may be lost."""
+    replica = cluster.node(role)
+    shard = cluster.shard_of(replica)
+    assert shard
+    cluster.await_election_backoff(shard)
+    cluster.load.phase("failover")
+    if option:
+        cluster.checkpoint(shard)
+    cluster.fail_over(shard, replica, *option.split())
+
+
+def failover_of_dead_masters(cluster: Cluster, shards: Sequence[int], option: str, delay: float) -> None:
+    """Masters are killed, and an administrator promotes their replicas."""
+    affected = [cluster.shards[index] for index in shards]
+    masters = [shard.master for shard in affected]
+    for shard in affected:
+        cluster.await_election_backoff(shard)
+    for shard in affected:
+        cluster.checkpoint(shard)
+    cluster.load.phase("masters down")
+    for master in masters:
+        master.interrupt("kill")
+    time.sleep(delay)
+    for shard in affected:
+        if not cluster.await_promotion(shard, shard.replicas, 0):
+            cluster.fail_over(shard, shard.replicas[0], option)
+    cluster.load.await_service()
+    _hold(cluster)
+    cluster.load.phase("return")
+    for master in masters:
+        master.resume()
+
+
+def lose_master(cluster: Cluster, shard: int, fault: Fault, comeback: Comeback) -> None:
+    """A master stays away until it has been replaced. One without a replica returns after it was missed."""
+    affected = cluster.shards[shard]
+    master = affected.master
+    cluster.await_election_backoff(affected)
+    automatic = bool(affected.replicas) and (len(cluster.shards) >= 3 or _promises_failover(affected))
+    if affected.replicas and fault != "stop":
+        cluster.checkpoint(affected)
+    cluster.load.phase("master away")
+    master.interrupt(fault)
+    if affected.replicas:
+        _await_successor(cluster, affected, automatic=automatic)
+    else:
+        time.sleep(detection_time(cluster) + 0.5)
+    cluster.load.phase("return")
+    _bring_back(cluster, master, comeback)
+
+
+def replace_master_in_place(cluster: Cluster, shard: int) -> None:
+    """A master is killed, and a node without its disk starts at its address at once. Redis does not fail over."""
+    affected = cluster.shards[shard]
+    master = affected.master
+    cluster.await_election_backoff(affected)
+    automatic = _promises_failover(affected)
+    cluster.checkpoint(affected)
+    cluster.load.phase("stranger at the address")
+    master.interrupt("kill")
+    master.erase_disk()
+    master.resume()
+    _await_successor(cluster, affected, automatic=automatic)
+    cluster.load.phase("joining")
+    cluster.forget(cluster.ids[master])
+    cluster.join(master)
+
+
+def lose_others(cluster: Cluster, roles: Sequence[Role], fault: Fault, *, one_at_a_time: bool) -> None:
+    """Replicas or the witness stay away for longer than the node timeout. The masters have to go on."""
+    nodes = [cluster.node(role) for role in roles]
+    accepted = fault != "stop" and not one_at_a_time and is_accepted_outage(cluster, len(nodes))
+    cluster.load.phase("nodes away", outage_accepted=accepted)
+    for node in nodes:
+        node.interrupt(fault)
+        if one_at_a_time and node is not nodes[-1]:
+            # Time to miss the node and to take it off the voters.
+            time.sleep(detection_time(cluster) + 2)
+    if accepted:
+        time.sleep(detection_time(cluster))
+    else:
+        _hold(cluster)
+    for number, node in enumerate(nodes, 1):
+        node.resume()
+        cluster.load.phase(f"{number} back")
+        cluster.load.await_service()
+
+
+def replace_node(cluster: Cluster, role: Role, fault: Fault, comeback: Comeback) -> None:
+    """Replaces a replica or the witness."""
+    node = cluster.node(role)
+    cluster.load.phase("replacing")
+    node.interrupt(fault)
+    _bring_back(cluster, node, comeback)
+
+
+def replace_replicas(cluster: Cluster, fault: Fault) -> None:
+    """Replaces all replicas by new nodes, one after the other. The old ones are forgotten only at the end."""
+    cluster.load.phase("replacing")
+    old = [(shard, replica) for shard in cluster.shards for replica in shard.replicas]
+    for shard, replica in old:
+        replica.interrupt(fault)
+        cluster.remove(replica)
+        _join_replica(cluster, shard)
+        if fault == "kill" and len(cluster.shards) == 1:
+            # Otherwise two voters would be gone at once.
+            time.sleep(detection_time(cluster) + 2)
+    _hold(cluster)
+    cluster.load.phase("forgetting")
+    for _, replica in old:
+        cluster.forget(cluster.ids[replica])
+
+
+def reset(cluster: Cluster, role: Role, mode: Literal["SOFT", "HARD"]) -> None:
+    """Resets a replica or the witness, and adds it again."""
+    node = cluster.node(role)
+    old_id = cluster.ids[node]
+    cluster.load.phase("reset")
+    node.command("CLUSTER", "RESET", mode)
+    if mode == "HARD":
+        cluster.forget(old_id)
+    _hold(cluster)
+    cluster.load.phase("joining")
+    cluster.join(node)
+
+
+def short_freeze(cluster: Cluster, role: Role) -> None:
+    node = cluster.node(role)
+    cluster.load.phase("freeze")
+    node.interrupt("freeze")
+    time.sleep(0.4 * cluster.timeout)
+    node.resume()
+    _hold(cluster)
+
+
+def quick_restart(cluster: Cluster, roles: Sequence[Role], fault: Fault) -> None:
+    """Nodes are back before they are missed, as under a supervisor."""
+    nodes = [cluster.node(role) for role in roles]
+    risks = [cluster.checkpoint(shard) for shard in cluster.shards if shard.master in nodes and fault == "kill"]
+    cluster.load.phase("restart")
+    for node in nodes:
+        node.interrupt(fault)
+        for risk in risks:
+            if risk.server == node.address:
+                risk.end = time.monotonic()
+        node.launch()
+    for node in nodes:
+        node.await_ready()
+
+
+def restart_gracefully(cluster: Cluster, node: Node, *, hand_over: bool) -> None:
+    """Restarts one node. With `hand_over`, a master first lets a replica take its place."""
+    shard = cluster.shard_of(node)
+    if hand_over and shard and node is shard.master and shard.replicas:
+        cluster.await_election_backoff(shard)
+        cluster.fail_over(shard, shard.replicas[0])
+        cluster.settle()
+    node.interrupt("stop")
+    node.resume()
+    _recover(cluster)
+
+
+def rolling_restart(cluster: Cluster, order: Sequence[Role], *, hand_over: bool) -> None:
+    for role, node in [(role, cluster.node(role)) for role in order]:
+        cluster.load.phase(f"restart of {role}")
+        restart_gracefully(cluster, node, hand_over=hand_over)
+
+
+def full_restart(cluster: Cluster, fault: Fault, stops: Sequence[Role], starts: Sequence[Role], late: int) -> None:
+    """Stops all nodes, then starts all. The last `late` of them start only after the others have missed them."""
+    nodes = {role: cluster.node(role) for role in stops}
+    masters = [shard.master for shard in cluster.shards]
+    cluster.load.phase("stopping")
+    for role in stops:
+        nodes[role].interrupt(fault)
+        if fault == "stop" and all(master.running for master in masters):
+            # The masters acknowledge writes that this replica does not have in its files.
+            time.sleep(0.3)
+    early = len(starts) - late
+    for name, group in (("early nodes", starts[:early]), ("late nodes", starts[early:])):
+        if not group:
+            continue
+        for role in group:
+            nodes[role].launch()
+        for role in group:
+            nodes[role].await_ready()
+        absent = len(nodes) - len(cluster.running)
+        accepted = is_accepted_outage(cluster, absent) and masters[0].running
+        cluster.load.phase(name, outage_accepted=accepted)
+        if absent:
+            time.sleep(detection_time(cluster) + 1.5)
+            if all(master.running for master in masters) and not accepted:
+                cluster.load.await_service()

@@ -1,0 +1,60 @@
+"""A cluster client for the keys of one slot."""
+
+import binascii
+import itertools
+from collections.abc import Callable
+
+from .resp import Address, Connection, Reply, ReplyError
+
+SLOTS = 16384
+# Short, because a client that waits for a frozen master does not see its successor.
+TIMEOUT_SECONDS = 0.5
+REDIRECTIONS = 4
+
+
+def hash_tag(slot: int) -> str:
+    """Returns a key prefix that hashes to the slot."""
+    tags = (f"s{number}" for number in itertools.count())
+    return "{" + next(tag for tag in tags if binascii.crc_hqx(tag.encode(), 0) % SLOTS == slot) + "}"
+
+
+class ClusterClient:
+    """Follows MOVED and ASK. After any other error it asks the next running node."""
+
+    def __init__(self, prefix: str, addresses: Callable[[], list[Address]]) -> None:
+        self.prefix = prefix
+        self._addresses = addresses
+        self._attempts = itertools.count()
+        self._connection: Connection | None = None
+
+    def close(self) -> None:
+        if self._connection:
+            self._connection.close()
+        self._connection = None
+
+    def call(self, *arguments: str) -> tuple[Reply, Address]:
+        if not self._connection:
+            addresses = self._addresses()
+            if not addresses:
+                raise ConnectionRefusedError("no node is running")
+            self._connection = Connection(addresses[next(self._attempts) % len(addresses)], TIMEOUT_SECONDS)
+        asking = False
+        for _ in range(REDIRECTIONS):
+            address = self._connection.address
+            try:
+                if asking:
+                    self._connection.call("ASKING")
+                return self._connection.call(*arguments), address
+            except OSError as error:
+                self.close()
+                raise ConnectionError(f"{error} ({address})") from error
+            except ReplyError as error:
+                self.close()
+                words = str(error).split()
+                if words[0] not in ("MOVED", "ASK"):
+                    raise ReplyError(f"{error} ({address})") from error
+                asking = words[0] == "ASK"
+                host, port = words[2].rsplit(":", 1)
+                self._connection = Connection(Address(host or address.host, int(port)), TIMEOUT_SECONDS)
+        self.close()
+        raise ReplyError("too many redirections")

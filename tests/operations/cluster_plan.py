@@ -1,0 +1,271 @@
+"""Turns a seed into a cluster and a sequence of actions. The plan never depends on what the servers do."""
+
+import copy
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import Concatenate, ParamSpec, TypeVar
+
+from . import cluster_actions as actions
+from .cluster import WRITER_SLOTS, Cluster, Layout, Role, ShardLayout
+from .cluster_actions import Comeback, Removal
+from .nodes import Fault
+from .scenario import Action, Scenario
+
+# The replicas of each master, and whether there is a witness: a master without slots.
+SHAPES = {
+    "1+2": ([2], False),
+    "2+1": ([1, 0], False),
+    "2+2": ([1, 1], False),
+    "2+2+witness": ([1, 1], True),
+    "3+3": ([1, 1, 1], False),
+}
+# With 3 s, a needless wait of one timeout exceeds the margin.
+TIMEOUTS = (1.0, 1.0, 1.5, 3.0)
+MAX_NODES = 8
+EXITS: tuple[Fault, ...] = ("stop", "kill")
+REPLACEMENTS: tuple[Comeback, ...] = ("new address", "new disk", "new disk and address")
+REMOVALS: tuple[Removal, ...] = ("del-node", "stop", "kill")
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def choose_shape(seed: int, shapes: list[str]) -> tuple[str, bool]:
+    """Returns the shape and whether it has persistence. Consecutive seeds go through all combinations."""
+    turn, index = divmod(seed, len(shapes))
+    return shapes[index], (turn + index) % 2 == 1
+
+
+def initial_layout(shape: str) -> Layout:
+    replicas, witness = SHAPES[shape]
+    shards = [ShardLayout(list(WRITER_SLOTS[index :: len(replicas)]), count) for index, count in enumerate(replicas)]
+    return Layout(shards, witness)
+
+
+def describe(shape: str, timeout: float, *, persistent: bool) -> str:
+    return f"{shape}, {'AOF' if persistent else 'no persistence'}, timeout {timeout:g} s"
+
+
+class Planner:
+    """Each of the methods in `extend` appends one action if the layout allows it, and updates the layout."""
+
+    def __init__(self, rng: random.Random, layout: Layout, timeout: float) -> None:
+        self.actions: list[Action[Cluster]] = []
+        # An estimate of how long the actions take.
+        self.seconds = 0.0
+        self._rng = rng
+        self._layout = copy.deepcopy(layout)
+        self._timeout = timeout
+
+    def extend(self) -> None:
+        weights = {
+            self._add_replica: 2,
+            self._add_witness: 1,
+            self._remove_node: 2,
+            self._add_master: 3,
+            self._remove_master: 2,
+            self._reshard: 3,
+            self._failover: 7,
+            self._failover_of_dead_masters: 5,
+            self._lose_master: 8,
+            self._replace_master_in_place: 1,
+            self._lose_others: 5,
+            self._replace_node: 3,
+            self._replace_replicas: 2,
+            self._reset: 2,
+            self._short_freeze: 2,
+            self._quick_restart: 4,
+            self._rolling_restart: 3,
+            self._full_restart: 5,
+        }
+        self._rng.choices(list(weights), list(weights.values()))[0]()
+
+    def _append(
+        self,
+        kind: str,
+        seconds: float,
+        play: Callable[Concatenate[Cluster, P], None],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """`seconds` is the usual duration with a node timeout of 1 s. About half of it grows with the timeout."""
+        rest = self._rng.choice((0.0, 0.0, 0.5, 1.5))
+        details = ", ".join(f"{name}={value}" for name, value in kwargs.items())
+        self.actions.append(Action(kind, details, lambda cluster: play(cluster, *args, **kwargs), rest))
+        self.seconds += rest + seconds * (1 + self._timeout) / 2
+
+    def _masters(self) -> list[Role]:
+        return [Role(index) for index in range(len(self._layout.shards))]
+
+    def _replicas(self) -> list[Role]:
+        shards = enumerate(self._layout.shards)
+        return [Role(index, member + 1) for index, shard in shards for member in range(shard.replicas)]
+
+    def _others(self) -> list[Role]:
+        return self._replicas() + [Role(None)] * self._layout.witness
+
+    def _replicated_shards(self) -> list[int]:
+        return [index for index, shard in enumerate(self._layout.shards) if shard.replicas]
+
+    def _shuffled(self, items: list[T]) -> list[T]:
+        return self._rng.sample(items, len(items))
+
+    def _some(self, items: list[T]) -> list[T]:
+        return self._shuffled(items)[: self._rng.choice((1, 2, len(items)))]
+
+    def _voters_unknown(self) -> bool:
+        """With one master and more than three nodes, the plan cannot know if two absent nodes are both voters."""
+        return len(self._layout.shards) == 1 and self._layout.size > 3
+
+    def _take_spare_slot(self) -> tuple[int, int] | None:
+        """Takes a slot from a shard that has several. Returns the shard and the slot."""
+        sources = [index for index, shard in enumerate(self._layout.shards) if len(shard.slots) > 1]
+        if not sources:
+            return None
+        source = self._rng.choice(sources)
+        return source, self._layout.shards[source].slots.pop()
+
+    def _add_replica(self) -> None:
+        shard = self._rng.randrange(len(self._layout.shards))
+        if self._layout.size < MAX_NODES and self._layout.shards[shard].replicas < 3:
+            self._layout.shards[shard].replicas += 1
+            self._append("add replica", 2, actions.add_replica, shard=shard)
+
+    def _add_witness(self) -> None:
+        if self._layout.size < MAX_NODES and not self._layout.witness:
+            self._layout.witness = True
+            self._append("add witness", 2, actions.add_witness)
+
+    def _remove_node(self) -> None:
+        if len(self._others()) < 2:
+            return
+        role = self._rng.choice(self._others())
+        if role.shard is None:
+            self._layout.witness = False
+        else:
+            self._layout.shards[role.shard].replicas -= 1
+        self._append("remove node (FORGET)", 3, actions.remove_node, role=role, removal=self._rng.choice(REMOVALS))
+
+    def _add_master(self) -> None:
+        if self._layout.size + 2 <= MAX_NODES and (spare := self._take_spare_slot()):
+            source, slot = spare
+            replicas = self._rng.choice((0, 1, 1))
+            self._layout.shards.append(ShardLayout([slot], replicas))
+            self._append("add master", 6, actions.add_master, source=source, slot=slot, replicas=replicas)
+
+    def _remove_master(self) -> None:
+        shards = self._layout.shards
+        if len(shards) < 2:
+            return
+        shard = self._rng.randrange(1, len(shards))
+        target = self._rng.choice([index for index in range(len(shards)) if index != shard])
+        shards[target].slots += shards[shard].slots
+        del shards[shard]
+        self._append("remove master", 4, actions.remove_master, shard=shard, target=target)
+
+    def _reshard(self) -> None:
+        shards = self._layout.shards
+        if len(shards) > 1 and (spare := self._take_spare_slot()):
+            source, slot = spare
+            target = self._rng.choice([index for index in range(len(shards)) if index != source])
+            shards[target].slots.append(slot)
+            self._append("reshard", 1, actions.reshard, source=source, target=target, slot=slot)
+
+    def _failover(self) -> None:
+        if not self._replicas():
+            return
+        role = self._rng.choice(self._replicas())
+        if option := self._rng.choice(("", "", "FORCE", "TAKEOVER")):
+            self._append(f"{option}, master alive", 2, actions.failover, role=role, option=option)
+        else:
+            self._append("planned failover", 2, actions.failover, role=role)
+
+    def _failover_of_dead_masters(self) -> None:
+        if not self._replicated_shards():
+            return
+        shards = self._some(self._replicated_shards())
+        # FORCE needs the votes of a majority of the masters on Redis.
+        option = "FORCE" if len(self._layout.shards) >= 3 and self._rng.random() < 0.5 else "TAKEOVER"
+        if option == "FORCE":
+            shards = shards[:1]
+        # A late command would race with the automatic failover, unless most masters are gone.
+        late = 2 * len(shards) >= len(self._layout.shards) and len(shards) > 1 and self._rng.random() < 0.5
+        delay = 1.5 * self._timeout + 0.5 if late else 0.1
+        play = actions.failover_of_dead_masters
+        self._append(f"{option}, master dead", 5, play, shards=shards, option=option, delay=delay)
+
+    def _lose_master(self) -> None:
+        shard = self._rng.randrange(len(self._layout.shards))
+        fault: Fault = self._rng.choice(("stop", "kill", "kill", "freeze"))
+        comeback: Comeback = "unchanged"
+        if fault != "freeze" and self._rng.random() < 0.5:
+            comeback = self._rng.choice(REPLACEMENTS) if self._layout.shards[shard].replicas else "new address"
+        kind = f"{fault} master" if comeback == "unchanged" else "replace master"
+        self._append(kind, 6, actions.lose_master, shard=shard, fault=fault, comeback=comeback)
+
+    def _replace_master_in_place(self) -> None:
+        if shards := self._replicated_shards():
+            self._append("replace master in place", 6, actions.replace_master_in_place, shard=self._rng.choice(shards))
+
+    def _lose_others(self) -> None:
+        if not self._others():
+            return
+        roles = self._some(self._others())
+        fault: Fault = self._rng.choice(("stop", "kill", "freeze"))
+        slowly = len(roles) > 1 and fault != "stop" and (self._voters_unknown() or self._rng.random() < 0.4)
+        seconds = 3 + 3.5 * slowly * (len(roles) - 1)
+        self._append(f"{fault} replicas", seconds, actions.lose_others, roles=roles, fault=fault, one_at_a_time=slowly)
+
+    def _replace_node(self) -> None:
+        if self._others():
+            role, fault = self._rng.choice(self._others()), self._rng.choice(EXITS)
+            comeback = self._rng.choice(REPLACEMENTS)
+            self._append("replace replica", 2, actions.replace_node, role=role, fault=fault, comeback=comeback)
+
+    def _replace_replicas(self) -> None:
+        if count := len(self._replicas()):
+            fault = self._rng.choice(EXITS)
+            each = 5 if fault == "kill" and len(self._layout.shards) == 1 else 1.5
+            self._append("replace all replicas", 3 + each * count, actions.replace_replicas, fault=fault)
+
+    def _reset(self) -> None:
+        if self._others():
+            role = self._rng.choice(self._others())
+            self._append("RESET", 4, actions.reset, role=role, mode="SOFT" if self._rng.random() < 0.5 else "HARD")
+
+    def _short_freeze(self) -> None:
+        self._append("short freeze", 3, actions.short_freeze, role=self._rng.choice(self._masters() + self._others()))
+
+    def _quick_restart(self) -> None:
+        roles = self._some(self._masters() + (self._others() if self._rng.random() < 0.4 else []))
+        self._append("quick restart", 3, actions.quick_restart, roles=roles, fault=self._rng.choice(EXITS))
+
+    def _rolling_restart(self) -> None:
+        order = self._shuffled(self._masters() + self._others())
+        hand_over = self._rng.random() < 0.6
+        self._append("rolling restart", 1.5 * len(order), actions.rolling_restart, order=order, hand_over=hand_over)
+
+    def _full_restart(self) -> None:
+        masters, others = self._shuffled(self._masters()), self._shuffled(self._others())
+        stops = self._rng.choice((others + masters, self._shuffled(others + masters)))
+        starts = self._rng.choice((others + masters, masters + others, self._shuffled(others + masters)))
+        late = self._rng.randrange(2 if self._voters_unknown() else len(starts))
+        fault: Fault = self._rng.choice(("stop", "stop", "kill"))
+        play = actions.full_restart
+        self._append("full restart", 8 if late else 4, play, fault=fault, stops=stops, starts=starts, late=late)
+
+
+def plan(seed: int, shapes: list[str], seconds: float) -> Scenario[Cluster]:
+    """Returns actions for about that many seconds. A shorter plan is a prefix of a longer one."""
+    shape, persistent = choose_shape(seed, shapes)
+    rng = random.Random(seed)
+    timeout = rng.choice(TIMEOUTS)
+    layout = initial_layout(shape)
+    planner = Planner(rng, layout, timeout)
+    while planner.seconds < seconds:
+        planner.extend()
+    deploy = partial(Cluster, layout=layout, timeout=timeout, persistent=persistent)
+    # The last action has exceeded the time.
+    return Scenario(describe(shape, timeout, persistent=persistent), deploy, planner.actions[:-1] or planner.actions)

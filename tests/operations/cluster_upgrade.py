@@ -1,0 +1,46 @@
+"""Scenarios that upgrade a cluster of an older release node by node, with the same files."""
+
+import random
+from functools import partial
+from pathlib import Path
+
+from .cluster import Cluster
+from .cluster_actions import lose_master, restart_gracefully
+from .cluster_plan import TIMEOUTS, choose_shape, describe, initial_layout
+from .scenario import Action, Scenario
+
+# Time for a new cluster to choose its voters, so that the upgrade meets their files.
+FIRST_REST_SECONDS = 3.0
+
+
+def upgrade_node(cluster: Cluster, choice: int, *, hand_over: bool) -> None:
+    """Restarts one of the old nodes with the new program. With `hand_over` the masters come last."""
+    old = [node for node in cluster.nodes if node.programs != cluster.fleet.programs]
+    if hand_over:
+        masters = [shard.master for shard in cluster.shards]
+        old = [node for node in old if node not in masters] or old
+    node = old[choice % len(old)]
+    cluster.load.phase(f"upgrade of {node}")
+    node.programs = cluster.fleet.programs
+    restart_gracefully(cluster, node, hand_over=hand_over)
+
+
+def plan(seed: int, shapes: list[str], old_programs: Path) -> Scenario[Cluster]:
+    shape, plain = choose_shape(seed, shapes)
+    rng = random.Random(seed)
+    timeout = rng.choice(TIMEOUTS)
+    layout = initial_layout(shape)
+    replicated = [index for index, shard in enumerate(layout.shards) if shard.replicas]
+    # A master that restarts without handing over has only its files.
+    persistent = plain or len(replicated) < len(layout.shards) or rng.random() < 0.5
+    kind = "upgrade by restart" if plain else "upgrade with failover"
+    actions: list[Action[Cluster]] = []
+    for _ in range(layout.size):
+        play = partial(upgrade_node, choice=rng.randrange(1000), hand_over=not plain)
+        actions.append(Action(kind, "", play, rng.choice((0.0, 0.5, timeout + 1)) if actions else FIRST_REST_SECONDS))
+    shard = rng.choice(replicated)
+    kill = partial(lose_master, shard=shard, fault="kill", comeback="unchanged")
+    actions.insert(rng.randrange(1, layout.size), Action("kill master, mixed versions", f"shard={shard}", kill, 1.0))
+    actions.append(Action("kill master, upgraded", f"shard={shard}", kill, 1.0))
+    deploy = partial(Cluster, layout=layout, timeout=timeout, persistent=persistent, programs=old_programs)
+    return Scenario(f"{describe(shape, timeout, persistent=persistent)}, {kind}", deploy, actions)

@@ -1,0 +1,218 @@
+"""Client load that records when writes were acknowledged and which keys must exist."""
+
+import bisect
+import itertools
+import math
+import random
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from .resp import Address, Reply, ReplyError
+from .waiting import Stuck, require
+
+WRITE_INTERVAL = 0.1
+DELETE_SHARE = 0.25
+# Each action starts with this many keys per writer, and with some deleted ones.
+KEYS = 30
+DELETED_KEYS = 10
+
+
+class Client(Protocol):
+    """Finds the server for one group of keys, as a client library does."""
+
+    prefix: str
+
+    def call(self, *arguments: str) -> tuple[Reply, Address]:
+        """Returns the reply and the server that gave it. Raises OSError or ReplyError."""
+
+    def close(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class Write:
+    """The last acknowledged write of a key."""
+
+    exists: bool
+    server: Address
+    acknowledged: float
+
+
+@dataclass
+class Risk:
+    """A period in which asynchronous replication may lose what one server acknowledges."""
+
+    server: Address
+    start: float
+    end: float = math.inf
+
+    def covers(self, write: Write) -> bool:
+        return write.server == self.server and self.start <= write.acknowledged <= self.end
+
+
+@dataclass
+class Audit:
+    """The keys of one writer, read back after an action."""
+
+    checked: int = 0
+    lost: list[str] = field(default_factory=list)
+    resurrected: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Phase:
+    """A part of an action, with each writer's longest time without an acknowledged write."""
+
+    name: str
+    outage_accepted: bool
+    outages: dict[str, float]
+
+
+class Writer:
+    """Sets new keys and deletes old ones, in a thread of its own so that a hanging server delays no other writer."""
+
+    def __init__(self, client: Client) -> None:
+        self.name = client.prefix
+        self.last_error = "no reply"
+        self.last_success_sent = 0.0
+        self._client = client
+        self._lock = threading.Lock()
+        self._numbers = itertools.count()
+        self._random = random.Random(client.prefix)
+        self._writes: dict[str, Write] = {}
+        self._acknowledged: list[float] = []
+
+    def run(self, stop: threading.Event) -> None:
+        while not stop.wait(WRITE_INTERVAL):
+            with self._lock:
+                keys = self._keys(exists=True)
+                if keys and self._random.random() < DELETE_SHARE:
+                    self._write(self._random.choice(keys), exists=False)
+                else:
+                    self._add_key()
+        with self._lock:
+            self._client.close()
+
+    def _keys(self, *, exists: bool) -> list[str]:
+        return [key for key, write in self._writes.items() if write.exists == exists]
+
+    def _add_key(self) -> bool:
+        return self._write(f"{self.name}{next(self._numbers)}", exists=True)
+
+    def _write(self, key: str, *, exists: bool) -> bool:
+        sent = time.monotonic()
+        try:
+            _, server = self._client.call("SET", key, key) if exists else self._client.call("DEL", key)
+        except (OSError, ReplyError) as error:
+            # The command may have run, or may still run: nothing is expected of this key any more.
+            self._writes.pop(key, None)
+            self.last_error = str(error)
+            return False
+        now = time.monotonic()
+        self._writes[key] = Write(exists, server, now)
+        self._acknowledged.append(now)
+        self.last_success_sent = sent
+        return True
+
+    def restock(self) -> str | None:
+        """Brings the numbers of keys back to KEYS and DELETED_KEYS. Returns the reason if a write fails."""
+        with self._lock:
+            missing = KEYS + DELETED_KEYS - len(self._keys(exists=True))
+            if all(self._add_key() for _ in range(missing)):
+                keys = self._keys(exists=True)
+                if all(self._write(key, exists=False) for key in self._random.sample(keys, len(keys) - KEYS)):
+                    for key in self._keys(exists=False)[: -4 * DELETED_KEYS]:
+                        del self._writes[key]
+                    return None
+            return f"{self.name} is not writable: {self.last_error}"
+
+    def longest_outage(self, start: float, end: float) -> float:
+        times = self._acknowledged
+        inside = times[bisect.bisect(times, start) : bisect.bisect(times, end)]
+        return max(later - earlier for earlier, later in itertools.pairwise([start, *inside, end]))
+
+    def audit(self, risks: Sequence[Risk]) -> Audit:
+        """Reads all keys back. A key that differs is reported once and then no longer tracked."""
+        with self._lock:
+            values, _ = self._client.call("MGET", *self._writes)
+            assert isinstance(values, list)
+            audit = Audit()
+            for (key, write), value in zip(list(self._writes.items()), values, strict=True):
+                judged = not any(risk.covers(write) for risk in risks)
+                audit.checked += judged
+                if value != (key if write.exists else None):
+                    del self._writes[key]
+                    if judged:
+                        (audit.lost if write.exists else audit.resurrected).append(f"{key} at {write.server.host}")
+            return audit
+
+
+class Load:
+    """The writers of one side, and the measurements of the current action."""
+
+    def __init__(self, clients: Sequence[Client], limit: float, log: Callable[[str], None]) -> None:
+        self._writers = [Writer(client) for client in clients]
+        self._limit = limit
+        self._log = log
+        self._stop = threading.Event()
+        self._risks: list[Risk] = []
+        self._marks: list[tuple[float, str, bool]] = []
+
+    def start(self) -> None:
+        for writer in self._writers:
+            threading.Thread(target=writer.run, args=(self._stop,), daemon=True).start()
+
+    def stop(self) -> None:
+        self._stop.set()
+
+    def restock(self) -> None:
+        for writer in self._writers:
+            require(self._limit, writer.restock)
+
+    def phase(self, name: str, *, outage_accepted: bool = False) -> None:
+        """Starts a phase. Outages are compared per phase, so a long one of Redis hides none of ours elsewhere."""
+        self._log(f"-- {name}")
+        self._marks.append((time.monotonic(), name, outage_accepted))
+
+    def at_risk(self, server: Address) -> Risk:
+        """Stops judging the writes that this server acknowledges from now on, until the risk or the action ends."""
+        self._risks.append(Risk(server, time.monotonic()))
+        return self._risks[-1]
+
+    def await_service(self) -> None:
+        """Waits until every writer has had a write acknowledged that it sent after this call."""
+        start = time.monotonic()
+
+        def obstacle() -> str | None:
+            waiting = [writer for writer in self._writers if writer.last_success_sent < start]
+            return f"{waiting[0].name} is not writable: {waiting[0].last_error}" if waiting else None
+
+        require(self._limit, obstacle)
+
+    def take_phases(self) -> list[Phase]:
+        marks, self._marks = self._marks, []
+        ends = [start for start, _, _ in marks[1:]] + [time.monotonic()]
+        return [
+            Phase(name, accepted, {writer.name: writer.longest_outage(start, end) for writer in self._writers})
+            for (start, name, accepted), end in zip(marks, ends, strict=False)
+        ]
+
+    def audit(self) -> dict[str, Audit]:
+        audits: dict[str, Audit] = {}
+
+        def obstacle() -> str | None:
+            for writer in self._writers:
+                try:
+                    if writer.name not in audits:
+                        audits[writer.name] = writer.audit(self._risks)
+                except (OSError, ReplyError) as error:
+                    return f"{writer.name} is not readable: {error}"
+            return None
+
+        require(self._limit, obstacle)
+        self._risks = []
+        if not any(audit.checked for audit in audits.values()):
+            raise Stuck("no key could be checked")
+        return audits

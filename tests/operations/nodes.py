@@ -1,0 +1,219 @@
+"""Server processes, their directories and their loopback addresses."""
+
+import errno
+import random
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Mapping
+from datetime import datetime
+from pathlib import Path
+from typing import Literal
+
+from .resp import Address, Connection, Reply, ReplyError
+from .waiting import Stuck, require
+
+PORT = 6477
+COMMAND_SECONDS = 10
+START_SECONDS = 20
+# Longer than the default shutdown-timeout, for which a master may wait for its replicas.
+STOP_SECONDS = 15
+CRASH_REPORT = re.compile(r"^.*(panicked at|BUG REPORT START|ASSERTION FAILED).*$", re.MULTILINE)
+
+Fault = Literal["stop", "kill", "freeze"]
+
+
+class Node:
+    """One server. Its log is kept outside its data directory, so it survives the loss of the disk."""
+
+    def __init__(self, fleet: "Fleet", name: str, programs: Path, settings: Mapping[str, str]) -> None:
+        self.name = name
+        self.programs = programs
+        self.address = fleet.new_address()
+        self._fleet = fleet
+        self._settings = settings
+        self._data = fleet.directory / name
+        self._log = fleet.directory / f"{name}.log"
+        self._process: subprocess.Popen[bytes] | None = None
+        self._frozen = False
+        self._bad_exit: int | None = None
+        self._connection = Connection(self.address, COMMAND_SECONDS)
+
+    def __str__(self) -> str:
+        return self.name
+
+    @property
+    def running(self) -> bool:
+        return self._process is not None and not self._frozen
+
+    def launch(self) -> None:
+        """Starts the process without waiting for it."""
+        self._fleet.log(f"start {self} at {self.address} from {self.programs}")
+        self._data.mkdir(exist_ok=True)
+        host = self.address.host
+        # Redis takes only 127.0.0.1 for loopback in protected mode.
+        network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
+        command = [str(self.programs / "redis-server")]
+        for name, value in {**network, **self._settings}.items():
+            command += [f"--{name}", value]
+        self._connection.close()
+        self._connection = Connection(self.address, COMMAND_SECONDS)
+        with self._log.open("ab") as log:
+            self._process = self._fleet.spawn(command, self._data, log.fileno())
+
+    def await_ready(self) -> None:
+        def obstacle() -> str | None:
+            if crash := self.crash():
+                raise Stuck(crash)
+            try:
+                self._connection.call("PING")
+            except (OSError, ReplyError) as error:
+                return f"{self} does not answer PING: {error}"
+            return None
+
+        require(START_SECONDS, obstacle)
+
+    def interrupt(self, fault: Fault) -> None:
+        self._fleet.log(f"{fault} {self}")
+        assert self._process
+        if crash := self.crash():
+            raise Stuck(crash)
+        if fault == "freeze":
+            self._frozen = True
+            self._process.send_signal(signal.SIGSTOP)
+            return
+        self._process.send_signal(signal.SIGTERM if fault == "stop" else signal.SIGKILL)
+        try:
+            status = self._process.wait(STOP_SECONDS)
+        except subprocess.TimeoutExpired:
+            raise Stuck(f"{self} still runs {STOP_SECONDS} s after the signal") from None
+        if fault == "stop" and status != 0:
+            self._bad_exit = status
+        self._process = None
+
+    def resume(self) -> None:
+        """Thaws a frozen node, or starts one that is down."""
+        if self._process:
+            self._fleet.log(f"thaw {self}")
+            self._process.send_signal(signal.SIGCONT)
+            self._frozen = False
+        else:
+            self.launch()
+        self.await_ready()
+
+    def erase_disk(self) -> None:
+        self._fleet.log(f"erase the disk of {self}")
+        shutil.rmtree(self._data)
+
+    def change_address(self) -> None:
+        self.address = self._fleet.new_address()
+
+    def query(self, *arguments: str | int) -> Reply:
+        """Sends a command that has to succeed."""
+        try:
+            return self._connection.call(*arguments)
+        except (OSError, ReplyError) as error:
+            raise Stuck(f"{' '.join(map(str, arguments[:5]))} at {self}: {error}") from error
+
+    def command(self, *arguments: str | int, tolerate: str | None = None) -> None:
+        """Sends and logs an administrator's command. An error that contains `tolerate` counts as success."""
+        self._fleet.log(f"{self}: {' '.join(map(str, arguments[:5]))}")
+        try:
+            self.query(*arguments)
+        except Stuck as error:
+            if tolerate is None or tolerate not in str(error):
+                raise
+
+    def fields(self, *arguments: str) -> dict[str, str]:
+        """Returns the `name:value` lines of a reply such as that of INFO."""
+        lines = str(self.query(*arguments)).splitlines()
+        return dict(line.split(":", 1) for line in lines if ":" in line)
+
+    def crash(self) -> str | None:
+        """Describes an exit that the test did not ask for, or a failed clean shutdown."""
+        status = self._process.poll() if self._process else None
+        if status is None:
+            status = self._bad_exit
+        return None if status is None else f"{self} exited with status {status}"
+
+    def crash_report(self) -> str | None:
+        found = self._log.exists() and CRASH_REPORT.search(self._log.read_text(errors="replace"))
+        return f"{self} logged: {found.group().strip()}" if found else None
+
+    def disconnect(self) -> None:
+        self._connection.close()
+
+
+class Fleet:
+    """All processes of one side of a run. They share a /24 of the loopback network that no other run uses."""
+
+    def __init__(self, directory: Path, programs: Path) -> None:
+        directory.mkdir(parents=True)
+        self.directory = directory
+        self.programs = programs
+        self._nodes: list[Node] = []
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self._lock = threading.Lock()
+        self._closed = False
+        self._hosts = 0
+        self._reservation = socket.socket()
+        self._subnet = self._reserve_subnet()
+
+    def _reserve_subnet(self) -> str:
+        """Binds the last address of a subnet. The kernel releases it however this process ends."""
+        for _ in range(100):
+            subnet = f"127.{random.randrange(64, 255)}.{random.randrange(256)}"
+            try:
+                self._reservation.bind((f"{subnet}.254", PORT))
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+            else:
+                return subnet
+        raise OSError(f"port {PORT} is in use on all loopback addresses")
+
+    def new_address(self) -> Address:
+        self._hosts += 1
+        return Address(f"{self._subnet}.{self._hosts}", PORT)
+
+    def new_node(self, settings: Mapping[str, str], programs: Path | None = None) -> Node:
+        node = Node(self, f"node{len(self._nodes) + 1}", programs or self.programs, settings)
+        self._nodes.append(node)
+        return node
+
+    def spawn(self, command: list[str], directory: Path, output: int) -> subprocess.Popen[bytes]:
+        with self._lock:
+            if self._closed:
+                raise Stuck("the run was interrupted")
+            process = subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+            self._processes.append(process)
+            return process
+
+    def addresses(self) -> list[Address]:
+        return [node.address for node in self._nodes if node.running]
+
+    def crashes(self) -> list[str]:
+        return [crash for node in self._nodes for crash in (node.crash(), node.crash_report()) if crash]
+
+    def log(self, message: str) -> None:
+        """Appends to actions.log, with the local time as in the servers' logs."""
+        with (self.directory / "actions.log").open("a") as log:
+            print(datetime.now().astimezone().time().isoformat("milliseconds"), message, file=log)
+
+    def kill_all(self) -> None:
+        """May be called from any thread."""
+        with self._lock:
+            self._closed = True
+            for process in self._processes:
+                process.kill()
+            for process in self._processes:
+                process.wait()
+
+    def close(self) -> None:
+        self.kill_all()
+        for node in self._nodes:
+            node.disconnect()
+        self._reservation.close()

@@ -1,0 +1,49 @@
+"""What the runner needs to know about a kind of deployment."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Generic, Protocol, TypeVar
+
+from .load import Load
+from .nodes import Fleet
+
+
+class Deployment(Protocol):
+    """The servers of one side, with their load."""
+
+    load: Load
+
+    def form(self) -> None:
+        """Starts and connects the servers."""
+
+    def settle(self) -> None:
+        """Waits until all servers agree on the intended topology and all replicas are in sync."""
+
+    def describe(self) -> str:
+        """Returns each server's view of the topology, for the log of a failure."""
+
+
+D = TypeVar("D", bound=Deployment)
+
+
+@dataclass(frozen=True)
+class Action(Generic[D]):
+    """A routine operation. It addresses servers by role, and leaves the same logical topology on both sides."""
+
+    kind: str
+    details: str
+    play: Callable[[D], None]
+    # Seconds between the end of the previous action and this one.
+    rest: float = 0.0
+
+    def __str__(self) -> str:
+        return f"{self.kind} ({self.details})" if self.details else self.kind
+
+
+@dataclass(frozen=True)
+class Scenario(Generic[D]):
+    """Everything that a seed determines."""
+
+    description: str
+    deploy: Callable[[Fleet], D]
+    actions: Sequence[Action[D]]

@@ -1,0 +1,81 @@
+"""Compares what one action did to the two sides."""
+
+from dataclasses import dataclass, field
+from enum import Enum
+
+from .load import Audit, Phase
+
+MARGIN_SECONDS = 2.0
+
+
+class Kind(Enum):
+    CRASH = "crash"
+    STUCK = "no recovery"
+    LOST = "lost keys"
+    RESURRECTED = "deleted keys came back"
+    SLOW = "longer outage"
+
+
+@dataclass(frozen=True)
+class Finding:
+    kind: Kind
+    detail: str
+
+
+@dataclass
+class Outcome:
+    """The measurements of one action on one side."""
+
+    phases: list[Phase] = field(default_factory=list)
+    audits: dict[str, Audit] = field(default_factory=dict)
+    crashes: list[str] = field(default_factory=list)
+    stuck: str | None = None
+
+    @property
+    def completed(self) -> bool:
+        return not self.stuck and not self.crashes
+
+    def figures(self) -> str:
+        outages = ", ".join(f"{phase.name} {max(phase.outages.values()):.1f} s" for phase in self.phases)
+        parts = [f"longest outages: {outages or 'not measured'}"]
+        if audits := self.audits.values():
+            lost = sum(len(audit.lost) for audit in audits)
+            resurrected = sum(len(audit.resurrected) for audit in audits)
+            parts.append(f"of {sum(audit.checked for audit in audits)} keys {lost} lost, {resurrected} came back")
+        return "; ".join(parts + self.crashes + ([self.stuck] if self.stuck else []))
+
+
+def judge(ours: Outcome, reference: Outcome | None) -> list[Finding]:
+    """Returns the ways in which we did worse. Without a reference, any loss counts and outages are not compared."""
+    findings = [Finding(Kind.CRASH, crash) for crash in ours.crashes]
+    if reference and not reference.completed:
+        return findings
+    if ours.stuck:
+        return [*findings, Finding(Kind.STUCK, ours.stuck)]
+    findings += _judge_keys(ours, reference)
+    if reference:
+        findings += _judge_outages(ours, reference)
+    return findings
+
+
+def _judge_keys(ours: Outcome, reference: Outcome | None) -> list[Finding]:
+    findings = []
+    for writer, audit in ours.audits.items():
+        theirs = reference.audits[writer] if reference else Audit()
+        if audit.lost and not theirs.lost:
+            findings.append(Finding(Kind.LOST, f"{len(audit.lost)}, such as {audit.lost[0]}"))
+        # A side that has lost its data set has no deleted keys either, which is no merit.
+        if audit.resurrected and not theirs.resurrected and not theirs.lost:
+            findings.append(Finding(Kind.RESURRECTED, f"{len(audit.resurrected)}, such as {audit.resurrected[0]}"))
+    return findings
+
+
+def _judge_outages(ours: Outcome, reference: Outcome) -> list[Finding]:
+    findings = []
+    for phase, theirs in zip(ours.phases, reference.phases, strict=True):
+        assert phase.name == theirs.name, "both sides must go through the same phases"
+        excess, writer = max((outage - theirs.outages[writer], writer) for writer, outage in phase.outages.items())
+        if excess > MARGIN_SECONDS and not phase.outage_accepted:
+            figures = f"{phase.outages[writer]:.1f} s against {theirs.outages[writer]:.1f} s"
+            findings.append(Finding(Kind.SLOW, f"{writer} in phase '{phase.name}': {figures}"))
+    return findings
