@@ -51,6 +51,8 @@ def parse_arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if min(options.count, options.jobs, options.seconds) <= 0:
         parser.error("--count, --jobs and --seconds must be positive")
+    if options.upgrade_from == options.ours:
+        parser.error("--upgrade-from and --ours must be different directories")
     return options
 
 

@@ -206,6 +206,7 @@ class Cluster:
     def move_slot(self, slot: int, source: Shard, target: Shard) -> None:
         """Sends the commands of `redis-cli --cluster reshard`, slowly enough for clients to meet the open slot."""
         old, new = source.master, target.master
+        self.load.burst()
         new.command("CLUSTER", "SETSLOT", slot, "IMPORTING", self.ids[old])
         old.command("CLUSTER", "SETSLOT", slot, "MIGRATING", self.ids[new])
         while keys := old.query("CLUSTER", "GETKEYSINSLOT", slot, 10):
@@ -247,6 +248,8 @@ class Cluster:
         return True
 
     def fail_over(self, shard: Shard, replica: Node, *options: str) -> None:
+        if not options:
+            self.load.burst()
         replica.command("CLUSTER", "FAILOVER", *options)
         # After the master's death another replica may win an election first.
         candidates = [replica] if shard.master.running else [node for node in shard.replicas if node.running]

@@ -173,6 +173,8 @@ def lose_master(cluster: Cluster, shard: int, fault: Fault, comeback: Comeback) 
     if affected.replicas and fault != "stop":
         cluster.checkpoint(affected)
     cluster.load.phase("master away")
+    if fault == "stop":
+        cluster.load.burst()
     master.interrupt(fault)
     if affected.replicas:
         _await_successor(cluster, affected, automatic=automatic)
@@ -304,6 +306,7 @@ def full_restart(cluster: Cluster, fault: Fault, stops: Sequence[Role], starts: 
     nodes = {role: cluster.node(role) for role in stops}
     masters = [shard.master for shard in cluster.shards]
     cluster.load.phase("stopping")
+    cluster.load.burst()
     for role in stops:
         nodes[role].interrupt(fault)
         if fault == "stop" and all(master.running for master in masters):

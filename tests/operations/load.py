@@ -13,7 +13,10 @@ from typing import Protocol
 from .resp import Address, Reply, ReplyError
 from .waiting import Stuck, require
 
-WRITE_INTERVAL = 0.1
+WRITE_INTERVAL = 0.2
+RETRY_INTERVAL = 0.1
+BURST_INTERVAL = 0.01
+BURST_SECONDS = 0.6
 DELETE_SHARE = 0.25
 # Each action starts with this many keys per writer, and with some deleted ones.
 KEYS = 30
@@ -77,6 +80,7 @@ class Writer:
         self.name = client.prefix
         self.last_error = "no reply"
         self.last_success_sent = 0.0
+        self.burst_until = 0.0
         self._client = client
         self._lock = threading.Lock()
         self._numbers = itertools.count()
@@ -85,13 +89,18 @@ class Writer:
         self._acknowledged: list[float] = []
 
     def run(self, stop: threading.Event) -> None:
-        while not stop.wait(WRITE_INTERVAL):
+        pause = 0.0
+        while not stop.wait(pause):
             with self._lock:
                 keys = self._keys(exists=True)
                 if keys and self._random.random() < DELETE_SHARE:
-                    self._write(self._random.choice(keys), exists=False)
+                    succeeded = self._write(self._random.choice(keys), exists=False)
                 else:
-                    self._add_key()
+                    succeeded = self._add_key()
+            if not succeeded:
+                pause = RETRY_INTERVAL
+            else:
+                pause = BURST_INTERVAL if time.monotonic() < self.burst_until else WRITE_INTERVAL
         with self._lock:
             self._client.close()
 
@@ -175,6 +184,12 @@ class Load:
         """Starts a phase. Outages are compared per phase, so a long one of Redis hides none of ours elsewhere."""
         self._log(f"-- {name}")
         self._marks.append((time.monotonic(), name, outage_accepted))
+
+    def burst(self) -> None:
+        """Raises the write rate for a moment, so that a handover meets writes in flight."""
+        for writer in self._writers:
+            writer.burst_until = time.monotonic() + WRITE_INTERVAL + BURST_SECONDS
+        time.sleep(WRITE_INTERVAL)
 
     def at_risk(self, server: Address) -> Risk:
         """Stops judging the writes that this server acknowledges from now on, until the risk or the action ends."""
