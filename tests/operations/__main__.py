@@ -23,6 +23,7 @@ from .runner import Result, Runner, Step
 from .scenario import Scenario
 
 DEFAULT_SECONDS = 45.0
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def programs(text: str) -> Path:
@@ -129,10 +130,12 @@ def main() -> int:
     runner = Runner(options.ours, None if options.upgrade_from else options.reference, options.dir, keep=options.keep)
 
     def abort(number: int, _frame: FrameType | None) -> None:
+        for other in SIGNALS:
+            signal.signal(other, signal.SIG_IGN)
         runner.abort()
         os._exit(128 + number)
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in SIGNALS:
         signal.signal(number, abort)
     started = time.monotonic()
     scenarios = {seed: plan(options, seed) for seed in range(options.seed, options.seed + options.count)}
@@ -142,6 +145,8 @@ def main() -> int:
         try:
             for future in as_completed(seeds):
                 seed = seeds[future]
+                if error := future.exception():
+                    error.add_note(f"The test itself failed. Repeat with: {repeat_command(options, seed)}")
                 results[seed] = future.result()
                 print_result(options, seed, scenarios[seed], results[seed])
         finally:

@@ -156,7 +156,7 @@ class Cluster:
         require(self.limit, self._strangers)
         for shard in self.shards:
             for replica in shard.replicas:
-                replica.command("CLUSTER", "REPLICATE", self.ids[shard.master])
+                self._replicate(replica, shard.master)
         self.settle()
 
     def _identify(self, node: Node) -> None:
@@ -177,9 +177,15 @@ class Cluster:
         node.command("CLUSTER", "MEET", *next(other for other in self.running if other is not node).address)
         require(self.limit, self._strangers)
         if (shard := self.shard_of(node)) and node is not shard.master:
-            master = self.ids[shard.master]
-            require(self.limit, lambda: None if "master" in read_view(node)[master].flags else f"{node} sees no master")
-            node.command("CLUSTER", "REPLICATE", master)
+            self._replicate(node, shard.master)
+
+    def _replicate(self, node: Node, master: Node) -> None:
+        def obstacle() -> str | None:
+            entry = read_view(node).get(self.ids[master])
+            return None if entry and "master" in entry.flags else f"{node} does not see {master} as a master"
+
+        require(self.limit, obstacle)
+        node.command("CLUSTER", "REPLICATE", self.ids[master])
 
     def remove(self, node: Node) -> None:
         """Takes a node out of the intended topology."""
@@ -261,6 +267,9 @@ class Cluster:
 
     def _unsettled(self) -> str | None:
         views = {node: read_view(node) for node in self.nodes}
+        for node, view in views.items():
+            if self.ids[node] not in view:
+                return f"{node} has changed its id"
         for shard in self.shards:
             masters = [node for node in shard.members if "master" in views[node][self.ids[node]].flags]
             if len(masters) != 1:

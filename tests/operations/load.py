@@ -89,11 +89,12 @@ class Writer:
         self._acknowledged: list[float] = []
 
     def run(self, stop: threading.Event) -> None:
-        pause = 0.0
+        pause, succeeded = 0.0, True
         while not stop.wait(pause):
             with self._lock:
                 keys = self._keys(exists=True)
-                if keys and self._random.random() < DELETE_SHARE:
+                # A failed DEL leaves its key in doubt. During an outage that would use up the keys to check.
+                if succeeded and keys and self._random.random() < DELETE_SHARE:
                     succeeded = self._write(self._random.choice(keys), exists=False)
                 else:
                     succeeded = self._add_key()
