@@ -111,6 +111,8 @@ class Cluster:
             "cluster-migration-barrier": "99",
             "repl-diskless-sync-delay": "0",
             "save": "",
+            # Without persistence a node comes back empty, not with the file of an earlier full sync.
+            "rdb-del-sync-files": "yes",
             "appendonly": "yes" if persistent else "no",
             "appendfsync": "always",
         }
@@ -282,7 +284,9 @@ class Cluster:
                 return f"{node} reports that the cluster is down"
         for shard in self.shards:
             for replica in shard.replicas:
-                fields = replica.fields("INFO", "replication")
+                fields = replica.fields("INFO", "replication", "persistence")
+                if "1" in (fields["aof_rewrite_in_progress"], fields["aof_rewrite_scheduled"]):
+                    return f"{replica} is still writing its AOF"
                 if (fields.get("master_host"), fields.get("master_link_status")) != (shard.master.address.host, "up"):
                     return f"{replica} is not in sync with {shard.master}"
         return None

@@ -321,9 +321,11 @@ def full_restart(cluster: Cluster, fault: Fault, stops: Sequence[Role], starts: 
         for role in group:
             nodes[role].await_ready()
         absent = len(nodes) - len(cluster.running)
-        accepted = is_accepted_outage(cluster, absent) and masters[0].running
-        cluster.load.phase(name, outage_accepted=accepted)
+        # While a master is missing, Redis does not serve either. It only accepts a few writes, by chance, between
+        # the end of its startup delay and the moment it misses that master.
+        must_serve = all(master.running for master in masters) and not is_accepted_outage(cluster, absent)
+        cluster.load.phase(name, outage_accepted=not must_serve)
         if absent:
             time.sleep(detection_time(cluster) + 1.5)
-            if all(master.running for master in masters) and not accepted:
+            if must_serve:
                 cluster.load.await_service()

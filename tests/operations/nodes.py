@@ -9,6 +9,7 @@ import socket
 import subprocess
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Literal
@@ -19,8 +20,9 @@ from .waiting import Stuck, require
 PORT = 6477
 COMMAND_SECONDS = 10
 START_SECONDS = 20
-# Longer than the default shutdown-timeout, for which a master may wait for its replicas.
-STOP_SECONDS = 15
+# Together longer than the default shutdown-timeout, for which a master may wait for its replicas.
+STOP_SECONDS = 5
+STOP_ATTEMPTS = 3
 CRASH_REPORT = re.compile(r"^.*(panicked at|BUG REPORT START|ASSERTION FAILED).*$", re.MULTILINE)
 
 Fault = Literal["stop", "kill", "freeze"]
@@ -85,11 +87,14 @@ class Node:
             self._frozen = True
             self._process.send_signal(signal.SIGSTOP)
             return
-        self._process.send_signal(signal.SIGTERM if fault == "stop" else signal.SIGKILL)
-        try:
-            status = self._process.wait(STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            raise Stuck(f"{self} still runs {STOP_SECONDS} s after the signal") from None
+        # Redis refuses to stop while it writes its first AOF after a full sync, and has to be asked again.
+        for _ in range(STOP_ATTEMPTS):
+            self._process.send_signal(signal.SIGTERM if fault == "stop" else signal.SIGKILL)
+            with suppress(subprocess.TimeoutExpired):
+                status = self._process.wait(STOP_SECONDS)
+                break
+        else:
+            raise Stuck(f"{self} still runs {STOP_ATTEMPTS * STOP_SECONDS} s after the first signal")
         if fault == "stop" and status != 0:
             self._bad_exit = status
         self._process = None
