@@ -89,6 +89,7 @@ def print_step(step: Step, remark: str = "") -> None:
     print(f"    ours:      {step.ours.figures()}")
     if step.reference:
         print(f"    reference: {step.reference.figures()}")
+    print(f"    machine:   load average {step.load_average:.0f} on {os.cpu_count()} processors")
     if step.logs.exists():
         print(f"    logs:      {step.logs}")
 

@@ -1,12 +1,13 @@
 """Plays one scenario on both sides in lockstep, so that both see the same load on the machine."""
 
+import os
 import shutil
 import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic
 
@@ -27,6 +28,8 @@ class Step:
     reference: Outcome | None
     findings: list[Finding]
     logs: Path
+    # Helps to tell a starved machine from a slow server.
+    load_average: float = field(default_factory=lambda: os.getloadavg()[0])
 
     @property
     def reference_failed(self) -> bool:
