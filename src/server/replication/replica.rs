@@ -210,6 +210,10 @@ impl Server {
     /// Nobody waits for keys where nobody may take them, nor for what another master would have said.
     fn unblock_for_new_master(&mut self) {
         self.end_ack_waits_for_new_role();
+        if self.cluster.is_some() {
+            // The owner of the slot decides: READONLY readers keep waiting, the others are redirected.
+            return self.owners_changed();
+        }
         let waiting: Vec<ClientRef> =
             self.clients.open().filter(|(_, c)| c.blocked.is_some()).map(|(slot, c)| c.reference(slot)).collect();
         for who in waiting {
