@@ -139,6 +139,7 @@ impl Cluster {
         // Who may have been replaced, by this node's own vote, does not speak for a majority any more.
         let reached = |(peer, node): (Peer, &Node)| match peer {
             MYSELF => Some(facts.now),
+            _ if node.is_displaced() => Some(facts.now),
             _ => node.reached.filter(|_| !self.may_be_succeeded(node)),
         };
         let mut times: Vec<Millis> = self.nodes.voters().filter_map(reached).collect();
@@ -288,14 +289,20 @@ impl Cluster {
             return Why::NoList;
         }
         let voters: Vec<(Peer, &Node)> = self.nodes.voters().collect();
-        let is_reached = |(peer, node): &&(Peer, &Node)| *peer == MYSELF || !node.is_silent() && node.reached.is_some();
+        let is_reached = |(peer, node): &&(Peer, &Node)| {
+            *peer == MYSELF || node.is_displaced() || !node.is_silent() && node.reached.is_some()
+        };
         let reached = voters.iter().filter(is_reached).count();
         if self.settings.require_full_coverage {
             let free = self.owners.unowned();
             if free > 0 {
                 return Why::Uncovered(free);
             }
-            let failed: u32 = voters.iter().filter(|(_, node)| node.has_failed()).map(|(_, node)| node.slots).sum();
+            let failed: u32 = voters
+                .iter()
+                .filter(|(_, node)| node.has_failed() && !node.is_displaced())
+                .map(|(_, node)| node.slots)
+                .sum();
             if failed > 0 {
                 return Why::Failed(failed as usize);
             }

@@ -281,6 +281,12 @@ impl Node {
         self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
+    /// Returns true if another node has taken this node's address while this process was in contact with it. Redis keeps
+    /// serving the other slots then, so such a master is replaced if possible but never stops the cluster.
+    pub fn is_displaced(&self) -> bool {
+        self.flags.has(Flags::NO_ADDRESS) && self.reached.is_some()
+    }
+
     /// It knows what 7.2 has added to pings.
     pub fn is_newer(&self) -> bool {
         self.is_kin() || self.shard.is_some()

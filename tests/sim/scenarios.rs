@@ -148,6 +148,19 @@ fn restarted_replica_takes_over_unsynchronized_only_with_validity_factor_0() {
     }
 }
 
+#[test]
+fn displaced_master_without_a_replica_does_not_stop_the_others() {
+    for masters in [2, 3] {
+        let mut world = World::formed(masters, 0, 1);
+        world.kill(0);
+        world.add_node(Some(0));
+        for _ in 0..500 {
+            world.run(10);
+            assert!(world.writes(1));
+        }
+    }
+}
+
 /// A frozen master closes no connection, so only unanswered pings show the failure.
 #[test]
 fn frozen_master_is_replaced_within_a_second_after_the_timeout() {

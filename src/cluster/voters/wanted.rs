@@ -116,8 +116,11 @@ impl Cluster {
             return None;
         }
         let is_healthy = |seat: &Seat| self.peer_of(seat).is_some_and(|peer| self.is_responsive(facts, peer));
-        let is_urgent =
-            self.has_list() && !(current.iter().all(is_healthy) && masters.iter().all(|peer| self.is_seated(*peer)));
+        let is_urgent = match self.has_list() {
+            true => !(current.iter().all(is_healthy) && masters.iter().all(|peer| self.is_seated(*peer))),
+            // Only a cluster that has never had a set may still be under construction.
+            false => self.voters.list.number.epoch > 0,
+        };
         let seats = if self.has_list() { current.clone() } else { seats_of(masters)? };
         Some(Wanted { list: List { seats, next, ..List::default() }, is_urgent })
     }

@@ -425,6 +425,8 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "    Removes a node.",
             "GETKEYSINSLOT <slot> <count>",
             "    Names keys of a slot on this node.",
+            "FLUSHSLOT <slot> [ASYNC|SYNC]",
+            "    Deletes all keys of a slot.",
             "FLUSHSLOTS",
             "    Takes all slots from this node.",
             "INFO",

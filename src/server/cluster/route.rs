@@ -235,12 +235,12 @@ impl Server {
     pub(super) fn redirection(&self, why: Elsewhere, client: ClientTransport) -> CmdError {
         let to = |word: &str, slot: Slot, peer: Peer| match self.cluster.as_ref().and_then(|n| n.core.nodes().get(peer))
         {
-            Some(node) => {
+            Some(node) if !node.is_displaced() => {
                 let (host, port) =
                     self.cluster.as_ref().map(|n| n.core.client_address(node, client)).unwrap_or_default();
                 CmdError::text(format!("{word} {slot} {}:{port}", self.endpoint(node, host.as_str())))
             }
-            None => CmdError::Fixed("CLUSTERDOWN Hash slot not served"),
+            _ => CmdError::Fixed("CLUSTERDOWN Hash slot not served"),
         };
         CmdError::Fixed(match why {
             Elsewhere::CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
