@@ -240,8 +240,12 @@ impl Cluster {
             }
         }
         let me = self.nodes.me();
-        // One of two masters with the same epoch takes a new one: the one with the smaller name.
-        let collides = is_master && me.is_master() && epoch == me.config_epoch && me.id < message.sender;
+        // Of two masters with the same epoch, the one with the smaller id takes a new one. If that one has no lease it may
+        // not, so the other does.
+        let lacks_lease =
+            self.has_list() && !message.slots.is_empty() && message.stamp.is_some_and(|stamp| !stamp.is_leased);
+        let collides =
+            is_master && me.is_master() && epoch == me.config_epoch && (me.id < message.sender || lacks_lease);
         if collides && self.may_take_epoch(facts) {
             self.current_epoch += 1;
             let epoch = self.current_epoch;

@@ -285,7 +285,8 @@ impl Cluster {
         if self.has_restarted_empty() {
             return Why::RestartedEmpty;
         }
-        if self.is_behind() {
+        // A node that is serving goes on until its lease ends. The new voters wait that long before they vote.
+        if self.is_behind() && !self.state.is_ok {
             return Why::NoList;
         }
         let voters: Vec<(Peer, &Node)> = self.nodes.voters().collect();
@@ -343,7 +344,7 @@ impl Cluster {
 
     /// Whether a majority has answered of late, so that nobody has taken this master's place.
     pub fn may_write(&self, now: Millis) -> bool {
-        self.state.writable_until.is_some_and(|until| now < until) && !self.is_behind()
+        self.state.writable_until.is_some_and(|until| now < until)
     }
 
     /// Until when writes wait for the majority: it has not been asked for long, because this node was kept busy.

@@ -6,7 +6,7 @@
 use super::core::{Cluster, Facts};
 use super::nodes::{Flags, MYSELF, Node, Peer};
 
-/// A node does not respond if a ping has been unanswered for this long, or for half the node timeout if that is shorter.
+/// A node does not respond if a ping has been unanswered for this long, or for the node timeout if that is shorter.
 const PING_LIMIT_MS: i64 = 2_000;
 /// The same while there is no connection to the node.
 const RECONNECT_LIMIT_MS: i64 = 200;
@@ -28,7 +28,7 @@ impl Cluster {
     pub fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
         let limit = match Cluster::is_linked(node) {
-            true => PING_LIMIT_MS.min(self.settings.node_timeout / 2),
+            true => PING_LIMIT_MS.min(self.settings.node_timeout),
             false => RECONNECT_LIMIT_MS,
         };
         // After a stall of this node the answer may be waiting to be read.

@@ -112,8 +112,8 @@ impl Cluster {
         self.settings.node_timeout + reserve
     }
 
-    /// Others have a list and this node has none: until it is here this node neither writes nor votes. With an older list
-    /// it is of use to those who have an older one too.
+    /// Others have a list and this node has none: until it is here this node neither renews its lease nor votes. With an
+    /// older list it is of use to those who have an older one too.
     pub fn is_behind(&self) -> bool {
         !self.has_list() && self.voters.heard > self.voters.list.number
     }

@@ -14,8 +14,8 @@
 //! 2252 state u8             2253 flags [3]                2256 what belongs to the type
 //! ```
 
+use core::net::{Ipv4Addr, Ipv6Addr};
 use std::fmt;
-use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::base::ids::RunId;
 

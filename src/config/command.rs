@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn star_shows_the_192_names_of_7_0_15_and_ours() {
-        assert_eq!(names(&["*"]).len(), 192 + 18);
+        assert_eq!(names(&["*"]).len(), 192 + 22);
     }
 
     #[test]

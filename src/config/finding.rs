@@ -69,6 +69,10 @@ impl Finding {
     /// need no further name; `version` is the release that is announced.
     pub fn fatal_block(&self, main: &str, version: &str) -> String {
         let mut block = format!("\n*** FATAL CONFIG FILE ERROR (Redis {version}) ***\n");
+        // Scripts match the other lines as Redis prints them, and take the last one for the reason.
+        if self.is_in_file() {
+            block += &format!("Location: {}:{}\n", self.source, self.line);
+        }
         if self.line > 0 {
             let place = if self.source == main { String::new() } else { format!(" of {}", self.source) };
             let text = shown(&self.text);
@@ -77,10 +81,6 @@ impl Finding {
         block += &format!("{}\n", self.reason);
         if let Some(suggestion) = &self.suggestion {
             block += &format!("{suggestion}\n");
-        }
-        // On a line of its own, because scripts match the lines above as Redis prints them.
-        if self.is_in_file() {
-            block += &format!("Location: {}:{}\n", self.source, self.line);
         }
         block
     }

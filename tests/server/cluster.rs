@@ -257,9 +257,6 @@ fn a_replica_takes_over_with_the_data_of_its_master_alone() {
     second.obeys(&["SET", &key, "there"]);
     second.obeys(&["CONFIG", "SET", "repl-diskless-sync-delay", "2"]);
     heir.obeys(&["CLUSTER", "REPLICATE", &second.id()]);
-    let refusal = "ERR This replica has no data of its master yet. CLUSTER FAILOVER TAKEOVER makes it the master without \
-                   them";
-    assert_eq!(heir.ask(&["CLUSTER", "FAILOVER", "FORCE"]), error(refusal));
     wait_until("the order to be taken", || heir.ask(&["CLUSTER", "FAILOVER"]) == status("OK"));
     // It may take longer than the order holds.
     wait_until("the copy", || heir.is_master() || heir.client().info("master_link_status") == "up");

@@ -220,7 +220,9 @@ fn the_way_back_names_every_directive_that_redis_7_0_does_not_know() {
     let reply = server.client().ask(&["CONFIG", "GET", "*"]);
     let names: Vec<String> = reply.list().iter().step_by(2).map(|name| name.text()).collect();
     assert!(names.iter().any(|name| is_known(name)));
-    for name in names.iter().filter(|name| !is_known(name) && !name.starts_with("commandlog-")) {
+    for name in names.iter().filter(|name| !is_known(name)) {
+        let prefix = ["commandlog-", "cluster-announce-client-"].into_iter().find(|prefix| name.starts_with(prefix));
+        let name = prefix.unwrap_or(name);
         assert!(way_back.contains(&format!("`{name}`")), "{name}");
     }
 }

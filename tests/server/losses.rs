@@ -101,6 +101,8 @@ impl Stage {
         let can_lose_one = |node: &Node| node.ask(&["CLUSTER", "INFO"]).text().contains("cluster_voters_reachable:3");
         wait_until("three voters that answer", || self.cluster.0.iter().all(can_lose_one));
         let nodes = &self.cluster.0;
+        let is_replica = |node: &&Node| nodes.iter().any(|master| node.follows(master));
+        wait_until("two replicas in sync", || nodes.iter().filter(is_replica).count() == 2);
         let masters = [0, 1].map(|shard| {
             let has_slot = |node: &Node| node.ask(&["SET", &self.keys[shard], "x"]) == status("OK");
             nodes.iter().position(has_slot).expect("a master for each key")

@@ -3,7 +3,7 @@
 //! *Duty:* remember votes, winners, lists and writes, and stop at the first that does not fit the others. *Does not know:*
 //! why a core did what it did. *Invariant:* a node that is down still counts, with its disk: it may come back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use redstart::base::ids::RunId;
 use redstart::cluster::voters::{List, Number, Seat};
@@ -90,13 +90,6 @@ impl World {
         if list.number.epoch == 0 {
             return;
         }
-        // A set that appears without a change leading to it is a fallback. From then on only Redis' guarantees hold.
-        let change = Number { is_settled: false, ..list.number };
-        let is_new = !self.ledger.lists.contains_key(&change) && !self.ledger.lists.contains_key(&list.number);
-        if list.number.is_settled && is_new {
-            self.fallbacks += 1;
-            (self.has_unvoted, self.has_two_writers, self.may_lack) = (true, true, None);
-        }
         if self.has_two_writers && self.has_unvoted {
             return;
         }
@@ -150,10 +143,21 @@ impl World {
             // Who takes over by order does not wait for the master where no list of voters is on, as in Redis.
             let by_order =
                 |other: usize| self.has_unvoted && [other, number].iter().all(|at| !self.nodes[*at].list.is_on());
-            if let Some(other) = writers.insert(slot, number).filter(|other| !by_order(*other)) {
+            let is_excused = |other: usize| by_order(other) || self.count_different_masters(other, number);
+            if let Some(other) = writers.insert(slot, number).filter(|other| !is_excused(*other)) {
                 self.fail(&format!("nodes {other} and {number} write the same slots"));
             }
         }
+    }
+
+    /// Returns true if two nodes follow the masters' rule and disagree on the masters of the other shards, because a
+    /// partition hides an earlier failover from one of them. Their majorities need not intersect then.
+    fn count_different_masters(&self, one: usize, other: usize) -> bool {
+        let masters = |at: usize| {
+            let ids = self.nodes[at].core.nodes().voters().map(|(_, node)| node.id);
+            ids.filter(|id| *id != self.id(one) && *id != self.id(other)).collect::<BTreeSet<_>>()
+        };
+        !self.nodes[one].list.is_on() && !self.nodes[other].list.is_on() && masters(one) != masters(other)
     }
 
     /// A node writes. If somebody else did before, it has all but the last of that.

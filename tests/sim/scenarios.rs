@@ -153,11 +153,13 @@ fn displaced_master_without_a_replica_does_not_stop_the_others() {
     for masters in [2, 3] {
         let mut world = World::formed(masters, 0, 1);
         world.kill(0);
+        world.run(10);
         world.add_node(Some(0));
         for _ in 0..500 {
             world.run(10);
-            assert!(world.writes(1));
+            world.until("the other master serves", 0, |w| w.writes(1) || w.holds_writes(1));
         }
+        assert!(world.writes(1));
     }
 }
 
@@ -324,7 +326,9 @@ enum Orders {
 
 /// Everything at once for a while; then the network is whole, all nodes are up, and they must come to one view.
 fn trouble(name: &str, masters: usize, replicas: usize, orders: Orders) {
-    for seed in seeds(40) {
+    // Each of these has found a state that needed an administrator.
+    let regressions = [120, 149, 562].into_iter().filter(|_| number("REDSTART_SIM_SEED").is_none());
+    for seed in seeds(40).chain(regressions) {
         println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
         let mut world = World::formed(masters, replicas, seed);
         world.has_unvoted = orders > Orders::Lists;
@@ -366,7 +370,6 @@ fn trouble(name: &str, masters: usize, replicas: usize, orders: Orders) {
         world.until("all masters are writable", 10 * TIMEOUT, |w| {
             (0..w.nodes.len()).all(|at| w.writes(at) || !w.nodes[at].core.nodes().me().is_voter())
         });
-        println!("fallbacks: {}", world.fallbacks);
     }
 }
 

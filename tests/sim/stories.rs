@@ -438,6 +438,7 @@ const STORIES: &[Story] = &[
             w.cut(S1, &[M1]);
             w.run(2 * TIMEOUT);
             w.cut(M1, &[M2]);
+            w.keep_late(release);
             w.let_go(M2);
             w.run(2 * TIMEOUT);
         },

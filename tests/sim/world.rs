@@ -146,8 +146,6 @@ pub struct World {
     differed: Cell<usize>,
     /// An administrator's order has given a node an epoch without a vote: two may have the same until they hear of it.
     pub has_unvoted: bool,
-    /// How often the masters have ended a voter set without its quorum.
-    pub fallbacks: u32,
     /// After some orders the master that was replaced may write for a moment.
     pub has_two_writers: bool,
     without: Option<Rule>,
@@ -208,7 +206,6 @@ impl World {
             is_unchecked: true,
             differed: Cell::new(0),
             has_unvoted: false,
-            fallbacks: 0,
             has_two_writers: false,
             without: None,
         };
@@ -379,6 +376,10 @@ impl World {
                 Action::Log(Level::Debug, _) if std::env::var_os("REDSTART_SIM_DEBUG").is_none() => {}
                 Action::DropKeys(_) | Action::OwnersChanged | Action::Deliver { .. } => {}
                 Action::Log(_, text) => {
+                    // After a fallback only the guarantees of Redis hold.
+                    if text.contains("The masters' rule applies until") {
+                        (self.has_unvoted, self.has_two_writers, self.may_lack) = (true, true, None);
+                    }
                     let line = format!("{:>7} {text}", self.now - EPOCH);
                     self.nodes[number].log.push(line);
                 }
@@ -477,6 +478,11 @@ impl World {
                 self.held.push((conn, back, message));
             }
         }
+    }
+
+    /// Of the late messages, only these will arrive.
+    pub fn keep_late(&mut self, kind: Kind) {
+        self.held.retain(|held| kind(&held.2));
     }
 
     pub fn are_late(&self) -> usize {

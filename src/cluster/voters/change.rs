@@ -150,7 +150,8 @@ impl Cluster {
     /// A voter proposes a change. One of revision 1 names the voters that it wants to remove for not responding.
     pub(super) fn on_ask(&mut self, facts: &Facts, from: Peer, message: &Message, silent: &[Seat]) {
         let is_older = message.stamp.is_none_or(|stamp| stamp.list < self.voters.list.number);
-        if self.is_mute(facts) || self.is_behind() || is_older || !self.has_say(MYSELF) {
+        // A node that lacks the newest record answers too: it may have refused that record, and only a new one ends its wait.
+        if self.is_mute(facts) || is_older || !self.has_say(MYSELF) {
             return;
         }
         let answers = |peer: Peer| self.is_responsive(facts, peer);

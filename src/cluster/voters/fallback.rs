@@ -11,6 +11,8 @@ use crate::cluster::nodes::{Flags, MYSELF, Node};
 pub(super) const STARTUP_GRACE_MS: i64 = 500;
 /// After CLUSTER FAILOVER TAKEOVER, the time in which the voters may grant a lease.
 const TAKEOVER_GRACE_MS: i64 = 300;
+/// A forced set skips some epochs. A regular change may be using the next one, and two sets must not share a number.
+const FORCED_EPOCH_STEP: u64 = 10;
 
 impl Cluster {
     pub(super) fn check_fallback(&mut self, facts: &Facts) {
@@ -24,6 +26,7 @@ impl Cluster {
         if let Some(reason) = self.fallback_reason(facts) {
             let text = format!("{reason}. The masters' rule applies until a new voter set can be created.");
             self.log(Level::Warning, text);
+            self.voters.unvoted = false;
             self.force_list(facts, Vec::new());
         }
     }
@@ -85,7 +88,7 @@ impl Cluster {
 
     /// Puts a voter set into force without a quorum of the current one. No seats means the masters' rule.
     pub(super) fn force_list(&mut self, facts: &Facts, seats: Vec<Seat>) {
-        self.current_epoch += 1;
+        self.current_epoch += FORCED_EPOCH_STEP;
         self.voters.change = None;
         let number = super::Number { epoch: self.current_epoch, is_settled: true };
         let known = self.knowledge();

@@ -46,7 +46,6 @@ impl Cluster {
             && self.own_seat().is_some()
             && (stamp.list == self.voters.list.number || self.lacks(Rule::GrantForSameList))
             && node.is_voter()
-            && node.config_epoch == ping.config_epoch
             && ping.slots.iter().all(is_owner)
             && node.reached.is_some_and(hears)
     }

@@ -95,7 +95,10 @@ impl Cluster {
             return self.nodes[shard].slots > 0 && self.handover.may_begin();
         }
         if shard == MYSELF {
-            return self.state.writable_until.is_none_or(is_late);
+            // A last resort, and needed for voters of revision 1, which do not say why they refuse. On a slow disk an earlier
+            // election would only delay the grants.
+            let expired_at = self.state.writable_until.unwrap_or(self.watch.started);
+            return facts.now.since(expired_at) > 3 * limit;
         }
         // A new master may not have been pinged for long, because it was a replica.
         let has_timed_out = self.nodes[shard].reached.is_none_or(is_late) && !self.is_responsive(facts, shard);

@@ -103,11 +103,11 @@ fn the_fatal_block_is_that_of_7_0_15_once_for_each_error() {
     let loaded = load_with(b"# c\nsave 9001\nfoo bar\n", &["--port", "--bla"], &mut no_files);
     let text = fatal_text(&loaded.findings, "redis.conf", "7.0.15");
     let expected = "\n*** FATAL CONFIG FILE ERROR (Redis 7.0.15) ***\n\
-         Reading the configuration file, at line 2\n>>> 'save 9001'\nInvalid save parameters\n\
-         seconds and changes ran together, did you mean: save 900 1\nLocation: redis.conf:2\n\
+         Location: redis.conf:2\nReading the configuration file, at line 2\n>>> 'save 9001'\nInvalid save parameters\n\
+         seconds and changes ran together, did you mean: save 900 1\n\
          \n*** FATAL CONFIG FILE ERROR (Redis 7.0.15) ***\n\
-         Reading the configuration file, at line 3\n>>> 'foo bar'\nBad directive or wrong number of arguments\n\
          Location: redis.conf:3\n\
+         Reading the configuration file, at line 3\n>>> 'foo bar'\nBad directive or wrong number of arguments\n\
          \n*** FATAL CONFIG FILE ERROR (Redis 7.0.15) ***\n\
          Reading the configuration file, at line 1 of the arguments\n>>> 'port \"--bla\"'\n\
          argument couldn't be parsed into an integer\n";

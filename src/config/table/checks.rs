@@ -38,12 +38,12 @@ pub(super) fn announced_hostname(name: &[u8]) -> Outcome {
 }
 
 pub(super) fn optional_ipv4(text: &[u8]) -> Outcome {
-    let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<std::net::Ipv4Addr>().is_ok();
+    let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<core::net::Ipv4Addr>().is_ok();
     refuse_when(!is_valid, "Invalid IPv4 address")
 }
 
 pub(super) fn optional_ipv6(text: &[u8]) -> Outcome {
-    let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<std::net::Ipv6Addr>().is_ok();
+    let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<core::net::Ipv6Addr>().is_ok();
     refuse_when(!is_valid, "Invalid IPv6 address")
 }
 

@@ -126,6 +126,8 @@ fn another_value(directive: &Directive, config: &Config) -> String {
             let now = text(directive, config);
             names(config).into_iter().find(|name| *name != now).unwrap().to_owned()
         }
+        Kind::Text { .. } if directive.name.ends_with("ipv4") => "192.0.2.1".to_owned(),
+        Kind::Text { .. } if directive.name.ends_with("ipv6") => "2001:db8::1".to_owned(),
         Kind::Text { .. } | Kind::Bytes { .. } => "some-text".to_owned(),
         Kind::Special { .. } => match directive.name {
             "bind" => "127.0.0.1 ::1",

@@ -63,7 +63,9 @@ fn wait_for_masters_rule(cluster: &Cluster) {
 fn kill_both_replicas_at_once(cluster: &mut Cluster) {
     cluster.0[1..].iter().for_each(|replica| replica.signal(Signal::SIGKILL));
     cluster.0[1..].iter_mut().for_each(Node::kill);
-    cluster.wait("the master refuses writes", || is_error(&cluster[0].run("SET key v"), "CLUSTERDOWN"));
+    // A write at the very end of the lease would lose its connection, so the wait uses reads.
+    cluster.wait("the master stops", || is_error(&cluster[0].run("GET key"), "CLUSTERDOWN"));
+    assert!(is_error(&cluster[0].run("SET key v"), "CLUSTERDOWN"));
 }
 
 #[test]
