@@ -46,9 +46,8 @@ impl Cluster {
     /// Removes the TLS port from a message on a plain bus if a receiver may be of revision 1, which takes every secondary
     /// port for a plain one. `sender` is the node at the other end of an incoming link.
     pub(super) fn hide_tls_port(&self, message: &mut Message, to: &To, sender: Option<Peer>) {
-        let understands = |peer: &Peer| {
-            self.nodes.get(*peer).is_some_and(|node| node.heard.is_some() && (!node.is_kin() || node.is_revision_2()))
-        };
+        let understands =
+            |peer: &Peer| self.nodes.get(*peer).is_some_and(|node| node.heard.is_some() && !node.is_revision_1());
         let all_understand = || match to {
             To::Peers(peers) => peers.iter().all(understands),
             To::Incoming(_) => sender.as_ref().is_some_and(understands),

@@ -5,7 +5,7 @@
 
 use super::core::{Cluster, Facts, Level, To};
 use super::nodes::{Flags, MYSELF, Node, Peer};
-use super::wire::Body;
+use super::wire::{Body, Stamp};
 use crate::base::millis::Millis;
 
 /// How long the master waits for a replica with data. A Redis master refuses writes for as long after its start.
@@ -14,6 +14,8 @@ const DISCOVERY_MS: i64 = 2_000;
 const CHOICE_MS: i64 = 500;
 /// How long the chosen replica may take for its election.
 const ELECTION_MS: i64 = 3_000;
+/// How long a request to take over is valid. The master repeats it, and outwaits the last one before it accepts writes.
+pub(super) const REQUEST_MS: i64 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct EmptyRestart {
@@ -34,8 +36,7 @@ impl Cluster {
         self.empty_restart = Some(EmptyRestart { since: facts.now, successor: None });
     }
 
-    /// Returns true if the chosen replica does not understand the request. It takes over only if this master stops
-    /// answering on the bus.
+    /// Returns true if the chosen replica is of revision 1. It takes over only if this master stops answering on the bus.
     pub(super) fn must_appear_failed(&self) -> bool {
         let successor = self.empty_restart.and_then(|restart| self.nodes.get(restart.successor?));
         successor.is_some_and(|node| !node.is_revision_2())
@@ -50,7 +51,9 @@ impl Cluster {
         }
         let replicas = || self.nodes.replicas_of(MYSELF);
         let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
-        let with_data = || replicas().filter(|(peer, node)| self.is_responsive(facts, *peer) && has_usable_data(node));
+        let can_fail_over = self.is_majority(|peer| peer != MYSELF && self.is_responsive(facts, peer));
+        let with_data =
+            || replicas().filter(|(peer, node)| self.is_responsive(facts, *peer) && can_take_over(node, can_fail_over));
         let is_useless = all_respond && with_data().next().is_none();
         if restart.successor.is_none() && (all_respond || facts.now.since(restart.since) > CHOICE_MS) {
             let best = with_data().max_by_key(|(_, node)| (node.offset, node.is_revision_2()));
@@ -67,16 +70,16 @@ impl Cluster {
             return;
         }
         self.empty_restart = Some(restart);
-        if let Some(successor) = restart.successor {
+        if let Some(successor) = restart.successor.filter(|_| facts.now.since(restart.since) < limit - REQUEST_MS) {
             self.send(facts, To::Peers(vec![successor]), Body::ManualFailover);
         }
     }
 }
 
-fn has_usable_data(replica: &Node) -> bool {
-    let has_keys = match replica.stamp {
-        Some(stamp) if stamp.is_revision_2 => stamp.has_keys,
-        _ => replica.offset > 0,
-    };
-    has_keys && !replica.flags.has(Flags::NO_FAILOVER)
+/// `can_fail_over`: the other voters have a quorum without this master. A Redis or Valkey replica is left to behave as it
+/// does with a master of its own kind, because this node cannot tell whether it would stand for election.
+fn can_take_over(replica: &Node, can_fail_over: bool) -> bool {
+    let has_keys =
+        |stamp: Stamp| if stamp.is_revision_2 { stamp.has_keys } else { can_fail_over && replica.offset > 0 };
+    replica.stamp.is_some_and(has_keys) && !replica.flags.has(Flags::NO_FAILOVER)
 }

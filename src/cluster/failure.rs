@@ -64,7 +64,7 @@ impl std::fmt::Display for Why {
             Why::Failed(slots) => write!(f, "the master of {slots} slots has failed"),
             Why::NoList => f.write_str("others have a list of voters, and this node waits for it"),
             Why::Minority(some, all) if some == all => {
-                f.write_str("too few of the nodes that decide agree with this one")
+                f.write_str("no quorum of the voters confirms this node; start the voters that are down or remove them with CLUSTER FORGET")
             }
             Why::Minority(some, all) => write!(f, "only {some} of {all} masters can be reached"),
             Why::Returning => f.write_str("it has just come back, and others may have replaced it"),
@@ -109,6 +109,7 @@ impl Cluster {
     pub(super) fn on_pong(&mut self, facts: &Facts, peer: Peer) {
         let node = &mut self.nodes[peer];
         node.pong_received = Some(facts.now);
+        node.round_trip = node.ping_sent.map_or(node.round_trip, |at| facts.now.since(at));
         node.reached = node.ping_sent.take().or(node.reached);
         if node.flags.has(Flags::PFAIL) {
             node.flags.set(Flags::PFAIL, false);

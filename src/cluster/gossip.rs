@@ -301,8 +301,8 @@ impl Cluster {
 
     /// Returns the send time of an overdue ping to this replica's master.
     fn late_master_ping(&self, facts: &Facts) -> Option<Millis> {
-        let sent = self.nodes[self.nodes.me().master?].ping_sent;
-        sent.filter(|at| facts.now.since(*at) > LATE_REPLY_MS)
+        let master = &self.nodes[self.nodes.me().master?];
+        master.ping_sent.filter(|at| facts.now.since(*at) > LATE_REPLY_MS + master.round_trip)
     }
 
     pub(super) fn report_late_master(&mut self, facts: &Facts) {

@@ -11,6 +11,7 @@
 //! ```
 
 use super::core::{Action, Cluster, Facts, Level, To};
+use super::empty_restart::REQUEST_MS;
 use super::nodes::{MYSELF, Peer};
 use super::wire::{Body, Message};
 use crate::base::millis::Millis;
@@ -77,6 +78,12 @@ impl Cluster {
         if manner != Manner::Alone && !self.may_reach_quorum(facts) {
             return Err("Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
         }
+        if manner != Manner::Alone && self.older_voters_must_wait(facts) {
+            return Err(
+                "The voter set has just changed, and voters of an older release do not vote yet. Try again after \
+                        cluster-node-timeout",
+            );
+        }
         self.forget_handover(facts);
         self.end_election();
         let ends = facts.now.plus(PATIENCE_MS);
@@ -88,7 +95,7 @@ impl Cluster {
             }
             Manner::Forced => {
                 self.log(Level::Notice, "Forced failover user request accepted.");
-                self.force_failover(facts);
+                self.force_failover(facts, ends);
             }
             Manner::Alone => {
                 self.log(Level::Notice, "Taking over the master (user request).");
@@ -101,18 +108,20 @@ impl Cluster {
         Ok(())
     }
 
-    fn force_failover(&mut self, facts: &Facts) {
-        self.handover = Handover::Ready { ends: facts.now.plus(PATIENCE_MS) };
+    fn force_failover(&mut self, facts: &Facts, ends: Millis) {
+        self.handover = Handover::Ready { ends };
         if self.has_list() { self.stand_by_list(facts) } else { self.stand_for_election(facts) }
     }
 
     pub(super) fn on_handover_request(&mut self, facts: &Facts, from: Peer, message: &Message) {
         let is_from_empty_master =
             self.nodes.me().master == Some(from) && message.stamp.is_some_and(|stamp| stamp.is_released);
-        if is_from_empty_master && !self.handover.may_begin() {
-            self.log(Level::Warning, "The master has restarted without its data. Starting a forced failover.");
-            self.end_election();
-            return self.force_failover(facts);
+        if is_from_empty_master {
+            if !self.handover.may_begin() {
+                self.log(Level::Warning, "The master has restarted without its data. Starting a forced failover.");
+                self.end_election();
+            }
+            return self.force_failover(facts, facts.now.plus(REQUEST_MS));
         }
         if !self.nodes.me().is_master() || self.nodes[from].master != Some(MYSELF) {
             return;

@@ -207,6 +207,10 @@ pub struct Node {
     /// When this node saw it change from replica to master.
     pub promoted_at: Option<Millis>,
     pub is_valkey: bool,
+    /// nodes.conf had it as `noaddr`.
+    pub had_no_address: bool,
+    /// How long its last reply took, in ms.
+    pub round_trip: i64,
     /// A different address from which it has connected, and when. It is adopted unless the recorded one still answers.
     pub pending_address: Option<(Address, Millis)>,
 }
@@ -250,6 +254,8 @@ impl Node {
             meet_until: None,
             promoted_at: None,
             is_valkey: false,
+            had_no_address: flags.has(Flags::NO_ADDRESS),
+            round_trip: 0,
             pending_address: None,
         }
     }
@@ -281,10 +287,11 @@ impl Node {
         self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
-    /// Returns true if another node has taken this node's address while this process was in contact with it. Redis keeps
-    /// serving the other slots then, so such a master is replaced if possible but never stops the cluster.
+    /// Returns true if another node has taken this node's address. Redis keeps serving the other slots then, so such a
+    /// master is replaced if possible but never stops the cluster. An address that is wrong from the start does not count:
+    /// all nodes may have restarted with new ones.
     pub fn is_displaced(&self) -> bool {
-        self.flags.has(Flags::NO_ADDRESS) && self.reached.is_some()
+        self.flags.has(Flags::NO_ADDRESS) && (self.reached.is_some() || self.had_no_address)
     }
 
     /// It knows what 7.2 has added to pings.
@@ -299,6 +306,11 @@ impl Node {
     /// It knows what only Redstart says.
     pub fn is_kin(&self) -> bool {
         self.stamp.is_some()
+    }
+
+    /// Returns true for a node of Redstart 0.1.0.
+    pub fn is_revision_1(&self) -> bool {
+        self.is_kin() && !self.is_revision_2()
     }
 
     /// Returns true for a Redstart node with [`Stamp::is_revision_2`].

@@ -27,10 +27,7 @@ impl Cluster {
     /// Returns true if the node has answered since this node started and no ping to it is overdue.
     pub fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
-        let limit = match Cluster::is_linked(node) {
-            true => PING_LIMIT_MS.min(self.settings.node_timeout),
-            false => RECONNECT_LIMIT_MS,
-        };
+        let limit = if Cluster::is_linked(node) { self.ping_limit() } else { RECONNECT_LIMIT_MS };
         // After a stall of this node the answer may be waiting to be read.
         let awake_since = self.awake_since(facts.now);
         let is_on_time = node.ping_sent.is_none_or(|at| facts.now.since(at.max(awake_since)) <= limit);
@@ -42,14 +39,27 @@ impl Cluster {
         self.nodes.voters().filter(|(peer, _)| includes(*peer)).count() >= self.nodes.quorum()
     }
 
-    /// Returns false only if an election cannot get a quorum, because too many voters are disconnected or have timed out.
+    /// Returns false if an election cannot get a quorum, because too many voters are disconnected, late or have left. A node
+    /// that has not been pinged yet may answer.
     pub(super) fn may_reach_quorum(&self, facts: &Facts) -> bool {
         let may_answer = |peer: Peer| {
             let node = &self.nodes[peer];
-            let is_pending = |at| Cluster::is_linked(node) && facts.now.since(at) <= self.settings.node_timeout;
+            let is_pending = |at| Cluster::is_linked(node) && facts.now.since(at) <= self.ping_limit();
             peer == MYSELF || node.ping_sent.is_none_or(is_pending)
         };
-        self.is_majority(may_answer) || self.masters_override_voters() && self.masters_agree(may_answer)
+        let may_vote =
+            |peer: Peer| may_answer(peer) && (self.has_say(peer) || self.nodes[peer].heard.is_none() && peer != MYSELF);
+        self.is_majority(may_vote) || self.masters_override_voters() && self.masters_agree(may_answer)
+    }
+
+    /// Returns true if a manual failover needs voters of revision 1, which refuse it after a change of the voter set.
+    pub(super) fn older_voters_must_wait(&self, facts: &Facts) -> bool {
+        let votes_now = |peer: Peer| !self.nodes[peer].is_revision_1();
+        self.has_list() && self.has_just_stored(facts) && !self.is_majority(votes_now)
+    }
+
+    fn ping_limit(&self) -> i64 {
+        PING_LIMIT_MS.min(self.settings.node_timeout)
     }
 
     /// Returns true if this replica responds and would stand for election if its master failed.

@@ -140,7 +140,8 @@ impl Cluster {
             is_leased: self.may_write(facts.now),
             is_revision_2: true,
             is_eligible: self.is_eligible(facts),
-            has_keys: facts.has_keys && !facts.is_loading && !self.data.is_foreign,
+            // Keys from a file may be of any age: a replica keeps the RDB of its last full sync even without persistence.
+            has_keys: facts.has_keys && facts.data_age.is_some() && !facts.is_loading && !self.data.is_foreign,
             needs_new_epoch: false,
         }
     }

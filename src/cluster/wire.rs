@@ -108,7 +108,7 @@ pub struct Stamp {
     pub is_revision_2: bool,
     /// The sender is a replica that would stand for election if its master failed.
     pub is_eligible: bool,
-    /// The sender has keys of its own shard.
+    /// The sender is a replica with keys, and has synchronized with its shard since it started.
     pub has_keys: bool,
     /// In a reply: the lease is refused because the sender has voted on the receiver's slots in a newer epoch.
     pub needs_new_epoch: bool,

@@ -178,6 +178,8 @@ impl Server {
         if is_asked {
             self.refuse_amid_first_aof(how)?;
         }
+        // Before the final save, which may outlast the master's lease.
+        self.shut_down_cluster();
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!("There is a child rewriting the AOF. Killing it!");
         }
@@ -208,7 +210,6 @@ impl Server {
             saved = false;
         }
         self.end_watch();
-        self.shut_down_cluster();
         self.serve_replicas();
         self.write_replies();
         // Who finds its connection closed shall not find somebody who listens.

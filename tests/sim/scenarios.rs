@@ -159,7 +159,8 @@ fn displaced_master_without_a_replica_does_not_stop_the_others() {
             world.run(10);
             world.until("the other master serves", 0, |w| w.writes(1) || w.holds_writes(1));
         }
-        assert!(world.writes(1));
+        world.restart(1);
+        world.until("it serves after a restart", TIMEOUT, |w| w.writes(1));
     }
 }
 
@@ -588,6 +589,61 @@ fn single_master_that_loses_both_tie_breakers_at_once_resumes_after_forget() {
     let id = world.id(1);
     world.order(0, |core, facts| core.forget(facts, id)).unwrap();
     world.until("the master is writable", 200, |w| w.writes(0));
+}
+
+fn single_master_with_voters(timeout: i64) -> World {
+    let mut world = World::new(3, 1, timeout);
+    world.form(1);
+    world.until("a voter set", 5_000, |w| (0..3).all(|node| voters_of(w, node).len() == 3));
+    world
+}
+
+#[test]
+fn single_master_serves_if_its_replicas_stop_cleanly_while_it_is_busy() {
+    let mut world = single_master_with_voters(15_000);
+    world.pause(0, 4_000);
+    world.run(3_000);
+    [1, 2].into_iter().for_each(|node| world.stop(node));
+    world.run(30_000);
+    assert!(world.writes(0));
+}
+
+#[test]
+fn single_master_needs_no_voters_if_no_replica_may_replace_it() {
+    let mut world = single_master_with_voters(TIMEOUT);
+    world.nodes.iter_mut().for_each(|node| node.core.settings.no_failover = true);
+    world.run(2 * TIMEOUT);
+    [1, 2].into_iter().for_each(|node| world.kill(node));
+    world.run(3 * TIMEOUT);
+    assert!(world.writes(0));
+}
+
+#[test]
+fn cluster_voters_masters_makes_a_stopped_master_writable() {
+    let mut world = single_master_with_voters(TIMEOUT);
+    [1, 2].into_iter().for_each(|node| world.kill(node));
+    world.run(3 * TIMEOUT);
+    let own = [world.id(0)];
+    let refusal = world.order(0, |core, facts| core.set_voters(facts, &own, false)).unwrap_err();
+    assert!(refusal.contains("FORCE"), "{refusal}");
+    world.nodes[0].core.settings.voters = Policy::Masters;
+    world.until("the master is writable", 200, |w| w.writes(0));
+}
+
+#[test]
+fn commands_that_cannot_take_effect_return_errors() {
+    // One replica has given up its vote, and the master has died before it could seat it again.
+    let mut world = single_master_with_voters(15_000);
+    world.pause(0, 10_000);
+    world.stop(1);
+    world.kill(0);
+    world.start(1);
+    world.run(TIMEOUT);
+    assert!(world.order(2, |core, facts| core.fail_over(facts, Manner::Forced)).is_err());
+
+    let mut world = World::formed(3, 1, 1);
+    let replicas = [3, 4, 5].map(|node| world.id(node));
+    assert!(world.order(0, |core, facts| core.set_voters(facts, &replicas, true)).is_err());
 }
 
 #[test]

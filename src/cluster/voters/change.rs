@@ -93,12 +93,18 @@ impl Cluster {
         if next.len() != ids.len() || next.len().is_multiple_of(2) {
             return Err("Voters are an odd number of different nodes".to_owned());
         }
+        if forced && self.needs_no_list(facts) {
+            return Err("The masters vote in this cluster, and all of them respond. See 'cluster-voters'".to_owned());
+        }
         if forced {
             self.force_list(facts, next);
             return Ok(());
         }
         if !self.has_list() || !self.decides(MYSELF) {
             return Err("There is no list of voters, or this node is none of them".to_owned());
+        }
+        if !self.may_reach_quorum(facts) {
+            return Err("Too few voters are reachable to agree on a change. Add FORCE if they are down".to_owned());
         }
         // What has been begun may be in force elsewhere.
         if !self.voters.list.number.is_settled {

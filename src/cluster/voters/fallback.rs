@@ -53,10 +53,14 @@ impl Cluster {
         }
     }
 
-    /// Returns true if a majority of the masters may end a voter set that has no quorum. A single master may not: it cannot
-    /// tell two dead voters from two that have replaced it.
+    /// Returns true if a majority of the masters may end a voter set that has no quorum. By default a single master may not: it
+    /// cannot tell two dead voters from two that have replaced it.
     pub(in crate::cluster) fn masters_override_voters(&self) -> bool {
-        self.nodes.voters().count() > 1 && !matches!(self.settings.voters, Policy::These(_))
+        match self.settings.voters {
+            Policy::Auto => self.nodes.voters().count() > 1,
+            Policy::Masters => true,
+            Policy::These(_) => false,
+        }
     }
 
     /// Returns true if there is evidence that this voter will never vote again.
@@ -104,7 +108,7 @@ impl Cluster {
         let masters: Vec<_> = self.nodes.voters().collect();
         // While the master is down, the vote is needed to replace it.
         let has_one_live_master = matches!(masters[..], [(peer, node)]
-            if peer != MYSELF && node.is_revision_2() && Cluster::is_linked(node) && self.is_responsive(facts, peer));
+            if peer != MYSELF && node.is_revision_2() && Cluster::is_linked(node) && !node.is_silent());
         if has_one_live_master && self.own_seat().is_some() && self.settings.voters == Policy::Auto {
             self.voters.token = self.voters.token.wrapping_add(2);
             self.save_now();

@@ -60,7 +60,9 @@ impl Cluster {
         }
         let limit = self.settings.node_timeout;
         let is_heard = |at: Option<Millis>| at.is_some_and(|at| facts.now.since(at) <= limit);
-        if self.is_behind() || !self.is_majority(|peer| peer == MYSELF || is_heard(self.nodes[peer].heard)) {
+        if self.is_behind()
+            || !self.is_majority(|peer| self.has_say(peer) && (peer == MYSELF || is_heard(self.nodes[peer].heard)))
+        {
             return;
         }
         let begins = match self.voters.candidate.begins {

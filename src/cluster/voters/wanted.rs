@@ -7,7 +7,7 @@
 use super::{List, Policy, Seat};
 use crate::cluster::NodeId;
 use crate::cluster::core::{Cluster, Facts};
-use crate::cluster::nodes::{MYSELF, Peer};
+use crate::cluster::nodes::{Flags, MYSELF, Peer};
 
 /// Three voters tolerate the loss of one.
 const SEATS: usize = 3;
@@ -29,7 +29,7 @@ pub enum NoList {
     Policy,
     /// Some node is not Redstart.
     Foreign,
-    /// Fewer than three nodes respond.
+    /// Fewer than three nodes respond, or a single master has no replica that may replace it.
     TooFew,
     /// `cluster-voters` names a node that this node does not know.
     Unknown,
@@ -44,7 +44,11 @@ impl Cluster {
             Policy::Masters => NoList::Policy,
             _ if self.has_foreign_node() => NoList::Foreign,
             Policy::These(nodes) if nodes.iter().any(|id| self.nodes.find(*id).is_none()) => NoList::Unknown,
-            Policy::Auto if responsive < SEATS => NoList::TooFew,
+            Policy::Auto
+                if responsive < SEATS || self.nodes.voters().count() == 1 && !self.has_replica_for_failover() =>
+            {
+                NoList::TooFew
+            }
             _ => NoList::Soon,
         }
     }
@@ -62,7 +66,8 @@ impl Cluster {
             Policy::Masters => self.end_of_list(facts, &masters),
             Policy::These(ids) => self.configured_list(facts, &masters, ids),
             Policy::Auto if masters.len() >= SEATS => self.end_of_list(facts, &masters),
-            Policy::Auto if self.keeps_pinned_list() || self.awaits_failover(facts, &masters) => None,
+            Policy::Auto if masters.len() == 1 && !self.has_replica_for_failover() => self.end_of_list(facts, &masters),
+            Policy::Auto if self.keeps_list() || self.awaits_failover(facts, &masters) => None,
             Policy::Auto => match self.with_tie_breakers(facts, &masters) {
                 Some(voters) => self.change_to(facts, &masters, &voters),
                 None => self.end_of_list(facts, &masters),
@@ -70,14 +75,22 @@ impl Cluster {
         }
     }
 
-    /// A set chosen with CLUSTER VOTERS stays until one of its members fails or leaves.
-    fn keeps_pinned_list(&self) -> bool {
+    /// A single master depends on its tie-breakers, which is only worthwhile if it can be replaced.
+    fn has_replica_for_failover(&self) -> bool {
+        self.nodes.iter().any(|(_, node)| node.master.is_some() && !node.flags.has(Flags::NO_FAILOVER))
+    }
+
+    /// A set chosen with CLUSTER VOTERS stays until one of its members fails or leaves. So does one with voters of revision
+    /// 1, which would refuse the planned failovers of an upgrade after each change.
+    fn keeps_list(&self) -> bool {
         let is_present = |seat: &Seat| self.peer_of(seat).is_some_and(|peer| !self.nodes[peer].is_silent());
         let is_unheard = |seat: &Seat| {
             let node = self.nodes.find(seat.node).filter(|peer| *peer != MYSELF).map(|peer| &self.nodes[peer]);
             node.is_some_and(|node| node.heard.is_none() && !node.is_silent())
         };
-        self.voters.list.is_pinned && self.voters.list.all().all(|seat| is_present(seat) || is_unheard(seat))
+        let is_older = |seat: &Seat| self.peer_of(seat).is_some_and(|peer| self.nodes[peer].is_revision_1());
+        (self.voters.list.is_pinned || self.voters.list.all().any(is_older))
+            && self.voters.list.all().all(|seat| is_present(seat) || is_unheard(seat))
     }
 
     fn awaits_failover(&self, facts: &Facts, masters: &[Peer]) -> bool {
@@ -86,6 +99,13 @@ impl Cluster {
             let is_recent = facts.now.since(last_heard) <= FAILOVER_TIMEOUTS * self.settings.node_timeout;
             is_recent && !self.is_responsive(facts, *peer)
         })
+    }
+
+    /// Returns true if any voter set would be ended at once, because all masters respond and their rule is to apply.
+    pub(super) fn needs_no_list(&self, facts: &Facts) -> bool {
+        let has_enough_masters = self.settings.voters == Policy::Auto && self.nodes.voters().count() >= SEATS;
+        (has_enough_masters || self.settings.voters == Policy::Masters || self.has_foreign_node())
+            && self.nodes.voters().all(|(peer, _)| self.is_responsive(facts, peer))
     }
 
     /// The change back to the masters' rule.

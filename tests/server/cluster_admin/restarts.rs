@@ -44,11 +44,30 @@ fn master_restarted_empty_hands_over_at_once_in_a_cluster_of_two_nodes() {
 }
 
 #[test]
-fn master_restarted_empty_hands_over_to_a_redis_replica_after_the_node_timeout() {
+fn master_restarted_empty_does_not_wait_for_a_redis_replica() {
     let Some(redis) = reference("redis-server") else { return };
-    let mut nodes: Vec<Node> = (0..4).map(|_| node(SHORT_TIMEOUT)).collect();
+    let mut nodes: Vec<Node> = (0..4).map(|_| node(LONG_TIMEOUT)).collect();
     nodes[3].program = redis;
-    assert_empty_master_hands_over(form_from(nodes, 3), 3);
+    let mut cluster = form_from(nodes, 3);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 3);
+    cluster[0].kill();
+    cluster[0].start();
+    cluster.wait_at_most(PROMPTLY, "the master serves", || cluster.is_writable());
+}
+
+/// A replica keeps the RDB of its last full sync even without persistence.
+#[test]
+fn cache_restarted_as_a_whole_does_not_promote_a_replica_with_an_old_file() {
+    let mut cluster = form(1, 1, LONG_TIMEOUT);
+    cluster[0].ok("SET {b} old");
+    cluster.wait_replicated(0, 1);
+    cluster[1].ok("SAVE");
+    cluster[0].ok("SET {b} new");
+    cluster.0.iter_mut().for_each(Node::kill);
+    cluster.0.iter_mut().rev().for_each(Node::start);
+    cluster.wait_at_most(PROMPTLY, "the cluster serves", || cluster.is_writable());
+    assert_eq!(cluster.routed("GET {b}"), Reply::Nil);
 }
 
 #[test]

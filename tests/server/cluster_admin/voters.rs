@@ -84,6 +84,21 @@ fn single_master_serves_after_its_replicas_shut_down_in_turn_or_together() {
 }
 
 #[test]
+fn single_master_serves_during_the_final_save_of_its_replicas() {
+    let cluster = one_master_with_two_replicas();
+    cluster[0].ok("SET key v");
+    for replica in [1, 2] {
+        cluster.wait_replicated(0, replica);
+        cluster[replica].ok("CONFIG SET shutdown-on-sigterm save rdb-key-save-delay 60000000");
+    }
+    cluster.0[1..].iter().for_each(|replica| replica.signal(Signal::SIGTERM));
+    cluster.wait_at_most(PROMPTLY, "the masters' rule applies", || {
+        cluster[0].run("CLUSTER VOTERS").list()[1].text() == "masters"
+    });
+    cluster[0].ok("SET key w");
+}
+
+#[test]
 fn single_master_serves_after_its_replicas_are_killed_in_turn() {
     let mut cluster = one_master_with_two_replicas();
     cluster[1].kill();
