@@ -46,7 +46,8 @@ impl Cluster {
         let Some(mut restart) = self.empty_restart else { return };
         let must_appear_failed = self.must_appear_failed();
         // Without a quorum the cluster is down anyway, and no election could succeed.
-        if !must_appear_failed && !self.is_majority(|peer| self.is_responsive(facts, peer)) {
+        let is_present = |peer| self.is_responsive(facts, peer) || self.nodes[peer].is_displaced();
+        if !must_appear_failed && !self.is_majority(is_present) {
             restart.since = facts.now;
         }
         let replicas = || self.nodes.replicas_of(MYSELF);

@@ -63,9 +63,10 @@ impl std::fmt::Display for Why {
             Why::Uncovered(slots) => write!(f, "{slots} slots belong to nobody"),
             Why::Failed(slots) => write!(f, "the master of {slots} slots has failed"),
             Why::NoList => f.write_str("others have a list of voters, and this node waits for it"),
-            Why::Minority(some, all) if some == all => {
-                f.write_str("no quorum of the voters confirms this node; start the voters that are down or remove them with CLUSTER FORGET")
-            }
+            Why::Minority(some, all) if some == all => f.write_str(
+                "no quorum of the voters confirms this node; start the voters that are down, or \
+                 remove them with CLUSTER FORGET",
+            ),
             Why::Minority(some, all) => write!(f, "only {some} of {all} masters can be reached"),
             Why::Returning => f.write_str("it has just come back, and others may have replaced it"),
             Why::None => f.write_str("nothing is missing"),
@@ -354,8 +355,8 @@ impl Cluster {
         (self.state.is_ok && self.nodes.me().is_voter() && !self.may_write(now) && now < ends).then_some(ends)
     }
 
-    /// Whether this node keeps silent on the bus, so that a replica takes over: it loads, as a Redis master does, or
-    /// [`Cluster::must_appear_failed`].
+    /// Returns true while this master sends nothing on the bus, so that a replica takes over: while it loads its data, as a
+    /// Redis master does, and for [`Cluster::must_appear_failed`].
     pub(super) fn is_mute(&self, facts: &Facts) -> bool {
         self.must_appear_failed()
             || facts.is_loading && self.nodes.me().is_master() && self.nodes.replicas_of(MYSELF).next().is_some()

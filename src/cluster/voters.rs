@@ -1,9 +1,10 @@
 //! Voters: a list of nodes who decide, so that a cluster of one or two masters can replace one that is lost.
 //!
-//! *Duty:* the state ([`Voters`]) and which rule is in force: with a list its nodes decide, masters or not; without one the
-//! masters with slots do. `lease` says who may write, `vote` who takes over, `wanted` which list fits, `change` how it comes into force,
-//! `fallback` what happens without a quorum, `file` what is on disk. *Does not know:* slots beyond sets of them. *Invariants:* whoever decides remembers on disk what he decided; a
-//! change of the list is agreed to by a majority of both lists, except in `fallback`. *Counterpart in C Redis:* none.
+//! *Duty:* the state ([`Voters`]) and which rule is in force: the quorum of a voter set, or without one that of the masters
+//! with slots. `lease` decides which master may write, `vote` which replica takes over, `wanted` which set fits, `change` how
+//! it comes into force, `fallback` what happens without a quorum, and `file` what is on disk.
+//! *Does not know:* slots beyond sets of them. *Invariants:* a voter persists each decision before it replies; a change of
+//! the set needs a majority of the old and of the new one, except in `fallback`. *Counterpart in C Redis:* none.
 
 mod change;
 mod fallback;

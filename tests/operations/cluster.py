@@ -155,7 +155,7 @@ class Cluster:
             shard.master.command("CLUSTER", "ADDSLOTS", *shard.slots)
         for node in self.nodes[1:]:
             node.command("CLUSTER", "MEET", *first.address)
-        require(self.limit, self._strangers)
+        require(self.limit, self._unacquainted)
         for shard in self.shards:
             for replica in shard.replicas:
                 self._replicate(replica, shard.master)
@@ -165,7 +165,7 @@ class Cluster:
         self.ids[node] = str(node.query("CLUSTER", "MYID"))
         self.fleet.log(f"{node} has the id {self.ids[node]}")
 
-    def _strangers(self) -> str | None:
+    def _unacquainted(self) -> str | None:
         for node in self.running:
             view = read_view(node)
             for other in self.running:
@@ -177,7 +177,7 @@ class Cluster:
         """Introduces a running member that knows no other node, as `redis-cli --cluster add-node` does."""
         self._identify(node)
         node.command("CLUSTER", "MEET", *next(other for other in self.running if other is not node).address)
-        require(self.limit, self._strangers)
+        require(self.limit, self._unacquainted)
         if (shard := self.shard_of(node)) and node is not shard.master:
             self._replicate(node, shard.master)
 

@@ -191,7 +191,7 @@ def replace_master_in_place(cluster: Cluster, shard: int) -> None:
     cluster.await_election_backoff(affected)
     automatic = _promises_failover(affected)
     cluster.checkpoint(affected)
-    cluster.load.phase("stranger at the address")
+    cluster.load.phase("new node at the address")
     master.interrupt("kill")
     master.erase_disk()
     master.resume()

@@ -164,6 +164,21 @@ fn displaced_master_without_a_replica_does_not_stop_the_others() {
     }
 }
 
+#[test]
+fn master_restarted_empty_does_not_wait_for_a_displaced_master() {
+    let mut world = World::new(3, 1, TIMEOUT);
+    world.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::Masters);
+    world.form(2);
+    world.run(TIMEOUT);
+    world.kill(1);
+    world.run(10);
+    world.add_node(Some(1));
+    world.run(2 * TIMEOUT);
+    world.nodes[0].offset = 0;
+    world.restart(0);
+    world.until("it serves", 5_000, |w| w.writes(0));
+}
+
 /// A frozen master closes no connection, so only unanswered pings show the failure.
 #[test]
 fn frozen_master_is_replaced_within_a_second_after_the_timeout() {

@@ -47,9 +47,9 @@ fn failover_happens_when_a_new_node_takes_the_address_of_the_master() {
     cluster[0].ok("SET {b} v");
     cluster.wait_replicated(0, 3);
     cluster[0].kill();
-    let mut stranger = node(SHORT_TIMEOUT);
-    (stranger.port, stranger.known) = (cluster[0].port, cluster[0].port);
-    stranger.start();
+    let mut newcomer = node(SHORT_TIMEOUT);
+    (newcomer.port, newcomer.known) = (cluster[0].port, cluster[0].port);
+    newcomer.start();
     wait_for_promotion(&cluster, 3);
     cluster.assert_key_kept("{b}");
 }
