@@ -259,11 +259,6 @@ all_are_well() {
             fault="node $port says cluster_state:fail; it knows masters that answer for $value of 16384 slots"
             return 1
         fi
-        # A cluster of one or two masters agrees on who decides.
-        if [ "$masters" -lt 3 ] && [ "$count" -ge 3 ] && [ "$count" -gt "$masters" ]; then
-            field cluster_failover_possible
-            [ "$value" = 1 ] || { fault="node $port says that no failover is possible" && return 1; }
-        fi
         ask "$port" INFO replication || { fault="node $port: $answer" && return 1; }
         field master_link_status
         if [ -n "$value" ] && [ "$value" != up ]; then
@@ -272,6 +267,14 @@ all_are_well() {
             return 1
         fi
     done
+    # Checked last, because each fault above also prevents a failover.
+    if [ "$masters" -lt 3 ] && [ "$count" -ge 3 ] && [ "$count" -gt "$masters" ]; then
+        for port in "${ports[@]}"; do
+            ask "$port" CLUSTER INFO || { fault="node $port: $answer" && return 1; }
+            field cluster_failover_possible
+            [ "$value" = 1 ] || { fault="node $port says that no failover is possible" && return 1; }
+        done
+    fi
 }
 
 # until_true CHECK
