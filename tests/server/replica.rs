@@ -301,6 +301,8 @@ fn a_master_that_was_replaced_while_it_was_down_goes_on_where_it_was() {
     wait_for_link(&mut other);
     client.ask(&["SELECT", "3"]);
     client.ask(&["SET", "saved", "1"]);
+    // The replica can be in sync before the master has reaped the child that sent the data.
+    wait_until("the end of the transfer", || client.info("rdb_bgsave_in_progress") == "0");
     assert_eq!(client.ask(&["SAVE"]), status("OK"));
     // The stream does not say once more which database this is for.
     client.ask(&["SET", "later", "1"]);
