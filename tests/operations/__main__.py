@@ -1,4 +1,5 @@
-"""Plays seeded sequences of routine cluster operations, under client load, against Redstart and against Redis.
+"""Plays seeded sequences of routine operations on a cluster or a Sentinel group, under client load, against Redstart
+and against Redis.
 
 A seed fails if Redstart loses an acknowledged key that Redis keeps, brings back a deleted key, does not recover where
 Redis does, is unwritable for over 2 s longer, or crashes. Exit status: 0 if all seeds passed, 1 if one failed, 2 if
@@ -16,13 +17,13 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from types import FrameType
+from typing import Any
 
-from . import cluster_plan, cluster_upgrade
-from .cluster import Cluster
+from . import cluster_plan, cluster_upgrade, sentinel_plan, sentinel_upgrade
 from .runner import Result, Runner, Step
 from .scenario import Scenario
 
-DEFAULT_SECONDS = 45.0
+DEFAULT_SECONDS = {"cluster": 45.0, "sentinel": 70.0}
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -38,18 +39,26 @@ def parse_arguments() -> argparse.Namespace:
     scratch = "/dev/shm" if os.access("/dev/shm", os.W_OK) else tempfile.gettempdir()
     parser = argparse.ArgumentParser(prog="scripts/operations", description=__doc__)
     add = parser.add_argument
+    add("--mode", choices=DEFAULT_SECONDS, default="cluster", help="the kind of deployment (%(default)s)")
     add("--ours", type=programs, required=True, metavar="DIR", help="directory of the redis-server under test")
     add("--reference", type=programs, default="/usr/bin", metavar="DIR", help="directory of Redis (%(default)s)")
-    add("--upgrade-from", type=programs, metavar="DIR", help="instead, upgrade clusters of this release node by node")
+    add("--upgrade-from", type=programs, metavar="DIR", help="instead, upgrade from this release node by node")
     add("--seed", type=int, default=1, metavar="N", help="the first seed (%(default)s)")
     add("--count", type=int, default=1, metavar="K", help="the number of consecutive seeds (%(default)s)")
     add("--jobs", type=int, default=5, metavar="J", help="seeds that run at once (%(default)s)")
-    add("--shape", nargs="+", choices=cluster_plan.SHAPES, help="use only these shapes")
-    add("--seconds", type=float, default=DEFAULT_SECONDS, help="planned duration of a seed's actions (%(default)s)")
+    add("--shape", nargs="+", choices=cluster_plan.SHAPES, help="use only these shapes of a cluster")
+    add("--lease", action="store_true", help="give our sentinels the line `sentinel lease NAME yes`")
+    add("--seconds", type=float, help="planned duration of a seed's actions (cluster: 45, sentinel: 70)")
     add("--dir", type=Path, default=scratch, help="where data and logs go (%(default)s)")
     add("--keep", action="store_true", help="keep the logs of seeds that pass, too")
     add("--verbose", action="store_true", help="print the figures of every action")
     options = parser.parse_args()
+    if options.seconds is None:
+        options.seconds = DEFAULT_SECONDS[options.mode]
+    if options.shape and options.mode != "cluster":
+        parser.error("--shape needs --mode cluster")
+    if options.lease and options.mode != "sentinel":
+        parser.error("--lease needs --mode sentinel")
     if min(options.count, options.jobs, options.seconds) <= 0:
         parser.error("--count, --jobs and --seconds must be positive")
     if options.upgrade_from == options.ours:
@@ -57,7 +66,12 @@ def parse_arguments() -> argparse.Namespace:
     return options
 
 
-def plan(options: argparse.Namespace, seed: int) -> Scenario[Cluster]:
+def plan(options: argparse.Namespace, seed: int) -> Scenario[Any]:
+    if options.mode == "sentinel":
+        lease_programs = options.ours if options.lease else None
+        if options.upgrade_from:
+            return sentinel_upgrade.plan(seed, options.upgrade_from, lease_programs)
+        return sentinel_plan.plan(seed, options.seconds, lease_programs)
     shapes = options.shape or list(cluster_plan.SHAPES)
     if options.upgrade_from:
         return cluster_upgrade.plan(seed, shapes, options.upgrade_from)
@@ -69,7 +83,11 @@ def repeat_command(options: argparse.Namespace, seed: int) -> str:
     words += ["--upgrade-from", options.upgrade_from] if options.upgrade_from else ["--reference", options.reference]
     if options.shape:
         words += ["--shape", *options.shape]
-    if options.seconds != DEFAULT_SECONDS:
+    if options.mode != "cluster":
+        words += ["--mode", options.mode]
+    if options.lease:
+        words += ["--lease"]
+    if options.seconds != DEFAULT_SECONDS[options.mode]:
         words += ["--seconds", options.seconds]
     return shlex.join(map(str, words))
 
@@ -94,7 +112,7 @@ def print_step(step: Step, remark: str = "") -> None:
         print(f"    logs:      {step.logs}")
 
 
-def print_result(options: argparse.Namespace, seed: int, scenario: Scenario[Cluster], result: Result) -> None:
+def print_result(options: argparse.Namespace, seed: int, scenario: Scenario[Any], result: Result) -> None:
     progress = f"{len(result.compared)} of {len(scenario.actions)} actions in {result.seconds:.0f} s"
     print(f"seed {seed} ({scenario.description}): {status(result)}, {progress}")
     for step in result.steps:

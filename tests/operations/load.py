@@ -45,14 +45,14 @@ class Write:
 
 @dataclass
 class Risk:
-    """A period in which asynchronous replication may lose what one server acknowledges."""
+    """A period in which asynchronous replication may lose what one server acknowledges. None stands for all servers."""
 
-    server: Address
+    server: Address | None
     start: float
     end: float = math.inf
 
     def covers(self, write: Write) -> bool:
-        return write.server == self.server and self.start <= write.acknowledged <= self.end
+        return self.server in (None, write.server) and self.start <= write.acknowledged <= self.end
 
 
 @dataclass
@@ -196,6 +196,15 @@ class Load:
         """Stops judging the writes that this server acknowledges from now on, until the risk or the action ends."""
         self._risks.append(Risk(server, time.monotonic()))
         return self._risks[-1]
+
+    def all_at_risk(self) -> None:
+        """Stops judging all earlier writes, and later ones until the risk ends."""
+        self._risks.append(Risk(None, -math.inf))
+
+    def end_risks(self) -> None:
+        """Judges all writes that are acknowledged from now on."""
+        for risk in self._risks:
+            risk.end = min(risk.end, time.monotonic())
 
     def await_service(self) -> None:
         """Waits until every writer has had a write acknowledged that it sent after this call."""

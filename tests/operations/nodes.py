@@ -35,6 +35,8 @@ class Node:
         self.name = name
         self.programs = programs
         self.address = fleet.new_address()
+        # The words before the options on the command line, such as a configuration file.
+        self.arguments: list[str] = []
         self._fleet = fleet
         self._settings = settings
         self._data = fleet.directory / name
@@ -58,7 +60,7 @@ class Node:
         host = self.address.host
         # Redis takes only 127.0.0.1 for loopback in protected mode.
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
-        command = [str(self.programs / "redis-server")]
+        command = [str(self.programs / "redis-server"), *self.arguments]
         for name, value in {**network, **self._settings}.items():
             command += [f"--{name}", value]
         self._connection.close()
@@ -184,8 +186,8 @@ class Fleet:
         self._hosts += 1
         return Address(f"{self._subnet}.{self._hosts}", PORT)
 
-    def new_node(self, settings: Mapping[str, str], programs: Path | None = None) -> Node:
-        node = Node(self, f"node{len(self._nodes) + 1}", programs or self.programs, settings)
+    def new_node(self, settings: Mapping[str, str], programs: Path | None = None, kind: str = "node") -> Node:
+        node = Node(self, f"{kind}{len(self._nodes) + 1}", programs or self.programs, settings)
         self._nodes.append(node)
         return node
 

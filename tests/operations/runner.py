@@ -137,7 +137,8 @@ class Runner:
                 futures = [pool.submit(side.play, number, action) for side in sides]
                 ours, *others = [future.result() for future in futures]
                 reference = others[0] if others else None
-                steps.append(Step(number, action.kind, str(action), ours, reference, judge(ours, reference), logs))
+                findings = judge(ours, reference, scenario.outage_limit)
+                steps.append(Step(number, action.kind, str(action), ours, reference, findings, logs))
                 if steps[-1].fatal or steps[-1].reference_failed:
                     break
         if not self._keep and not any(step.findings or step.reference_failed for step in steps):

@@ -1,5 +1,6 @@
 """What the runner needs to know about a kind of deployment."""
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
@@ -47,3 +48,5 @@ class Scenario(Generic[D]):
     description: str
     deploy: Callable[[Fleet], D]
     actions: Sequence[Action[D]]
+    # The longest acceptable outage in seconds, for a run without a reference.
+    outage_limit: float = math.inf

@@ -45,8 +45,8 @@ class Outcome:
         return "; ".join(parts + self.crashes + ([self.stuck] if self.stuck else []))
 
 
-def judge(ours: Outcome, reference: Outcome | None) -> list[Finding]:
-    """Returns the ways in which we did worse. Without a reference, any loss counts and outages are not compared."""
+def judge(ours: Outcome, reference: Outcome | None, outage_limit: float) -> list[Finding]:
+    """Returns the ways in which we did worse. Without a reference, any loss counts, and any outage over the limit."""
     findings = [Finding(Kind.CRASH, crash) for crash in ours.crashes]
     if reference and not reference.completed:
         return findings
@@ -54,7 +54,10 @@ def judge(ours: Outcome, reference: Outcome | None) -> list[Finding]:
         return [*findings, Finding(Kind.STUCK, ours.stuck)]
     findings += _judge_keys(ours, reference)
     if reference:
-        findings += _judge_outages(ours, reference)
+        return findings + _judge_outages(ours, reference)
+    for phase in ours.phases:
+        if (outage := max(phase.outages.values())) > outage_limit and not phase.outage_accepted:
+            findings.append(Finding(Kind.SLOW, f"phase '{phase.name}': {outage:.1f} s, limit {outage_limit:g} s"))
     return findings
 
 

@@ -1,0 +1,190 @@
+"""One side's Sentinel group: its intended topology and the administrator's basic steps."""
+
+import re
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from . import sentinel_view as view
+from .load import Load
+from .nodes import Fault, Fleet, Node
+from .resp import Address
+from .sentinel_client import SentinelClient
+from .sentinel_config import MASTER_NAME, Settings
+from .waiting import Stuck, require
+
+WRITERS = 3
+
+
+@dataclass(frozen=True)
+class Comeback:
+    """How a process returns. A generated file names the current master, the original file the master of that time."""
+
+    file: Literal["rewritten", "original", "generated"] = "rewritten"
+    # A server loses its data directory, a sentinel its id.
+    wiped: bool = False
+    new_address: bool = False
+
+    def __str__(self) -> str:
+        return "+".join([f"{self.file} file"] + ["wiped"] * self.wiped + ["new address"] * self.new_address)
+
+
+class Group:
+    def __init__(self, fleet: Fleet, settings: Settings, programs: Path | None = None) -> None:
+        self.fleet = fleet
+        self.settings = settings
+        # Leaves Redis the time to repeat an election twice.
+        self.limit = 60 if settings.default_periods else 35
+        # The master comes first.
+        self.servers: list[Node] = []
+        self.sentinels: list[Node] = []
+        clients = [SentinelClient(n, self._sentinel_addresses, follows_switches=n == 0) for n in range(WRITERS)]
+        self.load = Load(clients, self.limit, fleet.log)
+        self._programs = programs
+        self._original_files: dict[Node, str] = {}
+        self._ids: dict[Node, str] = {}
+
+    @property
+    def master(self) -> Node:
+        return self.servers[0]
+
+    @property
+    def replicas(self) -> list[Node]:
+        return self.servers[1:]
+
+    @property
+    def running_sentinels(self) -> list[Node]:
+        return [sentinel for sentinel in self.sentinels if sentinel.running]
+
+    def _sentinel_addresses(self) -> list[Address]:
+        return [sentinel.address for sentinel in self.running_sentinels]
+
+    def file(self, node: Node) -> Path:
+        return self.fleet.directory / f"{node}.conf"
+
+    def generate_file(self, node: Node, master: Node) -> None:
+        generate = self.settings.sentinel_file if node in self.sentinels else self.settings.server_file
+        self.file(node).write_text("\n".join(generate(node, master)) + "\n")
+        self._original_files.setdefault(node, self.file(node).read_text())
+
+    def add(self, kind: Literal["server", "sentinel"]) -> None:
+        node = self.fleet.new_node({}, self._programs, kind)
+        (self.sentinels if kind == "sentinel" else self.servers).append(node)
+        node.arguments = [str(self.file(node).resolve())] + ["--sentinel"] * (kind == "sentinel")
+        self.generate_file(node, self.master)
+        self.start(node)
+
+    def remove(self, node: Node, fault: Fault) -> None:
+        node.interrupt(fault)
+        (self.sentinels if node in self.sentinels else self.servers).remove(node)
+
+    def form(self) -> None:
+        for _ in range(1 + self.settings.replicas):
+            self.add("server")
+        require(self.limit, lambda: view.replication_difference(self.master, self.replicas))
+        for _ in range(self.settings.sentinels):
+            self.add("sentinel")
+        self.settle()
+
+    def start(self, node: Node) -> None:
+        node.resume()
+        if node in self.sentinels:
+            node.query("SENTINEL", "DEBUG", *self.settings.debug_options())
+            self._ids[node] = str(node.query("SENTINEL", "MYID"))
+
+    def interrupt(self, nodes: Sequence[Node], fault: Fault) -> None:
+        """Signals all these processes at once."""
+        with ThreadPoolExecutor(len(nodes)) as pool:
+            list(pool.map(lambda node: node.interrupt(fault), nodes))
+
+    def bring_back(self, node: Node, comeback: Comeback) -> None:
+        self.fleet.log(f"{node} returns with: {comeback}")
+        file = self.file(node)
+        if comeback.new_address:
+            node.change_address()
+            self._original_files.pop(node, None)
+            announcement = f"announce-ip {self.settings.host(node)}"
+            file.write_text(re.sub(r"announce-ip .*", announcement, file.read_text()))
+        if comeback.file == "original" and self._can_use_original_file(node):
+            file.write_text(self._original_files[node])
+        elif comeback.file != "rewritten":
+            self.generate_file(node, self.master)
+        if node in self.servers and comeback.wiped:
+            node.erase_disk()
+        if node in self.sentinels and comeback.file != "rewritten" and not comeback.wiped:
+            file.write_text(f"{file.read_text()}sentinel myid {self._ids[node]}\n")
+        self.start(node)
+
+    def _can_use_original_file(self, node: Node) -> bool:
+        """A sentinel corrects the master in its file only if another sentinel announces a higher epoch."""
+        epochs = (view.master_entry(sentinel)["config-epoch"] for sentinel in self.running_sentinels)
+        return node in self._original_files and (node in self.servers or any(epoch != "0" for epoch in epochs))
+
+    def checkpoint(self) -> None:
+        """Waits until the replicas have all writes so far. Later writes at this master are not judged."""
+        self.load.at_risk(self.master.address)
+        offset = int(view.info(self.master)["master_repl_offset"])
+
+        def obstacle() -> str | None:
+            for replica in self.replicas:
+                if replica.running and int(view.info(replica).get("slave_repl_offset", 0)) < offset:
+                    return f"{replica} has not caught up"
+            return None
+
+        require(self.limit, obstacle)
+
+    def command_failover(self, sentinel: Node) -> None:
+        """Sends SENTINEL FAILOVER, and repeats it while the sentinel's information on the replicas is too old."""
+
+        def obstacle() -> str | None:
+            try:
+                sentinel.command("SENTINEL", "FAILOVER", MASTER_NAME, tolerate="INPROG")
+            except Stuck as error:
+                return str(error)
+            return None
+
+        require(self.limit, obstacle)
+
+    def _disagreement(self) -> str | None:
+        """Records the master, and returns None, if all running sentinels name the same server."""
+        named = {view.named_master(sentinel) for sentinel in self.running_sentinels}
+        if not any(named == {server.address} for server in self.servers):
+            return f"the sentinels name {' and '.join(sorted(map(str, named)))}"
+        self.servers.sort(key=lambda server: server.address not in named)
+        return None
+
+    def await_successor(self, old: Node) -> None:
+        """Waits until all running sentinels name the same other master."""
+        unchanged = f"no replica has replaced {old}"
+        require(self.limit, lambda: self._disagreement() or (unchanged if self.master is old else None))
+        self.fleet.log(f"{self.master} has taken over")
+
+    def hold(self, *, must_serve: bool = True) -> None:
+        """Leaves the group as it is until absent members count as down and a lease would have expired."""
+        time.sleep(self.settings.down_after + 1.5)
+        if must_serve:
+            self.load.await_service()
+
+    def settle(self) -> None:
+        require(
+            self.limit,
+            lambda: (
+                self._disagreement()
+                or view.replication_difference(self.master, self.replicas)
+                or view.monitoring_difference(self.master, self.replicas, self.sentinels)
+            ),
+        )
+        self.load.end_risks()
+
+    def describe(self) -> str:
+        parts = []
+        for node in self.servers + self.sentinels:
+            try:
+                text = view.describe_sentinel(node) if node in self.sentinels else view.info(node)
+                parts.append(f"view of {node} at {node.address}:\n{text}")
+            except Stuck as error:
+                parts.append(str(error))
+        return "\n".join(parts)

@@ -1,0 +1,201 @@
+"""The routine operations on a Sentinel group.
+
+An action goes through the same phases on both sides. It calls `await_service` only where Redis serves, and
+`checkpoint` before each fault that lets asynchronous replication lose writes. The runner settles the group afterwards.
+Members are addressed by index: server 0 is the current master. A machine is a server together with a sentinel.
+"""
+
+from collections.abc import Sequence
+from typing import Literal
+
+from .nodes import Fault, Node
+from .sentinel import Comeback, Group
+from .sentinel_config import MASTER_NAME, QUORUM
+
+# The member that stays off after a power cut until the others serve, each together with a sentinel.
+Absent = Literal["none", "master", "replica"]
+
+
+def _prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
+    """Excludes the writes that Redis may lose when the master returns before a failover."""
+    group.checkpoint()
+    if wiped or not group.settings.keeps_data(fault):
+        group.load.all_at_risk()
+
+
+def _hand_over(group: Group, sentinel: Node) -> None:
+    old = group.master
+    group.checkpoint()
+    group.load.burst()
+    group.command_failover(sentinel)
+    group.await_successor(old)
+
+
+def _replace_master(group: Group, old: Node, sentinels: Sequence[Node], comeback: Comeback) -> None:
+    """Waits until a successor serves, then brings back the old master and the sentinels that went down with it."""
+    group.await_successor(old)
+    group.load.await_service()
+    group.load.phase("return")
+    for node in [*sentinels, old]:
+        group.bring_back(node, comeback)
+
+
+def failover(group: Group, sentinel: int) -> None:
+    group.load.phase("failover")
+    _hand_over(group, group.sentinels[sentinel])
+
+
+def stop_hook(group: Group, asked: int, stopped: int, comeback: Comeback) -> None:
+    """A pod's stop hook sends SENTINEL FAILOVER and returns. The master and a sentinel get SIGTERM at once."""
+    old, sentinel = group.master, group.sentinels[stopped]
+    group.load.phase("failover")
+    group.checkpoint()
+    group.load.burst()
+    group.command_failover(group.sentinels[asked])
+    group.interrupt([sentinel, old], "stop")
+    _replace_master(group, old, [sentinel], comeback)
+
+
+def lose_master(group: Group, fault: Fault, sentinels: list[int], asked: int | None, comeback: Comeback) -> None:
+    """The master goes down with some sentinels. The failover is automatic unless a sentinel is asked for it."""
+    old, lost = group.master, [group.sentinels[index] for index in sentinels]
+    group.load.phase("failover")
+    # On SIGTERM a master waits for its replicas.
+    if fault != "stop":
+        group.checkpoint()
+    group.interrupt([*lost, old], fault)
+    if asked is not None:
+        group.command_failover(group.sentinels[asked])
+    _replace_master(group, old, lost, comeback)
+
+
+def restart_master(group: Group, fault: Fault, comeback: Comeback) -> None:
+    """The master is back before the sentinels count it as down."""
+    group.load.phase("restart")
+    _prepare_restart(group, fault, wiped=comeback.wiped)
+    group.master.interrupt(fault)
+    group.bring_back(group.master, comeback)
+
+
+def restart_promoted_master(group: Group, fault: Fault, wiped: bool) -> None:
+    """A promoted master restarts at once with the `replicaof` that it had before, and so follows its own replica."""
+    old = group.master
+    failover(group, 0)
+    group.settle()
+    group.load.await_service()
+    group.load.phase("restart")
+    promoted = group.master
+    group.checkpoint()
+    promoted.interrupt(fault)
+    group.generate_file(promoted, old)
+    if wiped:
+        promoted.erase_disk()
+    group.start(promoted)
+
+
+def restart_others(
+    group: Group, replicas: list[int], sentinels: list[int], fault: Fault, hold: bool, comeback: Comeback
+) -> None:
+    """Replicas and sentinels go down together while the master stays."""
+    nodes = [group.servers[index] for index in replicas] + [group.sentinels[index] for index in sentinels]
+    # A master with a lease cannot distinguish this case from a partition in which it was replaced.
+    fenced = bool(group.settings.lease_programs and replicas) and 2 * len(sentinels) >= len(group.sentinels)
+    group.load.phase("absence", outage_accepted=fenced)
+    group.interrupt(nodes, fault)
+    if hold:
+        group.hold(must_serve=not fenced)
+    group.load.phase("return")
+    for node in nodes:
+        group.bring_back(node, comeback)
+
+
+def roll_sentinels(group: Group, order: list[int], fault: Fault, comeback: Comeback) -> None:
+    group.load.phase("rolling restart")
+    for index in order:
+        group.sentinels[index].interrupt(fault)
+        group.bring_back(group.sentinels[index], comeback)
+        group.settle()
+    group.hold()
+
+
+def roll_machines(group: Group, order: list[int], comeback: Comeback) -> None:
+    """A rolling update of pods whose stop hook waits until the master has handed over."""
+    group.load.phase("rolling restart")
+    for index, server in [(index, group.servers[index]) for index in order]:
+        sentinel = group.sentinels[index % len(group.sentinels)]
+        if server is group.master:
+            _hand_over(group, sentinel)
+        group.interrupt([sentinel, server], "stop")
+        group.bring_back(server, comeback)
+        group.bring_back(sentinel, comeback)
+        group.settle()
+        group.load.await_service()
+
+
+def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, comeback: Comeback) -> None:
+    """Everything goes down. `order` is that of the starts, as indices into the servers followed by the sentinels."""
+    old, nodes = group.master, group.servers + group.sentinels
+    late = [] if absent == "none" else [group.sentinels[-1], old if absent == "master" else group.servers[-1]]
+    group.load.phase("off", outage_accepted=True)
+    _prepare_restart(group, fault, wiped=comeback.wiped)
+    group.interrupt(nodes, fault)
+    for index in order:
+        if nodes[index] not in late:
+            group.bring_back(nodes[index], comeback)
+    group.load.phase("start")
+    if absent == "master":
+        group.await_successor(old)
+    group.load.await_service()
+    group.load.phase("return")
+    for node in late:
+        group.bring_back(node, comeback)
+
+
+def reset(group: Group, at_once: bool) -> None:
+    group.load.phase("RESET")
+    for sentinel in group.sentinels:
+        sentinel.command("SENTINEL", "RESET", MASTER_NAME)
+        if not at_once:
+            group.settle()
+
+
+def monitor_again(group: Group, sentinels: list[int], hold: bool) -> None:
+    """SENTINEL REMOVE, MONITOR and SET, with which operators correct a sentinel."""
+    chosen, master = [group.sentinels[index] for index in sentinels], group.master
+    group.load.phase("REMOVE")
+    for sentinel in chosen:
+        sentinel.command("SENTINEL", "REMOVE", MASTER_NAME)
+    if hold:
+        group.hold()
+    group.load.phase("MONITOR")
+    for sentinel in chosen:
+        sentinel.command("SENTINEL", "MONITOR", MASTER_NAME, group.settings.host(master), master.address.port, QUORUM)
+        for name, value in group.settings.master_options(sentinel).items():
+            sentinel.command("SENTINEL", "SET", MASTER_NAME, name, value)
+
+
+def scale(group: Group, replicas: int, sentinels: int, fault: Fault) -> None:
+    """Adds or removes members until the group has these numbers. The sentinels keep remembering removed members."""
+    group.load.phase("scaling")
+    surplus = group.sentinels[sentinels:] + group.replicas[replicas:]
+    for node in reversed(surplus):
+        group.remove(node, fault)
+    if surplus:
+        group.hold()
+    while len(group.replicas) < replicas:
+        group.add("server")
+    while len(group.sentinels) < sentinels:
+        group.add("sentinel")
+
+
+def scale_to_one(group: Group) -> None:
+    """Scales down to the master's machine, restarts that with new files, and scales up again."""
+    replicas, sentinels = len(group.replicas), len(group.sentinels)
+    scale(group, 0, 1, "stop")
+    group.load.phase("restart")
+    _prepare_restart(group, "stop")
+    group.interrupt(group.servers + group.sentinels, "stop")
+    group.bring_back(group.master, Comeback("generated"))
+    group.bring_back(group.sentinels[0], Comeback("generated", wiped=True))
+    group.load.await_service()
+    scale(group, replicas, sentinels, "stop")

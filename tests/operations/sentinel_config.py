@@ -1,0 +1,81 @@
+"""The settings of a Sentinel group, and the configuration files that a chart's start script generates from them."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from .nodes import Fault, Node
+from .resp import Address
+
+MASTER_NAME = "mymaster"
+QUORUM = 2
+FAILOVER_TIMEOUT_SECONDS = 3
+
+Persistence = Literal["no persistence", "RDB", "AOF"]
+
+
+def host_name(address: Address) -> str:
+    """Returns the address in three parts. Strict parsers take that for a name, and the resolver needs no DNS for it."""
+    first, second, third, fourth = address.host.split(".")
+    return f"{first}.{second}.{int(third) * 256 + int(fourth)}"
+
+
+@dataclass(frozen=True)
+class Settings:
+    replicas: int
+    sentinels: int
+    persistence: Persistence
+    host_names: bool
+    down_after: int
+    # Without this, SENTINEL DEBUG shortens the periods of INFO and hello messages, so that a seed has more actions.
+    default_periods: bool
+    # Sentinels that run the program in this directory use the lease.
+    lease_programs: Path | None
+
+    def __str__(self) -> str:
+        parts = [f"1+{self.replicas}", f"{self.sentinels} sentinels", self.persistence]
+        parts += ["host names"] * self.host_names + ["default periods"] * self.default_periods
+        return ", ".join([*parts, f"down after {self.down_after} s"])
+
+    def keeps_data(self, fault: Fault) -> bool:
+        """Returns true if a server has all its data on disk after this fault."""
+        return self.persistence == "AOF" or (self.persistence == "RDB" and fault == "stop")
+
+    def host(self, node: Node) -> str:
+        return host_name(node.address) if self.host_names else node.address.host
+
+    def debug_options(self) -> list[str | int]:
+        """Returns the arguments of SENTINEL DEBUG. A stall of the machine must not cause 30 s of TILT mode."""
+        periods: list[str | int] = [] if self.default_periods else ["info-period", 1000, "publish-period", 500]
+        return ["tilt-period", 1000, *periods]
+
+    def master_options(self, sentinel: Node) -> dict[str, str | int]:
+        """Returns the options of the monitored master, for the file and for SENTINEL SET."""
+        options: dict[str, str | int] = {
+            "down-after-milliseconds": self.down_after * 1000,
+            "failover-timeout": FAILOVER_TIMEOUT_SECONDS * 1000,
+        }
+        return options | ({"lease": "yes"} if sentinel.programs == self.lease_programs else {})
+
+    def server_file(self, server: Node, master: Node) -> list[str]:
+        lines = [
+            "repl-diskless-sync-delay 0",
+            "save 3600 1" if self.persistence == "RDB" else 'save ""',
+            # Without persistence a server comes back empty, not with the file of an earlier full sync.
+            "rdb-del-sync-files yes",
+            f"appendonly {'yes' if self.persistence == 'AOF' else 'no'}",
+            "appendfsync always",
+        ]
+        if self.host_names:
+            lines.append(f"replica-announce-ip {self.host(server)}")
+        if server is not master:
+            lines.append(f"replicaof {self.host(master)} {master.address.port}")
+        return lines
+
+    def sentinel_file(self, sentinel: Node, master: Node) -> list[str]:
+        lines = []
+        if self.host_names:
+            lines += ["resolve-hostnames yes", "announce-hostnames yes", f"announce-ip {self.host(sentinel)}"]
+        lines.append(f"monitor {MASTER_NAME} {self.host(master)} {master.address.port} {QUORUM}")
+        lines += [f"{name} {MASTER_NAME} {value}" for name, value in self.master_options(sentinel).items()]
+        return [f"sentinel {line}" for line in lines]
