@@ -49,6 +49,11 @@ fn is_up(client: &mut Client) -> bool {
     client.ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
 }
 
+/// Returns true once the node redirects [`SLOT`]. Until then the reply may be a value or nil.
+fn redirects(client: &mut Client) -> bool {
+    matches!(client.ask(&["GET", "{b}:1"]), Reply::Error(text) if text.starts_with("MOVED 3300 "))
+}
+
 fn count(client: &mut Client) -> Reply {
     client.ask(&["CLUSTER", "COUNTKEYSINSLOT", SLOT])
 }
@@ -103,7 +108,7 @@ fn keys_of_a_lost_slot_go_and_are_gone_when_it_comes_back() {
             take(&mut here, &loser.id());
             assert_eq!(here.ask(&["DBSIZE"]), Reply::Int(1), "old keys are gone first");
             assert_eq!(here.ask(&["SET", "{b}:1", "new"]), status("OK"));
-            wait_until("the other node knows", || there.ask(&["GET", "{b}:1"]).text().starts_with("MOVED 3300 "));
+            wait_until("the other node knows", || redirects(&mut there));
             assert_eq!(here.ask(&["GET", "{b}:1"]).text(), "new");
         }
     }

@@ -88,7 +88,8 @@ pub fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut given = GIVEN.lock().unwrap();
     loop {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // Servers bind the wildcard address, which also conflicts with sockets on other loopback addresses.
+        let port = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
         if given.insert(port) {
             return port;
         }
