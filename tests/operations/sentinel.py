@@ -116,6 +116,9 @@ class Group:
             node.erase_disk()
         if node in self.sentinels and comeback.file != "rewritten" and not comeback.wiped:
             file.write_text(f"{file.read_text()}sentinel myid {self._ids[node]}\n")
+        if node in self.replicas:
+            # Its file may make it a second master, and a sentinel that returns with it may still name it.
+            self.load.at_risk(node.address)
         self.start(node)
 
     def _can_use_original_file(self, node: Node) -> bool:

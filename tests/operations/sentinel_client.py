@@ -25,6 +25,7 @@ class SentinelClient:
         self._choice = number
         self._sentinels = sentinels
         self._follows_switches = follows_switches
+        self._master: Address | None = None
         self._connection: Connection | None = None
 
     def close(self) -> None:
@@ -32,8 +33,8 @@ class SentinelClient:
             self._connection.close()
         self._connection = None
 
-    def _find_master(self) -> Address | None:
-        """Returns the first answer of a sentinel."""
+    def _find_master(self) -> Address:
+        """Returns the first answer of a sentinel. If none answers, returns the master that was named last."""
         sentinels = self._sentinels()
         for _ in sentinels:
             try:
@@ -42,25 +43,24 @@ class SentinelClient:
             except (OSError, ReplyError):
                 answer = None
             if isinstance(answer, list):
-                return resolve(*answer)
+                self._master = resolve(*answer)
+                break
             self._choice += 1
-        return None
+        if not self._master:
+            raise ConnectionRefusedError("no sentinel names a master")
+        return self._master
 
     def call(self, *arguments: str) -> tuple[Reply, Address]:
-        master = self._find_master() if self._follows_switches or not self._connection else None
-        if master and self._connection and master != self._connection.address:
-            self.close()
-        is_new = not self._connection
-        if not self._connection:
-            if not master:
-                raise ConnectionRefusedError("no sentinel names a master")
-            self._connection = Connection(master, TIMEOUT_SECONDS)
-        address = self._connection.address
+        master = self._connection.address if self._connection and not self._follows_switches else self._find_master()
         try:
-            if is_new and not (isinstance(role := self._connection.call("ROLE"), list) and role[0] == "master"):
-                raise ReplyError("the server that the sentinel names is not a master")
-            return self._connection.call(*arguments), address
+            if not self._connection or self._connection.address != master:
+                self.close()
+                self._connection = Connection(master, TIMEOUT_SECONDS)
+                role = self._connection.call("ROLE")
+                if not isinstance(role, list) or role[0] != "master":
+                    raise ReplyError("the server that the sentinel names is not a master")
+            return self._connection.call(*arguments), master
         except (OSError, ReplyError) as error:
             self.close()
             self._choice += 1
-            raise ConnectionError(f"{error} ({address})") from error
+            raise ConnectionError(f"{error} ({master})") from error
