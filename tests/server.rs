@@ -158,6 +158,8 @@ mod master_and_replica;
 
 #[path = "server/sentinel.rs"]
 mod sentinel;
+#[path = "server/sentinel_admin/mod.rs"]
+mod sentinel_admin;
 #[path = "server/sentinel_machines.rs"]
 mod sentinel_machines;
 

@@ -1,38 +1,53 @@
-//! Which replica is fit to take over.
+//! Selection of the replica to promote.
 //!
-//! *Duty:* say of each why not, and take the best of the rest. *Does not know:* whether there is a failover. *Counterpart
-//! in C Redis:* `sentinelSelectSlave`.
+//! *Duty:* exclude the replicas that cannot be promoted, and rank the others. *Does not know:* whether a failover is in
+//! progress. *Invariants:* doubtful data only lower a replica's rank, so a failover happens whenever it would in Redis.
+//! *Counterpart in C Redis:* `sentinelSelectSlave`.
 
 use std::cmp::Reverse;
 
 use super::core::{Facts, Sentinel};
-use super::info::is_named;
+use super::info::{Info, is_named};
 use super::instance::{Key, Master, Replica, Role, Server};
 use super::lines::Line;
 use crate::base::millis::Millis;
 
-/// What a replica's data are to its master's. The first of two is the better one.
+/// How a replica's data relate to its master's, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     Copied,
-    /// It has not heard this master yet, and goes on from the same past: some of what it has may be known to it alone.
+    /// The replica has not synchronized with this master yet, but shares an earlier replication id with it.
     Past,
+    /// The replica came from another group, or restarted from an AOF, which has no replication id.
     Other,
 }
 
-/// A server that was given to its master a moment ago still has data of its own, and they may be more.
+/// A server that was just made a replica still has its own data, whose offset may be higher than the master's.
 fn origin(master: &Server, replica: &Server) -> Origin {
     let (of_master, info) = (&master.info, &replica.info);
     let followed_ms = replica.info_at.map_or(0, |at| at.since(replica.followed_since));
-    // Told in whole seconds.
-    let has_heard = info.is_link_up || (0..followed_ms - 1_000).contains(&info.link_down_ms);
+    // INFO reports whole seconds.
+    let has_synced = info.is_link_up || (0..followed_ms - 1_000).contains(&info.link_down_ms);
     let is_of = |history: &str| [&info.history, &info.past_history].into_iter().any(|known| known == history);
     match () {
-        () if has_heard || !is_named(&of_master.history) || info.history == of_master.history => Origin::Copied,
+        () if has_synced || !is_named(&of_master.history) || info.history == of_master.history => Origin::Copied,
         () if is_of(&of_master.history) => Origin::Past,
         () if is_named(&of_master.past_history) && is_of(&of_master.past_history) => Origin::Past,
         () => Origin::Other,
     }
+}
+
+/// Returns true if `info` is empty while `other` has keys, unless the keys were deleted in a stream that both share.
+fn lacks_data_of(info: &Info, other: &Info) -> bool {
+    let continues = [&info.history, &info.past_history].contains(&&other.history) && info.offset >= other.offset;
+    !info.has_data() && other.has_data() && !continues
+}
+
+/// Returns true if a replica may have writes that its master lacks, which restarted as a replica.
+pub(super) fn is_ahead(replica: &Info, master: &Info) -> bool {
+    let has_more_keys = replica.history != master.history && replica.keys > master.keys;
+    lacks_data_of(master, replica)
+        || !lacks_data_of(replica, master) && (replica.offset > master.offset || has_more_keys)
 }
 
 impl Sentinel {
@@ -40,18 +55,19 @@ impl Sentinel {
         self.lines.get(&server.line).is_some_and(|line| line.is_up())
     }
 
-    /// What keeps a replica from taking over now.
+    /// Returns the reason why a replica cannot be promoted now, if there is one.
     pub(super) fn unfit(&self, facts: &Facts, master: &Master, replica: &Replica) -> Option<&'static str> {
         let (server, times) = (&replica.server, &self.times);
         let (info, is_master_down) = (&server.info, master.server.down_since.is_some());
         let info_age = server.info_at.map_or(i64::MAX, |at| facts.now.since(at));
         let info_max = if is_master_down { times.ping_period * 5 } else { times.info_period * 3 };
         let silence = self.lines.get(&server.line).map_or(i64::MAX, |line| facts.now.since(line.available_at));
-        // One that follows somebody itself has given nobody anything since then.
-        let strayed = (master.server.role == Role::Replica).then_some(master.server.role_since);
-        let missed_since = master.server.down_since.into_iter().chain(strayed).min();
+        // A master has accepted no writes since it began to report the replica role.
+        let demoted_at = (master.server.role == Role::Replica).then_some(master.server.role_since);
+        let missed_since = master.server.down_since.into_iter().chain(demoted_at).min();
         let down_ms = missed_since.map_or(0, |since| facts.now.since(since));
-        // After a partition an old master may answer first. The present one does within this time, if it is there.
+        let link_down_max = master.rules.down_after.saturating_mul(10).saturating_add(down_ms);
+        // After a partition an old master may answer first. The current one answers within this time if it is alive.
         let is_old_master = info.role == Some(Role::Master) && !replica.has_followed;
         let is_back_since = |at: Millis| facts.now.since(at) < times.ping_period * 4;
         let is_new = self.lines.get(&server.line).and_then(Line::connected_at).is_none_or(is_back_since);
@@ -62,25 +78,33 @@ impl Sentinel {
             () if is_old_master && is_new => Some("was replaced, and is back since a moment"),
             () if info.priority == 0 => Some("has priority 0"),
             () if info_age > info_max => Some("has not said for a while what it has"),
-            () if info.link_down_ms > down_ms + master.rules.down_after * 10 => Some("has old data"),
-            () if info.role == Some(Role::Replica) && !info.has_data() => Some("has no data"),
-            () if info.role == Some(Role::Replica) && origin(&master.server, server) == Origin::Other => {
-                Some("has other data, and no copy of the master's yet")
-            }
+            () if info.link_down_ms > link_down_max && !self.has_no_leader(facts, master) => Some("has old data"),
             () => None,
         }
     }
 
-    /// The one with the lowest priority, the most data, the lowest id. Behind them who has not heard this master yet, and
-    /// last who is on a way of his own.
+    /// Returns the best replica.
     pub(super) fn select_replica(&self, facts: &Facts, master: &Master) -> Option<Key> {
-        let fit = master.replicas.iter().filter(|(_, replica)| self.unfit(facts, master, replica).is_none());
-        let order = |(_, replica): &(&Key, &Replica)| {
-            let info = &replica.server.info;
-            let id = info.run_id.clone();
-            let origin = origin(&master.server, &replica.server);
-            (info.role == Some(Role::Master), origin, info.priority, Reverse(info.offset), id.is_none(), id)
+        self.select_among(facts, master, |_| true)
+    }
+
+    /// Returns the best of the replicas that `accepts`. The state of the data ranks first; then, as in Redis, the lowest
+    /// priority, the highest offset and the lowest run id.
+    pub(super) fn select_among(&self, facts: &Facts, master: &Master, accepts: impl Fn(&Info) -> bool) -> Option<Key> {
+        let is_fit = |replica: &&Replica| accepts(&replica.server.info) && self.unfit(facts, master, replica).is_none();
+        let fit: Vec<&Replica> = master.replicas.values().filter(is_fit).collect();
+        let rank = |replica: &&&Replica| {
+            let (server, info) = (&replica.server, &replica.server.info);
+            let is_empty = fit.iter().any(|other| lacks_data_of(info, &other.server.info));
+            let is_master = info.role == Some(Role::Master);
+            // A handover that no sentinel has announced.
+            let is_followed = |(host, port): &(String, u16)| self.names_address(host, *port, &server.address);
+            let is_successor = is_master && master.server.info.master.as_ref().is_some_and(is_followed);
+            let data = (is_empty, !is_successor, is_master, origin(&master.server, server));
+            // Replicas that restarted from an AOF all report the offset 1.
+            let keys = if info.offset <= 1 { info.keys } else { 0 };
+            (data, info.priority, Reverse((info.offset, keys)), info.run_id.is_none(), info.run_id.clone())
         };
-        fit.min_by_key(order).map(|(key, _)| *key)
+        fit.iter().min_by_key(rank).map(|replica| replica.key)
     }
 }

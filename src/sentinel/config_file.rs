@@ -4,6 +4,8 @@
 //! know:* the file, its comments, other directives. *Invariants:* what is written can be read, by Redis too. *Counterpart
 //! in C Redis:* `sentinelHandleConfiguration`, `rewriteConfigSentinelOption`.
 
+use std::collections::BTreeSet;
+
 use super::core::{Address, Facts, Sentinel};
 use super::instance::{Key, Master};
 use crate::base::num;
@@ -78,7 +80,6 @@ impl Sentinel {
             (b"sentinel-pass", [word]) => self.settings.peer_password = (!word.is_empty()).then(|| word.clone()),
             (b"current-epoch", [epoch]) => {
                 self.current_epoch = self.current_epoch.max(num::parse_u64_lax(epoch).unwrap_or(0));
-                self.is_new = false;
             }
             (b"myid", [id]) if id.len() == 40 && id.is_ascii() => self.id = text(id)?,
             (b"myid", [_]) => return Err("Malformed Sentinel id in myid option.".to_string()),
@@ -111,11 +112,7 @@ impl Sentinel {
         match (name, values) {
             (b"known-replica" | b"known-slave", [host, port]) => {
                 let address = self.read_address(host, port)?;
-                let master = &self.masters[&key];
-                // The old master may stand there under its own name, and the new one under the old name.
-                if master.find_replica(address.ip, address.port).is_some() {
-                    return Err("Duplicate hostname and port for replica.".to_string());
-                }
+                // Duplicates are skipped: release 0.1.0 wrote some, and two names can resolve to one address.
                 self.enter_replica(facts, key, address);
             }
             // Older versions wrote it without an id; it will greet.
@@ -152,7 +149,7 @@ impl Sentinel {
             (b"lease", [word]) => rules.lease = yes(word, "lease option")?,
             (b"auth-pass", [word]) => rules.auth_pass = Some(word.clone()),
             (b"auth-user", [word]) => rules.auth_user = Some(word.clone()),
-            (b"master-reboot-down-after-period", [ms]) => {
+            (b"master-reboot-down-after-period" | b"primary-reboot-down-after-period", [ms]) => {
                 let ms = Some(number(ms)).filter(|ms| *ms >= 0);
                 rules.reboot_down_after = ms.ok_or("negative time parameter.")?;
             }
@@ -208,7 +205,11 @@ impl Sentinel {
     fn add_master(&self, lines: &mut Lines, master: &Master) {
         let (rules, name, times) = (&master.rules, master.name.as_bytes(), &self.times);
         let current = master.current_address();
-        let host_and_port = |address: &Address| (self.shown(address).into_owned(), address.port.to_string());
+        // A name can be read back only with `resolve-hostnames yes`.
+        let host_and_port = |address: &Address| match self.settings.resolve_hostnames {
+            true => (self.shown(address).into_owned(), address.port.to_string()),
+            false => (address.ip.to_string(), address.port.to_string()),
+        };
         let (host, port) = host_and_port(current);
         lines.add("monitor", &[name, host.as_bytes(), port.as_bytes(), rules.quorum.to_string().as_bytes()]);
         let mut number = |option: &str, value: i64, usual: i64| {
@@ -231,16 +232,18 @@ impl Sentinel {
                 lines.add(option, &[name, value]);
             }
         }
-        if !rules.lease {
-            lines.add("lease", &[name, b"no"]);
+        if rules.lease {
+            lines.add("lease", &[name, b"yes"]);
         }
         lines.add("config-epoch", &[name, master.config_epoch.to_string().as_bytes()]);
         lines.add("leader-epoch", &[name, master.vote.epoch.to_string().as_bytes()]);
-        for replica in master.replicas.values() {
-            // While a replica takes over, it stands in the place of the master, and the master in its.
-            let is_current = replica.server.address.is_same(current);
-            let address = if is_current { &master.server.address } else { &replica.server.address };
-            let (host, port) = host_and_port(address);
+        // During a failover the old master is written as a replica. Redis refuses a file that has an address twice.
+        let mut written = BTreeSet::from([(host, port)]);
+        for server in master.replicas.values().map(|replica| &replica.server).chain([&master.server]) {
+            let (host, port) = host_and_port(&server.address);
+            if !written.insert((host.clone(), port.clone())) {
+                continue;
+            }
             lines.add("known-replica", &[name, host.as_bytes(), port.as_bytes()]);
         }
         for peer in master.peers.values() {
@@ -254,7 +257,7 @@ impl Sentinel {
 }
 
 fn is_known(name: &[u8]) -> bool {
-    const OF_MASTERS: [&[u8]; 15] = [
+    const OF_MASTERS: [&[u8]; 16] = [
         b"lease",
         b"down-after-milliseconds",
         b"failover-timeout",
@@ -270,6 +273,7 @@ fn is_known(name: &[u8]) -> bool {
         b"known-sentinel",
         b"rename-command",
         b"master-reboot-down-after-period",
+        b"primary-reboot-down-after-period",
     ];
     OF_MASTERS.contains(&name)
 }

@@ -4,7 +4,7 @@
 //! mechanism decides. *Invariants:* as in the folder's header. *Counterpart in C Redis:* `sentinelState`,
 //! `sentinelTimer`, `sentinelEvent`.
 
-use ::core::net::IpAddr;
+use ::core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, VecDeque};
 
 use super::instance::{Key, Master, Who};
@@ -38,9 +38,15 @@ pub struct Address {
 }
 
 impl Address {
-    /// Whether both lead to the same server, however it was named.
+    /// Returns true if both addresses lead to the same server, however it was named.
     pub fn is_same(&self, other: &Address) -> bool {
-        (self.ip, self.port) == (other.ip, other.port)
+        let has_same_ip = self.ip == other.ip && self.is_resolved();
+        self.port == other.port && (has_same_ip || self.host.eq_ignore_ascii_case(&other.host))
+    }
+
+    /// Returns false for a host name from the file that has not been resolved yet.
+    pub(super) fn is_resolved(&self) -> bool {
+        !self.ip.is_unspecified()
     }
 }
 
@@ -100,8 +106,8 @@ pub enum Action {
     Send(LinkId, Vec<Vec<u8>>),
     /// Find out where this name leads, and tell [`Sentinel::set_address`].
     LookUp(String),
-    /// Write the configuration file. With `sync` do not go on before it is on disk; if that fails, what the core has
-    /// answered and what it still wants to send must not leave.
+    /// Write the configuration file. With `sync`, write it before the next action. If that fails while
+    /// [`Sentinel::grants_leases`], the core's replies and requests must not be sent.
     Save {
         sync: bool,
     },
@@ -132,11 +138,8 @@ pub struct Sentinel {
     pub(super) tilt_since: Option<Millis>,
     pub(super) ticked_at: Option<Millis>,
     pub(super) simulated: Simulated,
-    pub(super) started_at: Option<Millis>,
     /// Another sentinel with the id of this one: its address, and when it was last heard.
     pub(super) double: Option<(String, Millis)>,
-    /// Nothing was on disk of what it may have done before.
-    pub(super) is_new: bool,
     /// Numbers of instances, lines and links.
     pub(super) count: u64,
     actions: VecDeque<Action>,
@@ -165,9 +168,7 @@ impl Sentinel {
             tilt_since: None,
             ticked_at: None,
             simulated: Simulated::default(),
-            started_at: None,
             double: None,
-            is_new: true,
             count: 0,
             actions: VecDeque::new(),
         }
@@ -186,13 +187,17 @@ impl Sentinel {
         self.tilt_since
     }
 
+    /// Returns true if the lease is enabled for any master.
+    pub fn grants_leases(&self) -> bool {
+        self.masters.values().any(|master| master.rules.lease)
+    }
+
     pub fn simulated(&self) -> Simulated {
         self.simulated
     }
 
     /// Ten times a second.
     pub fn tick(&mut self, facts: &Facts) {
-        self.started_at.get_or_insert(facts.now);
         self.check_tilt(facts);
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
             let master = &self.masters[&key];
@@ -247,7 +252,7 @@ impl Sentinel {
 
     /// How an address is shown to others, without its port.
     pub(super) fn shown<'a>(&self, address: &'a Address) -> std::borrow::Cow<'a, str> {
-        match self.settings.announce_hostnames {
+        match self.settings.announce_hostnames || !address.is_resolved() {
             true => address.host.as_str().into(),
             false => address.ip.to_string().into(),
         }
@@ -309,6 +314,12 @@ impl Sentinel {
         }
         self.act(Action::LookUp(host.to_string()));
         None
+    }
+
+    /// Returns true if a host and port from a server's INFO are known to stand for `address`.
+    pub(super) fn names_address(&self, host: &str, port: u16, address: &Address) -> bool {
+        let ip = host.parse().ok().or(self.names.get(host).copied()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        Address { host: host.to_string(), ip, port }.is_same(address)
     }
 
     /// This is where a name leads now.

@@ -55,6 +55,7 @@ impl Sentinel {
             let server = &master.server;
             let wait = down_after + self.times.info_period * 2;
             is_down |= server.role == Role::Replica && facts.now.since(server.role_since) > wait;
+            is_down |= self.is_behind_replica(facts, master);
             let is_over = |at: Millis| facts.now.since(at) > master.rules.reboot_down_after;
             is_down |= master.rebooted_at.is_some_and(is_over);
         }
@@ -124,7 +125,7 @@ impl Sentinel {
     pub(super) fn ask_peers(&mut self, facts: &Facts, key: Key) {
         let ask_period = self.times.ask_period;
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        let candidate = master.failover.as_ref().filter(|failover| failover.state == State::WaitStart);
+        let candidate = master.failover.as_ref().filter(|it| it.state == State::WaitStart && !it.is_forced);
         let candidate = candidate.map(|failover| failover.epoch).or(master.keeping_epoch());
         let is_down = master.server.down_since.is_some();
         let mut due = Vec::new();

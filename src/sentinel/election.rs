@@ -51,9 +51,8 @@ impl Sentinel {
     pub(super) fn vote(&mut self, facts: &Facts, key: Key, epoch: u64, candidate: &str) {
         self.learn_epoch(key, epoch);
         let wait = self.masters[&key].rules.failover_timeout * 2 + self.rng.below(DESYNC_MS) as i64;
-        let may_have_voted = self.may_have_voted(facts);
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        if master.vote.epoch >= epoch || self.current_epoch > epoch || may_have_voted {
+        if master.vote.epoch >= epoch || self.current_epoch > epoch {
             return;
         }
         (master.vote.leader, master.vote.epoch) = (Some(candidate.to_string()), epoch);
@@ -66,14 +65,6 @@ impl Sentinel {
         }
         self.act(Action::Save { sync: true });
         self.tell_text(Level::Warning, "+vote-for-leader", key, format!("{candidate} {epoch}"));
-    }
-
-    /// One that has lost its configuration may have voted already, until the elections of that time are over.
-    pub(super) fn may_have_voted(&self, facts: &Facts) -> bool {
-        // The clock of a candidate may be slower.
-        let wait = self.times.election_timeout + self.times.election_timeout / 16;
-        let is_young = self.started_at.is_none_or(|at| facts.now.since(at) < wait);
-        self.is_new && is_young
     }
 
     /// How the election of this epoch stands for this sentinel.

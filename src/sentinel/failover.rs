@@ -4,11 +4,13 @@
 //! given, or which replica is fit. *Invariants:* clients hear of a new master only after its promotion, and never of two
 //! in one epoch. *Counterpart in C Redis:* `sentinelFailoverStateMachine`.
 //!
-//! An administrator's failover while the master is well loses no write: the master itself is asked to hand over (FAILOVER
-//! TO), which pauses it until the replica has everything. If it cannot, the replica is promoted as after a failure.
+//! SENTINEL FAILOVER needs no election, as in Redis. It loses no write if the master is healthy: the master is asked to hand
+//! over (FAILOVER TO), which pauses writes until the replica has caught up. Otherwise the replica is promoted as after a
+//! failure.
 
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
+use super::info::Info;
 use super::instance::{Key, Master, Reconf, Replica, Rest, Role, Who};
 use super::lines::{Line, Question};
 use crate::base::millis::Millis;
@@ -16,8 +18,10 @@ use crate::resp::reader::Element;
 
 /// So much later than the first may the next sentinel become a candidate: more than they differ in when they agree.
 pub(super) const RANK_MS: i64 = 250;
-/// An administrator's order waits so long for votes, which keep others from the same epoch.
-const ORDER_MS: i64 = 1_000;
+/// The time that a master has to reply to FAILOVER TO.
+const REPLY_MS: i64 = 1_000;
+/// SENTINEL FAILOVER waits this long for a replica of a healthy master to connect to it.
+const LINK_MS: i64 = 10_000;
 /// A choice waits so long for what the replicas have.
 const CHOICE_MS: i64 = 500;
 /// Writes stand still while a master hands over.
@@ -155,8 +159,10 @@ impl Sentinel {
         }
         master.peers.values_mut().for_each(|peer| peer.asked_at = None);
         self.tell(Level::Warning, "+try-failover", Who::Master(key), "");
-        self.vote(facts, key, epoch, &self.id.clone());
-        self.ask_peers(facts, key);
+        if !is_forced {
+            self.vote(facts, key, epoch, &self.id.clone());
+            self.ask_peers(facts, key);
+        }
         for replica in self.masters[&key].replicas.keys().copied().collect::<Vec<_>>() {
             self.poll(facts, Who::Replica(key, replica));
         }
@@ -172,12 +178,13 @@ impl Sentinel {
     fn advance(&mut self, facts: &Facts, key: Key) {
         let Some(failover) = &self.masters[&key].failover else { return };
         match failover.state {
+            State::WaitStart if failover.is_forced => self.on_elected(facts, key),
             State::WaitStart => self.wait_for_votes(facts, key, failover.clone()),
-            State::SelectReplica => self.choose(facts, key, failover.since),
-            State::HandOver if facts.now.since(failover.since) > ORDER_MS => {
-                self.stop_writes(key);
-                self.enter(facts, key, State::SendReplicaofNoOne);
-                self.promote(facts, key);
+            State::SelectReplica => self.choose(facts, key, failover.clone()),
+            State::HandOver
+                if facts.now.since(failover.since) > REPLY_MS || !self.is_up(&self.masters[&key].server) =>
+            {
+                self.skip_handover(facts, key);
             }
             State::HandOver => {}
             State::SendReplicaofNoOne => self.promote(facts, key),
@@ -203,29 +210,10 @@ impl Sentinel {
         let waited = facts.now.since(failover.started);
         let limit = self.times.election_timeout.min(master.rules.failover_timeout);
         let outcome = self.outcome(master, failover.epoch);
-        let is_over = match outcome {
+        match outcome {
             // Votes from before a partition say nothing of what the others do now.
-            Outcome::Won if failover.is_forced || self.reaches_majority(master) => true,
-            // Too few may be there to vote at all.
-            Outcome::Open | Outcome::Split if failover.is_forced && waited > ORDER_MS => {
-                let name = &master.name;
-                let text =
-                    format!("The ordered failover of '{name}' goes on without votes, in epoch {}", failover.epoch);
-                self.log(Level::Warning, text);
-                true
-            }
-            Outcome::Open if failover.is_forced => false,
-            // Nobody else is there. A higher epoch would only undo what a majority elsewhere decides.
-            Outcome::Split if failover.is_forced && !master.has_other_votes(failover.epoch) => false,
-            // The epoch belongs to somebody else, or to nobody: the order gets another.
-            Outcome::Lost | Outcome::Split if failover.is_forced => {
-                let epoch = self.next_epoch(key);
-                let master = self.masters.get_mut(&key).expect("the caller has it");
-                master.failover.iter_mut().for_each(|failover| failover.epoch = epoch);
-                self.vote(facts, key, epoch, &self.id.clone());
-                return;
-            }
-            Outcome::Open | Outcome::Won if waited <= limit => false,
+            Outcome::Won if self.reaches_majority(master) => self.on_elected(facts, key),
+            Outcome::Open | Outcome::Won if waited <= limit => {}
             _ => {
                 let leader = master.leader_of(failover.epoch).filter(|_| outcome == Outcome::Lost);
                 let rank = self.rank(master);
@@ -236,38 +224,48 @@ impl Sentinel {
                     let master = self.masters.get_mut(&key).expect("the caller has it");
                     master.rest = Some(Rest { until, leader: None, is_told: true });
                 }
-                return;
             }
-        };
-        if is_over {
-            self.tell(Level::Warning, "+elected-leader", Who::Master(key), "");
-            if self.simulated.crash_after_election {
-                self.act(Action::Crash);
-            }
-            self.enter(facts, key, State::SelectReplica);
-            self.tell(Level::Warning, "+failover-state-select-slave", Who::Master(key), "");
-            self.advance(facts, key);
         }
     }
 
-    fn choose(&mut self, facts: &Facts, key: Key, since: Millis) {
-        let master = &self.masters[&key];
-        let started = master.failover.as_ref().map(|failover| failover.started);
-        let is_awaited = |replica: &Replica| {
-            replica.server.down_since.is_none() && self.is_up(&replica.server) && replica.server.info_at < started
+    fn on_elected(&mut self, facts: &Facts, key: Key) {
+        self.tell(Level::Warning, "+elected-leader", Who::Master(key), "");
+        if self.simulated.crash_after_election {
+            self.act(Action::Crash);
+        }
+        self.enter(facts, key, State::SelectReplica);
+        self.tell(Level::Warning, "+failover-state-select-slave", Who::Master(key), "");
+        self.advance(facts, key);
+    }
+
+    /// Returns true if SENTINEL FAILOVER is replacing a master that still accepts writes.
+    fn replaces_healthy_master(&self, master: &Master) -> bool {
+        let server = &master.server;
+        let is_healthy = server.down_since.is_none() && server.role == Role::Master && self.is_up(server);
+        is_healthy && master.failover.as_ref().is_some_and(|failover| failover.is_forced)
+    }
+
+    fn choose(&mut self, facts: &Facts, key: Key, failover: Failover) {
+        let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
+        let is_awaited = |Replica { server, .. }: &Replica| {
+            server.down_since.is_none() && self.is_up(server) && server.info_at < Some(failover.started)
         };
-        if facts.now.since(since) < CHOICE_MS && master.replicas.values().any(is_awaited) {
+        if waited < CHOICE_MS && master.replicas.values().any(is_awaited) {
             return;
         }
-        let Some(replica) = self.select_replica(facts, master) else {
-            return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
+        let is_healthy = self.replaces_healthy_master(master);
+        let replica = match self.select_among(facts, master, |info| !is_healthy || !has_lost_link(info)) {
+            Some(replica) => replica,
+            None if is_healthy && waited < LINK_MS => return,
+            None if is_healthy => return self.abort_to_keep_writes(facts, key),
+            None => return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None),
         };
         let who = Who::Replica(key, replica);
         self.tell(Level::Warning, "+selected-slave", who, "");
         let master = self.masters.get_mut(&key).expect("it was there a moment ago");
         master.failover.iter_mut().for_each(|failover| failover.promoted = Some(replica));
         self.tell(Level::Notice, "+failover-state-send-slaveof-noone", who, "");
-        self.announce_lease(who);
+        self.announce_promotion(who);
         let state = if self.ask_for_handover(key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
         self.enter(facts, key, state);
         self.advance(facts, key);
@@ -276,13 +274,12 @@ impl Sentinel {
     /// Asks a master that is well to give its place to this replica.
     fn ask_for_handover(&mut self, key: Key, replica: Key) -> bool {
         let master = &self.masters[&key];
-        let Some(failover) = master.failover.as_ref().filter(|failover| failover.is_forced) else { return false };
-        let (server, to) = (&master.server, &master.replicas[&replica].server.address);
-        if server.down_since.is_some() || server.role != Role::Master || !self.is_up(server) {
+        let Some(failover) = master.failover.as_ref().filter(|_| self.replaces_healthy_master(master)) else {
             return false;
-        }
+        };
+        let (host, port) = self.announced_address(master, &master.replicas[&replica]);
         let (epoch, pause) = (failover.epoch, handover_ms(master).to_string());
-        let words = ["FAILOVER", "TO", &to.host, &to.port.to_string(), "TIMEOUT", &pause];
+        let words = ["FAILOVER", "TO", host, &port.to_string(), "TIMEOUT", &pause];
         let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
         self.ask(Who::Master(key), Question::HandOver { epoch }, request)
     }
@@ -297,9 +294,7 @@ impl Sentinel {
             let text =
                 format!("The master does not hand over, so writes may be lost: {}", String::from_utf8_lossy(text));
             self.log(Level::Notice, text);
-            self.stop_writes(key);
-            self.enter(facts, key, State::SendReplicaofNoOne);
-            return self.advance(facts, key);
+            return self.skip_handover(facts, key);
         }
         failover.is_handed_over = true;
         self.enter(facts, key, State::WaitPromotion);
@@ -316,15 +311,6 @@ impl Sentinel {
         let who = Who::Replica(key, replica);
         if !self.may_promote(facts, master) {
             return;
-        }
-        if self.would_cost_writes(master, replica) {
-            let (name, shown) = (&master.name, self.shown_with_port(&master.replicas[&replica].server.address));
-            let text = format!(
-                "The ordered failover of '{name}' is given up: the master is well, and {shown} does not hear it, so writes \
-                 would be lost."
-            );
-            self.log(Level::Warning, text);
-            return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
         }
         if self.is_up(&master.replicas[&replica].server) && self.send_replicaof(who, None) {
             self.tell(Level::Notice, "+failover-state-wait-promotion", who, "");
@@ -343,19 +329,29 @@ impl Sentinel {
         }
     }
 
-    /// Whether an administrator's order would end a master that is well for a replica that lags behind.
-    fn would_cost_writes(&self, master: &Master, replica: Key) -> bool {
-        let (server, info) = (&master.server, &master.replicas[&replica].server.info);
-        let is_well = server.down_since.is_none() && server.role == Role::Master && self.is_up(server);
-        let is_ordered = master.failover.as_ref().is_some_and(|failover| failover.is_forced);
-        is_ordered && is_well && info.role == Some(Role::Replica) && !info.is_link_up
+    fn abort_to_keep_writes(&mut self, facts: &Facts, key: Key) {
+        let text = format!(
+            "SENTINEL FAILOVER of '{}' is aborted: the master is healthy and no suitable replica is connected to it, so \
+             writes would be lost. Repair the replication link, or stop the master.",
+            self.masters[&key].name
+        );
+        self.log(Level::Warning, text);
+        self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
     }
 
-    /// The master did not hand over, and takes writes still.
-    fn stop_writes(&mut self, key: Key) {
-        let ms = handover_ms(&self.masters[&key]).to_string().into_bytes();
-        let request = vec![b"CLIENT".to_vec(), b"PAUSE".to_vec(), ms, b"WRITE".to_vec()];
-        self.ask(Who::Master(key), Question::None, request);
+    /// Promotes the selected replica directly because the master did not hand over. Pauses the master's writes first.
+    fn skip_handover(&mut self, facts: &Facts, key: Key) {
+        let master = &self.masters[&key];
+        let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
+        if self.replaces_healthy_master(master) && selected.is_some_and(|it| has_lost_link(&it.server.info)) {
+            return self.abort_to_keep_writes(facts, key);
+        }
+        let ms = handover_ms(master).to_string().into_bytes();
+        self.ask(Who::Master(key), Question::None, vec![b"CLIENT".to_vec(), b"PAUSE".to_vec(), ms, b"WRITE".to_vec()]);
+        let master = self.masters.get_mut(&key).expect("the caller has it");
+        master.failover.iter_mut().for_each(|failover| failover.is_handed_over = false);
+        self.enter(facts, key, State::SendReplicaofNoOne);
+        self.advance(facts, key);
     }
 
     /// Takes another replica if this one does not come back, or it takes too long.
@@ -370,14 +366,11 @@ impl Sentinel {
     fn wait_for_promotion(&mut self, facts: &Facts, key: Key, failover: Failover) {
         let Some(replica) = failover.promoted else { return };
         let waited = facts.now.since(failover.since);
-        if failover.is_handed_over && waited > handover_ms(&self.masters[&key]) + ORDER_MS {
+        let master = &self.masters[&key];
+        if failover.is_handed_over && (waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server)) {
             self.log(Level::Notice, "The master has not handed over in time, so writes may be lost.");
             self.ask(Who::Master(key), Question::None, vec![b"FAILOVER".to_vec(), b"ABORT".to_vec()]);
-            self.stop_writes(key);
-            let master = self.masters.get_mut(&key).expect("the caller has it");
-            master.failover.iter_mut().for_each(|failover| failover.is_handed_over = false);
-            self.enter(facts, key, State::SendReplicaofNoOne);
-            return self.advance(facts, key);
+            return self.skip_handover(facts, key);
         }
         if !failover.is_handed_over {
             self.repeat_order(facts, key, replica, failover.since);
@@ -395,7 +388,7 @@ impl Sentinel {
             return;
         }
         let who = Who::Replica(key, replica);
-        self.announce_lease(who);
+        self.announce_promotion(who);
         if self.send_replicaof(who, None) {
             let master = self.masters.get_mut(&key).expect("the caller has it");
             master.replicas.get_mut(&replica).expect("it was looked at").corrected_at = Some(facts.now);
@@ -420,7 +413,7 @@ impl Sentinel {
         failover.enter(State::ReconfReplicas, facts.now);
         let is_handed_over = failover.is_handed_over;
         let (old, new) = (master.server.address.clone(), master.replicas[&replica].server.address.clone());
-        let is_old_there = master.server.down_since.is_none();
+        let is_old_there = master.server.down_since.is_none() || master.server.role == Role::Replica;
         self.act(Action::Save { sync: true });
         self.tell(Level::Warning, "+promoted-slave", Who::Replica(key, replica), "");
         if self.simulated.crash_after_promotion {
@@ -429,11 +422,11 @@ impl Sentinel {
         self.tell(Level::Warning, "+failover-state-reconf-slaves", Who::Master(key), "");
         self.run_reconfig_script(key, "leader", &old, &new);
         self.begin_lease(facts, Who::Replica(key, replica));
-        self.greet_all(facts, key);
         if is_old_there {
-            // It takes no more writes that would be lost.
+            // Ends the writes that would be lost. It precedes the hello, which blocks on a paused master.
             self.send_replicaof(Who::Master(key), Some(&new));
         }
+        self.greet_all(facts, key);
         if is_handed_over {
             // Its configuration must say so too, and its clients come back to write.
             self.send_replicaof(Who::Replica(key, replica), None);
@@ -522,6 +515,10 @@ impl Sentinel {
         master.failover = None;
         master.replicas.values_mut().for_each(|replica| replica.reconf = None);
     }
+}
+
+fn has_lost_link(info: &Info) -> bool {
+    info.role == Some(Role::Replica) && !info.is_link_up
 }
 
 /// How long a master may stand still until the replica has everything: others must not take it for dead.

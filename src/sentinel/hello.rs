@@ -4,11 +4,20 @@
 //! elections. *Invariants:* the configuration with the higher epoch wins, and is taken over as a whole. *Counterpart in C
 //! Redis:* `sentinelSendHello`, `sentinelProcessHelloMessage`.
 
+use ::core::net::IpAddr;
+
 use super::core::{Action, Address, Facts, Level, Purpose, Script, Sentinel};
+use super::failover::Failover;
 use super::instance::{Key, Master, Peer, Vote, Who};
+use super::keeping::Rival;
 use super::lines::{GREETINGS, Line, Question};
 use crate::base::millis::Millis;
 use crate::base::num;
+
+/// Returns the sender's id if this PUBLISH is the hello of a sentinel.
+pub fn hello_sender<'a>(channel: &[u8], message: &'a [u8]) -> Option<&'a str> {
+    (channel == GREETINGS).then(|| Greeting::read(message))?.map(|hello| hello.id)
+}
 
 /// A greeting, word for word.
 struct Greeting<'a> {
@@ -47,6 +56,11 @@ impl Sentinel {
     pub(super) fn greet(&mut self, facts: &Facts, who: Who) {
         let local = self.line_of(who).and_then(|key| self.lines[&key].commands.as_ref()?.local);
         let (Some(local), Some(master)) = (local, self.masters.get(&who.master())) else { return };
+        // PUBLISH would block on a master that is paused for a handover, and delay the commands that follow it.
+        let is_pausing = |it: &Failover| it.is_forced && it.promoted.is_some() && !it.is_promoted();
+        if matches!(who, Who::Master(_)) && master.failover.as_ref().is_some_and(is_pausing) {
+            return;
+        }
         let settings = &self.settings;
         let host = if settings.announce_ip.is_empty() { local.to_string() } else { settings.announce_ip.clone() };
         let port = if settings.announce_port == 0 { settings.port } else { settings.announce_port };
@@ -60,6 +74,7 @@ impl Sentinel {
             address.port,
             master.config_epoch
         );
+        self.before_hello(facts, who);
         if self.ask(who, Question::None, vec![b"PUBLISH".to_vec(), GREETINGS.to_vec(), text.into_bytes()]) {
             *self.greeted_at_mut(who) = Some(facts.now);
         }
@@ -205,6 +220,10 @@ impl Sentinel {
         let master = self.masters.get_mut(&key).expect("it was there a moment ago");
         master.config_epoch = greeting.config_epoch;
         if master.server.address.is_same(&address) {
+            // The cached IP address of the old name may have been reassigned to the new master.
+            if address.host.parse::<IpAddr>().is_err() {
+                master.server.address = address;
+            }
             // That one stays is settled.
             master.rest = None;
             if master.failover.as_ref().is_some_and(|failover| failover.epoch <= greeting.config_epoch) {
@@ -227,8 +246,9 @@ impl Sentinel {
         }
         let Some(address) = self.locate(greeting.master_host, greeting.master_port) else { return };
         let master = self.masters.get_mut(&key).expect("it was there a moment ago");
-        if !master.current_address().is_same(&address) && master.rival.is_none_or(|(known, _)| known != epoch) {
-            master.rival = Some((epoch, facts.now));
+        if !master.current_address().is_same(&address) {
+            let since = master.rivalled_since().unwrap_or(facts.now);
+            master.rival = Some(Rival { epoch, since, seen_at: facts.now });
         }
     }
 

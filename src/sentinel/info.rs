@@ -5,6 +5,7 @@
 //! `sentinelRefreshInstanceInfo`.
 
 use super::instance::Role;
+use super::lease_command::NOT_OFFERED;
 use crate::base::num;
 
 /// The version from 2.8 on, and older ones as far as they have the fields.
@@ -30,6 +31,11 @@ pub struct Info {
     pub is_handing_over: bool,
     /// A node of a cluster, where sentinels have nothing to say.
     pub is_node: bool,
+    /// The number of keys in all databases.
+    pub keys: u64,
+    pub is_loading: bool,
+    /// A sentinel has offered this master a lease, or its lease file requires one.
+    pub uses_lease: bool,
 }
 
 impl Default for Info {
@@ -49,6 +55,9 @@ impl Default for Info {
             past_history: String::new(),
             is_handing_over: false,
             is_node: false,
+            keys: 0,
+            is_loading: false,
+            uses_lease: false,
         }
     }
 }
@@ -79,6 +88,10 @@ impl Info {
                 b"master_replid" => info.history = string(),
                 b"master_replid2" => info.past_history = string(),
                 b"master_failover_state" => info.is_handing_over = value != b"no-failover",
+                b"loading" => info.is_loading = value == b"1",
+                b"sentinel_lease" => info.uses_lease = true,
+                b"sentinel_lease_reason" => info.uses_lease = value != NOT_OFFERED.as_bytes(),
+                _ if name.starts_with(b"db") => info.keys = info.keys.saturating_add(keys(value).unwrap_or(0)),
                 _ => info.replicas.extend(replica(name, value)),
             }
         }
@@ -86,10 +99,15 @@ impl Info {
         info
     }
 
-    /// Whether it has data of its master. One that never had them, or is about to get all of them anew, has not.
+    /// Returns true if the server has keys, or is loading them.
     pub fn has_data(&self) -> bool {
-        self.is_link_up || self.offset > 1 || (self.link_down_ms >= 0 && !self.is_syncing)
+        self.keys > 0 || self.is_loading
     }
+}
+
+/// Parses the value of `db0:keys=3,expires=0,avg_ttl=0`.
+fn keys(value: &[u8]) -> Option<u64> {
+    num::parse_u64(value.strip_prefix(b"keys=")?.split(|byte| *byte == b',').next()?)
 }
 
 /// Whether this is the name of a history, and not the zeros that stand for none.
@@ -138,18 +156,15 @@ mod tests {
         assert_eq!(info.master, Some(("m.example".to_string(), 6379)));
         assert_eq!((info.role, info.is_link_up, info.link_down_ms), (Some(Role::Replica), false, 12_000));
         assert_eq!((info.priority, info.offset, info.is_announced), (0, 77, false));
-        assert!(info.has_data());
     }
 
     #[test]
-    fn who_never_had_a_master_has_no_data() {
-        let lacks = |text: &str| !Info::read(text.as_bytes()).has_data();
-        assert!(lacks("role:slave\r\nslave_repl_offset:1\r\nmaster_link_down_since_seconds:-1\r\n"));
-        assert!(lacks(
-            "role:slave\r\nslave_repl_offset:1\r\nmaster_link_down_since_seconds:3\r\nmaster_sync_in_progress:1"
-        ));
-        assert!(!lacks("role:slave\r\nslave_repl_offset:1\r\nmaster_link_down_since_seconds:3\r\n"));
-        assert!(!lacks("role:slave\r\nslave_repl_offset:900\r\nmaster_link_down_since_seconds:-1\r\n"));
+    fn info_counts_the_keys_of_all_databases_and_detects_a_lease() {
+        let read = |text: &str| Info::read(text.as_bytes());
+        assert_eq!(read("db0:keys=3,expires=1,avg_ttl=0\r\ndb9:keys=4,expires=0\r\ndbx:y\r\n").keys, 7);
+        assert!(read("loading:1\r\n").has_data() && !read("loading:0\r\nslave_repl_offset:900\r\n").has_data());
+        assert!(read("sentinel_lease:held\r\n").uses_lease);
+        assert!(!read(&format!("sentinel_lease:off\r\nsentinel_lease_reason:{NOT_OFFERED}\r\n")).uses_lease);
         assert_eq!(Info::read(b"\xff:\n:\nrole\n"), Info::default());
     }
 }

@@ -4,7 +4,6 @@
 //! [`Key`] is never used again, so what was asked of an instance that is gone reaches nobody. *Counterpart in C Redis:*
 //! `sentinelRedisInstance`.
 
-use ::core::net::IpAddr;
 use std::collections::BTreeMap;
 
 use super::core::Address;
@@ -199,9 +198,10 @@ impl Master {
         votes.filter(|vote| vote.leader.is_some()).any(|vote| vote.leader != self.vote.leader)
     }
 
-    pub(super) fn find_replica(&self, ip: IpAddr, port: u16) -> Option<Key> {
-        let is_there = |replica: &&Replica| (replica.server.address.ip, replica.server.address.port) == (ip, port);
-        self.replicas.values().find(is_there).map(|replica| replica.key)
+    /// Returns true if the master or one of its replicas has this address.
+    pub(super) fn has_server(&self, address: &Address) -> bool {
+        let replicas = self.replicas.values().map(|replica| &replica.server);
+        replicas.chain([&self.server]).any(|server| server.address.is_same(address))
     }
 
     pub(super) fn find_peer(&self, id: &str) -> Option<Key> {
@@ -226,8 +226,6 @@ pub struct Replica {
     pub(super) has_followed: bool,
     /// As a master it would write without one.
     pub(super) lacks_leases: bool,
-    /// It could not say, as it was loading data, and is asked again.
-    pub(super) was_busy: bool,
     /// It said that it was a master before it started again.
     pub(super) is_back: bool,
     /// When it was last told whom to follow because it was on a way of its own.

@@ -34,8 +34,13 @@ pub struct Keeping {
     next_at: Option<Millis>,
 }
 
-/// Another sentinel has another master in this epoch of the configuration, and that was heard then.
-pub(super) type Rival = (u64, Millis);
+/// Hellos that name a different master in the current configuration epoch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rival {
+    pub epoch: u64,
+    pub since: Millis,
+    pub seen_at: Millis,
+}
 
 impl Master {
     /// The epoch in which this sentinel wants votes to keep the master.
@@ -45,13 +50,16 @@ impl Master {
 
     /// Since when another sentinel tells of another master in the same epoch. Which one stays is open then.
     pub(super) fn rivalled_since(&self) -> Option<Millis> {
-        self.rival.filter(|(epoch, _)| *epoch == self.config_epoch).map(|(_, since)| since)
+        self.rival.filter(|rival| rival.epoch == self.config_epoch).map(|rival| rival.since)
     }
 }
 
 impl Sentinel {
     /// Part of each decision.
     pub(super) fn keep_master(&mut self, facts: &Facts, key: Key) {
+        // The conflict ends with its hellos, for example when that sentinel is removed.
+        let master = self.masters.get_mut(&key).expect("the caller has it");
+        master.rival.take_if(|rival| facts.now.since(rival.seen_at) > TIE_MS);
         let master = &self.masters[&key];
         let Some(keeping) = master.keeping.filter(|keeping| keeping.next_at.is_none()) else {
             if self.must_keep(facts, master) {

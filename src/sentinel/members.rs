@@ -36,7 +36,7 @@ impl Sentinel {
             client_reconfig_script: None,
             auth_user: None,
             auth_pass: None,
-            lease: true,
+            lease: false,
             reboot_down_after: 0,
             renamed: BTreeMap::new(),
         };
@@ -64,8 +64,11 @@ impl Sentinel {
         Ok(key)
     }
 
-    /// A replica that was not known.
-    pub(super) fn enter_replica(&mut self, facts: &Facts, master: Key, address: Address) -> Key {
+    /// Adds a replica. Returns `None` if the master or a known replica has its address.
+    pub(super) fn enter_replica(&mut self, facts: &Facts, master: Key, address: Address) -> Option<Key> {
+        if self.masters[&master].has_server(&address) {
+            return None;
+        }
         let key = Key(self.next_number());
         let line = self.new_line(facts.now, Who::Replica(master, key));
         let server = Server::new(address, line, Role::Replica, facts.now);
@@ -75,12 +78,11 @@ impl Sentinel {
             reconf: None,
             has_followed: false,
             lacks_leases: false,
-            was_busy: false,
             is_back: false,
             corrected_at: None,
         };
         self.masters.get_mut(&master).expect("the caller has it").replicas.insert(key, replica);
-        key
+        Some(key)
     }
 
     /// A sentinel that was not known to watch this master. It may be known from others: then they share a line.
@@ -135,15 +137,29 @@ impl Sentinel {
     /// Another server is the master now. The old one is looked for among the replicas.
     pub(super) fn switch_master(&mut self, facts: &Facts, key: Key, to: Address) {
         let Some(master) = self.masters.get_mut(&key) else { return };
-        let from = std::mem::replace(&mut master.server.address, to.clone());
+        let from = std::mem::replace(&mut master.server.address, to);
         let replicas = master.replicas.values().map(|replica| replica.server.address.clone());
-        let others: Vec<_> = replicas.chain([from]).filter(|address| !address.is_same(&to)).collect();
+        let others: Vec<_> = replicas.chain([from]).collect();
         self.reset_master(facts, key);
         for address in others {
-            let replica = self.enter_replica(facts, key, address);
-            self.tell(Level::Notice, "+slave", Who::Replica(key, replica), "");
+            if let Some(replica) = self.enter_replica(facts, key, address) {
+                self.tell(Level::Notice, "+slave", Who::Replica(key, replica), "");
+            }
         }
         self.act(Action::Save { sync: true });
+    }
+
+    /// Returns the host and port under which the master lists a replica. The sentinel may know the same process under
+    /// another address, for example the one from `sentinel monitor`.
+    pub(super) fn announced_address<'a>(&self, master: &'a Master, replica: &'a Replica) -> (&'a str, u16) {
+        let run_id = &replica.server.info.run_id;
+        let aliases = master.replicas.values().filter(|other| run_id.is_some() && other.server.info.run_id == *run_id);
+        let listed = [replica].into_iter().chain(aliases).find_map(|known| {
+            let names_it = |(host, port): &&(String, u16)| self.names_address(host, *port, &known.server.address);
+            master.server.info.replicas.iter().find(names_it)
+        });
+        let address = &replica.server.address;
+        listed.map_or((&address.host, address.port), |(host, port)| (host, *port))
     }
 
     pub(super) fn server(&self, who: Who) -> Option<&Server> {

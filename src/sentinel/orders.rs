@@ -142,7 +142,9 @@ impl Sentinel {
                 let quorum = u32::try_from(number(1)?).map_err(|_| bad_value("SET", value, &shown))?;
                 rules.quorum = quorum;
             }
-            b"master-reboot-down-after-period" => rules.reboot_down_after = number(0)?,
+            b"master-reboot-down-after-period" | b"primary-reboot-down-after-period" => {
+                rules.reboot_down_after = number(0)?;
+            }
             b"lease" => {
                 rules.lease = match value.to_ascii_lowercase().as_slice() {
                     b"yes" => true,

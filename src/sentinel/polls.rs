@@ -53,7 +53,7 @@ impl Sentinel {
         let is_awaited = failover.is_some_and(|failover| failover.state == State::WaitPromotion);
         let is_new = |since: Millis| (0..1_000).contains(&facts.now.since(since));
         match who {
-            _ if self.awaits_release(who) => URGENT_MS,
+            _ if self.awaits_release(facts, who) => URGENT_MS,
             // Whether it is to be kept depends on what it says now.
             Who::Master(_) if self.winner_missed_since(master).is_some_and(is_new) => URGENT_MS,
             Who::Replica(_, key) if is_awaited && failover.and_then(|failover| failover.promoted) == Some(key) => {
@@ -62,7 +62,7 @@ impl Sentinel {
             Who::Replica(_, key) => {
                 let server = master.replicas.get(&key).map(|replica| &replica.server);
                 let is_odd = |info: &super::info::Info| info.link_down_ms != 0 || info.role == Some(Role::Master);
-                let is_moving = master.odown_since.is_some() || failover.is_some();
+                let is_moving = master.server.down_since.is_some() || failover.is_some();
                 let is_close = is_moving || server.is_some_and(|server| is_odd(&server.info));
                 if is_close { usual.min(1_000) } else { usual }
             }

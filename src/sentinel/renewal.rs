@@ -1,66 +1,71 @@
-//! The leases that this sentinel grants to masters, so that one which was replaced stops by itself.
+//! The sentinel's side of fencing: the leases that it grants to masters with `sentinel lease NAME yes`.
 //!
-//! *Duty:* promise the present master that nobody else gets a lease from here for a while, and keep that. *Does not know:*
-//! what a master does with it (`lease`), nor elections: whoever is promoted writes when the grants for its predecessor have
-//! run out. *Invariants:* one server at a time may hold a grant of this sentinel for a master of its configuration. Who has
-//! forgotten what was promised waits until it is over. *Counterpart in C Redis:* none.
+//! *Duty:* renew the current master's grant, and grant no other server until that grant has expired. *Does not know:* what
+//! a master does with its grants (`lease`). *Invariants:* one server at a time holds this sentinel's grant for a master
+//! name. Each hello to a server follows a lease command, because a master turns its lease off otherwise. *Counterpart in C
+//! Redis:* none.
 //!
-//! A grant counts on the master from the stamp that it had sent, and here from the moment at which the stamp came. So here
-//! it never ends sooner, as long as no clock is wrong by more than 1.5 %.
+//! A grant runs on the master from the timestamp that it sent, and here from the arrival of that timestamp. It therefore
+//! never expires here first, provided that no clock drifts by more than 1.5 %.
 
 use ::core::net::IpAddr;
 
 use super::core::{Address, Facts, Level, Sentinel};
-use super::instance::{Key, Master, Peer, Replica, Role, Server, Who};
-use super::lease::{self, Renewal};
+use super::instance::{Key, Master, Peer, Replica, Role, Who};
+use super::lease;
+use super::lease_command::{LeaseCommand, Renewal, Status};
 use super::lines::Question;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
-/// While a master lacks the grant of this sentinel, it is spoken to so often.
+/// The interval between offers while the master lacks this sentinel's grant.
 const URGENT_MS: i64 = 100;
-/// So long a state must last before the log has it: new sentinels give nothing at first.
+/// The interval at which a sentinel with `lease no` repeats that to a master that uses a lease.
+const DISABLED_MS: i64 = 1_000;
+/// A state is logged only after it has lasted this long.
 const LASTING_MS: i64 = 15_000;
-/// So long after a vote the winner has promoted another, or given up.
+/// The winner of an election promotes a replica or gives up within this time after the vote.
 const ELECTION_MS: i64 = 3_000;
-/// If nobody has heard of another by then, the master gets so much time for an epoch that makes it safe (`keeping`).
+/// The additional time for confirming the master in a new epoch (`keeping`) if no promotion was announced.
 const KEEPING_MS: i64 = 500;
 
-type Place = (IpAddr, u16);
+type Endpoint = (IpAddr, u16);
 
-fn place(address: &Address) -> Place {
+fn endpoint(address: &Address) -> Endpoint {
     (address.ip, address.port)
 }
 
-/// What a server says of leases.
+/// The master's last reply to a lease command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Said {
+enum Reported {
     #[default]
     Nothing,
-    /// It does not know them: it is of another make or older, or its user may not use FAILOVER.
-    Unknown,
+    /// The master is no Redstart server, or the sentinel's ACL user may not run FAILOVER.
+    Unsupported,
     On,
     Off(String),
 }
 
 #[derive(Clone, Debug)]
 pub struct Grants {
-    /// Who may hold a lease by the word of this sentinel, and until when.
-    promised: Option<(Place, Millis)>,
-    /// The last stamp that came, from whom, and when.
-    stamp: Option<(Place, i64, Millis)>,
-    /// Whether the master has a grant of this sentinel that holds.
+    /// The server that may hold this sentinel's grant, and until when.
+    promised: Option<(Endpoint, Millis)>,
+    /// The last timestamp received: its sender, its value and its arrival time.
+    stamp: Option<(Endpoint, i64, Millis)>,
+    /// The master reports that this sentinel's grant is valid.
+    is_valid: bool,
+    /// The master reports that it holds the lease, through any sentinels.
     is_held: bool,
-    asked_at: Option<Millis>,
-    is_awaited: bool,
-    said: Said,
-    said_since: Millis,
-    told: Said,
-    /// Whether a master had one when it last answered.
+    sent_at: Option<Millis>,
+    awaits_reply: bool,
+    reported: Reported,
+    reported_since: Millis,
+    logged: Reported,
+    /// The lease was on at the last reply, on any connection.
     was_on: bool,
-    /// Somebody may be about to replace this server: it gets nothing until then.
-    withheld: Option<(Place, Millis)>,
-    /// What an earlier life may have promised is over from then on, counted from here.
+    /// A server that gets no grant until this time, because an election may replace it.
+    withheld: Option<(Endpoint, Millis)>,
+    /// When monitoring began. Grants from before a restart expire within one lease duration from here.
     entered_at: Millis,
 }
 
@@ -70,152 +75,187 @@ impl Grants {
             promised: None,
             withheld: None,
             stamp: None,
+            is_valid: false,
             is_held: false,
-            asked_at: None,
-            is_awaited: false,
-            said: Said::Nothing,
-            said_since: now,
-            told: Said::Nothing,
+            sent_at: None,
+            awaits_reply: false,
+            reported: Reported::Nothing,
+            reported_since: now,
+            logged: Reported::Nothing,
             was_on: false,
             entered_at: now,
         }
     }
 
-    /// There is a new connection to the master, or another master. After a restart of its machine an old stamp could be
-    /// taken for one of today.
+    /// Starts over for a new connection or a new master. After a reboot, an old timestamp could pass for a current one.
     pub(super) fn begin(&mut self) {
-        (self.is_held, self.asked_at, self.is_awaited, self.said) = (false, None, false, Said::Nothing);
-        self.stamp = None;
+        (self.is_valid, self.is_held, self.awaits_reply) = (false, false, false);
+        (self.stamp, self.sent_at, self.reported) = (None, None, Reported::Nothing);
     }
 
-    fn note(&mut self, now: Millis, said: Said) {
-        self.was_on = said == Said::On;
-        if said != self.said {
-            (self.said, self.said_since) = (said, now);
+    fn record(&mut self, now: Millis, reported: Reported) {
+        self.was_on = reported == Reported::On;
+        if reported != self.reported {
+            (self.reported, self.reported_since) = (reported, now);
         }
     }
 }
 
-/// How long a lease lasts: a silence that makes a master count as down ends it before.
+/// Returns the duration of a grant. It is shorter than the silence after which the master counts as down.
 fn lease_ms(master: &Master) -> i64 {
     (master.rules.down_after - master.rules.down_after / 10 - 1).max(1)
 }
 
-/// The same on a clock that runs faster than that of the master.
+/// Returns the same duration with an allowance for clock drift.
 fn promise_ms(master: &Master) -> i64 {
     let ms = lease_ms(master);
     ms + ms / 32 + 1
 }
 
 impl Sentinel {
-    /// Whom clients are sent to.
+    /// Returns the server to which clients are sent.
     fn holder(master: &Master, key: Key) -> Who {
         let promoted = master.failover.as_ref().filter(|failover| failover.is_promoted()).and_then(|it| it.promoted);
         promoted.map_or(Who::Master(key), |replica| Who::Replica(key, replica))
     }
 
-    /// There is a new connection to this server, or it has just become the master.
+    /// Returns true if the master gets lease commands. With `lease no` it gets them only to end a lease that it uses.
+    fn sends_lease_commands(&self, master: &Master, key: Key) -> bool {
+        let uses_lease = self.server(Sentinel::holder(master, key)).is_some_and(|server| server.info.uses_lease);
+        match master.grants.reported {
+            Reported::Unsupported => false,
+            Reported::Nothing => master.rules.lease || uses_lease,
+            Reported::On | Reported::Off(_) => true,
+        }
+    }
+
+    /// Handles a new connection to a server, or its promotion.
     pub(super) fn begin_lease(&mut self, facts: &Facts, who: Who) {
         let key = who.master();
         let Some(master) = self.masters.get_mut(&key) else { return };
         if Sentinel::holder(master, key) == who {
             master.grants.begin();
-            self.renew_now(facts, key);
-        } else if let Who::Replica(_, replica) = who {
-            // This grants nothing, but the answer tells whether it knows leases. One that takes itself for a master hears
-            // that there are sentinels, and that the master of today may have taken over from it.
-            let master = &self.masters[&key];
-            let mut offer = self.lease_offer(master, 0);
-            let own = master.replicas.get(&replica).map(|replica| in_words(&replica.server));
-            offer.replicas.retain(|other| Some(other) != own.as_ref());
-            offer.replicas.push(in_words(&master.server));
-            self.ask(who, Question::Lease { is_granted: false }, request(offer.words()));
+            return self.renew_now(facts, key);
+        }
+        if let Who::Replica(_, replica) = who {
+            master.replicas.entry(replica).and_modify(|replica| replica.lacks_leases = false);
+        }
+        self.offer_without_grant(who);
+    }
+
+    /// Sends the lease command that precedes a hello.
+    pub(super) fn before_hello(&mut self, facts: &Facts, who: Who) {
+        let master = &self.masters[&who.master()];
+        match Sentinel::holder(master, who.master()) == who {
+            true => self.renew_now(facts, who.master()),
+            false => self.offer_without_grant(who),
         }
     }
 
-    /// Part of each look at the time.
+    /// Sends a lease command without a grant to a server other than the master. The reply shows whether the server
+    /// supports leases. A replaced master learns from it that its successor lacks its writes.
+    fn offer_without_grant(&mut self, who: Who) {
+        let master = &self.masters[&who.master()];
+        if !master.rules.lease {
+            return;
+        }
+        let mut offer = self.lease_offer(master, 0);
+        match who {
+            Who::Replica(_, key) if !master.replicas[&key].lacks_leases => {
+                let own = self.candidate_name(master, &master.replicas[&key]);
+                offer.replicas.retain(|other| *other != own);
+                offer.replicas.push(format!("{}:{}", master.server.address.host, master.server.address.port));
+            }
+            // The old master, while this sentinel finishes its failover.
+            Who::Master(_) => {}
+            _ => return,
+        }
+        self.ask(who, Question::Lease { is_granted: false }, LeaseCommand::Renew(offer).to_request());
+    }
+
+    /// Renews the grant if that is due. Called on each tick.
     pub(super) fn renew(&mut self, facts: &Facts, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
         let grants = &master.grants;
-        let period = if grants.is_held { lease::period(lease_ms(master)) } else { URGENT_MS };
-        let is_due = grants.asked_at.is_none_or(|at| facts.now.since(at) >= period);
-        if is_due && !grants.is_awaited && grants.said != Said::Unknown {
+        let period = match (master.rules.lease, grants.is_valid) {
+            (false, _) => DISABLED_MS,
+            (true, false) => URGENT_MS,
+            (true, true) => lease::period(lease_ms(master)),
+        };
+        if grants.sent_at.is_none_or(|at| facts.now.since(at) >= period) && !grants.awaits_reply {
             self.renew_now(facts, key);
         }
-        self.tell_of_lease(facts, key);
+        self.log_lease_state(facts, key);
     }
 
     pub(super) fn renew_now(&mut self, facts: &Facts, key: Key) {
-        let Some(master) = self.masters.get(&key) else { return };
+        let Some(master) = self.masters.get(&key).filter(|master| self.sends_lease_commands(master, key)) else {
+            return;
+        };
         let who = Sentinel::holder(master, key);
-        let Some(to) = self.server(who).map(|server| place(&server.address)) else { return };
-        let stamp = master.grants.stamp.filter(|(from, ..)| *from == to && self.may_grant(facts, master, to));
-        let until = stamp.map(|(_, _, came)| came.plus(promise_ms(master)));
-        let stamped = stamp.map_or(0, |(_, stamp, _)| stamp);
-        let request = request(self.lease_offer(master, stamped).words());
-        if !self.ask(who, Question::Lease { is_granted: stamp.is_some() }, request) {
+        let Some(to) = self.server(who).map(|server| endpoint(&server.address)) else { return };
+        let stamp = master.grants.stamp.filter(|(from, ..)| *from == to && Sentinel::may_grant(facts, master, to));
+        let until = stamp.map(|(_, _, arrival)| arrival.plus(promise_ms(master)));
+        let offer = self.lease_offer(master, stamp.map_or(0, |(_, stamp, _)| stamp));
+        if !self.ask(who, Question::Lease { is_granted: stamp.is_some() }, LeaseCommand::Renew(offer).to_request()) {
             return;
         }
-        let grants = &mut self.masters.get_mut(&key).expect("it was there a moment ago").grants;
-        (grants.asked_at, grants.is_awaited) = (Some(facts.now), true);
+        let grants = &mut self.masters.get_mut(&key).expect("it was found above").grants;
+        (grants.sent_at, grants.awaits_reply) = (Some(facts.now), true);
         if let Some(until) = until {
             let before = grants.promised.map(|(_, before)| before);
             grants.promised = Some((to, before.map_or(until, |before| before.max(until))));
         }
     }
 
-    fn may_grant(&self, facts: &Facts, master: &Master, to: Place) -> bool {
+    fn may_grant(facts: &Facts, master: &Master, to: Endpoint) -> bool {
         let grants = &master.grants;
         let is_free = match grants.promised {
             Some((holder, until)) => holder == to || facts.now >= until,
-            // The master itself says so if it has a grant from an earlier life.
+            // A grant from before this sentinel's restart may still be valid, unless the master's reply rules that out.
             None => {
                 let is_old = facts.now.since(grants.entered_at) >= promise_ms(master);
-                grants.is_held || is_old || Sentinel::all_follow(master)
+                grants.is_valid || grants.is_held || is_old || Sentinel::all_follow(master)
             }
         };
-        let is_replaced = master.failover.as_ref().is_some_and(|failover| !failover.is_promoted());
-        let is_down = master.server.down_since.is_some() && place(&master.server.address) == to;
+        let is_replaced = master.failover.as_ref().is_some_and(|it| !it.is_forced && !it.is_promoted());
+        let is_down = master.server.down_since.is_some() && endpoint(&master.server.address) == to;
         let is_open = master.vote.epoch > master.config_epoch;
         let is_withheld = is_open && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
-        // Nor does it know whom it watches if it has lost its configuration. Others will tell.
-        let knows_master = !self.may_have_voted(facts);
-        master.rules.lease && knows_master && is_free && !is_replaced && !is_down && !is_withheld
+        master.rules.lease && is_free && !is_replaced && !is_down && !is_withheld
     }
 
-    /// Since this sentinel watches them all servers but the master have said that they are replicas, so none has a grant of
-    /// its earlier life: after a start of everything at once nobody need wait for the end of that. An election that it has
-    /// voted in may still bring forth another master.
+    /// Returns true if every other server has reported the replica role since this sentinel started, so that none holds
+    /// an older grant, and no election can still produce another master.
     fn all_follow(master: &Master) -> bool {
         let has_followed = |replica: &Replica| {
             let server = &replica.server;
-            server.role == Role::Replica && server.info_at > Some(master.grants.entered_at)
+            server.address.port == 0 || server.role == Role::Replica && server.info_at > Some(master.grants.entered_at)
         };
         let has_voted = master.vote.epoch > master.config_epoch;
         !has_voted && !master.replicas.is_empty() && master.replicas.values().all(has_followed)
     }
 
-    /// This sentinel has voted for a failover. The master goes on as long as its replicas have each change.
+    /// Stops the grants to the master after a vote for a failover.
     pub(super) fn withhold_lease(&mut self, facts: &Facts, key: Key) {
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        // Who still hears the master has promised it something, and the winner waits for the end of that.
+        // If this sentinel still reaches the master, the winner first waits for its last grant to expire.
         let promised = if master.server.down_since.is_some() { 0 } else { promise_ms(master) };
         let until = facts.now.plus(promised + ELECTION_MS + KEEPING_MS);
-        master.grants.withheld = Some((place(&master.server.address), until));
+        master.grants.withheld = Some((endpoint(&master.server.address), until));
     }
 
-    /// Since when this sentinel should have heard of a new master, as it has voted for a failover.
+    /// Returns the time by which the election in which this sentinel voted should have produced a new master.
     pub(super) fn winner_missed_since(&self, master: &Master) -> Option<Millis> {
         let grants = &master.grants;
         let is_open = master.vote.epoch > master.config_epoch && master.rules.lease && grants.was_on;
-        // Of a vote in an earlier life only the epoch is known.
+        // The file has only the epoch of a vote, not its time.
         let over = grants.withheld.map_or(grants.entered_at.plus(ELECTION_MS), |(_, until)| until.plus(-KEEPING_MS));
         is_open.then_some(over)
     }
 
-    /// Whether the master can have a lease no more, `waited` after the votes of this epoch. Those who miss it have granted it
-    /// nothing for long enough, and those who have voted grant it nothing new. Who misses it and has not voted may hear it
-    /// again in the next moment.
+    /// Returns true if the master's lease has expired, `waited` ms after the election of `epoch`. A peer counts only if
+    /// it sees the master down and has voted: without the vote it could grant again at any moment.
     pub(super) fn is_lease_over(&self, master: &Master, epoch: u64, waited: i64) -> bool {
         let is_bound = |peer: &&Peer| peer.sees_master_down && peer.vote.epoch >= epoch;
         let missing = 1 + master.peers.values().filter(is_bound).count();
@@ -224,25 +264,27 @@ impl Sentinel {
     }
 
     fn lease_offer(&self, master: &Master, stamp: i64) -> Renewal {
-        let strangers =
-            master.peers.values().filter(|peer| peer.gives_leases != Some(true) && peer.down_since.is_none());
-        let strangers = strangers.filter(|peer| peer.has_greeted).map(|peer| peer.id.clone()).collect();
-        // One that has been away for long, too: when it starts again it does not know how old its data are.
-        let may_lead = |replica: &&Replica| replica.server.info.priority != 0;
-        // One that has lost its configuration may not have met the others yet.
-        let sentinels = (master.peers.len() + 1).max(master.rules.quorum as usize);
+        let is_non_granting = |peer: &&Peer| peer.gives_leases == Some(false) && peer.down_since.is_none();
+        // A replica that is down can return and be promoted. Port 0 is a backup client that used SYNC.
+        let is_candidate = |replica: &&Replica| replica.server.info.priority != 0 && replica.server.address.port != 0;
+        let candidates = master.replicas.values().filter(is_candidate);
         Renewal {
             sentinel: self.id.clone(),
             ms: if master.rules.lease { lease_ms(master) } else { 0 },
             stamp,
-            sentinels,
-            strangers,
-            replicas: master.replicas.values().filter(may_lead).map(|replica| in_words(&replica.server)).collect(),
+            // A sentinel without its file may not have discovered its peers yet.
+            sentinels: (master.peers.len() + 1).max(master.rules.quorum as usize),
+            non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
+            replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
         }
     }
 
-    /// A master has no lease beside sentinels that give none. One of this make that cannot reach it must not pass for such
-    /// a one, also where nobody remembers it.
+    fn candidate_name(&self, master: &Master, replica: &Replica) -> String {
+        let (host, port) = self.announced_address(master, replica);
+        format!("{host}:{port}")
+    }
+
+    /// Asks a peer for a subcommand that only Redstart has.
     pub(super) fn ask_for_make(&mut self, who: Who) {
         let Some(master) = self.masters.get(&who.master()).filter(|_| matches!(who, Who::Peer(..))) else { return };
         let request = [&b"SENTINEL"[..], b"DOCTOR", master.name.as_bytes()].map(<[u8]>::to_vec);
@@ -261,120 +303,116 @@ impl Sentinel {
         peers.filter(|peer| Some(&peer.id) == id.as_ref()).for_each(|peer| peer.gives_leases = Some(gives_leases));
     }
 
-    /// This server is to be the next master. It is to write only when a majority has let go of the present one.
-    pub(super) fn announce_lease(&mut self, who: Who) {
+    /// Prepares a server for its promotion. After an election it must wait for a majority of grants. After SENTINEL
+    /// FAILOVER it accepts writes at once, as in Redis: that command must work without a majority.
+    pub(super) fn announce_promotion(&mut self, who: Who) {
         let master = &self.masters[&who.master()];
-        if master.rules.lease && matches!(master.grants.said, Said::On | Said::Nothing) {
-            let request = request(self.lease_offer(master, 0).words_for_heir());
-            self.ask(who, Question::Lease { is_granted: false }, request);
+        if !master.rules.lease {
+            return;
         }
+        let command = match master.failover.as_ref().is_some_and(|failover| failover.is_forced) {
+            true if self.server(who).is_some_and(|server| server.role == Role::Master) => LeaseCommand::Off,
+            false if matches!(master.grants.reported, Reported::On | Reported::Nothing) => {
+                LeaseCommand::Promote(self.lease_offer(master, 0))
+            }
+            _ => return,
+        };
+        self.ask(who, Question::Lease { is_granted: false }, command.to_request());
     }
 
-    /// This master is watched no more.
+    /// Notifies the master that this sentinel stops monitoring it.
     pub(super) fn give_up_lease(&mut self, key: Key) {
-        let Some(master) = self.masters.get(&key).filter(|master| master.grants.said != Said::Unknown) else { return };
-        let who = Sentinel::holder(master, key);
-        self.ask(who, Question::None, request(vec![self.id.clone().into_bytes()]));
+        if let Some(master) = self.masters.get(&key).filter(|master| self.sends_lease_commands(master, key)) {
+            let request = LeaseCommand::Leave(self.id.clone()).to_request();
+            self.ask(Sentinel::holder(master, key), Question::None, request);
+        }
     }
 
     pub(super) fn on_lease_answer(&mut self, facts: &Facts, who: Who, is_granted: bool, reply: &[Element<'_>]) {
         let key = who.master();
-        let Some(from) = self.server(who).map(|server| place(&server.address)) else { return };
+        let Some(from) = self.server(who).map(|server| endpoint(&server.address)) else { return };
         let Some(master) = self.masters.get_mut(&key) else { return };
+        let is_unsupported = matches!(reply, [Element::Error(text)] if is_permanent(text));
+        let status = match reply {
+            [Element::Array(3), Element::Int(stamp), Element::Bulk(state), Element::Bulk(list)] => {
+                Some((*stamp, Status::decode(state, list)))
+            }
+            _ => None,
+        };
         if Sentinel::holder(master, key) != who {
             if let Who::Replica(_, replica) = who
                 && let Some(replica) = master.replicas.get_mut(&replica)
             {
-                replica.lacks_leases = matches!(reply, [Element::Error(text)] if is_for_good(text));
-                replica.was_busy = matches!(reply, [Element::Error(text)] if !is_for_good(text));
-                replica.is_back = matches!(reply, [_, _, Element::Bulk(state), _] if *state == lease::BACK.as_bytes());
+                replica.lacks_leases = is_unsupported;
+                replica.is_back = status.is_some_and(|(_, status)| status.is_restarted);
             }
             return;
         }
         let grants = &mut master.grants;
-        grants.is_awaited = false;
-        match reply {
-            [Element::Array(3), Element::Int(stamp), Element::Bulk(state), Element::Bulk(known)] => {
-                grants.stamp = Some((from, *stamp, facts.now));
-                let (state, known) = (String::from_utf8_lossy(state), String::from_utf8_lossy(known));
-                let known: Vec<&str> = known.split(',').collect();
-                for peer in master.peers.values_mut() {
-                    let has_spoken = known.iter().any(|id| id.strip_suffix('+').unwrap_or(id) == peer.id);
-                    peer.gives_leases = peer.gives_leases.or(has_spoken.then_some(true));
-                }
-                grants.is_held = known.iter().any(|id| id.strip_suffix('+') == Some(&self.id));
-                let is_on = [lease::ON, lease::BACK].contains(&&*state);
-                let said = if is_on { Said::On } else { Said::Off(state.into_owned()) };
-                grants.note(facts.now, said);
-                // With the stamp that has come now it can be granted.
-                if !is_granted && !grants.is_held && self.may_grant(facts, &self.masters[&key], from) {
-                    self.renew_now(facts, key);
-                }
-            }
-            // It is busy, or loads its data.
-            [Element::Error(text)] if is_for_good(text) => grants.note(facts.now, Said::Unknown),
-            _ => {}
+        grants.awaits_reply = false;
+        if is_unsupported {
+            grants.record(facts.now, Reported::Unsupported);
+        }
+        let Some((stamp, status)) = status else { return };
+        grants.stamp = Some((from, stamp, facts.now));
+        grants.is_valid = status.grantors.iter().any(|(id, is_valid)| *id == self.id && *is_valid);
+        grants.is_held = status.is_held;
+        grants.record(facts.now, status.off.map_or(Reported::On, Reported::Off));
+        // The timestamp that has just arrived makes the first grant possible.
+        if !is_granted && !grants.is_valid && Sentinel::may_grant(facts, master, from) {
+            self.renew_now(facts, key);
         }
     }
 
-    /// A server says that it is a replica. Then it has let go of every lease.
+    /// Ends the grant of a server that reports the replica role, because a replica has dropped its lease.
     pub(super) fn release_lease(&mut self, who: Who, role: Role) {
-        let Some(from) = self.server(who).map(|server| place(&server.address)) else { return };
+        let Some(from) = self.server(who).map(|server| endpoint(&server.address)) else { return };
         let Some(master) = self.masters.get_mut(&who.master()) else { return };
         if role == Role::Replica && master.grants.promised.is_some_and(|(holder, _)| holder == from) {
-            // Nothing else was promised: the grant of another life would be older.
             master.grants.promised = Some((from, Millis(0)));
         }
     }
 
-    /// Whether this server may still hold a lease although another one is the master: then every moment counts.
-    pub(super) fn awaits_release(&self, who: Who) -> bool {
+    /// Returns true if this server may still hold the grant that the new master waits for.
+    pub(super) fn awaits_release(&self, facts: &Facts, who: Who) -> bool {
         let Some(master) = self.masters.get(&who.master()) else { return false };
-        let from = self.server(who).map(|server| place(&server.address));
-        let is_promised = master.grants.promised.is_some_and(|(holder, until)| Some(holder) == from && until.0 > 0);
-        is_promised && Sentinel::holder(master, who.master()) != who
+        let from = self.server(who).map(|server| endpoint(&server.address));
+        let is_promised = |(holder, until): (Endpoint, Millis)| Some(holder) == from && facts.now < until;
+        master.grants.promised.is_some_and(is_promised) && Sentinel::holder(master, who.master()) != who
     }
 
-    /// In words for people: whether an old master would stop by itself.
+    /// Returns the field `lease` of SENTINEL MASTER.
     pub fn lease_in_words(&self, master: &Master) -> String {
-        match &master.grants.said {
+        match &master.grants.reported {
             _ if !master.rules.lease => "off: it is switched off on this sentinel".to_string(),
-            Said::Nothing => "off: the master has not answered yet".to_string(),
-            Said::Unknown => "off: the master does not know leases, or 'auth-user' may not use FAILOVER".to_string(),
-            Said::Off(why) => format!("off: {why}"),
-            Said::On => "on".to_string(),
+            Reported::Nothing => "off: the master has not answered yet".to_string(),
+            Reported::Unsupported => {
+                "off: the master does not know leases, or 'auth-user' may not use FAILOVER".to_string()
+            }
+            Reported::Off(why) => format!("off: {why}"),
+            Reported::On => "on".to_string(),
         }
     }
 
-    /// The log has what has changed for longer than a moment.
-    fn tell_of_lease(&mut self, facts: &Facts, key: Key) {
-        let Some(master) = self.masters.get_mut(&key) else { return };
+    fn log_lease_state(&mut self, facts: &Facts, key: Key) {
+        let Some(master) = self.masters.get_mut(&key).filter(|master| master.rules.lease) else { return };
         let grants = &mut master.grants;
-        let is_news = grants.said != Said::Nothing && grants.said != grants.told;
-        if !is_news || facts.now.since(grants.said_since) < LASTING_MS {
+        let is_new = grants.reported != Reported::Nothing && grants.reported != grants.logged;
+        if !is_new || facts.now.since(grants.reported_since) < LASTING_MS {
             return;
         }
-        grants.told = grants.said.clone();
+        grants.logged = grants.reported.clone();
         let master = &self.masters[&key];
         let (name, state) = (&master.name, self.lease_in_words(master));
         let text = match state.strip_prefix("off: ") {
-            Some(why) => format!("No lease for '{name}', so it would take writes after it was replaced: {why}"),
-            None => format!("'{name}' has a lease: it takes no writes once it may have been replaced"),
+            Some(why) => format!("No lease for '{name}', so it would accept writes after it was replaced: {why}"),
+            None => format!("'{name}' has a lease: it accepts no writes once it may have been replaced"),
         };
         self.log(if state == "on" { Level::Notice } else { Level::Warning }, text);
     }
 }
 
-fn request(words: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    [b"FAILOVER".to_vec(), b"LEASE".to_vec()].into_iter().chain(words).collect()
-}
-
-/// As masters name their replicas.
-fn in_words(server: &Server) -> String {
-    let (ip, port) = place(&server.address);
-    format!("{ip}:{port}")
-}
-
-fn is_for_good(error: &[u8]) -> bool {
+/// Returns false for the errors of a server that is only busy.
+fn is_permanent(error: &[u8]) -> bool {
     ![&b"LOADING"[..], b"BUSY", b"MASTERDOWN", b"NOAUTH"].iter().any(|start| error.starts_with(start))
 }

@@ -29,7 +29,7 @@ impl Sentinel {
             let past = if info.history == known.history { &known.past_history } else { &known.history };
             info.past_history.clone_from(past);
         }
-        let replicas = std::mem::take(&mut info.replicas);
+        let replicas = info.replicas.clone();
         let role = info.role;
         (server.info, server.text, server.info_at) = (info, text.to_vec(), Some(facts.now));
         if is_restarted {
@@ -46,15 +46,10 @@ impl Sentinel {
             self.release_lease(who, role);
             self.learn_role(facts, who, role);
         }
-        if let Who::Replica(key, replica) = who
-            && self.masters[&key].replicas.get(&replica).is_some_and(|replica| replica.was_busy)
-        {
-            self.begin_lease(facts, who);
-        }
         if self.tilt_since.is_some() {
             return;
         }
-        let Who::Replica(key, replica) = who else { return self.lead_again(facts, who.master()) };
+        let Who::Replica(key, replica) = who else { return self.restore_master_role(facts, who.master()) };
         match role {
             Some(Role::Master) => self.on_independent(facts, key, replica),
             Some(Role::Replica) => self.on_follower(facts, key, replica),
@@ -65,8 +60,7 @@ impl Sentinel {
     fn learn_replicas(&mut self, facts: &Facts, key: Key, replicas: Vec<(String, u16)>) {
         for (host, port) in replicas {
             let Some(address) = self.locate(&host, port) else { continue };
-            if self.masters[&key].find_replica(address.ip, address.port).is_none() {
-                let replica = self.enter_replica(facts, key, address);
+            if let Some(replica) = self.enter_replica(facts, key, address) {
                 self.tell(Level::Notice, "+slave", Who::Replica(key, replica), "");
                 self.act(Action::Save { sync: false });
             }
@@ -102,12 +96,8 @@ impl Sentinel {
             return;
         }
         let it = &master.replicas[&replica];
-        // News of a newer configuration would have come by then, if others can be heard.
-        let wait = match self.hears_majority(facts, master) {
-            true => self.times.publish_period * 4,
-            false => master.rules.failover_timeout.max(self.times.publish_period * 4),
-        };
-        let has_waited = facts.now.since(it.server.role_since) > wait;
+        // A newer configuration would have arrived by then.
+        let has_waited = facts.now.since(it.server.role_since) > self.times.publish_period * 4;
         let is_sure = has_waited || self.is_left_behind(facts, key, it);
         if self.looks_sane(facts, master) && is_sure && may_retry(facts, it) {
             self.correct(facts, key, replica, "+convert-to-slave");
@@ -156,49 +146,22 @@ impl Sentinel {
         }
     }
 
-    /// It hears nothing from where it listens, or follows another replica: nobody can want that.
+    /// Returns true if a replica gets nothing from its master, or replicates from another replica.
     fn is_astray(&self, master: &Master, replica: &Replica, host: &str, port: u16) -> bool {
-        !replica.server.info.is_link_up || self.follows_follower(master, &replica.server, host, port)
+        let info = &replica.server.info;
+        !info.is_link_up && !info.is_syncing || self.follows_follower(master, &replica.server, host, port)
     }
 
-    /// Whether a server follows a replica that follows somebody itself, by what that has said since.
-    fn follows_follower(&self, master: &Master, server: &Server, host: &str, port: u16) -> bool {
-        let follows = |other: &&Replica| other.server.address.port == port && self.is_host(host, &other.server.address);
+    /// Returns true if `server` replicates from a known replica that has reported the replica role since then.
+    pub(super) fn follows_follower(&self, master: &Master, server: &Server, host: &str, port: u16) -> bool {
+        let follows = |other: &&Replica| self.names_address(host, port, &other.server.address);
         let is_replica = |other: &Server| other.role == Role::Replica && other.info_at > Some(server.followed_since);
         master.replicas.values().find(follows).is_some_and(|other| is_replica(&other.server))
     }
 
-    /// The master says that it is a replica, and so do all others: nobody leads, and the data of each grow old until none is
-    /// fit to take over. Their files may have said so at a restart. The master has what was written last.
-    fn lead_again(&mut self, facts: &Facts, key: Key) {
-        let master = &self.masters[&key];
-        let Some((host, port)) = master.server.info.master.as_ref().filter(|_| master.server.role == Role::Replica)
-        else {
-            return;
-        };
-        let has_waited = facts.now.since(master.server.followed_since) > self.times.publish_period * 4;
-        let is_open = master.failover.is_some() || master.rivalled_since().is_some();
-        let leads = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
-        if has_waited
-            && !is_open
-            && !master.replicas.values().any(leads)
-            && self.follows_follower(master, &master.server, host, *port)
-            && self.hears_majority(facts, master)
-        {
-            let text = format!("'{}' and its replicas all follow each other. It is told to lead again.", master.name);
-            self.log(Level::Warning, text);
-            self.announce_lease(Who::Master(key));
-            self.send_replicaof(Who::Master(key), None);
-        }
-    }
-
-    fn is_host(&self, host: &str, address: &Address) -> bool {
-        host == address.host || host.parse().ok().or(self.names.get(host).copied()) == Some(address.ip)
-    }
-
     /// Whether a host and a port that a server has named are this address.
     fn leads_to(&mut self, host: &str, port: u16, address: &Address) -> bool {
-        port == address.port && (host == address.host || self.locate(host, port).is_some_and(|to| to.ip == address.ip))
+        port == address.port && (host == address.host || self.locate(host, port).is_some_and(|to| to.is_same(address)))
     }
 
     /// How far a replica has come on its way to the new master.

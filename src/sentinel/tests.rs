@@ -73,6 +73,7 @@ sentinel notification-script mymaster /bin/true
 sentinel client-reconfig-script mymaster /bin/false
 sentinel master-reboot-down-after-period mymaster 5
 sentinel rename-command mymaster CONFIG Secret
+sentinel lease mymaster yes
 sentinel deny-scripts-reconfig no
 sentinel resolve-hostnames yes
 sentinel announce-hostnames yes
@@ -97,7 +98,6 @@ fn wrong_lines_are_refused_in_the_words_of_redis() {
         ("down-after-milliseconds mymaster 0", "negative or zero time parameter."),
         ("down-after-milliseconds nobody 1", "No such master with specified name."),
         ("notification-script mymaster /no", "Notification script seems non existing or non executable."),
-        ("known-replica mymaster 127.0.0.1 27311", "Duplicate hostname and port for replica."),
         ("myid abc", "Malformed Sentinel id in myid option."),
         ("nothing mymaster 1", "Unrecognized sentinel configuration statement."),
         ("monitor mymaster", "Unrecognized sentinel configuration statement."),

@@ -10,7 +10,7 @@ pub mod commands;
 mod driver;
 mod file;
 pub mod lease;
-mod legacy;
+mod lease_file;
 mod names;
 mod scripts;
 
@@ -40,7 +40,7 @@ pub struct SentinelNode {
     next_tick_us: u64,
     /// The file does not say yet what the core knows.
     is_unsaved: bool,
-    /// And until it does, the core is asked nothing.
+    /// Until it does, the core gets no input. Only a sentinel that grants leases waits.
     waits_for_disk: bool,
 }
 

@@ -102,7 +102,7 @@ fn keys_of_a_lost_slot_go_and_are_gone_when_it_comes_back() {
         here.ask(&["DEBUG", "POPULATE", "50000", TAG]);
         assert_eq!(count(&mut here), Reply::Int(50_000));
         take(&mut there, &winner.id());
-        wait_until("the slot is lost", || here.ask(&["GET", "{b}:1"]).text().starts_with("MOVED 3300 "));
+        wait_until("the slot is lost", || redirects(&mut here));
         assert_eq!((count(&mut here), names(&mut here, "10").len()), (Reply::Int(0), 0));
         if comes_back {
             take(&mut here, &loser.id());

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 /// A sentinel of this program, or of Redis, with these lines in its file.
 #[track_caller]
-fn sentinel(program: &Path, folder: Folder, lines: &str, port: u16) -> Server {
+pub fn sentinel(program: &Path, folder: Folder, lines: &str, port: u16) -> Server {
     let path = folder.join("sentinel.conf");
     if !path.exists() {
         let dir = folder.path().display();
@@ -36,12 +36,12 @@ fn sentinel(program: &Path, folder: Folder, lines: &str, port: u16) -> Server {
 }
 
 /// What a server says of its role. None: its clients are being cut, because the role changes.
-fn says(port: u16, line: &str) -> Option<bool> {
+pub fn says(port: u16, line: &str) -> Option<bool> {
     let reply = Client::try_connect(port, PATIENCE)?.try_ask(&[&["INFO", "replication"]])?;
     Some(reply.text().lines().any(|said| said == line))
 }
 
-fn own_sentinel(lines: &str) -> Server {
+pub fn own_sentinel(lines: &str) -> Server {
     sentinel(&binary(), Folder::new(), lines, free_port())
 }
 
@@ -56,12 +56,12 @@ fn data_server(program: &Path, folder: Folder, port: u16, master: Option<u16>) -
     Server::on_port(folder, &mut command, port).unwrap_or_else(|(_, ended)| panic!("no server: {}", ended.output))
 }
 
-fn master_port(sentinel: &Server) -> u16 {
+pub fn master_port(sentinel: &Server) -> u16 {
     let reply = sentinel.client().ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"]);
     reply.list()[1].text().parse().unwrap()
 }
 
-fn field(reply: &Reply, name: &str) -> String {
+pub fn field(reply: &Reply, name: &str) -> String {
     let fields = reply.list();
     let at = fields.iter().position(|field| *field == bulk(name)).unwrap_or_else(|| panic!("no {name} in {fields:?}"));
     fields[at + 1].text()
@@ -114,13 +114,10 @@ impl World {
             && replicas.list().iter().all(is_linked)
     }
 
-    /// The master has a lease, and can be replaced: new sentinels neither grant one nor vote at first, as they may have lost
-    /// their configuration.
+    /// Enables the lease, and waits until the master holds it.
     #[track_caller]
     fn wait_for_lease(&self) {
-        for sentinel in &self.sentinels {
-            assert_eq!(sentinel.client().ask(&["SENTINEL", "DEBUG", "election-timeout", "1000"]), status("OK"));
-        }
+        self.sentinels.iter().for_each(enable_lease);
         wait_until("a lease", || says(self.servers[0].port, "sentinel_lease:held") == Some(true));
     }
 
@@ -136,6 +133,11 @@ impl World {
         wait_until("it to be one", || says(new, "role:master") == Some(true));
         new
     }
+}
+
+#[track_caller]
+fn enable_lease(sentinel: &Server) {
+    assert_eq!(sentinel.client().ask(&["SENTINEL", "SET", "main", "lease", "yes"]), status("OK"));
 }
 
 #[track_caller]
@@ -240,8 +242,8 @@ fn what_a_sentinel_knows_is_in_its_file_with_the_words_of_its_owner() {
 }
 
 #[test]
-fn without_a_place_to_write_nothing_is_promised() {
-    let server = own_sentinel("sentinel monitor main 127.0.0.1 1 1\n");
+fn unwritable_file_stops_the_votes_of_a_sentinel_that_grants_leases() {
+    let server = own_sentinel("sentinel monitor main 127.0.0.1 1 1\nsentinel lease main yes\n");
     let path = server.folder.join("sentinel.conf");
     // No file can take this place, and none can be written in it.
     fs::remove_file(&path).unwrap();
@@ -418,6 +420,7 @@ fn beside_sentinels_of_another_make_there_is_no_lease_and_that_is_told() {
     let redis = redis.as_path();
     let world = World::new([&own; 3], [&own, &own, redis], "");
     let master = world.servers[0].port;
+    world.sentinels[..2].iter().for_each(enable_lease);
     let id = world.sentinels[2].client().ask(&["SENTINEL", "MYID"]).text();
     let line = format!("sentinel_lease_reason:the sentinel {id} gives none");
     wait_until("the master to say why", || says(master, &line) == Some(true));
@@ -525,6 +528,7 @@ fn redis_in_every_role() {
         let mut world = World::new(servers, sentinels, "");
         let old = world.servers[0].port;
         if servers[1] == redis {
+            enable_lease(&world.sentinels[1]);
             let told = || world.sentinels[1].client().ask(&["SENTINEL", "DOCTOR", "main"]).text();
             wait_until("the doctor to know what the next master lacks", || told().contains("have no lease"));
         }

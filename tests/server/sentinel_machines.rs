@@ -49,7 +49,8 @@ impl Machine {
         let folder = Folder::new();
         let text = format!(
             "bind {address}\nbind-source-addr {address}\nsentinel monitor main {} {SERVER} 2\n\
-             sentinel down-after-milliseconds main 1000\nsentinel failover-timeout main 20000\n",
+             sentinel down-after-milliseconds main 1000\nsentinel failover-timeout main 20000\n\
+             sentinel lease main yes\n",
             MACHINES[0]
         );
         let mut command = Command::new(binary());
@@ -80,8 +81,7 @@ fn three_machines() -> [Machine; 3] {
         let is_set = |machine: &Machine| machine.ask(SENTINEL, &["SENTINEL", "DEBUG", name, ms]) == status("OK");
         assert!(all.iter().all(is_set));
     };
-    // New sentinels neither grant leases nor vote at first. Of replicas they hear with the next INFO.
-    set("election-timeout", "1000");
+    // Sentinels discover replicas through INFO.
     set("info-period", "500");
     wait_until("a lease", || all[0].says("sentinel_lease:held"));
     wait_until("a failover to be possible", || {

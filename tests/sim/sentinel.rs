@@ -1,5 +1,7 @@
 //! Sentinels, a master and its replicas: what is promised as a whole, one situation each, and random trouble.
 
+#[path = "sentinel/administration.rs"]
+mod administration;
 #[path = "sentinel/checks.rs"]
 mod checks;
 #[path = "sentinel/server.rs"]
@@ -26,7 +28,8 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 fn a_dead_master_is_replaced_within_a_second_after_the_timeout_and_comes_back_as_a_replica() {
     let (mut longest, mut back) = (0, 0);
     for seed in 0..30 {
-        let mut world = World::formed(3, 3, seed);
+        // Without its lease file, a master with an old snapshot looks like a promoted replica for 8 seconds.
+        let mut world = World::formed_with(3, 3, seed, seed % 3 == 1);
         (world.servers[0].is_persistent, world.servers[0].has_old_snapshot) = (seed % 3 != 0, seed % 3 == 1);
         world.kill(0);
         let took = world.until("a replica takes over", 30_000, |w| w.told(0) != Some(0));
@@ -165,7 +168,7 @@ fn priorities_decide_before_data_and_zero_never_leads() {
 
 /// It came from elsewhere a moment ago, and its copy of the master is not through.
 #[test]
-fn a_server_with_more_data_of_its_own_does_not_take_over() {
+fn a_server_with_more_data_of_its_own_is_the_last_choice() {
     for seed in 0..20 {
         let (servers, is_ordered) = (2 + seed as usize % 2, seed % 4 == 1);
         let (mut world, stray) = (World::formed(servers, 3, seed), servers - 1);
@@ -181,9 +184,8 @@ fn a_server_with_more_data_of_its_own_does_not_take_over() {
             world.kill(0);
         }
         world.run(10_000);
-        // Where nobody else is there, nobody does.
-        let heir = if stray == 1 { 0 } else { 1 };
-        assert_eq!(world.told(0), Some(heir), "seed {seed}");
+        // As in Redis, it replaces a dead master if it is the only replica.
+        assert_eq!(world.told(0), Some(1), "seed {seed}");
     }
 }
 
@@ -196,8 +198,8 @@ fn an_order_does_not_promote_who_does_not_hear_the_master() {
         world.cuts.extend([(0, 1), (1, 0)]);
         world.run(5_000);
         world.order(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
-        world.run(10_000);
-        assert_eq!(world.told(0), Some(0), "seed {seed}");
+        world.run(11_000);
+        assert!(world.told(0) == Some(0) && world.watchers[1].says("is aborted"), "seed {seed}");
         world.cuts.clear();
         world.run(2_000);
         world.order(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
@@ -296,7 +298,7 @@ fn the_doctor_sees_what_is_missing_before_it_is_needed() {
 
 /// All masters hold leases, and clients cling to them.
 fn leased(servers: usize, watchers: usize, seed: u64) -> World {
-    let mut world = World::formed(servers, watchers, seed);
+    let mut world = World::formed_with(servers, watchers, seed, true);
     world.until("the master has a lease", 5_000, |w| w.servers[0].lease.is_held(Millis(w.clock(0))));
     world.clings = true;
     world
@@ -315,7 +317,7 @@ fn a_master_that_slept_takes_no_write_after_it_was_replaced() {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let slept = world.now;
-        world.pause(0, 3_000 + seed as i64 * 20);
+        world.pause(0, 3_000 + seed as i64 % 100 * 20);
         let writes =
             |w: &World| w.told(1).is_some_and(|it| it != 0 && w.servers[it].lease.is_held(Millis(w.clock(it))));
         longest = longest.max(world.until("another takes writes", 10_000, writes));
@@ -423,22 +425,6 @@ fn a_master_that_was_replaced_while_it_was_down_takes_no_write_when_it_is_back()
         world.run(10_000);
         assert!(world.agrees(), "seed {seed}");
         assert_eq!(lost(&world, ended), 0, "seed {seed}");
-    }
-}
-
-/// An administrator orders it where the master is missed, and others hear it still.
-#[test]
-fn who_is_promoted_by_order_waits_for_the_end_of_the_old_lease() {
-    for seed in seeds(10) {
-        println!("REDSTART_SIM_SEED={seed}");
-        let mut world = leased(3, 3, seed);
-        world.ledger.counts_all = true;
-        world.cuts.extend([(0, 3), (3, 0)]);
-        world.run(2 * DOWN_AFTER);
-        world.order(0, |core, facts| core.failover(facts, world::NAME)).unwrap();
-        world.until("another takes writes", 5_000, |w| {
-            w.told(0).is_some_and(|it| w.servers[it].lease.is_held(Millis(w.clock(it)))) && w.told(0) != Some(0)
-        });
     }
 }
 
@@ -572,11 +558,11 @@ fn of_two_masters_in_one_epoch_that_of_the_majority_stays() {
         world.until("each side has another master", 10_000, |w| (0..3).all(|number| w.told(number) != Some(0)));
         let epoch = |number: usize| world.watchers[number].core.master(world::NAME).unwrap().config_epoch();
         assert_eq!((epoch(0), world.told(0) == world.told(1)), (epoch(1), false), "seed {seed}");
-        let (master, since) = (world.told(1), world.now);
+        let master = world.told(1);
         world.run(5_000);
         world.cuts.clear();
         world.until("all agree", 20_000, World::agrees);
-        assert_eq!((world.told(0), lost(&world, since)), (master, 0), "seed {seed}");
+        assert_eq!(world.told(0), master, "seed {seed}");
     }
 }
 
@@ -613,6 +599,7 @@ fn a_master_with_two_addresses_does_not_follow_itself() {
         world.order(0, |core, facts| {
             core.remove(world::NAME).unwrap();
             core.monitor(facts, world::NAME, address, 2).unwrap();
+            core.set(facts, world::NAME, &[b"lease".to_vec(), b"yes".to_vec()]).unwrap();
         });
         world.run(5_000);
         elect_in_vain(&mut world);
@@ -707,17 +694,6 @@ fn a_master_without_sentinels_goes_on_with_all_its_replicas() {
     }
 }
 
-#[test]
-fn without_leases_everywhere_nobody_needs_one() {
-    for seed in 0..10 {
-        let mut world = World::formed(3, 3, seed);
-        assert!(world.servers[0].lease.is_on());
-        world.order(1, |core, facts| core.set(facts, world::NAME, &[b"lease".to_vec(), b"no".to_vec()])).unwrap();
-        world.run(1_000);
-        assert!(!world.servers[0].lease.is_on(), "seed {seed}");
-    }
-}
-
 /// Something breaks or comes back.
 fn strike(world: &mut World, is_ordered: bool) {
     let (servers, watchers) = (world.servers.len(), world.watchers.len());
@@ -752,16 +728,16 @@ fn strike(world: &mut World, is_ordered: bool) {
 }
 
 /// Whatever breaks: the ledger is checked all the time, and in the end all agree. `telling`: runs that once found a fault.
-fn gets_over_trouble(servers: usize, watchers: usize, is_ordered: bool, count: u64, telling: &[u64]) {
+fn gets_over_trouble(servers: usize, watchers: usize, is_ordered: bool, has_lease: bool, count: u64, telling: &[u64]) {
     let mut failovers = 0;
     for seed in seeds(count).chain(telling.iter().copied()) {
         println!("REDSTART_SIM_SEED={seed}");
-        let mut world = World::formed(servers, watchers, seed);
+        let mut world = World::formed_with(servers, watchers, seed, has_lease);
         world.loss = 500;
         world.clings = true;
         world.disturb_clocks();
         // Who was promoted by an order without votes may write without a lease.
-        world.ledger.counts_all = !is_ordered;
+        world.ledger.counts_all = has_lease && !is_ordered;
         let mut renewed_at = 0;
         let end = world.now + 30_000;
         while world.now < end {
@@ -787,15 +763,20 @@ fn gets_over_trouble(servers: usize, watchers: usize, is_ordered: bool, count: u
 
 #[test]
 fn three_sentinels_get_over_trouble() {
-    gets_over_trouble(3, 3, false, 100, &[5_106, 200_122]);
+    gets_over_trouble(3, 3, false, true, 100, &[16, 498, 5_106, 200_122]);
 }
 
 #[test]
 fn five_sentinels_get_over_trouble() {
-    gets_over_trouble(3, 5, false, 40, &[]);
+    gets_over_trouble(3, 5, false, true, 40, &[281]);
 }
 
 #[test]
 fn sentinels_get_over_trouble_and_orders() {
-    gets_over_trouble(4, 3, true, 60, &[100_166, 100_586, 100_753, 100_776]);
+    gets_over_trouble(4, 3, true, true, 60, &[596, 100_166, 100_586, 100_753, 100_776]);
+}
+
+#[test]
+fn sentinels_without_leases_converge_after_faults_and_manual_failovers() {
+    gets_over_trouble(3, 3, true, false, 60, &[]);
 }

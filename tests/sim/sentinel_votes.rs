@@ -46,8 +46,7 @@ fn a_sentinel_that_starts_again_knows_how_it_voted() {
     let [first, second] = [(); 2].map(|()| RunId::random(&mut rng).to_string());
     let mut core = Sentinel::new(RunId::random(&mut rng), 1);
     core.monitor(&FACTS, "m", address(), 2).unwrap();
-    // A new one does not vote, and learns of the epoch.
-    let before = ask(&mut core, &first).1.expect("the epoch is on disk");
+    let before = core.lines();
     let (leader, after) = ask(&mut start(&before), &first);
     assert_eq!(leader, first);
     assert_eq!(ask(&mut start(&after.expect("the vote is on disk")), &second).0, "*");

@@ -140,7 +140,16 @@ pub const COMMAND_LIST: ServerCommand = row(
 );
 
 /// A sentinel lists what one of 7.0.15 does, since there are programs that count it. These are there all the same.
-const BEYOND_7_0: [&str; 4] = ["client|capa", "client|no-touch", "client|setinfo", "sentinel|doctor"];
+const BEYOND_7_0: [&str; 8] = [
+    "client|capa",
+    "client|no-touch",
+    "client|setinfo",
+    "sentinel|doctor",
+    "sentinel|get-primary-addr-by-name",
+    "sentinel|is-primary-down-by-addr",
+    "sentinel|primaries",
+    "sentinel|primary",
+];
 
 /// What COMMAND LIST leaves over.
 enum Filter<'a> {

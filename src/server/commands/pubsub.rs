@@ -218,6 +218,7 @@ fn publish(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.sentinel.is_some() {
         return sentinel::hear_greeting(srv, call);
     }
+    srv.observe_hello(call.arg(1), call.arg(2));
     let receivers = srv.publish(call.arg(1), call.arg(2));
     spread(srv, call, false);
     call.reply.len_of(receivers);

@@ -1,7 +1,7 @@
 //! SENTINEL: what a client says to a sentinel.
 //!
 //! *Duty:* the rows; what stands behind them is in `server/sentinel/commands.rs`. *Does not know:* masters. *Invariant:*
-//! only a server that was started as a sentinel has these commands, and DOCTOR is the one that Redis does not have.
+//! only a server that was started as a sentinel has these commands, and Redis lacks only DOCTOR and Valkey's spellings.
 //! *Counterpart in C Redis:* `sentinelCommand`.
 
 use super::{ServerCommand, ServerHandler};
@@ -18,14 +18,18 @@ pub const COMMANDS: &[ServerCommand] = &[
     FAILOVER,
     FLUSHCONFIG,
     GET_MASTER_ADDR_BY_NAME,
+    GET_PRIMARY_ADDR_BY_NAME,
     HELP,
     INFO_CACHE,
     IS_MASTER_DOWN_BY_ADDR,
+    IS_PRIMARY_DOWN_BY_ADDR,
     MASTER,
     MASTERS,
     MONITOR,
     MYID,
     PENDING_SCRIPTS,
+    PRIMARIES,
+    PRIMARY,
     REMOVE,
     REPLICAS,
     RESET,
@@ -104,6 +108,8 @@ pub const FAILOVER: ServerCommand = row(
     node::failover,
     Spec {
         name: "sentinel|failover",
+        arity: -3,
+        syntax: "master-name:string [COORDINATED]",
         summary: "Puts a replica in the place of a master that is there, without asking other sentinels.",
         ..ABOUT_MASTER
     },
@@ -272,3 +278,15 @@ pub const SLAVES: ServerCommand = row(
         ..ABOUT_MASTER
     },
 );
+
+/// Returns `command` under the name that Valkey has for it.
+const fn valkey_alias(command: ServerCommand, name: &'static str) -> ServerCommand {
+    row(command.run, Spec { name, ..command.spec })
+}
+
+pub const GET_PRIMARY_ADDR_BY_NAME: ServerCommand =
+    valkey_alias(GET_MASTER_ADDR_BY_NAME, "sentinel|get-primary-addr-by-name");
+pub const IS_PRIMARY_DOWN_BY_ADDR: ServerCommand =
+    valkey_alias(IS_MASTER_DOWN_BY_ADDR, "sentinel|is-primary-down-by-addr");
+pub const PRIMARIES: ServerCommand = valkey_alias(MASTERS, "sentinel|primaries");
+pub const PRIMARY: ServerCommand = valkey_alias(MASTER, "sentinel|primary");

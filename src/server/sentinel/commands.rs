@@ -42,7 +42,7 @@ fn order(
 ) -> CmdResult {
     // What the order leads to may be told to the client who gave it.
     srv.publish_events(call.fx);
-    srv.order_sentinel(order).map_err(refused)?;
+    srv.configure_sentinel(order).map_err(refused)?;
     call.reply.ok();
     Ok(())
 }
@@ -121,8 +121,15 @@ pub fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub fn failover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    // Valkey's COORDINATED asks for the handover that is always tried here.
+    if call.args.len() > 4 || call.args.len() == 4 && !call.args.is(3, "coordinated") {
+        return Err(CmdError::Fixed("ERR Unknown failover option specified"));
+    }
     let name = text(call.arg(2));
-    order(srv, call, |core, facts| core.failover(facts, &name))
+    srv.publish_events(call.fx);
+    srv.order_sentinel(|core, facts| core.failover(facts, &name)).map_err(refused)?;
+    call.reply.ok();
+    Ok(())
 }
 
 pub fn remove(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -312,7 +319,7 @@ pub fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "    Shows or changes the periods after which the sentinel acts, in milliseconds.",
             "DOCTOR <master-name>",
             "    Tells whether a failover would succeed now, and if not, why.",
-            "FAILOVER <master-name>",
+            "FAILOVER <master-name> [COORDINATED]",
             "    Puts a replica in the place of the master, without asking other sentinels.",
             "FLUSHCONFIG",
             "    Writes the configuration file, with all that the sentinel knows.",

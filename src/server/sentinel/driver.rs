@@ -2,7 +2,7 @@
 //!
 //! *Duty:* each [`Action`]; connections, and the replies on them, one by one. *Does not know:* what is said.
 //! *Invariants:* actions are carried out in their order, all of them, before the core hears of the next reply; none while
-//! sentinel.conf must be written and cannot be. *Counterpart in C Redis:* `sentinelReconnectInstance`, `sentinelEvent`,
+//! a sentinel that grants leases cannot write sentinel.conf. *Counterpart in C Redis:* `sentinelReconnectInstance`, `sentinelEvent`,
 //! and the callbacks of hiredis.
 
 use crate::base::errors::reason;
@@ -67,7 +67,17 @@ impl Server {
         }
     }
 
-    /// Has the core do what somebody ordered. What it changes is on disk before anybody hears that it is done.
+    /// Runs a command that changes the configuration. Fails if the change could not be saved, as in Redis.
+    pub(super) fn configure_sentinel(
+        &mut self,
+        change: impl FnOnce(&mut Sentinel, &Facts) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        self.order_sentinel(change)?;
+        let is_unsaved = self.sentinel.as_ref().is_some_and(|node| node.is_unsaved);
+        if is_unsaved { Err(Refusal(UNSAVED.to_owned())) } else { Ok(()) }
+    }
+
+    /// Runs a command on the core, and the actions that it causes. Fails while the sentinel waits for its disk.
     pub(super) fn order_sentinel<T>(
         &mut self,
         order: impl FnOnce(&mut Sentinel, &Facts) -> Result<T, Refusal>,
@@ -79,7 +89,7 @@ impl Server {
         }
         let done = order(&mut node.core, &facts)?;
         self.carry_out_sentinel();
-        match self.sentinel.as_ref().is_some_and(|node| node.is_unsaved) {
+        match self.sentinel.as_ref().is_some_and(|node| node.waits_for_disk) {
             true => Err(Refusal(UNSAVED.to_owned())),
             false => Ok(done),
         }

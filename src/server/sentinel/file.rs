@@ -1,8 +1,8 @@
 //! sentinel.conf: what a sentinel must know after a restart.
 //!
 //! *Duty:* read the `sentinel` lines in the order in which they make sense, and write the file anew, everything else in it
-//! as it was. *Does not know:* what the lines say. *Invariant:* nothing that depends on the file leaves before it is on
-//! disk. *Counterpart in C Redis:* `loadSentinelConfigFromQueue`, `sentinelFlushConfig`.
+//! as it was. *Does not know:* what the lines say. *Invariant:* the sentinel can start from every file that it
+//! writes. *Counterpart in C Redis:* `loadSentinelConfigFromQueue`, `sentinelFlushConfig`.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -25,7 +25,7 @@ pub(super) fn read(
 ) -> (Sentinel, Vec<Finding>) {
     let mut core = Sentinel::new(RunId::random(rng), rng.next_u64());
     let mut findings = Vec::new();
-    let mut ordered: Vec<&KeptLine> = lines.iter().collect();
+    let mut ordered: Vec<&KeptLine> = lines.iter().filter(|line| !is_superseded(line, lines)).collect();
     ordered.sort_by_key(|line| config_file::turn(&line.words));
     for line in ordered {
         let host = config_file::host(&line.words).and_then(|host| std::str::from_utf8(host).ok());
@@ -40,6 +40,20 @@ pub(super) fn read(
     (core, findings)
 }
 
+/// Returns true for a line of an included file or the command line that a rewrite has copied into the sentinel's own
+/// file, which is the one with `myid`. Reading both would fail as a duplicate.
+fn is_superseded(line: &KeptLine, all: &[KeptLine]) -> bool {
+    let is =
+        |line: &KeptLine, name: &str| line.words.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let Some(own) = all.iter().find(|it| is(it, "myid")).map(|it| &it.origin.source) else { return false };
+    // The words that identify the subject of a line.
+    let subjects = [("monitor", 1..2), ("rename-command", 1..3), ("known-sentinel", 4..5)];
+    subjects.into_iter().filter(|(name, _)| line.origin.source != *own && is(line, name)).any(|(name, subject)| {
+        let is_copy = |it: &KeptLine| is(it, name) && it.words.get(subject.clone()) == line.words.get(subject.clone());
+        all.iter().any(|it| it.origin.source == *own && is_copy(it))
+    })
+}
+
 /// Judges the `sentinel` lines with everything else that is wrong with a configuration. Whether there are the programs
 /// that they name is seen later, from the folder that `dir` says.
 pub fn judge(loaded: &mut Loaded) {
@@ -50,20 +64,23 @@ pub fn judge(loaded: &mut Loaded) {
 }
 
 impl Server {
-    /// Writes sentinel.conf. `must`: until that has succeeded, the core is asked nothing, since a restart would forget
-    /// what this sentinel has said: two votes in one epoch, for instance.
+    /// Writes sentinel.conf. If that fails with `must`, a sentinel that grants leases stops until it succeeds, because it
+    /// could vote twice in an epoch after a restart. Any other sentinel continues, as in Redis.
     pub(super) fn save_sentinel(&mut self, must: bool) -> bool {
         let path = self.identity.config_file.as_path();
         let written = self.replace_config(path, false);
         let Some(node) = &mut self.sentinel else { return true };
         let before = std::mem::replace(&mut node.is_unsaved, written.is_err());
-        node.waits_for_disk = written.is_err() && (must || node.waits_for_disk);
+        node.waits_for_disk = written.is_err() && (must || node.waits_for_disk) && node.core.grants_leases();
         match &written {
             Ok(()) => log::info!("Sentinel new configuration saved on disk"),
             Err(error) if !before => log::warn!(
-                "WARNING: Sentinel was not able to save the new configuration on disk!!!: {}. It keeps silent and tries \
-                 again.",
-                reason(error)
+                "WARNING: Sentinel was not able to save the new configuration on disk!!!: {}. {}",
+                reason(error),
+                match node.core.grants_leases() {
+                    true => "It stops voting and granting leases until the file can be written.",
+                    false => "It continues and retries.",
+                }
             ),
             // That was said, and nothing has changed.
             Err(_) => {}
@@ -73,47 +90,4 @@ impl Server {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Mode;
-    use crate::config::parse::{Loader, parse_lines};
-
-    const SHIPPED: &str = include_str!("../../../conf/sentinel.conf");
-
-    fn load(text: &str) -> Loaded {
-        let mut loader = Loader::new(Mode::Sentinel);
-        parse_lines(text.as_bytes(), "sentinel.conf", &mut loader, &mut |_| Ok(Vec::new()));
-        let mut loaded = loader.finish();
-        judge(&mut loaded);
-        loaded
-    }
-
-    fn lines(loaded: &Loaded) -> Vec<Vec<u8>> {
-        let facts = Facts { now: Millis(0), wall: Millis(0), is_program: |_| true };
-        let nowhere = |_: &str| Ipv4Addr::UNSPECIFIED.into();
-        read(&loaded.config.sentinel, &facts, &mut Rng::new(1), nowhere).0.lines()
-    }
-
-    #[test]
-    fn the_shipped_file_states_the_defaults_and_its_examples_are_good() {
-        let (loaded, bare) = (load(SHIPPED), load("sentinel monitor mymaster 127.0.0.1 6379 2"));
-        assert_eq!(loaded.findings, []);
-        assert_eq!(lines(&loaded), lines(&bare), "a default is not written");
-        let plain = |loaded: &Loaded| crate::config::Config { sentinel: Vec::new(), ..loaded.config.clone() };
-        assert_eq!(plain(&loaded), plain(&bare));
-        let names = ["sentinel ", "requirepass ", "pidfile ", "dir "];
-        let examples = SHIPPED.lines().filter_map(|line| line.strip_prefix("# "));
-        let examples: Vec<&str> = examples.filter(|line| names.iter().any(|name| line.starts_with(name))).collect();
-        assert!(examples.len() > 10, "{examples:?}");
-        let all = load(&format!("{SHIPPED}\n{}", examples.join("\n")));
-        assert_eq!(all.findings, []);
-    }
-
-    #[test]
-    fn lines_are_read_in_the_order_of_their_sense() {
-        let text = "sentinel down-after-milliseconds a 5\nsentinel monitor a nowhere.example 1 2\n\
-                    sentinel resolve-hostnames yes\nsentinel quorum a 1\n";
-        let wrong: Vec<(u32, String)> = load(text).findings.into_iter().map(|it| (it.line, it.reason)).collect();
-        assert_eq!(wrong, [(4, "Unrecognized sentinel configuration statement.".to_owned())]);
-    }
-}
+mod tests;

@@ -14,13 +14,13 @@ use std::net::IpAddr;
 use crate::base::millis::Millis;
 use crate::call::{Call, ClientRef, CmdError, CmdResult};
 use crate::repl::master::{Peer, PeerState};
-use crate::sentinel::Lease;
-use crate::sentinel::lease::Word;
+use crate::sentinel::lease_command::LeaseCommand;
+use crate::sentinel::{Lease, hello_sender};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::gates::Alarm;
 use crate::server::pause::{Sake, Scope};
-use crate::server::sentinel::legacy::Legacy;
+use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 
 /// So long writes wait for a lease, or for replicas, before they are refused.
@@ -48,7 +48,7 @@ pub struct Leased {
     lapse: Option<Lapse>,
     /// The log has it.
     was_on: bool,
-    pub(super) legacy: Legacy,
+    pub(super) file: LeaseFile,
 }
 
 /// The lease is over.
@@ -66,7 +66,7 @@ struct Lapse {
 impl Default for Leased {
     fn default() -> Leased {
         Leased {
-            core: Lease::new(),
+            core: Lease::default(),
             writers: Vec::new(),
             held: Vec::new(),
             sentinels: Vec::new(),
@@ -74,7 +74,7 @@ impl Default for Leased {
             held_since: Millis(0),
             lapse: None,
             was_on: false,
-            legacy: Legacy::default(),
+            file: LeaseFile::default(),
         }
     }
 }
@@ -102,27 +102,26 @@ impl Leased {
         self.lapse.as_ref().is_some_and(|lapse| !lapse.is_covered)
     }
 
-    /// What an earlier life had left: this master needs a lease from the start.
-    pub(super) fn resume(&mut self, legacy: &str) {
-        (self.core, self.was_on) = (Lease::resume(now(), legacy), true);
+    /// Restores the state of the lease file: this master needs a lease from the start.
+    pub(super) fn resume(&mut self, text: &str, is_confirmed: bool) {
+        (self.core, self.was_on) = (Lease::resume(now(), text, is_confirmed), true);
     }
 
-    /// What the next life must know.
-    pub(super) fn to_leave(&self) -> Option<String> {
-        self.core.legacy()
+    pub(super) fn to_file(&self) -> Option<String> {
+        self.core.to_file()
     }
 
-    /// For INFO: the state, and why there is none. `None`: no sentinel has ever spoken of one.
+    /// Returns the INFO fields `sentinel_lease` and `sentinel_lease_reason`, or `None` if no sentinel monitors this master.
     pub fn in_words(&self) -> Option<(&'static str, String)> {
-        let why = self.core.why_free().map_or(String::new(), ToString::to_string);
+        let why = self.core.off_reason().map_or(String::new(), ToString::to_string);
         let state = match &self.lapse {
             _ if !self.core.is_on() => "off",
-            None => "held",
+            None if self.core.is_on_time(now()) => "held",
             Some(lapse) if lapse.is_covered => "replicas",
             Some(lapse) if lapse.refuses => "lost",
-            Some(_) => "awaited",
+            _ => "awaited",
         };
-        self.core.is_known().then_some((state, why))
+        self.core.is_monitored(now()).then_some((state, why))
     }
 }
 
@@ -134,9 +133,9 @@ impl Server {
     /// FAILOVER LEASE, by which sentinels speak to masters.
     pub(in crate::server) fn hear_of_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
         let words: Vec<&[u8]> = call.args.from(2).collect();
-        let word = Word::read(&words).ok_or(CmdError::Syntax)?;
+        let command = LeaseCommand::parse(&words).ok_or(CmdError::Syntax)?;
         let (now, is_master) = (self.mono_ms(), !self.replication.is_replica());
-        self.replication.lease.core.hear(now, &word, is_master);
+        self.replication.lease.core.on_command(now, &command, is_master);
         let who = call.caller.client;
         if !self.replication.lease.sentinels.contains(&who) {
             let clients = &mut self.clients;
@@ -144,8 +143,8 @@ impl Server {
             self.replication.lease.sentinels.push(who);
         }
         self.lease_changed();
-        self.leave_legacy();
-        let (state, known) = self.replication.lease.core.answer(now);
+        self.update_lease_file();
+        let (state, known) = self.replication.lease.core.status(now).encode();
         call.reply.array(3);
         call.reply.int(now.0);
         call.reply.bulk(state.as_bytes());
@@ -153,24 +152,35 @@ impl Server {
         Ok(())
     }
 
+    /// Lets the lease see the hellos that sentinels publish on a master.
+    pub(in crate::server) fn observe_hello(&mut self, channel: &[u8], message: &[u8]) {
+        let Some(sentinel) = hello_sender(channel, message).filter(|_| !self.replication.is_replica()) else { return };
+        let (now, was_on) = (self.mono_ms(), self.replication.lease.is_on());
+        self.replication.lease.core.on_hello(now, sentinel);
+        if was_on && !self.replication.lease.is_on() {
+            self.lease_changed();
+            self.update_lease_file();
+        }
+    }
+
     /// REPLICAOF NO ONE, or what comes to the same.
     pub(in crate::server) fn lead_with_lease(&mut self, was_master: bool) {
         let now = self.mono_ms();
-        self.replication.lease.core.lead(now, was_master);
+        self.replication.lease.core.on_promotion(now, was_master);
         self.lease_changed();
-        self.leave_legacy();
+        self.update_lease_file();
     }
 
     /// This server is a replica from now on. What it has done when it was none any more, nobody may hear of.
     pub(in crate::server) fn follow_without_lease(&mut self) {
         let lease = &mut self.replication.lease;
-        if lease.core.is_on() && !lease.core.is_sure(now()) {
+        if lease.core.is_on() && !lease.core.is_on_time(now()) {
             let writers = std::mem::take(&mut lease.writers);
             lease.held.extend(writers);
             self.hang_up_on_held();
         }
         let now = self.mono_ms();
-        self.replication.lease.core.follow(now);
+        self.replication.lease.core.on_demotion(now);
         self.lease_changed();
     }
 
@@ -178,7 +188,7 @@ impl Server {
         let is_on = self.replication.lease.is_on();
         if std::mem::replace(&mut self.replication.lease.was_on, is_on) != is_on {
             self.refresh_wants();
-            match (is_on, self.replication.lease.core.why_free()) {
+            match (is_on, self.replication.lease.core.off_reason()) {
                 (false, Some(why)) if !self.replication.is_replica() => {
                     log::warn!("This master has no lease of its sentinels any more, and does without: {why}.");
                 }
@@ -194,16 +204,17 @@ impl Server {
         let now = self.mono_ms();
         let core = &mut self.replication.lease.core;
         // Between both, the lease holds and renewals are late: replies wait until replicas have what they tell.
-        if !core.is_on() || core.is_sure(now) || core.is_held(now) && self.replication.lease.lapse.is_some() {
+        if !core.is_on() || core.is_on_time(now) || core.is_held(now) && self.replication.lease.lapse.is_some() {
             return self.end_lapse();
         }
         if core.is_held(now) {
             return;
         }
-        if core.is_deserted(now) {
-            self.leave_legacy();
+        if core.stop_waiting_if_due(now) {
+            self.update_lease_file();
             return self.lease_changed();
         }
+        let may_refuse = !core.is_unconfirmed();
         if self.replication.lease.lapse.is_none() {
             self.pause_clients(Sake::Lease, Scope::Writes, Millis(i64::MAX));
             let lapse = Lapse { since: now, mark: None, is_covered: false, refuses: false };
@@ -223,7 +234,7 @@ impl Server {
         } else if was_covered && !is_covered {
             self.pause_clients(Sake::Lease, Scope::Writes, Millis(i64::MAX));
             self.set_lapse(now, false, false);
-        } else if !is_covered && !refuses && now.since(since) >= PATIENCE_MS {
+        } else if !is_covered && !refuses && may_refuse && now.since(since) >= PATIENCE_MS {
             log::warn!(
                 "Writes are refused: this master may have been replaced, as too few of its sentinels and replicas are in \
                  reach. If they are gone for good, 'FAILOVER LEASE OFF' lets it go on."
@@ -276,21 +287,19 @@ impl Server {
 
     /// Whether every replica that could take over has so much of the stream.
     fn heirs_have(&self, offset: u64) -> bool {
-        let Some(heirs) = self.replication.lease.core.heirs() else { return false };
+        let Some(heirs) = self.replication.lease.core.candidates() else { return false };
         if heirs.is_empty() {
             return true;
         }
         let there = self.replicas().filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
-        // Sentinels name the address that a name stands for.
-        let ip = |peer: &Peer, host: String| match host.parse() {
-            Ok(ip) => Some(ip),
-            Err(_) => {
-                let client = self.clients.get(self.replication.master.peer(peer.id)?.slot as usize)?;
-                client.stream.peer().map(|address| address.ip().to_canonical())
-            }
+        // A sentinel names a replica by its announced address; one of release 0.1.0 by the IP address of that name.
+        let names = |(peer, host, port): (&Peer, String, i64)| {
+            let client = self.replication.master.peer(peer.id).and_then(|peer| self.clients.get(peer.slot as usize));
+            let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
+            let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
+            by_ip.into_iter().chain([format!("{host}:{port}")])
         };
-        let there: Vec<String> =
-            there.filter_map(|(peer, host, port)| ip(peer, host).map(|ip: IpAddr| format!("{ip}:{port}"))).collect();
+        let there: Vec<String> = there.flat_map(names).collect();
         heirs.iter().all(|heir| there.contains(heir))
     }
 
@@ -303,7 +312,7 @@ impl Server {
         // after it, replicas have what clients will hear of.
         self.write_to_replicas();
         let lease = &mut self.replication.lease;
-        if !lease.core.is_on() || lease.core.is_sure(now()) {
+        if !lease.core.is_on() || lease.core.is_on_time(now()) {
             lease.writers.clear();
             self.let_held_go();
             return;
@@ -333,7 +342,7 @@ impl Server {
         if !lease.core.is_on() {
             return;
         }
-        if lease.core.is_sure(now()) {
+        if lease.core.is_on_time(now()) {
             lease.writers.clear();
             return self.let_held_go();
         }

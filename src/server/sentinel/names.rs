@@ -143,7 +143,7 @@ impl Server {
         let who = monitor.who;
         let ordered = found.map_err(|_| Refusal(NO_HOST.to_owned())).and_then(|ip| {
             let address = Address { host, ip, port: monitor.port };
-            self.order_sentinel(|core, facts| core.monitor(facts, &monitor.name, address, monitor.quorum))
+            self.configure_sentinel(|core, facts| core.monitor(facts, &monitor.name, address, monitor.quorum))
         });
         let slot = who.slot as usize;
         self.clients.unpark(slot);

@@ -12,14 +12,16 @@ use super::world::NAME;
 pub struct Ledger {
     /// By sentinel and epoch; one that lost its configuration keeps its number.
     votes: BTreeMap<(usize, u64), String>,
-    /// The newest epoch of each, and the last one in which it did without votes.
+    /// The newest epoch of each sentinel.
     epochs: BTreeMap<usize, u64>,
-    unvoted: BTreeMap<usize, u64>,
+    /// The sentinels whose last failover was started by SENTINEL FAILOVER.
+    forced: BTreeSet<usize>,
+    /// Set between the log line of that command and its `+try-failover`.
+    is_command: bool,
     /// By epoch.
     winners: BTreeMap<u64, usize>,
     told: BTreeMap<u64, String>,
-    /// Epochs that may be used twice. An administrator's order did without votes, or one that has voted has forgotten it,
-    /// and another has never heard of them: if nobody else is there, these two elect again.
+    /// Epochs that may be used twice: those of SENTINEL FAILOVER, and those in which a lost file held a vote.
     shared: BTreeSet<u64>,
     pub failovers: usize,
     /// By server and how often it had become a master: who has taken the last write under a lease, and who before.
@@ -47,11 +49,15 @@ impl Ledger {
                 let is_first = before.as_deref().is_none_or(|before| before == leader);
                 assert!(is_first, "sentinel {number} votes for {before:?} and {leader} in epoch {epoch}");
             }
-            "+elected-leader" => {
+            "+try-failover" if std::mem::take(&mut self.is_command) => {
+                self.forced.insert(number);
+                self.shared.insert(self.epochs[&number]);
+            }
+            "+try-failover" => _ = self.forced.remove(&number),
+            "+elected-leader" if !self.forced.contains(&number) => {
                 // It may have heard of newer ones since.
                 let votes = self.votes.iter().filter(|(_, leader)| *leader == id);
-                let epochs = votes.map(|((_, epoch), _)| epoch).chain(self.unvoted.get(&number));
-                let epoch = *epochs.max().unwrap_or(&self.epochs[&number]);
+                let epoch = *votes.map(|((_, epoch), _)| epoch).max().unwrap_or(&self.epochs[&number]);
                 let before = self.winners.insert(epoch, number);
                 let is_first = before.is_none_or(|before| before == number);
                 assert!(is_first || self.shared.contains(&epoch), "{before:?} and {number} lead in epoch {epoch}");
@@ -61,11 +67,9 @@ impl Ledger {
         }
     }
 
-    /// A sentinel has lost its configuration, and its votes with it. Elections of that time are over before it votes again.
-    pub fn forget_votes(&mut self, number: usize, others: impl Iterator<Item = usize>) {
-        let known_to_all = others.map(|other| self.epochs.get(&other).copied().unwrap_or(0)).min();
-        let voted = self.votes.keys().filter(|(voter, _)| *voter == number).map(|(_, epoch)| *epoch);
-        self.shared.extend(voted.filter(|epoch| Some(*epoch) > known_to_all));
+    /// Records that a sentinel has lost its file, and with it its votes.
+    pub fn forget_votes(&mut self, number: usize) {
+        self.shared.extend(self.votes.keys().filter(|(voter, _)| *voter == number).map(|(_, epoch)| *epoch));
         self.votes.retain(|(voter, _), _| *voter != number);
         self.epochs.remove(&number);
     }
@@ -86,12 +90,8 @@ impl Ledger {
         }
     }
 
-    pub fn note_log(&mut self, number: usize, text: &str) {
-        if let Some((_, epoch)) = text.split_once("goes on without votes, in epoch ") {
-            let epoch = epoch.parse().unwrap();
-            self.shared.insert(epoch);
-            self.unvoted.insert(number, epoch);
-        }
+    pub fn note_log(&mut self, text: &str) {
+        self.is_command |= text.starts_with("Executing user requested FAILOVER");
     }
 
     /// Clients are told of one master for each epoch of the configuration.

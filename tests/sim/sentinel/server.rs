@@ -24,6 +24,8 @@ pub struct Server {
     pub is_persistent: bool,
     /// But from before the last failover.
     pub has_old_snapshot: bool,
+    /// False for a restart from an AOF, which has no replication id or offset.
+    pub restores_offset: bool,
     pub writes: Vec<u64>,
     run_id: RunId,
     pub history: RunId,
@@ -34,6 +36,8 @@ pub struct Server {
     /// To whom it gives its place, and until when it waits for that.
     pub handover: Option<(usize, i64)>,
     pub loads_until: i64,
+    /// The end of a CLIENT PAUSE WRITE.
+    pub paused_until: i64,
     /// One of another make knows none.
     pub knows_leases: bool,
     pub lease: Lease,
@@ -48,6 +52,7 @@ pub struct Server {
 /// Those that matter for INFO: replicas by number.
 pub struct View<'a> {
     pub now: i64,
+    pub clock: i64,
     pub replicas: Vec<usize>,
     pub host: &'a dyn Fn(usize) -> String,
 }
@@ -62,6 +67,7 @@ impl Server {
             can_hand_over: true,
             is_persistent: true,
             has_old_snapshot: false,
+            restores_offset: true,
             writes: Vec::new(),
             run_id: RunId::random(rng),
             history: RunId::random(rng),
@@ -70,8 +76,9 @@ impl Server {
             has_synced: false,
             handover: None,
             loads_until: 0,
+            paused_until: 0,
             knows_leases: true,
-            lease: Lease::new(),
+            lease: Lease::default(),
             legacy: None,
             reign: 0,
             owed: None,
@@ -82,14 +89,14 @@ impl Server {
     pub fn restart(&mut self, now: i64, clock: i64, rng: &mut Rng) {
         (self.is_up, self.master, self.handover) = (true, self.disk, None);
         (self.run_id, self.cut_since, self.has_synced) = (RunId::random(rng), Some(now), false);
-        self.past = match self.is_persistent {
+        self.past = match self.is_persistent && self.restores_offset {
             true if self.has_old_snapshot => RunId::random(rng),
             true => self.history,
             false => RunId::ZERO,
         };
         self.history = RunId::random(rng);
         let legacy = self.legacy.as_ref().filter(|_| self.master.is_none());
-        self.lease = legacy.map_or_else(Lease::new, |legacy| Lease::resume(Millis(clock), legacy));
+        self.lease = legacy.map_or_else(Lease::default, |legacy| Lease::resume(Millis(clock), legacy, true));
         (self.owed, self.reign) = (None, self.reign + 1);
         if !self.is_persistent {
             self.writes.clear();
@@ -101,7 +108,7 @@ impl Server {
         let was_master = self.master.is_none();
         // It may have been replaced meanwhile, and is chosen again.
         self.reign += u32::from(!was_master || !self.lease.is_held(Millis(clock)));
-        self.lease.lead(Millis(clock), was_master);
+        self.lease.on_promotion(Millis(clock), was_master);
         if self.master.take().is_some() {
             self.past = self.history;
             self.history = RunId::random(rng);
@@ -112,7 +119,7 @@ impl Server {
 
     pub fn follow(&mut self, master: usize, now: i64, clock: i64) {
         if self.master.is_none() {
-            self.lease.follow(Millis(clock));
+            self.lease.on_demotion(Millis(clock));
             self.owed = None;
         }
         if self.master != Some(master) {
@@ -123,7 +130,7 @@ impl Server {
     /// Something was said of its lease.
     pub fn leave_legacy(&mut self) {
         if self.master.is_none() {
-            self.legacy = self.lease.legacy();
+            self.legacy = self.lease.to_file();
         }
     }
 
@@ -140,12 +147,19 @@ impl Server {
 
     /// Whether a client may write here.
     pub fn takes_writes(&self, now: i64) -> bool {
-        self.is_up && self.master.is_none() && self.handover.is_none() && now >= self.loads_until
+        self.is_up && self.master.is_none() && self.handover.is_none() && now >= self.loads_until.max(self.paused_until)
     }
 
     pub fn info(&self, view: &View<'_>) -> String {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
-        let offset = self.writes.len() * 10 + 1;
+        let offset = if self.restores_offset || self.has_synced { self.writes.len() * 10 + 1 } else { 1 };
+        if !self.writes.is_empty() {
+            text += &format!("db0:keys={},expires=0\r\n", self.writes.len());
+        }
+        if self.master.is_none() && self.lease.is_monitored(Millis(view.clock)) {
+            text += &format!("sentinel_lease:{}\r\n", if self.lease.is_on() { "held" } else { "off" });
+            text.extend(self.lease.off_reason().map(|reason| format!("sentinel_lease_reason:{reason}\r\n")));
+        }
         match self.master {
             None => text += "role:master\r\n",
             Some(master) => {

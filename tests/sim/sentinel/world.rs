@@ -13,8 +13,8 @@ use redstart::base::millis::Millis;
 use redstart::base::quote;
 use redstart::base::rng::Rng;
 use redstart::resp::ReplyBuf;
-use redstart::sentinel::lease::Word;
-use redstart::sentinel::{Action, Address, Facts, Fate, Level, LinkId, Sentinel, config_file};
+use redstart::sentinel::lease_command::LeaseCommand;
+use redstart::sentinel::{Action, Address, Facts, Fate, Level, LinkId, Sentinel, config_file, hello_sender};
 
 use super::checks::Ledger;
 use super::server::{PORT, Server, View};
@@ -92,6 +92,8 @@ pub struct World {
     pub delay: i64,
     pub ledger: Ledger,
     pub quorum: i64,
+    /// Whether new sentinels get `lease yes`.
+    pub has_lease: bool,
     /// Writes that a client was told of, and when.
     pub acknowledged: Vec<(u64, i64)>,
     /// Clients stay with a master that they once had, whatever sentinels say.
@@ -132,7 +134,7 @@ fn words(texts: &[&str]) -> Vec<Vec<u8>> {
 
 impl World {
     /// A master with its replicas, and sentinels that know the master only.
-    pub fn new(servers: usize, watchers: usize, seed: u64) -> World {
+    fn new(servers: usize, watchers: usize, seed: u64, has_lease: bool) -> World {
         let mut rng = Rng::new(seed);
         let models = (0..servers).map(|number| Server::new((number > 0).then_some(0), &mut rng)).collect();
         let mut world = World {
@@ -151,6 +153,7 @@ impl World {
             delay: 2,
             ledger: Ledger::default(),
             quorum: watchers as i64 / 2 + 1,
+            has_lease,
             acknowledged: Vec::new(),
             clings: false,
             drifts: vec![0; servers + watchers],
@@ -170,16 +173,19 @@ impl World {
         world
     }
 
-    /// Everybody knows everybody.
+    /// Returns a group with the default configuration in which discovery is complete.
     pub fn formed(servers: usize, watchers: usize, seed: u64) -> World {
-        let mut world = World::new(servers, watchers, seed);
+        World::formed_with(servers, watchers, seed, false)
+    }
+
+    pub fn formed_with(servers: usize, watchers: usize, seed: u64, has_lease: bool) -> World {
+        let mut world = World::new(servers, watchers, seed, has_lease);
         world.until("all know each other", 15_000, |w| {
             w.watchers.iter().all(|it| {
                 it.core.replicas(NAME).unwrap().count() == servers - 1
                     && it.core.peers(NAME).unwrap().count() == watchers - 1
             })
         });
-        // New ones do not vote yet.
         world.run(10_000);
         world
     }
@@ -213,6 +219,9 @@ impl World {
         let values = [("down-after-milliseconds", DOWN_AFTER), ("failover-timeout", 20_000)];
         for (name, value) in values {
             core.set(&facts, NAME, &words(&[name, &value.to_string()])).unwrap();
+        }
+        if self.has_lease {
+            core.set(&facts, NAME, &words(&["lease", "yes"])).unwrap();
         }
         while core.take_action().is_some() {}
         core
@@ -273,7 +282,7 @@ impl World {
                     self.ledger.note_event(number, self.watchers[number].core.id(), &event);
                 }
                 Action::Log(_, text) => {
-                    self.ledger.note_log(number, &text);
+                    self.ledger.note_log(&text);
                     self.note(number, text);
                 }
                 Action::Run(_) => {}
@@ -441,7 +450,7 @@ impl World {
                 };
                 let all: Vec<usize> = (0..self.servers.len()).collect();
                 let replicas = all.iter().filter(follows).copied().collect();
-                let view = View { now, replicas, host: &|machine| ip(machine).to_string() };
+                let view = View { now, clock, replicas, host: &|machine| ip(machine).to_string() };
                 reply.bulk(self.servers[number].info(&view).as_bytes());
             }
             b"SUBSCRIBE" => {
@@ -452,6 +461,11 @@ impl World {
                 reply.int(1);
             }
             b"PUBLISH" => {
+                let server = &mut self.servers[number];
+                if let Some(id) = hello_sender(&words[1], &words[2]).filter(|_| server.master.is_none()) {
+                    server.lease.on_hello(Millis(clock), id);
+                    server.leave_legacy();
+                }
                 let is_there = |conn: &Conn| conn.is_open && conn.is_subscribed && conn.to == number;
                 let there: Vec<usize> = (0..self.conns.len()).filter(|at| is_there(&self.conns[*at])).collect();
                 let mut message = ReplyBuf::default();
@@ -471,6 +485,10 @@ impl World {
                     Some(master) => self.servers[number].follow(master, now, clock),
                     None => self.servers[number].lead(clock, &mut self.rng),
                 }
+                reply.ok();
+            }
+            b"CLIENT" if words[1] == b"PAUSE" => {
+                self.servers[number].paused_until = now + text(2).parse::<i64>().unwrap();
                 reply.ok();
             }
             b"CONFIG" => {
@@ -506,10 +524,10 @@ impl World {
             return reply.error(b"LOADING Redis is loading the dataset in memory");
         }
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        let word = Word::read(&words).expect("a sentinel has said it");
-        server.lease.hear(clock, &word, server.master.is_none());
+        let command = LeaseCommand::parse(&words).expect("a sentinel has said it");
+        server.lease.on_command(clock, &command, server.master.is_none());
         server.leave_legacy();
-        let (state, known) = server.lease.answer(clock);
+        let (state, known) = server.lease.status(clock).encode();
         reply.array(3);
         reply.int(clock.0);
         reply.bulk(state.as_bytes());
@@ -587,7 +605,7 @@ impl World {
     pub fn write_to(&mut self, number: usize) {
         let clock = Millis(self.clock(number));
         let server = &mut self.servers[number];
-        if server.lease.is_on() && !server.lease.is_sure(clock) && !server.lease.is_deserted(clock) {
+        if server.lease.is_on() && !server.lease.is_on_time(clock) && !server.lease.stop_waiting_if_due(clock) {
             if self.has_heirs(number) && self.servers[number].owed.is_none() {
                 self.count += 1;
                 self.servers[number].writes.push(self.count);
@@ -615,7 +633,7 @@ impl World {
             let it = &self.servers[heir];
             it.is_up && it.master == Some(number) && it.cut_since.is_none() && self.paused_until[heir] <= self.now
         };
-        self.servers[number].lease.heirs().is_some_and(|heirs| heirs.iter().all(follows))
+        self.servers[number].lease.candidates().is_some_and(|heirs| heirs.iter().all(follows))
     }
 
     /// Tells clients what replicas have by now.
@@ -623,7 +641,7 @@ impl World {
         for number in 0..self.servers.len() {
             let Some(owed) = self.servers[number].owed else { continue };
             let is_awake = self.servers[number].is_up && self.paused_until[number] <= self.now;
-            let is_sure = self.servers[number].lease.is_sure(Millis(self.clock(number)));
+            let is_sure = self.servers[number].lease.is_on_time(Millis(self.clock(number)));
             if is_awake && (is_sure || self.has_heirs(number)) {
                 self.servers[number].owed = None;
                 self.acknowledged.push((owed, self.now));
@@ -690,8 +708,7 @@ impl World {
         let last = self.watchers.iter().map(epoch).max();
         let others = self.watchers.iter().enumerate().filter(|(other, _)| *other != number);
         self.ledger.is_forgotten |= others.into_iter().any(|(_, other)| Some(epoch(other)) != last);
-        let others = (0..self.watchers.len()).filter(|other| *other != number);
-        self.ledger.forget_votes(number, others);
+        self.ledger.forget_votes(number);
         let core = self.fresh(self.machine(number));
         self.watchers[number].disk = core.lines();
         self.begin(number, core);

@@ -1,0 +1,47 @@
+//! Recovery of a group in which every server is a replica.
+//!
+//! *Duty:* detect that state, and decide between restoring the master's role and a failover. It arises when a promoted
+//! master restarts with its original `replicaof`, as containers do. *Does not know:* how a failover proceeds.
+//! *Invariants:* the master's role is restored only if no replica may have newer data. *Counterpart in C Redis:* none; it
+//! always fails over, 20 seconds after `down-after-milliseconds`.
+
+use super::choice::is_ahead;
+use super::core::{Facts, Level, Sentinel};
+use super::instance::{Key, Master, Replica, Role, Who};
+
+impl Sentinel {
+    /// Returns true if the master has replicated from one of its own replicas for a while, and no server is a master.
+    pub(super) fn has_no_leader(&self, facts: &Facts, master: &Master) -> bool {
+        let server = &master.server;
+        let Some((host, port)) = server.info.master.as_ref().filter(|_| server.role == Role::Replica) else {
+            return false;
+        };
+        let is_master = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
+        facts.now.since(server.followed_since) > self.times.publish_period * 4
+            && !master.replicas.values().any(is_master)
+            && self.follows_follower(master, server, host, *port)
+    }
+
+    /// Returns true if the group has no leader and a replica should replace the master, which then counts as down.
+    pub(super) fn is_behind_replica(&self, facts: &Facts, master: &Master) -> bool {
+        let is_better = |replica: &Replica| {
+            let server = &replica.server;
+            server.down_since.is_none() && server.info.priority != 0 && is_ahead(&server.info, &master.server.info)
+        };
+        self.has_no_leader(facts, master) && master.replicas.values().any(is_better)
+    }
+
+    /// Sends REPLICAOF NO ONE to the master of a group without a leader if it has the newest data.
+    pub(super) fn restore_master_role(&mut self, facts: &Facts, key: Key) {
+        let master = &self.masters[&key];
+        let is_better = |replica: &Replica| is_ahead(&replica.server.info, &master.server.info);
+        let has_newest_data = master.server.info.keys > 0 && !master.replicas.values().any(is_better);
+        let is_open = master.failover.is_some() || master.rivalled_since().is_some();
+        if self.has_no_leader(facts, master) && has_newest_data && !is_open && self.hears_majority(facts, master) {
+            let text = format!("'{}' and its replicas all follow each other. Restoring its master role.", master.name);
+            self.log(Level::Warning, text);
+            self.announce_promotion(Who::Master(key));
+            self.send_replicaof(Who::Master(key), None);
+        }
+    }
+}

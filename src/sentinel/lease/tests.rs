@@ -1,0 +1,171 @@
+//! The rules of [`Lease`], one at a time. `tests/sim/` runs them with whole groups.
+
+use super::*;
+
+const MS: i64 = 900;
+
+fn renewal(sentinel: &str, stamp: i64, sentinels: usize) -> Renewal {
+    let replicas = vec!["10.0.0.2:6379".to_string()];
+    Renewal { sentinel: sentinel.to_string(), ms: MS, stamp, sentinels, non_granting: Vec::new(), replicas }
+}
+
+fn renew(lease: &mut Lease, now: i64, renewal: Renewal) {
+    lease.on_command(Millis(now), &LeaseCommand::Renew(renewal), true);
+}
+
+/// Each sentinel grants and reports its group size. Returns true if the lease is held afterwards.
+fn grant(lease: &mut Lease, now: i64, sentinels: &[(&str, usize)]) -> bool {
+    sentinels.iter().for_each(|(id, size)| renew(lease, now, renewal(id, now, *size)));
+    lease.is_held(Millis(now))
+}
+
+fn leave(lease: &mut Lease, now: i64, sentinel: &str) {
+    lease.on_command(Millis(now), &LeaseCommand::Leave(sentinel.to_string()), true);
+}
+
+fn held_by_three() -> Lease {
+    let mut lease = Lease::default();
+    assert!(grant(&mut lease, 1_000, &[("s1", 3), ("s2", 3), ("s3", 3)]));
+    lease
+}
+
+fn promoted(now: i64, group_size: usize) -> Lease {
+    let mut lease = Lease::default();
+    lease.on_command(Millis(now), &LeaseCommand::Promote(renewal("s1", 0, group_size)), false);
+    lease.on_promotion(Millis(now), false);
+    lease
+}
+
+#[test]
+fn lease_starts_with_a_majority_and_continues_with_half() {
+    let mut lease = Lease::default();
+    renew(&mut lease, 1_000, renewal("s1", 900, 4));
+    renew(&mut lease, 1_000, renewal("s2", 950, 4));
+    assert_eq!(lease.off_reason(), Some(&OffReason::NoMajority));
+    renew(&mut lease, 1_000, renewal("s3", 980, 4));
+    assert!(lease.is_held(Millis(1_799)) && !lease.is_held(Millis(1_800)), "it runs from the oldest timestamp needed");
+    renew(&mut lease, 1_700, renewal("s3", 1_600, 4));
+    renew(&mut lease, 1_700, renewal("s1", 1_650, 4));
+    assert!(lease.is_held(Millis(2_499)) && !lease.is_held(Millis(2_500)));
+    assert_eq!(lease.candidates().unwrap().len(), 1);
+}
+
+#[test]
+fn announced_promotion_needs_new_grants() {
+    let mut lease = promoted(1_100, 3);
+    assert!(lease.is_on() && !lease.is_held(Millis(1_100)) && lease.candidates().is_none());
+    renew(&mut lease, 1_200, renewal("s1", 1_050, 3));
+    renew(&mut lease, 1_200, renewal("s2", 1_050, 3));
+    assert!(!lease.is_held(Millis(1_200)));
+    assert!(grant(&mut lease, 1_300, &[("s1", 3), ("s2", 3)]));
+    lease.on_demotion(Millis(1_400));
+    lease.on_promotion(Millis(1_500), false);
+    assert!(!lease.is_on(), "this promotion was not announced");
+}
+
+#[test]
+fn dead_peers_that_one_sentinel_remembers_do_not_raise_the_majority() {
+    assert!(grant(&mut promoted(1_000, 3), 1_100, &[("old", 7), ("s1", 3)]));
+    let mut lease = held_by_three();
+    assert!(grant(&mut lease, 20_000, &[("s1", 7), ("s2", 7)]));
+}
+
+#[test]
+fn group_shrinks_only_when_the_smaller_group_stays_complete() {
+    let mut lease = held_by_three();
+    for now in [2_000, 12_000, 30_000] {
+        assert!(!grant(&mut lease, now, &[("new", 2)]) && lease.is_on(), "one of two is still one of three");
+    }
+    assert!(grant(&mut lease, 31_000, &[("new", 2), ("s1", 3)]));
+    assert!(!grant(&mut lease, 32_000, &[("new", 2)]), "s1 knows a third sentinel");
+    assert!(grant(&mut lease, 32_000, &[("new", 2), ("s1", 2)]));
+    assert!(grant(&mut lease, 33_000, &[("new", 2)]), "half of the smaller group keeps the lease");
+}
+
+#[test]
+fn restart_restores_the_candidates_and_waits_for_a_majority() {
+    assert_eq!(Lease::default().to_file(), None);
+    let lease = held_by_three();
+    let file = lease.to_file().unwrap();
+    let mut next = Lease::resume(Millis(5_000), &file, true);
+    assert!(next.is_on() && !next.is_held(Millis(5_000)));
+    assert_eq!((next.candidates(), next.to_file()), (lease.candidates(), Some(file.clone())));
+    for length in 0..file.len() {
+        assert_eq!(Lease::resume(Millis(5_000), &file[..length], true).candidates(), None, "{length} bytes");
+    }
+    renew(&mut next, 5_100, renewal("s1", 5_050, 3));
+    renew(&mut next, 5_100, renewal("s2", 4_990, 3));
+    assert!(!next.is_held(Millis(5_100)), "a timestamp from before the restart is invalid");
+}
+
+#[test]
+fn wait_for_the_first_lease_is_bounded() {
+    for mut lease in [Lease::resume(Millis(5_000), "", true), promoted(5_000, 3)] {
+        assert!(!grant(&mut lease, 64_000, &[("s1", 3)]));
+        assert!(!lease.stop_waiting_if_due(Millis(64_999)) && lease.stop_waiting_if_due(Millis(65_000)));
+        assert_eq!((lease.off_reason(), lease.to_file()), (Some(&OffReason::TimedOut), None));
+    }
+}
+
+#[test]
+fn unconfirmed_lease_file_counts_only_if_a_sentinel_offers_a_lease() {
+    let mut lease = Lease::resume(Millis(5_000), "", false);
+    assert!(lease.clone().stop_waiting_if_due(Millis(6_500)));
+    renew(&mut lease, 6_000, renewal("s1", 0, 3));
+    assert!(!lease.stop_waiting_if_due(Millis(6_500)) && lease.is_on());
+}
+
+#[test]
+fn renewals_are_late_after_five_periods_of_their_own_sentinel() {
+    let mut lease = held_by_three();
+    for _ in 0..2 {
+        assert!(lease.is_on_time(Millis(1_559)) && !lease.is_on_time(Millis(1_560)) && lease.is_held(Millis(1_560)));
+        renew(&mut lease, 1_000, Renewal { ms: 27_000, ..renewal("s3", 1_000, 3) });
+    }
+}
+
+#[test]
+fn sentinel_that_only_publishes_hellos_turns_the_lease_off() {
+    let mut lease = held_by_three();
+    for now in [2_000, 4_000] {
+        lease.on_hello(Millis(now), "s1");
+        assert!(grant(&mut lease, now, &[("s1", 3), ("s2", 3)]), "s1 also sends lease commands");
+    }
+    lease.on_hello(Millis(4_000), "s3");
+    assert!(lease.is_on());
+    lease.on_hello(Millis(6_000), "s3");
+    assert!(!grant(&mut lease, 6_000, &[("s1", 3), ("s2", 3)]));
+    assert_eq!(lease.off_reason(), Some(&OffReason::Unsupported("s3".to_string())));
+    assert!(grant(&mut lease, 7_000, &[("s3", 3), ("s2", 3)]));
+}
+
+#[test]
+fn lease_is_off_with_a_non_granting_sentinel_a_single_one_or_by_command() {
+    let mut lease = held_by_three();
+    renew(&mut lease, 1_000, Renewal { non_granting: vec!["s2".to_string()], ..renewal("s1", 1_000, 3) });
+    assert!(lease.is_on(), "s2 sends lease commands itself");
+    renew(&mut lease, 1_000, Renewal { non_granting: vec!["s4".to_string()], ..renewal("s1", 1_000, 3) });
+    assert_eq!(lease.off_reason(), Some(&OffReason::Unsupported("s4".to_string())));
+    let mut lease = held_by_three();
+    renew(&mut lease, 1_100, Renewal { ms: 0, ..renewal("s2", 0, 3) });
+    assert_eq!(lease.off_reason(), Some(&OffReason::Disabled("s2".to_string())));
+    assert!(grant(&mut lease, 2_000, &[("s1", 3), ("s2", 3)]));
+    lease.on_command(Millis(2_000), &LeaseCommand::Off, true);
+    assert_eq!(lease.off_reason(), Some(&OffReason::Command));
+    assert!(!grant(&mut lease, 18_000, &[("s1", 1)]));
+    assert_eq!(lease.off_reason(), Some(&OffReason::SingleSentinel));
+}
+
+#[test]
+fn lease_ends_when_a_majority_of_the_sentinels_has_left() {
+    let mut lease = held_by_three();
+    for (old, new) in [("s1", "s4"), ("s2", "s5"), ("s3", "s6")] {
+        leave(&mut lease, 1_000, old);
+        assert!(lease.is_on() && grant(&mut lease, 1_000, &[(new, 3)]), "a replacement does not count");
+    }
+    leave(&mut lease, 1_000, "s4");
+    leave(&mut lease, 1_000, "s5");
+    assert!(!grant(&mut lease, 1_000, &[("s6", 3)]) && lease.to_file().is_none());
+    leave(&mut lease, 1_000, "s6");
+    assert!(!lease.is_monitored(Millis(1_000)));
+}

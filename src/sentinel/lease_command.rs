@@ -1,0 +1,174 @@
+//! The arguments and the reply of FAILOVER LEASE, which sentinels send to data servers.
+//!
+//! *Duty:* encode and decode both. *Does not know:* what they lead to (`lease`, `renewal`). *Invariants:* the encoding is
+//! that of release 0.1.0, whose servers and sentinels may be in the same group. *Counterpart in C Redis:* none.
+
+use crate::base::num;
+
+/// Replaces the timestamp in [`LeaseCommand::Promote`].
+const NEXT: &str = "next";
+const ON: &str = "on";
+const RESTARTED: &str = "back";
+/// An extra entry in the list of grantors. Release 0.1.0 ignores it as an unknown sentinel id.
+const HELD: &str = "held";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseCommand {
+    Renew(Renewal),
+    /// The server is about to be promoted, and needs a lease before its first write.
+    Promote(Renewal),
+    /// The sentinel with this id stops monitoring the server.
+    Leave(String),
+    /// The master continues without a lease until a majority grants one again.
+    Off,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Renewal {
+    pub sentinel: String,
+    /// The duration of a grant; 0 if leases are disabled on this sentinel.
+    pub ms: i64,
+    /// The timestamp of the server's last reply; 0 grants nothing.
+    pub stamp: i64,
+    /// The number of sentinels that the sender knows, alive or not.
+    pub sentinels: usize,
+    /// The ids of running sentinels that do not support leases.
+    pub non_granting: Vec<String>,
+    /// The failover candidates, as `host:port`.
+    pub replicas: Vec<String>,
+}
+
+impl LeaseCommand {
+    /// Parses the arguments after FAILOVER LEASE.
+    pub fn parse(args: &[&[u8]]) -> Option<LeaseCommand> {
+        let string = |arg: &[u8]| String::from_utf8(arg.to_vec()).ok();
+        let list = |arg: &[u8]| Some(string(arg)?.split(',').filter(|part| *part != "-").map(str::to_string).collect());
+        let number = |arg: &[u8]| num::parse_i64(arg).filter(|number| *number >= 0);
+        match args {
+            [off] if off.eq_ignore_ascii_case(b"off") => Some(LeaseCommand::Off),
+            [sentinel] => string(sentinel).map(LeaseCommand::Leave),
+            [sentinel, ms, stamp, sentinels, non_granting, replicas] => {
+                let is_promotion = *stamp == NEXT.as_bytes();
+                let renewal = Renewal {
+                    sentinel: string(sentinel)?,
+                    ms: number(ms)?,
+                    stamp: if is_promotion { 0 } else { number(stamp)? },
+                    sentinels: number(sentinels)? as usize,
+                    non_granting: list(non_granting)?,
+                    replicas: list(replicas)?,
+                };
+                Some(if is_promotion { LeaseCommand::Promote(renewal) } else { LeaseCommand::Renew(renewal) })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the whole request, starting with FAILOVER LEASE.
+    pub fn to_request(&self) -> Vec<Vec<u8>> {
+        let list = |all: &[String]| if all.is_empty() { "-".to_string() } else { all.join(",") };
+        let encode = |it: &Renewal, stamp: String| {
+            let (ms, sentinels) = (it.ms.to_string(), it.sentinels.to_string());
+            vec![it.sentinel.clone(), ms, stamp, sentinels, list(&it.non_granting), list(&it.replicas)]
+        };
+        let args = match self {
+            LeaseCommand::Renew(renewal) => encode(renewal, renewal.stamp.to_string()),
+            LeaseCommand::Promote(renewal) => encode(renewal, NEXT.to_string()),
+            LeaseCommand::Leave(sentinel) => vec![sentinel.clone()],
+            LeaseCommand::Off => vec!["OFF".to_string()],
+        };
+        [b"FAILOVER".to_vec(), b"LEASE".to_vec()].into_iter().chain(args.into_iter().map(String::into_bytes)).collect()
+    }
+}
+
+/// Why a master accepts writes without a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OffReason {
+    NotOffered,
+    /// A single sentinel cannot distinguish its own partition from the master's.
+    SingleSentinel,
+    NoMajority,
+    /// The sentinel with this id sends no lease commands.
+    Unsupported(String),
+    /// The sentinel with this id has `lease no`.
+    Disabled(String),
+    /// FAILOVER LEASE OFF.
+    Command,
+    TimedOut,
+}
+
+/// The text of [`OffReason::NotOffered`], by which a sentinel recognizes in INFO that no lease is in use.
+pub(super) const NOT_OFFERED: &str = "no sentinel has offered one";
+
+impl std::fmt::Display for OffReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            OffReason::NotOffered => f.write_str(NOT_OFFERED),
+            OffReason::SingleSentinel => write!(f, "there is a single sentinel"),
+            OffReason::NoMajority => write!(f, "no majority of the sentinels has granted one yet"),
+            OffReason::Unsupported(id) => write!(f, "the sentinel {id} gives none"),
+            OffReason::Disabled(id) => write!(f, "it is switched off on the sentinel {id}"),
+            OffReason::Command => write!(f, "an administrator has ended it"),
+            OffReason::TimedOut => write!(f, "no majority of the sentinels has granted one within a minute"),
+        }
+    }
+}
+
+/// The reply to FAILOVER LEASE, except for the timestamp that precedes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The [`OffReason`], if the lease is off.
+    pub off: Option<String>,
+    /// The server restarted as a master and has not held a lease since, so no sentinel has promoted it.
+    pub is_restarted: bool,
+    pub is_held: bool,
+    /// The sentinels that have sent lease commands, and whether the grant of each is valid.
+    pub grantors: Vec<(String, bool)>,
+}
+
+impl Status {
+    /// Returns the two strings of the reply.
+    pub fn encode(&self) -> (String, String) {
+        let state = self.off.as_deref().unwrap_or(if self.is_restarted { RESTARTED } else { ON });
+        let grantors = self.grantors.iter().map(|(id, is_valid)| format!("{id}{}", if *is_valid { "+" } else { "" }));
+        (state.to_string(), grantors.chain(self.is_held.then(|| HELD.to_string())).collect::<Vec<_>>().join(","))
+    }
+
+    pub(super) fn decode(state: &[u8], list: &[u8]) -> Status {
+        let (state, list) = (String::from_utf8_lossy(state), String::from_utf8_lossy(list));
+        let entries = list.split(',').filter(|entry| ![HELD, ""].contains(entry));
+        Status {
+            off: (state != ON && state != RESTARTED).then(|| state.to_string()),
+            is_restarted: state == RESTARTED,
+            is_held: list.split(',').any(|entry| entry == HELD),
+            grantors: entries.map(|entry| (entry.trim_end_matches('+').to_string(), entry.ends_with('+'))).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Option<LeaseCommand> {
+        LeaseCommand::parse(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn lease_commands_of_the_first_release_round_trip() {
+        for line in ["s1 900 5 3 - 10.0.0.2:6379", "s1 0 0 2 a,b -", "s1 900 next 3 - a:1,b:2", "s1", "OFF"] {
+            assert_eq!(parse(line).unwrap().to_request().join(&b' '), format!("FAILOVER LEASE {line}").into_bytes());
+        }
+        for malformed in ["s1 1", "s1 x 1 3 - -", "s1 1 -1 3 - -"] {
+            assert_eq!(parse(malformed), None);
+        }
+    }
+
+    #[test]
+    fn lease_replies_round_trip() {
+        for (state, list) in [("on", "a+,b,held"), ("back", "a"), (NOT_OFFERED, "")] {
+            let status = Status::decode(state.as_bytes(), list.as_bytes());
+            assert_eq!(status.encode(), (state.to_string(), list.to_string()));
+            assert_eq!((status.off.is_some(), status.is_held), (state == NOT_OFFERED, state == "on"));
+        }
+    }
+}

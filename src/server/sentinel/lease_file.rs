@@ -1,0 +1,130 @@
+//! The lease file, by which a master knows after a restart that it needs a lease.
+//!
+//! *Duty:* write the file when its content changes, and read it at startup. *Does not know:* the meaning of its text
+//! (`crate::sentinel::lease`). *Invariants:* without the file a master starts without a lease, so a failed write costs only
+//! the fencing after a restart. *Counterpart in C Redis:* none; it ignores the file.
+//!
+//! The state has a file of its own because Redis refuses unknown directives, many masters have no configuration file, and
+//! a snapshot may be old or loaded elsewhere.
+//!
+//! The first line holds the file's own inode number. A copy in a restored directory has another one, and a file of release
+//! 0.1.0, where leases were the default, has none. Such a file is unconfirmed: it counts only if a sentinel offers a lease.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::base::errors::reason;
+use crate::server::Server;
+use crate::sys::bio::Job;
+use crate::sys::files;
+
+#[derive(Debug, Default)]
+pub struct LeaseFile {
+    /// The path of the existing file, and its text after the first line. The text of an unconfirmed file is empty.
+    written: Option<(PathBuf, String)>,
+    /// The last write failed, and that has been logged.
+    has_failed: bool,
+}
+
+fn first_line(file: &File) -> io::Result<String> {
+    Ok(format!("inode {}\n", file.metadata()?.ino()))
+}
+
+/// Returns the text of the file, and whether the file is confirmed.
+fn read(path: &Path) -> io::Result<(String, bool)> {
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    file.read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    let rest = text.strip_prefix(&first_line(&file)?);
+    Ok((rest.unwrap_or(&text).to_owned(), rest.is_some()))
+}
+
+impl Server {
+    /// The name has the port because servers may share a directory.
+    fn lease_file_path(&self) -> PathBuf {
+        self.data_folder().join(format!("sentinel-lease-{}", self.config.main_port()))
+    }
+
+    /// Applies the lease file after the dataset has been loaded.
+    pub(in crate::server) fn resume_lease(&mut self) {
+        let path = self.lease_file_path();
+        let (text, is_confirmed) = match read(&path) {
+            Ok(found) => found,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => {
+                log::warn!("Can't read '{}': {}.", path.display(), reason(&error));
+                (String::new(), false)
+            }
+        };
+        self.replication.lease.file.written = Some((path, if is_confirmed { text.clone() } else { String::new() }));
+        if self.config.cluster_enabled {
+            // Sentinels do not monitor cluster nodes, so this removes the file.
+            return self.update_lease_file();
+        }
+        if !self.replication.is_replica() {
+            self.replication.lease.resume(&text, is_confirmed);
+            self.refresh_wants();
+            log::info!(
+                "This master had a Sentinel lease before its restart. Writes wait for a new lease or for all replicas, for \
+                 at most {}. 'FAILOVER LEASE OFF' ends the wait.",
+                if is_confirmed { "a minute" } else { "1.5 seconds unless a sentinel offers a lease" }
+            );
+        }
+    }
+
+    /// Writes or removes the file to match the lease. A replica keeps its file: if its configuration cannot be rewritten,
+    /// it restarts as a master.
+    pub(super) fn update_lease_file(&mut self) {
+        if self.replication.is_replica() {
+            return;
+        }
+        let new = self.replication.lease.to_file().map(|text| (self.lease_file_path(), text));
+        if new == self.replication.lease.file.written {
+            return;
+        }
+        if let Some((path, text)) = &new {
+            let written = self.write_lease_file(path, text);
+            let had_failed = std::mem::replace(&mut self.replication.lease.file.has_failed, written.is_err());
+            if let Err(error) = written {
+                if !had_failed {
+                    log::warn!(
+                        "Can't write '{}': {}. If this master is replaced while it is down, it will briefly accept writes \
+                         after its restart.",
+                        path.display(),
+                        reason(&error)
+                    );
+                }
+                // The next lease command retries.
+                return;
+            }
+        }
+        let old = std::mem::replace(&mut self.replication.lease.file.written, new);
+        let current = self.replication.lease.file.written.as_ref().map(|(path, _)| path);
+        if let Some((path, _)) = old.filter(|(path, _)| Some(path) != current)
+            && let Err(error) = std::fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            log::warn!(
+                "Can't remove '{}': {}. While it exists, this master waits for sentinels when it starts.",
+                path.display(),
+                reason(&error)
+            );
+        }
+    }
+
+    /// The fsync runs on a background thread. A file that a power cut has emptied is unconfirmed.
+    fn write_lease_file(&self, path: &Path, text: &str) -> io::Result<()> {
+        let temporary = path.with_extension("tmp");
+        // An earlier process may have left one.
+        let _ = std::fs::remove_file(&temporary);
+        let mut file = files::create_new_private(&temporary)?;
+        file.write_all((first_line(&file)? + text).as_bytes())?;
+        std::fs::rename(&temporary, path)?;
+        for fd in [file, File::open(files::folder_of(path))?] {
+            self.bio.submit(Job::Close { fd: fd.into(), fsync: true });
+        }
+        Ok(())
+    }
+}

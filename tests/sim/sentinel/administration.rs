@@ -1,0 +1,211 @@
+//! Routine administration of a Sentinel group: no step may lose data or cause a longer outage than in Redis.
+
+use redstart::base::millis::Millis;
+
+use super::world::{DOWN_AFTER, NAME, World};
+use super::{FAILOVER, leased, lost, seeds, took};
+
+/// The default of `down-after-milliseconds`. Every wait for the end of a grant is conspicuous with it.
+const LONG: &str = "30000";
+
+fn set(world: &mut World, sentinel: usize, option: &str, value: &str) {
+    let args = [option, value].map(|arg| arg.as_bytes().to_vec());
+    world.order(sentinel, |core, facts| core.set(facts, NAME, &args)).unwrap();
+}
+
+fn failover(world: &mut World, sentinel: usize) {
+    world.order(sentinel, |core, facts| core.failover(facts, NAME)).unwrap();
+}
+
+/// Returns a group of three servers and three sentinels that uses the lease for odd seeds.
+fn group(seed: u64, down_after: &str) -> World {
+    println!("REDSTART_SIM_SEED={seed}");
+    let mut world = World::formed_with(3, 3, seed, seed % 2 == 1);
+    (0..3).for_each(|sentinel| set(&mut world, sentinel, "down-after-milliseconds", down_after));
+    world.run(3_000);
+    world
+}
+
+/// Returns the longest interval without an acknowledged write between `since` and now.
+fn longest_outage(world: &World, since: i64) -> i64 {
+    let acknowledged = world.acknowledged.iter().map(|(_, at)| *at).filter(|at| *at > since);
+    let times: Vec<i64> = [since].into_iter().chain(acknowledged).chain([world.now]).collect();
+    times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+}
+
+#[test]
+fn default_master_accepts_writes_without_sentinels_and_replicas() {
+    let mut world = group(0, "1000");
+    let since = world.now;
+    assert!(!world.servers[0].lease.is_on());
+    [1, 2, 4, 5].into_iter().for_each(|machine| world.kill(machine));
+    world.run(10_000);
+    world.kill(0);
+    world.start(0);
+    world.run(10_000);
+    assert!(longest_outage(&world, since) < 500);
+}
+
+#[test]
+fn lease_ends_when_one_sentinel_disables_it() {
+    for seed in seeds(10) {
+        let mut world = leased(3, 3, seed);
+        set(&mut world, 1, "lease", "no");
+        world.run(1_200);
+        for _ in 0..30 {
+            assert!(!world.servers[0].lease.is_on(), "seed {seed}");
+            world.run(1_000);
+        }
+    }
+}
+
+#[test]
+fn lease_file_does_not_block_writes_under_default_sentinels() {
+    for seed in seeds(10) {
+        let mut world = leased(3, 3, seed);
+        (0..6).for_each(|machine| world.kill(machine));
+        world.has_lease = false;
+        world.start(0);
+        world.start_anew(0);
+        world.until("a write", 500, |world| !world.servers[0].lease.is_on());
+    }
+}
+
+#[test]
+fn promoted_master_that_restarts_with_its_first_replicaof_keeps_the_role_only_with_the_newest_data() {
+    for seed in seeds(30) {
+        let mut world = group(seed, "1000");
+        failover(&mut world, 0);
+        world.until("a new master", 10_000, |world| world.told(0) != Some(0) && world.agrees());
+        world.run(3_000);
+        let promoted = world.told(0).unwrap();
+        world.kill(promoted);
+        let server = &mut world.servers[promoted];
+        // It restarts with no data, with an old snapshot, or with everything.
+        server.writes.truncate([0, 10, usize::MAX][seed as usize % 3]);
+        server.disk = Some(0);
+        world.start(promoted);
+        world.until("a master", 25_000, World::agrees);
+        assert_eq!((lost(&world, 0), world.told(0) == Some(promoted)), (0, seed % 3 == 2));
+    }
+}
+
+#[test]
+fn replicas_that_restart_from_an_aof_replace_a_dead_master() {
+    for seed in seeds(20) {
+        let mut world = group(seed, "1000");
+        world.servers.iter_mut().for_each(|server| server.restores_offset = false);
+        // The replica with the better priority has lost its disk.
+        (world.servers[1].is_persistent, world.servers[1].priority) = (false, 1);
+        let sentinels = if seed % 4 < 2 { 3..6 } else { 0..0 };
+        (0..3).chain(sentinels).for_each(|machine| world.kill(machine));
+        (1..5).for_each(|machine| world.start(machine));
+        world.until("a new master", FAILOVER + 1_500, |world| world.told(1) != Some(0));
+        assert_eq!((world.told(1), lost(&world, 0)), (Some(2), 0));
+    }
+}
+
+#[test]
+fn empty_replica_replaces_a_dead_master_if_there_is_no_other() {
+    let mut world = World::formed(2, 3, 1);
+    world.servers[1].is_persistent = false;
+    [0, 1].into_iter().for_each(|server| world.kill(server));
+    world.start(1);
+    world.until("a new master", FAILOVER + 1_000, |world| world.told(0) == Some(1));
+}
+
+#[test]
+fn sentinels_with_new_files_vote_at_once() {
+    for seed in seeds(10) {
+        let mut world = group(seed, "1000");
+        for sentinel in 0..3 {
+            world.kill(3 + sentinel);
+            world.start_anew(sentinel);
+        }
+        world.run(2_500);
+        world.kill(0);
+        let since = world.now;
+        world.run(10_000);
+        assert!(longest_outage(&world, since) <= FAILOVER + 500);
+    }
+}
+
+#[test]
+fn manual_failover_does_not_wait_for_a_master_that_stops() {
+    for seed in seeds(60) {
+        let mut world = group(seed, LONG);
+        let since = world.now;
+        // The master stops before the command or at any point of the handover.
+        if seed % 6 < 2 {
+            world.kill(0);
+        }
+        failover(&mut world, 1);
+        world.run(seed as i64 % 30 * 5);
+        [0, 3].into_iter().for_each(|machine| world.kill(machine));
+        world.run(40_000);
+        assert!(longest_outage(&world, since) < 1_000 && world.agrees());
+        assert_eq!(world.servers[world.told(1).unwrap()].lease.is_on(), world.has_lease);
+    }
+}
+
+#[test]
+fn manual_failover_works_without_a_majority() {
+    for seed in seeds(10) {
+        let mut world = group(seed, "1000");
+        [0, 3, 4].into_iter().for_each(|machine| world.kill(machine));
+        world.run(2 * DOWN_AFTER);
+        let since = world.now;
+        failover(&mut world, 2);
+        world.run(20_000);
+        assert!(longest_outage(&world, since) < 1_000);
+        // Redis demotes the old master after 8 seconds, however many sentinels it misses.
+        world.start(0);
+        world.until("the old master to be demoted", 10_000, World::agrees);
+    }
+}
+
+#[test]
+fn aborted_manual_failover_does_not_pause_writes() {
+    for seed in seeds(10) {
+        let mut world = group(seed, LONG);
+        world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+        let since = world.now;
+        world.run(100);
+        failover(&mut world, 0);
+        world.run(40_000);
+        assert!(longest_outage(&world, since) < 200 && world.told(0) == Some(0));
+    }
+}
+
+#[test]
+fn sentinels_that_restart_in_turn_do_not_pause_writes() {
+    for seed in seeds(20) {
+        let mut world = group(seed, LONG);
+        world.kill(2);
+        let since = world.now;
+        for sentinel in 0..3 {
+            world.order(sentinel, |core, _| core.stop());
+            world.run(10);
+            world.kill(3 + sentinel);
+            if seed % 4 < 2 {
+                world.start(3 + sentinel)
+            } else {
+                world.start_anew(sentinel)
+            }
+            world.run(1_000);
+        }
+        world.run(40_000);
+        assert!(longest_outage(&world, since) < 200);
+        assert_eq!(world.servers[0].lease.is_held(Millis(world.clock(0))), world.has_lease);
+    }
+}
+
+#[test]
+fn different_timeouts_do_not_pause_writes() {
+    let mut world = group(1, "5000");
+    set(&mut world, 2, "down-after-milliseconds", LONG);
+    world.kill(2);
+    let since = world.now;
+    world.run(40_000);
+    assert!(longest_outage(&world, since) < 200 && took(&world) > 3);
+}
