@@ -11,6 +11,7 @@ from typing import Literal
 from .nodes import Fault, Node
 from .sentinel import Comeback, Group
 from .sentinel_config import MASTER_NAME, QUORUM
+from .sentinel_view import entries
 
 # The member that stays off after a power cut until the others serve, each together with a sentinel.
 Absent = Literal["none", "master", "replica"]
@@ -21,6 +22,15 @@ def _prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None
     group.checkpoint()
     if wiped or not group.settings.keeps_data(fault):
         group.load.all_at_risk()
+
+
+def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
+    """Returns true if, without these members, a master with a lease must assume that it was replaced in a partition.
+    That is so if it misses a replica and half of the sentinels. Former members count until SENTINEL RESET."""
+    if not group.settings.lease_programs:
+        return False
+    replicas, peers = (max(len(entries(node, kind)) for node in group.sentinels) for kind in ("REPLICAS", "SENTINELS"))
+    return len({*group.replicas} - {*down}) < replicas and 2 * len({*group.sentinels} - {*down}) <= 1 + peers
 
 
 def _hand_over(group: Group, sentinel: Node) -> None:
@@ -98,8 +108,7 @@ def restart_others(
 ) -> None:
     """Replicas and sentinels go down together while the master stays."""
     nodes = [group.servers[index] for index in replicas] + [group.sentinels[index] for index in sentinels]
-    # A master with a lease cannot distinguish this case from a partition in which it was replaced.
-    fenced = bool(group.settings.lease_programs and replicas) and 2 * len(sentinels) >= len(group.sentinels)
+    fenced = _may_be_fenced(group, nodes)
     group.load.phase("absence", outage_accepted=fenced)
     group.interrupt(nodes, fault)
     if hold:
@@ -136,13 +145,15 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
     """Everything goes down. `order` is that of the starts, as indices into the servers followed by the sentinels."""
     old, nodes = group.master, group.servers + group.sentinels
     late = [] if absent == "none" else [group.sentinels[-1], old if absent == "master" else group.servers[-1]]
+    # Restarted sentinels grant a lease without all replicas only after down-after-milliseconds.
+    fenced = absent != "master" and _may_be_fenced(group, group.sentinels + late)
     group.load.phase("off", outage_accepted=True)
     _prepare_restart(group, fault, wiped=comeback.wiped)
     group.interrupt(nodes, fault)
     for index in order:
         if nodes[index] not in late:
             group.bring_back(nodes[index], comeback)
-    group.load.phase("start")
+    group.load.phase("start", outage_accepted=fenced)
     if absent == "master":
         group.await_successor(old)
     group.load.await_service()
@@ -176,10 +187,14 @@ def monitor_again(group: Group, sentinels: list[int], hold: bool) -> None:
 
 def scale(group: Group, replicas: int, sentinels: int, fault: Fault) -> None:
     """Adds or removes members until the group has these numbers. The sentinels keep remembering removed members."""
-    group.load.phase("scaling")
     surplus = group.sentinels[sentinels:] + group.replicas[replicas:]
+    fenced = fault == "kill" and _may_be_fenced(group, surplus)
+    group.load.phase("scaling", outage_accepted=fenced)
     for node in reversed(surplus):
         group.remove(node, fault)
+    if fenced:
+        for sentinel in group.sentinels:
+            sentinel.command("SENTINEL", "RESET", MASTER_NAME)
     if surplus:
         group.hold()
     while len(group.replicas) < replicas:
