@@ -123,6 +123,9 @@ mod neighbours;
 #[path = "server/observation.rs"]
 mod observation;
 
+#[path = "server/memory_pressure.rs"]
+mod memory_pressure;
+
 #[path = "server/migrate.rs"]
 mod migrate;
 
@@ -143,6 +146,9 @@ mod replication;
 
 #[path = "server/runbook_cluster.rs"]
 mod runbook_cluster;
+
+#[path = "server/skipped_commands.rs"]
+mod skipped_commands;
 
 #[path = "server/scripting.rs"]
 mod scripting;

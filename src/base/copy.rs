@@ -91,7 +91,7 @@ pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
 
 /// Whether `rep movsb` may be slow from the one address to the other.
 #[inline]
-pub fn is_slow(source: usize, target: usize) -> bool {
+fn is_slow(source: usize, target: usize) -> bool {
     SLOW_OFFSETS.contains(&(target.wrapping_sub(source) % PAGE))
 }
 

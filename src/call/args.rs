@@ -25,7 +25,7 @@ impl<'a> Args<'a> {
     }
 
     pub fn of(argv: &'a Argv) -> Args<'a> {
-        Args { apart: argv.apart(), ..Args::new(argv.bytes(), argv.spans()) }
+        Args::new(argv.bytes(), argv.spans())
     }
 
     /// Of the command number `i` of a batch that was cut out of `buf`.
@@ -38,12 +38,6 @@ impl<'a> Args<'a> {
     fn at(self, span: Span) -> &'a [u8] {
         let start = span.at as usize;
         self.buf.get(start..start + span.len as usize).unwrap_or_else(|| lying_apart(self.apart, span))
-    }
-
-    /// Which of those [`Apart`] the argument at `i` is.
-    #[inline]
-    pub fn number_apart(self, i: usize) -> Option<usize> {
-        self.spans[i].number_apart()
     }
 
     /// The first eight bytes of the command's name as a number, zeros behind a shorter one.
@@ -118,22 +112,6 @@ impl<'a> Args<'a> {
         let mut argv = Argv::with_room(self.len(), self.total_len());
         self.iter().for_each(|a| argv.push(a));
         argv
-    }
-
-    /// The same without the bytes of those that are apart, for who will get their buffers: see [`Argv::attach`].
-    pub fn to_hollow_argv(self) -> Argv {
-        let mut argv = Argv::with_room(self.len(), self.total_len() - self.apart.map_or(0, Apart::bytes));
-        for span in self.spans {
-            match span.number_apart() {
-                Some(number) => argv.push_apart(number),
-                None => argv.push(span.of(self.buf)),
-            }
-        }
-        argv
-    }
-
-    pub fn has_any_apart(self) -> bool {
-        self.apart.is_some_and(|apart| !apart.is_empty())
     }
 }
 

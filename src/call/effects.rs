@@ -8,7 +8,7 @@
 
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::call::{DbId, Lends, Offer};
+use crate::call::{DbId, Lends};
 use crate::resp::{Argv, encode};
 
 /// Who listens, asked once per unit.
@@ -293,7 +293,6 @@ pub struct Effects {
     pub block: Option<Box<BlockOn>>,
     /// Whole data sets and large values.
     pub garbage: Vec<Garbage>,
-    pub offer: Offer,
     pub lends: Lends,
     pub counts: Counts,
 }

@@ -1,125 +1,75 @@
-//! [`Lends`]: large strings that a reply names instead of holding them.
+//! [`Lends`]: zero-copy replies. A reply refers to a large string value instead of holding its bytes.
 //!
-//! *Duty:* say which strings may be left out, and remember where they belong. *Does not know:* who sends them, or when.
-//! *Invariants:* whoever sets [`Lends::is_open`] takes the loans before their keys can change. A command that has lent
-//! does not fail any more.
+//! *Duty:* decide which values may be referenced, and record their positions in the reply. *Does not know:* when they are
+//! written. *Invariants:* the caller that sets [`Lends::is_open`] resolves the references before any key can change. A
+//! command does not fail after it has added a reference.
 
 use crate::base::millis::Millis;
 use crate::call::{Call, Origin};
-use crate::resp::ReplyBuf;
 
-/// Strings from this size on take longer to copy than to be found a second time.
+/// From this size on, copying a string takes longer than looking its key up again.
 pub const WORTH_LENDING: usize = 8 * 1024;
-/// The same for those in a collection, which may have to be walked for it.
-pub const PART_WORTH_LENDING: usize = 32 * 1024;
-/// Strings that are lent at a time. With what stands between them they are fewer pieces than one `writev` takes, 1,024.
+/// With the bytes between them, this many strings fit the 1,024 pieces of one `writev`.
 const LOANS_MAX: usize = 500;
-/// Bytes that are lent at a time. To write or copy them takes some milliseconds at most, which belong to no command:
-/// more would be missed in the slow log.
+/// Writing or copying this many bytes takes a few milliseconds, which the slow log does not attribute to any command.
 const LENT_MAX: usize = 8 << 20;
-/// Each loan has a copy of its key and its field, and they are hashed again.
-const NAME_MAX: usize = 1024;
+/// Each reference copies its key and hashes it again.
+const KEY_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub struct Lends {
     pub is_open: bool,
     loans: Vec<Loan>,
     bytes: usize,
-    /// How many of the first loans were asked for their deadlines, and the earliest of those.
-    dated: usize,
-    first_deadline: Option<Millis>,
+    /// How many references have been checked for a TTL, and the earliest expire time among them.
+    checked: usize,
+    first_expiry: Option<Millis>,
 }
 
-/// A string of the caller's database that belongs at `at` in the reply, which has its head and its line end.
+/// A string value of the caller's database. It belongs at the offset `at`, between its header and its line end.
 #[derive(Debug)]
 pub struct Loan {
     pub key: Box<[u8]>,
-    pub part: Part,
     pub at: usize,
     pub len: usize,
 }
 
-/// Where in the value of its key a string is found again.
-#[derive(Debug)]
-pub enum Part {
-    Whole,
-    /// The value of this field of a hash.
-    Field(Box<[u8]>),
-    /// The element of this number in a list.
-    Element(usize),
-    /// The value of this number in the entry of a stream.
-    OfEntry {
-        ms: u64,
-        seq: u64,
-        number: usize,
-    },
-}
-
-impl Part {
-    pub fn field(name: &[u8]) -> Option<Part> {
-        (name.len() <= NAME_MAX).then(|| Part::Field(name.into()))
-    }
-}
-
 impl Call<'_> {
-    /// Replies with a large string of `key`, which the command leaves as it is: without its bytes, if it can be sent from
-    /// where it lies. `part` tells where it is found again, if it is.
+    /// Replies with the large string value of `key`, by reference if possible. The command must not change the value.
     #[cold]
     #[inline(never)]
-    pub fn reply_large(&mut self, key: &[u8], bytes: &[u8], part: impl FnOnce() -> Option<Part>) {
+    pub fn reply_large(&mut self, key: &[u8], value: &[u8]) {
         let is_sent = matches!(self.caller.origin, Origin::Client | Origin::Exec) && !self.fx.wants.whole_replies;
-        // A limit to replies counts what the buffer holds.
-        let may = is_sent && self.reply.limit == usize::MAX && self.fx.lends.has_room(key, bytes.len());
-        match may.then(part).flatten() {
-            Some(part) => self.fx.lends.lend(key, part, bytes.len(), self.reply),
-            None => self.reply.bulk(bytes),
+        let lends = &mut self.fx.lends;
+        let has_room = key.len() <= KEY_MAX && lends.loans.len() < LOANS_MAX && lends.bytes + value.len() <= LENT_MAX;
+        // An output limit counts only the bytes in the buffer.
+        if !is_sent || !lends.is_open || !has_room || self.reply.limit != usize::MAX {
+            return self.reply.bulk(value);
         }
+        self.reply.bulk_head(value.len());
+        lends.loans.push(Loan { key: key.into(), at: self.reply.len(), len: value.len() });
+        self.reply.raw(b"\r\n");
+        lends.bytes += value.len();
     }
 }
 
 impl Lends {
-    fn has_room(&self, key: &[u8], len: usize) -> bool {
-        self.is_open && key.len() <= NAME_MAX && self.loans.len() < LOANS_MAX && self.bytes + len <= LENT_MAX
-    }
-
-    fn lend(&mut self, key: &[u8], part: Part, len: usize, reply: &mut ReplyBuf) {
-        reply.bulk_head(len);
-        self.loans.push(Loan { key: key.into(), part, at: reply.len(), len });
-        reply.raw(b"\r\n");
-        self.bytes += len;
-    }
-
-    /// So many bytes were put into the reply at `at`, where a reply begins.
-    pub fn shift(&mut self, at: usize, bytes: usize) {
-        self.loans.iter_mut().rev().take_while(|loan| loan.at > at).for_each(|loan| loan.at += bytes);
-    }
-
-    /// Bytes of all strings that are lent.
+    /// Returns the total length of the referenced strings.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn is_of(&self, key: &[u8]) -> bool {
-        self.loans.iter().any(|loan| *loan.key == *key)
+    /// Returns true if a read could lazily expire a referenced key. Calls `expiry_of` once for each reference.
+    pub fn has_expired(&mut self, now: Millis, expiry_of: impl Fn(&Loan) -> Option<Millis>) -> bool {
+        self.first_expiry = self.loans[self.checked..].iter().filter_map(expiry_of).chain(self.first_expiry).min();
+        self.checked = self.loans.len();
+        self.first_expiry.is_some_and(|expiry| expiry <= now)
     }
 
-    /// Whether a reader would remove one of them. Each is asked for its deadline once.
-    pub fn is_overdue(&mut self, now: Millis, deadline_of: impl Fn(&Loan) -> Option<Millis>) -> bool {
-        self.first_deadline = self.loans[self.dated..].iter().filter_map(deadline_of).chain(self.first_deadline).min();
-        self.dated = self.loans.len();
-        self.first_deadline.is_some_and(|deadline| deadline <= now)
-    }
-
-    /// One of them may get another deadline.
-    pub fn forget_deadlines(&mut self) {
-        (self.dated, self.first_deadline) = (0, None);
-    }
-
-    /// All loans, in the order of the reply.
+    /// Removes all references and returns them in the order of the reply.
     pub fn take(&mut self) -> Vec<Loan> {
-        self.bytes = 0;
-        self.forget_deadlines();
+        (self.bytes, self.checked, self.first_expiry) = (0, 0, None);
         std::mem::take(&mut self.loans)
     }
 }

@@ -9,12 +9,10 @@ pub mod call;
 pub mod effects;
 pub mod error;
 pub mod lends;
-pub mod offer;
 pub mod options;
 
 pub use args::Args;
 pub use call::{Call, Caller, ClientId, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, Effects, Event, Garbage, Notice, Touched, WaitFor, Wants};
 pub use error::{CmdError, Lacking};
-pub use lends::{Lends, Loan, PART_WORTH_LENDING, Part, WORTH_LENDING};
-pub use offer::{Kept, Offer};
+pub use lends::{Lends, Loan, WORTH_LENDING};

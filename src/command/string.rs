@@ -10,7 +10,7 @@
 
 use super::spec::*;
 use crate::base::num::{self, IntBuf};
-use crate::call::{Call, Class, CmdError, CmdResult, Event, Part, WORTH_LENDING};
+use crate::call::{Call, Class, CmdError, CmdResult, Event, WORTH_LENDING};
 use crate::keyspace::View;
 use crate::resp::ReplyBuf;
 
@@ -76,7 +76,7 @@ fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
 #[inline(always)]
 fn reply_or_lend(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
     match value {
-        View::Str(bytes) if bytes.len() >= WORTH_LENDING => call.reply_large(key, bytes, || Some(Part::Whole)),
+        View::Str(bytes) if bytes.len() >= WORTH_LENDING => call.reply_large(key, bytes),
         _ => reply_string(call.reply, value)?,
     }
     Ok(())

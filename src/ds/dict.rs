@@ -202,16 +202,6 @@ impl Dict {
         Some(self.record(handle).parts(self.has_payloads))
     }
 
-    /// Visits up to `n` different records from neighbouring buckets: quick rather than fair, and maybe fewer.
-    pub fn sample<'a>(&'a self, n: usize, rng: &mut Rng, mut visit: impl FnMut(&'a [u8], &'a [u8])) {
-        let mut handles = Vec::new();
-        self.table.sample(n, rng.next_u64(), &mut handles);
-        for handle in handles {
-            let (key, payload) = self.record(handle).parts(self.has_payloads);
-            visit(key, payload);
-        }
-    }
-
     /// Makes the table large enough at once, if the dict is empty.
     pub fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);

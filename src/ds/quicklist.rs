@@ -282,13 +282,6 @@ impl Quicklist {
         self.nodes.locate(index, self.len)
     }
 
-    /// An element where it lies, unless its node is compressed.
-    pub fn in_place(&self, index: usize) -> Option<Elem<'_>> {
-        let (node, within) = (index < self.len).then(|| self.locate(index))?;
-        let node = self.nodes.rightwards(node).next().filter(|node| !node.is_compressed())?;
-        element::decode(&node.run()[node.offset_among(node.run(), within)..]).map(|(elem, _)| elem)
-    }
-
     /// Shows `visit` the elements from number `index` on, to the right or to the left, until it breaks.
     #[inline]
     pub fn walk(&self, index: usize, towards: End, mut visit: impl FnMut(Elem<'_>) -> ControlFlow<()>) {

@@ -157,7 +157,7 @@ impl Wheel {
     }
 
     /// The low 40 bits of the hash of a random record, stale ones included; each record is about as likely as the
-    /// others. `None`: there is none, or they lie so thin that none was met.
+    /// others.
     pub fn random(&self, rng: &mut Rng) -> Option<u64> {
         let mut place = rng.index(self.len());
         for levels in std::iter::once(&self.levels).chain(&self.set_aside) {

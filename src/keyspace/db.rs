@@ -50,8 +50,10 @@ pub enum Among {
     Volatile,
 }
 
-/// Records drawn in search of one that leads to a key: most of those that do not are swept sooner or later.
-const RANDOM_DRAWS: usize = 32;
+/// Wheel records drawn in search of a live one. After [`Db::prepare_sampling`] at least one in 17 is live.
+const RANDOM_DRAWS: usize = 512;
+/// The stale records that sampling tolerates, in addition to two for each live record.
+const SAMPLING_STALE: usize = 14;
 /// Left-behind records up to this many are not worth a sweep.
 const STALE_FLOOR: usize = 4096;
 
@@ -264,6 +266,16 @@ impl Db {
         hashes.sweep(budget, entries) || keys
     }
 
+    /// Drops stale wheel records until enough records are live, so that keys with a TTL can be sampled through the wheel.
+    /// Each stale record is dropped once, so the amortized cost is constant.
+    pub fn prepare_sampling(&mut self) {
+        let Db { entries, wheel, volatile, .. } = self;
+        // Twice the background sweep's threshold, so that a large wheel is left to that sweep.
+        while *volatile > 0 && wheel.stale() > 2 * *volatile + SAMPLING_STALE {
+            wheel.compact(STALE_FLOOR, |hash40, id| entries.by_record(hash40, id.0).is_some());
+        }
+    }
+
     /// Up to `n` random entries, of all or of those with a deadline. Where few have one, they are found through the
     /// wheel, so that no time is spent on the others.
     pub fn sample(
@@ -275,19 +287,23 @@ impl Db {
         mut visit: impl FnMut(EntryRef<'_>),
     ) {
         if who == Among::All || self.volatile == self.len() {
-            return self.entries.sample(n, rng.next_u64(), room, visit);
+            return self.entries.sample(n, || rng.next_u64(), room, visit);
         }
         if self.volatile * 2 < self.len() {
-            let hashes = (0..n.min(self.volatile)).filter_map(|_| self.wheel.random(rng));
-            return hashes.filter_map(|hash| self.entries.stamped(hash)).for_each(visit);
+            return (0..n.min(self.volatile)).filter_map(|_| self.random(who, rng)).for_each(visit);
         }
         let mut left = n;
-        self.entries.sample(n * 2, rng.next_u64(), room, |entry| {
-            if left > 0 && entry.stamp().is_some() {
-                left -= 1;
-                visit(entry);
-            }
-        });
+        self.entries.sample(
+            n * 2,
+            || rng.next_u64(),
+            room,
+            |entry| {
+                if left > 0 && entry.stamp().is_some() {
+                    left -= 1;
+                    visit(entry);
+                }
+            },
+        );
     }
 
     /// A random entry, each about as likely as any other.
@@ -296,18 +312,6 @@ impl Db {
             return self.entries.random(|| rng.next_u64());
         }
         (0..RANDOM_DRAWS).find_map(|_| self.entries.stamped(self.wheel.random(rng)?))
-    }
-
-    /// The first entry with a deadline from a random place on: for who must have one and has drawn in vain.
-    pub fn any_volatile(&self, rng: &mut Rng) -> Option<EntryRef<'_>> {
-        if self.volatile == 0 {
-            return None;
-        }
-        let start = rng.index(self.len());
-        let mut stamped = self.entries.iter().enumerate().filter(|(_, entry)| entry.stamp().is_some());
-        let first = stamped.next()?;
-        let later = if first.0 >= start { None } else { stamped.find(|(place, _)| *place >= start) };
-        Some(later.unwrap_or(first).1)
     }
 
     /// When the next record that may matter fires at the earliest.

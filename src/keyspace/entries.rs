@@ -218,9 +218,14 @@ impl Entries {
         self.table.random(random).map(|h| unsafe { entry_of(h) })
     }
 
-    /// Up to `n` entries that stand near each other at a random place: quick rather than fair, for the choice of
-    /// victims. `room` is used to gather them.
-    pub fn sample(&self, n: usize, random: u64, room: &mut Vec<Handle>, mut visit: impl FnMut(EntryRef<'_>)) {
+    /// Visits up to `n` neighbouring entries for eviction; each entry is equally likely. `room` is scratch space.
+    pub fn sample(
+        &self,
+        n: usize,
+        random: impl FnMut() -> u64,
+        room: &mut Vec<Handle>,
+        mut visit: impl FnMut(EntryRef<'_>),
+    ) {
         room.clear();
         self.table.sample(n, random, room);
         // SAFETY: handles of our own table, borrowed with `self`.

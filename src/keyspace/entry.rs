@@ -300,12 +300,6 @@ impl<'a> EntryRef<'a> {
         self.kind() < OBJECT
     }
 
-    /// Whether it is what SET leaves for a string that is still to come: a buffer without room. An empty value of SET
-    /// lies in the entry.
-    pub(super) fn awaits_buffer(self) -> bool {
-        self.kind() == RAW && self.outside_len() == 0
-    }
-
     /// What OBJECT ENCODING says.
     pub fn encoding(self) -> &'static str {
         match self.view() {

@@ -63,7 +63,7 @@ impl Eviction {
     /// The key to be evicted next. `None`: no key may go under this policy.
     pub fn victim(
         &mut self,
-        dbs: &[Db],
+        dbs: &mut [Db],
         policy: Policy,
         samples: usize,
         clock: &AccessClock,
@@ -73,6 +73,9 @@ impl Eviction {
             // Scores of another policy mean nothing here.
             self.pool.clear();
             self.policy = Some(policy);
+        }
+        if policy.among == Among::Volatile {
+            dbs.iter_mut().for_each(Db::prepare_sampling);
         }
         if policy.rank == Rank::Random {
             return self.random_victim(dbs, policy.among, rng);
@@ -93,7 +96,7 @@ impl Eviction {
                 self.names.push(candidate.key);
             }
             if round == PATIENCE {
-                return walked_victim(dbs, policy.among, rng);
+                return walked_victim(dbs, policy.among);
             }
         }
         None
@@ -132,7 +135,7 @@ impl Eviction {
             if eligible(db, among) == 0 {
                 continue;
             }
-            if let Some(entry) = db.random(among, rng).or_else(|| db.any_volatile(rng)) {
+            if let Some(entry) = db.random(among, rng).or_else(|| first_eligible(db, among)) {
                 let mut key = self.names.pop().unwrap_or_default();
                 key.clear();
                 key.extend_from_slice(entry.key());
@@ -164,18 +167,20 @@ fn score(entry: EntryRef<'_>, rank: Rank, clock: &AccessClock) -> u64 {
     }
 }
 
-fn walked_victim(dbs: &[Db], among: Among, rng: &mut Rng) -> Option<(DbId, Vec<u8>)> {
-    dbs.iter().enumerate().find_map(|(i, db)| {
-        let entry = match among {
-            Among::All => db.entries.iter().next(),
-            Among::Volatile => db.any_volatile(rng),
-        };
-        Some((DbId(i as u32), entry?.key().to_vec()))
-    })
+/// Scans the keyspace. This is only a guarantee of progress: sampling practically never fails.
+fn first_eligible(db: &Db, among: Among) -> Option<EntryRef<'_>> {
+    db.entries.iter().find(|entry| among == Among::All || entry.stamp().is_some())
+}
+
+fn walked_victim(dbs: &[Db], among: Among) -> Option<(DbId, Vec<u8>)> {
+    let mut candidates = dbs.iter().enumerate().filter(|(_, db)| eligible(db, among) > 0);
+    candidates.find_map(|(i, db)| Some((DbId(i as u32), first_eligible(db, among)?.key().to_vec())))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::base::hash::HashSeed;
     use crate::base::millis::Millis;
@@ -269,6 +274,49 @@ mod tests {
                 assert_eq!(world.dbs[1].len(), 5000 - volatile);
             }
         }
+    }
+
+    /// The table serves the dense cases and the timing wheel the sparse ones. The last has mostly stale records.
+    #[test]
+    fn eviction_samples_eligible_keys_uniformly() {
+        for (among, every, stale) in
+            [(Among::All, 1, 0), (Among::Volatile, 1, 0), (Among::Volatile, 3, 0), (Among::Volatile, 100, 4_000)]
+        {
+            let mut world = World::new();
+            let ttl = |i: i64| Expire::At(NOW.plus(1 + i * 70_000));
+            (0..stale).for_each(|i| world.put(0, &format!("stale{i}"), ttl(i), 5));
+            (0..600).for_each(|i| world.put(0, &i.to_string(), if i % every == 0 { ttl(i) } else { Expire::Clear }, 5));
+            let (db, rng, eligible) = (&mut world.dbs[0], &mut world.rng, 600 / every as usize);
+            (0..stale).for_each(|i| _ = db.remove(format!("stale{i}").as_bytes()));
+            db.prepare_sampling();
+            let (mut sampled, mut drawn) = (BTreeMap::new(), BTreeMap::new());
+            let count = |counts: &mut BTreeMap<Vec<u8>, u32>, key: &[u8]| *counts.entry(key.to_vec()).or_default() += 1;
+            for _ in 0..eligible * 80 {
+                db.sample(among, 5, rng, &mut Vec::new(), |entry| count(&mut sampled, entry.key()));
+                (0..5).for_each(|_| count(&mut drawn, db.random(among, rng).unwrap().key()));
+            }
+            for counts in [sampled, drawn] {
+                // 400 expected, standard deviation 20.
+                assert_eq!(counts.len(), eligible);
+                assert!(counts.values().all(|n| (290..=510).contains(n)), "one in {every}: {:?}", counts.values());
+            }
+        }
+    }
+
+    #[test]
+    fn lfu_keeps_hot_keys_during_a_scan() {
+        let mut world = World::new();
+        world.clock.lfu = true;
+        let (hot, cold) = (world.clock.bits_for_frequency(6), world.clock.bits_for_frequency(5));
+        (0..4_000).for_each(|i| world.put(0, &format!("hot{i}"), Expire::Clear, hot));
+        for i in 0..50_000 {
+            world.put(0, &format!("cold{i}"), Expire::Clear, cold);
+            if world.dbs[0].len() > 10_000 {
+                world.evict(Among::All, Rank::Lfu);
+            }
+        }
+        let left = world.dbs[0].entries.iter().filter(|entry| entry.key().starts_with(b"hot")).count();
+        assert!(left >= 3_980, "{left}");
     }
 
     #[test]

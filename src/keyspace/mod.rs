@@ -26,7 +26,7 @@ use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::base::rng::Rng;
-use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage, Kept};
+use crate::call::{Call, Class, CmdError, DbId, Effects, Event, Garbage};
 use crate::value::{Limits, Typed};
 
 /// Appends the key of a text: texts are ordered as the bytes of their keys.
@@ -95,14 +95,6 @@ enum Look {
     Replace,
     /// On behalf of the server, which is no use either.
     Inspect,
-}
-
-/// How long a key will be there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lasting {
-    Gone,
-    ForNow,
-    ForEver,
 }
 
 pub struct Keyspace {
@@ -201,22 +193,6 @@ impl Keyspace {
                 call.fx.counts.misses += 1;
                 call.notify(key, event::KEY_MISS);
                 None
-            }
-        }
-    }
-
-    /// Gives keys the buffers in which their strings came, which `take` gives by their numbers: see [`crate::call::Offer`].
-    pub fn hand_over(&mut self, kept: Vec<Kept>, mut take: impl FnMut(usize) -> Vec<u8>) {
-        // Of a key that was named twice the last value counts, large or not. One whose deadline was past may have gone.
-        for Kept { db, key, number } in kept.into_iter().rev() {
-            let entries = &mut self.db_mut(db).entries;
-            if let Some(mut entry) = entries.get_mut(entries.hash(&key), &key)
-                && entry.entry().awaits_buffer()
-            {
-                let mut buffer = take(number);
-                // Large blocks shrink where they are.
-                buffer.shrink_to_fit();
-                entry.edit_string(|value| *value = buffer);
             }
         }
     }
@@ -423,18 +399,17 @@ impl Keyspace {
         Some(place)
     }
 
-    /// Takes a key out if its time is over, whoever keeps it.
-    pub fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Lasting {
+    /// Deletes a key if it has expired, also on a replica. Returns its expire time if it still has one.
+    pub fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Option<Millis> {
         let lazy = self.settings.lazy_expire;
         let db_of = &mut self.dbs[db.0 as usize];
         match db_of.live(db_of.entries.hash(key), key, now) {
-            Live::Absent => Lasting::Gone,
-            Live::Present(entry) if entry.entry().expires_at().is_some() => Lasting::ForNow,
-            Live::Present(_) => Lasting::ForEver,
+            Live::Absent => None,
+            Live::Present(entry) => entry.entry().expires_at(),
             Live::Expired(taken) => {
                 discard_overdue(taken, lazy, fx);
                 tell_expired(lazy, db, key, fx);
-                Lasting::Gone
+                None
             }
         }
     }

@@ -11,7 +11,6 @@ pub mod resting;
 pub mod stream;
 mod timer;
 pub mod tls;
-mod vectored;
 
 pub use listener::Listener;
 pub use reactor::{Reactor, Ready};

@@ -17,7 +17,6 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 
 use super::tls::{Acceptor, Certificate, Connector, Tls};
-use super::vectored;
 use crate::sys::socket;
 
 /// Seconds of silence before the first probe, at most: the kernel refuses more.
@@ -251,7 +250,7 @@ impl Stream {
     /// Writes pieces in a row, as far as the kernel takes them.
     pub fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<Moved> {
         moved(match &mut self.socket {
-            Socket::Tcp(s) => vectored::write(s, pieces),
+            Socket::Tcp(s) => s.write_vectored(pieces),
             Socket::Unix(s) => s.write_vectored(pieces),
             // The first piece that has anything: whoever writes comes back with the others.
             Socket::Tls(tls) => {

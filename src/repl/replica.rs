@@ -253,6 +253,8 @@ pub struct MasterLink {
     pub failover: bool,
     /// How much of the stream is on this server's disk, if it has an append only file: told with each ACK.
     pub on_disk: Option<u64>,
+    /// The offset before the first command that this replica could not execute. Only a full sync clears it.
+    pub skipped_at: Option<u64>,
     /// `None` outside cluster mode.
     node: Option<MasterNode>,
     state: State,
@@ -291,6 +293,7 @@ impl MasterLink {
             settings,
             failover: false,
             on_disk: None,
+            skipped_at: None,
             node: None,
             state: State::Over,
             resume,
@@ -495,7 +498,7 @@ impl MasterLink {
             Err(error) => return self.load_failed(now, error),
         };
         self.discard_resume();
-        self.damage = 0;
+        (self.damage, self.skipped_at) = (0, None);
         self.go_online(now, id, offset, db);
         self.actions.push_back(Action::Online(Start::Loaded { id, offset, db }));
         self.notice("MASTER <-> REPLICA sync: Finished with success");
@@ -552,9 +555,10 @@ impl MasterLink {
         }
         online.acked = now;
         online.ack_pause = (2 * online.ack_pause).min(ACK_MS);
-        let offset = online.offset.to_string();
+        let offset = online.offset;
+        let offset = self.complete_up_to(offset).to_string();
         // A master before 7.2 stops reading at the number.
-        match self.on_disk.map(|at| at.to_string()) {
+        match self.on_disk.map(|at| self.complete_up_to(at).to_string()) {
             Some(at) => self.send(&[b"REPLCONF", b"ACK", offset.as_bytes(), b"FACK", at.as_bytes()]),
             None => self.send(&[b"REPLCONF", b"ACK", offset.as_bytes()]),
         }
@@ -737,6 +741,11 @@ impl MasterLink {
             State::Online(online) => Some(online.offset),
             _ => self.resume.map(|resume| resume.offset),
         }
+    }
+
+    /// Limits an offset to the part of the stream that was applied without skipping a command.
+    pub fn complete_up_to(&self, offset: u64) -> u64 {
+        self.skipped_at.map_or(offset, |at| at.min(offset))
     }
 
     pub fn read_offset(&self) -> Option<u64> {

@@ -8,7 +8,10 @@
 
 #![allow(unsafe_code)]
 
+mod blocks;
+
 use crate::base::{copy, float, num};
+use blocks::FullBlocks;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Proto {
@@ -20,7 +23,12 @@ pub enum Proto {
 /// A buffer of replies in one protocol.
 #[derive(Debug)]
 pub struct ReplyBuf {
+    /// The last block, which is the only one unless `uses_blocks`.
     bytes: Vec<u8>,
+    /// The offset of `bytes`.
+    base: usize,
+    full: Option<Box<FullBlocks>>,
+    uses_blocks: bool,
     pub proto: Proto,
     /// Bytes at the head that have left already. They go along with the buffer, wherever it is filled.
     pub sent: usize,
@@ -50,66 +58,45 @@ static HEADS: [[u8; 8]; 100] = {
     heads
 };
 
+/// No header and no double is longer. Both are edited in place, so they must be in one block.
+const SHORT_MAX: usize = 48;
+
 /// Where a header of unknown count belongs.
 #[must_use]
 pub struct Deferred(usize);
 
 impl ReplyBuf {
     pub fn new(proto: Proto) -> ReplyBuf {
-        ReplyBuf { bytes: Vec::new(), proto, sent: 0, limit: usize::MAX }
+        ReplyBuf { bytes: Vec::new(), base: 0, full: None, uses_blocks: false, proto, sent: 0, limit: usize::MAX }
+    }
+
+    /// Returns a buffer for a connection, whose memory follows the unsent bytes.
+    pub fn in_blocks(proto: Proto) -> ReplyBuf {
+        ReplyBuf { uses_blocks: true, ..ReplyBuf::new(proto) }
     }
 
     #[inline]
     pub fn len(&self) -> usize {
-        self.bytes.len()
+        self.base + self.bytes.len()
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
+        self.len() == 0
     }
 
     /// The connection will be closed for what was written so far: more is in vain.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.bytes.len() >= self.limit
-    }
-
-    /// Bytes that the buffer takes.
-    pub fn capacity(&self) -> usize {
-        self.bytes.capacity()
-    }
-
-    pub fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    pub fn bytes_mut(&mut self) -> &mut Vec<u8> {
-        &mut self.bytes
-    }
-
-    /// Forgets what was written after the buffer was `len` bytes long.
-    pub fn truncate(&mut self, len: usize) {
-        self.bytes.truncate(len);
-    }
-
-    /// What has not left yet.
-    pub fn unsent(&self) -> &[u8] {
-        &self.bytes[self.sent..]
-    }
-
-    /// So many bytes more have left, of a buffer without a limit.
-    pub fn pass(&mut self, count: usize) {
-        self.sent += count;
-        if self.sent == self.bytes.len() {
-            self.bytes.clear();
-            self.sent = 0;
-        }
+        self.len() >= self.limit
     }
 
     /// Appends bytes that are a reply already.
     #[inline(always)]
     pub fn raw(&mut self, bytes: &[u8]) {
+        if self.bytes.capacity() - self.bytes.len() < bytes.len() {
+            return self.append_growing(bytes);
+        }
         copy::append(&mut self.bytes, bytes);
     }
 
@@ -133,13 +120,12 @@ impl ReplyBuf {
     }
 
     fn single_line(&mut self, kind: u8, text: &[u8]) {
-        self.bytes.push(kind);
-        let at = self.bytes.len();
-        self.raw(text);
-        for byte in &mut self.bytes[at..] {
-            if *byte == b'\r' || *byte == b'\n' {
-                *byte = b' ';
+        self.raw(&[kind]);
+        for (index, part) in text.split(|byte| matches!(byte, b'\r' | b'\n')).enumerate() {
+            if index > 0 {
+                self.raw(b" ");
             }
+            self.raw(part);
         }
         self.crlf();
     }
@@ -167,26 +153,9 @@ impl ReplyBuf {
 
     #[inline(never)]
     fn long_bulk(&mut self, bytes: &[u8]) {
-        self.make_room(bytes.len() + 16);
         self.header(b'$', bytes.len() as i64);
         self.raw(bytes);
         self.crlf();
-    }
-
-    /// Makes room for so many bytes. Behind very many there is some for further replies: to grow would copy all again.
-    #[inline]
-    pub fn make_room(&mut self, bytes: usize) {
-        if self.bytes.capacity() - self.bytes.len() < bytes {
-            self.grow(bytes + (bytes / 32).min(16 * 1024));
-        }
-    }
-
-    fn grow(&mut self, more: usize) {
-        if more > self.bytes.capacity() {
-            // The allocator would copy the room that is not in use, too.
-            self.bytes.shrink_to_fit();
-        }
-        self.bytes.reserve(more);
     }
 
     /// The beginning of a string of so many bytes; these and a line end must follow.
@@ -200,7 +169,7 @@ impl ReplyBuf {
     fn short_bulk(&mut self, bytes: &[u8]) {
         let (len, head) = (bytes.len(), &HEADS[bytes.len()]);
         let head_len = if len < 10 { 4 } else { 5 };
-        self.bytes.reserve(head.len() + len + 2);
+        self.reserve(head.len() + len + 2);
         let end = self.bytes.len();
         // SAFETY: there is room for a whole `head`, the string and a line end. What of `head` is no header is written over
         // or lies beyond the new length, up to which every byte has been written. `bytes` cannot lie in memory that is
@@ -271,6 +240,7 @@ impl ReplyBuf {
             return self.double_text(num::format_i64(whole, &mut Default::default()));
         }
         // The digits are written in place, behind a header that is right for most.
+        self.reserve(SHORT_MAX);
         let start = self.bytes.len();
         self.raw(if self.proto == Proto::Resp2 { b"$00\r\n" } else { b"," });
         let digits = self.bytes.len();
@@ -316,14 +286,14 @@ impl ReplyBuf {
         }
         self.header(b'=', text.len() as i64 + 4);
         self.raw(format.as_bytes());
-        self.bytes.push(b':');
+        self.raw(b":");
         self.raw(text);
         self.crlf();
     }
 
     /// Opens a reply whose count is known only when its elements have been written.
     pub fn defer(&mut self) -> Deferred {
-        Deferred(self.bytes.len())
+        Deferred(self.len())
     }
 
     pub fn close_array(&mut self, mark: Deferred, len: usize) {
@@ -343,14 +313,14 @@ impl ReplyBuf {
     }
 
     fn close(&mut self, mark: Deferred, kind: u8, count: usize) {
-        let end = self.bytes.len();
+        self.reserve(SHORT_MAX);
+        let end = self.len();
         self.header(kind, count as i64);
-        let header_len = self.bytes.len() - end;
-        self.bytes[mark.0..].rotate_right(header_len);
+        self.move_end_to(mark.0, self.len() - end);
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {
-        self.bytes.push(kind);
+        self.raw(&[kind]);
         self.raw(text);
         self.crlf();
     }

@@ -100,7 +100,7 @@ impl Sentinel {
             // A handover that no sentinel has announced.
             let is_followed = |(host, port): &(String, u16)| self.names_address(host, *port, &server.address);
             let is_successor = is_master && master.server.info.master.as_ref().is_some_and(is_followed);
-            let data = (is_empty, !is_successor, is_master, origin(&master.server, server));
+            let data = (is_empty, !is_successor, is_master, origin(&master.server, server), info.has_skipped);
             // Replicas that restarted from an AOF all report the offset 1.
             let keys = if info.offset <= 1 { info.keys } else { 0 };
             (data, info.priority, Reverse((info.offset, keys)), info.run_id.is_none(), info.run_id.clone())

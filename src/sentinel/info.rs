@@ -34,6 +34,8 @@ pub struct Info {
     /// The number of keys in all databases.
     pub keys: u64,
     pub is_loading: bool,
+    /// The replica could not execute a command of its master.
+    pub has_skipped: bool,
     /// A sentinel has offered this master a lease, or its lease file requires one.
     pub uses_lease: bool,
 }
@@ -57,6 +59,7 @@ impl Default for Info {
             is_node: false,
             keys: 0,
             is_loading: false,
+            has_skipped: false,
             uses_lease: false,
         }
     }
@@ -88,6 +91,7 @@ impl Info {
                 b"master_replid" => info.history = string(),
                 b"master_replid2" => info.past_history = string(),
                 b"master_failover_state" => info.is_handing_over = value != b"no-failover",
+                b"slave_skipped_commands" => info.has_skipped = value == b"1",
                 b"loading" => info.is_loading = value == b"1",
                 b"sentinel_lease" => info.uses_lease = true,
                 b"sentinel_lease_reason" => info.uses_lease = value != NOT_OFFERED.as_bytes(),

@@ -4,24 +4,22 @@
 //! *Does not know:* what commands do. *Counterpart in C Redis:* `client`, `writeToClient`.
 //!
 //! Replies gather in a buffer that is borrowed from a pool and goes back when it has been written. Input has a buffer only
-//! while a command is not whole. So an idle connection owns no buffer at all. A new one has buffers of its own for its
-//! first seconds ([`Fresh`]).
+//! while a command is not whole. So an idle connection owns no buffer at all.
 
 mod buffers;
 mod end;
 mod flags;
-mod fresh;
 mod input;
 mod lend;
 mod limits;
 mod memory;
 mod upkeep;
 
+use std::io::IoSlice;
 use std::net::SocketAddr;
 
 pub use buffers::{Buffers, Desk};
 pub use flags::Flags;
-pub use fresh::Fresh;
 pub use limits::FIXED_OUTPUT;
 pub use memory::Memory;
 pub use upkeep::Upkeep;
@@ -38,7 +36,6 @@ use crate::server::blocking::Blocked;
 use crate::server::registry::RowId;
 use crate::server::replication::master::Link;
 use crate::server::track::Caching;
-use buffers::POOLED_REPLY_MAX;
 
 /// The commands that MULTI has queued.
 #[derive(Debug, Default)]
@@ -85,14 +82,10 @@ pub struct Client {
     /// Bytes of a command that is not whole yet.
     pub input: Vec<u8>,
     pub partial: Option<Box<Partial>>,
-    /// Where a new connection's bytes are read to.
-    pub fresh: Option<Fresh>,
     pub reply: ReplyBuf,
     /// A request of its own is being dealt with, and its replies are elsewhere: nobody reads from it, writes to it or
     /// frees it meanwhile.
     pub served: bool,
-    /// What it was sent last was more than most buffers hold.
-    pub large_replies: bool,
     pub transaction: Option<Box<Transaction>>,
     pub subscriptions: Option<Box<Subscriptions>>,
     pub blocked: Option<Box<Blocked>>,
@@ -106,8 +99,6 @@ pub struct Client {
     pub counted: usize,
     /// The most that `input` held since it was last looked after.
     pub input_peak: u32,
-    /// The low bits of the length of `reply` when it was written to the kernel last: by them its growth is noticed.
-    pub reply_len_seen: u32,
     pub last_row: Option<RowId>,
     /// Bytes that came and went, and requests that were dealt with, one that waits included.
     pub received: u64,
@@ -131,11 +122,9 @@ impl Client {
             user: None,
             input: Vec::new(),
             partial: None,
-            fresh: None,
-            reply: ReplyBuf::new(Proto::Resp2),
+            reply: ReplyBuf::in_blocks(Proto::Resp2),
             served: false,
             known_ends: None,
-            large_replies: false,
             transaction: None,
             subscriptions: None,
             blocked: None,
@@ -145,7 +134,6 @@ impl Client {
             postponed: None,
             counted: size_of::<Client>(),
             input_peak: 0,
-            reply_len_seen: 0,
             last_row: None,
             received: 0,
             sent: 0,
@@ -209,15 +197,14 @@ impl Client {
         }
     }
 
-    /// Drops what has been written of the replies once that is most of them, if more keep coming. To move the rest takes
-    /// time, and who reads on will soon have all of it.
-    fn forget_sent(&mut self) {
-        let eighths = if self.flags.has(Flags::WRITE_BLOCKED) { 4 } else { 7 };
-        if self.reply.sent > self.reply.len() / 8 * eighths && self.reply.len() as u32 != self.reply_len_seen {
-            let sent = std::mem::take(&mut self.reply.sent);
-            self.reply.bytes_mut().drain(..sent);
+    /// Writes once, up to `len` of the unsent bytes.
+    #[inline]
+    fn write_replies(&mut self, len: usize) -> std::io::Result<Moved> {
+        if let Some(unsent) = self.reply.contiguous_unsent() {
+            return self.stream.write(&unsent[..len]);
         }
-        self.reply_len_seen = self.reply.len() as u32;
+        let slices = self.reply.slices(self.reply.sent..self.reply.sent + len);
+        self.stream.write_vectored(&slices.take(WRITE_BLOCKS_MAX).map(IoSlice::new).collect::<Vec<_>>())
     }
 
     /// CLIENT SETNAME; an empty name is none.
@@ -236,6 +223,8 @@ impl Client {
 
 /// Bytes of replies that one connection is written in a turn.
 const WRITE_MAX: usize = 1 << 20;
+/// Enough reply blocks for that.
+const WRITE_BLOCKS_MAX: usize = 64;
 
 impl Server {
     /// While a client's replies are taken out: adds to them what was pushed to the client meanwhile.
@@ -243,7 +232,7 @@ impl Server {
     pub fn own_messages(&mut self, slot: usize, reply: &mut ReplyBuf) {
         let pushed = &mut self.clients[slot].reply;
         if !pushed.is_empty() {
-            reply.raw(pushed.bytes());
+            reply.raw(&pushed.since(0));
             pushed.truncate(0);
         }
     }
@@ -258,13 +247,8 @@ impl Server {
         let stand_in = ReplyBuf::new(client.reply.proto);
         let mut reply = std::mem::replace(&mut client.reply, stand_in);
         reply.limit = limit.saturating_add(reply.sent);
-        if reply.bytes_mut().capacity() == 0 {
-            let buffers = &mut self.exec.buffers;
-            *reply.bytes_mut() = if self.clients[slot].large_replies {
-                std::mem::take(&mut buffers.large_reply)
-            } else {
-                buffers.replies.pop().unwrap_or_default()
-            };
+        if reply.capacity() == 0 {
+            reply.swap_buffer(self.exec.buffers.replies.pop().unwrap_or_default());
         }
         reply
     }
@@ -325,11 +309,12 @@ impl Server {
         self.stats.writes_processed += 1;
         let now_ms = self.clock.mono_us() / 1000;
         let upto = end.min(client.reply.len());
-        let stop = upto.min(client.reply.sent.saturating_add(at_most));
-        while client.reply.sent < stop && !client.flags.has(Flags::WRITE_BLOCKED) {
-            match client.stream.write(&client.reply.bytes()[client.reply.sent..stop]) {
+        let mut left = upto.saturating_sub(client.reply.sent).min(at_most);
+        while left > 0 && !client.flags.has(Flags::WRITE_BLOCKED) {
+            match client.write_replies(left) {
                 Ok(Moved::Bytes(n)) => {
-                    client.reply.sent += n;
+                    client.reply.advance(n);
+                    left -= n;
                     client.last_seen_ms = now_ms;
                     client.sent += n as u64;
                     self.stats.net_output_bytes += n as u64;
@@ -342,19 +327,14 @@ impl Server {
                 }
             }
         }
-        if client.reply.sent == client.reply.len() {
+        if client.output_len() == 0 {
             client.soft_limit_since_ms = 0;
-            client.large_replies = client.reply.len() > POOLED_REPLY_MAX;
-            self.exec.buffers.take_back(&mut client.reply, client.fresh.is_some(), self.config.maxmemory == 0);
+            self.exec.buffers.take_back(&mut client.reply);
             if client.flags.has(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(slot);
             }
-        } else if upto < client.reply.len() {
-            if client.reply.sent == upto {
-                client.flags.set(Flags::WRITE_PENDING);
-            }
-        } else {
-            client.forget_sent();
+        } else if client.reply.sent == upto {
+            client.flags.set(Flags::WRITE_PENDING);
         }
         if self.clients[slot].flags.has(Flags::REPLICA) {
             self.write_replica(slot);

@@ -180,7 +180,7 @@ impl Server {
             let start = call.reply.len();
             let (result, terminal) = self.run_session(call, terminal, way);
             let answer = match result {
-                Ok(()) => call.reply.bytes()[start..].to_vec(),
+                Ok(()) => call.reply.since(start).into_owned(),
                 Err(error) => [b"-", error.message().as_ref(), b"\r\n"].concat(),
             };
             let is_there = terminal.is_some();

@@ -3,7 +3,7 @@
 //! *Duty:* look the command up, pass the gates, queue inside MULTI, else run one unit. *Does not know:* what
 //! commands do. *Counterpart in C Redis:* `processCommand`.
 
-use crate::call::{Args, CmdError, Effects, Offer};
+use crate::call::{Args, CmdError, Effects};
 use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, WRITE};
 use crate::config::AppendFsync;
 use crate::resp::ReplyBuf;
@@ -110,7 +110,7 @@ fn dispatch_gated(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, rep
     } else if srv.must_wait(slot, row, args) {
         return postpone(srv, slot, args);
     } else if srv.clients[slot].flags.has(Flags::MULTI) && !runs_inside_multi(srv.registry.row(row).spec.name) {
-        queue(srv, slot, row, args, &mut fx.offer);
+        queue(srv, slot, row, args);
         reply.raw(b"+QUEUED\r\n");
     } else if let Some(error) = srv.sort_refusal(slot, row, args) {
         refuse(srv, slot, Some(row), &error, reply);
@@ -207,14 +207,13 @@ pub(super) fn runs_inside_multi(name: &str) -> bool {
     matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
-pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, offer: &mut Offer) {
+pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>) {
     let client = &mut srv.clients[slot];
     // What can only fail anyway is not kept.
     if client.flags.has(Flags(Flags::DIRTY_EXEC.0 | Flags::DIRTY_CAS.0)) {
         return;
     }
-    offer.is_queued = args.has_any_apart();
-    let argv = if offer.is_queued { args.to_hollow_argv() } else { args.to_argv() };
+    let argv = args.to_argv();
     let transaction = client.transaction.get_or_insert_with(|| Box::new(Transaction::default()));
     transaction.memory += argv.memory();
     transaction.queue.push((row, argv));

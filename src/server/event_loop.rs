@@ -361,8 +361,9 @@ impl Server {
         if let Err(error) = stream.set_client_options(self.config.tcp_keepalive) {
             log::debug!("Setting the options of a new connection failed: {}", reason(&error));
         }
-        let Some(slot) = self.register_client(stream) else { return };
-        self.equip(slot);
+        if self.register_client(stream).is_none() {
+            return;
+        }
         self.stats.connections_received += 1;
         match peer {
             Some(address) => log::debug!("Accepted {address}"),

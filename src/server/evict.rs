@@ -230,7 +230,7 @@ impl Server {
     fn evict_one(&mut self, policy: Policy, fx: &mut Effects) -> Option<isize> {
         let (samples, lazy) = (self.config.maxmemory_samples as usize, self.config.lazyfree_lazy_eviction);
         let ks = &mut self.ks;
-        let (db, key) = self.evict.eviction.victim(&ks.dbs, policy, samples, &ks.access, &mut ks.rng)?;
+        let (db, key) = self.evict.eviction.victim(&mut ks.dbs, policy, samples, &ks.access, &mut ks.rng)?;
         let (before, garbage) = (self.used_memory(), fx.garbage.len());
         let began = ticks();
         let taken = self.ks.db_mut(db).remove(&key).expect("a victim is there");

@@ -125,6 +125,10 @@ impl Server {
         };
         let failed = result.is_err();
         if let Err(error) = result {
+            if caller.origin == Origin::Master && matches!(error, CmdError::Syntax) {
+                // An option of a newer version.
+                self.record_skipped_command(self.registry.row(row).spec.name);
+            }
             self.reply_error(&error, start, reply);
         }
         let now = ticks();
@@ -255,7 +259,6 @@ impl Server {
             events,
             block,
             garbage,
-            offer: _,
             lends: _,
             counts: _,
             swapped,

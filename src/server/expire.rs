@@ -20,6 +20,8 @@ use crate::sys::clock::{ns_since, ticks, ticks_to_ns};
 pub struct Expiry {
     /// There is more to do than one slice allowed.
     pub cut_short: bool,
+    /// Since when every slice has been cut short, in monotonic milliseconds.
+    behind_since_ms: u64,
     /// Deadlines that count no more have left much behind.
     pub sweeping: bool,
     /// The next deadline of all databases when they were last asked.
@@ -41,9 +43,13 @@ struct Done {
 /// Steps between two looks at the time.
 const STEPS: usize = 64;
 // A fixed number of keys in a turn, instead of a time, held the loop up for 4 ms.
-/// How long one turn expires keys, at most; and by how much longer for each step of `active-expire-effort` above one.
+/// The length of a slice without a backlog, and its increase for each step of `active-expire-effort` above one.
 const SLICE_NS: u64 = 200_000;
 const EFFORT_NS: u64 = 50_000;
+/// A slice grows with the age of the backlog. At this age it may take as long as the rest of its event loop iteration.
+const BACKLOG_MS: u64 = 50;
+/// The upper limit of that growth, which matters after a slow command.
+const CATCH_UP_NS_MAX: u64 = 100_000_000;
 /// Leftovers looked at between two looks at the time; the share of a turn that a sweep adds to it, and the most.
 const SWEEP_STEPS: usize = 512;
 const SWEEP_SHARE: u64 = 4;
@@ -92,6 +98,8 @@ impl Server {
         let now = self.clock.now();
         let idle = !self.ks.settings.active_expire || self.ks.settings.hide_expired;
         self.expiry.next = if idle { None } else { self.ks.dbs.iter().filter_map(|db| db.next_deadline(now)).min() };
+        let own = self.replication.own.next_expiry().filter(|_| !self.pause.is_on());
+        self.expiry.next = self.expiry.next.or(own);
         self.expiry.asked_ms = self.clock.mono_us() / 1000;
         self.expiry.done = self.done();
     }
@@ -115,18 +123,31 @@ impl Server {
         while self.ks.sweep_deadlines(SWEEP_STEPS) {}
     }
 
-    /// Takes overdue keys out, for a bounded time.
+    /// Returns the time that the next slice may take. A fixed time falls behind when iterations are long.
+    fn slice_ns(&mut self) -> u64 {
+        let now_ms = self.clock.mono_us() / 1000;
+        if !self.expiry.cut_short {
+            self.expiry.behind_since_ms = now_ms;
+        }
+        let backlog_ms = now_ms.saturating_sub(self.expiry.behind_since_ms).min(BACKLOG_MS);
+        let catch_up_ns = self.turn.awake_ns().min(CATCH_UP_NS_MAX) * backlog_ms / BACKLOG_MS;
+        SLICE_NS + EFFORT_NS * u64::from(self.config.active_expire_effort.saturating_sub(1)) + catch_up_ns
+    }
+
+    /// Deletes expired keys for a bounded time. A replica deletes only those that its own clients wrote.
     fn expire_slice(&mut self) {
-        if !self.ks.may_expire() {
+        let has_own_keys = !self.replication.own.is_empty() && !self.pause.is_on();
+        if !has_own_keys && !self.ks.may_expire() {
             self.expiry.cut_short = false;
             return;
         }
-        let (start, expired_before) = (ticks(), self.stats.expired_keys);
-        let effort = u64::from(self.config.active_expire_effort.saturating_sub(1));
-        let slice_ns = SLICE_NS + EFFORT_NS * effort;
+        let (start, expired_before, slice_ns) = (ticks(), self.stats.expired_keys, self.slice_ns());
         loop {
             let mut fx = Effects { wants: self.exec.wants, ..Effects::default() };
-            self.expiry.cut_short = self.ks.expire_slice(self.clock.now(), STEPS, &mut fx);
+            self.expiry.cut_short = match has_own_keys {
+                true => self.expire_own_keys(STEPS, &mut fx),
+                false => self.ks.expire_slice(self.clock.now(), STEPS, &mut fx),
+            };
             self.settle_counts(&mut fx);
             if fx.dirty != 0 || !fx.is_quiet() {
                 self.drain_server_side(&mut fx);

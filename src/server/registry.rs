@@ -56,13 +56,6 @@ impl Row {
         }
     }
 
-    /// The key of a command that touches no other.
-    pub fn only_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
-        let (first, last, _) = self.key_range;
-        let has_one = matches!(self.run, Run::Data(_)) && self.spec.keys.len() == 1 && first == last && first > 0;
-        args.opt(first as usize).filter(|_| has_one)
-    }
-
     /// Whether an append only file may hold it.
     pub fn belongs_in_aof(&self) -> bool {
         self.spec.belongs_in_aof(self.is_data)

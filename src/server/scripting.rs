@@ -122,9 +122,9 @@ impl Server {
         let Call { args, caller, reply, fx, .. } = call;
         let start = reply.len();
         match self.host_script((kind, *args), **caller, fx, rights, |host| run(host, reply)) {
-            Ok(()) => match reply.bytes()[start..].strip_prefix(b"-") {
+            Ok(()) => match reply.error_since(start) {
                 // An error is an answer like others, but the command counts as one that failed.
-                Some(line) => Err(CmdError::Counted(line.strip_suffix(b"\r\n").unwrap_or(line).to_vec())),
+                Some(line) => Err(CmdError::Counted(line)),
                 None => Ok(()),
             },
             Err(raised) => {

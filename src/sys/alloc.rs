@@ -17,7 +17,6 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering::Relaxed};
 
 use tikv_jemallocator::Jemalloc;
@@ -62,25 +61,25 @@ thread_local! {
 pub struct Counting;
 
 // SAFETY: every call is passed on to jemalloc, which accepts any size of a block's class at `dealloc`. So `realloc`
-// answers itself when the class stays the same. The `lead` lies within the class, and follows from the layout alone.
+// answers itself when the class stays the same.
 unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc`.
-        hand_out(layout, |whole| unsafe { Jemalloc.alloc(whole) })
+        counted(layout, unsafe { Jemalloc.alloc(layout) })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc_zeroed`.
-        hand_out(layout, |whole| unsafe { Jemalloc.alloc_zeroed(whole) })
+        counted(layout, unsafe { Jemalloc.alloc_zeroed(layout) })
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count(-(class_of(layout) as isize));
         // SAFETY: the caller keeps the contract of `GlobalAlloc::dealloc`.
-        unsafe { Jemalloc.dealloc(block.wrapping_sub(lead(layout)), layout) }
+        unsafe { Jemalloc.dealloc(block, layout) }
     }
 
     #[inline]
@@ -88,12 +87,8 @@ unsafe impl GlobalAlloc for Counting {
         // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
         let new = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
         let (before, after) = (class_of(layout), class_of(new));
-        if before == after && lead(layout) == lead(new) {
+        if before == after {
             return block;
-        }
-        if lead(layout) > 0 || lead(new) > 0 {
-            // SAFETY: as above.
-            return unsafe { self.move_block(block, layout, new) };
         }
         // SAFETY: as above.
         let moved = unsafe { Jemalloc.realloc(block, layout, new_size) };
@@ -104,50 +99,13 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-impl Counting {
-    /// `realloc` by a copy, which is shorter than [`LED`] ends.
-    ///
-    /// # Safety
-    /// As for [`GlobalAlloc::realloc`].
-    #[cold]
-    unsafe fn move_block(&self, block: *mut u8, old: Layout, new: Layout) -> *mut u8 {
-        // SAFETY: both blocks have the bytes that are copied; the old one stays if there is no new one.
-        unsafe {
-            let moved = self.alloc(new);
-            if !moved.is_null() {
-                moved.copy_from_nonoverlapping(block, old.size().min(new.size()));
-                self.dealloc(block, old);
-            }
-            moved
-        }
-    }
-}
-
-/// Counts a block that `get` has from jemalloc.
+/// Counts a new block, unless its allocation failed.
 #[inline(always)]
-fn hand_out(layout: Layout, get: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
-    let lead = lead(layout);
-    // SAFETY: only blocks of moderate size have a lead.
-    let block = get(unsafe { Layout::from_size_align_unchecked(layout.size() + lead, layout.align()) });
-    if block.is_null() {
-        return block;
+fn counted(layout: Layout, block: *mut u8) -> *mut u8 {
+    if !block.is_null() {
+        count(class_of(layout) as isize);
     }
-    count(class_of(layout) as isize);
-    block.wrapping_add(lead)
-}
-
-/// Sizes of the texts that may have a lead. Shorter ones gain nothing; for longer ones the write is cut (`net::vectored`).
-const LED: Range<usize> = 16 * 1024..256 * 1024;
-/// More than the head of a reply or of a request mostly has.
-const LEAD: usize = 512;
-
-/// How far into its block a text begins, where the class has these bytes to spare. A value that begins with a page lies a
-/// few bytes before its place in the kernel's buffer, behind the head of its reply, and some processors copy that slowly
-/// (`base::copy`).
-#[inline(always)]
-fn lead(layout: Layout) -> usize {
-    let size = layout.size();
-    if LED.contains(&size) && layout.align() == 1 && large_class(size) - size >= LEAD { LEAD } else { 0 }
+    block
 }
 
 #[inline]
@@ -434,28 +392,6 @@ mod tests {
                 assert_eq!(class(size, align), ask_jemalloc(size, align), "size {size} align {align}");
             }
         }
-    }
-
-    #[test]
-    fn a_text_keeps_its_bytes_and_its_class_with_and_without_a_lead() {
-        let edges = [LED.start, 40_960 - LEAD, 40_960, 100_000, LED.end - LEAD, LED.end];
-        let sizes: Vec<usize> = edges.into_iter().flat_map(|size| [size - 1, size, size + 1]).chain([9]).collect();
-        let mut bytes = vec![0; LED.end + 1];
-        crate::base::rng::Rng::new(1).fill(&mut bytes);
-        for (&from, &to) in sizes.iter().flat_map(|from| sizes.iter().map(move |to| (from, to))) {
-            let mut text = vec![0u8; from];
-            assert!(text.iter().all(|byte| *byte == 0));
-            text.copy_from_slice(&bytes[..from]);
-            text.truncate(to);
-            text.shrink_to_fit();
-            text.reserve_exact(to - text.len());
-            text.extend_from_slice(&bytes[text.len()..to]);
-            assert!(text == bytes[..to] && text.capacity() == to, "from {from} to {to}");
-            let lead = lead(Layout::for_value(&text[..]));
-            assert_eq!(ask_jemalloc(to + lead, 1), size_class(to));
-            assert!(to <= largest_small(page()) || text.as_ptr().addr() % page() == lead, "from {from} to {to}");
-        }
-        assert_eq!(lead(Layout::new::<[u8; 100_000]>()), LEAD);
     }
 
     #[test]

@@ -298,14 +298,6 @@ impl<'a> ListRef<'a> {
         self.range(0, usize::MAX, End::Right, visit);
     }
 
-    /// An element of a long list where it lies, unless it is compressed there.
-    pub fn in_place(self, index: usize) -> Option<Elem<'a>> {
-        match self {
-            ListRef::Quick(list) => list.in_place(index),
-            ListRef::Packed(_) => None,
-        }
-    }
-
     /// Hands out the nodes, each a run of elements.
     pub fn each_node<E>(self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {

@@ -4,7 +4,7 @@
 //! *Counterpart in C Redis:* `hgetCommand`, `genericHgetallCommand` and their neighbours.
 
 use super::{HASH_SPEC, read, reply_elem};
-use crate::call::{Call, CmdResult, PART_WORTH_LENDING, Part};
+use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
@@ -35,21 +35,10 @@ pub const HGET: DataCommand = Command::new(
 fn hget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let field = call.arg(2);
     match read(ks, call)?.and_then(|hash| hash.get(field)) {
-        Some(value) => reply_value(call, Elem::Str(field), value),
+        Some(value) => reply_elem(call.reply, value),
         None => call.reply.null(),
     }
     Ok(())
-}
-
-/// Replies with the value of a field: a large one may be sent from where it lies.
-#[inline(always)]
-fn reply_value(call: &mut Call<'_>, field: Elem<'_>, value: Elem<'_>) {
-    match value {
-        Elem::Str(text) if text.len() >= PART_WORTH_LENDING => {
-            call.reply_large(call.arg(1), text, move || Part::field(field.text(&mut Default::default())));
-        }
-        _ => reply_elem(call.reply, value),
-    }
 }
 
 pub const HMGET: DataCommand = Command::new(
@@ -70,7 +59,7 @@ fn hmget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.reply.array(fields.len());
     for field in fields {
         match hash.as_mut().and_then(|hash| hash.get(field)) {
-            Some(value) => reply_value(call, Elem::Str(field), value),
+            Some(value) => reply_elem(call.reply, value),
             None => call.reply.null(),
         }
     }
@@ -90,7 +79,7 @@ fn hgetall(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.reply.map(hash.len());
     for (field, value) in hash.iter() {
         reply_elem(call.reply, field);
-        reply_value(call, field, value);
+        reply_elem(call.reply, value);
     }
     Ok(())
 }
@@ -101,7 +90,7 @@ pub const HKEYS: DataCommand = Command::new(
 );
 
 pub const HVALS: DataCommand = Command::new(
-    |ks, call| list(ks, call, reply_value),
+    |ks, call| list(ks, call, |call, _, value| reply_elem(call.reply, value)),
     Spec { name: "hvals", summary: "Returns all values of a hash.", ..ALL_SPEC },
 );
 

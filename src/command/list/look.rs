@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 
 use super::{clip, write_element};
 use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult, PART_WORTH_LENDING, Part};
+use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::ds::element::{Elem, Needle};
+use crate::ds::element::Needle;
 use crate::keyspace::Keyspace;
 use crate::value::list::End;
 use crate::value::{List, ListRef};
@@ -65,7 +65,7 @@ fn lrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Replies with so many elements: large ones may be sent from where they lie.
+/// Replies with `count` elements from `start` on.
 fn reply_range(call: &mut Call<'_>, list: ListRef<'_>, start: usize, count: usize) {
     let (mut index, end) = (start, start + count);
     if count == 0 {
@@ -76,20 +76,11 @@ fn reply_range(call: &mut Call<'_>, list: ListRef<'_>, start: usize, count: usiz
         End::Right,
         #[inline(always)]
         |elem| {
-            match elem {
-                Elem::Str(text) if text.len() >= PART_WORTH_LENDING => reply_large(call, list, index, text),
-                _ => write_element(call.reply, elem),
-            }
+            write_element(call.reply, elem);
             index += 1;
             if index == end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
     );
-}
-
-#[cold]
-#[inline(never)]
-fn reply_large(call: &mut Call<'_>, list: ListRef<'_>, index: usize, text: &[u8]) {
-    call.reply_large(call.arg(1), text, || list.in_place(index).map(|_| Part::Element(index)));
 }
 
 pub const LINDEX: DataCommand = Command::new(

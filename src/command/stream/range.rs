@@ -3,13 +3,12 @@
 //! *Does not know:* groups. *Counterpart in C Redis:* `xrangeGenericCommand`, `xdelCommand`, `xsetidCommand`,
 //! `xlenCommand`.
 
-use super::{end_arg, id_arg, reply_elem, reply_id, start_arg, stream_event};
-use crate::call::{Call, CmdError, CmdResult, Event, PART_WORTH_LENDING, Part};
+use super::{end_arg, id_arg, reply_entries, start_arg, stream_event};
+use crate::call::{Call, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
 use crate::value::Stream;
-use crate::value::stream::{Entry, Log, StreamId};
+use crate::value::stream::StreamId;
 
 const DELETED: Event = stream_event("xdel");
 const ID_SET: Event = stream_event("xsetid");
@@ -95,38 +94,10 @@ fn range(ks: &mut Keyspace, call: &mut Call<'_>, direction: Direction) -> CmdRes
     let most = count.unwrap_or(usize::MAX);
     match direction {
         _ if most == 0 => call.reply.null_array(),
-        Direction::Forward => reply_range(call, log, log.range(start, end).take(most)),
-        Direction::Backward => reply_range(call, log, log.range_back(start, end).take(most)),
+        Direction::Forward => _ = reply_entries(call.reply, log.range(start, end).take(most), 0),
+        Direction::Backward => _ = reply_entries(call.reply, log.range_back(start, end).take(most), 0),
     }
     Ok(())
-}
-
-/// Replies with an array of entries: large values may be sent from where they lie.
-fn reply_range<'a>(call: &mut Call<'_>, log: &Log, entries: impl Iterator<Item = Entry<'a>>) {
-    let (start, mark, mut count) = (call.reply.len(), call.reply.defer(), 0);
-    for entry in entries {
-        call.reply.array(2);
-        reply_id(call.reply, entry.id);
-        call.reply.array(2 * entry.fields);
-        for (number, (field, value)) in entry.pairs().enumerate() {
-            reply_elem(call.reply, field);
-            match value {
-                Elem::Str(text) if text.len() >= PART_WORTH_LENDING => {
-                    let id @ StreamId { ms, seq } = entry.id;
-                    // In a stream from a damaged file a search may miss what a walk meets.
-                    let is_found = move || log.range(id, id).next().is_some();
-                    call.reply_large(call.arg(1), text, move || {
-                        is_found().then_some(Part::OfEntry { ms, seq, number })
-                    });
-                }
-                _ => reply_elem(call.reply, value),
-            }
-        }
-        count += 1;
-    }
-    let without_head = call.reply.len();
-    call.reply.close_array(mark, count);
-    call.fx.lends.shift(start, call.reply.len() - without_head);
 }
 
 pub const XDEL: DataCommand = Command::new(

@@ -3,12 +3,12 @@
 //! *Invariants:* MSETNX and MSETEX set all of their keys or none. A key that is named twice gets the last value, and
 //! both are told of. *Counterpart in C Redis:* `mgetCommand`, `msetGenericCommand`.
 
-use super::set::{Expiry, stored};
+use super::set::Expiry;
 use super::{SET_EVENT, STRING_SPEC, reply_or_lend};
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, event};
+use crate::keyspace::{Expire, Keyspace, event, string};
 
 pub const MGET: DataCommand = Command::new(
     mget,
@@ -135,7 +135,7 @@ fn msetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     for i in pairs {
         let (key, value) = (call.arg(i), call.arg(i + 1));
-        ks.set(key, stored(key, i + 1, call), expire, call);
+        ks.set(key, string(value), expire, call);
         call.modified(key, SET_EVENT, 1);
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         match deadline {
@@ -158,7 +158,7 @@ fn check_pairs(call: &Call<'_>, command: &'static str) -> CmdResult {
 fn set_pairs(ks: &mut Keyspace, call: &mut Call<'_>) {
     for i in (1..call.args.len()).step_by(2) {
         let key = call.arg(i);
-        ks.set(key, stored(key, i + 1, call), Expire::Clear, call);
+        ks.set(key, string(call.arg(i + 1)), Expire::Clear, call);
         call.modified(key, SET_EVENT, 1);
     }
 }

@@ -9,9 +9,9 @@ use super::{SET_EVENT, STRING_SPEC, bytes_of, reply_string};
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::options::{ExpireUnit, expire_arg};
-use crate::call::{Args, Call, CmdError, CmdResult, Kept};
+use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, New, event, string};
+use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, event, string};
 use crate::resp::Argv;
 
 pub const SET: DataCommand = Command::new(
@@ -37,8 +37,7 @@ pub const SET: DataCommand = Command::new(
 fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     if call.args.len() == 3 {
-        let value = stored(key, 2, call);
-        ks.set(key, value, Expire::Clear, call);
+        ks.set(key, string(call.arg(2)), Expire::Clear, call);
         call.modified(key, SET_EVENT, 1);
         call.reply.ok();
         return Ok(());
@@ -52,8 +51,7 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(deadline) => set_until(ks, call, 2, deadline),
         None => {
             let expire = if options.expiry == Expiry::Word { Expire::Keep } else { Expire::Clear };
-            let value = stored(key, 2, call);
-            ks.set(key, value, expire, call);
+            ks.set(key, string(call.arg(2)), expire, call);
             call.modified(key, SET_EVENT, 1);
             if options.get || matches!(options.condition, Some(Condition::Value(_))) {
                 call.replicate_argv(lasting_words(call.args));
@@ -64,14 +62,6 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.ok();
     }
     Ok(())
-}
-
-/// The argument at `i` as `key` will hold it. A large one keeps its buffer, which comes when the command is over.
-#[inline(always)]
-pub(super) fn stored<'a>(key: &[u8], i: usize, call: &mut Call<'a>) -> New<'a> {
-    let Some(number) = call.args.number_apart(i) else { return string(call.arg(i)) };
-    call.fx.offer.kept.push(Kept { db: call.db(), key: key.to_vec(), number });
-    New::Owned(Vec::new())
 }
 
 /// When a key is to expire, as SET and GETEX say it. Two kinds do not go together; of one kind the last one counts.
@@ -191,8 +181,7 @@ fn lasting_words(args: Args<'_>) -> Argv {
 /// Sets the key of the request to the argument at `i` until `deadline`, and tells so.
 fn set_until(ks: &mut Keyspace, call: &mut Call<'_>, i: usize, deadline: Millis) {
     let key = call.arg(1);
-    let own = stored(key, i, call);
-    ks.set(key, own, Expire::At(deadline), call);
+    ks.set(key, string(call.arg(i)), Expire::At(deadline), call);
     call.modified(key, SET_EVENT, 1);
     call.notify(key, event::EXPIRE);
     if call.wants_ops() {
@@ -256,8 +245,7 @@ fn setnx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     }
-    let value = stored(key, 2, call);
-    ks.set(key, value, Expire::Clear, call);
+    ks.set(key, string(call.arg(2)), Expire::Clear, call);
     call.modified(key, SET_EVENT, 1);
     call.reply.int(1);
     Ok(())
@@ -283,8 +271,7 @@ fn getset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(entry) => reply_string(call.reply, entry.view())?,
         None => call.reply.null(),
     }
-    let new = stored(key, 2, call);
-    ks.set(key, new, Expire::Clear, call);
+    ks.set(key, string(call.arg(2)), Expire::Clear, call);
     call.modified(key, SET_EVENT, 1);
     call.replicate_as(&[b"SET", key, value]);
     Ok(())

@@ -156,7 +156,7 @@ fn scan_hands_out_what_stays_while_the_table_grows_and_shrinks() {
 }
 
 #[test]
-fn random_reaches_everything_evenly_and_samples_are_different() {
+fn random_reaches_everything_evenly() {
     let mut dict = Dict::new(seed());
     (0..50).for_each(|n| _ = dict.insert(&key(n), b"v"));
     let (mut rng, mut counts) = (Rng::new(11), HashMap::new());
@@ -165,9 +165,6 @@ fn random_reaches_everything_evenly_and_samples_are_different() {
     }
     assert_eq!(counts.len(), 50);
     assert!(counts.values().all(|&n| (800..1200).contains(&n)), "{counts:?}");
-    let mut sampled = HashSet::new();
-    dict.sample(20, &mut rng, |key, _| assert!(sampled.insert(key.to_vec())));
-    assert!(!sampled.is_empty() && sampled.len() <= 20);
 }
 
 #[test]

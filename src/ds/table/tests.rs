@@ -280,6 +280,20 @@ fn random_entries_are_fair() {
 }
 
 #[test]
+fn samples_include_every_entry_equally_often() {
+    for len in [7, 700] {
+        let mut table = Table::new();
+        (1..=len).for_each(|n| add(&mut table, n));
+        let (mut rng, mut sampled) = (Rng::new(9), Vec::new());
+        (0..len * 80).for_each(|_| table.sample(5, || rng.next_u64(), &mut sampled));
+        let mut counts: HashMap<u64, u32> = HashMap::new();
+        sampled.iter().for_each(|handle| *counts.entry(handle.bits()).or_default() += 1);
+        // 400 expected, standard deviation 20.
+        assert!(counts.len() as u64 == len && counts.values().all(|n| (290..=510).contains(n)), "{counts:?}");
+    }
+}
+
+#[test]
 fn random_entry_of_a_nearly_empty_table() {
     let mut table = Table::new();
     table.reserve(1_000_000);
@@ -289,7 +303,7 @@ fn random_entry_of_a_nearly_empty_table() {
     add(&mut table, 42);
     assert_eq!(table.random(|| rng.next_u64()).map(Handle::bits), Some(42));
     let mut sampled = Vec::new();
-    table.sample(5, rng.next_u64(), &mut sampled);
+    table.sample(5, || rng.next_u64(), &mut sampled);
     assert!(sampled.len() <= 1);
 }
 
@@ -301,7 +315,7 @@ fn samples_are_distinct_and_as_many_as_asked() {
     let mut seen = HashSet::new();
     for _ in 0..2_000 {
         let mut sampled = Vec::new();
-        table.sample(16, rng.next_u64(), &mut sampled);
+        table.sample(16, || rng.next_u64(), &mut sampled);
         let distinct: HashSet<u64> = sampled.iter().map(|h| h.bits()).collect();
         assert_eq!((sampled.len(), distinct.len()), (16, 16));
         seen.extend(distinct);

@@ -94,37 +94,41 @@ impl Table {
     /// drawn out of `FAIR_CHAIN` in a random bucket, and drawn again if nobody is there: some five tries. Two
     /// exceptions: chains longer than that (about one in 10^5) share their places, and a table that is nearly empty
     /// because it is held back takes the next entry after a number of tries.
-    pub fn random(&self, mut rng: impl FnMut() -> u64) -> Option<Handle> {
+    pub fn random(&self, rng: impl FnMut() -> u64) -> Option<Handle> {
+        let (index, position) = self.random_position(rng)?;
+        self.bucket(index).nth(position)
+    }
+
+    /// Returns the bucket of a uniformly chosen entry, and its position in the chain.
+    fn random_position(&self, mut rng: impl FnMut() -> u64) -> Option<(usize, usize)> {
         if self.len == 0 {
             return None;
         }
         for _ in 0..FAIR_DRAWS {
             let bits = rng();
-            let bucket = self.bucket(self.random_index(bits));
-            let len = bucket.chain_len() as u64;
-            let place = bits % FAIR_CHAIN.max(len);
-            if place < len {
-                return bucket.nth(place as usize);
+            let index = self.random_index(bits);
+            let len = self.bucket(index).chain_len() as u64;
+            let position = bits % FAIR_CHAIN.max(len);
+            if position < len {
+                return Some((index, position as usize));
             }
         }
         let start = self.random_index(rng());
-        let mut indexes = (start..self.buckets as usize).chain(0..start);
-        let bucket = indexes.find_map(|index| Some(self.bucket(index)).filter(|b| b.chain_len() > 0))?;
-        bucket.nth((rng() % bucket.chain_len() as u64) as usize)
+        let index = (start..self.buckets as usize).chain(0..start).find(|index| self.bucket(*index).chain_len() > 0)?;
+        Some((index, (rng() % self.bucket(index).chain_len() as u64) as usize))
     }
 
-    /// Appends up to `n` entries from neighbouring buckets at a random place to `out`: quick rather than fair, for
-    /// the choice of victims in eviction. What they point at is prefetched. May give fewer from a sparse table.
-    pub fn sample(&self, n: usize, rng_bits: u64, out: &mut Vec<Handle>) {
-        if self.len == 0 {
-            return;
-        }
+    /// Appends up to `n` consecutive entries to `out` and prefetches them, for eviction. They start at a uniformly chosen
+    /// entry, so every entry is equally likely: the first entries of a chain are its oldest. A sparse table may give fewer.
+    pub fn sample(&self, n: usize, rng: impl FnMut() -> u64, out: &mut Vec<Handle>) {
+        let Some((mut index, mut skip)) = self.random_position(rng) else { return };
         let (buckets, wanted) = (self.buckets as usize, out.len() + n.min(self.len));
-        let mut index = self.random_index(rng_bits);
-        for _ in 0..buckets.min(n.saturating_mul(10)) {
+        for _ in 0..=buckets.min(n.saturating_mul(10)) {
             for node in self.bucket(index).chain() {
                 node.for_each(&mut |handle| {
-                    if out.len() < wanted {
+                    if skip > 0 {
+                        skip -= 1;
+                    } else if out.len() < wanted {
                         handle.prefetch();
                         out.push(handle);
                     }

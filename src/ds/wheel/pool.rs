@@ -14,7 +14,7 @@ pub(super) const CHUNK_RECORDS: usize = 15;
 /// 32 KiB.
 const SEGMENT_CHUNKS: usize = 256;
 const NONE: u32 = u32::MAX;
-/// Draws after which [`Pool::random`] gives up.
+/// Draws after which [`Pool::random`] treats the pool as sparse.
 const DRAWS: usize = 64;
 
 /// First in, first out by chunks; the order within a chunk is not kept.
@@ -107,8 +107,7 @@ impl Pool {
         (chunk.records, chunk.len as usize)
     }
 
-    /// A record of any queue, each about as likely as the others. `None`: there is none, or they lie so thin that no
-    /// draw met one.
+    /// Returns a uniformly chosen record of any queue.
     pub(super) fn random(&self, rng: &mut Rng) -> Option<u64> {
         let places = match self.segments.as_slice() {
             [] => return None,
@@ -120,6 +119,22 @@ impl Pool {
             let place = rng.index(CHUNK_RECORDS);
             if let Some(chunk) = chunks.get(rng.index(places)).filter(|chunk| place < chunk.len as usize) {
                 return Some(chunk.records[place]);
+            }
+        }
+        // A chunk in use holds a record, so each round succeeds with a probability of at least 1 in 15.
+        loop {
+            let chunk = self.nth_in_use(rng.index(self.chunks_in_use))?;
+            if let Some(record) = chunk.records[..chunk.len as usize].get(rng.index(CHUNK_RECORDS)) {
+                return Some(*record);
+            }
+        }
+    }
+
+    fn nth_in_use(&self, mut n: usize) -> Option<&Chunk> {
+        for segment in &self.segments {
+            match n.checked_sub(segment.in_use as usize) {
+                Some(rest) => n = rest,
+                None => return segment.chunks.iter().filter(|chunk| chunk.len > 0).nth(n),
             }
         }
         None

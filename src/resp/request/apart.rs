@@ -1,6 +1,6 @@
 //! [`Apart`]: the large arguments of one command, each in a buffer of its own.
 //!
-//! *Duty:* hold them, so that none is moved when more arrives and a key can keep one as its string. *Does not know:* how
+//! *Duty:* hold them, so that none is moved when more arrives. *Does not know:* how
 //! large they are: whoever reads decides what is set apart. *Counterpart in C Redis:* `PROTO_MBULK_BIG_ARG`.
 
 /// In the order of the command; [`Span::apart`](super::Span::apart) stands for one of them.
@@ -30,20 +30,9 @@ impl Apart {
         &self.buffers[number]
     }
 
-    /// Takes an argument out, of a command that is over. An empty one stays in its place.
-    pub fn take(&mut self, number: usize) -> Vec<u8> {
-        std::mem::take(&mut self.buffers[number])
-    }
-
-    /// A buffer that nobody has taken.
-    pub fn into_spare(self) -> Option<Vec<u8>> {
-        self.buffers.into_iter().find(|buffer| !buffer.is_empty())
-    }
-
-    /// Gives back room that a buffer had from an earlier use.
-    pub fn shrink_to_fit(&mut self) {
-        self.buffers.iter_mut().for_each(Vec::shrink_to_fit);
-        self.capacity = self.bytes;
+    /// Returns the buffer of the first argument, for reuse.
+    pub fn into_first(self) -> Option<Vec<u8>> {
+        self.buffers.into_iter().next()
     }
 
     /// Bytes of the arguments.

@@ -1,13 +1,12 @@
 //! [`Argv`]: a command that owns its bytes: queued by MULTI, parked by a blocking command, made by the server itself.
 
-use super::{Apart, Span};
+use super::Span;
 use crate::base::copy;
 
 #[derive(Clone, Debug, Default)]
 pub struct Argv {
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    apart: Option<Box<Apart>>,
 }
 
 impl Argv {
@@ -17,7 +16,7 @@ impl Argv {
 
     /// For so many arguments, of so many bytes together.
     pub fn with_room(count: usize, bytes: usize) -> Argv {
-        Argv { bytes: Vec::with_capacity(bytes), spans: Vec::with_capacity(count), apart: None }
+        Argv { bytes: Vec::with_capacity(bytes), spans: Vec::with_capacity(count) }
     }
 
     pub fn from_args(args: &[&[u8]]) -> Argv {
@@ -30,29 +29,11 @@ impl Argv {
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.spans.clear();
-        self.apart = None;
     }
 
     pub fn push(&mut self, arg: &[u8]) {
         self.spans.push(Span { at: self.bytes.len() as u32, len: arg.len() as u32 });
         copy::append(&mut self.bytes, arg);
-    }
-
-    /// Adds an argument whose buffer, the one of this number, is still to come with [`Argv::attach`].
-    pub fn push_apart(&mut self, number: usize) {
-        self.spans.push(Span::apart(number));
-    }
-
-    pub fn attach(&mut self, apart: Apart) {
-        self.apart = Some(Box::new(apart));
-    }
-
-    pub fn apart(&self) -> Option<&Apart> {
-        self.apart.as_deref()
-    }
-
-    pub fn into_apart(self) -> Apart {
-        self.apart.map(|apart| *apart).unwrap_or_default()
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -65,6 +46,6 @@ impl Argv {
 
     /// Heap bytes held.
     pub fn memory(&self) -> usize {
-        self.bytes.capacity() + self.spans.capacity() * size_of::<Span>() + self.apart().map_or(0, Apart::memory)
+        self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
     }
 }

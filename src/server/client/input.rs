@@ -90,6 +90,15 @@ impl Client {
         if is_short { self.input.len() } else { 0 }
     }
 
+    /// Keeps the buffer of a finished command's big argument, because the next one is likely to be as long.
+    #[cold]
+    fn reuse_buffer(&mut self, big_args: Apart) {
+        // The caller holds the buffer of the request, and moves the rest of it here.
+        debug_assert!(self.input.is_empty());
+        self.input = big_args.into_first().filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
+        self.input.clear();
+    }
+
     /// Adds bytes that cannot be dealt with yet.
     fn keep_input(&mut self, bytes: &[u8]) {
         self.make_room(bytes.len());
@@ -148,10 +157,7 @@ impl Server {
             return self.read_big(slot);
         }
         let client = &mut self.clients[slot];
-        let mut buffer = match &mut client.fresh {
-            None => std::mem::take(&mut self.exec.buffers.read),
-            Some(fresh) => fresh.take(),
-        };
+        let mut buffer = std::mem::take(&mut self.exec.buffers.read);
         let is_stranger = client.requests == 0 && client.stream.is_shaking_hands();
         let room = buffer.len().min(client.worth_reading());
         let rest = client.short_rest(room);
@@ -190,10 +196,7 @@ impl Server {
             Ok(Moved::Closed) => self.heard_last(slot),
             Err(error) => self.lost_connection(slot, &error),
         }
-        match &mut self.clients[slot].fresh {
-            None => self.exec.buffers.read = buffer,
-            Some(fresh) => fresh.give_back(buffer),
-        }
+        self.exec.buffers.read = buffer;
         goes_on
     }
 
@@ -345,7 +348,7 @@ impl Server {
         }
         let consumed = self.process(slot, &mut input);
         let client = &mut self.clients[slot];
-        // `hand_over` has left it a buffer for its next large bulk.
+        // `reuse_buffer` has left it a buffer for its next big argument.
         if client.input.capacity() > 0 {
             return client.keep_input(&input[consumed..]);
         }
@@ -353,30 +356,6 @@ impl Server {
         let sends_big_commands = (KEPT_INPUT_MIN..=KEPT_INPUT_MAX).contains(&input.capacity());
         if !input.is_empty() || sends_big_commands {
             client.input = input;
-        }
-    }
-
-    /// Gives the large arguments of a command that has been dealt with to those who keep them.
-    #[cold]
-    fn hand_over(&mut self, slot: usize, mut apart: Apart, fx: &mut Effects) {
-        let (offer, client) = (std::mem::take(&mut fx.offer), &mut self.clients[slot]);
-        let room = apart.get(0).len() + 2;
-        self.ks.hand_over(offer.kept, |number| apart.take(number));
-        let spare = match &mut client.transaction {
-            Some(transaction) if offer.is_queued => {
-                apart.shrink_to_fit();
-                transaction.memory += apart.memory();
-                transaction.queue.last_mut().expect("the command that has taken the offer").1.attach(apart);
-                None
-            }
-            _ => apart.into_spare(),
-        };
-        // The next value is likely to be as long. The buffer of the request is with the caller, who puts its rest here.
-        debug_assert!(client.input.is_empty());
-        if room <= KEPT_INPUT_MAX {
-            client.input = spare.filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
-            client.input.clear();
-            client.input.reserve_exact(room);
         }
     }
 
@@ -468,7 +447,7 @@ impl Server {
             }
             dispatch::dispatch(self, slot, ahead.of(i), args, reply, fx);
             if !batch.apart.is_empty() {
-                self.hand_over(slot, std::mem::take(&mut batch.apart), fx);
+                self.clients[slot].reuse_buffer(std::mem::take(&mut batch.apart));
             }
             // What the command pushed to its own client follows its reply.
             self.own_messages(slot, reply);

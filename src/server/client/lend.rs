@@ -1,41 +1,33 @@
-//! Large replies that are written from where the value lies.
+//! Writing zero-copy replies ([`Lends`]).
 //!
-//! *Duty:* some readers leave large strings out of their replies ([`Lends`]); the kernel gets them from the keyspace, in one
-//! write with what stands between them. To copy one first takes a fifth of the time of its GET, and room for a second one.
-//! *Does not know:* who lends. *Invariants:* nothing runs between the command and the write but requests of the same client
-//! that leave these strings as they are. Where a reply may not leave yet the string is copied after all, and so is what the
-//! kernel does not take.
-//! *Counterpart in Valkey:* `_addBulkStrRefToBufferOrList`.
+//! *Duty:* write the referenced strings from the keyspace, in one `writev` with the replies around them. Copying one first
+//! costs a fifth of its GET. *Does not know:* which commands add references. *Invariants:* only read-only commands of the
+//! same client run between a reference and its write. A string is copied after all if its reply must wait, or as far as the
+//! socket does not accept it. *Counterpart in Valkey:* `_addBulkStrRefToBufferOrList`.
 
 use std::io::IoSlice;
 
 use super::{Client, Flags, WRITE_MAX};
-use crate::base::millis::Millis;
-use crate::base::num::parse_i64;
-use crate::call::{Args, DbId, Lends, Loan, Part};
-use crate::ds::element::Elem;
-use crate::keyspace::{Entries, View};
+use crate::call::{Args, DbId, Lends, Loan};
+use crate::keyspace::{Entries, EntryRef, View};
 use crate::net::stream::Moved;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::look_ahead::Ahead;
-use crate::server::registry::Row;
-use crate::value::ValueRef;
-use crate::value::stream::StreamId;
 
 /// Fewer bytes are copied if more replies follow, which would need a write of their own.
 const WORTH_A_WRITE: usize = 256 * 1024;
 
 impl Client {
-    /// Whether strings may be lent to its replies. CLIENT LIST tells of the buffer of a new connection.
+    /// Whether strings may be lent to its replies.
     #[inline]
     pub(super) fn may_borrow(&self) -> bool {
-        self.fresh.is_none() && !self.flags.has(Flags::WRITE_BLOCKED) && self.stream.is_plain()
+        !self.flags.has(Flags::WRITE_BLOCKED) && self.stream.is_plain()
     }
 }
 
 impl Server {
-    /// Strings are lent, and a further request is to run: they stay so if it leaves them alone, and if they fit one turn.
+    /// Resolves the references before the next request, unless it is read-only and cannot expire their keys.
     #[cold]
     pub(super) fn lend_across(
         &mut self,
@@ -46,16 +38,10 @@ impl Server {
         lends: &mut Lends,
     ) {
         let entries = &self.ks.db(self.clients[slot].db).entries;
-        if lends.bytes() >= WRITE_MAX || lends.is_overdue(self.clock.now(), |loan| deadline(entries, loan)) {
-            return self.settle_loans_early(slot, reply, lends);
-        }
-        // Behind a change that others hear of they would be copied: for the disk, for replicas or for waiters.
-        let may_write = lends.bytes() < WORTH_A_WRITE || !(self.exec.wants.ops || self.exec.wants.touched);
-        match ahead.row(&self.registry, args).map(|(row, _)| self.registry.row(row)) {
-            Ok(row) if row.only_reads() => {}
-            Ok(row) if may_write && row.only_key(args).is_some_and(|key| !lends.is_of(key)) => {}
-            Ok(row) if may_write && leaves_time_to_live(row, args) => lends.forget_deadlines(),
-            _ => self.settle_loans_early(slot, reply, lends),
+        let is_read_only = ahead.row(&self.registry, args).is_ok_and(|(row, _)| self.registry.row(row).only_reads());
+        let expiry_of = |loan: &Loan| find(entries, loan)?.expires_at();
+        if !is_read_only || lends.bytes() >= WRITE_MAX || lends.has_expired(self.clock.now(), expiry_of) {
+            self.settle_loans_early(slot, reply, lends);
         }
     }
 
@@ -84,7 +70,7 @@ impl Server {
     pub(super) fn settle_loans(&mut self, slot: usize, reply: &mut ReplyBuf, lends: &mut Lends) {
         self.write_lent(slot, reply, lends);
         if reply.is_empty() {
-            self.exec.buffers.take_back(reply, false, self.config.maxmemory == 0);
+            self.exec.buffers.take_back(reply);
         }
     }
 
@@ -125,53 +111,29 @@ impl Server {
     }
 }
 
-/// Whether the request gives a key a deadline that lies ahead, if it does anything.
-fn leaves_time_to_live(row: &Row, args: Args<'_>) -> bool {
-    matches!(row.spec.name, "expire" | "pexpire") && args.opt(2).and_then(parse_i64).is_some_and(|span| span > 0)
-}
-
-/// When the string of a loan would be removed.
-fn deadline(entries: &Entries, loan: &Loan) -> Option<Millis> {
-    let entry = entries.get(entries.hash(&loan.key), &loan.key)?;
-    let of_field = match (&loan.part, entry.view()) {
-        (Part::Field(field), View::Object(ValueRef::Hash(hash))) => hash.deadline(field),
-        _ => None,
-    };
-    entry.expires_at().into_iter().chain(of_field).min()
-}
-
 /// A string, and where in the reply it belongs.
 type Lent<'a> = (usize, &'a [u8]);
 
 fn lent<'a>(entries: &'a Entries, loans: &[Loan]) -> Vec<Lent<'a>> {
-    let string = |loan: &Loan| match find(entries, loan) {
-        Some(Elem::Str(string)) if string.len() == loan.len => (loan.at, string),
+    let string = |loan: &Loan| match find(entries, loan).map(EntryRef::view) {
+        Some(View::Str(string)) if string.len() == loan.len => (loan.at, string),
         _ => unreachable!("a string has changed while it was lent"),
     };
     loans.iter().map(string).collect()
 }
 
-fn find<'a>(entries: &'a Entries, loan: &Loan) -> Option<Elem<'a>> {
-    match (entries.get(entries.hash(&loan.key), &loan.key)?.view(), &loan.part) {
-        (View::Str(string), Part::Whole) => Some(Elem::Str(string)),
-        (View::Object(ValueRef::Hash(hash)), Part::Field(field)) => hash.get(field),
-        (View::Object(ValueRef::List(list)), Part::Element(index)) => list.in_place(*index),
-        (View::Object(ValueRef::Stream(stream)), &Part::OfEntry { ms, seq, number }) => {
-            let id = StreamId { ms, seq };
-            stream.log().range(id, id).next()?.pairs().nth(number).map(|(_, value)| value)
-        }
-        _ => None,
-    }
+fn find<'a>(entries: &'a Entries, loan: &Loan) -> Option<EntryRef<'a>> {
+    entries.get(entries.hash(&loan.key), &loan.key)
 }
 
 /// What has not left of `reply`, with the strings in their places. Of what follows them no more than a turn has time for.
 fn pieces<'a>(reply: &'a ReplyBuf, strings: &[Lent<'a>]) -> Vec<IoSlice<'a>> {
     let (mut pieces, mut from) = (Vec::with_capacity(2 * strings.len() + 1), reply.sent);
     for &(at, string) in strings {
-        pieces.extend([IoSlice::new(&reply.bytes()[from..at]), IoSlice::new(string)]);
+        pieces.extend(reply.slices(from..at).chain([string]).map(IoSlice::new));
         from = at;
     }
-    pieces.push(IoSlice::new(&reply.bytes()[from..reply.len().min(from + WRITE_MAX)]));
+    pieces.extend(reply.slices(from..from + WRITE_MAX).map(IoSlice::new));
     pieces
 }
 
@@ -187,8 +149,7 @@ fn fill_in(reply: &mut ReplyBuf, strings: &[Lent<'_>], mut gone: usize) {
         }
     }
     if let Some(&(first, _)) = left.first() {
-        let behind = reply.bytes_mut().split_off(first);
-        reply.make_room(behind.len() + left.iter().map(|(_, string)| string.len()).sum::<usize>());
+        let behind = reply.split_off(first);
         let mut from = 0;
         for (at, string) in left {
             reply.raw(&behind[from..at - first]);
@@ -197,7 +158,7 @@ fn fill_in(reply: &mut ReplyBuf, strings: &[Lent<'_>], mut gone: usize) {
         }
         reply.raw(&behind[from..]);
     }
-    reply.pass(sent + gone - reply.sent);
+    reply.advance(sent + gone - reply.sent);
 }
 
 #[cfg(test)]
@@ -209,13 +170,13 @@ mod tests {
         let strings: [Lent<'_>; 3] = [(4, b"one"), (6, b"second"), (9, b"3")];
         let whole = b"bcdoneefsecondghi3jk";
         for gone in 0..=whole.len() {
-            let mut reply = ReplyBuf::default();
+            let mut reply = ReplyBuf::in_blocks(crate::resp::Proto::Resp2);
             reply.raw(b"abcdefghijk");
-            reply.pass(1);
+            reply.advance(1);
             let offered: Vec<u8> = pieces(&reply, &strings).iter().flat_map(|piece| piece.to_vec()).collect();
             assert_eq!(offered, whole);
             fill_in(&mut reply, &strings, gone);
-            assert_eq!(reply.unsent(), &whole[gone..], "after {gone}");
+            assert_eq!(*reply.since(reply.sent), whole[gone..], "after {gone}");
         }
     }
 }

@@ -51,10 +51,11 @@ impl Server {
         Limits { max_bulk: self.config.proto_max_bulk_len, authenticated: self.is_authenticated(slot) }
     }
 
-    /// Closes a client that has sent too much of what cannot be dealt with yet.
+    /// Closes a client whose unparsed input and queued MULTI commands exceed `client-query-buffer-limit`.
     #[inline(always)]
     pub(super) fn check_input_limit(&mut self, slot: usize) {
-        if !self.clients[slot].input.is_empty() {
+        let client = &self.clients[slot];
+        if !client.input.is_empty() || client.flags.has(Flags::MULTI) {
             self.judge_input(slot);
         }
         self.memory_changed(slot);
@@ -66,7 +67,10 @@ impl Server {
         // Arguments that are whole are input no more: each may be as large as it likes within its own limit.
         let cut = client.partial.as_ref().map_or(0, |partial| partial.cut());
         let uncut = client.input.len().saturating_sub(cut) as u64;
-        if uncut > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
+        let to_queue =
+            client.partial.as_ref().filter(|_| client.flags.has(Flags::MULTI)).map_or(0, |it| it.arguments());
+        let queued = (client.transaction.as_ref().map_or(0, |transaction| transaction.memory) + to_queue) as u64;
+        if uncut + queued > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
             self.stats.query_buffer_limit_disconnections += 1;
             log::warn!("Closing client that reached max query buffer length: {}", self.describe(slot));
             self.clients.close_asap(slot);

@@ -46,14 +46,13 @@ impl Memory {
         let partial = client.partial.as_ref().map_or(0, |p| size_of_val(&**p) + p.memory());
         let (cut, arguments) = client.partial.as_ref().map_or((0, 0), |p| (p.cut(), p.arguments()));
         let input = client.input.len().saturating_sub(cut);
-        let fresh = client.fresh.as_ref().map_or(0, |fresh| fresh.memory());
         Memory {
             input,
-            input_room: client.input.capacity() - client.input.len() + fresh,
+            input_room: client.input.capacity() - client.input.len(),
             argv: waits + postponed + arguments,
             queued: client.transaction.as_ref().map_or(0, |t| t.memory),
             reply: client.reply.capacity(),
-            reply_used: client.reply.len(),
+            reply_used: client.reply.len().min(client.reply.capacity()),
             unsent: client.output_len(),
             other: size_of::<Client>()
                 + (client.input.len() - input + partial).saturating_sub(arguments)
@@ -128,8 +127,7 @@ impl Server {
             // it.
             let client = &mut self.clients[slot];
             (client.input, client.partial) = (Vec::new(), None);
-            *client.reply.bytes_mut() = Vec::new();
-            client.reply.sent = 0;
+            client.reply.swap_buffer(Vec::new());
         }
     }
 

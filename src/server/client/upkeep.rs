@@ -47,7 +47,6 @@ impl Server {
         let share = (all / self.effective_hz() as usize).max(SHARE_MIN).min(all);
         for _ in 0..share {
             let Some(slot) = self.next_to_look_after() else { return };
-            self.age(slot, now_ms);
             let client = &mut self.clients[slot];
             if client.flags.has(Flags::CLOSE_AFTER_REPLY) && now_ms.saturating_sub(client.last_seen_ms) > LINGER_MS {
                 log::debug!("Client takes no more of its last replies: {}", self.describe(slot));

@@ -169,10 +169,6 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdR
         srv.call(row, Args::of(&argv), &caller, call.reply, call.fx);
         srv.settle_tracking(call.fx, caller.client);
         srv.remember_keys(slot, row, Args::of(&argv));
-        if !call.fx.offer.kept.is_empty() {
-            let mut apart = argv.into_apart();
-            srv.ks.hand_over(std::mem::take(&mut call.fx.offer.kept), |number| apart.take(number));
-        }
     }
     srv.hosting.outer_slot = None;
     // The transaction is replayed by what its commands did.

@@ -241,7 +241,7 @@ impl Server {
             return;
         }
         let name = row.map_or("<unknown>", |row| self.registry.row(row).spec.name);
-        if let Some(error) = reply.bytes()[before..].strip_prefix(b"-") {
+        if let Some(error) = reply.error_since(before) {
             let text = quote(error.trim_ascii_end());
             self.stats.unexpected_error_replies += 1;
             log::warn!(

@@ -224,7 +224,6 @@ impl Server {
 
     /// Part of cron: timeouts, retries, acknowledgements.
     pub(in crate::server) fn replica_cron(&mut self) {
-        self.expire_own_keys();
         self.update_master_node();
         let now = self.clock.steady();
         let Some(follow) = &mut self.replication.follow else { return };
@@ -236,10 +235,18 @@ impl Server {
         self.carry_out_link();
     }
 
+    /// Returns the offset up to which this server has applied the whole stream.
+    pub(in crate::server) fn complete_offset(&self) -> u64 {
+        let offset = self.replication.backlog.offset();
+        self.replication.follow.as_ref().map_or(offset, |follow| follow.link.complete_up_to(offset))
+    }
+
     /// What a snapshot taken now tells of the stream.
     pub(in crate::server) fn stands_at(&self) -> Option<Saved> {
         let replication = &self.replication;
         let standing = match &replication.follow {
+            // A restart from incomplete data must not continue the stream.
+            Some(follow) if follow.link.skipped_at.is_some() => return None,
             Some(follow) => Standing::Replica { stream_db: follow.link.stream_db() },
             None => Standing::Master { selected: replication.feed.selected().map(|db| db.0) },
         };

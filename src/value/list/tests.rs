@@ -74,7 +74,6 @@ fn random_changes_agree_with_a_vector_through_both_forms() {
                 let mut shown = None;
                 list.as_ref().range(from, 1, End::Right, |elem| shown = Some(elem.to_vec()));
                 assert_eq!(shown.as_ref(), model.get(from));
-                assert!(list.as_ref().in_place(from).is_none_or(|elem| Some(elem.to_vec()) == shown));
                 let mut nodes = Vec::new();
                 let visit = list.as_ref().each_node(|run| {
                     assert!(run.count > 0);

@@ -139,13 +139,11 @@ fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
     if slot != call.caller.client.slot as usize {
         return memory;
     }
-    let read_to_own = if srv.clients[slot].fresh.is_some() { srv.exec.reading } else { 0 };
     Memory {
         input: srv.exec.reading,
-        input_room: memory.input_room.saturating_sub(read_to_own),
         argv: call.args.total_len(),
         reply: call.reply.capacity(),
-        reply_used: call.reply.len(),
+        reply_used: call.reply.len().min(call.reply.capacity()),
         ..memory
     }
 }

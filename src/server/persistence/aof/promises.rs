@@ -98,9 +98,11 @@ impl Server {
             if client.flags.has(Flags::CLOSE_ASAP) || promise.start < client.reply.sent {
                 continue;
             }
-            let bytes = client.reply.bytes_mut();
-            if promise.end <= bytes.len() {
-                bytes.splice(promise.start..promise.end, line.iter().copied());
+            if promise.end <= client.reply.len() {
+                let later = client.reply.split_off(promise.end);
+                client.reply.truncate(promise.start);
+                client.reply.raw(&line);
+                client.reply.raw(&later);
             } else if !all_here {
                 waits.push((promise, behind));
             }

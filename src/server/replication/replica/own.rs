@@ -1,85 +1,92 @@
-//! Keys with a deadline that the clients of a writable replica have made.
+//! Active expiry of the keys that the clients of a writable replica have given a TTL.
 //!
-//! *Duty:* remember them and take them out when their time is over: the master, which does not know them, never will.
-//! *Does not know:* the keys of the master, whose end comes in the stream. *Invariants:* nothing is remembered on a
-//! replica that nobody writes to. A name that is remembered may be that of another key by now, or of none.
-//! *Counterpart in C Redis:* `slaveKeysWithExpire`, `rememberSlaveKeyWithExpire`, `expireSlaveKeys`.
+//! *Duty:* remember those keys and delete them when they expire, because the master does not know them. *Does not know:*
+//! the master's keys, whose deletions arrive in the stream. *Invariants:* a replica without writes remembers nothing. A
+//! remembered key may have been changed or deleted by the master since. *Counterpart in C Redis:* `slaveKeysWithExpire`,
+//! `rememberSlaveKeyWithExpire`, `expireSlaveKeys`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::millis::Millis;
 use crate::call::effects::Touched;
 use crate::call::{DbId, Effects};
-use crate::keyspace::Lasting;
 use crate::server::Server;
 
-/// The names, in the order in which they are looked at.
+type Name = (DbId, Box<[u8]>);
+
 #[derive(Debug, Default)]
 pub struct OwnKeys {
-    names: BTreeSet<(DbId, Box<[u8]>)>,
-    /// The last one looked at.
-    cursor: Option<(DbId, Box<[u8]>)>,
+    expiry_of: BTreeMap<Name, Millis>,
+    by_expiry: BTreeSet<(Millis, Name)>,
 }
-
-/// Names that one call of cron looks at.
-const LOOKS: usize = 200;
 
 impl OwnKeys {
     pub fn len(&self) -> usize {
-        self.names.len()
+        self.expiry_of.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.names.is_empty()
+        self.expiry_of.is_empty()
     }
 
     pub fn clear(&mut self) {
         *self = OwnKeys::default();
     }
 
-    /// The next names in turn.
-    fn next(&mut self) -> Vec<(DbId, Box<[u8]>)> {
-        let behind = |cursor: &(DbId, Box<[u8]>)| {
-            let from = (std::ops::Bound::Excluded(cursor), std::ops::Bound::Unbounded);
-            self.names.range(from).take(LOOKS).cloned().collect::<Vec<_>>()
+    /// Returns the time at which the first key counts as expired.
+    pub fn next_expiry(&self) -> Option<Millis> {
+        self.by_expiry.first().map(|(at, _)| Millis(at.0.saturating_add(1)))
+    }
+
+    /// Records the expire time of a key, or forgets the key if it has none.
+    fn update(&mut self, name: Name, expiry: Option<Millis>) {
+        let old = match expiry {
+            Some(at) => self.expiry_of.insert(name.clone(), at),
+            None => self.expiry_of.remove(&name),
         };
-        let mut due = self.cursor.as_ref().map(behind).unwrap_or_default();
-        if due.is_empty() {
-            due = self.names.iter().take(LOOKS).cloned().collect();
+        if old == expiry {
+            return;
         }
-        self.cursor = due.last().cloned();
-        due
+        if let Some(at) = old {
+            self.by_expiry.remove(&(at, name.clone()));
+        }
+        self.by_expiry.extend(expiry.map(|at| (at, name)));
+    }
+
+    fn pop_expired(&mut self, now: Millis) -> Option<Name> {
+        self.next_expiry().filter(|at| *at <= now)?;
+        let (_, name) = self.by_expiry.pop_first()?;
+        self.expiry_of.remove(&name);
+        Some(name)
     }
 }
 
 impl Server {
-    /// Whether clients change data that is the master's.
+    /// Returns true if clients may change the data of this replica.
     pub fn is_writable_replica(&self) -> bool {
         self.replication.is_replica() && !self.config.replica_read_only
     }
 
-    /// A client of a writable replica has changed these keys.
+    /// Records the TTLs of keys that a client of a writable replica has changed.
     pub(in crate::server) fn remember_own_keys(&mut self, touched: &[Touched]) {
         for Touched { db, key, .. } in touched {
             let entries = &self.ks.db(*db).entries;
-            let expires = entries.get(entries.hash(key), key).is_some_and(|entry| entry.expires_at().is_some());
-            if expires {
-                self.replication.own.names.insert((*db, key.clone()));
+            let expiry = entries.get(entries.hash(key), key).and_then(|entry| entry.expires_at());
+            if expiry.is_some() || !self.replication.own.is_empty() {
+                self.replication.own.update((*db, key.clone()), expiry);
             }
         }
     }
 
-    /// Part of cron: takes out what is overdue.
-    pub(super) fn expire_own_keys(&mut self) {
-        if self.replication.own.is_empty() || self.pause.is_on() {
-            return;
-        }
-        let mut fx = Effects { wants: self.exec.wants, ..Effects::default() };
-        for (db, key) in self.replication.own.next() {
-            if self.ks.expire_one(db, &key, self.clock.now(), &mut fx) != Lasting::ForNow {
-                self.replication.own.names.remove(&(db, key));
+    /// Deletes up to `budget` expired keys. Returns true if there may be more.
+    pub(in crate::server) fn expire_own_keys(&mut self, budget: usize, fx: &mut Effects) -> bool {
+        let now = self.clock.now();
+        for _ in 0..budget {
+            let Some(name) = self.replication.own.pop_expired(now) else { return false };
+            if let Some(extended) = self.ks.expire_one(name.0, &name.1, now, fx) {
+                self.replication.own.update(name, Some(extended));
             }
         }
-        self.settle_counts(&mut fx);
-        self.drain_server_side(&mut fx);
+        true
     }
 }

@@ -10,7 +10,7 @@
 use super::Way;
 use crate::base::num;
 use crate::base::quote::repr;
-use crate::call::{Args, ClientRef, CmdError, Effects, Offer};
+use crate::call::{Args, ClientRef, CmdError, Effects};
 use crate::command::spec::WRITE;
 use crate::config::values::PropagationErrorBehavior;
 use crate::repl::replica::Lost;
@@ -240,7 +240,7 @@ impl Server {
         client.last_row = Some(row);
         client.requests += 1;
         if client.flags.has(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
-            return dispatch::queue(self, slot, row, args, &mut Offer::default());
+            return dispatch::queue(self, slot, row, args);
         }
         if self.exec.has_alarm(Alarm::DISK_ERROR) {
             self.complain_of_disk();
@@ -275,8 +275,22 @@ impl Server {
         if flags.has(Flags::MULTI) {
             flags.set(Flags::DIRTY_EXEC);
         }
+        self.record_skipped_command(name);
         let message = error.message();
         self.complain_of_stream(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
+    }
+
+    /// Stops acknowledging the stream from the current command on, because the dataset now differs from the master's.
+    #[cold]
+    pub(in crate::server) fn record_skipped_command(&mut self, name: &str) {
+        let Some(link) = self.replication.follow.as_mut().map(|follow| &mut follow.link) else { return };
+        if link.skipped_at.is_none() {
+            link.skipped_at = link.offset();
+            log::warn!(
+                "This replica skipped a command of its master ('{name}'), so its data are incomplete. WAIT no longer counts \
+                 it, and it is the last choice in a failover. Restart it for a full synchronization."
+            );
+        }
     }
 
     /// What the master's command came to was an error: this data set is not the master's any more, or one of the two

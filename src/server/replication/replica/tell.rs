@@ -39,7 +39,10 @@ impl Server {
         out.line("master_last_io_seconds_ago", link.last_io_secs(now).unwrap_or(-1));
         out.flag("master_sync_in_progress", link.is_syncing());
         out.line("slave_read_repl_offset", link.read_offset().unwrap_or(1));
-        out.line("slave_repl_offset", link.offset().unwrap_or(1));
+        out.line("slave_repl_offset", link.complete_up_to(link.offset().unwrap_or(1)));
+        if link.skipped_at.is_some() {
+            out.flag("slave_skipped_commands", true);
+        }
         if let Some(progress) = link.progress(now) {
             let read = i64::try_from(progress.read).unwrap_or(i64::MAX);
             out.line("master_sync_total_bytes", progress.total);

@@ -8,7 +8,7 @@ use crate::config::parse::{Loader, parse_lines};
 use crate::config::rewrite::rewrite_sentinel;
 use crate::sentinel::{Action, Address, Fate, Purpose};
 
-const SHIPPED: &str = include_str!("../../../conf/sentinel.conf");
+const SHIPPED: &str = include_str!("../../../../conf/sentinel.conf");
 
 fn load(text: impl AsRef<[u8]>) -> Loaded {
     let mut loader = Loader::new(Mode::Sentinel);

@@ -1,0 +1,248 @@
+//! The storage of a [`ReplyBuf`]: one growing buffer, or for a connection a list of blocks.
+//!
+//! *Duty:* allocate, locate and release reply bytes. *Does not know:* the protocol. *Invariants:* an offset counts from
+//! the first byte written since the buffer was last empty, so releasing sent blocks does not move it. Only the last block
+//! has notable spare capacity, because all capacity counts against `maxmemory`. *Counterpart in C Redis:* the reply list of
+//! a client.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use super::ReplyBuf;
+use crate::base::copy;
+
+/// The usual size of a block. A longer string gets a block of its own size.
+pub const BLOCK: usize = 32 * 1024;
+/// Spare bytes after such a string, for its line end and a few short replies.
+const SLACK: usize = 256;
+
+/// The blocks before the one that is being filled.
+#[derive(Debug, Default)]
+pub(super) struct FullBlocks {
+    blocks: VecDeque<Vec<u8>>,
+    /// The offset of the first block.
+    start: usize,
+    capacity: usize,
+}
+
+impl ReplyBuf {
+    /// Returns the allocated bytes.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity() + self.full.as_ref().map_or(0, |full| full.capacity)
+    }
+
+    /// Returns all bytes of a buffer that does not use blocks.
+    pub fn bytes(&self) -> &[u8] {
+        debug_assert!(!self.uses_blocks, "the replies of a connection are read with `slices`");
+        &self.bytes
+    }
+
+    /// Returns the unsent bytes if they are in one block.
+    #[inline]
+    pub fn contiguous_unsent(&self) -> Option<&[u8]> {
+        self.bytes.get(self.sent.checked_sub(self.base)?..)
+    }
+
+    /// Returns the bytes of an unsent range, one slice for each block.
+    pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        // Ranges near the end are common, and must not cost a walk over all blocks.
+        let full = self.full.as_deref().filter(|_| range.start < self.base);
+        let blocks = full.into_iter().flat_map(|full| &full.blocks).chain([&self.bytes]);
+        let located = blocks.scan(full.map_or(self.base, |full| full.start), |next, block| {
+            Some((std::mem::replace(next, *next + block.len()), block))
+        });
+        located.take_while(move |(start, _)| *start < range.end).filter_map(move |(start, block)| {
+            let part = block.get(range.start.saturating_sub(start)..block.len().min(range.end - start))?;
+            (!part.is_empty()).then_some(part)
+        })
+    }
+
+    /// Returns the unsent bytes from `start` on.
+    pub fn since(&self, start: usize) -> Cow<'_, [u8]> {
+        match start.checked_sub(self.base) {
+            Some(at) => Cow::Borrowed(&self.bytes[at..]),
+            None => Cow::Owned(self.slices(start..self.len()).collect::<Vec<_>>().concat()),
+        }
+    }
+
+    /// Returns the text of the reply that was written from `start` on, if it is an error.
+    pub fn error_since(&self, start: usize) -> Option<Vec<u8>> {
+        self.slices(start..start + 1).next().filter(|first| *first == b"-")?;
+        let line = self.since(start + 1);
+        Some(line.strip_suffix(b"\r\n").unwrap_or(&line).to_vec())
+    }
+
+    /// Discards the unsent bytes from `len` on.
+    pub fn truncate(&mut self, len: usize) {
+        while len < self.base
+            && let Some(full) = &mut self.full
+            && let Some(block) = full.blocks.pop_back()
+        {
+            full.capacity -= block.capacity();
+            self.base -= block.len();
+            self.bytes = block;
+        }
+        self.bytes.truncate(len - self.base);
+    }
+
+    /// Removes the unsent bytes from `at` on and returns them.
+    pub fn split_off(&mut self, at: usize) -> Vec<u8> {
+        let rest = self.since(at).into_owned();
+        self.truncate(at);
+        rest
+    }
+
+    /// Records that `count` more bytes were sent, and frees the blocks that are done. Offsets restart at 0 when
+    /// everything has been sent, so `limit` is invalid afterwards.
+    #[inline]
+    pub fn advance(&mut self, count: usize) {
+        self.sent += count;
+        if self.sent == self.len() {
+            self.bytes.clear();
+            (self.full, self.base, self.sent) = (None, 0, 0);
+        } else if let Some(full) = &mut self.full {
+            while let Some(block) = full.blocks.front().filter(|block| full.start + block.len() <= self.sent) {
+                full.start += block.len();
+                full.capacity -= block.capacity();
+                full.blocks.pop_front();
+            }
+        }
+    }
+
+    /// Discards all replies and exchanges the allocation for `spare`, which must be empty.
+    #[inline]
+    pub fn swap_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
+        debug_assert!(spare.is_empty());
+        self.bytes.clear();
+        (self.full, self.base, self.sent) = (None, 0, 0);
+        std::mem::replace(&mut self.bytes, spare)
+    }
+
+    /// Moves the `len` bytes at the end, which are in the last block, to the offset `at`.
+    pub(super) fn move_end_to(&mut self, at: usize, len: usize) {
+        if let Some(at) = at.checked_sub(self.base) {
+            return self.bytes[at..].rotate_right(len);
+        }
+        let full = self.full.as_mut().expect("bytes before the last block are in a full one");
+        let mut start = self.base;
+        let has_offset = |block: &&mut Vec<u8>| {
+            start -= block.len();
+            start <= at
+        };
+        let block = full.blocks.iter_mut().rev().find(has_offset).expect("the offset is of unsent bytes");
+        full.capacity -= block.capacity();
+        block.reserve_exact(len);
+        block.splice(at - start..at - start, self.bytes.drain(self.bytes.len() - len..));
+        full.capacity += block.capacity();
+        self.base += len;
+    }
+
+    /// Ensures that the last block has room for `len` more bytes.
+    #[inline(always)]
+    pub(super) fn reserve(&mut self, len: usize) {
+        if self.bytes.capacity() - self.bytes.len() < len {
+            self.grow(len);
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self, more: usize) {
+        let (len, capacity) = (self.bytes.len(), self.bytes.capacity());
+        if !self.uses_blocks {
+            if more > capacity {
+                // The allocator would also copy the unused capacity.
+                self.bytes.shrink_to_fit();
+            }
+            return self.bytes.reserve(more + SLACK);
+        }
+        if len + more <= BLOCK {
+            return self.bytes.reserve_exact((len + more).max(2 * capacity).min(BLOCK) - len);
+        }
+        let block = std::mem::replace(&mut self.bytes, Vec::with_capacity(BLOCK.max(more + SLACK)));
+        if !block.is_empty() {
+            let full = self.full.get_or_insert_default();
+            self.base += block.len();
+            full.capacity += block.capacity();
+            full.blocks.push_back(block);
+        }
+    }
+
+    /// Appends bytes that do not fit into the last block. It is filled first if they start a new one.
+    #[inline(never)]
+    pub(super) fn append_growing(&mut self, mut bytes: &[u8]) {
+        if self.uses_blocks && self.bytes.len() + bytes.len() > BLOCK {
+            let (first, rest) = bytes.split_at(self.bytes.capacity() - self.bytes.len());
+            copy::append(&mut self.bytes, first);
+            bytes = rest;
+        }
+        self.reserve(bytes.len());
+        copy::append(&mut self.bytes, bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+    use crate::resp::Proto;
+
+    /// Writes one random reply, which may be nested or be withdrawn.
+    fn write(reply: &mut ReplyBuf, rng: &mut Rng, source: &[u8], depth: u32) {
+        match rng.below(9) {
+            0 => reply.bulk(&source[..rng.index(source.len())]),
+            1 | 2 => reply.bulk(&source[..rng.index(3_000)]),
+            3 => reply.double(rng.below(1 << 30) as f64 / 7.0),
+            4 => reply.error(&source[..rng.index(500)]),
+            5 if depth < 3 => {
+                let (mark, count) = (reply.defer(), rng.index(12));
+                (0..count).for_each(|_| write(reply, rng, source, depth + 1));
+                reply.close_array(mark, count);
+            }
+            6 => {
+                let start = reply.len();
+                write(reply, rng, source, depth + 1);
+                reply.truncate(start);
+            }
+            _ => reply.bulk(&source[..rng.index(100)]),
+        }
+    }
+
+    #[test]
+    fn blocks_hold_the_same_bytes_as_one_buffer() {
+        let mut source = vec![0; 3 * BLOCK];
+        Rng::new(1).fill(&mut source);
+        for seed in 0..40 {
+            let mut buffers = [ReplyBuf::in_blocks(Proto::Resp2), ReplyBuf::new(Proto::Resp2)];
+            let mut rng = Rng::new(seed);
+            for _ in 0..300 {
+                let (start, seed) = (buffers[0].len(), rng.next_u64());
+                buffers.iter_mut().for_each(|reply| write(reply, &mut Rng::new(seed), &source, 0));
+                let [blocks, plain] = &buffers;
+                assert!(*blocks.since(start) == plain.bytes()[start..]);
+                assert_eq!(blocks.error_since(start), plain.error_since(start));
+                if rng.below(10) == 0 {
+                    let count = rng.index(plain.len() - plain.sent + 1).max(rng.index(2) * (plain.len() - plain.sent));
+                    let range = plain.sent..plain.sent + count;
+                    assert!(blocks.slices(range.clone()).collect::<Vec<_>>().concat() == plain.bytes()[range]);
+                    buffers.iter_mut().for_each(|reply| reply.advance(count));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn capacity_follows_the_unsent_bytes() {
+        for size in [3, 1_000, 17_000, 100_000] {
+            let (mut reply, value) = (ReplyBuf::in_blocks(Proto::Resp2), vec![b'v'; size]);
+            while reply.len() < 5 << 20 {
+                reply.bulk(&value);
+            }
+            while !reply.is_empty() {
+                let unsent = reply.len() - reply.sent;
+                assert!(reply.capacity() < unsent + unsent / 100 + 2 * BLOCK.max(size), "{size}: {unsent} bytes");
+                reply.advance(unsent.min(50_000));
+            }
+        }
+    }
+}

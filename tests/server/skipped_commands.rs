@@ -1,0 +1,57 @@
+//! A replica that cannot execute a command of its master reports that, and is not counted as up to date.
+//!
+//! *Duty:* INFO, WAIT, a restart and a Sentinel failover of such a replica. `rename-command` stands in for an older version.
+
+use crate::harness::{Client, Reply, Server, status, wait_until};
+use crate::sentinel::{master_port, own_sentinel};
+
+fn replica_config(master: &Server, more: &str) -> String {
+    format!("replicaof 127.0.0.1 {}\n{more}", master.port)
+}
+
+/// Returns a master and a replica that has skipped an LPUSH inside a transaction.
+fn diverged_pair(more: &str) -> (Server, Server) {
+    let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
+    let replica = Server::with_config(&replica_config(&master, &format!("rename-command LPUSH \"\"\n{more}")));
+    let mut client = master.client();
+    client.ask(&["SET", "before", "v"]);
+    wait_until("the replica to acknowledge", || client.ask(&["WAIT", "1", "100"]) == Reply::Int(1));
+    assert_eq!(replica.client().info("slave_skipped_commands"), "");
+    client.try_ask(&[&["MULTI"], &["LPUSH", "list", "x"], &["SET", "within", "v"], &["EXEC"], &["SET", "after", "v"]]);
+    wait_until("the later write", || replica.client().ask(&["EXISTS", "after"]) == Reply::Int(1));
+    (master, replica)
+}
+
+fn acknowledged(client: &mut Client) -> Reply {
+    client.ask(&["SET", "probe", "v"]);
+    client.ask(&["WAIT", "1", "300"])
+}
+
+#[test]
+fn replica_that_skipped_a_command_is_not_counted_until_a_full_sync() {
+    let (master, replica) = diverged_pair("");
+    let mut client = master.client();
+    assert_eq!(replica.client().info("slave_skipped_commands"), "1");
+    assert_eq!(acknowledged(&mut client), Reply::Int(0));
+    client.ask(&["CLIENT", "KILL", "TYPE", "replica"]);
+    wait_until("a partial resynchronization", || client.info("sync_partial_ok") == "1");
+    assert_eq!(acknowledged(&mut client), Reply::Int(0));
+    assert_eq!(replica.client().ask(&["SAVE"]), status("OK"));
+    let replica = Server::in_folder(replica.into_folder(), &replica_config(&master, ""));
+    wait_until("the replica to acknowledge", || acknowledged(&mut client) == Reply::Int(1));
+    assert_eq!(replica.client().ask(&["EXISTS", "list", "within"]), Reply::Int(2));
+}
+
+#[test]
+fn replica_that_skipped_a_command_is_the_last_choice_of_a_sentinel() {
+    let (master, _diverged) = diverged_pair("replica-priority 1\n");
+    let complete = Server::with_config(&replica_config(&master, ""));
+    wait_until("the second replica", || complete.client().info("master_link_status") == "up");
+    let sentinel = own_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port));
+    let mut client = sentinel.client();
+    let choice = format!("127.0.0.1:{} would take over", complete.port);
+    wait_until("the sentinel's choice", || client.ask(&["SENTINEL", "DOCTOR", "main"]).text().contains(&choice));
+    assert_eq!(client.ask(&["SENTINEL", "FAILOVER", "main"]), status("OK"));
+    wait_until("a new master", || master_port(&sentinel) != master.port);
+    assert_eq!(master_port(&sentinel), complete.port);
+}
