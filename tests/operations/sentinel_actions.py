@@ -147,6 +147,7 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
     late = [] if absent == "none" else [group.sentinels[-1], old if absent == "master" else group.servers[-1]]
     # Restarted sentinels grant a lease without all replicas only after down-after-milliseconds.
     fenced = absent != "master" and _may_be_fenced(group, group.sentinels + late)
+    must_serve = absent != "replica" or not _may_be_fenced(group, late)
     group.load.phase("off", outage_accepted=True)
     _prepare_restart(group, fault, wiped=comeback.wiped)
     group.interrupt(nodes, fault)
@@ -156,7 +157,8 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
     group.load.phase("start", outage_accepted=fenced)
     if absent == "master":
         group.await_successor(old)
-    group.load.await_service()
+    if must_serve:
+        group.load.await_service()
     group.load.phase("return")
     for node in late:
         group.bring_back(node, comeback)
