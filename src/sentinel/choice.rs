@@ -37,13 +37,13 @@ fn origin(master: &Server, replica: &Server) -> Origin {
     }
 }
 
-/// Returns true if `info` is empty while `other` has keys, unless the keys were deleted in a stream that both share.
+/// Returns true if `info` is empty while `other` has keys, unless it is known to have replicated their deletion.
 fn lacks_data_of(info: &Info, other: &Info) -> bool {
     let continues = [&info.history, &info.past_history].contains(&&other.history) && info.offset >= other.offset;
-    !info.has_data() && other.has_data() && !continues
+    !info.has_data() && other.has_data() && !continues && !info.had_keys
 }
 
-/// Returns true if a replica may have writes that its master lacks, which restarted as a replica.
+/// Returns true if a replica may have writes that its restarted master lacks.
 pub(super) fn is_ahead(replica: &Info, master: &Info) -> bool {
     let has_more_keys = replica.history != master.history && replica.keys > master.keys;
     lacks_data_of(master, replica)
@@ -90,17 +90,25 @@ impl Sentinel {
 
     /// Returns the best of the replicas that `accepts`. The state of the data ranks first; then, as in Redis, the lowest
     /// priority, the highest offset and the lowest run id.
-    pub(super) fn select_among(&self, facts: &Facts, master: &Master, accepts: impl Fn(&Info) -> bool) -> Option<Key> {
-        let is_fit = |replica: &&Replica| accepts(&replica.server.info) && self.unfit(facts, master, replica).is_none();
+    pub(super) fn select_among(
+        &self,
+        facts: &Facts,
+        master: &Master,
+        accepts: impl Fn(&Server) -> bool,
+    ) -> Option<Key> {
+        let is_fit = |replica: &&Replica| accepts(&replica.server) && self.unfit(facts, master, replica).is_none();
         let fit: Vec<&Replica> = master.replicas.values().filter(is_fit).collect();
         let rank = |replica: &&&Replica| {
             let (server, info) = (&replica.server, &replica.server.info);
             let is_empty = fit.iter().any(|other| lacks_data_of(info, &other.server.info));
             let is_master = info.role == Some(Role::Master);
-            // A handover that no sentinel has announced.
-            let is_followed = |(host, port): &(String, u16)| self.names_address(host, *port, &server.address);
-            let is_successor = is_master && master.server.info.master.as_ref().is_some_and(is_followed);
-            let data = (is_empty, !is_successor, is_master, origin(&master.server, server), info.has_skipped);
+            let data = (
+                is_empty,
+                !self.is_successor(master, server),
+                is_master,
+                origin(&master.server, server),
+                info.has_skipped,
+            );
             // Replicas that restarted from an AOF all report the offset 1.
             let keys = if info.offset <= 1 { info.keys } else { 0 };
             (data, info.priority, Reverse((info.offset, keys)), info.run_id.is_none(), info.run_id.clone())

@@ -128,6 +128,8 @@ pub struct Sentinel {
     pub times: Times,
     pub(super) id: String,
     pub(super) current_epoch: u64,
+    /// The epoch at the last tick, and when it last changed.
+    pub(super) epoch_change: (u64, Option<Millis>),
     pub(super) rng: Rng,
     pub(super) masters: BTreeMap<Key, Master>,
     pub(super) lines: BTreeMap<LineKey, Line>,
@@ -160,6 +162,7 @@ impl Sentinel {
             times: Times::default(),
             id: id.to_string(),
             current_epoch: 0,
+            epoch_change: (0, None),
             rng: Rng::new(seed),
             masters: BTreeMap::new(),
             lines: BTreeMap::new(),
@@ -199,6 +202,9 @@ impl Sentinel {
     /// Ten times a second.
     pub fn tick(&mut self, facts: &Facts) {
         self.check_tilt(facts);
+        if self.epoch_change.0 != self.current_epoch {
+            self.epoch_change = (self.current_epoch, Some(facts.now));
+        }
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
             let master = &self.masters[&key];
             let replicas = master.replicas.keys().map(|replica| Who::Replica(key, *replica));
@@ -324,8 +330,12 @@ impl Sentinel {
 
     /// This is where a name leads now.
     pub fn set_address(&mut self, host: &str, ip: IpAddr) {
-        self.names.insert(host.to_string(), ip);
+        let is_new = self.names.insert(host.to_string(), ip).is_none();
         for master in self.masters.values_mut() {
+            if is_new && master.server.info.replicas.iter().any(|(listed, _)| listed == host) {
+                // The last INFO listed a replica that could not be added without its address.
+                master.server.info_asked = None;
+            }
             let servers = master.replicas.values_mut().map(|replica| &mut replica.server.address);
             let peers = master.peers.values_mut().map(|peer| &mut peer.address);
             let all = servers.chain(peers).chain([&mut master.server.address]);

@@ -8,10 +8,10 @@
 //! over (FAILOVER TO), which pauses writes until the replica has caught up. Otherwise the replica is promoted as after a
 //! failure.
 
+use super::choice::is_ahead;
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
-use super::info::Info;
-use super::instance::{Key, Master, Reconf, Replica, Rest, Role, Who};
+use super::instance::{Key, Master, Reconf, Replica, Rest, Role, Server, Who};
 use super::lines::{Line, Question};
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
@@ -22,8 +22,11 @@ pub(super) const RANK_MS: i64 = 250;
 const REPLY_MS: i64 = 1_000;
 /// SENTINEL FAILOVER waits this long for a replica of a healthy master to connect to it.
 const LINK_MS: i64 = 10_000;
-/// A choice waits so long for what the replicas have.
+/// The selection waits this long for a current INFO from each server; longer while the master still accepts writes.
 const CHOICE_MS: i64 = 500;
+const HEALTHY_CHOICE_MS: i64 = 2_000;
+/// A master that has stepped down gets this long to make its replica take over.
+const TAKEOVER_MS: i64 = 500;
 /// Writes stand still while a master hands over.
 const PAUSE_MAX_MS: i64 = 5_000;
 /// A master that does not hand over stops its writes for a moment, in which the replica gets the last of them.
@@ -157,9 +160,14 @@ impl Sentinel {
         for replica in master.replicas.values_mut() {
             (replica.server.info_asked, replica.reconf) = (None, None);
         }
+        master.server.info_asked = None;
         master.peers.values_mut().for_each(|peer| peer.asked_at = None);
         self.tell(Level::Warning, "+try-failover", Who::Master(key), "");
-        if !is_forced {
+        if is_forced {
+            // The hello carries the new epoch, on which the other sentinels poll more often.
+            self.greet_all(facts, key);
+            self.poll(facts, Who::Master(key));
+        } else {
             self.vote(facts, key, epoch, &self.id.clone());
             self.ask_peers(facts, key);
         }
@@ -242,19 +250,27 @@ impl Sentinel {
     fn replaces_healthy_master(&self, master: &Master) -> bool {
         let server = &master.server;
         let is_healthy = server.down_since.is_none() && server.role == Role::Master && self.is_up(server);
-        is_healthy && master.failover.as_ref().is_some_and(|failover| failover.is_forced)
+        is_healthy && !server.info.is_loading && master.failover.as_ref().is_some_and(|failover| failover.is_forced)
+    }
+
+    /// Returns true if promoting this replica would lose the writes of a healthy master. A master that restarted with less
+    /// data than the replica has is not protected.
+    fn would_lose_writes(&self, master: &Master, replica: &Server) -> bool {
+        self.replaces_healthy_master(master) && has_lost_link(replica) && !is_ahead(&replica.info, &master.server.info)
     }
 
     fn choose(&mut self, facts: &Facts, key: Key, failover: Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
-        let is_awaited = |Replica { server, .. }: &Replica| {
-            server.down_since.is_none() && self.is_up(server) && server.info_at < Some(failover.started)
-        };
-        if waited < CHOICE_MS && master.replicas.values().any(is_awaited) {
+        let is_healthy = self.replaces_healthy_master(master);
+        let is_current = |server: &Server| server.info_at >= Some(failover.started);
+        let is_awaited = |server: &Server| server.down_since.is_none() && self.is_up(server) && !is_current(server);
+        let awaits_replica = master.replicas.values().any(|replica| is_awaited(&replica.server));
+        let limit = if is_healthy && is_current(&master.server) { HEALTHY_CHOICE_MS } else { CHOICE_MS };
+        if waited < limit && (awaits_replica || is_healthy && is_awaited(&master.server)) {
             return;
         }
-        let is_healthy = self.replaces_healthy_master(master);
-        let replica = match self.select_among(facts, master, |info| !is_healthy || !has_lost_link(info)) {
+        let accepts = |server: &Server| (!is_healthy || is_current(server)) && !self.would_lose_writes(master, server);
+        let replica = match self.select_among(facts, master, accepts) {
             Some(replica) => replica,
             None if is_healthy && waited < LINK_MS => return,
             None if is_healthy => return self.abort_to_keep_writes(facts, key),
@@ -277,6 +293,9 @@ impl Sentinel {
         let Some(failover) = master.failover.as_ref().filter(|_| self.replaces_healthy_master(master)) else {
             return false;
         };
+        if has_lost_link(&master.replicas[&replica].server) {
+            return false;
+        }
         let (host, port) = self.announced_address(master, &master.replicas[&replica]);
         let (epoch, pause) = (failover.epoch, handover_ms(master).to_string());
         let words = ["FAILOVER", "TO", host, &port.to_string(), "TIMEOUT", &pause];
@@ -343,7 +362,7 @@ impl Sentinel {
     fn skip_handover(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
-        if self.replaces_healthy_master(master) && selected.is_some_and(|it| has_lost_link(&it.server.info)) {
+        if selected.is_some_and(|it| self.would_lose_writes(master, &it.server)) {
             return self.abort_to_keep_writes(facts, key);
         }
         let ms = handover_ms(master).to_string().into_bytes();
@@ -367,8 +386,11 @@ impl Sentinel {
         let Some(replica) = failover.promoted else { return };
         let waited = facts.now.since(failover.since);
         let master = &self.masters[&key];
-        if failover.is_handed_over && (waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server)) {
-            self.log(Level::Notice, "The master has not handed over in time, so writes may be lost.");
+        // A master that has stepped down has sent all its writes, but may be unable to log in to the replica.
+        let is_stuck = master.server.role == Role::Replica && facts.now.since(master.server.role_since) > TAKEOVER_MS;
+        let is_late = waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server);
+        if failover.is_handed_over && (is_stuck || is_late) {
+            self.log(Level::Notice, "The master has not completed the handover. Promoting the replica directly.");
             self.ask(Who::Master(key), Question::None, vec![b"FAILOVER".to_vec(), b"ABORT".to_vec()]);
             return self.skip_handover(facts, key);
         }
@@ -517,8 +539,8 @@ impl Sentinel {
     }
 }
 
-fn has_lost_link(info: &Info) -> bool {
-    info.role == Some(Role::Replica) && !info.is_link_up
+fn has_lost_link(replica: &Server) -> bool {
+    replica.info.role == Some(Role::Replica) && !replica.info.is_link_up
 }
 
 /// How long a master may stand still until the replica has everything: others must not take it for dead.

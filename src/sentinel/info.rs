@@ -33,6 +33,8 @@ pub struct Info {
     pub is_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
+    /// An earlier INFO of this process showed keys under the same replication id.
+    pub had_keys: bool,
     pub is_loading: bool,
     /// The replica could not execute a command of its master.
     pub has_skipped: bool,
@@ -58,6 +60,7 @@ impl Default for Info {
             is_handing_over: false,
             is_node: false,
             keys: 0,
+            had_keys: false,
             is_loading: false,
             has_skipped: false,
             uses_lease: false,
@@ -87,6 +90,7 @@ impl Info {
                 b"master_sync_in_progress" => info.is_syncing = value == b"1",
                 b"slave_priority" => info.priority = number(),
                 b"slave_repl_offset" => info.offset = number().max(0) as u64,
+                b"master_repl_offset" if info.role == Some(Role::Master) => info.offset = number().max(0) as u64,
                 b"replica_announced" => info.is_announced = number() != 0,
                 b"master_replid" => info.history = string(),
                 b"master_replid2" => info.past_history = string(),

@@ -1,15 +1,34 @@
-//! Recovery of a group in which every server is a replica.
+//! Recovery of a group whose master reports the replica role.
 //!
-//! *Duty:* detect that state, and decide between restoring the master's role and a failover. It arises when a promoted
-//! master restarts with its original `replicaof`, as containers do. *Does not know:* how a failover proceeds.
-//! *Invariants:* the master's role is restored only if no replica may have newer data. *Counterpart in C Redis:* none; it
-//! always fails over, 20 seconds after `down-after-milliseconds`.
+//! *Duty:* decide between restoring the master's role and a failover. The state arises when a promoted master restarts with
+//! its original `replicaof`, as containers do, or when a sentinel stops in the middle of a handover. *Does not know:* how a
+//! failover proceeds. *Invariants:* the master's role is restored only if no replica may have newer data. *Counterpart in C
+//! Redis:* none; it always fails over, 20 seconds after `down-after-milliseconds`.
 
 use super::choice::is_ahead;
 use super::core::{Facts, Level, Sentinel};
-use super::instance::{Key, Master, Replica, Role, Who};
+use super::instance::{Key, Master, Replica, Role, Server, Who};
+
+/// A sentinel that is still running announces its handover within this time.
+const ANNOUNCEMENT_MS: i64 = 1_000;
 
 impl Sentinel {
+    /// Returns true if the master has handed its role over to this replica.
+    pub(super) fn is_successor(&self, master: &Master, replica: &Server) -> bool {
+        let is_followed = |(host, port): &(String, u16)| self.names_address(host, *port, &replica.address);
+        replica.role == Role::Master && master.server.info.master.as_ref().is_some_and(is_followed)
+    }
+
+    /// Returns true if the master is in sync with a successor that no sentinel has announced. It then counts as down.
+    pub(super) fn has_unannounced_successor(&self, facts: &Facts, master: &Master) -> bool {
+        let is_eligible =
+            |it: &Replica| self.is_successor(master, &it.server) && self.unfit(facts, master, it).is_none();
+        master.server.info.is_link_up
+            && master.failover.as_ref().is_none_or(|failover| !failover.is_forced)
+            && facts.now.since(master.server.followed_since) > ANNOUNCEMENT_MS
+            && master.replicas.values().any(is_eligible)
+    }
+
     /// Returns true if the master has replicated from one of its own replicas for a while, and no server is a master.
     pub(super) fn has_no_leader(&self, facts: &Facts, master: &Master) -> bool {
         let server = &master.server;
@@ -36,7 +55,9 @@ impl Sentinel {
         let master = &self.masters[&key];
         let is_better = |replica: &Replica| is_ahead(&replica.server.info, &master.server.info);
         let has_newest_data = master.server.info.keys > 0 && !master.replicas.values().any(is_better);
-        let is_open = master.failover.is_some() || master.rivalled_since().is_some();
+        // After a vote, the master may just have copied the replica that another sentinel is promoting.
+        let has_voted = master.rest.as_ref().is_some_and(|rest| facts.now < rest.until);
+        let is_open = master.failover.is_some() || master.rivalled_since().is_some() || has_voted;
         if self.has_no_leader(facts, master) && has_newest_data && !is_open && self.hears_majority(facts, master) {
             let text = format!("'{}' and its replicas all follow each other. Restoring its master role.", master.name);
             self.log(Level::Warning, text);

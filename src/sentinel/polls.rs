@@ -47,13 +47,16 @@ impl Sentinel {
     }
 
     fn info_period(&self, facts: &Facts, who: Who) -> i64 {
-        let usual = self.times.info_period;
+        // A new epoch means that a failover has begun somewhere, and its sentinel may stop before announcing the result.
+        let is_new_epoch = self.epoch_change.1.is_some_and(|at| facts.now.since(at) < self.times.info_period);
+        let usual = if is_new_epoch { self.times.info_period.min(1_000) } else { self.times.info_period };
         let Some(master) = self.masters.get(&who.master()) else { return usual };
         let failover = master.failover.as_ref();
         let is_awaited = failover.is_some_and(|failover| failover.state == State::WaitPromotion);
         let is_new = |since: Millis| (0..1_000).contains(&facts.now.since(since));
         match who {
             _ if self.awaits_release(facts, who) => URGENT_MS,
+            Who::Master(_) if is_awaited && failover.is_some_and(|failover| failover.is_handed_over) => URGENT_MS,
             // Whether it is to be kept depends on what it says now.
             Who::Master(_) if self.winner_missed_since(master).is_some_and(is_new) => URGENT_MS,
             Who::Replica(_, key) if is_awaited && failover.and_then(|failover| failover.promoted) == Some(key) => {

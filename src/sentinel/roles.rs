@@ -20,6 +20,8 @@ impl Sentinel {
         let mut info = Info::read(text);
         info.run_id = info.run_id.or(server.info.run_id.clone());
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
+        let old = &server.info;
+        info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.history == old.history;
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }

@@ -251,3 +251,13 @@ fn another_with_the_same_id_is_told() {
     assert!(text(6).contains("the sentinel at 10.0.0.5:27314 has the same id as this one"));
     assert!(!text(60_000).contains("same id"));
 }
+
+#[test]
+fn info_is_repeated_as_soon_as_the_name_of_a_replica_is_resolved() {
+    let mut sentinel = read("sentinel resolve-hostnames yes\nsentinel monitor mymaster 127.0.0.1 27312 1").unwrap();
+    let key = *sentinel.masters.keys().next().unwrap();
+    sentinel.masters.get_mut(&key).unwrap().server.info_asked = Some(Millis(0));
+    sentinel.on_info(&facts(1), instance::Who::Master(key), b"role:master\r\nslave0:ip=new.example,port=6379\r\n");
+    sentinel.set_address("new.example", "10.0.0.7".parse().unwrap());
+    assert_eq!(sentinel.masters[&key].server.info_asked, None);
+}

@@ -115,3 +115,15 @@ fn new_master_gets_its_lease_although_a_sentinel_remembers_dead_peers() {
     wait_for_info(new, "sentinel_lease:held");
     wait_until("a write", || accepts_write(new));
 }
+
+/// The replicas do not send this password, so only the master's handshake after stepping down fails.
+#[test]
+fn manual_failover_completes_when_the_master_cannot_log_in_to_the_replica() {
+    let group = Group::start(false, NEVER);
+    let request = ["CONFIG", "SET", "masteruser", "unknown", "masterauth", "wrong"];
+    assert_eq!(group.servers[0].client().ask(&request), status("OK"));
+    write_replicated(group.first);
+    manual_failover(&group.sentinels[0]);
+    wait_for_new_master(&group.sentinels[0], group.first);
+    wait_for_master_with_data(&group.sentinels[0]);
+}

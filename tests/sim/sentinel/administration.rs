@@ -209,3 +209,62 @@ fn different_timeouts_do_not_pause_writes() {
     world.run(40_000);
     assert!(longest_outage(&world, since) < 200 && took(&world) > 3);
 }
+
+#[test]
+fn manual_failover_rescues_the_data_from_a_master_that_restarted_with_less_or_is_loading() {
+    for seed in seeds(12) {
+        let mut world = group(seed, LONG);
+        let kept = world.servers[1].writes.clone();
+        world.kill(0);
+        world.servers[0].writes.truncate([0, 10, usize::MAX][seed as usize % 3]);
+        world.servers[0].loads_until = if seed % 3 == 2 { world.now + 60_000 } else { 0 };
+        // The full sync has not begun yet.
+        world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+        world.start(0);
+        world.run(1_500);
+        failover(&mut world, 0);
+        world.until("a new master", 1_000, |world| world.told(0) != Some(0));
+        assert!(world.servers[world.told(0).unwrap()].writes.starts_with(&kept));
+    }
+}
+
+#[test]
+fn handover_is_completed_when_its_sentinel_stops_or_is_reset() {
+    for seed in seeds(20) {
+        let mut world = group(seed, LONG);
+        let since = world.now;
+        failover(&mut world, 2);
+        world.until("the handover", 1_000, |world| world.servers[0].master.is_some());
+        let successor = world.servers[0].master;
+        match seed % 4 < 2 {
+            true => world.kill(5),
+            false => _ = world.order(2, |core, facts| core.reset(facts, b"*")),
+        }
+        world.run(10_000);
+        assert!(longest_outage(&world, since) < 4_000, "{}", longest_outage(&world, since));
+        assert_eq!((world.told(0), lost(&world, 0)), (successor, 0));
+    }
+}
+
+#[test]
+fn manual_failover_passes_over_a_frozen_replica() {
+    let mut world = group(0, LONG);
+    world.servers[1].priority = 1;
+    world.run(11_000);
+    world.pause(1, 20_000);
+    let since = world.now;
+    failover(&mut world, 0);
+    world.run(5_000);
+    assert!(world.told(0) == Some(2) && longest_outage(&world, since) < 500);
+}
+
+#[test]
+fn replica_that_replicated_a_flush_precedes_a_stale_one() {
+    let mut world = group(0, "1000");
+    world.servers[1].restores_offset = false;
+    world.kill(1);
+    world.kill(0);
+    world.servers[2].writes.clear();
+    world.start(1);
+    world.until("a new master", FAILOVER, |world| world.told(0) == Some(2));
+}

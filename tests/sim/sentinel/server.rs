@@ -153,6 +153,7 @@ impl Server {
     pub fn info(&self, view: &View<'_>) -> String {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
         let offset = if self.restores_offset || self.has_synced { self.writes.len() * 10 + 1 } else { 1 };
+        text += &format!("loading:{}\r\n", u8::from(view.now < self.loads_until));
         if !self.writes.is_empty() {
             text += &format!("db0:keys={},expires=0\r\n", self.writes.len());
         }
@@ -161,7 +162,7 @@ impl Server {
             text.extend(self.lease.off_reason().map(|reason| format!("sentinel_lease_reason:{reason}\r\n")));
         }
         match self.master {
-            None => text += "role:master\r\n",
+            None => text += &format!("role:master\r\nmaster_repl_offset:{offset}\r\n"),
             Some(master) => {
                 let status = if self.cut_since.is_none() { "up" } else { "down" };
                 let host = (view.host)(master);
