@@ -125,6 +125,8 @@ mod observation;
 
 #[path = "server/memory_pressure.rs"]
 mod memory_pressure;
+#[path = "server/older_replicas.rs"]
+mod older_replicas;
 
 #[path = "server/migrate.rs"]
 mod migrate;

@@ -71,8 +71,8 @@ pub use format::{
     Doing, EXPIRING_VERSION, MAX_VERSION, VALKEY_VERSION, VERSION, is_read_by_7_0, is_snapshot, type_name,
 };
 pub use payload::{
-    FunctionsError, PayloadError, Retold, dump_for_valkey, dump_functions, dump_payload, lacks_checksum,
-    parse_functions, parse_payload, retold,
+    FunctionsError, PayloadError, Retold, downgrade_functions, dump_for_valkey, dump_functions, dump_payload,
+    dump_without_field_expiry, lacks_checksum, parse_functions, parse_payload, retold,
 };
 pub use reader::{Checksum, Entry, Item, Reader, SLOT_IMPORT_FIELD};
 pub use writer::{Access, AuxFields, ReplicationAux, Writer};

@@ -13,7 +13,7 @@ use super::output::Output;
 use super::source::Source;
 use super::{RdbError, RdbErrorKind, ValueOwned, View};
 use crate::base::{copy, crc64, num};
-use crate::value::{Limits, ValueRef};
+use crate::value::{HashRef, Limits, ValueRef};
 
 const FOOTER_BYTES: usize = 10;
 const SUM_BYTES: usize = 8;
@@ -66,6 +66,22 @@ pub fn dump_for_valkey(value: View<'_>, compress: bool) -> Option<Vec<u8>> {
     is_expiring(value).then(|| dump_in(Dialect::Valkey, value, compress))
 }
 
+/// Returns the payload of a hash without the expire times of its fields, which Redis and Valkey encode differently.
+pub fn dump_without_field_expiry(hash: HashRef<'_>, compress: bool) -> Vec<u8> {
+    let write = || {
+        let mut out = Output::new(Payload::default(), BUFFER_BYTES, true, compress);
+        out.byte(kind::HASH)?;
+        out.length(hash.len() as u64)?;
+        for (field, value) in hash.iter() {
+            out.element(field)?;
+            out.element(value)?;
+        }
+        out.put(&(VERSION as u16).to_le_bytes())?;
+        out.finish()
+    };
+    write().expect("writing to a Vec cannot fail").0.0
+}
+
 fn is_expiring(value: View<'_>) -> bool {
     matches!(value, View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some())
 }
@@ -106,7 +122,7 @@ pub fn lacks_checksum(payload: &[u8]) -> bool {
 
 /// How a payload reaches those who know no more than 7.0 does.
 pub enum Retold {
-    /// They read it, or have no words for what is in it: deadlines of fields.
+    /// Redis 7.0 reads the payload.
     AsItIs,
     /// Only its footer changes: an older version, or a checksum where it had none.
     Renumbered(Vec<u8>),
@@ -116,7 +132,7 @@ pub enum Retold {
 
 pub fn retold(payload: &[u8]) -> Retold {
     let code = payload.first().copied().unwrap_or_default();
-    if payload_version(payload) <= Some(VERSION) || matches!(code, kind::HASH_EXPIRING | kind::HASH_EXPIRING_LISTPACK) {
+    if payload_version(payload) <= Some(VERSION) {
         return match payload_version(payload) {
             Some(version) if lacks_checksum(payload) => Retold::Renumbered(with_footer(payload, version)),
             _ => Retold::AsItIs,
@@ -126,6 +142,11 @@ pub fn retold(payload: &[u8]) -> Retold {
         return Retold::Anew;
     }
     Retold::Renumbered(with_footer(payload, VERSION))
+}
+
+/// Returns a FUNCTION DUMP payload with the version of Redis 7.0, or `None` if the version is not newer than that.
+pub fn downgrade_functions(payload: &[u8]) -> Option<Vec<u8>> {
+    (payload_version(payload) > Some(VERSION)).then(|| with_footer(payload, VERSION))
 }
 
 /// Returns the payload with this version and a checksum that matches.

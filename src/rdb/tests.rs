@@ -522,7 +522,7 @@ fn payloads_come_back_and_damage_is_told_apart() {
 #[test]
 fn payloads_of_newer_releases_are_retold_where_7_0_knows_the_value() {
     let (hash, _) = expiring(3);
-    assert!(matches!(retold(&dump_payload(View::Object(hash.as_ref()), true)), Retold::AsItIs));
+    assert!(matches!(retold(&dump_payload(View::Object(hash.as_ref()), true)), Retold::Anew), "field expiry");
     assert!(matches!(retold(&payload(b"\x00\x01v", 10)), Retold::AsItIs));
     assert!(matches!(retold(&payload(b"\x14\x00", 11)), Retold::Anew), "a packed set");
     let Retold::Renumbered(bytes) = retold(&payload(b"\x00\x01v", 80)) else { panic!("a string is a string") };

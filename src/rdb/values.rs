@@ -49,7 +49,7 @@ impl<W: Write> Output<W> {
         }
     }
 
-    fn element(&mut self, element: Elem<'_>) -> io::Result<()> {
+    pub(super) fn element(&mut self, element: Elem<'_>) -> io::Result<()> {
         match element {
             Elem::Int(value) => self.int(value),
             Elem::Str(bytes) => self.text(bytes),

@@ -4,12 +4,15 @@
 //! ([`crate::rdb::dump_payload`]). *Invariants:* nothing is replaced before the payload has been read to its end; a
 //! RESTORE travels with an absolute deadline. *Counterpart in C Redis:* `dumpCommand`, `restoreCommand`.
 
+use std::collections::BTreeMap;
+
 use crate::base::millis::Millis;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Expire, Keyspace, New, discard, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, New, View, discard, event};
 use crate::rdb::{self, PayloadError, Retold, ValueOwned};
 use crate::resp::Argv;
+use crate::value::{HashRef, ValueRef};
 
 const RESTORED: Event = Event::new(Class::GENERIC, "restore");
 
@@ -210,18 +213,24 @@ fn has_passed(deadline: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
 }
 
 /// The same command with its deadline as a point in time, and with a payload that 7.0 reads if the one given is of a
-/// newer release.
+/// newer release. Expire times of hash fields follow as HPEXPIREAT, because no payload with them suits both Redis and Valkey.
 fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, deadline: Option<Millis>) {
     if !call.wants_ops() {
         return;
     }
+    let mut expiring = ExpiringFields::new();
     let payload = match rdb::retold(call.arg(3)) {
         Retold::AsItIs => None,
         Retold::Renumbered(payload) => Some(payload),
         Retold::Anew => {
             let compress = ks.settings.compress_dumps;
-            let stored = ks.inspect_in(call.db(), call.arg(1), call);
-            stored.map(|entry| rdb::dump_payload(entry.view(), compress))
+            ks.inspect_in(call.db(), call.arg(1), call).map(|entry| match entry.view() {
+                View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some() => {
+                    expiring = expiring_fields(hash);
+                    rdb::dump_without_field_expiry(hash, compress)
+                }
+                value => rdb::dump_payload(value, compress),
+            })
         }
     };
     if payload.is_none() && deadline.is_none() {
@@ -240,4 +249,25 @@ fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, deadline: Option<Millis>) {
         argv.push(b"ABSTTL");
     }
     call.replicate_argv(argv);
+    for (at, fields) in expiring {
+        let (at, count) = (at.0.to_string(), fields.len().to_string());
+        let mut args = vec![b"HPEXPIREAT", call.arg(1), at.as_bytes(), b"FIELDS", count.as_bytes()];
+        args.extend(fields.iter().map(Vec::as_slice));
+        call.replicate_as(&args);
+    }
+}
+
+/// The fields of a hash that have an expire time, grouped by that time.
+type ExpiringFields = BTreeMap<Millis, Vec<Vec<u8>>>;
+
+fn expiring_fields(hash: HashRef<'_>) -> ExpiringFields {
+    let mut expiring = ExpiringFields::new();
+    for (field, _, at) in hash.iter_with_deadlines() {
+        if let Some(at) = at {
+            let mut name = Vec::new();
+            field.write_text(&mut name);
+            expiring.entry(at).or_default().push(name);
+        }
+    }
+    expiring
 }

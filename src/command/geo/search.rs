@@ -9,11 +9,10 @@ use super::{BASE, place_arg, place_of, reply_distance, reply_place, unit_arg};
 use crate::base::float;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::command::zset::store::store;
+use crate::command::zset::store::{propagate_result, store};
 use crate::command::zset::{bulk, event};
 use crate::ds::element::{Elem, TextBuf};
 use crate::keyspace::Keyspace;
-use crate::rdb;
 use crate::resp::ReplyBuf;
 use crate::value::{Limits, Zset, ZsetRef};
 
@@ -213,22 +212,9 @@ fn search(ks: &mut Keyspace, call: &mut Call<'_>, form: Form) -> CmdResult {
     let dirty = call.fx.dirty;
     store(ks, call, key, result, event(name), changes);
     if matches!(query.shape, Some(Shape::Polygon(_))) && call.fx.dirty > dirty {
-        replicate_result(ks, key, call);
+        propagate_result(ks, key, call);
     }
     Ok(())
-}
-
-/// Replicates what is stored now, since 7.0 knows no polygons.
-fn replicate_result(ks: &mut Keyspace, key: &[u8], call: &mut Call<'_>) {
-    if !call.wants_ops() {
-        return;
-    }
-    let compress = ks.settings.compress_dumps;
-    let payload = ks.inspect_in(call.db(), key, call).map(|entry| rdb::dump_payload(entry.view(), compress));
-    match payload {
-        Some(payload) => call.replicate_as(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]),
-        None => call.replicate_as(&[b"DEL", key]),
-    }
 }
 
 fn float_arg(arg: &[u8], otherwise: &'static str) -> Result<f64, CmdError> {

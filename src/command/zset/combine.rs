@@ -4,7 +4,7 @@
 //! *Counterpart in C Redis:* `zunionInterDiffGenericCommand`.
 
 use super::algebra::{Aggregate, Op, Source, Weighted, combine, count_shared};
-use super::store::store;
+use super::store::{propagate_result, store};
 use super::{BASE, event, int_from, pair, pairs_head};
 use crate::base::float;
 use crate::call::{Call, CmdError, CmdResult};
@@ -168,11 +168,14 @@ struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
+    /// `AGGREGATE COUNT` appears in the command, even if a later `AGGREGATE` overrides it.
+    mentions_count: bool,
 }
 
 impl Options {
     fn parse(call: &Call<'_>, inputs: &Inputs<'_>, op: Op, storing: bool) -> Result<Options, CmdError> {
-        let mut options = Options { weights: Vec::new(), aggregate: Aggregate::Sum, with_scores: false };
+        let mut options =
+            Options { weights: Vec::new(), aggregate: Aggregate::Sum, with_scores: false, mentions_count: false };
         let (args, count) = (call.args, inputs.keys.len());
         let mut i = inputs.rest;
         while i < args.len() {
@@ -184,6 +187,7 @@ impl Options {
             } else if op != Op::Diff && behind >= 1 && args.is(i, "AGGREGATE") {
                 let named = Aggregate::NAMES.iter().find(|(name, _)| args.is(i + 1, name));
                 options.aggregate = named.ok_or(CmdError::Syntax)?.1;
+                options.mentions_count |= options.aggregate == Aggregate::Count;
                 i += 2;
             } else if !storing && args.is(i, "WITHSCORES") {
                 options.with_scores = true;
@@ -219,7 +223,11 @@ fn store_result(ks: &mut Keyspace, call: &mut Call<'_>, op: Op) -> CmdResult {
         Op::Inter => "zinterstore",
         Op::Diff => "zdiffstore",
     };
+    let dirty = call.fx.dirty;
     store(ks, call, call.arg(1), result, event(name), 1);
+    if options.mentions_count && call.fx.dirty > dirty {
+        propagate_result(ks, call.arg(1), call);
+    }
     Ok(())
 }
 

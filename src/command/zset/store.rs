@@ -4,6 +4,7 @@
 
 use crate::call::{Call, Event};
 use crate::keyspace::{Expire, Keyspace, New, event};
+use crate::rdb;
 use crate::value::{Typed, Zset};
 
 /// Makes `zset` the value of `key`, which counts as so many changes, or removes the key if there is nothing in it;
@@ -25,4 +26,17 @@ pub(in crate::command) fn store(
     }
     ks.set(key, New::Object(Box::new(zset.into_value())), Expire::Clear, call);
     call.modified(key, raised, changes);
+}
+
+/// Propagates the stored result instead of the command, for options that Redis 7.0 does not know.
+pub(in crate::command) fn propagate_result(ks: &mut Keyspace, key: &[u8], call: &mut Call<'_>) {
+    if !call.wants_ops() {
+        return;
+    }
+    let compress = ks.settings.compress_dumps;
+    let payload = ks.inspect_in(call.db(), key, call).map(|entry| rdb::dump_payload(entry.view(), compress));
+    match payload {
+        Some(payload) => call.replicate_as(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]),
+        None => call.replicate_as(&[b"DEL", key]),
+    }
 }

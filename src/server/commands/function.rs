@@ -2,12 +2,12 @@
 //!
 //! *Duty:* glue between the commands and `server/functions.rs`; the shape of FUNCTION LIST and STATS.
 //! *Does not know:* how functions run. *Invariants:* what changes the libraries goes to the append only file and to
-//! replicas as it was asked for. *Counterpart in C Redis:* `functionLoadCommand` and its kin of `functions.c`.
+//! replicas in a form that Redis 7.0 executes. *Counterpart in C Redis:* `functionLoadCommand` and its kin of `functions.c`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::rdb::{FunctionsError, dump_functions, parse_functions};
+use crate::rdb::{FunctionsError, downgrade_functions, dump_functions, parse_functions};
 use crate::resp::ReplyBuf;
 use crate::script::library::{Library, Policy, Registered};
 use crate::server::Server;
@@ -347,7 +347,11 @@ fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         FunctionsError::BadData(_) => CmdError::Fixed("ERR Failed loading library data"),
     })?;
     srv.restore_libraries(&sources, policy, source_of(call))?;
-    changed(call);
+    let downgraded = downgrade_functions(call.arg(2));
+    let mut args: Vec<&[u8]> = call.args.iter().collect();
+    args[2] = downgraded.as_deref().unwrap_or(args[2]);
+    call.fx.dirty += 1;
+    call.replicate_as(&args);
     call.reply.ok();
     Ok(())
 }
