@@ -27,6 +27,9 @@ mod aof;
 #[path = "server/atomic_migration.rs"]
 mod atomic_migration;
 
+#[path = "server/backups.rs"]
+mod backups;
+
 #[path = "server/blocking.rs"]
 mod blocking;
 

@@ -243,6 +243,9 @@ impl Server {
         if claimed.is_err() && is_new {
             // Made for a lock. If it holds anything it stays, and so it does if it was never made.
             let _ = std::fs::remove_dir(folder);
+        } else if claimed.is_ok() && before.appendonly && append_folder(before) != folder {
+            // It is empty only if it was made for a lock and the AOF never moved there.
+            let _ = std::fs::remove_dir(append_folder(before));
         }
         claimed
     }
@@ -255,7 +258,7 @@ impl Server {
     ) -> Result<(), NotApplied> {
         let file = self.identity.config_file.clone();
         let file = Some(file.as_path()).filter(|path| !path.as_os_str().is_empty());
-        let in_use = self.persistence.aof.folders_in_use();
+        let in_use = self.aof_directories_in_use();
         startup::lock_data(&self.config, file, &in_use, &mut self.turn.locks)
             .map_err(|reason| NotApplied { directive, reason })?;
         let Some(directive) = APPEND_ONLY.cause(changed).filter(|_| self.config.appendonly) else { return Ok(()) };

@@ -130,10 +130,10 @@ impl Server {
         }
     }
 
-    /// The append only file has been switched on, or `dir` has changed, and the next start would find no base: nothing
+    /// The append only file has been switched on, or must move to a new `dir`, and the next start would find no base: nothing
     /// else has what it was to keep, so it is written now. `Err`: it cannot be.
     fn mind_first_aof(&mut self) -> Result<(), String> {
-        let has_base = self.persistence.aof.state() != State::WaitRewrite && !self.aof_folder_moves();
+        let has_base = self.persistence.aof.state() != State::WaitRewrite && !self.aof_must_move();
         if has_base || self.persistence.loading.is_some() {
             return Ok(());
         }

@@ -74,26 +74,6 @@ fn the_first_file_follows_a_new_dir() {
 }
 
 #[test]
-fn the_files_do_not_go_where_those_of_another_server_are() {
-    let mut other = start(Folder::new(), ON);
-    other.client().ask(&["SET", "theirs", "1"]);
-    other.stop();
-    let (server, there) = (start(Folder::new(), &format!("{ON}enable-protected-configs yes\n")), other.folder().path());
-    let mut client = server.client();
-    let refused = client.ask(&["CONFIG", "SET", "dir", there.to_str().unwrap()]).text();
-    assert!(refused.contains("There is an append only file already"), "{refused}");
-    // Back to where its own are it goes.
-    let (new, home) = (server.folder().join("new"), server.folder().path().to_str().unwrap().to_owned());
-    fs::create_dir(&new).unwrap();
-    for dir in [new.to_str().unwrap(), &home] {
-        assert_eq!(client.ask(&["CONFIG", "SET", "dir", dir]), status("OK"));
-        wait_until("the files to follow", || client.info("aof_rewrite_in_progress") == "0");
-    }
-    let other = start(other.into_folder(), ON);
-    assert_eq!(other.client().ask(&["EXISTS", "theirs"]), Reply::Int(1));
-}
-
-#[test]
 fn the_files_follow_to_another_disk_when_they_are_whole_there() {
     let folder = Folder::new();
     let Some(disk) = SmallDisk::new(folder.join("small")) else { return };
@@ -106,6 +86,7 @@ fn the_files_follow_to_another_disk_when_they_are_whole_there() {
         client.ask(&["SET", "before", "1"]);
         client.ask(&["CONFIG", "SET", "rdb-key-save-delay", delay]);
         assert_eq!(client.ask(&["CONFIG", "SET", "dir", other.to_str().unwrap()]), status("OK"));
+        client.ask(&["BGREWRITEAOF"]);
         wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "1");
         client.ask(&["SET", "meanwhile", "2"]);
         (server, client)
@@ -503,6 +484,7 @@ fn a_folder_that_was_too_small_is_no_other_servers() {
     client.ask(&["SET", "a", "1"]);
     client.ask(&["CONFIG", "SET", "rdb-key-save-delay", "300000"]);
     assert_eq!(client.ask(&move_there), status("OK"));
+    client.ask(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "1");
     client.ask(&["SET", "large", &"x".repeat(3_000_000)]);
     wait_until("it does not fit", || client.info("aof_last_bgrewrite_status") == "err");
@@ -554,6 +536,7 @@ fn the_end_brings_the_files_to_a_new_dir() {
     fs::create_dir(&new).unwrap();
     client.ask(&["SET", "a", "1"]);
     assert_eq!(client.ask(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
+    client.ask(&["BGREWRITEAOF"]);
     client.ask(&["CONFIG", "SET", "rdb-key-save-delay", "0"]);
     assert_eq!(server.stop(), Some(0));
     let moved = Server::in_folder(Folder::new(), &format!("{ON}dir {}\n", new.display()));
@@ -581,6 +564,7 @@ fn either_folder_goes_on_by_itself() {
     fs::create_dir(&new).unwrap();
     client.ask(&["SET", "common", "1"]);
     assert_eq!(client.ask(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
+    client.ask(&["BGREWRITEAOF"]);
     wait_until("the files follow", || new.join(MANIFEST).exists() && client.info("aof_rewrite_in_progress") == "0");
     let mut old = kill(server);
     let there = format!("{ON}dir {}\n", new.display());

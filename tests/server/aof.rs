@@ -67,7 +67,7 @@ fn entries_of_a_producer_are_there_once() {
     assert!(matches!(refused, Reply::Error(_)), "a client is not promised what is not kept: {refused:?}");
 }
 
-/// `dir` changes: the files follow, and at no moment is there nothing whole to start with.
+/// `dir` changes and the AOF is rewritten: the files follow, and at no moment is there nothing whole to start with.
 #[test]
 fn a_new_dir_takes_the_files_along() {
     let config = format!("{ON}enable-protected-configs yes\n");
@@ -79,6 +79,7 @@ fn a_new_dir_takes_the_files_along() {
     // Long enough to look into the folders.
     client.ask(&["CONFIG", "SET", "rdb-key-save-delay", "1000000"]);
     assert_eq!(client.ask(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
+    client.ask(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "1");
     client.ask(&["SET", "meanwhile", "1"]);
     let manifest = new.join("appendonlydir/appendonly.aof.manifest");

@@ -73,7 +73,7 @@ pub fn file_limit(_: &Server, wished: &mut Config) -> Result<Step, String> {
 }
 
 /// The folder is opened now and entered later, which needs no more than that it is open.
-pub fn working_folder(srv: &Server, wished: &mut Config) -> Result<Step, String> {
+pub fn working_folder(_: &Server, wished: &mut Config) -> Result<Step, String> {
     if wished.dir.is_empty() {
         // As chdir says; joined with a dot it would be where we are.
         return Err(reason(&io::Error::from_raw_os_error(libc::ENOENT)));
@@ -83,15 +83,12 @@ pub fn working_folder(srv: &Server, wished: &mut Config) -> Result<Step, String>
     let open = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&path);
     let folder: File = open.map_err(|error| reason(&error))?;
     let absolute = std::fs::canonicalize(&path).map_err(|error| reason(&error))?;
-    if srv.meets_other_aof(&absolute) {
-        return Err("There is an append only file already, and this server's would take its place".to_owned());
-    }
     wished.dir = absolute.to_string_lossy().into_owned();
     Ok(Step::new(move |srv| {
         if let Err(error) = nix::unistd::fchdir(&folder) {
             log::error!("Entering {} failed: {}", srv.config.dir, reason(&error.into()));
         }
-        srv.aof_follows_dir();
+        srv.aof_dir_changed();
     }))
 }
 

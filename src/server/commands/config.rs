@@ -186,7 +186,7 @@ const NEW_FILE_MODE: u32 = 0o644;
 impl Server {
     /// Brings the configuration file in line with what is in force. `all`: parameters at their defaults are written
     /// as well.
-    pub fn rewrite_config(&self, all: bool) -> CmdResult {
+    pub fn rewrite_config(&mut self, all: bool) -> CmdResult {
         let path = self.identity.config_file.as_path();
         if path.as_os_str().is_empty() {
             return Err(CmdError::Fixed("ERR The server is running without a config file"));
@@ -197,6 +197,7 @@ impl Server {
             return Err(CmdError::text(format!("ERR Rewriting config file: {reason}")));
         }
         log::info!("CONFIG REWRITE executed with success.");
+        self.aof_dir_saved();
         Ok(())
     }
 

@@ -29,15 +29,16 @@ pub(super) fn file_name(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-impl Aof {
-    /// Where the files grow, and from where they have come: until the next rewrite one is in both folders.
-    pub fn folders_in_use(&self) -> Vec<PathBuf> {
-        let folders = [&self.folder].into_iter().chain(&self.left);
-        if self.is_fed() { folders.cloned().collect() } else { Vec::new() }
-    }
-}
-
 impl Server {
+    /// Returns the directories that must stay locked: that of the AOF, the destination of a rewrite in progress, and the
+    /// previous one, which shares the INCR file until the next rewrite.
+    pub(in crate::server) fn aof_directories_in_use(&self) -> Vec<PathBuf> {
+        let aof = &self.persistence.aof;
+        let destination = self.persistence.aof_rewrite_in_progress().then_some(&aof.destination);
+        let directories = [&aof.folder].into_iter().chain(&aof.left).chain(destination);
+        if aof.is_fed() { directories.cloned().collect() } else { Vec::new() }
+    }
+
     /// A rewrite has begun new files. Nothing that grows is in the folder from which they came before, so others may
     /// start there.
     pub(super) fn release_left_folder(&mut self, old: Option<PathBuf>) {
@@ -86,7 +87,11 @@ impl Server {
 
     /// Makes the folder if it is missing.
     pub(super) fn make_append_folder(&mut self) -> Result<(), String> {
-        let folder = self.append_folder();
+        self.use_append_directory(self.append_folder())
+    }
+
+    /// Creates the directory if it is missing, and keeps the AOF in it from now on.
+    pub(super) fn use_append_directory(&mut self, folder: PathBuf) -> Result<(), String> {
         let made = match std::fs::create_dir(&folder) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => Ok(()),
             other => other,
@@ -106,17 +111,6 @@ impl Server {
         }
         aof.folder = folder;
         Ok(())
-    }
-
-    /// Whether the files would write over those of another server if `dir` were this one.
-    pub(in crate::server) fn meets_other_aof(&self, dir: &Path) -> bool {
-        let (aof, folder) = (&self.persistence.aof, dir.join(&self.config.appenddirname));
-        let manifest = folder.join(manifest::manifest_name(&self.config.appendfilename));
-        let is_in_use = || match std::fs::read(&manifest) {
-            Ok(text) => !manifest::stands_for_nothing(&text),
-            Err(error) => error.kind() != io::ErrorKind::NotFound,
-        };
-        aof.is_on() && !aof.homes.contains(&folder) && is_in_use()
     }
 
     /// Reads the manifest, if there is one, unless the files grow: then it is known.

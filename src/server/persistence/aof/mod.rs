@@ -19,6 +19,7 @@ mod load;
 mod outlived;
 mod pace;
 mod promises;
+mod relocate;
 mod replay;
 mod rewrite;
 mod switch;
@@ -51,6 +52,10 @@ pub struct Aof {
     outlived: bool,
     /// Where the files are; set when they are opened. If `dir` changes they follow with the next rewrite.
     folder: PathBuf,
+    /// The directory that receives the base of the current rewrite. It is chosen when the rewrite begins.
+    destination: PathBuf,
+    /// The next start is expected to use the current `dir`, so the AOF must move there without waiting for a rewrite.
+    move_requested: bool,
     /// From where they have come with the last rewrite.
     left: Option<PathBuf>,
     /// Where they have been: what lies there is this server's own.

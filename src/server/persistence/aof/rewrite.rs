@@ -7,7 +7,6 @@
 //! *Counterpart in C Redis:* `rewriteAppendOnlyFileBackground`, `backgroundRewriteDoneHandler`, `aofRewriteLimited`.
 
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -24,7 +23,7 @@ use crate::server::unit::Between;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
-use crate::sys::notify;
+use crate::sys::{files, notify};
 
 const TRADE: Trade = Trade { title: "redis-aof-rewrite", noun: "AOF rewrite" };
 
@@ -130,7 +129,9 @@ impl Server {
     }
 
     fn temp_base(&self, pid: u32) -> PathBuf {
-        self.temp_path("temp-rewriteaof-bg-", pid, ".aof")
+        // The base is renamed into its destination, so it must be on the same file system.
+        let directory = files::folder_of(&self.persistence.aof.destination);
+        self.identity.temp_names.path(directory, ("temp-rewriteaof-bg-", ".aof"), pid)
     }
 
     /// The changes from here on go to a new file.
@@ -139,8 +140,10 @@ impl Server {
             // There may be files already, whose names are taken.
             self.read_manifest()?;
         }
-        if !self.aof_folder_moves() {
-            self.make_append_folder()?;
+        self.choose_rewrite_destination();
+        let destination = self.persistence.aof.destination.clone();
+        if !self.aof_is_outside(&destination) {
+            self.use_append_directory(destination)?;
         }
         self.flush_aof(true);
         let (journal, mut files) = self.journal();
@@ -161,7 +164,7 @@ impl Server {
             // It was about a file that is gone.
             self.forget_disk_error();
         }
-        self.persistence.aof.rewrites.scheduled |= self.aof_folder_moves();
+        self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
         self.refresh_wants();
     }
 
@@ -262,7 +265,7 @@ impl Server {
         self.persistence.aof.rewrites.last_failed = true;
         self.persistence.aof.rewrites.failures_in_a_row += 1;
         // What was to follow into a new folder has not yet.
-        self.persistence.aof.rewrites.scheduled |= self.aof_folder_moves();
+        self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
     }
 
     fn rewrite_succeeded(&mut self) {
@@ -277,33 +280,13 @@ impl Server {
         }
     }
 
-    /// `dir` has changed since the files were opened. They move when a new base is whole: until then what is in the old
-    /// folder is the whole history.
-    pub(in crate::server) fn aof_folder_moves(&self) -> bool {
-        let (aof, wanted) = (&self.persistence.aof, self.append_folder());
-        let id = |folder: &Path| std::fs::metadata(folder).map(|meta| (meta.dev(), meta.ino())).ok();
-        // The same folder may have two names.
-        aof.is_fed() && aof.folder != wanted && id(&aof.folder) != id(&wanted)
-    }
-
-    /// `dir` has changed: a rewrite brings the files along. One that is under way does as well.
-    pub(in crate::server) fn aof_follows_dir(&mut self) {
-        if self.aof_folder_moves() {
-            let (old, new) = (self.persistence.aof.folder.clone(), self.append_folder());
-            let (old, new) = (old.display(), new.display());
-            log::info!("The append only file stays in {old} until a rewrite has made a whole one in {new}.");
-            if !self.persistence.aof_rewrite_in_progress() {
-                self.persistence.aof.schedule_rewrite();
-            }
-        }
-    }
-
     /// The child's file becomes the base, and what it replaces becomes history. `false`: nobody waits for it.
     fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, NoRewrite> {
         self.land_flight();
-        let old = self.aof_folder_moves().then(|| self.persistence.aof.folder.clone());
+        let destination = self.persistence.aof.destination.clone();
+        let old = self.aof_is_outside(&destination).then(|| self.persistence.aof.folder.clone());
         if old.is_some() {
-            self.make_append_folder()?;
+            self.use_append_directory(destination)?;
         }
         let began = clock::monotonic_ns();
         let (journal, mut files) = self.journal();

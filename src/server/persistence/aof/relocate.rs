@@ -1,0 +1,92 @@
+//! Where the AOF is after `CONFIG SET dir`.
+//!
+//! As in Redis, the AOF stays in its directory until a rewrite begins while `dir` names another one, so `dir` can point
+//! at a backup directory for the duration of a snapshot. The server starts that rewrite itself only when the next start
+//! would otherwise miss the AOF. Until the new base is complete, the old directory holds all data.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::State;
+use crate::aof::manifest;
+use crate::server::Server;
+
+impl Server {
+    /// Returns true if the AOF is open in a directory other than this one.
+    pub(super) fn aof_is_outside(&self, directory: &Path) -> bool {
+        let aof = &self.persistence.aof;
+        let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
+        // One directory may have two names.
+        aof.is_fed() && aof.folder != directory && id(&aof.folder) != id(directory)
+    }
+
+    /// Returns true if a requested move of the AOF to `dir` is not complete yet.
+    pub(in crate::server) fn aof_must_move(&self) -> bool {
+        self.persistence.aof.move_requested && self.aof_is_outside(&self.append_folder())
+    }
+
+    /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to a directory that
+    /// the AOF has left.
+    pub(in crate::server) fn aof_dir_changed(&mut self) {
+        let new = self.append_folder();
+        let aof = &mut self.persistence.aof;
+        aof.move_requested = aof.homes.contains(&new) || aof.state() == State::WaitRewrite;
+        if self.aof_must_move() {
+            self.schedule_aof_move();
+        } else if self.aof_is_outside(&new) {
+            let (old, new) = (self.persistence.aof.folder.display(), new.display());
+            log::info!("The AOF stays in {old} until it is rewritten. BGREWRITEAOF moves it to {new} now.");
+        }
+    }
+
+    /// Moves the AOF to `dir` after CONFIG REWRITE, because the next start looks for it there.
+    pub(in crate::server) fn aof_dir_saved(&mut self) {
+        if self.aof_is_outside(&self.append_folder()) && !self.aof_move_is_blocked() {
+            self.request_aof_move();
+            self.schedule_aof_move();
+        }
+    }
+
+    /// Makes the next rewrite move the AOF to `dir`, even if that replaces another AOF, as BGREWRITEAOF does in Redis.
+    pub(in crate::server) fn request_aof_move(&mut self) {
+        self.persistence.aof.move_requested = true;
+    }
+
+    fn schedule_aof_move(&mut self) {
+        let (old, new) = (self.persistence.aof.folder.clone(), self.append_folder());
+        log::info!("The AOF stays in {} until a rewrite has completed in {}.", old.display(), new.display());
+        // A rewrite that is in progress schedules the next one when it ends, if one is still needed.
+        if !self.persistence.aof_rewrite_in_progress() {
+            self.persistence.aof.schedule_rewrite();
+        }
+    }
+
+    /// Chooses the directory for the base of the rewrite that begins now.
+    pub(super) fn choose_rewrite_destination(&mut self) {
+        let stays = self.aof_is_outside(&self.append_folder()) && self.aof_move_is_blocked();
+        self.persistence.aof.destination =
+            if stays { self.persistence.aof.folder.clone() } else { self.append_folder() };
+    }
+
+    /// Returns true, and logs a warning, if an unrequested move would overwrite a backup or the AOF of another server.
+    fn aof_move_is_blocked(&self) -> bool {
+        let (aof, new) = (&self.persistence.aof, self.append_folder());
+        if aof.move_requested || aof.homes.contains(&new) {
+            return false;
+        }
+        let is_blocked = match std::fs::read(new.join(manifest::manifest_name(&self.config.appendfilename))) {
+            Ok(text) => !manifest::stands_for_nothing(&text),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        if is_blocked {
+            log::warn!(
+                "{} holds another AOF, so this server's AOF stays in {}. A start with the current 'dir' would load the \
+                 other AOF. Run BGREWRITEAOF to replace it, or set 'dir' back.",
+                new.display(),
+                aof.folder.display()
+            );
+        }
+        is_blocked
+    }
+}

@@ -1,0 +1,119 @@
+//! Backups and restores that work with Redis lose no data.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::aof::{ON, kill, start};
+use crate::harness::{Client, Folder, Reply, Server, status, wait_until};
+
+const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
+
+/// Returns a server with the key `before` in its AOF, a client, and an empty second directory.
+fn server_and_directory() -> (Server, Client, PathBuf) {
+    let server = start(Folder::new(), &format!("{ON}enable-protected-configs yes\n"));
+    let (mut client, other) = (server.client(), server.folder.join("other"));
+    fs::create_dir(&other).unwrap();
+    client.ask(&["SET", "before", "1"]);
+    (server, client, other)
+}
+
+#[track_caller]
+fn set_dir(client: &mut Client, directory: &Path) {
+    assert_eq!(client.ask(&["CONFIG", "SET", "dir", directory.to_str().unwrap()]), status("OK"));
+}
+
+#[track_caller]
+fn wait_for_children(client: &mut Client) {
+    let idle = ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", "rdb_bgsave_in_progress:0"];
+    wait_until("rewrites and saves to end", || {
+        let info = client.ask(&["INFO", "persistence"]).text();
+        idle.iter().all(|field| info.contains(field))
+    });
+}
+
+/// Returns the sorted keys that a server with an AOF loads from this directory.
+fn keys_in(directory: &Path) -> Vec<String> {
+    let server = start(Folder::new(), &format!("{ON}dir {}\n", directory.display()));
+    let mut keys: Vec<String> = server.client().ask(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
+    keys.sort();
+    keys
+}
+
+#[test]
+fn config_set_dir_and_bgsave_leave_the_aof_in_place() {
+    for sets_dir_back in [true, false] {
+        let (mut server, mut client, backup) = server_and_directory();
+        set_dir(&mut client, &backup);
+        assert_eq!(client.ask(&["BGSAVE"]), status("Background saving started"));
+        wait_for_children(&mut client);
+        assert_eq!(client.info("aof_rewrites"), "0");
+        if sets_dir_back {
+            set_dir(&mut client, server.folder.path());
+            let names: Vec<_> = fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            assert_eq!(names, ["dump.rdb"]);
+        }
+        client.ask(&["SET", "later", "1"]);
+        assert_eq!(server.stop(), Some(0));
+        assert!(!backup.join(MANIFEST).exists());
+        assert_eq!(keys_in(server.folder.path()), ["before", "later"]);
+    }
+}
+
+#[test]
+fn config_set_dir_does_not_redirect_a_rewrite_in_progress() {
+    let (server, mut client, backup) = server_and_directory();
+    // One write, so that the server handles both before it collects the child.
+    client.send_raw(format!("BGREWRITEAOF\r\nCONFIG SET dir {}\r\n", backup.display()).as_bytes());
+    assert_eq!([client.reply(), client.reply()][1], status("OK"));
+    wait_for_children(&mut client);
+    assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
+    client.ask(&["SET", "later", "1"]);
+    assert!(!backup.join(MANIFEST).exists());
+    assert_eq!(keys_in(kill(server).path()), ["before", "later"]);
+}
+
+#[test]
+fn config_rewrite_moves_the_aof_to_the_new_dir() {
+    let (mut server, mut client, new) = server_and_directory();
+    set_dir(&mut client, &new);
+    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
+    client.ask(&["SET", "later", "1"]);
+    assert_eq!(server.stop(), Some(0));
+    assert_eq!(keys_in(&new), ["before", "later"]);
+}
+
+#[test]
+fn the_aof_moves_back_when_dir_returns() {
+    let (server, mut client, backup) = server_and_directory();
+    set_dir(&mut client, &backup);
+    client.ask(&["BGREWRITEAOF"]);
+    wait_for_children(&mut client);
+    assert!(backup.join(MANIFEST).exists());
+    set_dir(&mut client, server.folder.path());
+    wait_for_children(&mut client);
+    client.ask(&["SET", "later", "1"]);
+    let home = kill(server);
+    assert_eq!(keys_in(home.path()), ["before", "later"]);
+}
+
+#[test]
+fn only_bgrewriteaof_replaces_another_aof_in_the_new_dir() {
+    let other = start(Folder::new(), ON);
+    other.client().ask(&["SET", "theirs", "1"]);
+    let other = kill(other);
+    let theirs = other.read(MANIFEST);
+    let (server, mut client, _) = server_and_directory();
+    set_dir(&mut client, other.path());
+    client.ask(&["CONFIG", "SET", "auto-aof-rewrite-min-size", "1", "auto-aof-rewrite-percentage", "1"]);
+    wait_until("an automatic rewrite", || client.info("aof_rewrites") != "0");
+    client.ask(&["CONFIG", "SET", "auto-aof-rewrite-percentage", "0"]);
+    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
+    wait_for_children(&mut client);
+    assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
+    assert_eq!(other.read(MANIFEST), theirs);
+    assert!(server.log().contains("holds another AOF"));
+    client.ask(&["BGREWRITEAOF"]);
+    wait_for_children(&mut client);
+    drop(server);
+    assert_eq!(keys_in(other.path()), ["before"]);
+}
