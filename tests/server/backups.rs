@@ -117,3 +117,53 @@ fn only_bgrewriteaof_replaces_another_aof_in_the_new_dir() {
     drop(server);
     assert_eq!(keys_in(other.path()), ["before"]);
 }
+
+#[test]
+fn a_small_full_sync_with_an_aof_causes_no_loading_errors() {
+    let master = start(Folder::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
+    master.client().ask(&["SET", "synced", "1"]);
+    let replica = start(Folder::new(), ON);
+    let mut client = replica.client();
+    client.ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    wait_until("the full sync", || {
+        // Many requests for each poll, so that some arrive while the dataset is loaded.
+        let replies: Vec<Reply> = (0..500).map(|_| client.ask(&["GET", "synced"])).collect();
+        assert_eq!(replies.iter().find(|reply| matches!(reply, Reply::Error(_))), None);
+        replies.last() != Some(&Reply::Nil)
+    });
+}
+
+#[test]
+fn overwriting_the_snapshot_after_a_full_sync_leaves_the_aof_intact() {
+    let master = start(Folder::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
+    master.client().ask(&["SET", "synced", "1"]);
+    let replica = start(Folder::new(), &format!("{ON}replicaof 127.0.0.1 {}\n", master.port));
+    let mut client = replica.client();
+    wait_until("the full sync", || client.info("master_link_status") == "up");
+    assert!(replica.log().contains("The RDB file of the master is the base"));
+    let directory = kill(replica);
+    assert!(directory.read("dump.rdb").starts_with("REDIS"));
+    assert!(
+        fs::read_dir(directory.path()).unwrap().all(|entry| !entry
+            .unwrap()
+            .file_name()
+            .to_string_lossy()
+            .starts_with("temp-"))
+    );
+    directory.write("dump.rdb", "overwritten in place");
+    assert_eq!(keys_in(directory.path()), ["synced"]);
+}
+
+#[test]
+fn a_base_that_is_a_hard_link_to_the_snapshot_is_rewritten_at_startup() {
+    let (server, mut client, _) = server_and_directory();
+    client.ask(&["BGREWRITEAOF"]);
+    wait_for_children(&mut client);
+    let directory = kill(server);
+    fs::hard_link(directory.join("appendonlydir/appendonly.aof.2.base.rdb"), directory.join("dump.rdb")).unwrap();
+    let server = start(directory, ON);
+    wait_for_children(&mut server.client());
+    let directory = kill(server);
+    directory.write("dump.rdb", "overwritten in place");
+    assert_eq!(keys_in(directory.path()), ["before"]);
+}

@@ -74,15 +74,19 @@ const SETTLING: Duration = Duration::from_millis(1);
 const MANNER: Manner = Manner { merge: false, serve: true, keep_expired: true, tell_expired: false };
 
 impl Server {
-    /// Loads a data set that was received as a file.
-    pub(in crate::server) fn load_received(&mut self, path: &Path) -> Result<Arrived, NotLoaded> {
+    /// Loads a data set that was received as a file. Loading ends only when `is_ready` returns true.
+    pub(in crate::server) fn load_received(
+        &mut self,
+        path: &Path,
+        mut is_ready: impl FnMut() -> bool,
+    ) -> Result<Arrived, NotLoaded> {
         let unreadable = |error: io::Error| {
             let text = format!("Failed to open the RDB file {}: {}", path.display(), reason(&error));
             (LoadFailure::Store, text)
         };
         let file = File::open(path).map_err(unreadable)?;
         let size = file.metadata().map_err(unreadable)?.len();
-        self.load_arriving(file, (Some(size), Some(path)), Target::Place, |_| true).1
+        self.load_arriving(file, (Some(size), Some(path)), Target::Place, |_| is_ready()).1
     }
 
     /// Loads a data set from `input`, of `size` bytes if that is known; gives the input back. When all is loaded it counts

@@ -7,6 +7,7 @@
 //! kind at most: one of `links`, or, while the stream runs, a client with the flag `MASTER`. *Counterpart in C Redis:*
 //! `replicationSetMaster`, `replicationUnsetMaster`, the replica's half of `replicationCron`.
 
+mod base_copy;
 mod disk;
 mod examine;
 mod from_link;

@@ -48,7 +48,19 @@ impl Server {
         self.persistence.aof.clocks.last_fsync = self.aof_seconds();
         self.remove_history();
         self.refresh_wants();
+        if self.base_is_linked_to_snapshot() {
+            log::info!("The AOF base is a hard link to {}. A rewrite separates the two.", self.config.dbfilename);
+            self.persistence.aof.schedule_rewrite();
+        }
         Ok(())
+    }
+
+    /// Returns true if the base and the snapshot are one file, as release 0.1.0 left them after a full sync.
+    fn base_is_linked_to_snapshot(&self) -> bool {
+        let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
+        let base = self.persistence.aof.journal.manifest().base.as_ref();
+        base.and_then(|base| id(&self.append_file(&base.name)))
+            .is_some_and(|base| id(&self.snapshot_path()) == Some(base))
     }
 
     /// CONFIG SET appendonly: brings the state in line with the directive.
@@ -80,9 +92,8 @@ impl Server {
         }
     }
 
-    /// What is in memory is what this file holds, which came from a master. It is as good as a base that a child writes, so
-    /// it gets a second name, and from the first change on all is in the append only file. Where that does not succeed
-    /// `resume_aof` has one written.
+    /// Starts the AOF with the RDB file of a full sync as its base, so that the AOF is valid from the first write on.
+    /// `received` must be a temporary name that the caller removes. On failure `resume_aof` has a child write a base.
     pub(in crate::server) fn begin_aof_with(&mut self, received: &Path) {
         if !self.config.appendonly || self.persistence.aof.is_on() {
             return;

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use super::base_copy::{self, BaseCopy};
 use super::examine::Examination;
 use super::from_link::FromLink;
 use super::{Way, seconds};
@@ -173,16 +174,26 @@ impl Server {
         }
         drop(spare);
         self.give_way();
-        let arrived = self.load_received(&file.path).map_err(|failed| self.emptied_after(failed))?;
-        // A start would take what stands behind the data set for commands.
-        if self.keep_file(&file.path) && file.len == examined.len {
-            self.begin_aof_with(&self.snapshot_path());
+        // A start would read bytes that follow the dataset as commands.
+        let suits_aof = self.config.appendonly && file.len == examined.len;
+        let path = self.temp_path("temp-rewriteaof-", std::process::id(), ".aof");
+        let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
+        let mut copy = copy.and_then(Result::ok);
+        // Redis loads a small dataset without serving clients, so they never get a LOADING error for it.
+        if let Some(copy) = copy.as_mut().filter(|_| file.len < self.config.loading_process_events_interval_bytes) {
+            copy.wait();
+        }
+        let arrived = self.load_received(&file.path, || copy.as_mut().is_none_or(BaseCopy::poll));
+        let arrived = arrived.map_err(|failed| self.emptied_after(failed))?;
+        self.keep_file(&file.path);
+        if let Some(base) = copy.as_ref().and_then(BaseCopy::completed) {
+            self.begin_aof_with(base);
         }
         Ok(arrived.stream_db)
     }
 
-    /// The received file becomes the snapshot, or goes: `false`.
-    fn keep_file(&mut self, path: &Path) -> bool {
+    /// The received file becomes the snapshot, or is removed.
+    fn keep_file(&mut self, path: &Path) {
         let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
         if self.config.rdb_del_sync_files && no_persistence {
             log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
@@ -191,12 +202,11 @@ impl Server {
                 // It may not be there.
                 let _ = std::fs::remove_file(file);
             }
-            return false;
+            return;
         }
         self.stop_save_child();
         let snapshot = self.snapshot_path();
-        let renamed = files::rename_durable(path, &snapshot);
-        if let Err(error) = &renamed {
+        if let Err(error) = &files::rename_durable(path, &snapshot) {
             log::warn!(
                 "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
                 self.config.dbfilename,
@@ -205,7 +215,6 @@ impl Server {
             // The data set is in memory all the same.
             let _ = std::fs::remove_file(path);
         }
-        renamed.is_ok()
     }
 
     /// The data set from before goes, and with it all that hangs on its history.

@@ -1,0 +1,74 @@
+//! A copy of the RDB file of a full sync, made while that file is loaded, which becomes the base of the AOF.
+//!
+//! The received file itself becomes the snapshot. The two must not be hard links to one file, because copying a backup
+//! onto the snapshot would then overwrite the base.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::base::errors::reason;
+use crate::sys::lookup::Question;
+use crate::sys::temp_files;
+
+const FILE_MODE: u32 = 0o644;
+
+/// A temporary file that a thread writes and syncs. Dropping it removes the temporary name.
+pub(super) struct BaseCopy {
+    path: PathBuf,
+    /// Holds the lock that keeps other servers from removing the file.
+    _file: File,
+    thread: Question<io::Result<()>>,
+    /// `None` while the thread runs.
+    succeeded: Option<bool>,
+}
+
+impl BaseCopy {
+    /// Starts to copy `source` to `path`.
+    pub fn start(source: &Path, path: PathBuf) -> io::Result<BaseCopy> {
+        let mut source = File::open(source)?;
+        let file = temp_files::create(&path, FILE_MODE)?;
+        let thread = file.try_clone().and_then(|mut target| {
+            Question::ask("base-copy", move || io::copy(&mut source, &mut target).and_then(|_| target.sync_all()))
+        });
+        let thread = thread.inspect_err(|_| _ = std::fs::remove_file(&path))?;
+        Ok(BaseCopy { path, _file: file, thread, succeeded: None })
+    }
+
+    /// Returns true if the thread has ended, with or without success.
+    pub fn poll(&mut self) -> bool {
+        if self.succeeded.is_none()
+            && let Some(result) = self.thread.answer()
+        {
+            if let Some(Err(error)) = &result {
+                log_failure(error);
+            }
+            self.succeeded = Some(matches!(result, Some(Ok(()))));
+        }
+        self.succeeded.is_some()
+    }
+
+    /// Blocks until the thread has ended.
+    pub fn wait(&mut self) {
+        while !self.poll() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Returns the path of the copy if it is complete and on disk.
+    pub fn completed(&self) -> Option<&Path> {
+        (self.succeeded == Some(true)).then_some(&self.path)
+    }
+}
+
+impl Drop for BaseCopy {
+    fn drop(&mut self) {
+        // If this fails, the next start removes the file.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+pub(super) fn log_failure(error: &io::Error) {
+    log::info!("Can't copy the master's RDB file: {}. A child process writes the AOF base instead.", reason(error));
+}
