@@ -10,7 +10,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -63,24 +63,57 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
     Ok(file)
 }
 
-/// Removes the temporary files whose writer is gone, at a start, before any is made; answers which. One that is still
-/// held, perhaps by a killed save that waits for its disk, goes as soon as it is given up under that name.
-pub fn clear(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut removed = Vec::new();
+/// What [`clear`] did with the files that have a temporary name and no writer.
+#[derive(Debug, Default)]
+pub struct Cleared {
+    pub removed: Vec<PathBuf>,
+    /// Files that may be snapshots of the operator.
+    pub kept: Vec<PathBuf>,
+}
+
+/// Removes the temporary files of killed processes at startup, but never the file named `snapshot`. A file that is still
+/// locked, perhaps by a killed save that waits for its disk, is removed when the lock is released.
+pub fn clear(folder: &Path, snapshot: &str) -> io::Result<Cleared> {
+    let mut cleared = Cleared::default();
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
-        let Some(pid) = entry.file_name().to_str().and_then(writer) else { continue };
+        let Some(pid) = entry.file_name().to_str().filter(|name| *name != snapshot).and_then(writer) else { continue };
         let path = entry.path();
-        if entry.file_type()?.is_dir() {
+        if !entry.file_type()?.is_file() {
             continue;
         }
         match open(&path) {
             Ok(file) if is_held(&file) => remove_later(file, path),
-            _ if !is_written_by(pid) && std::fs::remove_file(&path).is_ok() => removed.push(path),
-            _ => {}
+            _ if is_written_by(pid) => {}
+            Ok(file) if is_disposable(&file, &path) && std::fs::remove_file(&path).is_ok() => {
+                cleared.removed.push(path)
+            }
+            _ => cleared.kept.push(path),
         }
     }
-    Ok(removed)
+    Ok(cleared)
+}
+
+/// Returns true if the file is the output of an interrupted save or rewrite. Operators give backups names such as
+/// `temp-20240131.rdb`, so an RDB file qualifies only by its content: it is empty, or it begins like a snapshot and lacks
+/// the end marker, so that no server can load it.
+fn is_disposable(file: &File, path: &Path) -> bool {
+    const END_MARKER: u8 = 0xff;
+    if path.extension().is_some_and(|extension| extension != "rdb") {
+        return true;
+    }
+    let is_unfinished = || {
+        let (len, mut head, mut tail) = (file.metadata()?.len(), [0; 9], [0; 9]);
+        if len == 0 {
+            return Ok(true);
+        }
+        file.read_exact_at(&mut head, 0)?;
+        file.read_exact_at(&mut tail, len.saturating_sub(9))?;
+        // A checksum of 8 bytes follows the marker, except before RDB version 5.
+        let has_end = tail[0] == END_MARKER || tail[8] == END_MARKER;
+        io::Result::Ok((head.starts_with(b"REDIS") || head.starts_with(b"VALKEY")) && !has_end)
+    };
+    is_unfinished().unwrap_or(false)
 }
 
 /// Whether somebody writes it. If not, it is ours until `file` is closed.
@@ -91,7 +124,7 @@ fn is_held(file: &File) -> bool {
 fn remove_later(file: File, path: PathBuf) {
     let wait_and_remove = move || {
         // What was finished has another name by then.
-        if lock(&file).is_ok() && has_name(&file, &path) {
+        if lock(&file).is_ok() && has_name(&file, &path) && is_disposable(&file, &path) {
             let _ = std::fs::remove_file(&path);
         }
     };
@@ -201,10 +234,10 @@ mod tests {
         let stale = [dead.as_raw() as u32, us, alive.as_raw() as u32].map(|pid| format!("temp-{pid}.rdb"));
         let kept = ["dump.rdb".to_string(), format!("temp-{dead}.txt")];
         for name in stale.iter().chain(&kept) {
-            std::fs::write(dir.join(name), "x").unwrap();
+            std::fs::write(dir.join(name), "REDIS0010 interrupted").unwrap();
         }
         std::fs::create_dir(dir.join(format!("temp-0.{dead}.rdb"))).unwrap();
-        let mut removed = clear(&dir).unwrap();
+        let mut removed = clear(&dir, "dump.rdb").unwrap().removed;
         kill_child(alive);
         wait(alive);
         removed.sort();
@@ -231,7 +264,7 @@ mod tests {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         // As another container sees it, where the id is nobody's.
-        assert_eq!(clear(&dir).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(clear(&dir, "dump.rdb").unwrap().removed, Vec::<PathBuf>::new());
         assert_eq!(create(&path, 0o644).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert!(path.exists());
         kill_child(writing);

@@ -167,3 +167,28 @@ fn a_base_that_is_a_hard_link_to_the_snapshot_is_rewritten_at_startup() {
     directory.write("dump.rdb", "overwritten in place");
     assert_eq!(keys_in(directory.path()), ["before"]);
 }
+
+#[test]
+fn startup_removes_only_unfinished_files_with_a_temporary_name() {
+    // The numbers are above the largest process id.
+    let config = format!("{ON}dbfilename temp-20240130.rdb\n");
+    let server = start(Folder::new(), &config);
+    server.client().ask(&["SET", "key", "value"]);
+    assert_eq!(server.client().ask(&["SAVE"]), status("OK"));
+    let directory = kill(server);
+    let snapshot = fs::read(directory.join("temp-20240130.rdb")).unwrap();
+    let files: [(&str, &[u8], bool); 7] = [
+        ("temp-20240130.rdb", b"", true),
+        ("temp-20240131.rdb", &snapshot, true),
+        ("temp-2024.20240131.rdb", b"an encrypted backup", true),
+        ("appendonlydir/appendonly.aof.tar.sum", b"the output of sha256sum", true),
+        ("temp-20240201.rdb", &snapshot[..20], false),
+        ("temp-20240202.rdb", b"", false),
+        ("temp-rewriteaof-bg-20240203.aof", &snapshot, false),
+    ];
+    files.iter().for_each(|(name, bytes, _)| fs::write(directory.join(name), bytes).unwrap());
+    let server = start(directory, &config);
+    for (name, _, is_kept) in files {
+        assert_eq!(server.folder.join(name).exists(), is_kept, "{name}");
+    }
+}

@@ -198,10 +198,16 @@ impl Server {
     }
 
     fn remove_leftovers(&mut self) {
-        match temp_files::clear(&self.data_folder()) {
-            Ok(removed) => {
-                for path in removed {
+        match temp_files::clear(&self.data_folder(), &self.config.dbfilename) {
+            Ok(cleared) => {
+                for path in cleared.removed {
                     log::info!("Removed {}, left behind by a save that was cut off", path.display());
+                }
+                for path in cleared.kept {
+                    log::info!(
+                        "Kept {}: it has a temporary name, but may be a backup. Remove it if not.",
+                        path.display()
+                    );
                 }
             }
             Err(error) => log::warn!("Looking for left temporary files failed: {}", reason(&error)),

@@ -8,7 +8,7 @@
 //! `aofDelHistoryFiles`.
 
 use std::ffi::OsStr;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
@@ -18,6 +18,7 @@ use super::increment::{Increment, remove_if_there, seals_path};
 use crate::aof::SUMS_SUFFIX;
 use crate::aof::journal::{Failure, Folder, Journal, Point, Step};
 use crate::aof::manifest::{self, Manifest, ManifestError};
+use crate::aof::sums::HEADER;
 use crate::base::errors::reason;
 use crate::server::Server;
 use crate::server::observation::latency;
@@ -280,7 +281,14 @@ fn lonely_sums(folder: &Path, filename: &str) -> Vec<PathBuf> {
         file.is_some_and(|file| folder.join(file_name(file)).try_exists().is_ok_and(|is_there| !is_there))
     };
     let names = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    names.filter(|name| is_lonely(name.as_bytes())).map(|name| folder.join(name)).collect()
+    let paths = names.filter(|name| is_lonely(name.as_bytes())).map(|name| folder.join(name));
+    // The operator may keep the output of a tool such as sha256sum under a similar name.
+    paths.filter(|path| has_checksum_header(path)).collect()
+}
+
+fn has_checksum_header(path: &Path) -> bool {
+    let mut head = [0; HEADER.len()];
+    std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head == HEADER
 }
 
 /// The folder as the journal knows it.
