@@ -41,11 +41,6 @@ pub fn may_make(path: &Path) -> io::Result<()> {
     Ok(access(folder_of(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
 }
 
-/// Whether a file was written to after another one.
-pub fn is_newer(path: &Path, other: &Path) -> io::Result<bool> {
-    Ok(std::fs::metadata(path)?.modified()? > std::fs::metadata(other)?.modified()?)
-}
-
 /// Writes a folder's entries to disk: what makes a new name or a rename survive a power cut.
 pub fn fsync_dir(folder: &Path) -> io::Result<()> {
     let folder = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(folder)?;

@@ -3,7 +3,7 @@
 //! *Duty:* the command line, the lines and the exit codes of redis-check-aof: a manifest with all its files, or a
 //! single file of the old kind, with an RDB in front of the commands or without. Beyond them: the checksums beside a
 //! file, and the commands that the server would refuse. *Does not know:* the format of commands ([`scan`]), of
-//! checksums ([`seal`]), of the manifest ([`aof::manifest`]). *Invariants:* without `--fix` and
+//! checksums ([`seal`]), of the manifest ([`aof::manifest`]). *Invariants:* without `--fix`, `--accept` and
 //! `--truncate-to-timestamp` nothing is written. Only the last file is cut, and what is cut off is kept in a file
 //! beside it where there is room. Exit code 0 says that the server can load all of it. *Counterpart in C Redis:* `redis-check-aof.c`.
 
@@ -32,6 +32,8 @@ const LONGEST_ANSWER: u64 = 1000;
 enum Mode {
     Check,
     Fix,
+    /// Keep every well-formed file as it is, and replace checksums that do not match it.
+    Accept,
     /// Cut the last file before the first annotation that is later than this.
     Timestamp(i64),
 }
@@ -85,6 +87,7 @@ pub fn run(argv: &[OsString], version: &str, answers: &mut dyn BufRead, out: &mu
         }
         [file] => (file, Mode::Check),
         [b"--fix", file] => (file, Mode::Fix),
+        [b"--accept", file] => (file, Mode::Accept),
         [b"--truncate-to-timestamp", timestamp, file] => match scan::leading_number(timestamp) {
             // As in redis-check-aof zero is no limit.
             (0, used) if used == timestamp.len() && used > 0 => (file, Mode::Check),
@@ -96,7 +99,7 @@ pub fn run(argv: &[OsString], version: &str, answers: &mut dyn BufRead, out: &mu
         },
         _ => {
             let program = argv.first().map_or("redis-check-aof".into(), |program| program.to_string_lossy());
-            let options = "[--fix|--truncate-to-timestamp $timestamp]";
+            let options = "[--fix|--accept|--truncate-to-timestamp $timestamp]";
             writeln!(out, "Usage: {program} {options} <file.manifest|file.aof>")?;
             return Ok(1);
         }
@@ -203,7 +206,7 @@ impl Check<'_> {
             (Verdict::Truncated | Verdict::TimestampTruncated, _) => {
                 writeln!(self.out, "Successfully truncated AOF {name}")?;
             }
-            (Verdict::Sealed, _) => writeln!(self.out, "Successfully sealed AOF {name} anew")?,
+            (Verdict::Sealed, _) => writeln!(self.out, "Accepted AOF {name} as it is and replaced its checksums")?,
             (Verdict::Refused(count), _) => {
                 writeln!(self.out, "{what} {name} is whole, but the server would refuse {count} of its commands")?;
             }

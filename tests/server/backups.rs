@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::SystemTime;
 
 use crate::aof::{ON, kill, start};
-use crate::harness::{Client, Folder, Reply, Server, status, wait_until};
+use crate::harness::{Client, Folder, Reply, Server, bulk, status, wait_until};
 
 const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
 
@@ -191,4 +193,70 @@ fn startup_removes_only_unfinished_files_with_a_temporary_name() {
     for (name, _, is_kept) in files {
         assert_eq!(server.folder.join(name).exists(), is_kept, "{name}");
     }
+}
+
+const INCR: &str = "appendonlydir/appendonly.aof.1.incr.aof";
+
+/// Returns the directory of a server that ran these commands and stopped, with complete checksums.
+fn written(commands: &[&[&str]]) -> Folder {
+    let mut server = start(Folder::new(), ON);
+    commands.iter().for_each(|command| _ = server.client().ask(command));
+    assert_eq!(server.stop(), Some(0));
+    server.into_folder()
+}
+
+/// Replaces a file as `tar` or `rsync -a` does, so that it is older than the checksum file.
+fn restore(path: &Path, bytes: &str) {
+    fs::write(path, bytes).unwrap();
+    fs::File::options().write(true).open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+}
+
+fn check_aof(options: &[&str], directory: &Folder) -> Option<i32> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-check-aof"));
+    command.args(options).arg(directory.join(MANIFEST)).output().unwrap().status.code()
+}
+
+#[test]
+fn a_backup_restored_over_stale_checksums_loads() {
+    let backup = written(&[&["SET", "first", "a longer value"], &["SET", "second", "2"]]);
+    let directory = written(&[&["SET", "probe", "1"]]);
+    restore(&directory.join(INCR), &backup.read(INCR));
+    assert_eq!(check_aof(&[], &directory), Some(0));
+    for _ in 0..2 {
+        assert_eq!(keys_in(directory.path()), ["first", "second"]);
+    }
+}
+
+#[test]
+fn a_copy_whose_checksums_were_copied_later_loads_without_aof_load_truncated() {
+    for has_next_incr in [false, true] {
+        let directory = written(&[&["SET", "copied", "1"], &["SET", "missed", "1"]]);
+        let incr = directory.read(INCR);
+        restore(&directory.join(INCR), &incr[..incr.rfind('*').unwrap()]);
+        if has_next_incr {
+            directory.write("appendonlydir/appendonly.aof.2.incr.aof", "*2\r\n$3\r\nDEL\r\n$1\r\nx\r\n");
+            directory.write(MANIFEST, &(directory.read(MANIFEST) + "file appendonly.aof.2.incr.aof seq 2 type i\n"));
+        }
+        assert_eq!(check_aof(&[], &directory), Some(0));
+        let server = start(directory, &format!("{ON}aof-load-truncated no\n"));
+        assert_eq!(server.client().ask(&["KEYS", "*"]).list(), [bulk("copied")]);
+        assert!(server.log().contains("shorter than its checksums say"));
+    }
+}
+
+#[test]
+fn an_edit_that_looks_like_damage_loads_after_check_aof_accept() {
+    let directory = written(&[&["SET", "key1", "1"]]);
+    restore(&directory.join(INCR), &directory.read(INCR).replace("key1", "key2"));
+    let Err((directory, ended)) = Server::start_or_end(directory, ON, &[]) else { panic!("the server started") };
+    assert!(ended.output.contains("redis-check-aof --accept"), "{}", ended.output);
+    assert_eq!(check_aof(&["--accept"], &directory), Some(0));
+    assert_eq!(keys_in(directory.path()), ["key2"]);
+}
+
+#[test]
+fn an_unusable_checksum_file_does_not_prevent_startup() {
+    let directory = written(&[&["SET", "key", "1"]]);
+    directory.write(&format!("{INCR}.sum"), "this is not a checksum file");
+    assert_eq!(keys_in(directory.path()), ["key"]);
 }

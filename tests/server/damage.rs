@@ -96,14 +96,14 @@ fn a_cut_at_any_byte_leaves_exactly_the_whole_commands() {
     let step = if all() { 1 } else { (bytes.len() - ends[0].0) / 12 };
     for cut in (ends[0].0..bytes.len()).step_by(step) {
         let (end, expected) = ends.iter().rfind(|(end, _)| *end <= cut).unwrap();
-        // Without sums a file that ends with a whole command is a whole file.
+        // A file that ends with a complete command is valid, with or without checksums.
         for sums in [true, false] {
             restore(&folder, &whole);
             if !sums {
                 whole.iter().filter(|(path, _)| ends_with(path, ".sum")).for_each(|(p, _)| fs::remove_file(p).unwrap());
             }
             change_unseen(&path, &bytes[..cut]);
-            if sums || *end != cut {
+            if *end != cut {
                 let before = files(&folder);
                 let refused = Server::start_or_end(folder, &format!("{ON}aof-load-truncated no\n"), &[]);
                 let Err((back, ended)) = refused else { panic!("cut at {cut}, sums {sums}: not refused") };
@@ -145,7 +145,7 @@ fn what_another_server_did_to_the_file_is_no_damage() {
     // Cut and continued, as 7.0.15 does behind a torn end; begun anew under the same name; cut behind a whole command.
     for (kept, added) in [(*cut, others.as_bytes()), (0, others.as_bytes()), (*cut, b"")] {
         restore(&folder, &before);
-        fs::write(path, [&aof[..kept], added].concat()).unwrap();
+        change_unseen(path, &[&aof[..kept], added].concat());
         let checked = std::process::Command::new(env!("CARGO_BIN_EXE_redis-check-aof")).arg(path).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");
         told += usize::from(!added.is_empty());

@@ -190,7 +190,9 @@ fn a_file_is_cut_at_a_timestamp() {
 fn usage_and_version() {
     for args in [&[][..], &["--fix", "a", "b"], &["--repair", "a.aof"], &["--fix", "--fix", "a", "b"]] {
         let said = Folder::new().run(CHECK_AOF, args, "");
-        let usage = format!("Usage: {CHECK_AOF} [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>\n");
+        let usage = format!(
+            "Usage: {CHECK_AOF} [--fix|--accept|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>\n"
+        );
         if args != ["--fix", "a", "b"] {
             assert_eq!((said.code, said.out), (Some(1), usage), "{args:?}");
         }

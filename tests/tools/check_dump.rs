@@ -136,5 +136,8 @@ fn the_name_decides_what_the_programs_are() {
     assert!(said.code == Some(1) && said.out.ends_with("Total unprocessable opcodes: 1\n"), "{said:?}");
     symlink(SERVER, folder.path().join("redis-check-aof")).unwrap();
     let said = folder.run(folder.path().join("redis-check-aof"), &[], "");
-    assert!(said.code == Some(1) && said.out.contains("[--fix|--truncate-to-timestamp $timestamp]"), "{said:?}");
+    assert!(
+        said.code == Some(1) && said.out.contains("[--fix|--accept|--truncate-to-timestamp $timestamp]"),
+        "{said:?}"
+    );
 }

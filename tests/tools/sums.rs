@@ -84,34 +84,54 @@ fn a_torn_tail_is_cut_and_the_records_with_it() {
     assert!(said.code == Some(0) && said.out.contains("are right\n"), "{said:?}");
 }
 
-/// The disk keeps these bytes only: its checksums are still the younger file.
-fn lose(folder: &Folder, kept: &[u8]) {
-    folder.write("a.aof", kept);
-    folder.write("a.aof.sum", &folder.read("a.aof.sum"));
+#[test]
+fn accept_keeps_an_edited_file_and_replaces_its_checksums() {
+    let (folder, mut bytes, _) = sealed();
+    let at = bytes.windows(5).position(|w| w == b"value").unwrap();
+    bytes[at..at + 5].copy_from_slice(b"other");
+    folder.write("a.aof", &bytes);
+    let said = folder.run(CHECK_AOF, &["a.aof"], "");
+    assert!(said.code == Some(1) && said.out.contains("--accept keeps all of it"), "{said:?}");
+    assert_eq!(folder.run(CHECK_AOF, &["--accept", "a.aof"], "").code, Some(0));
+    assert_eq!(folder.read("a.aof"), bytes);
+    let said = folder.run(CHECK_AOF, &["a.aof"], "");
+    assert!(said.code == Some(0) && said.out.contains("are right\n"), "{said:?}");
 }
 
 #[test]
-fn bytes_that_were_lost_at_the_end_are_told_although_every_command_is_whole() {
-    let (folder, bytes, ends) = sealed();
-    for len in [ends[1], 0] {
-        lose(&folder, &bytes[..len]);
-        let said = folder.run(CHECK_AOF, &["a.aof"], "");
-        let words = format!("written up to byte {}: {} bytes are lost at its end\n", ends[2], ends[2] - len);
-        assert!(said.code == Some(1) && said.out.contains(&words), "{said:?}");
+fn accept_changes_nothing_if_the_file_is_malformed() {
+    let (folder, mut bytes, ends) = sealed();
+    let checksums = folder.read("a.aof.sum");
+    bytes[ends[0]] = b'?';
+    folder.write("a.aof", &bytes);
+    assert!(!folder.run(CHECK_AOF, &["a.aof"], "").out.contains("--accept"));
+    assert_eq!(folder.run(CHECK_AOF, &["--accept", "a.aof"], "").code, Some(1));
+    assert_eq!((folder.read("a.aof"), folder.read("a.aof.sum")), (bytes, checksums));
+}
+
+#[test]
+fn a_file_that_is_shorter_than_its_checksums_is_valid_with_a_warning() {
+    for groups in [2, 0] {
+        let (folder, bytes, ends) = sealed();
+        let len = if groups == 0 { 0 } else { ends[groups - 1] };
+        folder.write("a.aof", &bytes[..len]);
+        for args in [&["a.aof"][..], &["--fix", "a.aof"]] {
+            let said = folder.run(CHECK_AOF, args, "");
+            let warning = format!("is {} bytes shorter than its checksums say", ends[2] - len);
+            assert!(said.code == Some(0) && said.out.contains(&warning), "{said:?}");
+        }
+        assert_eq!(folder.run(CHECK_AOF, &["--accept", "a.aof"], "").code, Some(0));
+        assert!(!folder.run(CHECK_AOF, &["a.aof"], "").out.contains("Warning"));
     }
-    lose(&folder, &bytes[..ends[1]]);
-    let said = folder.run(CHECK_AOF, &["--fix", "a.aof"], "y");
-    assert!(said.code == Some(0) && said.out.ends_with("Successfully sealed AOF a.aof anew\n"), "{said:?}");
-    assert_eq!((folder.read("a.aof").len(), folder.run(CHECK_AOF, &["a.aof"], "").code), (ends[1], Some(0)));
 }
 
 #[test]
-fn a_file_beside_that_holds_no_checksums_is_told_and_replaced() {
+fn an_unusable_checksum_file_is_ignored_and_accept_replaces_it() {
     let (folder, bytes, _) = sealed();
     folder.write("a.aof.sum", b"something that is no file of checksums");
     let said = folder.run(CHECK_AOF, &["a.aof"], "");
-    assert!(said.code == Some(1) && said.out.contains("a.aof.sum is no file of checksums: "), "{said:?}");
-    assert_eq!(folder.run(CHECK_AOF, &["--fix", "a.aof"], "y").code, Some(0));
+    assert!(said.code == Some(0) && said.out.contains("a.aof.sum is not a checksum file"), "{said:?}");
+    assert_eq!(folder.run(CHECK_AOF, &["--accept", "a.aof"], "").code, Some(0));
     let said = folder.run(CHECK_AOF, &["a.aof"], "");
     assert!(said.code == Some(0) && said.out.contains("are right\n"), "{said:?}");
     assert_eq!(folder.read("a.aof"), bytes);

@@ -29,6 +29,8 @@ pub enum Seal {
     Damaged(Damage),
     /// From this offset on stands what another program has written, which knows no checksums.
     Others(u64),
+    /// The checksums do not match, and `--accept` says that the file is right.
+    Overruled,
     Intact(Sealed),
 }
 
@@ -43,7 +45,19 @@ impl Seal {
 
     /// Up to where the records are about this file.
     pub fn holds(&self) -> u64 {
-        if let Seal::Others(from) = self { *from } else { u64::MAX }
+        match self {
+            Seal::Others(from) => *from,
+            Seal::Overruled => 0,
+            _ => u64::MAX,
+        }
+    }
+
+    /// Returns the state in which `--accept` checks the file.
+    pub fn overruled(self) -> Seal {
+        match self {
+            Seal::Absent | Seal::Intact(Sealed::Whole | Sealed::UpTo(_)) => self,
+            _ => Seal::Overruled,
+        }
     }
 }
 
@@ -79,13 +93,8 @@ pub fn inspect(path: &Path, file: &mut File) -> io::Result<Seal> {
     let Some(damage) = damage else { return Ok(Seal::Intact(verifier.sealed())) };
     // As the server decides it.
     file.seek(SeekFrom::Start(damage.from))?;
-    let is_others = was_changed(path) && !sums.goes_on_behind(damage, file)?;
+    let is_others = !sums.goes_on_behind(damage, file)?;
     Ok(if is_others { Seal::Others(damage.from) } else { Seal::Damaged(damage) })
-}
-
-/// Somebody who knows no checksums has written to the AOF: else they are the younger file.
-pub fn was_changed(path: &Path) -> bool {
-    files::is_newer(path, &beside(path)).unwrap_or(false)
 }
 
 /// Makes the checksums of the AOF `path` fit its first `len` bytes, which `file` holds and of which the records say

@@ -48,7 +48,7 @@ impl Check<'_> {
     /// Checks the file `path`, which messages call `name`.
     pub(super) fn single(&mut self, name: &[u8], path: &Path, last: bool, preamble: bool) -> Result<Verdict, Stop> {
         let mut subject = self.open(name, path, last, preamble)?;
-        if subject.size == 0 && !matches!(subject.seal, Seal::Intact(Sealed::Lost { .. })) {
+        if subject.size == 0 && !matches!(subject.seal, Seal::Intact(Sealed::Lost { .. }) | Seal::Overruled) {
             return Ok(Verdict::Empty);
         }
         let begin = if preamble { self.preamble(&mut subject, name)? } else { 0 };
@@ -76,7 +76,7 @@ impl Check<'_> {
     }
 
     fn open<'n>(&mut self, name: &[u8], path: &'n Path, last: bool, preamble: bool) -> Result<Subject<'n>, Stop> {
-        let write = self.mode != Mode::Check;
+        let write = !matches!(self.mode, Mode::Check | Mode::Accept);
         let mut file = match OpenOptions::new().read(true).write(write).open(path) {
             Ok(file) => file,
             Err(error) => {
@@ -85,6 +85,7 @@ impl Check<'_> {
         };
         // As in the server: a snapshot has a checksum of its own.
         let inspected = if preamble { Ok(Seal::Absent) } else { seal::inspect(path, &mut file) };
+        let inspected = if self.mode == Mode::Accept { inspected.map(Seal::overruled) } else { inspected };
         // A running server writes checksums behind what they are about: asked for later, the size is no smaller.
         match inspected.and_then(|seal| Ok((seal, file.metadata()?.len()))) {
             Ok((seal, size)) => Ok(Subject { name: shown(name), path, file, size, last, seal }),
@@ -161,6 +162,13 @@ impl Check<'_> {
         if matches!(subject.seal, Seal::Damaged(_)) {
             self.tell_damage(subject)?;
             self.tell_commands(&there)?;
+            if end == Event::End && scan.sound >= subject.size {
+                let name = &subject.name;
+                writeln!(
+                    self.out,
+                    "AOF {name} is well-formed. If it was edited or restored, --accept keeps all of it."
+                )?;
+            }
         }
         Ok(walk)
     }
@@ -222,36 +230,29 @@ impl Check<'_> {
                 writeln!(self.out, "Checksums of AOF {name} are right; its last {rest} bytes have none yet")?;
             }
             Seal::Intact(Sealed::Whole) => writeln!(self.out, "Checksums of AOF {name} are right")?,
-            Seal::Intact(Sealed::Lost { written, .. }) if subject.last && seal::was_changed(subject.path) => {
-                let gone = written - subject.size;
-                writeln!(self.out, "Another program has taken the last {gone} bytes off AOF {name}")?;
-            }
             Seal::Intact(Sealed::Lost { written, .. }) => {
-                let (missing, written) = (written - subject.size, *written);
-                writeln!(self.out, "AOF {name} was written up to byte {written}: {missing} bytes are lost at its end")?;
-                return self.seal_anew(subject);
+                let missing = written - subject.size;
+                writeln!(
+                    self.out,
+                    "Warning: AOF {name} is {missing} bytes shorter than its checksums say. That is normal for a backup; \
+                     otherwise the last writes are lost"
+                )?;
             }
             Seal::Unusable(error) => {
                 let beside = seal::beside(subject.path);
-                writeln!(self.out, "{} is no file of checksums: {error}", beside.display())?;
-                return self.seal_anew(subject);
+                writeln!(self.out, "Warning: {} is not a checksum file and is ignored: {error}", beside.display())?;
             }
+            Seal::Overruled if walk.refused == 0 => return self.accept(subject),
             Seal::Others(from) => {
                 writeln!(self.out, "Another program has written to AOF {name} from byte {from} on, without checksums")?;
             }
-            Seal::Absent | Seal::Damaged(_) => {}
+            Seal::Absent | Seal::Damaged(_) | Seal::Overruled => {}
         }
         Ok(if walk.refused > 0 { Verdict::Refused(walk.refused) } else { Verdict::Valid })
     }
 
-    /// The file stays as it is, and is held to be right from now on, if the user says so.
-    fn seal_anew(&mut self, subject: &mut Subject<'_>) -> Result<Verdict, Stop> {
-        if self.mode != Mode::Fix {
-            return self.invalid(&subject.name);
-        }
-        drop(self.claim(subject)?);
-        writeln!(self.out, "This will keep AOF {} as it is and make its checksums anew", subject.name)?;
-        self.consent()?;
+    /// Replaces the checksums with those of the file as it is.
+    fn accept(&mut self, subject: &mut Subject<'_>) -> Result<Verdict, Stop> {
         let _lock = self.claim(subject)?;
         let is_sealed = self.renew(subject, subject.size)?;
         Ok(if is_sealed { Verdict::Sealed } else { Verdict::Valid })

@@ -137,7 +137,7 @@ impl Server {
         file: File,
         begin: u64,
     ) -> Result<Option<LoadedSums>, Stop> {
-        let side = if begin == 0 { self.read_sums(path)? } else { None };
+        let side = if begin == 0 { self.read_sums(path) } else { None };
         // Up to where the sums are those of this file, if another program has written to it.
         let mut own = None;
         let mut reader = Reader::new(file, begin);
@@ -170,7 +170,8 @@ impl Server {
         let sealed = reader.verifier().map(Verifier::sealed);
         if let Some(Sealed::Lost { written, .. }) = sealed {
             log::warn!(
-                "{} was longer once: its checksums reach to byte {written}, the file to byte {}.",
+                "{} is shorter than its checksums say: they reach to byte {written}, the file to byte {}. That is normal \
+                 for a backup; otherwise the last writes are lost.",
                 path.display(),
                 reader.offset()
             );
@@ -188,8 +189,7 @@ impl Server {
             );
         }
         let valid = replay.open_transaction().or(torn).unwrap_or(reader.offset());
-        // Another program, or a hand, may have taken whole commands off the end of the last file.
-        if torn.is_some() || is_cut && !(part.is_last && is_newer_than_sums(path)) {
+        if torn.is_some() {
             self.cut_tail(part, path, valid)?;
         }
         let Some(sums) = side else { return Ok(None) };
@@ -200,28 +200,26 @@ impl Server {
     }
 
     /// The sums beside a file, where they are to be looked at and are there.
-    fn read_sums(&self, path: &Path) -> Result<Option<Sums>, Stop> {
+    fn read_sums(&self, path: &Path) -> Option<Sums> {
         if !self.config.aof_checksum {
-            return Ok(None);
+            return None;
         }
         let beside = seals_path(path);
         let bytes = match std::fs::read(&beside) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            other => other.map_err(|error| Stop::Unfit(format!("{}: {}", beside.display(), reason(&error))))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            other => other.map_err(|error| reason(&error)),
         };
-        match Sums::parse(&bytes) {
+        match bytes.and_then(|bytes| Sums::parse(&bytes).map_err(|error| error.to_string())) {
             Ok(sums) => {
                 if sums.damaged() > 0 {
                     log::warn!("{} of the checksums in {} are damaged themselves.", sums.damaged(), beside.display());
                 }
-                Ok(Some(sums))
+                Some(sums)
             }
-            Err(error) => Err(Stop::Unfit(format!(
-                "The checksums in {} cannot be read: {}. Remove the file to load without them, or start with \
-                 'aof-checksum no'.",
-                beside.display(),
-                error
-            ))),
+            Err(error) => {
+                log::warn!("The checksums in {} cannot be read: {error}. Loading without them.", beside.display());
+                None
+            }
         }
     }
 
@@ -293,21 +291,16 @@ fn unreadable(path: &Path, error: &io::Error) -> Stop {
     Stop::Unfit(format!("{}: {}", path.display(), reason(error)))
 }
 
-/// Whether these bytes differ from their sums because another program, which knows no sums, has written them: nothing of
-/// what was there goes on behind them, and the file has changed since its sums have.
+/// Returns true if the checksums describe another file from `damage` on, as after a restore or an edit. Only the content
+/// decides, because copies do not preserve modification times reliably.
 fn is_others_work(path: &Path, sums: Option<&Sums>, damage: Damage) -> bool {
     let is_there = || {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(damage.from))?;
         sums.map_or(Ok(true), |sums| sums.goes_on_behind(damage, file))
     };
-    // Who cannot tell takes it for damage.
-    is_newer_than_sums(path) && !is_there().unwrap_or(true)
-}
-
-/// Whoever writes sums does so behind the bytes that they are about.
-fn is_newer_than_sums(path: &Path) -> bool {
-    files::is_newer(path, &seals_path(path)).unwrap_or(false)
+    // A read error counts as damage.
+    !is_there().unwrap_or(true)
 }
 
 fn chain_over(path: &Path) -> io::Result<Chain> {
@@ -349,7 +342,8 @@ fn report_damage(path: &Path, damage: Damage) -> String {
     if let Ok(bytes) = there {
         log::warn!("At byte {} stands: {}", damage.from, bytes.escape_ascii());
     }
-    "You can: 1) restore the file from a backup or a replica. 2) Make a backup, then use redis-check-aof --fix \
-     <filename.manifest>, which shows what is lost. 3) If the file was edited on purpose, start with 'aof-checksum no'."
+    "You can: 1) If the file was edited or restored on purpose, run redis-check-aof --accept <filename.manifest>, which \
+     keeps it as it is. 2) Restore the file from a backup or a replica. 3) Make a backup, then run redis-check-aof --fix \
+     <filename.manifest>, which cuts off everything from the damage on."
         .to_owned()
 }
