@@ -102,6 +102,9 @@ mod evict;
 #[path = "server/flight.rs"]
 mod flight;
 
+#[path = "server/foreign_snapshots.rs"]
+mod foreign_snapshots;
+
 #[path = "server/functions.rs"]
 mod functions;
 

@@ -40,7 +40,7 @@ impl Default for Listpack {
 
 /// How many bytes the length behind a coding of `len` bytes takes.
 ///
-/// Quirk: the greatest number of most widths already takes the next one, as every writer has done it from the start.
+/// The greatest number of most widths already takes the next width, as in Redis 7.0. See [`AMBIGUOUS_LENGTHS`].
 #[inline]
 fn back_width(len: usize) -> usize {
     match len {
@@ -50,6 +50,22 @@ fn back_width(len: usize) -> usize {
         2_097_151..268_435_455 => 4,
         _ => 5,
     }
+}
+
+/// Encoded element lengths whose back-length is one byte shorter in Redis 8.8 and Valkey 9.1 than in older releases. The
+/// RDB version does not say which encoding a file uses.
+pub const AMBIGUOUS_LENGTHS: [usize; 3] = [16_383, 2_097_151, 268_435_455];
+
+/// Returns true if one of the encoded elements in `run` has one of the [`AMBIGUOUS_LENGTHS`].
+pub fn has_ambiguous_element(mut run: &[u8]) -> bool {
+    while run.len() >= AMBIGUOUS_LENGTHS[0] {
+        let len = element::skip(run);
+        if AMBIGUOUS_LENGTHS.contains(&len) {
+            return true;
+        }
+        run = &run[len..];
+    }
+    false
 }
 
 /// The most that [`back_width`] says.
@@ -106,7 +122,7 @@ impl Listpack {
         Listpack { bytes: own }
     }
 
-    /// Bytes that [`Listpack::into_bytes`] gave or [`Listpack::validate`] accepts.
+    /// Bytes that [`Listpack::into_bytes`] gave. Bytes of other origin go through [`Reader`].
     pub fn from_bytes(bytes: Vec<u8>) -> Listpack {
         debug_assert!(Listpack::validate(&bytes));
         Listpack { bytes }

@@ -339,6 +339,12 @@ impl Quicklist {
         Ok(())
     }
 
+    /// Returns true if `test` holds for the encoded elements of a node with at least `min_bytes`.
+    pub fn any_large_node(&self, min_bytes: usize, test: impl Fn(&[u8]) -> bool) -> bool {
+        let mut scratch = Vec::new();
+        self.nodes.iter().any(|node| node.size() >= min_bytes && test(node.elements(&mut scratch)))
+    }
+
     /// Inserts an element that then has the number `index`, at most the length.
     pub fn insert(&mut self, index: usize, elem: Elem<'_>) {
         if index == 0 || index == self.len {

@@ -10,7 +10,7 @@ use super::View;
 use super::format::{Dialect, kind, node};
 use super::output::Output;
 use crate::ds::element::Elem;
-use crate::ds::listpack::Listpack;
+use crate::ds::listpack::{AMBIGUOUS_LENGTHS, Listpack, has_ambiguous_element};
 use crate::ds::quicklist::PackRun;
 use crate::value::stream::{Group, StreamId};
 use crate::value::zset::write_listpack;
@@ -21,17 +21,22 @@ impl<W: Write> Output<W> {
     pub fn kind(&mut self, value: View<'_>) -> io::Result<()> {
         self.byte(match value {
             View::Int(_) | View::Str(_) => kind::STRING,
+            View::Object(ValueRef::List(list)) if has_ambiguous_node(list) => kind::LIST,
             View::Object(ValueRef::List(_)) => kind::LIST_QUICKLIST_2,
             View::Object(ValueRef::Set(SetRef::Ints(_))) => kind::SET_INTSET,
             View::Object(ValueRef::Set(_)) => kind::SET,
-            View::Object(ValueRef::Hash(HashRef::Packed(_))) => kind::HASH_LISTPACK,
+            View::Object(ValueRef::Hash(HashRef::Packed(pack))) if !has_ambiguous_element(pack.run()) => {
+                kind::HASH_LISTPACK
+            }
             View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some() => match self.dialect {
                 Dialect::Redis => kind::HASH_EXPIRING,
                 Dialect::Valkey => kind::HASH_EXPIRING_ABSOLUTE,
             },
             View::Object(ValueRef::Hash(_)) => kind::HASH,
-            View::Object(ValueRef::Zset(ZsetRef::Packed(_))) => kind::ZSET_LISTPACK,
-            View::Object(ValueRef::Zset(ZsetRef::Ranked(_))) => kind::ZSET_2,
+            View::Object(ValueRef::Zset(ZsetRef::Packed(pack))) if !has_ambiguous_element(pack.run()) => {
+                kind::ZSET_LISTPACK
+            }
+            View::Object(ValueRef::Zset(_)) => kind::ZSET_2,
             View::Object(ValueRef::Stream(_)) => kind::STREAM_2,
         })
     }
@@ -68,6 +73,10 @@ impl<W: Write> Output<W> {
 
     /// One node after the other, each as a listpack or, if its element stands alone, as that.
     fn list(&mut self, list: ListRef<'_>) -> io::Result<()> {
+        if has_ambiguous_node(list) {
+            self.length(list.len() as u64)?;
+            return list.each_node(|run| run.iter().try_for_each(|element| self.element(element)));
+        }
         self.length(list.node_count() as u64)?;
         let mut text = Vec::new();
         list.each_node(|run| {
@@ -93,7 +102,9 @@ impl<W: Write> Output<W> {
     }
 
     fn hash(&mut self, hash: HashRef<'_>) -> io::Result<()> {
-        if let HashRef::Packed(pack) = hash {
+        if let HashRef::Packed(pack) = hash
+            && !has_ambiguous_element(pack.run())
+        {
             return self.listpack(|listpack| listpack.append_run(PackRun::of(pack)));
         }
         let first = hash.first_deadline();
@@ -119,7 +130,9 @@ impl<W: Write> Output<W> {
     }
 
     fn zset(&mut self, zset: ZsetRef<'_>) -> io::Result<()> {
-        if let ZsetRef::Packed(pack) = zset {
+        if let ZsetRef::Packed(pack) = zset
+            && !has_ambiguous_element(pack.run())
+        {
             return self.listpack(|listpack| write_listpack(pack, listpack));
         }
         self.length(zset.len() as u64)?;
@@ -170,6 +183,14 @@ impl<W: Write> Output<W> {
             consumer.pending().iter().try_for_each(|id| self.put(&id.to_bytes()))?;
         }
         Ok(())
+    }
+}
+
+/// Returns true if the list must be written without listpacks, because releases disagree on the encoding of an element.
+fn has_ambiguous_node(list: ListRef<'_>) -> bool {
+    match list {
+        ListRef::Quick(list) => list.any_large_node(AMBIGUOUS_LENGTHS[0], has_ambiguous_element),
+        ListRef::Packed(pack) => has_ambiguous_element(pack.run()),
     }
 }
 

@@ -3,7 +3,7 @@
 //! *Duty:* hand them out one by one or as a pack, and say what is wrong. *Does not know:* what they mean. *Invariant:*
 //! nothing in the bytes is believed; who has read to the end without a reason has read a listpack.
 
-use super::{END, MAX_BACK_WIDTH, SHORT_COPY, back_width, write_back};
+use super::{AMBIGUOUS_LENGTHS, END, MAX_BACK_WIDTH, SHORT_COPY, back_width, write_back};
 use crate::ds::element::{self, Elem};
 use crate::ds::pack::{self, MANY, Pack, fill};
 
@@ -46,10 +46,11 @@ impl<'a> Reader<'a> {
             return if is_right { Ok(None) } else { Err("the number of packed elements is not what is stated") };
         }
         let (elem, len) = element::decode(self.rest).ok_or("a listpack element is damaged")?;
-        if !begins_with_back(&self.rest[len..], len) {
-            return Err("the length behind a listpack element is wrong");
-        }
-        (self.rest, self.count) = (&self.rest[len + back_width(len)..], self.count + 1);
+        let width = match begins_with_back(&self.rest[len..], len) {
+            true => back_width(len),
+            false => short_back_width(&self.rest[len..], len).ok_or("the length behind a listpack element is wrong")?,
+        };
+        (self.rest, self.count) = (&self.rest[len + width..], self.count + 1);
         Ok(Some(elem))
     }
 
@@ -92,4 +93,11 @@ fn begins_with_back(bytes: &[u8], len: usize) -> bool {
     let mut back = [0; MAX_BACK_WIDTH];
     write_back(&mut back, len);
     bytes.starts_with(&back[..back_width(len)])
+}
+
+/// Returns the width of the back-length if `bytes` begin with the shorter encoding of one of the [`AMBIGUOUS_LENGTHS`].
+#[cold]
+fn short_back_width(bytes: &[u8], len: usize) -> Option<usize> {
+    let width = back_width(len) - 1;
+    (AMBIGUOUS_LENGTHS.contains(&len) && bytes.starts_with(&[0x7f, 0xff, 0xff, 0xff][..width])).then_some(width)
 }

@@ -1,0 +1,96 @@
+//! Snapshots that other releases write are loaded, and ours are readable by them.
+
+use std::fs;
+use std::process::Command;
+
+use crate::aof::start;
+use crate::harness::lacking::reference;
+use crate::harness::{Folder, Reply, Server, bulk, status, wait_until};
+
+const CONFIG: &str = "save \"\"\n";
+
+/// Returns a directory with a snapshot of these records and no checksum.
+fn with_snapshot(version: u32, records: &[&[u8]]) -> Folder {
+    let (directory, head) = (Folder::new(), format!("REDIS{version:04}"));
+    fs::write(directory.join("dump.rdb"), [head.as_bytes(), &records.concat(), b"\xff", &[0; 8]].concat()).unwrap();
+    directory
+}
+
+fn rdb_string(bytes: &[u8]) -> Vec<u8> {
+    [&[0x80], &(bytes.len() as u32).to_be_bytes()[..], bytes].concat()
+}
+
+/// Returns an RDB string that holds a listpack of these encoded elements.
+fn listpack(count: u16, elements: &[&[u8]]) -> Vec<u8> {
+    let body = elements.concat();
+    rdb_string(&[&(body.len() as u32 + 7).to_le_bytes()[..], &count.to_le_bytes(), &body, b"\xff"].concat())
+}
+
+/// Returns the record of the stream `s` with the entry 1-1, whose field `f` has this encoded value.
+fn stream(value: &[u8], stored_length: u8) -> Vec<u8> {
+    let master_entry = b"\x01\x01\x00\x01\x01\x01\x81f\x02\x00\x01";
+    let node = listpack(10, &[master_entry, b"\x02\x01\x00\x01\x00\x01", value, b"\x04\x01"]);
+    let id = [1_u64.to_be_bytes(), 1_u64.to_be_bytes()].concat();
+    [&b"\x0f\x01s\x01"[..], &rdb_string(&id), &node, &[stored_length, 1, 1, 0]].concat()
+}
+
+#[test]
+fn listpacks_load_with_either_back_length_encoding() {
+    let cases: [(usize, &[u8]); 4] = [
+        (16_378, b"\x7f\xff"),
+        (16_378, b"\x00\xff\xff"),
+        (2_097_146, b"\x7f\xff\xff"),
+        (2_097_146, b"\x00\xff\xff\xff"),
+    ];
+    for (len, back_length) in cases {
+        let value = "v".repeat(len);
+        let element = [&[0xf0], &(len as u32).to_le_bytes()[..], value.as_bytes(), back_length].concat();
+        let pair = listpack(2, &[&element, b"\x07\x01"]);
+        let records: [&[u8]; 9] = [
+            &stream(&element, 1),
+            b"\x12\x01l\x01\x02",
+            &pair,
+            b"\x10\x01h",
+            &pair,
+            b"\x11\x01z",
+            &pair,
+            b"\x14\x01t",
+            &pair,
+        ];
+        let server = start(with_snapshot(11, &records), CONFIG);
+        let mut client = server.client();
+        let entries = client.ask(&["XREVRANGE", "s", "+", "-"]);
+        assert!(entries.list()[0].list()[1].list() == [bulk("f"), bulk(&value)]);
+        assert!(client.ask(&["LRANGE", "l", "0", "-1"]).list() == [bulk(&value), bulk("7")]);
+        assert_eq!(client.ask(&["HGET", "h", &value]), bulk("7"));
+        assert_eq!(client.ask(&["ZSCORE", "z", &value]), bulk("7"));
+        assert_eq!(client.ask(&["SISMEMBER", "t", &value]), Reply::Int(1));
+    }
+}
+
+#[test]
+fn elements_with_an_ambiguous_back_length_are_saved_outside_listpacks() {
+    let limits = "list-max-listpack-size -5\nhash-max-listpack-value 20000\nzset-max-listpack-value 20000\n";
+    let server = start(Folder::new(), &format!("{CONFIG}{limits}list-compress-depth 1\nenable-debug-command local\n"));
+    let mut client = server.client();
+    let (value, large) = ("v".repeat(16_378), "w".repeat(2_097_146));
+    client.ask(&["RPUSH", "short", "a", &value, "7"]);
+    client.ask(&["RPUSH", "long", &"x".repeat(100_000), &large, &"y".repeat(100_000)]);
+    client.ask(&["RPUSH", "ordinary", &value[1..]]);
+    client.ask(&["HSET", "hash", "f", &value]);
+    client.ask(&["ZADD", "zset", "1.5", &value, "2", "m"]);
+    for (key, rdb_type) in [("short", 1), ("long", 1), ("ordinary", 18), ("hash", 4), ("zset", 5)] {
+        assert!(matches!(client.ask(&["DUMP", key]), Reply::Bulk(payload) if payload[0] == rdb_type), "{key}");
+    }
+    let digest = client.ask(&["DEBUG", "DIGEST"]);
+    assert_eq!(client.ask(&["DEBUG", "RELOAD"]), status("OK"));
+    assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
+
+    let Some(redis) = reference("redis-server") else { return };
+    let mut command = Command::new(redis);
+    command.args(["--bind", "127.0.0.1", "--save", "", "--enable-debug-command", "local"]);
+    let redis =
+        Server::by_command(server.into_folder(), &mut command).unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
+    wait_until("Redis to load the snapshot", || redis.client().info("loading") == "0");
+    assert_eq!(redis.client().ask(&["DEBUG", "DIGEST"]), digest);
+}
