@@ -136,7 +136,7 @@ fn step<R: Read>(
             *db = id;
             Note::SelectDb(id)
         }
-        Item::ModuleAux { module } => Note::ModuleAux { module },
+        Item::ModuleAux { module, .. } => Note::ModuleAux { module },
         Item::Eof(checksum) => Note::Checksum(checksum),
     };
     let more = !matches!(passed, Note::Checksum(_));

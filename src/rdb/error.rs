@@ -29,6 +29,13 @@ pub enum RdbErrorKind {
     BadSignature([u8; 9]),
     UnsupportedVersion(u32),
     UnknownOpcode(u8),
+    /// An unknown type or opcode in a file of the newest version, not all of whose records are supported.
+    NewerRecord(u8),
+    /// A key whose type a module defines.
+    ModuleType {
+        name: [u8; 9],
+        key: Box<[u8]>,
+    },
     /// A type that exists but has no decoder here.
     UnsupportedType {
         code: u8,
@@ -91,6 +98,17 @@ impl fmt::Display for RdbErrorKind {
             BadSignature(bytes) => write!(f, "this is no RDB file: it begins with '{}'", bytes.escape_ascii()),
             UnsupportedVersion(version) => write!(f, "RDB format version {version} cannot be read by this server"),
             UnknownOpcode(code) => write!(f, "byte {code} stands where an entry or an opcode must begin"),
+            NewerRecord(code) => write!(
+                f,
+                "record type {code} is unknown: the file is damaged, or uses hash templates of Redis 8.10, which this \
+                 server cannot load"
+            ),
+            ModuleType { name, key } => write!(
+                f,
+                "key '{}' is of the module type '{}', which this server cannot load",
+                key.escape_ascii(),
+                name.escape_ascii()
+            ),
             UnsupportedType { code, key } => write!(
                 f,
                 "key '{}' is of type {code} ({}), which this server cannot load",

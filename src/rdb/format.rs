@@ -8,8 +8,8 @@
 pub const VERSION: u32 = 10;
 /// What a file or payload says that holds deadlines of hash fields: the first version that knows them, that of 7.4.
 pub const EXPIRING_VERSION: u32 = 12;
-/// The newest version of Redis' own numbering whose frame is known: 8.8 writes it.
-pub const MAX_VERSION: u32 = 14;
+/// The newest version of Redis' own numbering whose frame is known: Redis 8.10 writes it. Its hash templates are not supported.
+pub const MAX_VERSION: u32 = 15;
 /// What `VALKEY080` announces.
 pub const VALKEY_VERSION: u32 = 80;
 

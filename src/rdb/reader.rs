@@ -83,6 +83,8 @@ pub enum Item<'a> {
     /// Data of a module, walked over. A server without that module cannot load the file as C understands it.
     ModuleAux {
         module: [u8; 9],
+        /// The record holds only counts of zero, as Redis Stack writes it for modules that were never used.
+        is_empty: bool,
     },
     Eof(Checksum),
 }
@@ -261,7 +263,8 @@ impl<R: Read> Reader<R> {
 
     fn object(&mut self, code: u8) -> Result<Item<'_>> {
         if type_name(code).is_none() {
-            return self.source.fail(Kind::UnknownOpcode(code));
+            let is_newest = self.version == Some(MAX_VERSION);
+            return self.source.fail(if is_newest { Kind::NewerRecord(code) } else { Kind::UnknownOpcode(code) });
         }
         self.read_key(code)?;
         let dialect = if self.version == Some(VALKEY_VERSION) { Dialect::Valkey } else { Dialect::Redis };
@@ -278,6 +281,9 @@ impl<R: Read> Reader<R> {
                 let skip = self.options.unsupported == Unsupported::Skip;
                 if skip && skip::skip_value(&mut self.source, code)? {
                     Ok(Item::Unsupported { key, code, expire })
+                } else if code == kind::MODULE_2 {
+                    let name = skip::module_name(self.source.length()?);
+                    self.source.fail(Kind::ModuleType { name, key: key.into() })
                 } else {
                     self.source.fail(Kind::UnsupportedType { code, key: key.into() })
                 }
@@ -322,8 +328,8 @@ impl<R: Read> Reader<R> {
             return self.source.fail(Kind::BadModuleData("it does not say when it belongs"));
         }
         let _when = self.source.length()?;
-        skip::skip_module_data(&mut self.source)?;
-        Ok(Item::ModuleAux { module: skip::module_name(id) })
+        let is_empty = skip::skip_module_data(&mut self.source)?;
+        Ok(Item::ModuleAux { module: skip::module_name(id), is_empty })
     }
 
     fn end(&mut self, version: u32) -> Result<Checksum> {

@@ -26,19 +26,22 @@ pub(super) fn skip_value<R: Read>(source: &mut Source<R>, code: u8) -> Result<bo
     Ok(true)
 }
 
-/// Parts up to and including the end mark.
-pub(super) fn skip_module_data<R: Read>(source: &mut Source<R>) -> Result<()> {
+/// Skips items up to and including the end marker. Returns true if they held nothing but integers that are zero.
+pub(super) fn skip_module_data<R: Read>(source: &mut Source<R>) -> Result<bool> {
+    let mut is_empty = true;
     loop {
         match source.length()? {
-            module::EOF => return Ok(()),
+            module::EOF => return Ok(is_empty),
             module::SINT | module::UINT => {
-                source.length()?;
+                is_empty &= source.length()? == 0;
+                continue;
             }
             module::FLOAT => source.skip(F32_BYTES)?,
             module::DOUBLE => source.skip(F64_BYTES)?,
             module::STRING => source.skip_text()?,
             _ => return source.fail(Kind::BadModuleData("a part of an unknown sort")),
         }
+        is_empty = false;
     }
 }
 

@@ -360,7 +360,7 @@ fn each_kind_of_damage_is_named() {
     let cases: [(&[u8], &str); 13] = [
         (b"", "the data ends too early (at byte 0)"),
         (b"REDAS0010", "this is no RDB file: it begins with 'REDAS0010' (at byte 9)"),
-        (b"REDIS0015", "RDB format version 15 cannot be read by this server (at byte 9)"),
+        (b"REDIS0016", "RDB format version 16 cannot be read by this server (at byte 9)"),
         (b"REDIS0000", "RDB format version 0 cannot be read by this server (at byte 9)"),
         (b"REDIS0010\xf1", "byte 241 stands where an entry or an opcode must begin (at byte 10)"),
         (b"REDIS0010\x08\x01k", "byte 8 stands where an entry or an opcode must begin (at byte 10)"),
@@ -421,7 +421,7 @@ fn data_of_a_module_is_walked_over() {
     let parts = b"\x02\x01\x01\x05\x02\x05\x031234\x0412345678\x05\x03abc\x00";
     let bytes = file_of(&[b"\xf7\x81", &id.to_be_bytes()[..], parts].concat());
     let mut reader = Reader::new(&bytes[..], whole(&bytes));
-    assert!(matches!(reader.next_item().unwrap(), Item::ModuleAux { module } if &module == b"ABCDEFGH-"));
+    assert!(matches!(reader.next_item().unwrap(), Item::ModuleAux { module, .. } if &module == b"ABCDEFGH-"));
     assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::NotWritten)));
 }
 
@@ -503,7 +503,7 @@ fn payloads_come_back_and_damage_is_told_apart() {
         let cut = &bytes[..rng.index(bytes.len())];
         assert!(matches!(parse(cut), Err(PayloadError::VersionOrChecksum)));
     }
-    assert!(matches!(parse(&payload(b"\x00\x01v", 15)), Err(PayloadError::VersionOrChecksum)));
+    assert!(matches!(parse(&payload(b"\x00\x01v", 16)), Err(PayloadError::VersionOrChecksum)));
     parse(&payload(b"\x00\x01v", 6)).unwrap();
     for (body, text) in [
         (&b""[..], "Bad data format: the data ends too early (at byte 0)"),

@@ -94,3 +94,45 @@ fn elements_with_an_ambiguous_back_length_are_saved_outside_listpacks() {
     wait_until("Redis to load the snapshot", || redis.client().info("loading") == "0");
     assert_eq!(redis.client().ask(&["DEBUG", "DIGEST"]), digest);
 }
+
+const KEY: &[u8] = b"\x00\x03job\x04todo";
+
+/// Returns the output of a server that must refuse to start in this directory.
+#[track_caller]
+fn refusal(directory: Folder) -> String {
+    let Err((_, ended)) = Server::start_or_end(directory, CONFIG, &[]) else { panic!("the server started") };
+    assert_eq!(ended.code, Some(1));
+    ended.output
+}
+
+/// Returns the id of a module type as an RDB length.
+fn module_id(name: &str) -> Vec<u8> {
+    let alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let id = name.chars().fold(0, |id, letter| id << 6 | alphabet.find(letter).unwrap() as u64);
+    [&[0x81], &(id << 10 | 1).to_be_bytes()[..]].concat()
+}
+
+#[test]
+fn rdb_version_15_loads_unless_it_has_hash_templates() {
+    let server = start(with_snapshot(15, &[KEY]), CONFIG);
+    assert_eq!(server.client().ask(&["GET", "job"]), bulk("todo"));
+    assert!(refusal(with_snapshot(15, &[KEY, b"\x1d\x01h\x00"])).contains("hash templates"));
+}
+
+#[test]
+fn module_records_are_skipped_only_if_they_are_empty() {
+    let aux = |name: &str, when: u8, items: &[u8]| [&[247], &module_id(name)[..], &[2, when], items, &[0]].concat();
+    let records: [&[u8]; 4] =
+        [&aux("ft_index0", 1, b"\x02\x00"), &aux("scdtype00", 1, b""), KEY, &aux("scdtype00", 2, b"\x02\x00")];
+    let server = start(with_snapshot(10, &records), CONFIG);
+    assert_eq!(server.client().ask(&["GET", "job"]), bulk("todo"));
+    for items in [&b"\x02\x01"[..], b"\x02\x00\x05\x01x"] {
+        assert!(refusal(with_snapshot(10, &[&aux("ft_index0", 1, items), KEY])).contains("'ft_index0'"));
+    }
+}
+
+#[test]
+fn a_key_of_a_module_is_refused_with_the_name_of_its_type() {
+    let output = refusal(with_snapshot(10, &[b"\x07\x03doc", &module_id("acme-type"), b"\x05\x02{}\x00"]));
+    assert!(output.contains("key 'doc' is of the module type 'acme-type'"), "{output}");
+}

@@ -364,7 +364,7 @@ pub(super) fn unfit(item: &Item<'_>, databases: usize) -> Option<String> {
         Item::Unsupported { key, code, .. } => {
             Some(format!("Key '{}' is of type {code}, which this server cannot load", key.escape_ascii()))
         }
-        Item::ModuleAux { module } => {
+        Item::ModuleAux { module, is_empty: false } => {
             let name = module.escape_ascii();
             Some(format!("The RDB file contains AUX module data I can't load: no matching module '{name}'"))
         }
@@ -410,6 +410,9 @@ impl Loader {
                     }
                     srv.replication.atomic_migrations = migrations;
                     return Ok(());
+                }
+                Item::ModuleAux { module, is_empty: true } => {
+                    log::info!("Skipping the empty RDB record of the module type '{}'", module.escape_ascii());
                 }
                 item @ (Item::SelectDb(_) | Item::Unsupported { .. } | Item::ModuleAux { .. }) => {
                     return Err(Stop::Unfit(unfit(&item, srv.ks.databases).unwrap_or_default()));
