@@ -182,6 +182,9 @@ fn parse_body(body: &[u8], dialect: Dialect, limits: &Limits) -> Result<ValueOwn
     } else {
         match object::decode(&mut source, code, dialect, limits)? {
             Decoded::Value(value) => ValueOwned::Object(Box::new(value)),
+            Decoded::Repaired(_) => {
+                return source.fail(RdbErrorKind::BadValue("the length is not the number of entries"));
+            }
             Decoded::Empty => return source.fail(RdbErrorKind::EmptyValue),
             Decoded::Unsupported => return source.fail(RdbErrorKind::UnsupportedType { code, key: [].into() }),
         }

@@ -98,6 +98,8 @@ pub struct Entry<'a> {
     pub idle: Option<u64>,
     /// The logarithmic counter, from a file written under an LFU policy.
     pub frequency: Option<u8>,
+    /// The value is a stream whose stored length was wrong and has been corrected.
+    pub is_repaired: bool,
 }
 
 /// What is known about the bytes of a file that was read to its end.
@@ -246,7 +248,7 @@ impl<R: Read> Reader<R> {
             }
         };
         let Attributes { expire, idle, frequency } = std::mem::take(&mut self.before);
-        Ok(Item::Entry(Entry { key: &self.key, value, expire, idle, frequency }))
+        Ok(Item::Entry(Entry { key: &self.key, value, expire, idle, frequency, is_repaired: false }))
     }
 
     #[inline]
@@ -271,10 +273,11 @@ impl<R: Read> Reader<R> {
         let decoded = object::decode(&mut self.source, code, dialect, &self.options.limits)?;
         let Attributes { expire, idle, frequency } = std::mem::take(&mut self.before);
         let key = &self.key[..];
+        let is_repaired = matches!(decoded, Decoded::Repaired(_));
         match decoded {
-            Decoded::Value(value) => {
+            Decoded::Value(value) | Decoded::Repaired(value) => {
                 let value = Loaded::Object(Box::new(value));
-                Ok(Item::Entry(Entry { key, value, expire, idle, frequency }))
+                Ok(Item::Entry(Entry { key, value, expire, idle, frequency, is_repaired }))
             }
             Decoded::Empty => Ok(Item::EmptyKey { key }),
             Decoded::Unsupported => {

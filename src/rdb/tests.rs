@@ -93,7 +93,7 @@ fn see(item: Item<'_>) -> Result<Seen, Checksum> {
         Item::ResizeDb { keys, expires } => Seen::Size(keys, expires),
         Item::Aux { name, value } => Seen::Aux(name.to_vec(), value.to_vec()),
         Item::Function(source) => Seen::Function(source.to_vec()),
-        Item::Entry(Entry { key, value, expire, idle, frequency }) => {
+        Item::Entry(Entry { key, value, expire, idle, frequency, .. }) => {
             let access = idle.map(Access::Idle).or(frequency.map(Access::Frequency));
             assert!(matches!(&value, Loaded::Owned(v) if v.len() > OWNED_FROM) || !matches!(value, Loaded::Owned(_)));
             Seen::Entry(key.to_vec(), SeenValue::of(value.into_owned()), expire, access)

@@ -136,3 +136,12 @@ fn a_key_of_a_module_is_refused_with_the_name_of_its_type() {
     let output = refusal(with_snapshot(10, &[b"\x07\x03doc", &module_id("acme-type"), b"\x05\x02{}\x00"]));
     assert!(output.contains("key 'doc' is of the module type 'acme-type'"), "{output}");
 }
+
+#[test]
+fn a_wrong_stream_length_is_repaired_with_a_warning() {
+    for stored_length in [0, 1, 5] {
+        let server = start(with_snapshot(9, &[&stream(b"\x81v\x02", stored_length)]), CONFIG);
+        assert_eq!(server.client().ask(&["XLEN", "s"]), Reply::Int(1));
+        assert_eq!(server.log().contains("stored length of the stream 's' is wrong"), stored_length != 1);
+    }
+}

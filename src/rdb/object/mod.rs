@@ -25,6 +25,8 @@ use crate::value::{Limits, Typed, Value};
 
 pub(super) enum Decoded {
     Value(Value),
+    /// A stream whose stored length was not the number of its entries.
+    Repaired(Value),
     /// A collection without elements, which old versions could leave behind.
     Empty,
     /// No decoder for this type: nothing was consumed.
@@ -61,7 +63,8 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, dialect: Dialect
             Decoded::of(zset::decode(source, code, limits)?)
         }
         kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
-            Decoded::of(stream::decode(source, code)?)
+            let (stream, is_repaired) = stream::decode(source, code)?;
+            if is_repaired { Decoded::Repaired(stream.into_value()) } else { Decoded::of(stream) }
         }
         _ => return Ok(Decoded::Unsupported),
     })

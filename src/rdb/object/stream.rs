@@ -26,7 +26,9 @@ use crate::rdb::source::{Result, Source};
 use crate::value::Stream;
 use crate::value::stream::{Figures, Loading, StreamId};
 
-pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<Stream> {
+/// Returns the stream, and whether its stored length was wrong. Previews of Redis 5 did not count XDEL, and later releases
+/// carry the wrong length along.
+pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Stream, bool)> {
     let mut loading = Loading::new();
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut first = Vec::new();
@@ -38,7 +40,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<Stream
         let fault = loading.node(StreamId::from_bytes(first), source.text()?.bytes(&mut digits));
         fault.or_else(|reason| source.fail(Kind::BadForm { value: "Stream", form: "listpack", reason }))?;
     }
-    let length = source.length()?;
+    let (stored_length, length) = (source.length()?, loading.entry_count());
     let last_id = id(source)?;
     let added = if code == kind::STREAM {
         None
@@ -54,7 +56,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<Stream
     if code >= kind::STREAM_4 {
         skip_producers(source)?;
     }
-    Ok(loading.finish())
+    Ok((loading.finish(), stored_length != length))
 }
 
 /// Here XADD takes no names of producers, so what it would compare them with is not needed.

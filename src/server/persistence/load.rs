@@ -379,6 +379,12 @@ impl Loader {
         loop {
             match reader.next_item()? {
                 Item::Entry(entry) => {
+                    if entry.is_repaired {
+                        let key = entry.key.escape_ascii();
+                        log::warn!(
+                            "The stored length of the stream '{key}' is wrong. Using the number of its entries."
+                        );
+                    }
                     if let Some(key) = self.take_in(srv, entry) {
                         return Err(reader.duplicate_key(self.db as u64, &key).into());
                     }

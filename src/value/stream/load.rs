@@ -52,6 +52,11 @@ impl Loading {
         if self.log.push_node(node) { Ok(()) } else { Err("nodes do not ascend") }
     }
 
+    /// Returns the number of entries in the nodes so far.
+    pub fn entry_count(&self) -> u64 {
+        self.log.length
+    }
+
     /// What follows the nodes.
     pub fn figures(&mut self, figures: Figures) -> Result<(), Reason> {
         let log = &mut self.log;
