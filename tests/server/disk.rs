@@ -345,3 +345,28 @@ fn a_failing_fsync_is_told_and_everything_is_written_anew() {
         assert_eq!(lost, 0);
     }
 }
+
+#[test]
+fn a_full_disk_does_not_prevent_startup() {
+    let preparations = [
+        "printf '*3\\r\\n$3\\r\\nSET' >> appendonlydir/appendonly.aof.1.incr.aof",
+        "cp -al appendonlydir backup",
+        "echo '#newer-snapshot 1' >> appendonlydir/appendonly.aof.manifest",
+    ];
+    for preparation in preparations {
+        let directory = Folder::new();
+        let Some(disk) = SmallDisk::new(directory.join("small")) else { return };
+        let log = directory.join("log");
+        let server = disk.start(&log, "always");
+        assert_eq!(Client::connect(server.port).ask(&["SET", "before", "1"]), status("OK"));
+        drop(server);
+        disk.run(preparation);
+        disk.run("! cat /dev/zero > filler 2> /dev/null");
+        let server = disk.start(&log, "always");
+        disk.run("rm filler");
+        assert_eq!(Client::connect(server.port).ask(&["SET", "after", "1"]), status("OK"), "{preparation}");
+        drop(server);
+        let server = disk.start(&log, "always");
+        assert_eq!(Client::connect(server.port).ask(&["EXISTS", "before", "after"]), Reply::Int(2), "{preparation}");
+    }
+}

@@ -5,7 +5,7 @@
 //! *Does not know:* the formats (`aof::reader`, `rdb`), what a command does.
 //! *Invariants:* a start ends with everything loaded or with an error, and a file that is not believed is not touched.
 //! Only the last file may lose a tail, only where `aof-load-truncated` allows it, and what is cut off stays in a file
-//! beside it. An unfinished transaction is dropped as a whole.
+//! next to it if there is room. An unfinished transaction is dropped as a whole.
 //! *Counterpart in C Redis:* `loadAppendOnlyFiles`, `loadSingleAppendOnlyFile`.
 
 use std::fs::File;
@@ -238,19 +238,15 @@ impl Server {
         }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
         log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
-        let kept = keep_tail(path, valid).and_then(|kept| {
-            let file = File::options().write(true).open(path)?;
-            file.set_len(valid)?;
-            file.sync_all()?;
-            Ok(kept)
-        });
-        match kept {
+        match keep_tail(path, valid) {
             Ok(Some(kept)) => log::warn!("What was cut off is kept in {}.", kept.display()),
             Ok(None) => {}
-            Err(error) => {
-                return Err(Stop::Unfit(format!("Error truncating the AOF file {name}: {}", reason(&error))));
-            }
+            // A full disk is the usual cause of a torn tail, and must not prevent the start.
+            Err(error) => log::warn!("The incomplete tail is discarded, because it can't be kept: {}.", reason(&error)),
         }
+        let file = File::options().write(true).open(path);
+        let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| file.sync_all()));
+        truncated.map_err(|error| Stop::Unfit(format!("Error truncating the AOF file {name}: {}", reason(&error))))?;
         log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
         Ok(())
     }
@@ -281,8 +277,7 @@ fn keep_tail(path: &Path, valid: u64) -> io::Result<Option<PathBuf>> {
     name.push(format!(".cut-{valid}-{}", clock::wall_us() / 1_000_000));
     let kept = PathBuf::from(name);
     let mut out = create(&kept)?;
-    io::copy(&mut file, &mut out)?;
-    out.sync_all()?;
+    io::copy(&mut file, &mut out).and_then(|_| out.sync_all()).inspect_err(|_| _ = std::fs::remove_file(&kept))?;
     files::fsync_dir(files::folder_of(&kept))?;
     Ok(Some(kept))
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use super::increment::{Increment, LoadedSums, remove_if_there};
 use super::{Owed, State};
+use crate::aof::Manifest;
 use crate::base::errors::reason;
 use crate::rdb;
 use crate::server::Server;
@@ -21,20 +22,46 @@ impl Server {
     pub(in crate::server::persistence) fn open_aof(&mut self, loaded: Option<LoadedSums>) -> Result<(), String> {
         self.make_append_folder()?;
         self.remove_append_leftovers();
-        let prefix = self.config.appendfilename.clone();
         let mut manifest = self.persistence.aof.journal.manifest().clone();
         if manifest.is_empty() {
             self.write_base_at_start(&mut manifest)?;
         }
         manifest.forget_snapshot();
-        // One that has a second name belongs to somebody else too: a backup, or the folder from which the files came.
+        let last = manifest.last_incr().map(|file| file.name.clone());
+        // A file with a second name also belongs to a backup, or to the directory that the AOF has left.
         let is_own = |name: &Vec<u8>| std::fs::metadata(self.append_file(name)).map_or(true, |file| file.nlink() == 1);
-        let known = manifest.last_incr().map(|file| file.name.clone()).filter(is_own);
+        let own = last.clone().filter(is_own);
+        let unchanged = self.persistence.aof.journal.manifest().clone();
+        let needs_space = own.is_none() || manifest != unchanged;
+        match self.open_incr(manifest, own, loaded) {
+            Err(error) if needs_space && last.is_some() => {
+                log::warn!("{error}. Continuing with the existing manifest and INCR file.");
+                self.open_incr(unchanged, last, loaded)?;
+            }
+            opened => opened?,
+        }
+        self.persistence.aof.clocks.last_fsync = self.aof_seconds();
+        self.remove_history();
+        self.refresh_wants();
+        if self.base_is_linked_to_snapshot() {
+            log::info!("The AOF base is a hard link to {}. A rewrite separates the two.", self.config.dbfilename);
+            self.persistence.aof.schedule_rewrite();
+        }
+        Ok(())
+    }
+
+    /// Opens the INCR file named `existing`, or adds a new one, and writes `manifest` if it differs from the one on disk.
+    fn open_incr(
+        &mut self,
+        mut manifest: Manifest,
+        existing: Option<Vec<u8>>,
+        loaded: Option<LoadedSums>,
+    ) -> Result<(), String> {
         let seal = self.config.aof_checksum;
-        let (name, opened) = match &known {
+        let (name, opened) = match &existing {
             Some(name) => (name.clone(), Increment::reopen(self.append_file(name), loaded, seal)),
             None => {
-                let name = manifest.new_incr(&prefix).name.clone();
+                let name = manifest.new_incr(&self.config.appendfilename).name.clone();
                 let path = self.append_file(&name);
                 (name, Increment::create(path, seal))
             }
@@ -43,15 +70,8 @@ impl Server {
         let opened = opened.map_err(failed)?;
         let (journal, mut files) = self.journal();
         journal.open(manifest, opened, &mut files).map_err(|failure| files.text(&failure))?;
-        let verb = if known.is_some() { "Opening" } else { "Creating" };
+        let verb = if existing.is_some() { "Opening" } else { "Creating" };
         log::info!("{verb} AOF incr file {} on server start", name.escape_ascii());
-        self.persistence.aof.clocks.last_fsync = self.aof_seconds();
-        self.remove_history();
-        self.refresh_wants();
-        if self.base_is_linked_to_snapshot() {
-            log::info!("The AOF base is a hard link to {}. A rewrite separates the two.", self.config.dbfilename);
-            self.persistence.aof.schedule_rewrite();
-        }
         Ok(())
     }
 
