@@ -421,3 +421,25 @@ fn a_load_needs_no_memory_for_keys_that_are_gone() {
     // All of them take 650,000 bytes, and reading takes a million.
     assert!(peak < 1_700_000, "{peak}");
 }
+
+#[test]
+fn appendonly_no_starts_next_to_an_unreadable_aof_directory() {
+    // Root ignores permissions, so the tests use other ways to make the manifest unreadable.
+    let obstacles: [fn(&Folder); 3] = [
+        |folder| _ = folder.write("appendonlydir", "not a directory"),
+        |folder| fs::create_dir_all(folder.join("appendonlydir/appendonly.aof.manifest")).unwrap(),
+        |folder| {
+            fs::create_dir(folder.join("appendonlydir")).unwrap();
+            folder.write("appendonlydir/appendonly.aof.manifest", "not a manifest\n");
+        },
+    ];
+    for obstacle in obstacles {
+        let folder = Folder::new();
+        obstacle(&folder);
+        let server = start(folder, "save \"\"\n");
+        assert!(server.log().contains("Starting anyway, because appendonly is no"));
+        let mut client = server.client();
+        assert_eq!(client.ask(&["SAVE"]), status("OK"));
+        assert!(matches!(client.ask(&["CONFIG", "SET", "appendonly", "yes"]), Reply::Error(_)));
+    }
+}

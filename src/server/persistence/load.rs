@@ -130,8 +130,12 @@ impl Server {
     /// clients or signals have ended the server meanwhile, and the load was cut short.
     pub fn load_at_start(&mut self) -> Result<(), String> {
         self.remove_leftovers();
-        self.read_manifest()?;
-        if self.config.appendonly { self.load_history() } else { self.load_snapshot().map(|_| ()) }
+        if self.config.appendonly {
+            self.read_manifest()?;
+            return self.load_history();
+        }
+        self.read_unused_manifest();
+        self.load_snapshot().map(|_| ())
     }
 
     /// The append only file, or a snapshot where there is none: then that is what it begins with.

@@ -138,6 +138,15 @@ impl Server {
         Ok(())
     }
 
+    /// Reads the manifest at a start with `appendonly no`, which does not depend on it.
+    pub(in crate::server::persistence) fn read_unused_manifest(&mut self) {
+        if let Err(error) = self.read_manifest() {
+            log::warn!("{error}. Starting anyway, because appendonly is no.");
+            // Enabling the AOF reads the manifest again, so that files which could not be read are not overwritten.
+            self.persistence.aof.folder = PathBuf::new();
+        }
+    }
+
     /// With the files, an equal snapshot is of no use; the mark on disk ends by itself when they grow. Without them, what
     /// is saved from here on is newer.
     fn note_equal_snapshot(&mut self) {
