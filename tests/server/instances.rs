@@ -1,6 +1,10 @@
 //! Several instances on one machine, most of them in the same folder.
 
-use crate::harness::{Client, Folder, READY, Server, bulk, free_port, run, status};
+use std::fs::File;
+use std::net::TcpStream;
+use std::process::Command;
+
+use crate::harness::{Client, Folder, READY, Server, binary, bulk, cluster_ports, free_port, run, status, wait_until};
 use crate::machines::with_machines;
 
 /// Starts a second instance in the folder of the first; it is expected to end by itself.
@@ -128,4 +132,51 @@ fn a_folder_that_the_append_only_file_has_not_left_yet_stays_locked() {
     assert_eq!(client.ask(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
     let (code, output) = second(&first, free_port(), "save \"\"\nappendonly yes\n");
     assert_eq!(code, Some(1), "{output}");
+}
+
+#[test]
+fn locks_and_ports_are_free_when_the_pid_file_is_gone() {
+    let port = cluster_ports(1);
+    let mut command = Command::new(binary());
+    command.args([
+        "--cluster-enabled",
+        "yes",
+        "--appendonly",
+        "yes",
+        "--pidfile",
+        "pid",
+        "--enable-debug-command",
+        "yes",
+    ]);
+    let mut server =
+        Server::on_port(Folder::new(), &mut command, port).unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
+    assert_eq!(server.client().ask(&["DEBUG", "POPULATE", "100000"]), status("OK"));
+    let locked = [".dump.rdb.lock", "appendonlydir/.appendonly.aof.lock", "."];
+    let files = locked.map(|name| File::open(server.folder.join(name)).unwrap());
+    assert!(files.iter().all(|file| file.try_lock().is_err()));
+    server.signal(nix::sys::signal::Signal::SIGTERM);
+    wait_until("the pid file to be removed", || !server.folder.join("pid").exists());
+    assert!(files.iter().all(|file| file.try_lock().is_ok()));
+    assert!(File::open(server.folder.join("nodes.conf")).unwrap().try_lock().is_ok());
+    assert!(TcpStream::connect(("127.0.0.1", port + 10_000)).is_err());
+    assert_eq!(server.wait(), Some(0));
+}
+
+#[test]
+fn a_starting_server_waits_for_a_lock() {
+    // The wait is short, so a stalled test process can miss it. It then tries again.
+    wait_until("a server to start after waiting for the lock", || {
+        let directory = Folder::new();
+        let (lock, log) = (File::create(directory.join(".dump.rdb.lock")).unwrap(), directory.join("stdout"));
+        lock.lock().unwrap();
+        let holder = std::thread::spawn(move || {
+            wait_until("the server to wait", || {
+                std::fs::read_to_string(&log).is_ok_and(|log| log.contains("Waiting up to"))
+            });
+            lock.unlock().unwrap();
+        });
+        let started = Server::start_or_end(directory, "save 900 1\n", &[]);
+        holder.join().unwrap();
+        started.is_ok()
+    });
 }

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, ErrorKind, IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use super::open::{self, socket_refusal};
 use super::{Refusal, Source, says, users};
@@ -209,6 +210,22 @@ pub fn log_refusal(config: &Config, error: &io::Error) -> Refusal {
         config.logfile,
         process::user_name()
     )
+}
+
+/// Like [`lock_data`], but waits a few seconds for a server that is still exiting.
+pub fn lock_data_at_start(config: &Config, file: Option<&Path>) -> Result<Vec<FileLock>, Refusal> {
+    const WAIT: Duration = Duration::from_secs(3);
+    const RETRY_EVERY: Duration = Duration::from_millis(20);
+    let (mut locks, deadline) = (Vec::new(), Instant::now() + WAIT);
+    let mut locked = lock_data(config, file, &[], &mut locks);
+    if locked.is_err() {
+        log::info!("Another process has locked the data files. Waiting up to {} seconds for it.", WAIT.as_secs());
+    }
+    while locked.is_err() && Instant::now() < deadline {
+        std::thread::sleep(RETRY_EVERY);
+        locked = lock_data(config, file, &[], &mut locks);
+    }
+    locked.map(|()| locks)
 }
 
 /// Locks every file that this instance would write, so that a second one cannot overwrite it. Of `held`, what is still

@@ -66,7 +66,9 @@ fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
             {
                 log::warn!("Letting go of the terminal failed: {}", reason(&error));
             }
-            srv.run()
+            let code = srv.run();
+            srv.release_for_exit();
+            code
         }
         Err(reason) => {
             // What led to it stands in the log alone, where somebody who starts a server may not look.
@@ -126,7 +128,7 @@ fn start(argv: &[OsString], source: &Source, daemon: &mut Option<Daemon>) -> Res
             server_log::keep_warnings();
         }
         let clock = begin(config, source)?;
-        files::lock_data(config, source.file.as_deref(), &[], &mut locks)?;
+        locks = files::lock_data_at_start(config, source.file.as_deref())?;
         Ok(clock)
     })?;
     testify(&srv);
@@ -143,6 +145,7 @@ fn start(argv: &[OsString], source: &Source, daemon: &mut Option<Daemon>) -> Res
         }
         Err(reason) => {
             srv.withdraw();
+            srv.release_for_exit();
             Err(reason)
         }
     }

@@ -166,17 +166,29 @@ impl Server {
         Ok(())
     }
 
-    /// Removes the names by which others find this process, as far as they are its own, and listens no more.
+    /// Stops listening and removes the Unix socket. The pid file stays until [`Server::release_for_exit`].
     pub fn withdraw(&mut self) {
-        if let Some(pidfile) = self.identity.pidfile.take() {
+        if self.identity.pidfile.is_some() {
             log::info!("Removing the pid file.");
-            pidfile.remove();
         }
         self.turn.listeners.clear();
         if let Some(path) = self.identity.unix_socket.take() {
             log::info!("Removing the unix socket file.");
             remove_socket(&path);
         }
+    }
+
+    /// Releases locks and ports, and only then removes the pid file and closes the clients: scripts start the next server
+    /// as soon as they see either.
+    pub(super) fn release_for_exit(mut self: Box<Server>) {
+        let (pidfile, clients) = (self.identity.pidfile.take(), std::mem::take(&mut self.clients));
+        // The kernel frees the dataset much faster than a walk over all keys.
+        std::mem::forget(std::mem::take(&mut self.ks.dbs));
+        drop(self);
+        if let Some(pidfile) = pidfile {
+            pidfile.remove();
+        }
+        drop(clients);
     }
 
     /// Watches one more listening socket.
