@@ -180,3 +180,13 @@ fn a_starting_server_waits_for_a_lock() {
         started.is_ok()
     });
 }
+
+#[test]
+fn all_locked_data_files_are_named_in_one_refusal() {
+    let first = Server::with_config("save 900 1\ndbfilename taken.rdb\n");
+    let directory = first.folder.path().display();
+    let _aof_holder = Server::with_config(&format!("dir {directory}\nsave \"\"\nappendonly yes\n"));
+    let (code, output) = second(&first, free_port(), "save 900 1\ndbfilename taken.rdb\nappendonly yes\n");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.lines().any(|line| line.contains("'appendfilename ") && line.contains("'dbfilename ")), "{output}");
+}

@@ -18,12 +18,12 @@ fn a_unix_socket_and_a_pid_file_belong_to_who_made_them() {
         Server::with_config("save \"\"\nunixsocket redis.sock\npidfile redis.pid\nenable-protected-configs yes\n");
     wait_for_start(&first);
     let dir = first.folder.path().display().to_string();
-    for line in ["unixsocket redis.sock", "pidfile redis.pid"] {
-        let conf = first.folder.write("second.conf", &format!("port {}\ndir {dir}\nsave \"\"\n{line}\n", free_port()));
-        let second = run(&first.folder, &[&conf]);
-        assert_eq!(second.code, Some(1), "{line}: {}", second.output);
-        assert!(second.output.contains(line.split(' ').next().unwrap()), "{line}: {}", second.output);
-    }
+    let text = format!("port {}\ndir {dir}\nsave \"\"\nunixsocket redis.sock\n", free_port());
+    let second = run(&first.folder, &[&first.folder.write("second.conf", &text)]);
+    assert!(second.code == Some(1) && second.output.contains("unixsocket"), "{}", second.output);
+    let mut second = Server::with_config(&format!("save \"\"\npidfile {dir}/redis.pid\n"));
+    assert!(second.log().contains("belongs to another running server"));
+    assert_eq!(second.stop(), Some(0));
     assert_eq!(first.folder.read("redis.pid").trim(), first.pid().to_string());
     assert!(UnixStream::connect(first.folder.join("redis.sock")).is_ok());
     // Where they are does not depend on where the data are by now.

@@ -243,7 +243,7 @@ pub fn lock_data(
         port: config.main_port(),
         config: file.map(|f| f.display().to_string()).unwrap_or_default(),
     };
-    let (mut fresh, mut kept, mut failure) = (Vec::new(), Vec::new(), None);
+    let (mut fresh, mut kept, mut conflicts, mut failure) = (Vec::new(), Vec::new(), Vec::new(), None);
     for (folder, name, directive, hold) in files_to_lock(config) {
         let data = folder.join(name);
         let side = FileLock::path_for(&data).ok();
@@ -254,11 +254,14 @@ pub fn lock_data(
         };
         match locked {
             Err(error @ LockError::Held { .. }) => {
-                return Err(taken(config, &data, (name, directive), file, &error));
+                conflicts.push(taken(config, &data, (name, directive), file, &error))
             }
             Err(LockError::Io { error, .. }) => failure = Some((data, error)),
             Ok(()) => {}
         }
+    }
+    if !conflicts.is_empty() {
+        return Err(conflicts.join(" "));
     }
     if let Some((data, error)) = failure {
         log::warn!(

@@ -183,7 +183,7 @@ fn begin(config: &mut Config, source: &Source) -> Result<Clock, Refusal> {
 /// Others can find the server from here on, and it loads its data.
 fn come_up(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> Result<(), Refusal> {
     srv.listen_all()?;
-    open::announce_process(srv, background)?;
+    open::announce_process(srv, background);
     says::kernel_advice(srv);
     says::mode(srv);
     if srv.sentinel.is_some() {

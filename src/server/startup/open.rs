@@ -32,8 +32,6 @@ use crate::tracking::{Keys, Tracking};
 
 /// Where the pid is written when a daemon names no file.
 const DEFAULT_PIDFILE: &str = "/var/run/redis.pid";
-/// That and the other name that configurations have who never thought of one: those of whole test suites, for example.
-const COMMON_PIDFILES: [&str; 2] = [DEFAULT_PIDFILE, "/var/run/valkey.pid"];
 
 pub fn build(
     argv: &[std::ffi::OsString],
@@ -296,14 +294,14 @@ fn lacks_family(error: &io::Error) -> bool {
 }
 
 /// The pidfile and the title: what the process shows of itself.
-pub fn announce_process(srv: &mut Server, background: bool) -> Result<(), Refusal> {
+pub fn announce_process(srv: &mut Server, background: bool) {
     if let Some(path) = pidfile(&srv.config, background) {
         match PidFile::write(Path::new(&path)) {
             Ok(file) => {
                 crash::set_pidfile(Some(file.path()));
                 srv.identity.pidfile = Some(file);
             }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => taken_pidfile(&path)?,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => warn_of_shared_pidfile(&path),
             // As in the reference, a pid that cannot be written is no reason not to serve.
             Err(error) => log::warn!("Failed to write PID file {path}: {}", reason(&error)),
         }
@@ -311,19 +309,15 @@ pub fn announce_process(srv: &mut Server, background: bool) -> Result<(), Refusa
     if srv.config.set_proc_title {
         title::set(&srv.process_title());
     }
-    Ok(())
 }
 
-/// Another running server has written the pid file, and scripts find it by that. A name that nobody has chosen is no
-/// reason not to start.
-fn taken_pidfile(path: &str) -> Result<(), Refusal> {
+/// The file stays as it is, because scripts find the other server by it.
+fn warn_of_shared_pidfile(path: &str) {
     let holder = process::pid_in(Path::new(path)).map_or_else(String::new, |pid| format!(" (process {pid})"));
-    let text = format!("The PID file {path} belongs to another running server{holder}");
-    if !COMMON_PIDFILES.contains(&path) {
-        return Err(format!("{text}. Change 'pidfile {path}' so that each server has its own."));
-    }
-    log::warn!("{text}, and this one writes none. Give each server a 'pidfile' of its own.");
-    Ok(())
+    log::warn!(
+        "The PID file {path} belongs to another running server{holder}, and this one writes none. Give each server a \
+         'pidfile' of its own."
+    );
 }
 
 /// The pidfile of this configuration, if it has one.
