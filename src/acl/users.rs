@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::has_spaces;
 use super::selector::RuleError;
 use super::user::{Grammar, User, merge_selectors};
+use crate::base::text_file;
 
 /// The user as which connections begin.
 pub const DEFAULT: &[u8] = b"default";
@@ -128,6 +129,10 @@ const NOTHING_CHANGED: &str =
 
 /// Reads an ACL file as a whole. `Err`: what is wrong with each line.
 pub fn read_file(text: &[u8], name: &str, grammar: Grammar<'_>) -> Result<Vec<User>, Vec<u8>> {
+    if text_file::is_utf16(text) {
+        return Err(format!("{name}: {}. {NOTHING_CHANGED}", text_file::UTF16_ERROR).into_bytes());
+    }
+    let text = text_file::normalize(text);
     let mut users = BTreeMap::new();
     let mut errors = Vec::new();
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {

@@ -19,4 +19,5 @@ pub mod millis;
 pub mod num;
 pub mod quote;
 pub mod rng;
+pub mod text_file;
 pub mod units;

@@ -13,10 +13,14 @@ use super::parse::{Loader, Mode, parse_lines};
 use super::repair::repair;
 use super::table::lookup;
 use super::values::Origin;
-use crate::base::quote;
+use crate::base::{quote, text_file};
 
 /// The corrected text, and what was done to which line.
 pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
+    if text_file::is_utf16(text) {
+        return (text.to_vec(), Vec::new());
+    }
+    let text = text_file::convert_cr_line_ends(text);
     let mut fixed = Vec::with_capacity(text.len());
     let mut findings = Vec::new();
     for (index, line) in text.split_inclusive(|&byte| byte == b'\n').enumerate() {

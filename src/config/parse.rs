@@ -17,7 +17,7 @@ use super::obsolete::{self, Obsolete};
 use super::repair::{nearest_name, repair};
 use super::table::{lookup, special};
 use super::values::{ConfigObsolete, KeptLine, Origin};
-use crate::base::quote;
+use crate::base::{quote, text_file};
 
 /// Deeper includes are taken for a circle.
 const MAX_INCLUDE_DEPTH: usize = 16;
@@ -93,7 +93,11 @@ impl Loaded {
 
 /// Reads one text, the next in order of precedence.
 pub fn parse_lines(text: &[u8], source: &str, loader: &mut Loader, read: &mut ReadInclude<'_>) {
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+    if text_file::is_utf16(text) {
+        let origin = Origin { source: source.to_owned(), line: 1, text: String::new() };
+        return loader.refuse(&origin, text_file::UTF16_ERROR, None);
+    }
+    let text = if source == ARGUMENTS { text.into() } else { text_file::normalize(text) };
     for (index, line) in text.split(|&byte| byte == b'\n').enumerate() {
         let line = trim(line);
         if line.is_empty() || line[0] == b'#' {

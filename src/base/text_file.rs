@@ -1,0 +1,46 @@
+//! Byte order marks, line ends and encodings of the files that operators edit: configuration and ACL files.
+
+use std::borrow::Cow;
+
+/// The error for a file for which [`is_utf16`] returns true.
+pub const UTF16_ERROR: &str = "The file is encoded in UTF-16. Save it as UTF-8";
+
+/// Returns true if the text begins with the byte order mark of UTF-16, or with two ASCII characters in UTF-16.
+pub fn is_utf16(text: &[u8]) -> bool {
+    matches!(text, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..0x80, 0, 1..0x80, 0, ..] | [0, 1..0x80, 0, 1..0x80, ..])
+}
+
+/// Returns the text without a UTF-8 byte order mark, and with LF in place of CR line ends.
+pub fn normalize(text: &[u8]) -> Cow<'_, [u8]> {
+    convert_cr_line_ends(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text))
+}
+
+/// Replaces each CR that no LF follows by LF, if at least half of the lines end that way. In other files such a CR stays
+/// part of its line, as in Redis.
+pub fn convert_cr_line_ends(text: &[u8]) -> Cow<'_, [u8]> {
+    let cr_ends = text.windows(2).filter(|pair| pair[0] == b'\r' && !matches!(pair[1], b'\r' | b'\n')).count();
+    if cr_ends == 0 || cr_ends < text.iter().filter(|byte| **byte == b'\n').count() {
+        return Cow::Borrowed(text);
+    }
+    let convert = |(i, &byte)| if byte == b'\r' && text.get(i + 1) != Some(&b'\n') { b'\n' } else { byte };
+    Cow::Owned(text.iter().enumerate().map(convert).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cr_ends_lines_only_where_it_is_the_usual_line_end() {
+        let cases: [(&[u8], &[u8]); 5] = [
+            (b"\xef\xbb\xbf# a\r\rb\r", b"# a\n\nb\n"),
+            (b"# a\rb\n", b"# a\nb\n"),
+            (b"a\r\nb\r\n", b"a\r\nb\r\n"),
+            (b"a\r\r\nb\r\r\n", b"a\r\r\nb\r\r\n"),
+            (b"# a\rb\nc\n", b"# a\rb\nc\n"),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(&*normalize(text), expected);
+        }
+    }
+}
