@@ -165,15 +165,8 @@ unsafe extern "C-unwind" fn sha1hex(state: *mut ffi::lua_State) -> c_int {
         if ffi::lua_gettop(state) != 1 {
             return wrong(state, "ERR wrong number of arguments");
         }
-        let digits = if ffi::lua_type(state, 1) == ffi::LUA_TNUMBER {
-            let mut argv = Argv::new();
-            push_argument(&mut argv, state, 1);
-            hash(Args::of(&argv).get(0), Steps::of(state))
-        } else {
-            // What is no text counts as an empty one.
-            hash(bytes_at(state, 1), Steps::of(state))
-        };
-        let Some(digits) = digits else { ffi::lua_error(state) };
+        // A number is converted as by `tostring`, and any other value that is not a string counts as an empty string.
+        let Some(digits) = hash(bytes_at(state, 1), Steps::of(state)) else { ffi::lua_error(state) };
         push_string(state, &digits);
     }
     1
@@ -203,6 +196,10 @@ unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
         let level = ffi::lua_tonumber(state, 1);
         if !(0.0..4.0).contains(&level) {
             return wrong(state, "ERR Invalid debug level.");
+        }
+        for at in 2..=ffi::lua_gettop(state) {
+            // Converts numbers in place as `tostring` does. Command arguments get more digits.
+            bytes_at(state, at);
         }
         with(lua_of(state), |run| {
             run.argv.clear();

@@ -401,3 +401,14 @@ fn what_a_script_leaves_in_lua_drives_no_key_out() {
     assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(1002));
     assert_eq!(client.info("evicted_keys"), "0");
 }
+
+#[test]
+fn sha1hex_and_log_convert_numbers_as_tostring_does() {
+    let server = Server::start();
+    let mut client = server.client();
+    for (number, text) in [("0.1", "0.1"), ("1700000000123456", "1.7000000001235e+15")] {
+        let digest = eval(&mut client, &format!("redis.log(3, 'number', {number}) return redis.sha1hex({number})"));
+        assert_eq!(digest, eval(&mut client, &format!("return redis.sha1hex('{text}')")));
+        assert!(server.log().contains(&format!("number {text}\n")), "{number}");
+    }
+}
