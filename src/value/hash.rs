@@ -398,6 +398,14 @@ impl<'a> HashRef<'a> {
         }
     }
 
+    /// Returns true if any field has an expire time. In a small hash the search stops at the first such field.
+    pub fn has_expiring_field(self) -> bool {
+        match self {
+            HashRef::Triples(triples) => triples.iter().any(|(_, _, at)| at.is_some()),
+            _ => self.first_deadline().is_some(),
+        }
+    }
+
     /// No deadline is before this one, the first as far as is known without a look at all fields. `None`: there are no
     /// deadlines.
     #[inline]

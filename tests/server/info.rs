@@ -259,3 +259,24 @@ fn fields_with_deadlines_are_counted() {
     client.ask(&["DEL", "h"]);
     assert_eq!(client.info("db0"), "keys=1,expires=0,avg_ttl=0");
 }
+
+#[test]
+fn subexpiry_drops_a_hash_with_its_last_expiring_field() {
+    let server = Server::start();
+    let mut client = server.client();
+    let removals: [&[&str]; 3] =
+        [&["HDEL", "h", "b"], &["HPERSIST", "h", "FIELDS", "1", "b"], &["HSET", "h", "b", "3"]];
+    for max_entries in ["128", "0"] {
+        client.ask(&["CONFIG", "SET", "hash-max-listpack-entries", max_entries]);
+        client.ask(&["DEL", "h"]);
+        for removal in removals {
+            client.ask(&["HSET", "h", "a", "1", "b", "2"]);
+            client.ask(&["HEXPIRE", "h", "9000", "FIELDS", "1", "b"]);
+            assert_eq!(client.info("db0"), "keys=1,expires=0,avg_ttl=0,subexpiry=1");
+            client.ask(removal);
+            assert_eq!(client.info("db0"), "keys=1,expires=0,avg_ttl=0", "{removal:?}, {max_entries}");
+        }
+        client.ask(&["HPEXPIRE", "h", "1", "FIELDS", "2", "a", "b"]);
+        crate::harness::wait_until("active expiry to remove the hash", || client.info("db0").is_empty());
+    }
+}

@@ -32,7 +32,14 @@ pub enum Lapsed<'a> {
 impl HashWheel {
     /// Sees to it that the hash's record fires in time. `hash` is that of its key.
     pub(super) fn file(&mut self, fields: &mut Hash, hash: u64, now: Millis) {
-        let Some(first) = fields.as_ref().deadline_bound() else { return };
+        let Some(first) = fields.as_ref().deadline_bound().filter(|_| fields.as_ref().has_expiring_field()) else {
+            // The last expiring field is gone, so INFO must not count the hash any more.
+            if fields.as_ref().filed().is_some() {
+                self.wheel.note_stale();
+                fields.set_filed(None);
+            }
+            return;
+        };
         match fields.as_ref().filed() {
             Some((filed, _)) if filed <= first => return,
             Some(_) => self.wheel.note_stale(),
