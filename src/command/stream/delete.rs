@@ -54,20 +54,28 @@ pub(super) fn refs_word(args: Args<'_>, i: usize) -> Option<Refs> {
     words.into_iter().find_map(|(word, refs)| args.is(i, word).then_some(refs))
 }
 
-/// The options from argument `i` on.
-fn options(call: &Call<'_>, i: usize) -> Result<(Refs, Vec<StreamId>), CmdError> {
-    let word = refs_word(call.args, i);
-    let i = i + usize::from(word.is_some());
-    if !call.args.is(i, "IDS") || call.args.len() < i + 3 {
-        return Err(CmdError::Syntax);
+/// Parses the options from argument `i` on. As in Redis 8.8 they may come in any order, and the last IDS counts.
+fn options(call: &Call<'_>, mut i: usize) -> Result<(Refs, Vec<StreamId>), CmdError> {
+    let (mut refs, mut ids) = (None, None);
+    while i < call.args.len() {
+        let remaining = call.args.len() - 1 - i;
+        if let Some(word) = refs_word(call.args, i).filter(|_| refs.is_none()) {
+            refs = Some(word);
+            i += 1;
+        } else if call.args.is(i, "IDS") && remaining > 0 {
+            let count = num::parse_i64(call.arg(i + 1)).filter(|count| *count > 0);
+            let count = count.ok_or(CmdError::Fixed("ERR Number of IDs must be a positive integer"))? as usize;
+            if count >= remaining {
+                return Err(CmdError::Fixed("ERR The `numids` parameter must match the number of arguments"));
+            }
+            ids = Some(call.args.from(i + 2).take(count));
+            i += 2 + count;
+        } else {
+            return Err(CmdError::Syntax);
+        }
     }
-    let count = num::parse_i64(call.arg(i + 1)).filter(|count| *count > 0);
-    let count = count.ok_or(CmdError::Fixed("ERR Number of IDs must be a positive integer"))?;
-    if count != (call.args.len() - i - 2) as i64 {
-        return Err(CmdError::Fixed("ERR The `numids` parameter must match the number of arguments"));
-    }
-    let ids = call.args.from(i + 2).map(|text| id_arg(text, 0)).collect::<Result<Vec<_>, _>>()?;
-    Ok((word.unwrap_or_default(), ids))
+    let ids = ids.ok_or(CmdError::Syntax)?.map(|text| id_arg(text, 0)).collect::<Result<_, _>>()?;
+    Ok((refs.unwrap_or_default(), ids))
 }
 
 /// XDELEX, and with a group XACKDEL: for each id -1 if there is none, 1 if it was deleted, 2 if it had to stay.
