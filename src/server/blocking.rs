@@ -383,6 +383,18 @@ impl Server {
         true
     }
 
+    /// Ends the wait of a client with `CLIENT CAPA redirect` with a REDIRECT error, unless it may read from a replica.
+    pub(super) fn redirect_blocked_to_master(&mut self, who: ClientRef) {
+        let slot = who.slot as usize;
+        let Some(row) = self.clients[slot].blocked.as_ref().map(|blocked| blocked.row) else { return };
+        let flags = self.registry.row(row).spec.flags;
+        let Some(redirect) = self.redirect_to_master(slot, |wanted| flags.has(wanted)) else { return };
+        self.release(who);
+        self.answer_wait(slot, |_, reply| reply.error(&redirect.message()));
+        self.stats.count_error(&redirect.message());
+        self.registry.row_mut(row).stats.failed += 1;
+    }
+
     /// The answer to a command that waited for anything and does no more; none for a client that wants none.
     pub(super) fn answer_wait(&mut self, slot: usize, write: impl FnOnce(&mut Server, &mut ReplyBuf)) {
         let mut reply = self.take_reply(slot);

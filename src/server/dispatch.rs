@@ -99,7 +99,7 @@ fn dispatch_gated(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, rep
         // An EXEC that is refused says so in these words whether there was a MULTI or not: clients look for them.
         let is_exec = srv.registry.row(row).spec.name == "exec";
         let error = match is_exec {
-            true if sends_away(&error) => {
+            true if sends_away(&error) || error.message().starts_with(b"REDIRECT ") => {
                 srv.discard_transaction(slot);
                 error
             }

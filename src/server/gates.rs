@@ -157,14 +157,7 @@ fn permitted(v: &Visitor<'_>) -> Result<(), CmdError> {
 /// A replica sends those away who said that they understand it, as Valkey does; others hear of READONLY further on. In a
 /// cluster MOVED says it.
 fn at_master(v: &Visitor<'_>) -> Result<(), CmdError> {
-    let client = &v.srv.clients[v.slot];
-    if !client.flags.has(Flags::REDIRECTED) || v.srv.cluster.is_some() {
-        return Ok(());
-    }
-    let Some(master) = &v.srv.config.replicaof else { return Ok(()) };
-    let reads_here = client.names.as_ref().is_some_and(|names| names.reads_anywhere);
-    let about = if reads_here { WRITE } else { WRITE.or(READONLY) };
-    if v.has(about) { Err(CmdError::text(format!("REDIRECT {}:{}", master.host, master.port))) } else { Ok(()) }
+    v.srv.redirect_to_master(v.slot, |flags| v.has(flags)).map_or(Ok(()), Err)
 }
 
 /// A node of a cluster serves its own slots.
@@ -290,6 +283,19 @@ fn onlooker(v: &Visitor<'_>) -> Result<(), CmdError> {
 }
 
 impl Server {
+    /// Returns the REDIRECT error if this is a standalone replica, the client has `CLIENT CAPA redirect`, and its command
+    /// belongs on the master. `has_any` returns true if the command has one of the given flags.
+    pub(super) fn redirect_to_master(&self, slot: usize, has_any: impl Fn(CommandFlags) -> bool) -> Option<CmdError> {
+        let client = &self.clients[slot];
+        if !client.flags.has(Flags::REDIRECTED) || self.cluster.is_some() {
+            return None;
+        }
+        let master = self.config.replicaof.as_ref()?;
+        let reads_here = client.names.as_ref().is_some_and(|names| names.reads_anywhere);
+        let redirected = if reads_here { WRITE } else { WRITE.or(READONLY) };
+        has_any(redirected).then(|| CmdError::text(format!("REDIRECT {}:{}", master.host, master.port)))
+    }
+
     /// The flags of all commands that a client has queued, together.
     pub fn queued_flags(&self, slot: usize) -> CommandFlags {
         let queue = self.clients[slot].transaction.iter().flat_map(|t| &t.queue);

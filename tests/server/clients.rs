@@ -346,3 +346,26 @@ fn a_filter_given_twice_is_the_last_one_and_ids_add_up() {
     assert_eq!(asker.ask(&["CLIENT", "KILL", "ID", &c, "ID", &d]), Reply::Int(2));
     assert_eq!(asker.ask(&["CLIENT", "KILL", "NAME", "a"]), Reply::Int(1));
 }
+
+#[test]
+fn capa_redirect_applies_to_blocked_clients_and_open_transactions() {
+    let (server, master) = (Server::start(), Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n"));
+    let [mut popper, mut reader, mut transaction, mut admin] = [(); 4].map(|()| server.client());
+    for client in [&mut popper, &mut reader, &mut transaction] {
+        assert_eq!(client.ask(&["CLIENT", "CAPA", "redirect"]), status("OK"));
+    }
+    popper.send(&["BLPOP", "jobs", "0"]);
+    reader.ask(&["READONLY"]);
+    reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]);
+    transaction.ask(&["MULTI"]);
+    transaction.ask(&["SET", "k", "v"]);
+    wait_until("both clients to block", || admin.info("blocked_clients") == "2");
+    master.client().ask(&["XADD", "s", "1-0", "f", "v"]);
+    admin.ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    let redirect = error(&format!("REDIRECT 127.0.0.1:{}", master.port));
+    assert_eq!(popper.reply(), redirect);
+    assert_eq!(reader.reply().list()[0].list()[0], bulk("s"), "a READONLY client is served by the replica");
+    wait_until("the full sync", || admin.info("master_link_status") == "up");
+    assert_eq!(transaction.ask(&["EXEC"]), redirect);
+    assert_eq!([popper.ask(&["PING"]), transaction.ask(&["PING"])], [status("PONG"), status("PONG")]);
+}

@@ -118,8 +118,8 @@ impl Server {
         let result = match outcome {
             Ok(()) => {
                 self.end_loading(&loader);
-                if self.cluster.is_some() && loader.spare.is_none() {
-                    // Blocked readers stay connected through a change of master, and their keys may have arrived.
+                if loader.spare.is_none() {
+                    // Blocked readers may stay connected through a change of master, and their keys may have arrived.
                     self.everything_replaced();
                 }
                 let (spare, spare_functions) = (loader.spare.take(), loader.spare_functions.take());

@@ -218,6 +218,10 @@ impl Server {
         let waiting: Vec<ClientRef> =
             self.clients.open().filter(|(_, c)| c.blocked.is_some()).map(|(slot, c)| c.reference(slot)).collect();
         for who in waiting {
+            if self.clients[who.slot as usize].flags.has(Flags::REDIRECTED) {
+                self.redirect_blocked_to_master(who);
+                continue;
+            }
             self.unblock(who, Unblock::RoleChanged);
             self.clients[who.slot as usize].flags.set(Flags::CLOSE_AFTER_REPLY);
         }
