@@ -131,6 +131,7 @@ mod observation;
 
 #[path = "server/memory_pressure.rs"]
 mod memory_pressure;
+
 #[path = "server/older_replicas.rs"]
 mod older_replicas;
 

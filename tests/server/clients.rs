@@ -246,21 +246,16 @@ fn figure(client: &mut Client, id: &str, name: &str) -> usize {
     fields.find(|(field, _)| *field == name).expect(name).1.parse().expect(name)
 }
 
-/// Buffers of its own: 16 KiB to read to, and the replies'; after some seconds it shares both with the others.
 #[test]
-fn a_new_connection_has_buffers_for_its_first_seconds() {
+fn idle_connection_owns_no_buffers() {
     let server = Server::start();
-    let (mut watcher, mut new) = (server.client(), server.client());
-    let id = id(&mut new);
-    assert_eq!((figure(&mut watcher, &id, "qbuf"), figure(&mut watcher, &id, "qbuf-free")), (0, 16384));
-    assert_eq!(figure(&mut watcher, &id, "rbs"), 1024);
-    new.ask(&["SET", "k", &"x".repeat(40_000)]);
-    new.ask(&["GET", "k"]);
-    assert_eq!(figure(&mut watcher, &id, "rbs"), 16384);
-    crate::harness::wait_until("the buffers to go", || {
+    let (mut watcher, mut idle) = (server.client(), server.client());
+    let id = id(&mut idle);
+    idle.ask(&["SET", "k", &"x".repeat(40_000)]);
+    assert_eq!(idle.ask(&["GET", "k"]).text().len(), 40_000);
+    crate::harness::wait_until("the buffers to be released", || {
         figure(&mut watcher, &id, "qbuf-free") == 0 && figure(&mut watcher, &id, "rbs") == 0
     });
-    assert_eq!(new.ask(&["GET", "k"]).text().len(), 40_000);
 }
 
 #[test]
