@@ -116,8 +116,8 @@ fn msetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut words = call.args.from(2 + 2 * count);
     while let Some(word) = words.next() {
         match present {
-            None if word.eq_ignore_ascii_case(b"NX") => present = Some(false),
-            None if word.eq_ignore_ascii_case(b"XX") => present = Some(true),
+            None | Some(false) if word.eq_ignore_ascii_case(b"NX") => present = Some(false),
+            None | Some(true) if word.eq_ignore_ascii_case(b"XX") => present = Some(true),
             _ if expiry.take(word, &mut words, "KEEPTTL") => {}
             _ => return Err(CmdError::Syntax),
         }

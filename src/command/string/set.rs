@@ -42,7 +42,7 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.ok();
         return Ok(());
     }
-    let options = Options::parse(call.args)?;
+    let options = Options::parse(call.args, call.caller.repeats())?;
     let deadline = options.expiry.deadline(call.now, "set")?;
     if (options.condition.is_some() || options.get) && !admits(&options, ks, call)? {
         return Ok(());
@@ -121,11 +121,12 @@ fn is(word: &[u8], text: &str) -> bool {
 }
 
 impl<'a> Options<'a> {
-    fn parse(args: Args<'a>) -> Result<Options<'a>, CmdError> {
+    /// A master or an AOF (`is_replayed`) may combine conditions, as Redis 8 allows. All were met, so the last one is enough.
+    fn parse(args: Args<'a>, is_replayed: bool) -> Result<Options<'a>, CmdError> {
         let mut options = Options { condition: None, get: false, expiry: Expiry::Unsaid };
         let mut words = args.from(3);
         while let Some(word) = words.next() {
-            match options.condition {
+            match options.condition.filter(|_| !is_replayed) {
                 None | Some(Condition::Absent) if is(word, "NX") => options.condition = Some(Condition::Absent),
                 None | Some(Condition::Present) if is(word, "XX") => options.condition = Some(Condition::Present),
                 None if Comparison::is_word(word) => {
