@@ -103,14 +103,17 @@ fn is_disposable(file: &File, path: &Path) -> bool {
         return true;
     }
     let is_unfinished = || {
-        let (len, mut head, mut tail) = (file.metadata()?.len(), [0; 9], [0; 9]);
+        let (len, mut head, mut tail) = (file.metadata()?.len(), [0; 9], [0; 49]);
         if len == 0 {
             return Ok(true);
         }
         file.read_exact_at(&mut head, 0)?;
-        file.read_exact_at(&mut tail, len.saturating_sub(9))?;
-        // A checksum of 8 bytes follows the marker, except before RDB version 5.
-        let has_end = tail[0] == END_MARKER || tail[8] == END_MARKER;
+        let start = len.saturating_sub(tail.len() as u64);
+        let tail = &mut tail[..(len - start) as usize];
+        file.read_exact_at(tail, start)?;
+        // The marker is followed by nothing before RDB version 5, else by a checksum of 8 bytes. `redis-cli --rdb -` adds
+        // the 40 bytes that end a diskless transfer.
+        let has_end = [0, 8, 48].into_iter().any(|after| tail.iter().rev().nth(after) == Some(&END_MARKER));
         io::Result::Ok((head.starts_with(b"REDIS") || head.starts_with(b"VALKEY")) && !has_end)
     };
     is_unfinished().unwrap_or(false)
