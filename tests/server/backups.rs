@@ -99,6 +99,48 @@ fn the_aof_moves_back_when_dir_returns() {
 }
 
 #[test]
+fn the_aof_moves_back_when_dir_returns_during_the_move() {
+    let (server, mut client, backup) = server_and_directory();
+    let (away, home) = (backup.display(), server.folder.path().display());
+    client.send_raw(format!("CONFIG SET dir {away}\r\nBGREWRITEAOF\r\nCONFIG SET dir {home}\r\n").as_bytes());
+    assert_eq!([client.reply(), client.reply(), client.reply()][2], status("OK"));
+    wait_for_children(&mut client);
+    client.ask(&["SET", "later", "1"]);
+    assert_eq!(keys_in(kill(server).path()), ["before", "later"]);
+}
+
+#[test]
+fn config_set_dir_replaces_neither_an_earlier_aof_backup_nor_a_restored_aof() {
+    let (server, mut client, backup) = server_and_directory();
+    let mut visit = |directory: &Path, command: &[&str]| {
+        set_dir(&mut client, directory);
+        client.ask(command);
+        wait_for_children(&mut client);
+    };
+    visit(&backup, &["BGREWRITEAOF"]);
+    visit(server.folder.path(), &["PING"]);
+    let saved = fs::read(backup.join(MANIFEST)).unwrap();
+    visit(&backup, &["BGSAVE"]);
+    assert_eq!(fs::read(backup.join(MANIFEST)).unwrap(), saved);
+    visit(&backup, &["BGREWRITEAOF"]);
+    let restored = "file other.aof seq 1 type i\n";
+    fs::rename(server.folder.write("restored", restored), server.folder.join(MANIFEST)).unwrap();
+    visit(server.folder.path(), &["PING"]);
+    assert_eq!(server.folder.read(MANIFEST), restored);
+}
+
+#[test]
+fn startup_keeps_a_snapshot_that_ends_with_the_mark_of_a_diskless_transfer() {
+    let server = start(Folder::new(), "");
+    assert_eq!(server.client().ask(&["SAVE"]), status("OK"));
+    let directory = kill(server);
+    let backup = directory.join("temp-20240131.rdb");
+    fs::write(&backup, [fs::read(directory.join("dump.rdb")).unwrap(), vec![b'a'; 40]].concat()).unwrap();
+    let _server = start(directory, "");
+    assert!(backup.exists());
+}
+
+#[test]
 fn only_bgrewriteaof_replaces_another_aof_in_the_new_dir() {
     let other = start(Folder::new(), ON);
     other.client().ask(&["SET", "theirs", "1"]);

@@ -106,11 +106,7 @@ impl Server {
                 log::warn!("Syncing the folder {} failed: {}", above.display(), reason(&error));
             }
         }
-        let aof = &mut self.persistence.aof;
-        if !aof.homes.contains(&folder) {
-            aof.homes.push(folder.clone());
-        }
-        aof.folder = folder;
+        self.record_aof_directory(folder);
         Ok(())
     }
 

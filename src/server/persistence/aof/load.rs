@@ -154,8 +154,8 @@ impl Server {
                 Err(ReadError::Truncated(fault)) => break Some(fault),
                 Err(ReadError::Damaged(damage)) if is_others_work(path, side.as_ref(), damage) => {
                     log::warn!(
-                        "{} is not what this server wrote from byte {} on: another program has written to it. It is \
-                         loaded as it is, without its checksums.",
+                        "{} is not what this server wrote from byte {} on: another program has written to it, or \
+                         its end is damaged. It is loaded as it is, without its checksums.",
                         path.display(),
                         damage.from
                     );

@@ -58,8 +58,8 @@ pub struct Aof {
     move_requested: bool,
     /// From where they have come with the last rewrite.
     left: Option<PathBuf>,
-    /// Where they have been: what lies there is this server's own.
-    homes: Vec<PathBuf>,
+    /// The directory in which the next start looks for the AOF.
+    home: Option<relocate::Home>,
     feed: Feed,
     promises: Promises,
     flights: flight::Flights,

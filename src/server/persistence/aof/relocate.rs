@@ -6,13 +6,49 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::State;
 use crate::aof::manifest;
 use crate::server::Server;
 
+/// The AOF directory of the configuration file or the command line.
+#[derive(Debug)]
+pub(super) struct Home {
+    directory: PathBuf,
+    /// The inode and modification time of the manifest that the AOF left behind there.
+    left_manifest: Option<(u64, SystemTime)>,
+}
+
 impl Server {
+    fn manifest_identity(&self, directory: &Path) -> io::Result<(u64, SystemTime)> {
+        let meta = std::fs::metadata(directory.join(manifest::manifest_name(&self.config.appendfilename)))?;
+        Ok((meta.ino(), meta.modified()?))
+    }
+
+    /// Records that the AOF is in `directory` from now on.
+    pub(super) fn record_aof_directory(&mut self, directory: PathBuf) {
+        let old = std::mem::replace(&mut self.persistence.aof.folder, directory.clone());
+        let left_manifest = self.manifest_identity(&old).ok();
+        let home = self.persistence.aof.home.get_or_insert(Home { directory, left_manifest: None });
+        if home.directory == old {
+            home.left_manifest = left_manifest;
+        }
+    }
+
+    /// Returns true if the next start uses `directory`, and no other AOF has been put there since this one left.
+    fn may_return_to(&self, directory: &Path) -> bool {
+        let Some(home) = self.persistence.aof.home.as_ref().filter(|home| home.directory == directory) else {
+            return false;
+        };
+        match self.manifest_identity(directory) {
+            // The AOF may still be there, while a rewrite is about to move it away.
+            Ok(identity) => home.left_manifest == Some(identity) || self.persistence.aof.folder == directory,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
     /// Returns true if the AOF is open in a directory other than this one.
     pub(super) fn aof_is_outside(&self, directory: &Path) -> bool {
         let aof = &self.persistence.aof;
@@ -26,12 +62,12 @@ impl Server {
         self.persistence.aof.move_requested && self.aof_is_outside(&self.append_folder())
     }
 
-    /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to a directory that
-    /// the AOF has left.
+    /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to the directory of
+    /// the next start.
     pub(in crate::server) fn aof_dir_changed(&mut self) {
         let new = self.append_folder();
-        let aof = &mut self.persistence.aof;
-        aof.move_requested = aof.homes.contains(&new) || aof.state() == State::WaitRewrite;
+        self.persistence.aof.move_requested =
+            self.may_return_to(&new) || self.persistence.aof.state() == State::WaitRewrite;
         if self.aof_must_move() {
             self.schedule_aof_move();
         } else if self.aof_is_outside(&new) {
@@ -46,6 +82,7 @@ impl Server {
             self.request_aof_move();
             self.schedule_aof_move();
         }
+        self.persistence.aof.home = Some(Home { directory: self.append_folder(), left_manifest: None });
     }
 
     /// Makes the next rewrite move the AOF to `dir`, even if that replaces another AOF, as BGREWRITEAOF does in Redis.
@@ -72,7 +109,7 @@ impl Server {
     /// Returns true, and logs a warning, if an unrequested move would overwrite a backup or the AOF of another server.
     fn aof_move_is_blocked(&self) -> bool {
         let (aof, new) = (&self.persistence.aof, self.append_folder());
-        if aof.move_requested || aof.homes.contains(&new) {
+        if aof.move_requested {
             return false;
         }
         let is_blocked = match std::fs::read(new.join(manifest::manifest_name(&self.config.appendfilename))) {
