@@ -8,6 +8,8 @@ use std::path::Path;
 fn all_tests_are_sent_as_often_as_asked() {
     let server = Server::start();
     let mut client = server.client();
+    // The harness may have sent PING while it waited for the start.
+    client.ask(&["CONFIG", "RESETSTAT"]);
     let out = well(server.port, "-n 300 -c 7 -r 100 -q");
     assert_eq!(out.lines().filter(|line| line.contains("requests per second")).count(), 22, "{out}");
     for (command, times) in
