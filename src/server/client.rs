@@ -43,6 +43,8 @@ pub struct Transaction {
     pub queue: Vec<(RowId, Argv)>,
     /// Bytes of all queued arguments, for CLIENT LIST.
     pub memory: usize,
+    /// The same without overhead, for `client-query-buffer-limit`.
+    pub argument_bytes: usize,
 }
 
 /// What a client said about itself.

@@ -216,6 +216,7 @@ pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>) {
     let argv = args.to_argv();
     let transaction = client.transaction.get_or_insert_with(|| Box::new(Transaction::default()));
     transaction.memory += argv.memory();
+    transaction.argument_bytes += argv.bytes().len();
     transaction.queue.push((row, argv));
 }
 

@@ -125,9 +125,8 @@ impl Server {
         };
         let failed = result.is_err();
         if let Err(error) = result {
-            if caller.origin == Origin::Master && matches!(error, CmdError::Syntax) {
-                // An option of a newer version.
-                self.record_skipped_command(self.registry.row(row).spec.name);
+            if caller.origin == Origin::Master {
+                self.on_master_command_error(row, &error);
             }
             self.reply_error(&error, start, reply);
         }

@@ -347,11 +347,16 @@ impl Server {
     /// With a `logfile` the ready line is elsewhere; then an answer will do. Otherwise it will not: the first address
     /// is open before the others are, and before the data is there.
     fn answers(&self, before: usize) -> bool {
+        // Checked first as well, because a PING would show in the statistics that tests compare.
+        let logs_to_stdout = || self.folder.read("stdout")[before..].contains("Redis is starting");
+        if logs_to_stdout() {
+            return false;
+        }
         // An open port alone proves nothing: another test may be finding out that it is free.
         let client = Client::try_connect(self.port, Duration::from_millis(200));
         let reply = client.and_then(|mut client| client.try_ask(&[&["PING"]]));
         let is_answer = matches!(reply, Some(Reply::Status(_) | Reply::Error(_)));
-        is_answer && !self.folder.read("stdout")[before..].contains("Redis is starting")
+        is_answer && !logs_to_stdout()
     }
 
     /// Kills the server, as a crash would; its folder stays, for the next one.

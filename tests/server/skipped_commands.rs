@@ -2,7 +2,7 @@
 //!
 //! *Duty:* INFO, WAIT, a restart and a Sentinel failover of such a replica. `rename-command` stands in for an older version.
 
-use crate::harness::{Client, Reply, Server, status, wait_until};
+use crate::harness::{Client, Folder, Reply, Server, bulk, status, wait_until, wire};
 use crate::sentinel::{master_port, own_sentinel};
 
 fn replica_config(master: &Server, more: &str) -> String {
@@ -54,4 +54,31 @@ fn replica_that_skipped_a_command_is_the_last_choice_of_a_sentinel() {
     assert_eq!(client.ask(&["SENTINEL", "FAILOVER", "main"]), status("OK"));
     wait_until("a new master", || master_port(&sentinel) != master.port);
     assert_eq!(master_port(&sentinel), complete.port);
+}
+
+#[test]
+fn sub_replica_of_a_replica_that_skipped_a_command_uses_the_right_database() {
+    let (master, diverged) = diverged_pair("repl-diskless-sync-delay 0\n");
+    let in_db3 = |server: &Server, command: &[&str]| server.client().try_ask(&[&["SELECT", "3"], command]);
+    in_db3(&master, &["SET", "first", "v"]);
+    wait_until("the first write", || in_db3(&diverged, &["EXISTS", "first"]) == Some(Reply::Int(1)));
+    let sub_replica = Server::with_config(&replica_config(&diverged, ""));
+    wait_until("the full sync", || sub_replica.client().info("master_link_status") == "up");
+    in_db3(&master, &["SET", "second", "v"]);
+    wait_until("the second write", || in_db3(&sub_replica, &["EXISTS", "second"]) == Some(Reply::Int(1)));
+}
+
+/// Redis 8.8 propagates these as its clients sent them. An AOF is replayed by the same rules as a master's stream.
+#[test]
+fn combined_conditions_of_a_newer_master_are_executed() {
+    let commands: [&[&str]; 4] = [
+        &["SET", "s", "1"],
+        &["SET", "s", "2", "IFEQ", "1", "XX"],
+        &["SET", "new", "v", "IFNE", "x", "NX"],
+        &["MSETEX", "1", "q", "1", "NX", "NX"],
+    ];
+    let directory = Folder::new();
+    std::fs::write(directory.join("appendonly.aof"), commands.map(wire).concat()).unwrap();
+    let server = Server::in_folder(directory, "appendonly yes\n");
+    assert_eq!(server.client().ask(&["MGET", "s", "new", "q"]).list(), ["2", "v", "1"].map(bulk));
 }

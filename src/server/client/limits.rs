@@ -69,7 +69,8 @@ impl Server {
         let uncut = client.input.len().saturating_sub(cut) as u64;
         let to_queue =
             client.partial.as_ref().filter(|_| client.flags.has(Flags::MULTI)).map_or(0, |it| it.arguments());
-        let queued = (client.transaction.as_ref().map_or(0, |transaction| transaction.memory) + to_queue) as u64;
+        let queued =
+            (client.transaction.as_ref().map_or(0, |transaction| transaction.argument_bytes) + to_queue) as u64;
         if uncut + queued > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
             self.stats.query_buffer_limit_disconnections += 1;
             log::warn!("Closing client that reached max query buffer length: {}", self.describe(slot));

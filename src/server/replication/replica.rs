@@ -250,12 +250,13 @@ impl Server {
     pub(in crate::server) fn stands_at(&self) -> Option<Saved> {
         let replication = &self.replication;
         let standing = match &replication.follow {
-            // A restart from incomplete data must not continue the stream.
-            Some(follow) if follow.link.skipped_at.is_some() => return None,
             Some(follow) => Standing::Replica { stream_db: follow.link.stream_db() },
             None => Standing::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
-        Saved::of(&replication.ids, &replication.backlog, standing)
+        let saved = Saved::of(&replication.ids, &replication.backlog, standing)?;
+        // No master knows the run id, so a restart from incomplete data gets a full sync. Sub-replicas need the database.
+        let has_skipped = replication.follow.as_ref().is_some_and(|follow| follow.link.skipped_at.is_some());
+        Some(if has_skipped { Saved { id: self.identity.run_id, ..saved } } else { saved })
     }
 
     /// At a start, when the snapshot was loaded: what it told of the stream.

@@ -280,15 +280,25 @@ impl Server {
         self.complain_of_stream(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
     }
 
-    /// Stops acknowledging the stream from the current command on, because the dataset now differs from the master's.
+    /// Records an error of a master's command if it shows an option or payload of a newer version. Other errors may be
+    /// harmless, such as those of a script that an old master replicates verbatim.
     #[cold]
-    pub(in crate::server) fn record_skipped_command(&mut self, name: &str) {
+    pub(in crate::server) fn on_master_command_error(&mut self, row: RowId, error: &CmdError) {
+        let name = self.registry.row(row).spec.name;
+        let has_own_errors = ["restore", "restore-asking", "function|restore", "hsetex", "hgetex"].contains(&name);
+        if matches!(error, CmdError::Syntax) || has_own_errors && !self.is_writable_replica() {
+            self.record_skipped_command(name);
+        }
+    }
+
+    /// Stops acknowledging the stream from the current command on, because the dataset now differs from the master's.
+    fn record_skipped_command(&mut self, name: &str) {
         let Some(link) = self.replication.follow.as_mut().map(|follow| &mut follow.link) else { return };
         if link.skipped_at.is_none() {
             link.skipped_at = link.offset();
             log::warn!(
                 "This replica skipped a command of its master ('{name}'), so its data are incomplete. WAIT no longer counts \
-                 it, and it is the last choice in a failover. Restart it for a full synchronization."
+                 it, and it is the last choice in a failover. For a full sync, stop it, remove its RDB file and start it again."
             );
         }
     }
