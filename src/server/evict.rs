@@ -190,6 +190,8 @@ impl Server {
     fn evict_keys(&mut self, mut excess: usize) -> Memory {
         let limit_ns = time_limit_ns(self.config.maxmemory_eviction_tenacity);
         let budget = Budget { start: ticks(), limit_ns };
+        // Free idle buffers before keys. Otherwise the buffers of invalidation messages cause further evictions.
+        self.exec.buffers.free_pool();
         if self.bio.pending_bytes() >= excess {
             self.await_background(&budget);
             self.note_latency(latency::EVICTION_LAZYFREE, us_since(budget.start));

@@ -26,6 +26,24 @@ fn waiting_replies_evict_no_keys_while_they_fit() {
 }
 
 #[test]
+fn buffers_of_sent_replies_evict_no_keys() {
+    let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-policy allkeys-lru\n");
+    let mut client = server.client();
+    assert_eq!(client.ask(&["DEBUG", "POPULATE", "1000", "key", "1000"]), status("OK"));
+    let mut subscribers: Vec<Client> = (0..40).map(|_| server.client()).collect();
+    for subscriber in &mut subscribers {
+        subscriber.ask(&["SUBSCRIBE", "news"]);
+    }
+    let limit = client.info("used_memory").parse::<usize>().unwrap() + 400_000;
+    assert_eq!(client.ask(&["CONFIG", "SET", "maxmemory", &limit.to_string()]), status("OK"));
+    assert_eq!(client.ask(&["PUBLISH", "news", &"m".repeat(25_000)]), Reply::Int(40));
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.reply().list()[2].text().len(), 25_000);
+    }
+    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(1000));
+}
+
+#[test]
 fn waiting_replies_below_maxmemory_clients_close_no_client() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-clients 42mb\n");
     assert_eq!(read_everything_at_once(&server).info("evicted_clients"), "0");

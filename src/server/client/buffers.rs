@@ -36,6 +36,11 @@ impl Buffers {
         Buffers { read: vec![0; READ_SIZE], desk: None, replies: Vec::new(), replies_stay: false }
     }
 
+    /// Frees the pooled reply buffers.
+    pub(in crate::server) fn free_pool(&mut self) {
+        self.replies.clear();
+    }
+
     /// Takes the buffer of `reply`, which has been sent completely, and keeps it in the pool if it is small.
     #[inline]
     pub(super) fn take_back(&mut self, reply: &mut ReplyBuf) {
