@@ -112,8 +112,12 @@ impl Stage {
         let ids = [M1, M2, S1].map(|part| self.node(part).id());
         let mut wanted = ids.to_vec();
         wanted.sort_unstable();
-        wait_until("both masters and the first replica to decide", || {
-            let is_right = nodes.iter().all(|node| voters_at(node) == wanted);
+        // A failure flag from the previous row makes the masters replace that voter. A partition during the change leaves
+        // neither side with a quorum, so the set has to be stable first.
+        let sees_failure = |node: &Node| node.ask(&["CLUSTER", "NODES"]).text().contains("fail");
+        let is_unsettled = || nodes.iter().any(|node| sees_failure(node) || voters_at(node) != wanted);
+        wait_until("both masters and the first replica to be the voters", || {
+            let is_right = !comes_true(NODE_TIMEOUT / 2, is_unsettled);
             if !is_right {
                 // Refused by who is no voter, and while another change is under way.
                 _ = self.node(M1).ask(&["CLUSTER", "VOTERS", &ids[0], &ids[1], &ids[2]]);
