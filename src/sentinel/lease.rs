@@ -50,7 +50,7 @@ struct Grantor {
     on_time_until: Option<Millis>,
 }
 
-/// The state that starts anew with each change of role.
+/// The state that is reset at each change of role.
 #[derive(Clone, Debug, Default)]
 struct Term {
     /// Grants for timestamps before this time belong to an earlier term or process.

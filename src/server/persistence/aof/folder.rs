@@ -92,21 +92,21 @@ impl Server {
     }
 
     /// Creates the directory if it is missing, and keeps the AOF in it from now on.
-    pub(super) fn use_append_directory(&mut self, folder: PathBuf) -> Result<(), String> {
-        let made = match std::fs::create_dir(&folder) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => Ok(()),
+    pub(super) fn use_append_directory(&mut self, directory: PathBuf) -> Result<(), String> {
+        let made = match std::fs::create_dir(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
             other => other,
         };
         let dir = &self.config.appenddirname;
         made.map_err(|error| format!("Can't open or create append-only dir {dir}: {}", reason(&error)))?;
-        // Whoever made it, its name may not be on disk yet, and without it nothing in it would be found.
-        if self.persistence.aof.folder != folder || !self.persistence.aof.is_on() {
-            let above = files::folder_of(&folder);
-            if let Err(error) = files::fsync_dir(above) {
-                log::warn!("Syncing the folder {} failed: {}", above.display(), reason(&error));
+        // The directory entry may not be on disk yet, even if the directory already existed.
+        if self.persistence.aof.folder != directory || !self.persistence.aof.is_on() {
+            let parent = files::folder_of(&directory);
+            if let Err(error) = files::fsync_dir(parent) {
+                log::warn!("Failed to fsync the directory {}: {}", parent.display(), reason(&error));
             }
         }
-        self.record_aof_directory(folder);
+        self.record_aof_directory(directory);
         Ok(())
     }
 
