@@ -33,6 +33,9 @@ mod backups;
 #[path = "server/blocking.rs"]
 mod blocking;
 
+#[path = "server/check_config.rs"]
+mod check_config;
+
 #[path = "server/children.rs"]
 mod children;
 

@@ -22,6 +22,8 @@ mod cli_cluster;
 mod cli_commands;
 #[path = "tools/cli_debugger.rs"]
 mod cli_debugger;
+#[path = "tools/cli_encoding.rs"]
+mod cli_encoding;
 #[path = "tools/cli_modes.rs"]
 mod cli_modes;
 #[path = "tools/cli_prompt.rs"]

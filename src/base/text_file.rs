@@ -1,6 +1,8 @@
-//! Byte order marks, line ends and encodings of the files that operators edit: configuration and ACL files.
+//! Byte order marks, line ends and encodings of the files that operators edit: configuration, ACL and command files.
 
 use std::borrow::Cow;
+
+pub const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// The error for a file for which [`is_utf16`] returns true.
 pub const UTF16_ERROR: &str = "The file is encoded in UTF-16. Save it as UTF-8";
@@ -10,9 +12,14 @@ pub fn is_utf16(text: &[u8]) -> bool {
     matches!(text, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..0x80, 0, 1..0x80, 0, ..] | [0, 1..0x80, 0, 1..0x80, ..])
 }
 
+/// Returns the text without a leading UTF-8 byte order mark.
+pub fn strip_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix(UTF8_BOM).unwrap_or(text)
+}
+
 /// Returns the text without a UTF-8 byte order mark, and with LF in place of CR line ends.
 pub fn normalize(text: &[u8]) -> Cow<'_, [u8]> {
-    convert_cr_line_ends(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text))
+    convert_cr_line_ends(strip_bom(text))
 }
 
 /// Replaces each CR that no LF follows by LF, if at least half of the lines end that way. In other files such a CR stays

@@ -115,6 +115,11 @@ impl Review<'_> {
         let is_debug = config.loglevel == LogLevel::Debug;
         let [master, replica, child] = config.oom_score_adj_values;
         let is_falling = replica < master || child < replica;
+        let io_threads = config.io_threads;
+        if io_threads > 1 {
+            let reason = format!("io-threads {io_threads} has no effect: one thread does all network I/O");
+            self.warn("io-threads", reason, "remove it; to use more cores, run several servers or a cluster");
+        }
         if is_unseen {
             self.warn("daemonize", "a daemon without logfile or syslog logs nowhere", "set logfile");
         }
@@ -211,6 +216,12 @@ mod tests {
     fn a_daemon_that_logs_nowhere_is_warned_about() {
         assert_eq!(told("daemonize yes\n").len(), 1);
         assert_eq!(told("daemonize yes\nlogfile redis.log\n"), []);
+    }
+
+    #[test]
+    fn io_threads_above_one_cause_a_warning() {
+        assert_eq!(told("io-threads 4\n"), [(Severity::Warning, 1, "io-threads".to_owned())]);
+        assert_eq!(told("io-threads 1\n"), []);
     }
 
     #[test]

@@ -8,14 +8,18 @@
 #[derive(Debug)]
 pub struct Obsolete {
     pub name: &'static str,
-    /// The last release series that accepted it.
-    pub last_release: &'static str,
+    /// The last release series that accepted it. `None` if Redis 8.8 still accepts and ignores it.
+    pub last_release: Option<&'static str>,
     /// What took its place.
     pub instead: &'static str,
 }
 
 const fn gone(name: &'static str, last_release: &'static str, instead: &'static str) -> Obsolete {
-    Obsolete { name, last_release, instead }
+    Obsolete { name, last_release: Some(last_release), instead }
+}
+
+const fn ignored(name: &'static str, instead: &'static str) -> Obsolete {
+    Obsolete { name, last_release: None, instead }
 }
 
 const VM: &str = "virtual memory is gone: limit memory with maxmemory and maxmemory-policy";
@@ -33,11 +37,11 @@ pub static OBSOLETE: [Obsolete; 17] = [
     gone("really-use-vm", "2.4", VM),
     gone("hash-max-zipmap-entries", "2.4", "use hash-max-listpack-entries"),
     gone("hash-max-zipmap-value", "2.4", "use hash-max-listpack-value"),
-    gone("list-max-ziplist-entries", "6.2", "use list-max-listpack-size"),
-    gone("list-max-ziplist-value", "6.2", "use list-max-listpack-size"),
-    gone("lua-replicate-commands", "6.2", "scripts always replicate by their effects"),
+    ignored("list-max-ziplist-entries", "use list-max-listpack-size"),
+    ignored("list-max-ziplist-value", "use list-max-listpack-size"),
+    ignored("lua-replicate-commands", "scripts always replicate by their effects"),
     gone("gopher-enabled", "6.2", "the Gopher protocol is gone"),
-    gone("io-threads-do-reads", "7.4", "one thread reads and writes, whatever io-threads says"),
+    ignored("io-threads-do-reads", "one thread reads and writes, whatever io-threads says"),
 ];
 
 /// The obsolete directive called `name`, in any case.
@@ -48,6 +52,10 @@ pub fn find(name: &[u8]) -> Option<&'static Obsolete> {
 impl Obsolete {
     /// What is said about it.
     pub fn reason(&self) -> String {
-        format!("'{}' has no effect: Redis {} was the last release that accepted it", self.name, self.last_release)
+        let name = self.name;
+        match self.last_release {
+            Some(release) => format!("'{name}' has no effect: Redis {release} was the last release that accepted it"),
+            None => format!("'{name}' has no effect: Redis 8 also accepts and ignores it"),
+        }
     }
 }

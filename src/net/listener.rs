@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
+use std::time::Duration;
 
 use mio::event::Source;
 use mio::net::{TcpListener, UnixListener, UnixStream};
@@ -132,6 +133,31 @@ fn open(family: AddressFamily) -> io::Result<OwnedFd> {
 /// Whether this machine has the address. No port that anybody could want is touched, and nobody can connect.
 pub fn try_address(address: SocketAddr) -> io::Result<()> {
     bound(SocketAddr::new(address.ip(), 0)).map(drop)
+}
+
+/// Returns true if a listener prevents binding to the address. The probe never listens, so it does not disturb a server
+/// that is starting.
+pub fn is_address_in_use(address: SocketAddr) -> bool {
+    bound(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+}
+
+/// Opens a blocking connection to a plain TCP listener on this machine. Linux connects to the loopback address in place of
+/// a wildcard address.
+pub fn connect_to_local(address: SocketAddr, timeout: Duration) -> io::Result<std::net::TcpStream> {
+    let stream = std::net::TcpStream::connect_timeout(&address, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    Ok(stream)
+}
+
+/// Returns true if a process listens on the Unix socket.
+pub fn is_socket_in_use(path: &Path) -> bool {
+    is_socket(path) && is_answered(path)
+}
+
+/// Returns the pid of the process that listens on the Unix socket, if it is in this PID namespace.
+pub fn socket_owner(path: &Path) -> Option<u32> {
+    let credentials = nix::sys::socket::getsockopt(&UnixStream::connect(path).ok()?, sockopt::PeerCredentials).ok()?;
+    u32::try_from(credentials.pid()).ok().filter(|pid| *pid > 0)
 }
 
 /// Whether a Unix socket could be made there: its name fits, and its folder may be written. Nothing is touched.

@@ -19,7 +19,8 @@ use crate::value::ValueRef;
 pub enum Note {
     Aux { name: Vec<u8>, value: Vec<u8> },
     SelectDb(u64),
-    ModuleAux { module: [u8; 9] },
+    ModuleAux { module: [u8; 9], is_empty: bool },
+    Function(Vec<u8>),
     EmptyKey { key: Vec<u8> },
     Checksum(Checksum),
 }
@@ -123,9 +124,9 @@ fn step<R: Read>(
             return Ok(true);
         }
         Item::ResizeDb { .. } => return Ok(true),
-        Item::Function(_) => {
+        Item::Function(code) => {
             checked.functions += 1;
-            return Ok(true);
+            Note::Function(code.to_vec())
         }
         Item::EmptyKey { key } => {
             checked.empty += 1;
@@ -136,7 +137,7 @@ fn step<R: Read>(
             *db = id;
             Note::SelectDb(id)
         }
-        Item::ModuleAux { module, .. } => Note::ModuleAux { module },
+        Item::ModuleAux { module, is_empty } => Note::ModuleAux { module, is_empty },
         Item::Eof(checksum) => Note::Checksum(checksum),
     };
     let more = !matches!(passed, Note::Checksum(_));

@@ -146,7 +146,7 @@ fn base_port(config: &Config) -> u16 {
 }
 
 /// Where this node listens for others.
-fn bus_port(config: &Config) -> Result<u16, String> {
+pub(super) fn bus_port(config: &Config) -> Result<u16, String> {
     let port = match config.cluster_port {
         0 => base_port(config).checked_add(crate::cluster::BUS_DISTANCE),
         port => Some(port),

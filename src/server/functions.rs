@@ -7,17 +7,20 @@
 
 use super::Server;
 use super::session::Kind;
+use super::version::{REDIS_VERSION, version_number};
 use crate::base::glob::{self, Case};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::resp::ReplyBuf;
 use crate::script::functions::FunctionEngine;
 use crate::script::library::{Header, Libraries, Library, Policy};
-use crate::script::{Given, Host, Verdict};
+use crate::script::{Given, Host, ScriptEngine, Verdict};
 use crate::server::scripting::Way;
 use crate::sys::clock::{ns_since, ticks};
 
 /// How long the code of a library may run when a client brings it.
 const LOAD_TIMEOUT_MS: u64 = 500;
+/// The same limit for a file checker. It is longer so that a busy machine does not fail a valid file.
+const CHECK_TIMEOUT_MS: u64 = 10_000;
 
 /// Whose library it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +28,8 @@ pub enum Source {
     Client,
     /// Somebody has taken it in before: it comes in, however long that takes here.
     Known,
+    /// A file checker, which must finish even if the library's code does not.
+    Checker,
 }
 
 #[derive(Default)]
@@ -131,6 +136,14 @@ impl Functions {
     }
 }
 
+/// Loads the libraries of a snapshot into a temporary engine. Returns the error with which a server would refuse them.
+pub fn check_libraries(sources: &[Vec<u8>]) -> Result<(), Vec<u8>> {
+    let engine = ScriptEngine::new((REDIS_VERSION, version_number()), 0, false).and_then(FunctionEngine::new);
+    let engine = engine.map_err(|error| format!("The Lua interpreter does not start: {error}").into_bytes())?;
+    let mut functions = Functions { engine: Some(Box::new(engine)), ..Functions::default() };
+    sources.iter().try_for_each(|code| functions.load(code, false, Source::Checker).map(drop))
+}
+
 /// The host of a library that is being loaded, which runs no command.
 struct Loading {
     began: u64,
@@ -145,7 +158,11 @@ impl Host for Loading {
 
     fn on_tick(&mut self) -> Verdict {
         let ms = ns_since(self.began) / 1_000_000;
-        if ms > LOAD_TIMEOUT_MS && self.from == Source::Client { Verdict::Stop } else { Verdict::GoOn }
+        match self.from {
+            Source::Client if ms > LOAD_TIMEOUT_MS => Verdict::Stop,
+            Source::Checker if ms > CHECK_TIMEOUT_MS => Verdict::Stop,
+            _ => Verdict::GoOn,
+        }
     }
 
     fn log(&mut self, level: u8, words: Args<'_>) {

@@ -143,6 +143,24 @@ impl FileLock {
         }
     }
 
+    /// Returns [`LockError::Held`] if [`FileLock::acquire`] would return it now. Creates and changes no file.
+    pub fn probe(data_file: &Path, hold: Hold) -> Result<(), LockError> {
+        let Ok(path) = side_file(data_file) else { return Ok(()) };
+        let file = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
+        match file.and_then(|file| try_lock(&file, hold)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(LockError::Held { holder: read_info(&path), lock_file: path })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns what a process has recorded about itself in the lock files that it has open.
+    pub fn info_of_process(pid: u32) -> Option<LockInfo> {
+        let lock_files = super::procfs::open_files(pid).filter(|path| path.extension().is_some_and(|e| e == "lock"));
+        lock_files.filter(|path| path.is_file()).filter_map(|path| read_info(&path)).find(|info| info.pid == pid as i32)
+    }
+
     /// Holds the lock in another way from now on.
     pub fn change(&mut self, hold: Hold) -> Result<(), LockError> {
         if hold == self.hold {

@@ -29,6 +29,7 @@ pub mod notify;
 pub mod path_slot;
 pub mod pipe;
 pub mod process;
+pub mod procfs;
 pub mod random;
 pub mod signals;
 pub mod socket;

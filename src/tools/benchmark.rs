@@ -227,7 +227,9 @@ fn measure(options: &Options, sides: &[Side], out: &mut dyn Write) -> Result<(),
     if options.tests.is_some() && !options.command.is_empty() {
         eprintln!("WARNING: Option -t is ignored.");
     }
-    for name in options.tests.iter().flatten().filter(|name| !requests::is_known(name) && !name.is_empty()) {
+    let names = options.tests.iter().flatten().map(String::as_str);
+    let unknown: Vec<&str> = names.filter(|name| !requests::is_known(name) && !name.is_empty()).collect();
+    for name in &unknown {
         eprintln!("WARNING: there is no test {name}");
     }
     let written = match (sides, options.output) {
@@ -265,9 +267,16 @@ fn measure(options: &Options, sides: &[Side], out: &mut dyn Write) -> Result<(),
             writeln!(out).map_err(|error| told(&error))?;
         }
         if !options.forever || tests.is_empty() {
-            return Ok(());
+            break;
         }
     }
+    if !unknown.is_empty() && options.command.is_empty() {
+        return Err(format!("Error: unknown test in -t: {}. --help lists the tests.", unknown.join(", ")));
+    }
+    if tests.is_empty() {
+        return Err("Error: -t names no test. --help lists the tests.".to_owned());
+    }
+    Ok(())
 }
 
 /// Does what a test needs on each server.

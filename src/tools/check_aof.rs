@@ -19,7 +19,7 @@ use std::io::{self, BufRead, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::{reason, shown};
+use super::{LibraryCheck, reason, shown, version_line};
 use crate::aof::{self, Manifest};
 use crate::rdb;
 use crate::sys::files::folder_of;
@@ -63,6 +63,8 @@ enum Verdict {
     Sealed,
     /// It is whole, but so many commands in it would end the server's start.
     Refused(u64),
+    /// The file is well-formed, but the server cannot load its RDB preamble.
+    UnloadablePreamble,
 }
 
 /// One run.
@@ -71,18 +73,42 @@ struct Check<'o> {
     answers: &'o mut dyn BufRead,
     mode: Mode,
     judge: Judge,
+    check_libraries: LibraryCheck,
     /// As in redis-check-aof the lines of all files are counted on.
     line: u64,
-    /// Commands that the server would refuse, in all files.
+    /// Commands and RDB preambles that the server would refuse, in all files.
     refused: u64,
 }
 
+const OPTIONS_HELP: &str =
+    "       --fix                         truncate the last file at the first damage, after asking
+       --accept                      keep well-formed files and replace checksums that do not match
+       --truncate-to-timestamp <t>   truncate the last file before the first annotation after Unix time <t>
+       -v, --version                 print the version
+       -h, --help                    print this help
+Without an option nothing is written. The exit code is 0 if the server can load the AOF, otherwise 1.";
+
+fn usage(argv: &[OsString]) -> String {
+    let program = argv.first().map_or("redis-check-aof".into(), |program| program.to_string_lossy());
+    format!("Usage: {program} [--fix|--accept|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>")
+}
+
 /// The whole program. `answers` is standard input.
-pub fn run(argv: &[OsString], version: &str, answers: &mut dyn BufRead, out: &mut dyn Write) -> io::Result<i32> {
+pub fn run(
+    argv: &[OsString],
+    version: &str,
+    check_libraries: LibraryCheck,
+    answers: &mut dyn BufRead,
+    out: &mut dyn Write,
+) -> io::Result<i32> {
     let args: Vec<&[u8]> = argv.iter().skip(1).map(|arg| arg.as_bytes()).collect();
     let (file, mode) = match args[..] {
         [b"-v" | b"--version"] => {
-            writeln!(out, "redis-check-aof {version}")?;
+            out.write_all(version_line("redis-check-aof", version).as_bytes())?;
+            return Ok(0);
+        }
+        [b"-h" | b"--help"] => {
+            writeln!(out, "{}\n{OPTIONS_HELP}", usage(argv))?;
             return Ok(0);
         }
         [file] => (file, Mode::Check),
@@ -98,13 +124,11 @@ pub fn run(argv: &[OsString], version: &str, answers: &mut dyn BufRead, out: &mu
             }
         },
         _ => {
-            let program = argv.first().map_or("redis-check-aof".into(), |program| program.to_string_lossy());
-            let options = "[--fix|--accept|--truncate-to-timestamp $timestamp]";
-            writeln!(out, "Usage: {program} {options} <file.manifest|file.aof>")?;
+            writeln!(out, "{}", usage(argv))?;
             return Ok(1);
         }
     };
-    let mut check = Check { out, answers, mode, judge: Judge::new(), line: 1, refused: 0 };
+    let mut check = Check { out, answers, mode, judge: Judge::new(), check_libraries, line: 1, refused: 0 };
     match check.file(file) {
         Ok(()) => Ok(i32::from(check.refused > 0)),
         Err(Stop::Bad) => Ok(1),
@@ -207,6 +231,9 @@ impl Check<'_> {
                 writeln!(self.out, "Successfully truncated AOF {name}")?;
             }
             (Verdict::Sealed, _) => writeln!(self.out, "Accepted AOF {name} as it is and replaced its checksums")?,
+            (Verdict::UnloadablePreamble, _) => {
+                writeln!(self.out, "{what} {name} is well-formed, but the server cannot load its RDB data")?;
+            }
             (Verdict::Refused(count), _) => {
                 writeln!(self.out, "{what} {name} is whole, but the server would refuse {count} of its commands")?;
             }

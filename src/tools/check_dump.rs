@@ -6,6 +6,7 @@
 //! reads it). *Invariants:* the file is only read. Whatever is wrong, a file that cannot be opened and a wrong argument
 //! included, ends in exit code 1. *Counterpart in C Redis:* `redis-check-rdb.c`; up to 3.0 `redis-check-dump.c`.
 
+mod loadable;
 mod stats;
 
 use std::collections::BTreeMap;
@@ -15,10 +16,11 @@ use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::shown;
+use super::{LibraryCheck, shown, version_line};
 use crate::base::millis::Millis;
 use crate::rdb::{self, Checked, Checksum, Failure, Key, Note, Passed, RdbErrorKind, ReadOptions};
 use crate::sys::clock;
+use loadable::LoadCheck;
 use stats::{Format, Stats};
 
 /// What is told beside the lines that 7.0.15 has.
@@ -29,6 +31,16 @@ pub(super) struct Extra {
     /// The last lines of redis-check-dump.
     pub opcodes: bool,
     pub stats: Option<Format>,
+    /// The snapshot is the base of an AOF, from which the server also loads expired keys.
+    pub is_aof_base: bool,
+}
+
+/// The result for a snapshot that is not damaged.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Intact {
+    /// The offset after the RDB data.
+    pub end: u64,
+    pub is_loadable: bool,
 }
 
 /// The arguments.
@@ -61,16 +73,20 @@ impl<'a> Options<'a> {
 }
 
 /// The whole program.
-pub fn run(argv: &[OsString], version: &str, out: &mut dyn Write) -> io::Result<i32> {
+pub fn run(argv: &[OsString], version: &str, check_libraries: LibraryCheck, out: &mut dyn Write) -> io::Result<i32> {
     let program = argv.first().map_or(OsStr::new("redis-check-rdb"), OsString::as_os_str);
     let args: Vec<&[u8]> = argv.iter().skip(1).map(|arg| arg.as_bytes()).collect();
     if let [b"-v" | b"--version"] = args[..] {
-        writeln!(out, "redis-check-rdb {version}")?;
+        out.write_all(version_line("redis-check-rdb", version).as_bytes())?;
+        return Ok(0);
+    }
+    if let [b"-h" | b"--help"] = args[..] {
+        out.write_all(usage(program).as_bytes())?;
         return Ok(0);
     }
     let Some((options, file)) = Options::parse(&args).and_then(|options| options.file.map(|file| (options, file)))
     else {
-        usage(program);
+        eprint!("{}", usage(program));
         return Ok(1);
     };
     let mut output = match options.output.map(|path| create(Path::new(OsStr::from_bytes(path)))).transpose() {
@@ -83,9 +99,11 @@ pub fn run(argv: &[OsString], version: &str, out: &mut dyn Write) -> io::Result<
     let out = output.as_mut().map_or(out, |file| file as &mut dyn Write);
     let opcodes = Path::new(program).file_name().is_some_and(|name| contains(name.as_bytes(), b"check-dump"));
     let stats = options.stats.then_some(options.format);
-    let extra = Extra { summary: true, keys: options.keys, opcodes, stats };
+    let extra = Extra { summary: true, keys: options.keys, opcodes, stats, is_aof_base: false };
     let good = match open(Path::new(OsStr::from_bytes(file))) {
-        Ok((input, size)) => examine(input, size, file, extra, out)?.is_some(),
+        Ok((input, size)) => {
+            examine(input, size, file, extra, check_libraries, out)?.is_some_and(|rdb| rdb.is_loadable)
+        }
         Err(error) => {
             writeln!(out, "[offset 0] Checking RDB file {}", shown(file))?;
             eprintln!("Cannot open file {}: {}", shown(file), super::reason(&error));
@@ -96,13 +114,18 @@ pub fn run(argv: &[OsString], version: &str, out: &mut dyn Write) -> io::Result<
     Ok(i32::from(!good))
 }
 
-fn usage(program: &OsStr) {
-    eprintln!("Usage: {} <rdb-file-name>", program.display());
-    eprintln!("       --keys                        a line for each key");
-    eprintln!("       --stats                       what there is of each type in each database");
-    eprintln!("       --format table|csv|info       how that is written");
-    eprintln!("       --output <file-name>          where everything is written, instead of standard output");
+fn usage(program: &OsStr) -> String {
+    format!("Usage: {} <rdb-file-name>\n{OPTIONS_HELP}", program.display())
 }
+
+const OPTIONS_HELP: &str = "       --keys                        print a line for each key
+       --stats                       print statistics for each type and database
+       --format table|csv|info       the format of the statistics
+       --output <file-name>          write to this new file instead of standard output
+       -v, --version                 print the version
+       -h, --help                    print this help
+The exit code is 0 if the file is intact and the server can load it, otherwise 1.
+";
 
 /// A new file: what is there already might be the snapshot.
 fn create(path: &Path) -> io::Result<BufWriter<File>> {
@@ -120,26 +143,41 @@ fn open(path: &Path) -> io::Result<(File, Option<u64>)> {
     Ok((file, metadata.is_file().then_some(metadata.len())))
 }
 
-/// Checks `input`, of which `size` bytes can come, and says what it finds. Answers where the data ended, if it is good.
+/// Checks `input`, of which `size` bytes can come, and says what it finds. Returns `None` if it is damaged.
 pub(super) fn examine(
     input: impl Read,
     size: Option<u64>,
     name: &[u8],
     extra: Extra,
+    check_libraries: LibraryCheck,
     out: &mut dyn Write,
-) -> io::Result<Option<u64>> {
+) -> io::Result<Option<Intact>> {
     writeln!(out, "[offset 0] Checking RDB file {}", shown(name))?;
     let options = ReadOptions { limit: size, ..ReadOptions::default() };
     let now = Millis(clock::wall_us() / 1000);
     let (totals, stats) = (Totals::default(), Stats::default());
     let mut report = Report { out, written: Ok(()), extra, totals, stats, now, checksum: None };
-    let checked = rdb::check(input, options, now, |offset, passed| report.take(offset, passed));
+    let mut load_check = LoadCheck::new((!extra.is_aof_base).then_some(now));
+    let checked = rdb::check(input, options, now, |offset, passed| {
+        load_check.record(&passed);
+        report.take(offset, passed);
+    });
     let Report { out, written, totals, mut stats, checksum, .. } = report;
     written?;
     match checked {
         Ok(checked) => {
-            writeln!(out, "[offset {}] \\o/ RDB looks OK! \\o/", checked.end)?;
+            let (warning, errors) = (load_check.warning(), load_check.errors(check_libraries));
+            if errors.is_empty() {
+                writeln!(out, "[offset {}] \\o/ RDB looks OK! \\o/", checked.end)?;
+            } else {
+                writeln!(out, "--- RDB ERROR DETECTED ---")?;
+                writeln!(out, "[offset {}] The file is well-formed, but this server cannot load it", checked.end)?;
+                errors.iter().try_for_each(|error| writeln!(out, "[additional info] {error}"))?;
+            }
             generic_info(&checked, checked.keys, out)?;
+            if let Some(warning) = warning {
+                writeln!(out, "[warning] {warning}")?;
+            }
             if extra.summary {
                 summary(&checked, &totals, size, out)?;
             }
@@ -154,7 +192,7 @@ pub(super) fn examine(
                     writeln!(out, "CRC64 checksum is OK")?;
                 }
             }
-            Ok(Some(checked.end))
+            Ok(Some(Intact { end: checked.end, is_loadable: errors.is_empty() }))
         }
         Err(failure) => {
             complain(&failure, out)?;
@@ -214,13 +252,13 @@ fn note_line(note: &Note) -> Option<String> {
     Some(match note {
         Note::Aux { name, value } => format!("AUX FIELD {} = '{}'", shown(name), shown(value)),
         Note::SelectDb(id) => format!("Selecting DB ID {id}"),
-        Note::ModuleAux { module } => format!("MODULE AUX for: {}", shown(module)),
+        Note::ModuleAux { module, .. } => format!("MODULE AUX for: {}", shown(module)),
         Note::EmptyKey { key } => format!("Key '{}' has no elements: it is not loaded", shown(key)),
         Note::Checksum(Checksum::Verified) => "Checksum OK".to_owned(),
         Note::Checksum(Checksum::NotWritten) => {
             "RDB file was saved with checksum disabled: no check performed.".to_owned()
         }
-        Note::Checksum(Checksum::NotCompared | Checksum::NotInThisVersion) => return None,
+        Note::Checksum(Checksum::NotCompared | Checksum::NotInThisVersion) | Note::Function(_) => return None,
     })
 }
 
@@ -362,8 +400,8 @@ mod tests {
 
     fn say(bytes: &[u8], extra: Extra) -> (Option<u64>, String) {
         let mut out = Vec::new();
-        let end = examine(bytes, Some(bytes.len() as u64), b"dump.rdb", extra, &mut out).unwrap();
-        (end, String::from_utf8(out).unwrap())
+        let intact = examine(bytes, Some(bytes.len() as u64), b"dump.rdb", extra, |_| Ok(()), &mut out).unwrap();
+        (intact.map(|rdb| rdb.end), String::from_utf8(out).unwrap())
     }
 
     #[test]
@@ -378,7 +416,7 @@ mod tests {
                    [info] 0 expires\n\
                    [info] 0 already expired\n";
         assert_eq!(say(&bytes, Extra::default()), (Some(43), old.to_owned()));
-        let (_, all) = say(&bytes, Extra { summary: true, keys: true, opcodes: true, stats: None });
+        let (_, all) = say(&bytes, Extra { summary: true, keys: true, opcodes: true, ..Extra::default() });
         assert!(
             all.contains("[key] db=3 offset=23 bytes=11 type=string stored=string elements=5 expire=none key=key\n")
         );

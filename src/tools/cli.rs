@@ -46,6 +46,7 @@ use outlet::complain;
 use talk::Talk;
 
 use crate::base::errors::reason;
+use crate::base::text_file;
 
 /// An end before the end: the text is for standard error.
 pub struct Stop {
@@ -86,7 +87,7 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     let done = match options.parse(&argv) {
         Ok(options) => run(options),
         Err(Instead::Usage) => say(&include_str!("cli/usage.txt").replace("VERSION", version)),
-        Err(Instead::Version) => say(&format!("redis-cli {version}\n")),
+        Err(Instead::Version) => say(&super::version_line("redis-cli", version)),
         Err(Instead::Refused(text)) => Err(Stop::with(text)),
     };
     done.unwrap_or_else(|Stop { text }| {
@@ -182,6 +183,7 @@ fn script(options: &Options, file: &[u8]) -> Result<Vec<Vec<u8>>, Stop> {
     let script = fs::read(OsStr::from_bytes(file)).map_err(|error| {
         Stop::with(format!("Can't open file '{}': {}", String::from_utf8_lossy(file), reason(&error)))
     })?;
+    let script = utf8_text(&script, &String::from_utf8_lossy(file))?.to_vec();
     let mut args = options.args.clone();
     let comma = args.iter().position(|arg| arg == b",");
     let keys = comma.unwrap_or(args.len());
@@ -190,6 +192,14 @@ fn script(options: &Options, file: &[u8]) -> Result<Vec<Vec<u8>>, Stop> {
     }
     args.splice(0..0, [b"EVAL".to_vec(), script, keys.to_string().into_bytes()]);
     Ok(args)
+}
+
+/// Returns the start of a file of commands without its byte order mark, or an error if the file is UTF-16.
+fn utf8_text<'a>(text: &'a [u8], name: &str) -> Result<&'a [u8], Stop> {
+    if text_file::is_utf16(text) {
+        return Err(Stop::with(format!("Error reading {name}: {}.", text_file::UTF16_ERROR)));
+    }
+    Ok(text_file::strip_bom(text))
 }
 
 /// A connection for a mode that cannot do without.

@@ -23,6 +23,15 @@ use std::path::Path;
 
 use crate::base::errors::reason;
 
+/// Returns the error with which the server would refuse these function libraries. The program supplies the function, so
+/// that the other tools are not linked with Lua.
+pub type LibraryCheck = fn(&[Vec<u8>]) -> Result<(), Vec<u8>>;
+
+/// Returns the output of `--version`. Scripts parse the first two words, which have the same form as in Redis.
+fn version_line(program: &str, redis_version: &str) -> String {
+    format!("{program} {redis_version} (Redstart {})\n", env!("CARGO_PKG_VERSION"))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
     CheckAof,
@@ -41,11 +50,11 @@ impl Tool {
     }
 
     /// Runs the tool; returns the exit code. `version` is what it says to be.
-    pub fn run(self, argv: &[OsString], version: &str) -> i32 {
+    pub fn run(self, argv: &[OsString], version: &str, check_libraries: LibraryCheck) -> i32 {
         let mut out = BufWriter::new(io::stdout().lock());
         let done = match self {
-            Tool::CheckAof => check_aof::run(argv, version, &mut io::stdin().lock(), &mut out),
-            Tool::CheckDump => check_dump::run(argv, version, &mut out),
+            Tool::CheckAof => check_aof::run(argv, version, check_libraries, &mut io::stdin().lock(), &mut out),
+            Tool::CheckDump => check_dump::run(argv, version, check_libraries, &mut out),
         };
         match done.and_then(|code| out.flush().map(|()| code)) {
             Ok(code) => code,

@@ -206,3 +206,26 @@ fn two_servers_take_turns() {
     // Nine pairs that count and one that does not, 100 requests each.
     assert_eq!([one, two].map(|server| calls(&mut server.client(), "set")), [1000, 1000]);
 }
+
+#[test]
+fn sequential_creates_every_member_and_key() {
+    let server = Server::start();
+    let mut client = server.client();
+    well(server.port, "-q -r 50 -n 50 --sequential -t zadd,sadd,hset");
+    for [command, key] in [["ZCARD", "myzset"], ["SCARD", "myset"], ["HLEN", "myhash"]] {
+        assert_eq!(client.ask(&[command, key]), Reply::Int(50), "{key}");
+    }
+    client.ask(&["FLUSHALL"]);
+    well(server.port, "-q -r 500 -n 50 --sequential -t mset");
+    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(500));
+}
+
+#[test]
+fn unknown_test_name_exits_with_1_after_running_the_known_tests() {
+    let server = Server::start();
+    for (tests, error) in [("sett", "unknown test in -t: sett"), ("set,gett", "-t: gett"), (",", "names no test")] {
+        let result = run(server.port, &format!("-q -n 10 -t {tests}"));
+        assert!(result.code == Some(1) && result.error.contains(error), "{result:?}");
+    }
+    assert_eq!(calls(&mut server.client(), "set"), 10);
+}

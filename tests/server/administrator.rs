@@ -256,14 +256,16 @@ fn a17_save_points_that_ran_together_are_refused_with_what_was_meant() {
 #[test]
 fn a17_fix_writes_what_was_meant_and_keeps_the_old_line() {
     let folder = Folder::new();
-    let conf = folder.write("redis.conf", RUN_TOGETHER);
+    let port = format!("port {}", free_port());
+    let original = format!("{RUN_TOGETHER}{port}\n");
+    let conf = folder.write("redis.conf", &original);
     assert_eq!(run(&folder, &["--check-config", &conf]).code, Some(1));
-    assert_eq!(folder.read("redis.conf"), RUN_TOGETHER, "a check changes nothing");
+    assert_eq!(folder.read("redis.conf"), original, "a check changes nothing");
     let fixed = run(&folder, &["--check-config", &conf, "--fix"]);
     assert_eq!(fixed.code, Some(0), "{}", fixed.output);
     let text = folder.read("redis.conf");
     let active: Vec<&str> = text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).collect();
-    assert_eq!(active, ["save 900 1", "save 300 10", "save 60 10000"]);
+    assert_eq!(active, ["save 900 1", "save 300 10", "save 60 10000", &port]);
     assert!(text.lines().any(|line| line.starts_with('#') && line.contains("save 6010000")), "{text}");
     assert_eq!(run(&folder, &["--check-config", &conf]).code, Some(0));
 }
@@ -284,7 +286,7 @@ fn a19_appendfsync_without_an_aof_starts_and_the_check_says_so() {
     let server = Server::with_config(text);
     assert_eq!(server.client().config("appendfsync"), "always");
     assert!(!server.folder.join("appendonlydir").exists());
-    let checked = run(&server.folder, &["--check-config", &server.folder.write("check.conf", text)]);
+    let checked = run(&server.folder, &["--check-config", "redis.conf"]);
     assert_eq!(checked.code, Some(0), "{}", checked.output);
     assert!(!lines_with(&checked.output, "appendfsync").is_empty(), "{}", checked.output);
 }

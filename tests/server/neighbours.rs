@@ -145,7 +145,7 @@ fn all_that_is_wrong_is_told_at_once() {
 fn a_mended_file_keeps_its_owner_its_mode_and_its_link() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
     let folder = Folder::new();
-    let file = folder.write("real.conf", "save 9001\n");
+    let file = folder.write("real.conf", &format!("save 9001\nport {}\n", free_port()));
     fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
     let owner = if nix::unistd::geteuid().is_root() { 65_534 } else { nix::unistd::geteuid().as_raw() };
     chown(&file, Some(owner), None).unwrap();

@@ -261,6 +261,11 @@ fn random_damage_is_found_as_the_reference_finds_it_and_can_be_mended() {
 /// The table of commands that it looks at leads to no handler.
 #[test]
 fn the_program_is_not_linked_with_the_server() {
-    let has_lua = |program: &str| std::fs::read(program).unwrap().windows(7).any(|part| part == b"Lua 5.1");
-    assert!(has_lua(crate::bench::SERVER) && !has_lua(CHECK_AOF));
+    let contains =
+        |program: &str, text: &str| memchr::memmem::find(&std::fs::read(program).unwrap(), text.as_bytes()).is_some();
+    for reply in ["Background saving started", "increment would produce NaN"] {
+        assert!(contains(crate::bench::SERVER, reply) && !contains(CHECK_AOF, reply), "{reply}");
+    }
+    // The checkers need Lua to load function libraries. redis-cli uses the command table without it.
+    assert!(contains(crate::bench::SERVER, "Lua 5.1") && !contains(crate::cli::CLI, "Lua 5.1"));
 }

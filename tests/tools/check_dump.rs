@@ -2,7 +2,9 @@
 
 use std::os::unix::fs::symlink;
 
-use crate::bench::{CHECK_DUMP, Folder, SERVER, reference, snapshot};
+use redstart::server::version::{REDIS_VERSION, REDSTART_VERSION};
+
+use crate::bench::{CHECK_AOF, CHECK_DUMP, Folder, SERVER, reference, snapshot};
 
 const SNAPSHOTS: [&str; 6] = ["types.rdb", "strings.rdb", "strings-plain.rdb", "lists.rdb", "lru.rdb", "lfu.rdb"];
 
@@ -140,4 +142,37 @@ fn the_name_decides_what_the_programs_are() {
         said.code == Some(1) && said.out.contains("[--fix|--accept|--truncate-to-timestamp $timestamp]"),
         "{said:?}"
     );
+}
+
+#[test]
+fn check_rdb_warns_of_a_database_beyond_the_default_count() {
+    let folder = Folder::with(&[("a.rdb", b"REDIS0004\xfe\x10\x00\x01k\x01v\xff")]);
+    let result = folder.run(CHECK_DUMP, &["a.rdb"], "");
+    assert!(result.code == Some(0) && result.out.contains("unless 'databases' is at least 17"), "{result:?}");
+}
+
+#[test]
+fn checkers_print_help() {
+    for (program, option) in [(CHECK_DUMP, "--stats"), (CHECK_AOF, "--accept")] {
+        for help in ["-h", "--help"] {
+            let result = Folder::new().run(program, &[help], "");
+            assert!(result.code == Some(0) && result.out.starts_with("Usage: "), "{result:?}");
+            assert!(result.out.contains(option), "{result:?}");
+        }
+    }
+}
+
+#[test]
+fn version_names_redstart_after_the_redis_version() {
+    for (program, name) in [
+        (CHECK_DUMP, "redis-check-rdb"),
+        (CHECK_AOF, "redis-check-aof"),
+        (env!("CARGO_BIN_EXE_redis-cli"), "redis-cli"),
+        (env!("CARGO_BIN_EXE_redis-benchmark"), "redis-benchmark"),
+    ] {
+        let expected = format!("{name} {REDIS_VERSION} (Redstart {REDSTART_VERSION})\n");
+        assert_eq!(Folder::new().run(program, &["--version"], "").out, expected);
+    }
+    let server = Folder::new().run(SERVER, &["--version"], "").out;
+    assert!(server.ends_with(&format!(" build=redstart-{REDSTART_VERSION}\n")), "{server}");
 }

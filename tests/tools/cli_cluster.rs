@@ -511,7 +511,10 @@ fn a_backup_has_the_data_of_each_master() {
     let nodes = Nodes::ours(3, 3);
     let (first, folder) = (nodes.0[0].place(), &nodes.0[0].folder);
     nodes.ask(&["set", "foo", "1"]);
-    nodes.refuses(&["backup", &first, "nowhere"], "No such file or directory");
+    folder.write("file", b"");
+    nodes.refuses(&["backup", &first, "file/backup"], "Could not create the backup directory");
+    nodes.well(&["backup", &first, "new/nested"]);
+    assert!(folder.path().join("new/nested/nodes.json").exists());
     std::fs::create_dir(folder.path().join("kept")).unwrap();
     assert!(nodes.well(&["backup", &first, "kept"]).contains("[OK] Backup created into: kept"));
     let text = String::from_utf8(folder.read("kept/nodes.json")).unwrap();

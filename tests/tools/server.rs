@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use redstart::aof::sums::{Chain, HEADER};
 use redstart::base::rng::Rng;
 
-use crate::bench::{CHECK_AOF, Folder, Said, command, commands, snapshot};
+use crate::bench::{CHECK_AOF, CHECK_DUMP, Folder, Said, command, commands, snapshot};
 
 const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
 const BASE: &str = "appendonlydir/appendonly.aof.1.base.aof";
@@ -99,4 +99,34 @@ fn a_file_that_the_server_refuses_for_its_checksums_is_mended_and_loads() {
     assert!(said.code == Some(0) && said.out.contains("Successfully truncated AOF"), "{}", said.out);
     assert_eq!(folder.read(INCR), bytes[..half]);
     assert!(checked(&folder).code == Some(0) && loads(&folder));
+}
+
+#[test]
+fn checkers_fail_well_formed_snapshots_that_the_server_refuses() {
+    let library = |code: &str| [&[0xf5, 0x40, code.len() as u8], code.as_bytes()].concat();
+    let valid = library("#!lua name=a\nredis.register_function('f', function() return 1 end)");
+    let module_id = b"\x81\x69\xc9\x9e\xfa\xdc\xa9\x78\x00".as_slice();
+    let cases: [(Vec<u8>, Option<&str>); 9] = [
+        ([b"\x07\x01k", module_id, b"\x02\x02\x00"].concat(), Some("Key 'k' in DB 0 has a module type")),
+        ([b"\xf7", module_id, b"\x02\x02\x02\x07\x00"].concat(), Some("data of the module type")),
+        ([b"\xf7", module_id, b"\x02\x02\x02\x00\x00"].concat(), None),
+        (b"\x00\x01k\x01a\x00\x01k\x01b".to_vec(), Some("Key 'k' occurs twice in DB 0")),
+        (b"\x00\x01k\x01a\xfe\x01\x00\x01k\x01b".to_vec(), None),
+        (b"\xfe\x80\xff\xff\xff\xff".to_vec(), Some("largest value of 'databases'")),
+        (library("#!js name=a\n"), Some("A function library fails to load")),
+        (valid.repeat(2), Some("Library 'a' already exists")),
+        (valid, None),
+    ];
+    for (records, error) in cases {
+        let folder = data(&[b"REDIS0010\xfe\x00", &records[..], b"\xff", &[0; 8]].concat(), b"");
+        for result in [folder.run(CHECK_DUMP, &[BASE], ""), checked(&folder)] {
+            assert_eq!(result.code, Some(i32::from(error.is_some())), "{result:?}");
+            assert_eq!(result.out.contains("RDB looks OK"), error.is_none(), "{result:?}");
+            assert!(
+                error.is_none_or(|error| result.out.contains(error) && !result.out.contains(" valid\n")),
+                "{result:?}"
+            );
+        }
+        assert_eq!(loads(&folder), error.is_none(), "{error:?}");
+    }
 }

@@ -87,7 +87,7 @@ pub fn find_memory(source: &Source) -> Result<(), Refusal> {
 
 /// The absolute path of a file. A link stays one, since it may lead elsewhere by the time of a rewrite; but names like
 /// `/dev/stdin` mean what is open now.
-fn from_root(name: &Path) -> Option<PathBuf> {
+pub fn from_root(name: &Path) -> Option<PathBuf> {
     if name.starts_with("/dev") || name.starts_with("/proc") {
         return fs::canonicalize(name).ok();
     }
@@ -245,6 +245,13 @@ pub fn lock_data(
     };
     let (mut fresh, mut kept, mut conflicts, mut failure) = (Vec::new(), Vec::new(), Vec::new(), None);
     for (folder, name, directive, hold) in files_to_lock(config) {
+        if directive == "appendfilename" {
+            // If the AOF directory cannot be created there is nothing to lock. Creating the AOF reports the error.
+            let _ = fs::create_dir(&folder);
+            if !folder.is_dir() {
+                continue;
+            }
+        }
         let data = folder.join(name);
         let side = FileLock::path_for(&data).ok();
         let known = held.iter_mut().find(|lock| Some(lock.path()) == side.as_deref());
@@ -280,16 +287,12 @@ pub fn lock_data(
 }
 
 /// Folder, name and directive of each file that is this instance's alone, or shared with others that could do without.
-fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, Hold)> {
+pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, Hold)> {
     let dir = Path::new(&config.dir);
     let mut wanted = Vec::new();
     if config.file_lock && config.appendonly {
         let folder = dir.join(&config.appenddirname);
-        // Whoever cannot make it has nothing to lock, and hears of that when the file is to be made.
-        let _ = std::fs::create_dir(&folder);
-        if folder.is_dir() {
-            wanted.push((folder, config.appendfilename.as_str(), "appendfilename", Hold::Alone));
-        }
+        wanted.push((folder, config.appendfilename.as_str(), "appendfilename", Hold::Alone));
     }
     if config.file_lock && !config.save.is_empty() && !config.dbfilename.is_empty() {
         // With an append only file the snapshot is not what the next start loads.
@@ -300,7 +303,7 @@ fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, Hold)> {
 }
 
 /// Another instance has a data file: names it, and what to change.
-fn taken(
+pub fn taken(
     config: &Config,
     data: &Path,
     (name, directive): (&str, &str),

@@ -5,6 +5,7 @@
 //! standard error, and ends in exit code 1. *Counterpart in C Redis:* `main`, `initServer`.
 
 mod arguments;
+mod conflicts;
 mod files;
 mod manager;
 mod open;

@@ -7,7 +7,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::{Source, files, open, prepare};
+use super::{Source, conflicts, files, open, prepare};
 use crate::base::errors::reason;
 use crate::config::parse::{self, Loader, Mode};
 use crate::config::values::Origin;
@@ -45,6 +45,8 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     } else {
         text
     };
+    // Resolved before `judged` changes the working directory.
+    let absolute_path = files::from_root(path);
     let mut loader = Loader::new(mode);
     parse::parse_lines(&text, file, &mut loader, &mut files::read_include);
     let source = files::judged(loader, None, mode);
@@ -55,6 +57,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     }
     if !finding::is_fatal(&findings) {
         findings.extend(obstacle(argv, &source, file));
+        findings.extend(conflicts::find(&source.loaded, file, absolute_path.as_deref()));
     }
     findings.sort_by_key(|finding| finding.severity);
     findings.iter().for_each(|f| println!("{f}"));
@@ -72,7 +75,7 @@ fn obstacle(argv: &[OsString], source: &Source, file: &str) -> Option<Finding> {
         server_log::keep_warnings();
         prepare(argv, source, |_| Ok(Clock::new()))
     });
-    // The port may be in use by the very server that this file is for.
+    // Only the addresses are tried here. `conflicts` reports ports that are in use.
     let prepared = prepared.and_then(|srv| srv.examine_cluster().map(|()| srv));
     let tried = prepared.and_then(|srv| {
         open::find_entrance(&srv.config)?;

@@ -134,7 +134,7 @@ impl Options {
             match &*name {
                 "--help" => return Err(Stop { out: USAGE.to_owned(), error: String::new(), code: 0 }),
                 "-v" | "--version" => {
-                    let out = format!("redis-benchmark {version}\n");
+                    let out = crate::tools::version_line("redis-benchmark", version);
                     return Err(Stop { out, error: String::new(), code: 0 });
                 }
                 _ if options.server.tls.flag(&name) => continue,
@@ -322,7 +322,7 @@ mod tests {
             let first = format!("Invalid option \"{line}\" or option argument missing\n\nUsage: redis-benchmark ");
             assert!(stop.code == 1 && stop.out.starts_with(&first), "{stop:?}");
         }
-        assert_eq!(parse("--version").err().unwrap().out, "redis-benchmark 7.0.15\n");
+        assert!(parse("--version").err().unwrap().out.starts_with("redis-benchmark 7.0.15 (Redstart "));
         assert_eq!(parse("-c 5 --help").err().unwrap().code, 0);
     }
 }

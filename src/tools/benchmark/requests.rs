@@ -98,7 +98,7 @@ fn title(words: &[Vec<u8>]) -> String {
     words.iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ")
 }
 
-/// The known tests: the names by which `-t` chooses them, the title, the command. `KEY`, `DATA` and `SCORE` stand for
+/// The known tests: the names by which `-t` chooses them, the title, the command. `MEMBER`, `DATA` and `SCORE` stand for
 /// what depends on options.
 const TESTS: &[(&[&str], &str, &str)] = &[
     (&["ping_inline", "ping"], "PING_INLINE", ""),
@@ -113,7 +113,7 @@ const TESTS: &[(&[&str], &str, &str)] = &[
     (&["sadd"], "SADD", "SADD myset{} element:__rand_int__"),
     (&["hset"], "HSET", "HSET myhash{} element:__rand_int__ DATA"),
     (&["spop"], "SPOP", "SPOP myset{}"),
-    (&["zadd"], "ZADD", "ZADD myzset{} SCORE element:__rand_int__"),
+    (&["zadd"], "ZADD", "ZADD myzset{} SCORE MEMBER"),
     (&["zpopmin"], "ZPOPMIN", "ZPOPMIN myzset{}"),
     (
         &["lrange", "lrange_100", "lrange_300", "lrange_500", "lrange_600"],
@@ -143,6 +143,8 @@ pub fn tests(chosen: Option<&[String]>, data: &[u8], random: bool, tagged: bool)
         "DATA" => data.to_vec(),
         "SCORE" if random => NUMBER.to_vec(),
         "SCORE" => b"0".to_vec(),
+        // With `--sequential` each placeholder has its own counter. Sharing the score's would skip every second member.
+        "MEMBER" => [b"element:".as_slice(), if random { SAME[0] } else { NUMBER }].concat(),
         _ => word.replace("{}", tag).into_bytes(),
     };
     let made = TESTS.iter().filter(|(names, ..)| is_chosen(names)).map(|(_, title, command)| {

@@ -17,7 +17,7 @@ use super::seal::{self, Seal};
 use super::{Check, Mode, Stop, Verdict, cut};
 use crate::aof::sums::{Damage, Sealed};
 use crate::sys::file_lock::FileLock;
-use crate::tools::check_dump::{self, Extra};
+use crate::tools::check_dump::{self, Extra, Intact};
 use crate::tools::{reason, shown};
 
 /// Of commands that are refused, and of those among damaged bytes, so many are shown.
@@ -51,8 +51,9 @@ impl Check<'_> {
         if subject.size == 0 && !matches!(subject.seal, Seal::Intact(Sealed::Lost { .. }) | Seal::Overruled) {
             return Ok(Verdict::Empty);
         }
-        let begin = if preamble { self.preamble(&mut subject, name)? } else { 0 };
-        let walk = self.walk(&mut subject, begin)?;
+        let rdb = if preamble { self.preamble(&mut subject, name)? } else { Intact { end: 0, is_loadable: true } };
+        self.refused += u64::from(!rdb.is_loadable);
+        let walk = self.walk(&mut subject, rdb.end)?;
         if let (Some(at), Mode::Timestamp(timestamp)) = (walk.later, self.mode) {
             return self.truncate_to(&mut subject, at, timestamp);
         }
@@ -72,7 +73,8 @@ impl Check<'_> {
             return self.cut(&mut subject, &walk);
         }
         self.refused += walk.refused;
-        self.whole(&mut subject, &walk)
+        let verdict = self.whole(&mut subject, &walk)?;
+        Ok(if rdb.is_loadable { verdict } else { Verdict::UnloadablePreamble })
     }
 
     fn open<'n>(&mut self, name: &[u8], path: &'n Path, last: bool, preamble: bool) -> Result<Subject<'n>, Stop> {
@@ -98,16 +100,19 @@ impl Check<'_> {
     }
 
     /// Checks the RDB at the file's beginning; returns where it ends.
-    fn preamble(&mut self, subject: &mut Subject<'_>, name: &[u8]) -> Result<u64, Stop> {
+    fn preamble(&mut self, subject: &mut Subject<'_>, name: &[u8]) -> Result<Intact, Stop> {
         if let Err(error) = subject.file.seek(SeekFrom::Start(0)) {
             return self.unreadable(&subject.name, &error);
         }
-        let checked = check_dump::examine(&subject.file, Some(subject.size), name, Extra::default(), self.out)?;
-        let Some(end) = checked else {
+        let extra = Extra { is_aof_base: true, ..Extra::default() };
+        let checked =
+            check_dump::examine(&subject.file, Some(subject.size), name, extra, self.check_libraries, self.out)?;
+        let Some(rdb) = checked else {
             return self.fail(format_args!("RDB preamble of AOF file is not sane, aborting."));
         };
-        writeln!(self.out, "RDB preamble is OK, proceeding with AOF tail...")?;
-        Ok(end)
+        let state = if rdb.is_loadable { "is OK" } else { "cannot be loaded" };
+        writeln!(self.out, "RDB preamble {state}, proceeding with AOF tail...")?;
+        Ok(rdb)
     }
 
     /// Walks over the commands, and says what is wrong with them.

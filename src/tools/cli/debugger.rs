@@ -15,7 +15,7 @@ use super::outlet::complain;
 use super::reply::Reply;
 use super::talk::Talk;
 use super::{Stop, script};
-use crate::base::quote;
+use crate::base::{quote, text_file};
 
 const GREETING: &str = "\
 Lua debugging session started, please use:
@@ -88,7 +88,7 @@ fn debug(talk: &mut Talk<'_>, source: &mut dyn Source, how: Debugging) -> Result
 
 /// The arguments of a line. Lua code is one, whatever quotes it has.
 fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let line = line.trim_ascii_start();
+    let line = text_file::strip_bom(line).trim_ascii_start();
     match line.iter().position(|byte| *byte == b' ').map(|at| line.split_at(at)) {
         Some((name @ (b"e" | b"eval"), code)) => Some(vec![name.to_vec(), code[1..].to_vec()]),
         _ => quote::split_args(line),

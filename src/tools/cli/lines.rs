@@ -3,6 +3,7 @@
 //! *Duty:* what a line asks for: a command, a command with a number of times before it, or one of the few words for the
 //! program itself. *Does not know:* where a line comes from. *Counterpart in C Redis:* the body of `repl`.
 
+use std::collections::VecDeque;
 use std::env;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -13,9 +14,9 @@ use super::keynames::Shelf;
 use super::options::{Options, whole};
 use super::outlet::{Onward, complain};
 use super::talk::Talk;
-use super::{Stop, prompt};
+use super::{Stop, prompt, utf8_text};
 use crate::base::errors::reason;
-use crate::base::quote;
+use crate::base::{quote, text_file};
 
 /// What comes after a line.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,13 +51,28 @@ pub trait Source {
 }
 
 /// Standard input that is no terminal.
-struct Pipe;
+struct Pipe {
+    is_first_line: bool,
+    /// The remaining lines of an input with CR line ends.
+    pending: VecDeque<Vec<u8>>,
+}
 
 impl Source for Pipe {
     fn line(&mut self, _: &str, _: Help) -> Result<Option<Vec<u8>>, Stop> {
+        if let Some(line) = self.pending.pop_front() {
+            return Ok(Some(line));
+        }
         let mut line = Vec::new();
         let read = io::stdin().lock().read_until(b'\n', &mut line);
         let len = read.map_err(|error| Stop::with(format!("Reading failed: {}", reason(&error))))?;
+        if std::mem::take(&mut self.is_first_line) {
+            utf8_text(&line, "standard input")?;
+            // The input has no LF and ends with CR, so CR is its line end.
+            if let Some(lines) = line.strip_suffix(b"\r") {
+                self.pending = lines.split(|byte| *byte == b'\r').map(<[u8]>::to_vec).collect();
+                return Ok(self.pending.pop_front());
+            }
+        }
         line.pop_if(|last| *last == b'\n');
         Ok((len > 0).then_some(line))
     }
@@ -70,7 +86,7 @@ pub fn source(talk: &mut Talk<'_>) -> Result<Box<dyn Source>, Stop> {
             Box::new(prompt::Person::new()?)
         }
         false if env::var_os("FAKETTY_WITH_PROMPT").is_some() => Box::new(prompt::Keys::new()),
-        false => return Ok(Box::new(Pipe)),
+        false => return Ok(Box::new(Pipe { is_first_line: true, pending: VecDeque::new() })),
     };
     talk.preferences.load()?;
     Ok(source)
@@ -125,6 +141,8 @@ pub fn taken_apart(words: Option<Vec<Vec<u8>>>) -> io::Result<Option<(Vec<Vec<u8
 
 pub fn obey(talk: &mut Talk<'_>, line: &[u8]) -> Result<Then, Stop> {
     let mut out = Onward;
+    // Concatenated files and pasted text can have a byte order mark on any line.
+    let line = text_file::strip_bom(line);
     let Some((args, times)) = taken_apart(quote::split_args(line))? else { return Ok(Then::GoOn) };
     match (args[0].to_ascii_lowercase().as_slice(), args.len()) {
         (b"quit" | b"exit", _) => return Ok(Then::Quit),

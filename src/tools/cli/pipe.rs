@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::client::Client;
 use super::options::Options;
 use super::outlet::{Onward, complain};
-use super::{Stop, connected};
+use super::{Stop, connected, utf8_text};
 use crate::base::errors::reason;
 use crate::base::rng::Rng;
 use crate::resp::encode;
@@ -31,6 +31,7 @@ pub fn run(options: &Options) -> Result<i32, Stop> {
         0 => None,
         seconds => Some(Duration::from_secs(seconds)),
     };
+    let mut is_first_read = true;
     loop {
         let Some((can_read, can_write)) = ready(&mut client, !has_ended || !to_send.is_empty(), longest)? else {
             complain(format_args!("No replies for {} seconds: exiting.", options.pipe_timeout_s));
@@ -52,7 +53,8 @@ pub fn run(options: &Options) -> Result<i32, Stop> {
         }
         if can_write {
             if to_send.is_empty() {
-                has_ended = fill(&mut to_send)? == 0;
+                let read = if std::mem::take(&mut is_first_read) { fill_first } else { fill };
+                has_ended = read(&mut to_send)? == 0;
                 if has_ended {
                     // The input may have ended within a line.
                     to_send.extend_from_slice(b"\r\n");
@@ -80,6 +82,17 @@ fn fill(to_send: &mut Vec<u8>) -> Result<usize, Stop> {
     let len = len.map_err(|error| Stop::with(format!("Error reading from stdin: {}", reason(&error))))?;
     to_send.truncate(len);
     Ok(len)
+}
+
+/// Like [`fill`], for the start of the input: removes a byte order mark, which the returned length still includes.
+fn fill_first(to_send: &mut Vec<u8>) -> Result<usize, Stop> {
+    // The encoding is recognized by the first four bytes, which may arrive in several reads.
+    let (mut start, mut chunk) = (Vec::new(), Vec::new());
+    while start.len() < 4 && fill(&mut chunk)? > 0 {
+        start.append(&mut chunk);
+    }
+    to_send.extend_from_slice(utf8_text(&start, "standard input")?);
+    Ok(start.len())
 }
 
 /// Takes whole replies off; true when the last has come.

@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use super::outlet::Onward;
 use super::own_file;
 use crate::base::quote::split_args;
+use crate::base::text_file;
 
 /// `:set NAME` switches one on, `:set noNAME` off.
 pub struct Preferences {
@@ -61,7 +62,10 @@ impl Preferences {
     /// Obeys the file of preferences, if there is one. What is wrong in it is told and no reason to stop.
     pub fn load(&mut self) -> io::Result<()> {
         let text = own_file("RCFILE", ".redisclirc").and_then(|path| fs::read(path).ok()).unwrap_or_default();
-        for line in text.split(|byte| *byte == b'\n') {
+        if text_file::is_utf16(&text) {
+            return writeln!(Onward, ".redisclirc: {}", text_file::UTF16_ERROR);
+        }
+        for line in text_file::normalize(&text).split(|byte| *byte == b'\n') {
             let words = match split_args(line) {
                 Some(words) if words.first().is_none_or(|word| word.starts_with(b"#")) => continue,
                 words => words.ok_or_else(|| "Invalid argument(s)".to_owned()),

@@ -98,6 +98,9 @@ impl Cluster<'_> {
     /// A file for each master, and `nodes.json`.
     pub fn back_up(&mut self, folder: &str) -> Result<i32, Stop> {
         let is_well = self.check(false)?;
+        std::fs::create_dir_all(folder).map_err(|error| {
+            voice::refuse(format!("[ERR] Could not create the backup directory '{folder}': {}", reason(&error)))
+        })?;
         let mut described = Vec::new();
         for node in &self.nodes {
             described.push(describe(node, if is_well { 0 } else { self.faults }));

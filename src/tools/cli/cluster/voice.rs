@@ -76,5 +76,5 @@ fn answer() -> Result<Option<String>, Stop> {
     let mut text = String::new();
     let len = io::stdin().read_line(&mut text);
     let len = len.map_err(|error| Stop::with(format!("Error reading from stdin: {}", reason(&error))))?;
-    Ok((len > 0).then(|| text.trim().to_owned()))
+    Ok((len > 0).then(|| text.trim_start_matches('\u{feff}').trim().to_owned()))
 }

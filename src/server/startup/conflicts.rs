@@ -1,0 +1,257 @@
+//! The part of `--check-config` that finds ports and files which running processes hold.
+//!
+//! *Duty:* report each conflict, unless the holder is the server that the checked file configures, because a restart
+//! releases what that server holds. *Does not know:* other reasons for a start to fail.
+//! *Invariants:* no file is created or changed, and no password is sent. A holder that cannot be identified causes a
+//! warning, never an error. *Counterpart in C Redis:* none.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use super::files;
+use crate::config::parse::Loaded;
+use crate::config::values::Origin;
+use crate::config::{Config, Finding, Severity};
+use crate::net::listener;
+use crate::server::cluster;
+use crate::sys::file_lock::{FileLock, LockError, LockInfo};
+use crate::sys::{process, procfs};
+
+const INFO_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_INFO_BYTES: u64 = 16 << 10;
+
+/// How the process that holds a port relates to the checked file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Relation {
+    /// The process was started with the checked file.
+    SameFile,
+    /// The process uses the file's `dir` or `pidfile`, so the file is probably a new version of its configuration.
+    SameInstance,
+    Other,
+    Unknown,
+}
+
+/// A port or Unix socket of the configuration that is in use.
+struct BusyEndpoint {
+    directive: &'static str,
+    description: String,
+    pid: Option<u32>,
+    /// The holder's address, if a plain TCP connection can send INFO there.
+    address: Option<SocketAddr>,
+}
+
+struct ConflictCheck<'a> {
+    loaded: &'a Loaded,
+    config: &'a Config,
+    /// The checked file as the user named it, and its absolute path.
+    name: &'a str,
+    path: Option<&'a Path>,
+    /// The processes that are, or may be, the server that the file configures.
+    own_pids: Vec<u32>,
+    /// True if such a process listens on one of the file's ports.
+    own_server_listens: bool,
+    findings: Vec<Finding>,
+}
+
+/// Returns a finding for each port, socket, data file and pid file of the configuration that another process holds.
+pub fn find(loaded: &Loaded, name: &str, path: Option<&Path>) -> Vec<Finding> {
+    let config = &loaded.config;
+    let mut check =
+        ConflictCheck { loaded, config, name, path, own_pids: vec![], own_server_listens: false, findings: vec![] };
+    check.endpoints();
+    check.data_files();
+    check.cluster_config_file();
+    check.pid_file();
+    check.findings
+}
+
+impl ConflictCheck<'_> {
+    fn report(&mut self, severity: Severity, directive: &str, reason: String) {
+        let whole_file = Origin { source: self.name.to_owned(), ..Origin::default() };
+        self.findings.push(Finding::new(severity, self.loaded.origin_of(directive).unwrap_or(&whole_file), reason));
+    }
+
+    fn is_checked_file(&self, config_file: &str) -> bool {
+        self.path.is_some_and(|path| is_same_file(path, Path::new(config_file)))
+    }
+
+    fn endpoints(&mut self) {
+        let endpoints = busy_endpoints(self.config);
+        let mut relations: Vec<(u32, Relation)> = Vec::new();
+        for BusyEndpoint { directive, description, pid, .. } in &endpoints {
+            let known = relations.iter().find(|(known, _)| Some(*known) == *pid).map(|(_, relation)| *relation);
+            let relation = known.or_else(|| pid.map(|pid| self.relation(pid, &endpoints))).unwrap_or(Relation::Unknown);
+            relations.extend(pid.map(|pid| (pid, relation)));
+            if relation != Relation::Other {
+                self.own_server_listens = true;
+                self.own_pids.extend(pid);
+            }
+            let holder = pid.map_or_else(|| "a process that this user cannot inspect".to_owned(), describe);
+            let (severity, advice) = match relation {
+                Relation::SameFile => continue,
+                Relation::SameInstance if known.is_some() => continue,
+                Relation::SameInstance => (
+                    Severity::Note,
+                    "It has the same 'dir' or 'pidfile', so the check assumes that this file is for its restart."
+                        .into(),
+                ),
+                Relation::Unknown => (
+                    Severity::Warning,
+                    "Unless that is the server which this file configures, the start will fail.".into(),
+                ),
+                Relation::Other => (Severity::Error, format!("Stop that process or change '{directive}'.")),
+            };
+            self.report(severity, directive, format!("{description} is already in use by {holder}. {advice}"));
+        }
+    }
+
+    fn relation(&self, pid: u32, endpoints: &[BusyEndpoint]) -> Relation {
+        let lock = FileLock::info_of_process(pid);
+        if lock.is_none() && !is_server(pid) {
+            return if procfs::program_name(pid).is_some() { Relation::Other } else { Relation::Unknown };
+        }
+        let mut held = endpoints.iter().filter(|endpoint| endpoint.pid == Some(pid));
+        let config_file = lock.map(|lock| lock.config).or_else(|| held.find_map(|held| self.query_config_file(held)));
+        let dir = procfs::working_directory(pid);
+        if config_file.as_deref().is_some_and(|file| self.is_checked_file(file)) {
+            Relation::SameFile
+        } else if dir.as_deref().is_some_and(|dir| is_same_file(dir, Path::new(&self.config.dir)))
+            || process::pid_in(Path::new(&self.config.pidfile)) == Some(pid)
+        {
+            Relation::SameInstance
+        } else if config_file.is_some() && dir.is_some() {
+            Relation::Other
+        } else {
+            Relation::Unknown
+        }
+    }
+
+    /// Returns the `config_file` field of the holder's INFO, if the holder replies without TLS and authentication.
+    fn query_config_file(&self, endpoint: &BusyEndpoint) -> Option<String> {
+        if endpoint.directive == "unixsocket" {
+            let stream = UnixStream::connect(&self.config.unixsocket).ok()?;
+            stream.set_read_timeout(Some(INFO_TIMEOUT)).ok()?;
+            return config_file_from_info(stream);
+        }
+        config_file_from_info(listener::connect_to_local(endpoint.address?, INFO_TIMEOUT).ok()?)
+    }
+
+    fn is_own_lock(&self, holder: &LockInfo) -> bool {
+        // The port identifies a server whose process cannot be inspected.
+        self.is_checked_file(&holder.config)
+            || self.own_pids.contains(&(holder.pid as u32))
+            || self.own_server_listens && holder.port == self.config.main_port()
+    }
+
+    fn data_files(&mut self) {
+        for (dir, name, directive, hold) in files::files_to_lock(self.config) {
+            let data = dir.join(name);
+            let Err(error) = FileLock::probe(&data, hold) else { continue };
+            let severity = match &error {
+                LockError::Held { holder: Some(holder), .. } if self.is_own_lock(holder) => {
+                    self.own_pids.push(holder.pid as u32);
+                    continue;
+                }
+                LockError::Held { holder: Some(_), .. } => Severity::Error,
+                _ => Severity::Warning,
+            };
+            let reason = files::taken(self.config, &data, (name, directive), self.path, &error);
+            self.report(severity, directive, reason);
+        }
+    }
+
+    /// Returns the severity for a file that the process holds, or `None` if it is the server that the file configures.
+    fn severity_for_holder(&self, pid: u32) -> Option<Severity> {
+        match FileLock::info_of_process(pid) {
+            _ if self.own_pids.contains(&pid) => None,
+            Some(lock) => (!self.is_own_lock(&lock)).then_some(Severity::Error),
+            None => Some(Severity::Warning),
+        }
+    }
+
+    /// Looks for an open descriptor instead of probing the lock, because a starting node does not wait for this lock.
+    fn cluster_config_file(&mut self) {
+        if !self.config.cluster_enabled {
+            return;
+        }
+        let Ok(path) = Path::new(&self.config.dir).join(&self.config.cluster_config_file).canonicalize() else {
+            return;
+        };
+        if let Some(pid) = procfs::process_with_open(&path).filter(|pid| is_server(*pid))
+            && let Some(severity) = self.severity_for_holder(pid)
+        {
+            let (path, holder) = (path.display(), describe(pid));
+            let reason = format!(
+                "The cluster configuration file {path} is already in use by {holder}. Each node needs its own \
+                 'cluster-config-file'."
+            );
+            self.report(severity, "cluster-config-file", reason);
+        }
+    }
+
+    /// Reports only a warning, because a server starts even if another server holds its pid file.
+    fn pid_file(&mut self) {
+        let path = &self.config.pidfile;
+        let Some(pid) = process::pid_in(Path::new(path)).filter(|pid| is_server(*pid)) else { return };
+        let may_be_own = self.own_server_listens && self.own_pids.is_empty();
+        if !may_be_own && pid != std::process::id() && self.severity_for_holder(pid).is_some() {
+            let holder = describe(pid);
+            let reason = format!(
+                "The PID file {path} belongs to another running server, {holder}. Give each its own 'pidfile'."
+            );
+            self.report(Severity::Warning, "pidfile", reason);
+        }
+    }
+}
+
+fn busy_endpoints(config: &Config) -> Vec<BusyEndpoint> {
+    let bus_port = if config.cluster_enabled { cluster::bus_port(config).unwrap_or(0) } else { 0 };
+    let ports =
+        [("port", "Port", config.port), ("tls-port", "Port", config.tls_port), ("cluster-port", "Bus port", bus_port)];
+    let mut endpoints: Vec<BusyEndpoint> = Vec::new();
+    for (directive, label, port) in ports.into_iter().filter(|(.., port)| *port != 0) {
+        let names = config.bind.iter().map(|name| name.strip_prefix('-').unwrap_or(name));
+        let addresses = names.flat_map(|name| listener::addresses(name, port).unwrap_or_default());
+        for address in addresses.filter(|address| listener::is_address_in_use(*address)) {
+            let (pid, address) = procfs::tcp_listener(address).unzip();
+            if !endpoints.iter().any(|known| known.directive == directive && known.pid == pid) {
+                let address = address.filter(|_| directive == "port");
+                endpoints.push(BusyEndpoint { directive, description: format!("{label} {port}"), pid, address });
+            }
+        }
+    }
+    let socket = Path::new(&config.unixsocket);
+    if listener::is_socket_in_use(socket) {
+        let (description, pid) = (format!("The Unix socket {}", socket.display()), listener::socket_owner(socket));
+        endpoints.push(BusyEndpoint { directive: "unixsocket", description, pid, address: None });
+    }
+    endpoints
+}
+
+fn config_file_from_info(mut stream: impl Read + Write) -> Option<String> {
+    stream.write_all(b"INFO server\r\n").ok()?;
+    let mut lines = BufReader::new(stream.take(MAX_INFO_BYTES)).lines().map_while(Result::ok);
+    lines.next().filter(|header| header.starts_with('$'))?;
+    lines.find_map(|line| line.strip_prefix("config_file:").map(str::to_owned))
+}
+
+/// Returns true if the process has the program name of a Redis-compatible server, or the same name as this program.
+fn is_server(pid: u32) -> bool {
+    procfs::program_name(pid).is_some_and(|name| {
+        ["redis", "valkey", "redstart"].iter().any(|prefix| name.starts_with(prefix))
+            || Some(name) == procfs::program_name(std::process::id())
+    })
+}
+
+fn describe(pid: u32) -> String {
+    procfs::program_name(pid).map_or_else(|| format!("process {pid}"), |name| format!("process {pid} ({name})"))
+}
+
+fn is_same_file(a: &Path, b: &Path) -> bool {
+    let id = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    id(a).is_some_and(|a| Some(a) == id(b))
+}

@@ -1,0 +1,87 @@
+//! Finds the contents of an intact snapshot that the server refuses to load.
+//!
+//! *Duty:* module keys and data, duplicate keys, and function libraries that fail to load. *Does not know:* the server's
+//! configuration. *Counterpart in C Redis:* none.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+
+use crate::base::millis::Millis;
+use crate::rdb::{Note, Passed};
+use crate::tools::{LibraryCheck, shown};
+
+/// The default of the `databases` directive.
+const DEFAULT_DATABASES: u64 = 16;
+const MAX_LISTED_ERRORS: usize = 10;
+
+#[derive(Default)]
+pub struct LoadCheck {
+    /// The server drops keys that expired before this time, so they are not duplicates.
+    expired_before: Option<Millis>,
+    /// 128-bit hashes of database and key, which need less memory than the keys.
+    seen_keys: HashSet<[u64; 2]>,
+    hashers: [RandomState; 2],
+    libraries: Vec<Vec<u8>>,
+    highest_db: u64,
+    errors: Vec<String>,
+    unlisted_errors: u64,
+}
+
+impl LoadCheck {
+    pub fn new(expired_before: Option<Millis>) -> LoadCheck {
+        LoadCheck { expired_before, ..LoadCheck::default() }
+    }
+
+    pub fn record(&mut self, passed: &Passed<'_>) {
+        match passed {
+            Passed::Key(key) if key.of == "module" => {
+                self.add_error(format!("Key '{}' in DB {} has a module type", shown(key.name), key.db));
+            }
+            Passed::Key(key) => {
+                let is_dropped = key.expire.zip(self.expired_before).is_some_and(|(expire, now)| expire < now);
+                let hash = self.hashers.each_ref().map(|hasher| hasher.hash_one((key.db, key.name)));
+                if !is_dropped && !self.seen_keys.insert(hash) {
+                    self.add_error(format!("Key '{}' occurs twice in DB {}", shown(key.name), key.db));
+                }
+            }
+            Passed::Note(Note::ModuleAux { module, is_empty: false }) => {
+                self.add_error(format!("The file contains data of the module type '{}'", shown(module)));
+            }
+            Passed::Note(Note::Function(code)) => self.libraries.push(code.clone()),
+            Passed::Note(Note::SelectDb(db)) if *db >= i32::MAX as u64 => {
+                self.add_error(format!("DB {db} is beyond the largest value of 'databases'"));
+            }
+            Passed::Note(Note::SelectDb(db)) => self.highest_db = self.highest_db.max(*db),
+            Passed::Note(_) => {}
+        }
+    }
+
+    fn add_error(&mut self, error: String) {
+        if self.errors.len() < MAX_LISTED_ERRORS {
+            self.errors.push(error);
+        } else {
+            self.unlisted_errors += 1;
+        }
+    }
+
+    /// Returns a warning if the file loads only with more databases than the default.
+    pub fn warning(&self) -> Option<String> {
+        let db = self.highest_db;
+        (db >= DEFAULT_DATABASES).then(|| {
+            format!("The file uses DB {db}: the server will refuse it unless 'databases' is at least {}", db + 1)
+        })
+    }
+
+    /// Returns the reasons why the server refuses the file with any configuration.
+    pub fn errors(mut self, check_libraries: LibraryCheck) -> Vec<String> {
+        if !self.libraries.is_empty()
+            && let Err(error) = check_libraries(&self.libraries)
+        {
+            self.add_error(format!("A function library fails to load: {}", shown(&error)));
+        }
+        if self.unlisted_errors > 0 {
+            self.errors.push(format!("{} more errors are not listed", self.unlisted_errors));
+        }
+        self.errors
+    }
+}

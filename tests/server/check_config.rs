@@ -1,0 +1,91 @@
+//! `--check-config` next to running servers, and its warnings about directives without effect.
+
+use std::net::TcpListener;
+
+use crate::harness::{Ended, Folder, Server, cluster_ports, free_port, run, status};
+
+/// Checks a new file in an empty directory. `lines` override its free port.
+fn check(lines: &str) -> Ended {
+    let dir = Folder::new();
+    let file = dir.write("new.conf", &format!("bind 127.0.0.1\nport {}\n{lines}\n", free_port()));
+    let checked = run(&dir, &["--check-config", &file]);
+    assert!(!dir.join("appendonlydir").exists() && !dir.join(".dump.rdb.lock").exists());
+    checked
+}
+
+#[track_caller]
+fn assert_result(checked: &Ended, code: i32, text: &str) {
+    assert!(checked.code == Some(code) && checked.output.contains(text), "{text}: {}", checked.output);
+}
+
+fn started(config: &str) -> Server {
+    let server = Server::with_config(&format!("bind 127.0.0.1\n{config}"));
+    server.client().ask(&["PING"]);
+    server
+}
+
+#[test]
+fn check_config_reports_ports_and_files_of_another_server() {
+    let server = started("appendonly yes\nunixsocket redis.sock\npidfile redis.pid\n");
+    let (port, dir) = (server.port, server.folder.path().display());
+    let holder = format!("is already in use by process {}", server.pid());
+    assert_result(&check(&format!("port {port}\nappendonly yes")), 1, &format!("error: Port {port} {holder}"));
+    assert_result(&check(&format!("cluster-enabled yes\ncluster-port {port}")), 1, &holder);
+    assert_result(&check(&format!("unixsocket {dir}/redis.sock")), 1, &holder);
+    assert_result(&check(&format!("dir {dir}")), 1, "Change 'dbfilename dump.rdb'");
+    assert_result(&check(&format!("dir {dir}\nappendonly yes")), 1, "Change 'appendfilename appendonly.aof'");
+    // A server starts with each of these files.
+    assert_result(&check(&format!("pidfile {dir}/redis.pid")), 0, "warning: The PID file");
+    assert_result(&check(&format!("dir {dir}\nfile-lock no")), 0, ": usable");
+    assert_result(&check(&format!("port {port}\nbind 127.0.0.2")), 0, ": usable");
+    assert_eq!(server.client().ask(&["PING"]), status("PONG"));
+}
+
+#[test]
+fn check_config_reports_a_port_of_another_program_or_of_a_server_without_locks() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    assert_result(&check(&format!("port {}", listener.local_addr().unwrap().port())), 1, "already in use");
+    let cache = started("save \"\"\n");
+    assert_result(&check(&format!("port {}", cache.port)), 1, "already in use");
+    // Without locks and INFO, the configuration file of the running server is unknown.
+    let protected = started("save \"\"\nrequirepass secret\n");
+    assert_result(&check(&format!("port {}", protected.port)), 0, "warning: Port");
+}
+
+#[test]
+fn check_config_reports_the_cluster_config_file_of_another_node() {
+    let cluster = |bus_port: u16| format!("cluster-enabled yes\ncluster-port {bus_port}\n");
+    let node = started(&cluster(cluster_ports(1)));
+    assert_result(&run(&node.folder, &["--check-config", "redis.conf"]), 0, "redis.conf: usable");
+    let lines = format!("{}dir {}\nsave \"\"", cluster(free_port()), node.folder.path().display());
+    assert_result(&check(&lines), 1, "nodes.conf is already in use");
+}
+
+#[test]
+fn check_config_passes_the_file_of_a_running_server_also_when_edited_or_copied() {
+    for config in ["", "save \"\"\n", "appendonly yes\nrequirepass 0123456789abcdef\npidfile redis.pid\n"] {
+        let server = started(config);
+        let (text, other_dir) = (server.folder.read("redis.conf"), Folder::new());
+        // Configuration management tools validate a temporary copy.
+        assert_result(&check(&text), 0, "note: Port");
+        for edit in [String::new(), format!("port {}", free_port()), format!("dir {}", other_dir.path().display())] {
+            server.folder.write("redis.conf", &format!("{text}{edit}\n"));
+            let checked = run(&server.folder, &["--check-config", "redis.conf"]);
+            assert_eq!((checked.code, checked.output.as_str()), (Some(0), "redis.conf: usable\n"), "{config}{edit}");
+        }
+    }
+}
+
+#[test]
+fn check_config_warns_of_directives_without_effect() {
+    assert_result(&check("io-threads 4"), 0, "warning: io-threads 4 has no effect");
+    assert_result(&check("gopher-enabled no"), 0, "Redis 6.2 was the last release");
+    for line in [
+        "list-max-ziplist-entries 512",
+        "list-max-ziplist-value 64",
+        "lua-replicate-commands yes",
+        "io-threads-do-reads no",
+    ] {
+        assert_result(&check(line), 0, "Redis 8 also accepts and ignores it");
+    }
+}
