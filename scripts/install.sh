@@ -2,6 +2,7 @@
 # Installs the built programs: scripts/install.sh [--programs-only] PREFIX
 #
 #   PREFIX/bin                   the programs and start-cluster.sh; it names those that have not been built
+#   PREFIX/share/man/man1        their man pages
 #   PREFIX/etc/redis.conf        the shipped configuration, its data folder and pid file below PREFIX/var
 #   PREFIX/var                   data; the server's user owns it
 #   PREFIX/etc/sentinel.conf     the same for a sentinel, which goes on writing it
@@ -13,7 +14,7 @@
 # redis). With --programs-only it writes PREFIX/bin and nothing else.
 set -euo pipefail
 
-usage() { sed -n '2,13s/^# \{0,1\}//p' "$0"; }
+usage() { sed -n '2,14s/^# \{0,1\}//p' "$0"; }
 
 case ${1:-} in
 -h | --help)
@@ -99,6 +100,11 @@ other_names | while read -r name program; do
 done
 place "$root/scripts/start-cluster.sh" "$prefix/bin/start-cluster.sh" 755
 [ -z "$programs_only" ] || exit 0
+
+folder "$prefix/share/man/man1" 755
+for page in "$root"/docs/man/*.1; do
+    place "$page" "$prefix/share/man/man1/${page##*/}" 644
+done
 
 # The shipped file, with this installation's paths after it: the later line counts.
 folder "$prefix/etc" 750

@@ -65,6 +65,7 @@ fn a2_what_was_installed_runs_and_a_second_time_changes_nothing() {
         "bin/redis-server",
         "bin/redis-stat",
         "bin/start-cluster.sh",
+        "share/man/man1/redis-sentinel.1",
         "etc/redis.conf",
         "etc/sentinel.conf",
         "lib/systemd/system/redstart.service",

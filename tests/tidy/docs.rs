@@ -16,6 +16,7 @@ const FOLDERS: &[&str] = &["src/", "tests/", "docs/", "scripts/", "conf/", "pack
 pub fn read_all(root: &Path) -> Vec<Source> {
     let docs =
         std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let docs = docs.filter(|name| name.ends_with(".md"));
     let names = PAGES.iter().map(|name| name.to_string()).chain(docs.map(|name| format!("docs/{name}")));
     names.map(|name| Source::new(&name, &std::fs::read_to_string(root.join(&name)).unwrap())).collect()
 }
