@@ -2,7 +2,7 @@
 //!
 //! *Duty:* arguments → what is looked at and how it is told; the exit code. *Does not know:* how any of it works: each
 //! has a file in `stat/`. *Invariants:* nothing here changes a server. A server that goes away, hangs or comes back
-//! ends nothing. 0 says that all is right, 1 that something is wrong with a server, 2 that it could not be found out. A
+//! ends nothing. The exit codes are those of [`Status`], and 3 for a usage error. A
 //! password appears in no message. *Counterpart in C Redis:* none; two other programs had this name, and their command
 //! lines work here.
 
@@ -15,6 +15,7 @@ mod forms;
 mod http;
 mod info;
 mod keys;
+mod lag;
 mod latency;
 mod machine;
 mod metrics;
@@ -36,9 +37,9 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use check::Check;
+use check::{Check, Limit, Status};
 use fleet::{Fleet, Member};
-use metrics::{METRICS, short};
+use metrics::{METRICS, Pair, Value, short};
 use options::{Instead, Mode, Options, Output, USAGE};
 use sample::Wants;
 use sentinel::Sentinels;
@@ -55,6 +56,8 @@ use crate::sys::terminal;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long a round of looks may take.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// The exit code of a usage error: UNKNOWN in Nagios' convention.
+const EXIT_USAGE: i32 = 3;
 
 /// An end before the end: the text is for standard error.
 pub struct Stop {
@@ -86,9 +89,9 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     let done = match Options::parse(&argv, password) {
         Ok(options) => found(options).and_then(|options| run(&options, &mut out)),
         Err(Instead::Usage) => say(USAGE, &mut out),
-        Err(Instead::Version) => say(&format!("redis-stat {version}\n"), &mut out),
+        Err(Instead::Version) => say(&super::version_line("redis-stat", version), &mut out),
         Err(Instead::Columns) => say(&columns(), &mut out),
-        Err(Instead::Refused(why)) => Err(why.into()),
+        Err(Instead::Refused(text)) => Err(Stop { text, code: EXIT_USAGE }),
     };
     done.unwrap_or_else(|Stop { text, code }| {
         if !text.is_empty() {
@@ -233,54 +236,85 @@ fn csv_file(path: &Path, verbose: bool) -> Result<(File, String), Stop> {
     Ok((file, name))
 }
 
-/// `--check`: one interval, and the exit code says whether all holds.
+/// Writes the report of a check or of the doctor and returns its exit code, even if the reader has closed the pipe.
+fn write_report(report: &[u8], status: Status, out: &mut dyn Write) -> Result<i32, Stop> {
+    match out.write_all(report) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(status.exit_code()),
+    }
+}
+
+/// Runs `--check` and returns the exit code. Samples one interval, or more while a lag check is undecided.
 fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
     let mut fleet = fleet(options);
     fleet.look(PATIENCE);
-    thread::sleep(options.interval.unwrap_or(Duration::from_secs(1)));
-    fleet.look(PATIENCE);
-    let (mut code, mut lines) = (0, Vec::new());
+    let first_sampled = Instant::now();
+    loop {
+        thread::sleep(options.interval.unwrap_or(Duration::from_secs(1)));
+        fleet.look(PATIENCE);
+        if !fleet.members.iter().filter_map(pair).any(|pair| lag_is_undecided(&options.checks, &pair, first_sampled)) {
+            break;
+        }
+    }
+    if options.checks.iter().any(|check| matches!(check, Check::Well)) {
+        fleet.probe_write_pauses();
+    }
+    let mut lines = Vec::new();
     for member in &fleet.members {
-        let (worse, text) = checked(&options.checks, member);
-        code = code.max(worse);
-        lines.push((worse, format!("{}: {}", shown(member.name.as_bytes()), shown(text.as_bytes()))));
+        let (status, text) = checked(&options.checks, member);
+        lines.push((status, format!("{}: {}\n", shown(member.name.as_bytes()), shown(text.as_bytes()))));
     }
     // The first line is what Nagios shows, so the worst stands there.
-    lines.sort_by_key(|(code, _)| std::cmp::Reverse(*code));
-    let word = ["OK", "FAILED", "UNKNOWN"][code as usize];
-    for (at, (_, line)) in lines.iter().enumerate() {
-        writeln!(out, "{}{line}", if at == 0 { format!("{word} ") } else { String::new() })?;
-    }
-    Ok(code)
+    lines.sort_by_key(|(status, _)| std::cmp::Reverse(*status));
+    let status = lines.first().map_or(Status::Ok, |(status, _)| *status);
+    let lines: String = lines.into_iter().map(|(_, line)| line).collect();
+    write_report(format!("{} {lines}", status.word()).as_bytes(), status, out)
 }
 
-/// The exit code that one server asks for, and its line.
-fn checked(checks: &[Check], member: &Member) -> (i32, String) {
-    let Some(pair) = pair(member) else {
-        return (2, urgent(member).first().map_or("no answer".to_owned(), |verdict| verdict.what.clone()));
+/// Returns true if a replica still lacks data from the first sample, so that the lag is only a lower bound, and a
+/// larger lag would change the result of a check.
+fn lag_is_undecided(checks: &[Check], pair: &Pair<'_>, first_sampled: Instant) -> bool {
+    let could_change = |check: &Check| match check {
+        Check::Limit(limit) if limit.is_on_lag() => {
+            let lag = limit.metric.of(pair);
+            lag.known().is_some() && limit.holds(lag) != limit.holds(Value::Known(f64::INFINITY))
+        }
+        _ => false,
     };
-    let (mut code, mut told) = (0, Vec::new());
-    for check in checks {
-        let (worse, text) = match check {
-            Check::Well => match urgent(member).into_iter().find(|verdict| verdict.level == Level::Wrong) {
-                Some(verdict) => (1, verdict.what),
-                None => (0, "well".to_owned()),
-            },
-            Check::Limit(limit) => {
-                let value = limit.metric.of(&pair);
-                let text = value.known().map(|value| short(limit.metric.unit, value));
-                match limit.holds(value) {
-                    Some(holds) => {
-                        let text = text.unwrap_or_else(|| "had nothing to measure".to_owned());
-                        (i32::from(!holds), format!("{} {text}", limit.metric.column))
-                    }
-                    None => (2, format!("{} is unknown: this server does not tell it", limit.metric.column)),
-                }
-            }
-        };
-        code = code.max(worse);
-        told.push((worse, text));
+    pair.now.pending.oldest().is_some_and(|at| at <= first_sampled) && checks.iter().any(could_change)
+}
+
+/// Returns the status of one server and its line of the report.
+fn checked(checks: &[Check], member: &Member) -> (Status, String) {
+    let worst = urgent(member).into_iter().find(|verdict| verdict.level == Level::Wrong);
+    let Some(pair) = pair(member) else {
+        let status = if worst.as_ref().is_some_and(|v| !v.is_critical) { Status::Unknown } else { Status::Critical };
+        return (status, worst.map_or("no answer".to_owned(), |verdict| verdict.what));
+    };
+    let result = |check: &Check| match (check, &worst) {
+        (Check::Well, Some(verdict)) => (verdict.status(), verdict.what.clone()),
+        (Check::Well, None) => (Status::Ok, "well".to_owned()),
+        (Check::Limit(limit), _) => check_limit(limit, &pair),
+    };
+    let mut results: Vec<_> = checks.iter().map(result).collect();
+    results.sort_by_key(|(status, _)| std::cmp::Reverse(*status));
+    let status = results.first().map_or(Status::Ok, |(status, _)| *status);
+    (status, results.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(", "))
+}
+
+/// Returns the status of one threshold and its text.
+fn check_limit(limit: &Limit, pair: &Pair<'_>) -> (Status, String) {
+    let (value, column) = (limit.metric.of(pair), limit.metric.column);
+    if limit.is_on_lag() && value == Value::Idle {
+        let has_replicas = pair.now.info.replicas().next().is_some();
+        let why = if has_replicas { "a replica is in a full sync" } else { "no replica is connected" };
+        return (Status::Failed, format!("{column} cannot be measured: {why}"));
     }
-    told.sort_by_key(|(code, _)| std::cmp::Reverse(*code));
-    (code, told.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(", "))
+    match limit.holds(value) {
+        Some(holds) => {
+            let text = value.known().map_or("had nothing to measure".to_owned(), |n| short(limit.metric.unit, n));
+            (if holds { Status::Ok } else { Status::Failed }, format!("{column} {text}"))
+        }
+        None => (Status::Unknown, format!("{column} is unknown: this server does not tell it")),
+    }
 }

@@ -37,7 +37,6 @@ fn the_doctor_says_what_to_do() {
     }
     assert!(said.code == Some(0) && !said.out.contains("johnny"), "{said:?}");
     let open = Server::with_config("save \"\"\nprotected-mode no\nbind 127.0.0.1 127.0.0.2\n");
-    open.client().ask(&["CONFIG", "SET", "maxmemory", "1"]);
     let said = run(&format!("doctor 127.0.0.1:{}", open.port));
     assert!(said.code == Some(1) && said.out.contains("\nWRONG   "), "{said:?}");
     // What is true of several servers is said once.

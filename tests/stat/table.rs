@@ -6,7 +6,7 @@ use crate::harness::{Folder, Server, binary, free_port, wait_until};
 use crate::program::{run, start, well};
 
 /// The figure under a title, in the last row.
-fn under<'a>(out: &'a str, title: &str) -> &'a str {
+pub fn under<'a>(out: &'a str, title: &str) -> &'a str {
     let words = |line: &'a str| line.split_ascii_whitespace().collect::<Vec<_>>();
     let head = words(out.lines().rfind(|line| line.contains("cmd/s")).unwrap());
     let at = head.iter().position(|word| *word == title).unwrap_or_else(|| panic!("no {title} in {out}"));
@@ -109,7 +109,7 @@ fn a_check_tells_by_its_exit_code() {
         ("--check clients<1 --check well", 1, "FAILED "),
         ("--check mem>1000gb", 1, "FAILED "),
         ("--check slots>1 --check clients<1", 2, "UNKNOWN "),
-        ("--check speed>1", 2, ""),
+        ("--check speed>1", 3, ""),
     ] {
         let said = run(&format!("{checks} {line}"));
         assert!(said.code == Some(code) && said.out.starts_with(words), "{checks}: {said:?}");
@@ -139,7 +139,7 @@ fn csv_has_a_row_for_each_server_and_interval() {
 fn nobody_there_from_beginning_to_end_is_2() {
     let said = run(&format!("127.0.0.1:{} 0.1 2", free_port()));
     assert!(said.code == Some(2) && said.out.contains("Connection refused"), "{said:?}");
-    assert_eq!(run("--nothing").code, Some(2));
+    assert_eq!(run("--nothing").code, Some(3));
 }
 
 #[test]

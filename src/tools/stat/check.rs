@@ -1,11 +1,43 @@
 //! [`Check`]: a condition that figures must meet.
 //!
-//! *Duty:* read `p99<5ms`, and say of a figure whether it holds. *Does not know:* servers, exit codes. *Invariants:* a
+//! *Duty:* read `p99<5ms`, and say of a figure whether it holds. *Does not know:* servers. *Invariants:* a
 //! figure that is not known meets no condition and breaks none. Where nothing happened there was nothing that could
 //! have been too slow, so that holds.
 
 use super::metrics::{METRICS, Metric, Unit, Value};
 use crate::base::units::parse_memory;
+
+/// The result of a check or of the doctor, in ascending order of severity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Status {
+    Ok,
+    /// A threshold is exceeded or something is wrong, but clients are served.
+    Failed,
+    /// The server does not report a metric, or rejects the credentials.
+    Unknown,
+    /// Clients are refused or kept waiting.
+    Critical,
+}
+
+impl Status {
+    pub fn exit_code(self) -> i32 {
+        match self {
+            Status::Ok => 0,
+            Status::Failed => 1,
+            Status::Unknown | Status::Critical => 2,
+        }
+    }
+
+    /// Returns the first word of the report.
+    pub fn word(self) -> &'static str {
+        match self {
+            Status::Ok => "OK",
+            Status::Failed => "FAILED",
+            Status::Unknown => "UNKNOWN",
+            Status::Critical => "CRITICAL",
+        }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub enum Check {
@@ -22,6 +54,10 @@ pub struct Limit {
 }
 
 impl Limit {
+    pub fn is_on_lag(&self) -> bool {
+        self.metric.column == "lag"
+    }
+
     /// `None`: nobody can say.
     pub fn holds(&self, value: Value) -> Option<bool> {
         match value {

@@ -3,12 +3,13 @@
 //! *Duty:* beside what the table shows ([`verdicts`](super::verdicts)): settings that hurt, what a failure would cost,
 //! and where the server runs here its kernel. *Does not know:* how to change anything, and changes nothing.
 //! *Invariants:* what could not be asked is said, and never counts as good. No password is shown. Where all is good one
-//! line says of what. 0: nothing is wrong, 1: something is, 2: a server did not answer.
+//! line says of what. 0: nothing is wrong, 1: something is, 2: a server refuses clients or did not answer.
 
 use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
+use super::check::Status;
 use super::fleet::Member;
 use super::info::Info;
 use super::metrics::{Pair, Unit, short, span};
@@ -16,7 +17,7 @@ use super::options::Options;
 use super::sample::{Cluster, Line};
 use super::table::{introduction, wrapped};
 use super::verdicts::{Level, Verdict, by_subject, urgent};
-use super::{PATIENCE, Screen, Stop, fleet, screen};
+use super::{PATIENCE, Screen, Stop, fleet, screen, write_report};
 use crate::resp::reader::Element;
 use crate::sys::clock::wall_us;
 use crate::sys::kernel::{self, KernelChecks};
@@ -58,12 +59,20 @@ impl Settings {
 }
 
 pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
+    let mut report = Vec::new();
+    let status = diagnose(options, &mut report)?;
+    write_report(&report, status, out)
+}
+
+/// Examines all servers, writes the report and returns the worst status.
+fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     let (mut fleet, screen) = (fleet(options), screen(options));
     fleet.look(PATIENCE);
     // Some things show only in what has changed.
     thread::sleep(options.interval.unwrap_or(Duration::from_millis(500)));
     fleet.look(PATIENCE);
-    let (mut code, mut findings, mut good) = (0, Findings::default(), SUBJECTS.to_vec());
+    fleet.probe_write_pauses();
+    let (mut status, mut findings, mut good) = (Status::Ok, Findings::default(), SUBJECTS.to_vec());
     for member in &fleet.members {
         let name = shown(member.name.as_bytes());
         let found = match member.current() {
@@ -71,12 +80,12 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
                 writeln!(out, "{name} {}", introduction(&now.info))?;
                 let (found, well) = examine(member, &Pair { now, before: member.before.as_ref() });
                 good.retain(|subject| well.contains(subject));
-                code = code.max(i32::from(found.iter().any(|verdict| verdict.level == Level::Wrong)));
+                status = found.iter().map(Verdict::status).fold(status, Status::max);
                 found
             }
             None => {
                 writeln!(out, "{name} no answer")?;
-                (code, good) = (2, Vec::new());
+                (status, good) = (Status::Critical, Vec::new());
                 urgent(member)
             }
         };
@@ -93,7 +102,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
         found.into_iter().for_each(|verdict| findings.add("the cluster", verdict));
     }
     findings.tell(fleet.members.len(), &good, screen, out)?;
-    Ok(code)
+    Ok(status)
 }
 
 /// What was found, each once with all servers that it is true of.
@@ -110,7 +119,7 @@ impl Findings {
 
     /// The worst first, and in one line what is good everywhere.
     fn tell(mut self, servers: usize, good: &[&str], screen: Screen, out: &mut dyn Write) -> io::Result<()> {
-        self.0.sort_by_key(|(verdict, _)| verdict.level);
+        self.0.sort_by_key(|(verdict, _)| verdict.rank());
         for (verdict, names) in &self.0 {
             let who = match &names[..] {
                 [_] if servers == 1 => String::new(),

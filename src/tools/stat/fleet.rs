@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::sample::{Cluster, Line, Node, Sample, Wants};
+use super::sample::{Cluster, Line, Node, Sample, Wants, writes_are_paused};
 use crate::tools::connection::{Place, Server};
 
 /// How long one is waited for that has not answered the last time.
@@ -44,9 +44,13 @@ impl Member {
     fn take(&mut self, looked: Result<Sample, String>) {
         self.asked = None;
         match looked {
-            Ok(sample) => {
+            Ok(mut sample) => {
                 let same = |before: &Sample| before.info.text("run_id") == sample.info.text("run_id");
                 self.before = self.now.take().filter(|before| self.trouble.is_none() && same(before));
+                if let Some(before) = self.before.as_mut().filter(|b| b.info.text("role") == sample.info.text("role")) {
+                    sample.pending = std::mem::take(&mut before.pending);
+                }
+                sample.pending.record(sample.at, &sample.info);
                 if let Some(own) = sample.cluster.as_ref().and_then(Cluster::own) {
                     self.id = Some(own.id.clone());
                 }
@@ -116,6 +120,18 @@ impl Fleet {
         if self.grows {
             self.let_go();
         }
+    }
+
+    /// Probes, in parallel, every master whose INFO does not report pauses, and adds the result to its latest sample.
+    pub fn probe_write_pauses(&mut self) {
+        thread::scope(|scope| {
+            for Member { server, now, trouble, .. } in &mut self.members {
+                let Some(now) = now.as_mut().filter(|_| trouble.is_none()) else { continue };
+                if now.info.is("role", "master") && now.info.text("paused_actions").is_none() {
+                    scope.spawn(move || now.probes.writes_paused = writes_are_paused(server));
+                }
+            }
+        });
     }
 
     /// Looks at the members from this one on. Those that still owe an older answer are not waited for.

@@ -110,18 +110,6 @@ impl Pair<'_> {
         }
     }
 
-    /// Of a master: since its slowest replica has confirmed anything. Of a replica: since it has heard its master,
-    /// which speaks every ten seconds when there is nothing to tell.
-    fn lag(&self) -> Value {
-        if self.info().is("role", "slave") {
-            let up = self.info().is("master_link_status", "up");
-            let field = if up { "master_last_io_seconds_ago" } else { "master_link_down_since_seconds" };
-            return self.info().number(field).filter(|seconds| *seconds >= 0.0).into();
-        }
-        let lags = self.info().replicas().filter_map(|parts| part_number(parts, "lag"));
-        lags.reduce(f64::max).map_or(Value::Idle, Value::Known)
-    }
-
     /// Bytes that the slowest replica of a master has not confirmed.
     fn behind(&self) -> Option<f64> {
         let end = self.info().number("master_repl_offset")?;
@@ -232,7 +220,7 @@ pub static METRICS: &[Metric] = &[
     metric("chsv", "changes_unsaved", Count, true, Field("rdb_changes_since_last_save"), "changes since the last snapshot"),
     metric("psch", "channels", Count, true, Field("pubsub_channels"), "channels that somebody listens to"),
     metric("psp", "channel_patterns", Count, true, Field("pubsub_patterns"), "patterns of channels that somebody listens to"),
-    metric("lag", "lag_seconds", Seconds, false, Own(|pair| pair.lag()), "master: since its slowest replica confirmed anything; replica: since it heard its master, which may be 10 s at rest"),
+    metric("lag", "lag_seconds", Seconds, false, Own(|pair| super::lag::seconds(pair.now)), "how far the data of a replica are behind; on a master, those of its slowest replica"),
     metric("behind", "behind_bytes", Bytes, false, Own(|pair| pair.behind().into()), "master: what its slowest replica has not confirmed"),
     metric("slots", "slots", Count, true, Own(|pair| pair.now.cluster.as_ref().and_then(|c| c.own()).map(|own| f64::from(own.slots)).into()), "slots of a node of a cluster"),
     metric("turn", "turn_seconds", Seconds, false, Own(|pair| pair.turn()), "mean turn of the event loop"),
@@ -302,6 +290,8 @@ pub mod tests {
             durations: Err("not in this release".to_owned()),
             cluster: None,
             slow: Vec::new(),
+            probes: Default::default(),
+            pending: Default::default(),
         })
     }
 
@@ -343,7 +333,7 @@ pub mod tests {
         let replicas = "slave0:state=online,offset=90,lag=1 slave1:state=online,offset=40,lag=3";
         assert_eq!(of(&format!("role:master master_repl_offset:100 {replicas}")), [Some(3.0), Some(60.0)]);
         assert_eq!(of("role:master master_repl_offset:100"), [None, None]);
-        assert_eq!(of("role:slave master_link_status:up master_last_io_seconds_ago:4")[0], Some(4.0));
+        assert_eq!(of("role:slave master_link_status:up master_last_io_seconds_ago:4")[0], Some(0.0));
         let down = "role:slave master_link_status:down master_last_io_seconds_ago:-1 master_link_down_since_seconds:77";
         assert_eq!(of(down)[0], Some(77.0));
     }

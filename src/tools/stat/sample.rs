@@ -9,11 +9,14 @@ use std::time::{Duration, Instant};
 
 use super::durations::Durations;
 use super::info::Info;
+use super::lag::{self, PendingOffsets};
 use crate::resp::reader::Element;
 use crate::tools::connection::{Place, Server, Session, elements, reason};
 
 /// How long a connection or a reply is waited for.
 const LIMIT: Duration = Duration::from_secs(5);
+/// How long the reply to the pause probe may take before writes count as paused.
+const PAUSE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is asked beside INFO.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,6 +33,22 @@ pub struct Sample {
     pub durations: Result<Durations, String>,
     pub cluster: Option<Cluster>,
     pub slow: Vec<Slow>,
+    pub probes: Probes,
+    /// Filled in by the fleet, from this sample and earlier ones.
+    pub pending: PendingOffsets,
+}
+
+/// State that INFO does not report. Each is requested only when INFO shows that it matters.
+#[derive(Clone, Debug, Default)]
+pub struct Probes {
+    /// The status or error that PING returned. PING fails with MISCONF and MASTERDOWN when other commands do.
+    pub ping: Option<String>,
+    /// The value of `min-replicas-to-write`.
+    pub min_replicas: Option<f64>,
+    /// The value of `repl-ping-replica-period`.
+    pub ping_period: Option<f64>,
+    /// The result of [`writes_are_paused`].
+    pub writes_paused: bool,
 }
 
 /// An entry of the slow log. Whatever it says came from clients.
@@ -117,7 +136,34 @@ impl Line {
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
         let slow = if wants.slow { slow_entries(&self.ask(&[b"SLOWLOG", b"GET", b"8"])?) } else { Vec::new() };
-        Ok(Sample { at, info, durations, cluster, slow })
+        let probes = self.probes(&info)?;
+        Ok(Sample { at, info, durations, cluster, slow, probes, pending: PendingOffsets::default() })
+    }
+
+    fn probes(&mut self, info: &Info) -> Result<Probes, String> {
+        let mut probes = Probes::default();
+        if info.is("rdb_last_bgsave_status", "err") || info.is("master_link_status", "down") {
+            let reply = text(&self.ask(&[b"PING"])?);
+            probes.ping =
+                Some(reply.map_or_else(|error| error, |status| String::from_utf8_lossy(&status).into_owned()));
+        }
+        // Every release knows the old names of these directives.
+        if info.is("role", "master") && info.text("min_slaves_good_slaves").is_some() {
+            probes.min_replicas = self.config_number("min-slaves-to-write")?;
+        }
+        if info.number("master_last_io_seconds_ago").is_some_and(|seconds| seconds > lag::DEFAULT_PING_PERIOD_S) {
+            probes.ping_period = self.config_number("repl-ping-slave-period")?;
+        }
+        Ok(probes)
+    }
+
+    /// Returns the value of a numeric directive, or `None` if CONFIG GET is not available.
+    fn config_number(&mut self, name: &str) -> Result<Option<f64>, String> {
+        let reply = self.ask(&[b"CONFIG", b"GET", name.as_bytes()])?;
+        Ok(match elements(&reply)[..] {
+            [_, _, Element::Bulk(value)] => String::from_utf8_lossy(value).parse().ok(),
+            _ => None,
+        })
     }
 
     /// The bytes of a reply, from a connection that is made when there is none.
@@ -127,7 +173,7 @@ impl Line {
             none => {
                 // Another server may stand there by now.
                 self.without = None;
-                none.insert(enter(&self.server)?)
+                none.insert(enter(&self.server, LIMIT)?)
             }
         };
         session.ask(command).map_err(|error| silent(&error))
@@ -162,13 +208,31 @@ fn durations(reply: &[u8]) -> Result<Durations, String> {
     Durations::parse(&elements).ok_or_else(|| "its reply to LATENCY HISTOGRAM is not understood".to_owned())
 }
 
+/// Returns true if the server holds back writes, as after CLIENT PAUSE WRITE.
+///
+/// Queues a PUBLISH in a transaction that is never executed. A pause delays even the reply QUEUED.
+pub fn writes_are_paused(server: &Server) -> bool {
+    let Ok(mut session) = enter(server, PAUSE_PROBE_TIMEOUT) else { return false };
+    if !session.ask(&[b"MULTI"]).is_ok_and(|reply| reply == b"+OK\r\n") {
+        return false;
+    }
+    // Closing the connection discards the transaction.
+    let queued = session.ask(&[b"PUBLISH", b"redis-stat", b"probe"]);
+    queued.is_err_and(|error| matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut))
+}
+
 /// A connection that has logged in.
-fn enter(server: &Server) -> Result<Session, String> {
-    let mut session = Session::open_within(&server.place(), LIMIT).map_err(|error| silent(&error))?;
+fn enter(server: &Server, timeout: Duration) -> Result<Session, String> {
+    let mut session = Session::open_within(&server.place(), timeout).map_err(|error| silent(&error))?;
     if let Some(auth) = server.login.auth() {
         let reply = session.ask(&auth).map_err(|error| silent(&error))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
-            return Err(format!("it refuses the password: {}", String::from_utf8_lossy(text)));
+            let text = String::from_utf8_lossy(text);
+            // These errors reject the connection or any command, whatever the password is.
+            if ["ERR max number of clients", "DENIED", "BUSY", "LOADING"].iter().any(|start| text.starts_with(start)) {
+                return Err(text.into_owned());
+            }
+            return Err(format!("it refuses the password: {text}"));
         }
     }
     Ok(session)

@@ -231,8 +231,11 @@ impl Table {
     /// The last row of several servers. Percentiles and shares do not add up.
     fn sum(&self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
         let mut line = format!("{:<1$} ", "all", name_width(fleet, 21));
+        let all: Vec<Pair<'_>> = fleet.members.iter().filter_map(pair).collect();
+        let datasets = one_per_dataset(&all);
         for metric in &self.columns {
-            let known = fleet.members.iter().filter_map(pair).filter_map(|pair| metric.of(&pair).known());
+            let counted = if metric.column == "keys" { &datasets } else { &all };
+            let known = counted.iter().filter_map(|pair| metric.of(pair).known());
             let sum = known.reduce(|a, b| a + b).filter(|_| metric.adds_up);
             line.push_str(&format!("{:>1$} ", sum.map_or(String::new(), |sum| short(metric.unit, sum)), width(metric)));
         }
@@ -247,6 +250,24 @@ impl Table {
 /// What a server says now, beside what it said before.
 pub fn pair(member: &Member) -> Option<Pair<'_>> {
     Some(Pair { now: member.current()?, before: member.before.as_ref() })
+}
+
+/// Returns the masters, and one replica for each replication id whose master is not among the servers.
+fn one_per_dataset<'a>(all: &[Pair<'a>]) -> Vec<Pair<'a>> {
+    let (replicas, mut chosen): (Vec<Pair<'a>>, Vec<Pair<'a>>) =
+        all.iter().partition(|pair| pair.now.info.is("role", "slave"));
+    for replica in replicas {
+        // Releases before 4.0 have no replication id, so all their replicas count as copies.
+        let id = replica.now.info.text("master_replid");
+        // After a failover, a replica that has not reconnected yet has the new master's previous id.
+        let is_copy_of = |other: &Pair<'_>| {
+            id.is_none_or(|id| other.now.info.is("master_replid", id) || other.now.info.is("master_replid2", id))
+        };
+        if !chosen.iter().any(is_copy_of) {
+            chosen.push(replica);
+        }
+    }
+    chosen
 }
 
 fn width(metric: &Metric) -> usize {
@@ -268,7 +289,7 @@ fn troubles(fleet: &Fleet) -> Vec<(String, Verdict)> {
     let of =
         |member: &Member| urgent(member).into_iter().map(|verdict| (member.name.clone(), verdict)).collect::<Vec<_>>();
     let mut all: Vec<_> = fleet.members.iter().flat_map(of).collect();
-    all.sort_by_key(|(_, verdict)| verdict.level);
+    all.sort_by_key(|(_, verdict)| verdict.rank());
     all
 }
 

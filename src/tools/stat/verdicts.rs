@@ -6,6 +6,7 @@
 //! danger. `Warning`: that may come. Texts of the server stand in them as they are, so whoever shows them makes them
 //! harmless.
 
+use super::check::Status;
 use super::fleet::Member;
 use super::info::{Info, part, part_number};
 use super::metrics::{Pair, Unit, short, span};
@@ -37,38 +38,76 @@ pub struct Verdict {
     pub what: String,
     /// What to do about it; empty where all is good.
     pub remedy: String,
+    /// True if clients are refused or kept waiting. The level is then `Wrong`.
+    pub is_critical: bool,
 }
 
 impl Verdict {
     pub fn new(level: Level, what: impl Into<String>, remedy: impl Into<String>) -> Verdict {
-        Verdict { level, what: what.into(), remedy: remedy.into() }
+        Verdict { level, what: what.into(), remedy: remedy.into(), is_critical: false }
+    }
+
+    /// Returns a verdict for a state in which clients are refused or kept waiting.
+    fn critical(what: impl Into<String>, remedy: impl Into<String>) -> Verdict {
+        Verdict { is_critical: true, ..Verdict::new(Level::Wrong, what, remedy) }
+    }
+
+    /// Returns a sort key that puts the most severe verdict first.
+    pub fn rank(&self) -> (Level, bool) {
+        (self.level, !self.is_critical)
+    }
+
+    pub fn status(&self) -> Status {
+        match self.level {
+            Level::Wrong if self.is_critical => Status::Critical,
+            Level::Wrong => Status::Failed,
+            Level::Warning | Level::Note | Level::Good => Status::Ok,
+        }
     }
 }
 
 /// Replicas confirm each second.
 const LAG_S: f64 = 10.0;
 
+/// Error codes that the state of the server causes, not a mistake of the client. READONLY is left out because a
+/// healthy replica returns it.
+const REFUSALS: [&str; 7] = ["OOM", "MISCONF", "NOREPLICAS", "MASTERDOWN", "CLUSTERDOWN", "LOADING", "BUSY"];
+
 /// What must be known now, the worst first; empty when all is well.
 pub fn urgent(member: &Member) -> Vec<Verdict> {
     if let Some((why, since)) = &member.trouble {
         let seconds = since.elapsed().as_secs_f64();
         let since = if seconds < 1.0 { String::new() } else { format!(", for {}", span(seconds)) };
-        return vec![Verdict::new(Level::Wrong, format!("no answer: {why}{since}"), way_in(why))];
+        let verdict = Verdict::new(Level::Wrong, format!("no answer: {why}{since}"), way_in(why));
+        // Our own credentials being rejected says nothing about other clients.
+        return vec![Verdict { is_critical: !is_login_error(why), ..verdict }];
     }
     let Some(now) = &member.now else { return Vec::new() };
     let pair = Pair { now, before: member.before.as_ref() };
     let mut found: Vec<Verdict> = by_subject(&pair).into_iter().flat_map(|(_, found)| found).collect();
-    found.sort_by_key(|verdict| verdict.level);
+    found.sort_by_key(Verdict::rank);
     found
+}
+
+fn is_login_error(why: &str) -> bool {
+    !why.starts_with("DENIED") && ["the password", "NOAUTH", "NOPERM"].iter().any(|word| why.contains(word))
 }
 
 /// What to do about a server that tells nothing, from the reason.
 fn way_in(why: &str) -> &'static str {
     let says = |words: &[&str]| words.iter().any(|word| why.contains(word));
-    if says(&["the password", "NOAUTH", "NOPERM"]) {
+    if is_login_error(why) {
         "set the password as REDISCLI_AUTH in the environment, and the user with --user, if there is one"
     } else if says(&["Name or service not known", "No address associated"]) {
         "check the name of the host"
+    } else if why.starts_with("BUSY") {
+        "wait for the script, or stop it with SCRIPT KILL or FUNCTION KILL"
+    } else if says(&["max number of clients"]) {
+        "close idle connections, or raise maxclients"
+    } else if why.starts_with("DENIED") {
+        "set a password on the server, or connect from its own machine (protected mode)"
+    } else if why.starts_with("no answer") {
+        "check for CLIENT PAUSE, a slow command or a stopped process, and that this machine can reach the server"
     } else {
         "see whether it runs (systemctl status, its log) and whether this machine may reach it"
     }
@@ -76,7 +115,7 @@ fn way_in(why: &str) -> &'static str {
 
 /// The same, each under what it is about.
 pub fn by_subject(pair: &Pair<'_>) -> [(&'static str, Vec<Verdict>); 7] {
-    [
+    let mut all = [
         ("disk", persistence(pair)),
         ("replication", replication(pair)),
         ("memory", memory(pair)),
@@ -84,7 +123,43 @@ pub fn by_subject(pair: &Pair<'_>) -> [(&'static str, Vec<Verdict>); 7] {
         ("speed", speed(pair)),
         ("cluster", pair.now.cluster.as_ref().and_then(state).into_iter().collect()),
         ("masters", watched(&pair.now.info)),
-    ]
+    ];
+    let refused = refused_commands(pair, all.iter().flat_map(|(_, found)| found));
+    if let Some((_, found)) = all.iter_mut().find(|(subject, _)| *subject == "clients") {
+        found.extend(write_pause(pair).into_iter().chain(refused));
+    }
+    all
+}
+
+/// Returns a verdict for each kind of refusal that the server counted in the interval and that no `known` verdict
+/// names. This catches states that begin and end between two samples.
+fn refused_commands<'a>(pair: &Pair<'_>, known: impl Iterator<Item = &'a Verdict> + Clone) -> Vec<Verdict> {
+    let Some(before) = pair.before else { return Vec::new() };
+    let verdict = |code: &&str| {
+        let count = |info: &Info| part_number(info.text(&format!("errorstat_{code}"))?, "count");
+        let refused = count(&pair.now.info)? - count(&before.info).unwrap_or(0.0);
+        let is_known = known.clone().any(|verdict| verdict.is_critical && verdict.what.contains(code));
+        (refused > 0.0 && !is_known).then(|| {
+            let what = format!("commands were refused with {code} in the last interval: {refused}");
+            Verdict::critical(what, "see the server's log; INFO commandstats shows which commands (rejected_calls)")
+        })
+    };
+    REFUSALS.iter().filter_map(verdict).collect()
+}
+
+/// Returns a verdict if writes are paused.
+fn write_pause(pair: &Pair<'_>) -> Option<Verdict> {
+    let info = &pair.now.info;
+    if info.text("master_failover_state").is_some_and(|state| state != "no-failover") {
+        return Some(Verdict::critical("writes are paused by FAILOVER", "wait for the replica, or run FAILOVER ABORT"));
+    }
+    if info.text("shutdown_in_milliseconds").is_some() {
+        let remedy = "wait for the replicas, or run SHUTDOWN ABORT";
+        return Some(Verdict::critical("writes are paused by a shutdown", remedy));
+    }
+    // Valkey reports pauses in INFO.
+    let is_paused = pair.now.probes.writes_paused || info.text("paused_actions").is_some_and(|paused| paused != "none");
+    is_paused.then(|| Verdict::critical("writes are paused", "wait for the pause to end, or run CLIENT UNPAUSE"))
 }
 
 /// What a sentinel says of its masters.
@@ -116,17 +191,25 @@ fn watched(info: &Info) -> Vec<Verdict> {
 
 fn persistence(pair: &Pair<'_>) -> Vec<Verdict> {
     let (info, mut found) = (&pair.now.info, Vec::new());
-    let mut wrong = |what: &str, remedy: &str| found.push(Verdict::new(Level::Wrong, what, remedy));
     if info.is("loading", "1") {
         let left = info.number("loading_eta_seconds").map(|left| format!(", {} left", span(left.max(0.0))));
-        wrong(&format!("it loads its data and answers nobody{}", left.unwrap_or_default()), "wait");
+        let what = format!("it loads its data and answers nobody{} (LOADING)", left.unwrap_or_default());
+        found.push(Verdict::critical(what, "wait"));
     }
     if info.is("rdb_last_bgsave_status", "err") {
         let remedy = "see its log and the disk (df -h, rights of its folder), then BGSAVE";
-        wrong("the last snapshot failed, so writes may be refused (MISCONF)", remedy);
+        found.push(match pair.now.probes.ping.as_deref() {
+            // There are no save points, or stop-writes-on-bgsave-error is off.
+            Some("PONG") => Verdict::new(Level::Wrong, "the last snapshot failed", remedy),
+            Some(error) if error.starts_with("MISCONF") => {
+                Verdict::critical("the last snapshot failed, so writes are refused (MISCONF)", remedy)
+            }
+            _ => Verdict::critical("the last snapshot failed, so writes may be refused (MISCONF)", remedy),
+        });
     }
     if info.is("aof_last_write_status", "err") {
-        wrong("the append only file cannot be written", "see its log and the disk (df -h)");
+        let what = "the append only file cannot be written, so writes are refused (MISCONF)";
+        found.push(Verdict::critical(what, "see its log and the disk (df -h)"));
     }
     if info.is("aof_last_bgrewrite_status", "err") {
         let remedy = "see its log and the disk (df -h), then BGREWRITEAOF";
@@ -135,8 +218,31 @@ fn persistence(pair: &Pair<'_>) -> Vec<Verdict> {
     found
 }
 
+/// Returns the states of replication in which clients are refused.
+fn replication_refusals(pair: &Pair<'_>) -> Vec<Verdict> {
+    let (info, probes, mut found) = (&pair.now.info, &pair.now.probes, Vec::new());
+    if probes.ping.as_deref().is_some_and(|reply| reply.starts_with("MASTERDOWN")) {
+        let what = "reads are refused until the link to the master is up (MASTERDOWN)";
+        found.push(Verdict::critical(what, "restore the link, or CONFIG SET replica-serve-stale-data yes"));
+    }
+    // INFO has this field only if min-replicas-to-write is at least 1.
+    let good = info.number("min_slaves_good_slaves").filter(|_| info.is("role", "master"));
+    if let Some(good) = good.filter(|good| *good < probes.min_replicas.unwrap_or(1.0)) {
+        let what = format!("writes are refused: too few good replicas ({good}) for min-replicas-to-write (NOREPLICAS)");
+        found.push(Verdict::critical(what, "restore the replicas, or lower min-replicas-to-write"));
+    }
+    let lease = match info.text("sentinel_lease") {
+        Some("lost") => Some("writes are refused: the master has lost its sentinel lease (READONLY)"),
+        Some("awaited") => Some("writes are paused: the master is waiting for its sentinel lease"),
+        _ => None,
+    };
+    let remedy = "check that the sentinels and replicas run and can reach this master (SENTINEL DOCTOR)";
+    found.extend(lease.map(|what| Verdict::critical(what, remedy)));
+    found
+}
+
 fn replication(pair: &Pair<'_>) -> Vec<Verdict> {
-    let (info, mut found) = (&pair.now.info, Vec::new());
+    let (info, mut found) = (&pair.now.info, replication_refusals(pair));
     if info.is("role", "slave") && !info.is("master_link_status", "up") {
         let master =
             format!("{}:{}", info.text("master_host").unwrap_or("its master"), info.text("master_port").unwrap_or("?"));
@@ -173,27 +279,49 @@ fn memory(pair: &Pair<'_>) -> Vec<Verdict> {
     let info = &pair.now.info;
     let (used, most) = (info.number("used_memory"), info.number("maxmemory").filter(|most| *most > 0.0));
     let (Some(used), Some(most)) = (used, most) else { return Vec::new() };
+    // The server leaves the buffers of replicas and of the AOF out when it compares with maxmemory.
+    let used = used - info.number("mem_not_counted_for_evict").unwrap_or(0.0);
+    let has_any = |field| info.databases().any(|(_, parts)| part_number(parts, field).is_some_and(|count| count > 0.0));
+    let can_evict = match info.text("maxmemory_policy") {
+        Some("noeviction") => false,
+        Some(policy) if policy.starts_with("volatile-") => has_any("expires"),
+        Some(_) => has_any("keys"),
+        None => true,
+    };
     // A cache that is full does its work.
-    if !info.is("maxmemory_policy", "noeviction") || used < most * 0.9 {
+    if can_evict || used < most * 0.9 {
         return Vec::new();
     }
-    let (level, then) = match used >= most {
-        true => (Level::Wrong, "writes are refused (OOM)"),
-        false => (Level::Warning, "at the limit writes are refused (OOM)"),
-    };
-    let what = format!("{:.0} % of maxmemory {} is used; {then}", used / most * 100.0, short(Unit::Bytes, most));
-    vec![Verdict::new(level, what, "remove keys, raise maxmemory, or choose a maxmemory-policy that evicts")]
+    let usage = format!("{:.0} % of maxmemory {} is used", used / most * 100.0, short(Unit::Bytes, most));
+    let remedy = "remove keys, raise maxmemory, or choose a maxmemory-policy that evicts";
+    vec![if used < most {
+        Verdict::new(Level::Warning, format!("{usage}; at the limit writes are refused (OOM)"), remedy)
+    } else if info.is("role", "slave") && !info.is("slave_read_only", "0") {
+        Verdict::new(Level::Wrong, format!("{usage}; after a promotion writes would be refused (OOM)"), remedy)
+    } else {
+        Verdict::critical(format!("{usage}; writes are refused (OOM)"), remedy)
+    }]
 }
 
 fn clients(pair: &Pair<'_>) -> Vec<Verdict> {
     let info = &pair.now.info;
     if pair.grown("rejected_connections").is_some_and(|more| more > 0.0) {
         let remedy = "CLIENT LIST shows who they are; raise maxclients, or set timeout to close idle ones";
-        return vec![Verdict::new(Level::Wrong, "clients are turned away, because there are maxclients", remedy)];
+        return vec![Verdict::critical(
+            "connections were refused in the last interval (maxclients or protected mode)",
+            remedy,
+        )];
     }
     let (Some(clients), Some(most)) = (info.number("connected_clients"), info.number("maxclients")) else {
         return Vec::new();
     };
+    // Replicas count against maxclients. So do cluster bus links, except in Redstart.
+    let links = info.number("cluster_connections").filter(|_| info.text("redstart_version").is_none());
+    let clients = clients + info.number("connected_slaves").unwrap_or(0.0) + links.unwrap_or(0.0);
+    if clients >= most {
+        let what = format!("new connections are refused: {clients} are open and maxclients is {most}");
+        return vec![Verdict::critical(what, "close idle connections (CLIENT LIST), or raise maxclients")];
+    }
     if clients < most * 0.9 {
         return Vec::new();
     }
@@ -212,10 +340,12 @@ fn speed(pair: &Pair<'_>) -> Vec<Verdict> {
 
 /// What a node knows of its cluster.
 fn state(cluster: &Cluster) -> Option<Verdict> {
-    if cluster.info.is("cluster_state", "ok") {
+    let missing = SLOTS as f64 - cluster.info.number("cluster_slots_assigned").unwrap_or(0.0);
+    let is_up = cluster.info.is("cluster_state", "ok");
+    // With cluster-require-full-coverage no, the state is "ok" even if some slots are not served.
+    if is_up && missing == 0.0 && cluster.info.number("cluster_slots_fail").unwrap_or(0.0) == 0.0 {
         return None;
     }
-    let missing = SLOTS as f64 - cluster.info.number("cluster_slots_assigned").unwrap_or(0.0);
     let failed = cluster.nodes.iter().filter(|node| node.has_failed() && node.slots > 0);
     let failed: Vec<String> = failed.map(|node| node.place.to_string()).collect();
     let (why, remedy) = match (missing > 0.0, failed.is_empty()) {
@@ -226,7 +356,8 @@ fn state(cluster: &Cluster) -> Option<Verdict> {
         ),
         _ => ("it does not see most masters".to_owned(), "see whether the nodes reach each other at port + 10000"),
     };
-    Some(Verdict::new(Level::Wrong, format!("the cluster is down: {why}"), remedy))
+    let state = if is_up { "some slots are not served" } else { "the cluster is down" };
+    Some(Verdict::critical(format!("{state}: {why} (CLUSTERDOWN)"), remedy))
 }
 
 #[cfg(test)]
@@ -249,8 +380,38 @@ mod tests {
         assert_eq!(found(text, text), []);
         assert_eq!(found("", ""), []);
         // A cache that is full does its work.
-        let full = "used_memory:99 maxmemory:100 maxmemory_policy:allkeys-lru";
+        let full = "used_memory:99 maxmemory:100 maxmemory_policy:allkeys-lru db0:keys=1,expires=0";
         assert_eq!(found(full, full), []);
+    }
+
+    #[test]
+    fn only_states_that_refuse_clients_are_critical() {
+        let full = "used_memory:101 maxmemory:100 maxmemory_policy";
+        for (now, expected) in [
+            ("loading:1".to_owned(), Status::Critical),
+            ("aof_last_write_status:err".to_owned(), Status::Critical),
+            ("sentinel_lease:awaited".to_owned(), Status::Critical),
+            ("sentinel_lease:replicas".to_owned(), Status::Ok),
+            ("master_failover_state:waiting-for-sync".to_owned(), Status::Critical),
+            ("shutdown_in_milliseconds:900".to_owned(), Status::Critical),
+            ("paused_actions:write".to_owned(), Status::Critical),
+            ("paused_actions:none".to_owned(), Status::Ok),
+            ("role:master min_slaves_good_slaves:0".to_owned(), Status::Critical),
+            ("role:slave master_link_status:up min_slaves_good_slaves:0".to_owned(), Status::Ok),
+            ("connected_clients:6 connected_slaves:2 cluster_connections:2 maxclients:10".to_owned(), Status::Critical),
+            ("errorstat_OOM:count=4".to_owned(), Status::Critical),
+            ("errorstat_BUSY:count=1".to_owned(), Status::Critical),
+            ("errorstat_OOM:count=3 errorstat_READONLY:count=9".to_owned(), Status::Ok),
+            (format!("{full}:volatile-lru db0:keys=5,expires=0"), Status::Critical),
+            (format!("{full}:volatile-lru db0:keys=5,expires=1"), Status::Ok),
+            (format!("{full}:noeviction mem_not_counted_for_evict:50"), Status::Ok),
+            (format!("{full}:noeviction role:slave master_link_status:up"), Status::Failed),
+        ] {
+            let [before, sample] = looks("errorstat_OOM:count=3", &now);
+            let all = by_subject(&Pair { now: &sample, before: Some(&before) });
+            let status = all.iter().flat_map(|(_, found)| found).map(Verdict::status).max();
+            assert_eq!(status.unwrap_or(Status::Ok), expected, "{now}");
+        }
     }
 
     #[test]
@@ -279,7 +440,7 @@ mod tests {
             ("master0:name=m,status=odown,address=h:7", Level::Wrong, "its master m at h:7 is down"),
             ("master0:name=m,status=sdown,address=h:7", Level::Warning, "its master m at h:7 does not answer it"),
             ("sentinel_tilt:1", Level::Warning, "it does not trust its clock"),
-            ("rejected_connections:8", Level::Wrong, "clients are turned away"),
+            ("rejected_connections:8", Level::Wrong, "connections were refused"),
             ("connected_clients:95 maxclients:100", Level::Warning, "95 clients of 100"),
             ("used_cpu_user:1.9 used_cpu_sys:0.0", Level::Warning, "it is busy for 95 % of the time"),
         ] {
