@@ -195,6 +195,8 @@ mod start_cluster;
 
 #[path = "server/tls.rs"]
 mod tls;
+#[path = "server/tls_setups.rs"]
+mod tls_setups;
 
 #[path = "server/watch.rs"]
 mod watch;

@@ -9,6 +9,7 @@
 mod chain;
 mod ciphers;
 mod files;
+mod rsa_pss;
 mod settings;
 mod trust;
 
@@ -19,6 +20,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use mio::net::TcpStream;
+use rustls::PeerMisbehaved;
 use rustls::client::{ClientConnectionData, UnbufferedClientConnection};
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedStatus, WriteTraffic};
@@ -295,7 +297,7 @@ impl Tls {
                 if is_tls {
                     self.say_why();
                 }
-                Err(io::Error::new(ErrorKind::InvalidData, error))
+                Err(handshake_error(error))
             }
         }
     }
@@ -444,6 +446,22 @@ impl Drop for Tls {
     fn drop(&mut self) {
         self.say_goodbye();
     }
+}
+
+/// Converts an error of rustls, and explains the failures that would not occur with OpenSSL.
+fn handshake_error(error: rustls::Error) -> io::Error {
+    let explanation = match &error {
+        rustls::Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "the client sent a server name (SNI) that is not a valid DNS name. Configure the client to send a host name \
+             without a port, or no name"
+        }
+        rustls::Error::General(text) if text == "incompatible signing key" => {
+            "the client supports no signature scheme for the server's key. An RSA-PSS key needs TLS 1.3; for TLS 1.2, issue \
+             the certificate for a plain RSA key ('openssl req -newkey rsa:2048')"
+        }
+        _ => return io::Error::new(ErrorKind::InvalidData, error),
+    };
+    io::Error::new(ErrorKind::InvalidData, explanation)
 }
 
 /// Does what a session asks for. Returns how many bytes of its input it needs no longer.

@@ -7,12 +7,11 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::time::SystemTime;
 
 use super::Server;
 use super::event_loop::PROTECTED;
 use crate::config::{Config, TlsAuthClients, TlsAuthClientsUser};
-use crate::net::tls::{Acceptor, Asks, Certificate, Chain, Connector, Identity, Settings, Terms};
+use crate::net::tls::{Acceptor, Asks, Certificate, Chain, Connector, Identity, Settings};
 
 /// Nothing is here while no directive asks for TLS.
 #[derive(Default)]
@@ -26,8 +25,8 @@ pub struct Tls {
     pub shown: Vec<(&'static str, Certificate)>,
     /// How far those lead that we show of ourselves.
     chains: Vec<(&'static str, Chain)>,
-    /// When the first of the authorities expires: from then on it lets nobody in.
-    ends: Option<SystemTime>,
+    /// Parts of the settings that are ignored.
+    warnings: Vec<String>,
     /// What the files looked like when they were read.
     files: Vec<Look>,
     refused: Option<Refused>,
@@ -151,7 +150,7 @@ impl Tls {
             bus_acceptor: config.tls_cluster.then(|| accepts(Asks::Everybody)).transpose()?,
             connector: Some(terms.connector(Some(&as_client), None, false)?),
             chains: vec![("server", terms.chain(&own)), ("client", terms.chain(&as_client))],
-            ends: first_end(&terms),
+            warnings: terms.warnings.clone(),
             shown,
             files,
             refused: None,
@@ -173,6 +172,7 @@ impl Tls {
 
     /// Others may refuse such certificates, and some do not: it is no reason not to serve.
     pub fn with_warnings(self) -> Tls {
+        self.warnings.iter().for_each(|warning| log::warn!("{warning}."));
         self.outdated().for_each(|(whose, reason)| log::warn!("TLS, {whose}: {reason}."));
         let lacking = self.chains.iter().filter_map(|(whose, chain)| Some((whose, chain.lacks(None)?)));
         lacking.for_each(|(whose, reason)| log::warn!("TLS, {whose}: {reason}."));
@@ -189,12 +189,6 @@ impl Tls {
     }
 }
 
-/// When the first of the authorities expires that are valid now.
-fn first_end(terms: &Terms) -> Option<SystemTime> {
-    let ends = terms.trusted.iter().filter_map(|one| Certificate::of(one).ok().map(|one| one.until));
-    ends.filter(|end| *end > SystemTime::now()).min()
-}
-
 impl Server {
     /// Files that have changed are read again. As long as they are no good the old ones stay in force.
     pub(super) fn look_at_certificates(&mut self) {
@@ -205,11 +199,7 @@ impl Server {
         }
         self.tls.next_look_us = now_us + every_us;
         let files: Vec<Look> = self.tls.files.iter().map(|(path, _)| look(path)).collect();
-        let has_ended = self.tls.ends.is_some_and(|end| end <= SystemTime::now());
         if files == self.tls.files {
-            if has_ended {
-                self.forget_authorities();
-            }
             return;
         }
         if self.tls.refused.as_ref().is_some_and(|refused| refused.files == files && now_us < refused.again_us) {
@@ -220,22 +210,11 @@ impl Server {
         {
             Ok(tls) => {
                 log::info!("The files of the TLS certificates have changed: the new ones are in force.");
-                self.tls = Tls { next_look_us: self.tls.next_look_us, ..tls };
+                self.tls = Tls { next_look_us: self.tls.next_look_us, ..tls.with_warnings() };
             }
             Err(reason) => {
                 log::warn!("The files of the TLS certificates have changed, and the old ones stay in force: {reason}");
                 self.tls.refused = Some(Refused { files, again_us: now_us + AGAIN_US });
-            }
-        }
-    }
-
-    /// One of them has expired.
-    fn forget_authorities(&mut self) {
-        self.tls.ends = None;
-        match Tls::read(&self.config) {
-            Ok(tls) => self.tls = Tls { next_look_us: self.tls.next_look_us, ..tls },
-            Err(reason) => {
-                log::warn!("An authority of the TLS certificates has expired, but goes on to count: {reason}")
             }
         }
     }

@@ -38,3 +38,4 @@ pub mod syslog;
 pub mod temp_files;
 pub mod terminal;
 pub mod title;
+pub mod x509;

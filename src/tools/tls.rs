@@ -63,6 +63,10 @@ impl Options {
     pub fn put_in_force(&self) -> Result<(), String> {
         if self.wanted {
             let terms = self.settings.read()?;
+            if terms.trusted.is_empty() && !self.insecure {
+                // No server can be verified, and the warnings give the reason.
+                terms.warnings.iter().for_each(|warning| eprintln!("{warning}."));
+            }
             let own = (!self.identity.is_empty()).then(|| terms.identity(&self.identity)).transpose()?;
             let connector = terms.connector(own.as_ref(), self.name.as_deref(), self.insecure)?;
             CONNECTOR.get_or_init(|| connector);

@@ -4,12 +4,10 @@
 //! trust, so an end that is open may be as it should: the chain that was in force tells more ([`Chain::lacks`]).
 //! *Counterpart in C Redis:* none; OpenSSL takes a file as it is.
 
-use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::CertificateDer;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
-use super::trust::has_signed;
+use super::files;
+use crate::sys::x509::X509;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
@@ -32,33 +30,27 @@ enum End {
 }
 
 impl Chain {
-    pub fn of(
-        shown: &[CertificateDer<'_>],
-        known: &[CertificateDer<'_>],
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Chain {
-        let read = |all: &[CertificateDer<'_>]| -> Vec<Certificate> {
-            all.iter().filter_map(|one| Certificate::from_der(one).ok()).collect()
-        };
-        let (mut left, known) = (read(shown), read(known));
+    pub fn of(shown: &[CertificateDer<'_>], known: &[CertificateDer<'_>]) -> Chain {
+        let mut left: Vec<_> =
+            shown.iter().filter_map(|der| Some((X509::parse(der)?, files::parse(der).ok()?))).collect();
         if left.is_empty() {
             return Chain::default();
         }
-        // A signature that cannot be checked here is believed: others may know its kind.
-        let signed = |issuer: &Certificate, last: &Certificate| has_signed(issuer, last, algorithms) != Some(false);
-        let (mut last, mut brought) = (left.remove(0), 0);
+        let issuers: Vec<X509> = known.iter().filter_map(|der| X509::parse(der)).collect();
+        let is_known = |fields| known.iter().any(|der| files::parse(der).is_ok_and(|known| known == fields));
+        let ((mut last, mut fields), mut brought) = (left.remove(0), 0);
         let end = loop {
-            let inner = last.tbs_certificate();
-            if known.iter().any(|issuer| *issuer == last || signed(issuer, &last)) {
+            if issuers.iter().any(|issuer| last.is_signed_by(issuer)) || is_known(fields.clone()) {
                 break End::Known;
             }
-            if inner.subject() == inner.issuer() {
+            if last.names_as_issuer(&last) {
                 break End::Itself;
             }
-            let Some(next) = left.iter().position(|issuer| signed(issuer, &last)) else {
+            let Some(next) = left.iter().position(|(issuer, _)| last.is_signed_by(issuer)) else {
+                let inner = fields.tbs_certificate();
                 break End::Open { last: inner.subject().to_string(), issuer: inner.issuer().to_string() };
             };
-            last = left.remove(next);
+            (last, fields) = left.remove(next);
             brought += 1;
         };
         Chain { brought, loose: left.len(), end }
@@ -80,8 +72,6 @@ impl Chain {
 mod tests {
     use std::path::Path;
 
-    use rustls::crypto::aws_lc_rs;
-
     use super::*;
     use crate::net::tls::files::certificates;
 
@@ -91,7 +81,7 @@ mod tests {
     }
 
     fn chain(shown: &[&str], known: &[&str]) -> Chain {
-        Chain::of(&read(shown), &read(known), &aws_lc_rs::default_provider().signature_verification_algorithms)
+        Chain::of(&read(shown), &read(known))
     }
 
     #[test]

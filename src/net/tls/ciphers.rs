@@ -1,8 +1,8 @@
-//! Protocols and cipher suites under the names that OpenSSL gives them.
+//! Selects protocols and cipher suites from OpenSSL-style lists (`tls-protocols`, `tls-ciphers`, `tls-ciphersuites`).
 //!
-//! *Duty:* what `tls-protocols`, `tls-ciphers` and `tls-ciphersuites` choose of what rustls has. *Does not know:* how
-//! either works. *Invariant:* a choice that leaves nothing is an error, and so is a protocol that there is not.
-//! *Counterpart in C Redis:* `parseProtocolsConfig`; OpenSSL reads the lists of ciphers itself.
+//! Entries that rustls does not implement are ignored with a warning. A list is an error only if nothing is left of it.
+//!
+//! Counterpart in C Redis: `parseProtocolsConfig`; OpenSSL parses the cipher lists.
 
 use std::sync::OnceLock;
 
@@ -28,27 +28,28 @@ const SUITES: [(&str, CipherSuite); 3] = [
     ("TLS_AES_128_GCM_SHA256", CipherSuite::TLS13_AES_128_GCM_SHA256),
 ];
 
-/// Words of OpenSSL that stand for many ciphers, among them all that there are here.
-const ALL: [&str; 8] = ["DEFAULT", "ALL", "HIGH", "COMPLEMENTOFDEFAULT", "TLSV1.2", "ECDHE", "EECDH", "KEECDH"];
-
-/// `tls-protocols`: blanks between names; empty is all that there are.
-pub fn protocols(text: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
-    let mut chosen = Vec::new();
+/// Parses `tls-protocols`. An empty list selects every supported version.
+pub fn protocols(text: &str, warnings: &mut Vec<String>) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
+    let (mut selected, mut obsolete) = (Vec::new(), Vec::new());
     for name in text.split_whitespace() {
-        chosen.push(match name.to_ascii_lowercase().as_str() {
-            "tlsv1.2" => &version::TLS12,
-            "tlsv1.3" => &version::TLS13,
-            // They are switched off in most installations of OpenSSL too.
-            "tlsv1" | "tlsv1.1" => return Err(format!("{name} is no longer safe, and not supported")),
+        match name.to_ascii_lowercase().as_str() {
+            "tlsv1.2" => selected.push(&version::TLS12),
+            "tlsv1.3" => selected.push(&version::TLS13),
+            "tlsv1" | "tlsv1.1" => obsolete.push(name),
             _ => {
                 return Err("Invalid tls-protocols specified. Use a combination of 'TLSv1.2' and 'TLSv1.3'.".to_owned());
             }
-        });
+        }
     }
-    if chosen.is_empty() {
-        chosen = vec![&version::TLS13, &version::TLS12];
+    match (selected.is_empty(), obsolete.is_empty()) {
+        (true, true) => selected = vec![&version::TLS13, &version::TLS12],
+        (true, false) => {
+            return Err(format!("tls-protocols '{text}' has no supported version; add TLSv1.2 or TLSv1.3"));
+        }
+        (false, false) => warnings.push(format!("tls-protocols: ignoring the unsupported {}", obsolete.join(", "))),
+        (false, true) => {}
     }
-    Ok(chosen)
+    Ok(selected)
 }
 
 /// All suites. rustls ends a connection with TLS 1.2 and AES-GCM after 2^24 records, since it cannot change its keys: a
@@ -71,70 +72,85 @@ fn all() -> &'static [SupportedCipherSuite] {
     })
 }
 
-/// The suites that both lists leave, in the order in which they are wished for.
-pub fn suites(ciphers: &str, suites: &str) -> Result<Vec<SupportedCipherSuite>, String> {
-    let chosen = [chosen("tls-ciphersuites", suites, &SUITES)?, chosen("tls-ciphers", ciphers, &CIPHERS)?].concat();
-    Ok(chosen.iter().filter_map(|suite| all().iter().find(|known| known.suite() == *suite)).copied().collect())
+/// Returns the selected suites in order of preference. The list of a disabled protocol version is not read.
+pub fn suites(
+    ciphers: &str,
+    ciphersuites: &str,
+    versions: &[&SupportedProtocolVersion],
+    warnings: &mut Vec<String>,
+) -> Result<Vec<SupportedCipherSuite>, String> {
+    let mut selected = Vec::new();
+    if versions.contains(&&version::TLS13) {
+        selected.extend(select("tls-ciphersuites", ciphersuites, &SUITES, warnings)?);
+    }
+    if versions.contains(&&version::TLS12) {
+        selected.extend(select("tls-ciphers", ciphers, &CIPHERS, warnings)?);
+    }
+    Ok(selected.iter().filter_map(|(_, suite)| all().iter().find(|known| known.suite() == *suite)).copied().collect())
 }
 
-/// Reads `A:B`, `ALL:!C`, `-D`, as OpenSSL does with what is known here. Words that only concern others change nothing.
-fn chosen(directive: &str, text: &str, known: &[(&str, CipherSuite)]) -> Result<Vec<CipherSuite>, String> {
-    let everything = || known.iter().map(|(_, suite)| *suite);
+/// A cipher suite with its OpenSSL name.
+type Named = (&'static str, CipherSuite);
+
+/// Evaluates a cipher list as openssl-ciphers(1) describes it, restricted to the `supported` suites.
+fn select(directive: &str, text: &str, supported: &[Named], warnings: &mut Vec<String>) -> Result<Vec<Named>, String> {
     if text.trim().is_empty() {
-        return Ok(everything().collect());
+        return Ok(supported.to_vec());
     }
-    let (mut chosen, mut never) = (Vec::new(), Vec::new());
-    for word in text.split([':', ',', ' ']).filter(|word| !word.is_empty()) {
-        let (sign, name) = match word.split_at_checked(1) {
-            Some((sign @ ("!" | "-" | "+"), name)) => (sign, name),
+    let (mut selected, mut banned, mut ignored) = (Vec::<Named>::new(), Vec::<Named>::new(), Vec::new());
+    // A command such as `@SECLEVEL=2` needs no separator before it.
+    let separated = text.replace('@', ":@");
+    for word in separated.split([':', ',', ' ', ';']).filter(|word| !word.is_empty()) {
+        let (operator, selector) = match word.split_at_checked(1) {
+            Some((operator @ ("!" | "-" | "+"), selector)) => (operator, selector),
             _ => ("", word),
         };
-        let meant: Vec<_> = match ALL.iter().any(|all| all.eq_ignore_ascii_case(name)) {
-            true => everything().collect(),
-            false => known.iter().filter(|(known, _)| belongs(known, name)).map(|(_, suite)| *suite).collect(),
-        };
-        match sign {
-            "" => chosen.extend(meant.iter().filter(|suite| !never.contains(*suite)).copied().collect::<Vec<_>>()),
-            // To the end of the list, which decides nothing about what may be used.
-            "+" => {}
+        let matched: Vec<Named> = supported.iter().filter(|suite| matches(suite, selector)).copied().collect();
+        match operator {
+            "" if word == "@STRENGTH" => selected.sort_by_key(|(name, _)| name.contains("128")),
+            // Level 2 is what this server always enforces.
+            "" if word == "@SECLEVEL=2" => {}
+            "" if matched.is_empty() => ignored.push(word),
+            "" => {
+                let new: Vec<_> =
+                    matched.iter().filter(|one| !banned.contains(one) && !selected.contains(one)).collect();
+                selected.extend(new);
+            }
+            "+" => selected.sort_by_key(|suite| matched.contains(suite)),
             _ => {
-                chosen.retain(|suite| !meant.contains(suite));
-                if sign == "!" {
-                    never.extend(meant);
+                selected.retain(|suite| !matched.contains(suite));
+                if operator == "!" {
+                    banned.extend(matched);
                 }
             }
         }
     }
-    let mut seen = Vec::new();
-    chosen.retain(|suite| {
-        !seen.contains(suite) && {
-            seen.push(*suite);
-            true
-        }
-    });
-    match chosen.is_empty() {
-        false => Ok(chosen),
-        true => Err(format!(
-            "{directive} '{text}' leaves none of the supported: {}",
-            known.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(":")
-        )),
+    if selected.is_empty() {
+        let names: Vec<_> = supported.iter().map(|(name, _)| *name).collect();
+        return Err(format!("{directive} '{text}' selects none of the supported suites: {}", names.join(":")));
     }
+    if !ignored.is_empty() {
+        warnings.push(format!("{directive}: ignoring the unsupported {}", ignored.join(", ")));
+    }
+    Ok(selected)
 }
 
-/// A name, or parts of one with `+` between them: `ECDHE+AESGCM`.
-fn belongs(cipher: &str, name: &str) -> bool {
-    cipher.eq_ignore_ascii_case(name)
-        || name.split('+').all(|part| match part.to_ascii_uppercase().as_str() {
-            "ECDHE" | "EECDH" | "KEECDH" | "TLSV1.2" | "HIGH" | "AEAD" => true,
-            "AESGCM" => cipher.contains("GCM"),
-            "AES" => cipher.contains("AES"),
-            "AES128" => cipher.contains("AES128"),
-            "AES256" => cipher.contains("AES256"),
-            "CHACHA20" => cipher.contains("CHACHA20"),
-            "ECDSA" | "AECDSA" => cipher.contains("ECDSA"),
-            "RSA" | "ARSA" => name.contains('+') && cipher.contains("-RSA-"),
-            _ => false,
-        })
+/// Returns true if `selector` is the suite's OpenSSL or IANA name, or aliases joined by `+` that all include the suite.
+fn matches((name, suite): &Named, selector: &str) -> bool {
+    let is_in_alias = |alias: &str| match alias.to_ascii_uppercase().as_str() {
+        "DEFAULT" | "ALL" | "HIGH" | "TLSV1.2" | "AEAD" | "PROFILE=SYSTEM" => true,
+        "ECDH" | "ECDHE" | "EECDH" | "KECDHE" | "KEECDH" => true,
+        "AES" | "AESGCM" | "FIPS" => name.contains("AES"),
+        "AES128" => name.contains("AES128"),
+        "AES256" => name.contains("AES256"),
+        "CHACHA20" => name.contains("CHACHA20"),
+        "ECDSA" | "AECDSA" => name.contains("ECDSA"),
+        "ARSA" => name.contains("-RSA-"),
+        // On its own, `RSA` means RSA key exchange, which no supported suite uses.
+        "RSA" => selector.contains('+') && name.contains("-RSA-"),
+        _ => false,
+    };
+    name.eq_ignore_ascii_case(selector) || suite.as_str() == Some(selector) || selector.split('+').all(is_in_alias)
 }
 
 #[cfg(test)]
@@ -142,31 +158,57 @@ mod tests {
     use super::*;
 
     fn names(text: &str) -> Result<Vec<&'static str>, String> {
-        let chosen = chosen("tls-ciphers", text, &CIPHERS)?;
-        Ok(chosen.iter().map(|suite| CIPHERS.iter().find(|(_, known)| known == suite).unwrap().0).collect())
+        Ok(select("tls-ciphers", text, &CIPHERS, &mut Vec::new())?.iter().map(|(name, _)| *name).collect())
     }
 
     #[test]
-    fn lists_are_read_as_openssl_does() {
-        let all: Vec<_> = CIPHERS.iter().map(|(name, _)| *name).collect();
-        for text in ["", "DEFAULT", "HIGH:!aNULL:!MD5", "DEFAULT:-AES128-SHA256", "DEFAULT:!MEDIUM"] {
+    fn cipher_lists_follow_the_rules_of_openssl() {
+        let all = CIPHERS.map(|(name, _)| name);
+        for text in [
+            "",
+            "DEFAULT",
+            "HIGH:!aNULL:!MD5",
+            "DEFAULT:-AES128-SHA256",
+            "DEFAULT@SECLEVEL=2",
+            "ALL:!COMPLEMENTOFDEFAULT:!eNULL",
+            "PROFILE=SYSTEM",
+            "ECDH:!RSA:!SHA256",
+        ] {
             assert_eq!(names(text).unwrap(), all, "{text}");
         }
-        let two = ["ECDHE-RSA-AES128-GCM-SHA256", "ECDHE-RSA-AES256-GCM-SHA384"];
-        assert_eq!(names("ECDHE-RSA-AES128-GCM-SHA256:ECDHE-RSA-AES256-GCM-SHA384:AES128-SHA").unwrap(), two);
-        assert_eq!(names("ECDHE+CHACHA20").unwrap(), [all[2], all[3]]);
-        assert_eq!(names("ALL:!CHACHA20:-AES128:!ECDSA").unwrap(), [all[1]]);
-        assert_eq!(names("!AES:ALL").unwrap(), [all[2], all[3]]);
-        let none = names("AES128-SHA256:AES256-SHA256").unwrap_err();
-        assert!(none.starts_with("tls-ciphers 'AES128-SHA256:AES256-SHA256' leaves none"), "{none}");
+        for (text, expected) in [
+            ("ECDHE-RSA-AES128-GCM-SHA256:ECDHE-RSA-AES256-GCM-SHA384:AES128-SHA", &[5, 1][..]),
+            ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", &[5]),
+            ("ECDH+AESGCM:ECDH+CHACHA20:DH+AESGCM:!aNULL", &[0, 1, 4, 5, 2, 3]),
+            ("kECDHE+AESGCM", &[0, 1, 4, 5]),
+            ("FIPS:!aNULL:!aRSA", &[0, 4]),
+            ("ALL:!CHACHA20:-AES128:!ECDSA", &[1]),
+            ("!AES:ALL", &[2, 3]),
+            ("aRSA:+AES256", &[3, 5, 1]),
+            ("AES128+aRSA:AES256+aRSA:@STRENGTH", &[1, 5]),
+        ] {
+            assert_eq!(names(text).unwrap(), expected.iter().map(|index| all[*index]).collect::<Vec<_>>(), "{text}");
+        }
+        assert!(names("AES128-SHA256:AES256-SHA256").unwrap_err().contains("selects none of the supported"));
     }
 
     #[test]
-    fn protocols_have_names() {
-        assert_eq!(protocols("").unwrap().len(), 2);
-        assert_eq!(protocols("TLSv1.2").unwrap(), [&version::TLS12]);
-        assert_eq!(protocols("tlsv1.3 TLSv1.2").unwrap(), [&version::TLS13, &version::TLS12]);
-        assert!(protocols("TLSv1.1").unwrap_err().contains("no longer safe"));
-        assert!(protocols("SSLv3").is_err());
+    fn unsupported_entries_cause_a_warning() {
+        let mut warnings = Vec::new();
+        let versions = protocols("TLSv1.1 tlsv1.2", &mut warnings).unwrap();
+        assert_eq!(versions, [&version::TLS12]);
+        assert_eq!(suites("AES128-SHA:CHACHA20:!MD5", "unused", &versions, &mut warnings).unwrap().len(), 2);
+        let ignoring = "ignoring the unsupported";
+        assert_eq!(
+            warnings,
+            [format!("tls-protocols: {ignoring} TLSv1.1"), format!("tls-ciphers: {ignoring} AES128-SHA")]
+        );
+    }
+
+    #[test]
+    fn a_protocol_list_needs_one_supported_version() {
+        assert_eq!(protocols("", &mut Vec::new()).unwrap().len(), 2);
+        assert!(protocols("TLSv1.1", &mut Vec::new()).unwrap_err().contains("no supported version"));
+        assert!(protocols("SSLv3 TLSv1.2", &mut Vec::new()).is_err());
     }
 }

@@ -4,27 +4,28 @@
 //! certificate is valid and whose it is. *Does not know:* what they are for. *Invariant:* an error names the file and
 //! what is wrong with it. *Counterpart in C Redis:* `createSSLContext`; OpenSSL reads the files itself.
 
-use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use pkcs8::Error::EncryptedPrivateKey as Sealed;
+use pkcs8::PrivateKeyInfoRef;
 use pkcs8::der::SecretDocument;
 use pkcs8::der::asn1::OctetString;
-use pkcs8::pkcs5::Error::{NoPbes1CryptSupport, UnsupportedAlgorithm};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
-use x509_cert::certificate::Version;
-use x509_cert::der::{Decode, Encode};
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::{self, Decode, SliceReader};
+use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
+use x509_cert::spki::SubjectPublicKeyInfoRef;
 
+use super::rsa_pss::{self, PssKey};
 use crate::base::errors::reason;
+use crate::sys::x509;
 
 /// What a side shows of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,14 +43,50 @@ impl Identity {
 
     /// Reads both files; a key that does not fit is an error.
     pub fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, String> {
-        let chain = certificates(Path::new(&self.certificate))?;
-        let first = Certificate::of(&chain[0]).map_err(|error| format!("{}: {error}", self.certificate))?;
-        let key = read_key(&self.key, &self.password)?;
-        let key = provider.key_provider.load_private_key(key).map_err(|error| format!("{}: {error}", self.key))?;
-        if key.public_key().is_some_and(|public| public.as_ref() != first.public_key) {
+        let chain: Vec<_> = certificates(Path::new(&self.certificate))?.iter().map(without_trust_settings).collect();
+        let leaf = parse(&chain[0]).map_err(|error| format!("{}: no certificate: {error}", self.certificate))?;
+        let certified = leaf.tbs_certificate().subject_public_key_info();
+        let key = unwrap_rsa_pss(read_key(&self.key, &self.password)?);
+        let mut key = provider.key_provider.load_private_key(key).map_err(|_| {
+            format!(
+                "{}: the key type is not supported. Use RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or \
+                 Ed25519. If it is an EC key with explicit parameters, convert it with 'openssl ec -param_enc \
+                 named_curve -in OLD -out NEW' and issue its certificate again",
+                self.key
+            )
+        })?;
+        let is_certified = |public: &[u8]| {
+            SubjectPublicKeyInfoRef::from_der(public)
+                .is_ok_and(|public| public.subject_public_key.raw_bytes() == certified.subject_public_key.raw_bytes())
+        };
+        if key.public_key().is_some_and(|public| !is_certified(&public)) {
             return Err(format!("{} is not the key of {}", self.key, self.certificate));
         }
+        if certified.algorithm.oid == rsa_pss::OID {
+            key = Arc::new(PssKey(key));
+        }
         Ok(Arc::new(CertifiedKey::new(chain, key)))
+    }
+}
+
+/// Parses a certificate, ignoring trailing trust settings. Like OpenSSL, it accepts serial numbers of any length.
+pub(super) fn parse(bytes: &[u8]) -> der::Result<CertificateInner<Raw>> {
+    CertificateInner::decode(&mut SliceReader::new(bytes)?)
+}
+
+/// Removes the trust settings that follow a `TRUSTED CERTIFICATE`, which must not be sent to a peer.
+fn without_trust_settings(bytes: &CertificateDer<'_>) -> CertificateDer<'static> {
+    let first = SliceReader::new(bytes).and_then(|mut reader| der::Reader::tlv_bytes(&mut reader));
+    first.unwrap_or(bytes).to_vec().into()
+}
+
+/// Converts an RSA-PSS key to the plain RSA key inside it, which rustls can load. Other keys are returned unchanged.
+fn unwrap_rsa_pss(key: PrivateKeyDer<'static>) -> PrivateKeyDer<'static> {
+    match PrivateKeyInfoRef::from_der(key.secret_der()) {
+        Ok(info) if info.algorithm.oid == rsa_pss::OID => {
+            PrivatePkcs1KeyDer::from(info.private_key.as_bytes().to_vec()).into()
+        }
+        _ => key,
     }
 }
 
@@ -57,30 +94,44 @@ impl Identity {
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let name = path.display();
     let text = read_pem(path).map_err(|error| format!("Failed to load certificate: {name}: {}", reason(&error)))?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    // rustls knows only one of the three labels under which OpenSSL reads certificates.
+    let text = String::from_utf8_lossy(&text)
+        .replace(" TRUSTED CERTIFICATE-----", " CERTIFICATE-----")
+        .replace(" X509 CERTIFICATE-----", " CERTIFICATE-----");
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(format!("Failed to load certificate: {name}: there is none in it")),
+        Ok(_) => Err(format!(
+            "Failed to load certificate: {name}: the file contains no PEM certificate. If it is in DER format, convert it \
+             with 'openssl x509 -inform DER -in OLD -out NEW'"
+        )),
         Err(error) => Err(format!("Failed to load certificate: {name}: {error}")),
     }
 }
 
-/// The certificates of a folder that `openssl rehash` has prepared: those under the hash of their name. Others that lie
-/// there are not trusted.
-pub fn certificates_of_folder(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let refusal =
-        |error: std::io::Error| format!("Failed to read CA certificates: {}: {}", path.display(), reason(&error));
-    let mut found = Vec::new();
-    for entry in fs::read_dir(path).map_err(refusal)? {
-        let entry = entry.map_err(refusal)?;
-        if is_hashed(&entry.file_name().to_string_lossy()) {
-            found.extend(certificates(&entry.path())?);
+/// Returns the certificates that have a hashed name in `path`, as `openssl rehash` creates them. OpenSSL reads such a
+/// directory on demand and ignores what it cannot read, so every problem is only a warning.
+pub fn certificates_of_dir(path: &Path, warnings: &mut Vec<String>) -> Vec<CertificateDer<'static>> {
+    let (name, mut found) = (path.display(), Vec::new());
+    let entries = match fs::read_dir(path) {
+        Ok(entries) => entries,
+        Err(error) => {
+            warnings.push(format!("The CA directory {name} is ignored: {}", reason(&error)));
+            return found;
+        }
+    };
+    for entry in entries.flatten().filter(|entry| is_hashed(&entry.file_name().to_string_lossy())) {
+        match certificates(&entry.path()) {
+            Ok(certificates) => found.extend(certificates),
+            Err(error) => warnings.push(format!("An entry of the CA directory is ignored. {error}")),
         }
     }
-    match found.is_empty() {
-        true => Err(format!("{0}: no certificate has a hashed name there; run 'openssl rehash {0}'", path.display())),
-        false => Ok(found),
+    if found.is_empty() {
+        warnings.push(format!(
+            "The CA directory {name} has no certificate with a hashed name; run 'openssl rehash {name}'"
+        ));
     }
+    found
 }
 
 /// Eight hexadecimal digits and a number: `9d66eef0.0`.
@@ -101,34 +152,35 @@ fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// What to do about a key whose encryption is not known here.
-const CONVERT: &str = "'openssl pkcs8 -topk8 -in OLD -out NEW' encrypts it anew";
-
 fn read_key(path: &str, password: &str) -> Result<PrivateKeyDer<'static>, String> {
     let failed = |text: &str| format!("Failed to load private key: {path}: {text}");
     let text = read_pem(Path::new(path)).map_err(|error| failed(&reason(&error)))?;
-    // What stands around the key may be in any encoding, as the names in what `openssl pkcs12` writes.
+    // The text around the key may be in any encoding, such as the names that `openssl pkcs12` writes.
     let text = String::from_utf8_lossy(&text);
-    if text.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(failed(&format!("it is encrypted in the old way; {CONVERT}")));
-    }
-    let Some(begin) = text.find("-----BEGIN ENCRYPTED PRIVATE KEY-----") else {
+    if !text.contains("Proc-Type: 4,ENCRYPTED") && !text.contains(BEGIN_ENCRYPTED) {
         return PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| failed(&error.to_string()));
-    };
-    if password.is_empty() {
-        return Err(failed("it is encrypted, and there is no password for it"));
     }
-    const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
-    let length = text[begin..].find(END).ok_or_else(|| failed("it is cut off"))? + END.len();
-    let (_, sealed) = SecretDocument::from_pem(&text[begin..begin + length]).map_err(|e| failed(&e.to_string()))?;
-    let sealed = pkcs8::EncryptedPrivateKeyInfo::<OctetString>::from_der(sealed.as_bytes());
-    let unknown =
-        |why: &dyn Display| failed(&format!("it is encrypted in a way that is not known here ({why}); {CONVERT}"));
-    let open = sealed.map_err(|error| unknown(&error))?.decrypt(password).map_err(|error| match error {
-        Sealed(error @ (NoPbes1CryptSupport | UnsupportedAlgorithm { .. })) => unknown(&error),
-        error => failed(&format!("the password does not open it ({error})")),
-    })?;
-    Ok(PrivatePkcs8KeyDer::from(open.as_bytes().to_vec()).into())
+    if password.is_empty() {
+        return Err(failed("the key is encrypted, and no password is configured for it"));
+    }
+    // Only the pkcs8 crate knows scrypt, and only AWS-LC knows the schemes before PBES2.
+    let der = decrypt_pbes2(&text, password).or_else(|| x509::decrypt_private_key(text.as_bytes(), password));
+    der.map(|der| PrivatePkcs8KeyDer::from(der).into()).ok_or_else(|| {
+        failed(
+            "the password is wrong, or the encryption scheme is not supported. If the password is right, convert the \
+             key with 'openssl pkcs8 -topk8 -v2 aes256 -in OLD -out NEW'",
+        )
+    })
+}
+
+const BEGIN_ENCRYPTED: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----";
+const END_ENCRYPTED: &str = "-----END ENCRYPTED PRIVATE KEY-----";
+
+fn decrypt_pbes2(text: &str, password: &str) -> Option<Vec<u8>> {
+    let block = &text[text.find(BEGIN_ENCRYPTED)?..];
+    let (_, document) = SecretDocument::from_pem(&block[..block.find(END_ENCRYPTED)? + END_ENCRYPTED.len()]).ok()?;
+    let encrypted = pkcs8::EncryptedPrivateKeyInfo::<OctetString>::from_der(document.as_bytes()).ok()?;
+    Some(encrypted.decrypt(password).ok()?.as_bytes().to_vec())
 }
 
 /// What a certificate says.
@@ -142,15 +194,11 @@ pub struct Certificate {
     pub common_name: Option<String>,
     /// Addresses that it also stands for.
     pub uris: Vec<String>,
-    /// It may sign others, and is signed by itself.
-    pub is_authority: bool,
-    pub is_self_signed: bool,
-    public_key: Vec<u8>,
 }
 
 impl Certificate {
     pub fn of(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
-        let parsed = x509_cert::Certificate::from_der(bytes).map_err(|error| format!("no certificate: {error}"))?;
+        let parsed = parse(bytes).map_err(|error| format!("no certificate: {error}"))?;
         let inner = parsed.tbs_certificate();
         let names = inner.get_extension::<SubjectAltName>().ok().flatten();
         let names = names.map(|(_, names)| names.0).unwrap_or_default();
@@ -158,22 +206,12 @@ impl Certificate {
             GeneralName::UniformResourceIdentifier(uri) => Some(uri.to_string()),
             _ => None,
         });
-        let is_self_signed = inner.subject() == inner.issuer();
-        let constraints = inner.get_extension::<BasicConstraints>().ok().flatten();
-        let usage = inner.get_extension::<KeyUsage>().ok().flatten();
-        // Before version 3 there was nowhere to say it.
-        let is_old_authority = inner.version() == Version::V1 && is_self_signed;
         Ok(Certificate {
-            is_authority: constraints.is_some_and(|(_, constraints)| constraints.ca)
-                && usage.is_none_or(|(_, usage)| usage.key_cert_sign())
-                || is_old_authority,
-            is_self_signed,
             serial: inner.serial_number().as_bytes().iter().map(|byte| format!("{byte:02X}")).collect(),
             from: inner.validity().not_before.to_system_time(),
             until: inner.validity().not_after.to_system_time(),
             common_name: inner.subject().common_name().ok().flatten().map(String::from),
             uris: uris.collect(),
-            public_key: inner.subject_public_key_info().to_der().map_err(|error| error.to_string())?,
         })
     }
 

@@ -18,8 +18,8 @@ use rustls::{ClientConfig, ClientConnection, ServerConfig, SupportedProtocolVers
 
 use super::chain::Chain;
 use super::ciphers;
-use super::files::{Identity, certificates, certificates_of_folder};
-use super::trust::Trust;
+use super::files::{Identity, certificates, certificates_of_dir};
+use super::trust::{TrustStore, Verifier};
 
 /// How both sides speak, and whom they trust.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,24 +66,29 @@ pub struct Terms {
     /// The certificates that are trusted: those of this machine unless others are named.
     pub trusted: Vec<CertificateDer<'static>>,
     are_named: bool,
+    store: Arc<TrustStore>,
+    /// Parts of the settings that are ignored, each as a sentence without its final period.
+    pub warnings: Vec<String>,
 }
 
 impl Settings {
     pub fn read(&self) -> Result<Terms, String> {
-        let mut provider = aws_lc_rs::default_provider();
-        provider.cipher_suites = ciphers::suites(&self.ciphers, &self.ciphersuites)?;
-        let versions = ciphers::protocols(&self.protocols)?;
+        let (mut provider, mut warnings) = (aws_lc_rs::default_provider(), Vec::new());
+        let versions = ciphers::protocols(&self.protocols, &mut warnings)?;
+        provider.cipher_suites = ciphers::suites(&self.ciphers, &self.ciphersuites, &versions, &mut warnings)?;
         let are_named = !self.ca_file.is_empty() || !self.ca_folder.is_empty();
-        Ok(Terms { provider: Arc::new(provider), versions, trusted: self.trusted()?, are_named })
+        let trusted = self.trusted(&mut warnings)?;
+        let store = Arc::new(TrustStore::new(&trusted));
+        Ok(Terms { provider: Arc::new(provider), versions, trusted, are_named, store, warnings })
     }
 
-    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    fn trusted(&self, warnings: &mut Vec<String>) -> Result<Vec<CertificateDer<'static>>, String> {
         let mut trusted = Vec::new();
         if !self.ca_file.is_empty() {
             trusted.extend(certificates(Path::new(&self.ca_file))?);
         }
         if !self.ca_folder.is_empty() {
-            trusted.extend(certificates_of_folder(Path::new(&self.ca_folder))?);
+            trusted.extend(certificates_of_dir(Path::new(&self.ca_folder), warnings));
         }
         if self.ca_file.is_empty() && self.ca_folder.is_empty() {
             let found = SYSTEM_BUNDLES.iter().find_map(|path| certificates(Path::new(path)).ok());
@@ -108,7 +113,7 @@ impl Terms {
     ) -> Result<Acceptor, String> {
         let clients = match asks {
             Asks::Nobody => WebPkiClientVerifier::no_client_auth(),
-            asks => Arc::new(Trust::new(&self.trusted, asks == Asks::Everybody, false, &self.provider)?),
+            asks => self.verifier(true, asks == Asks::Everybody),
         };
         let builder = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&self.versions)
@@ -131,29 +136,36 @@ impl Terms {
         name: Option<&str>,
         anybody: bool,
     ) -> Result<Connector, String> {
-        let trusted = if anybody { &[] } else { self.trusted.as_slice() };
-        let trust = Arc::new(Trust::new(trusted, false, anybody, &self.provider)?);
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&self.versions)
             .map_err(|error| error.to_string())?
             .dangerous()
-            .with_custom_certificate_verifier(trust);
+            .with_custom_certificate_verifier(self.verifier(!anybody, false));
         let mut config = match own {
             None => builder.with_no_client_auth(),
             Some(own) => builder.with_client_cert_resolver(resolver(own)),
         };
-        config.enable_sni = name.is_some();
         config.resumption = Resumption::in_memory_sessions(32);
-        let nobody = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
-        let name = name.map_or(Ok(nobody), |name| ServerName::try_from(name.to_owned()));
-        Ok(Connector { config: Arc::new(config), name: name.map_err(|error| error.to_string())? })
+        // rustls sends no SNI for an IP address, and it cannot send a name that is not a valid DNS name.
+        let unnamed = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
+        let name = name.map_or(Ok(unnamed), |name| {
+            ServerName::try_from(name.to_owned()).map_err(|_| {
+                format!("the server name (SNI) '{name}' is not a valid DNS name; it must not include a port")
+            })
+        })?;
+        Ok(Connector { config: Arc::new(config), name })
+    }
+
+    fn verifier(&self, checks_chain: bool, client_auth_mandatory: bool) -> Arc<Verifier> {
+        let store = checks_chain.then(|| Arc::clone(&self.store));
+        Arc::new(Verifier { store, client_auth_mandatory, algorithms: self.provider.signature_verification_algorithms })
     }
 
     /// How far the certificates of `own` lead.
     pub fn chain(&self, own: &CertifiedKey) -> Chain {
         // Those of the machine say little about whom clients know: they are older or newer than theirs.
         let named = if self.are_named { self.trusted.as_slice() } else { &[] };
-        Chain::of(&own.cert, named, &self.provider.signature_verification_algorithms)
+        Chain::of(&own.cert, named)
     }
 }
 

@@ -138,8 +138,8 @@ fn a_key_must_fit_and_be_open() {
     let with_key =
         |key: &str, password: &str| Identity { key: file(key), password: password.into(), ..identity("server") };
     assert!(refusal(with_key("client.key", "")).contains("is not the key of"));
-    assert!(refusal(with_key("sealed.key", "")).contains("there is no password for it"));
-    assert!(refusal(with_key("sealed.key", "wrong")).contains("the password does not open it"));
+    assert!(refusal(with_key("sealed.key", "")).contains("no password is configured"));
+    assert!(refusal(with_key("sealed.key", "wrong")).contains("the password is wrong"));
     assert!(refusal(with_key("ca.crt", "")).contains("Failed to load private key"));
     let expired = Certificate::of(&terms.identity(&identity("expired")).unwrap().cert[0]).unwrap();
     assert_eq!(expired.check_dates(), Err("the certificate has expired"));

@@ -1,0 +1,62 @@
+//! Support for keys of type RSA-PSS (`openssl req -newkey rsa-pss`), which rustls lacks.
+//!
+//! Such a key makes the same PSS signatures as a plain RSA key. Only its algorithm identifier and the numbers of the
+//! TLS signature schemes differ (RFC 8446, section 4.2.3), so this module translates the numbers. With
+//! TLS 1.2, rustls lets these schemes through only for the certificates of clients that connect to this server.
+
+use std::sync::Arc;
+
+use pkcs8::ObjectIdentifier;
+use rustls::sign::{Signer, SigningKey};
+use rustls::{Error, SignatureAlgorithm, SignatureScheme};
+
+/// `id-RSASSA-PSS`.
+pub const OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
+
+/// Each `rsa_pss_pss_*` scheme with the `rsa_pss_rsae_*` scheme that uses the same hash.
+const SCHEMES: [(SignatureScheme, SignatureScheme); 3] = [
+    (SignatureScheme::Unknown(0x0809), SignatureScheme::RSA_PSS_SHA256),
+    (SignatureScheme::Unknown(0x080a), SignatureScheme::RSA_PSS_SHA384),
+    (SignatureScheme::Unknown(0x080b), SignatureScheme::RSA_PSS_SHA512),
+];
+
+/// Returns the signature schemes of RSA-PSS keys.
+pub fn schemes() -> impl Iterator<Item = SignatureScheme> {
+    SCHEMES.iter().map(|(pss, _)| *pss)
+}
+
+/// Returns the scheme under which rustls knows the same signature for a plain RSA key.
+pub fn to_plain_key_scheme(scheme: SignatureScheme) -> Option<SignatureScheme> {
+    SCHEMES.iter().find(|(pss, _)| *pss == scheme).map(|(_, plain)| *plain)
+}
+
+/// A key that was loaded as plain RSA and signs under the schemes of an RSA-PSS key.
+#[derive(Debug)]
+pub struct PssKey(pub Arc<dyn SigningKey>);
+
+impl SigningKey for PssKey {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        let (scheme, plain) = *SCHEMES.iter().find(|(pss, _)| offered.contains(pss))?;
+        Some(Box::new(PssSigner { inner: self.0.choose_scheme(&[plain])?, scheme }))
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::RSA
+    }
+}
+
+#[derive(Debug)]
+struct PssSigner {
+    inner: Box<dyn Signer>,
+    scheme: SignatureScheme,
+}
+
+impl Signer for PssSigner {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        self.inner.sign(message)
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        self.scheme
+    }
+}

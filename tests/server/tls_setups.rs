@@ -1,0 +1,263 @@
+//! TLS setups with certificates from `openssl`, tested with `openssl s_client` against this server and Redis 7.0.
+
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::harness::lacking::{left_out, reference};
+use crate::harness::{Folder, Server, binary, free_port, wait_until};
+
+const EC: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
+const LEAF: &str = "basicConstraints=CA:FALSE";
+const CA: &str = "basicConstraints=critical,CA:TRUE";
+
+/// A directory with certificates. It starts with the root CA `ca` and the certificate `node` that `ca` has issued.
+struct Pki(Folder);
+
+impl Pki {
+    fn new() -> Option<Pki> {
+        if Command::new("openssl").arg("version").output().is_err() {
+            left_out("openssl");
+            return None;
+        }
+        let pki = Pki(Folder::new());
+        pki.root("ca", "-newkey rsa:2048");
+        pki.issue("node", "ca", LEAF);
+        Some(pki)
+    }
+
+    fn openssl(&self, args: &str) {
+        let output = Command::new("openssl").args(args.split(' ')).current_dir(self.0.path()).output().unwrap();
+        assert!(output.status.success(), "openssl {args}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    fn root(&self, name: &str, options: &str) {
+        self.openssl(&format!("req -x509 {options} -nodes -keyout {name}.key -out {name}.crt -subj /CN={name}"));
+    }
+
+    fn issue(&self, name: &str, issuer: &str, extensions: &str) {
+        self.issue_with(name, issuer, extensions, EC, "-sha256");
+    }
+
+    fn issue_with(&self, name: &str, issuer: &str, extensions: &str, key: &str, signature: &str) {
+        self.openssl(&format!("req -new {key} -nodes -keyout {name}.key -out request -subj /CN={name}"));
+        self.0.write("extensions", extensions);
+        let extensions = if extensions.is_empty() { "" } else { " -extfile extensions" };
+        self.openssl(&format!(
+            "x509 -req -in request -CA {issuer}.crt -CAkey {issuer}.key -out {name}.crt {signature}{extensions}"
+        ));
+    }
+
+    /// Writes the certificates `parts` into one file.
+    fn bundle(&self, name: &str, parts: &[&str]) {
+        let text: String = parts.iter().map(|part| self.0.read(&format!("{part}.crt"))).collect();
+        self.0.write(&format!("{name}.crt"), &text);
+    }
+
+    /// Starts `program` with the certificate `own` and the given directives, in which `@` stands for this directory.
+    fn start(&self, program: &Path, own: &str, directives: &str) -> (Server, u16) {
+        let (dir, port, tls_port) = (Folder::new(), free_port(), free_port());
+        let text = format!(
+            "port {port}\ntls-port {tls_port}\nbind 127.0.0.1\nsave \"\"\ntls-cert-file @{own}.crt\n\
+             tls-key-file @{own}.key\n{directives}\n"
+        );
+        let file = dir.write("redis.conf", &text.replace(" @", &format!(" {}/", self.0.path().display())));
+        match Server::on_port(dir, Command::new(program).arg(file), port) {
+            Ok(server) => (server, tls_port),
+            Err(_) => panic!("{} does not start with: {directives}", program.display()),
+        }
+    }
+
+    /// Returns the output of a client that presents the certificate `client` and sends PING.
+    fn connect(&self, port: u16, client: &str, options: &str) -> String {
+        // Security level 0 lets the client present weak certificates.
+        let args = format!(
+            "s_client -ign_eof -cipher DEFAULT@SECLEVEL=0 -connect 127.0.0.1:{port} -cert {client}.crt -key {client}.key {options}"
+        );
+        let mut command = Command::new("openssl");
+        command.args(args.split_whitespace()).current_dir(self.0.path());
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        // A rejected client may have exited already.
+        let _ = child.stdin.take().unwrap().write_all(b"PING\r\nQUIT\r\n");
+        String::from_utf8_lossy(&child.wait_with_output().unwrap().stdout).into_owned()
+    }
+
+    /// Asserts that both servers accept exactly the clients in `accepted`, with TLS 1.2 and TLS 1.3.
+    #[track_caller]
+    fn check(&self, own: &str, directives: &str, accepted: &[&str], rejected: &[&str]) {
+        for program in [Some(binary()), reference("redis-server")].iter().flatten() {
+            let (_server, port) = self.start(program, own, directives);
+            for client in accepted.iter().chain(rejected) {
+                for version in ["-tls1_2", "-tls1_3"] {
+                    let is_served = self.connect(port, client, version).contains("+PONG");
+                    assert_eq!(is_served, accepted.contains(client), "{program:?}, {directives}: {client} {version}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn tls_enforces_the_constraints_of_every_ca_in_the_file() {
+    let Some(pki) = Pki::new() else { return };
+    pki.issue("for-servers", "ca", &format!("{CA}\nextendedKeyUsage=serverAuth"));
+    pki.issue("web", "for-servers", LEAF);
+    pki.issue("limited", "ca", &format!("{CA},pathlen:0\nnameConstraints=critical,permitted;DNS:example.org"));
+    pki.issue("inside", "limited", "subjectAltName=DNS:a.example.org");
+    pki.issue("outside", "limited", "subjectAltName=DNS:a.example.com");
+    pki.issue("outside-ca", "limited", &format!("{CA}\nsubjectAltName=DNS:a.example.com"));
+    pki.issue("sub-ca", "limited", CA);
+    pki.issue("too-deep", "sub-ca", "subjectAltName=DNS:b.example.org");
+    pki.issue("by-leaf", "node", LEAF);
+    pki.bundle("all", &["for-servers", "limited", "sub-ca", "node", "ca"]);
+    let rejected = ["web", "outside", "outside-ca", "too-deep", "by-leaf"];
+    pki.check("node", "tls-ca-cert-file @all.crt", &["node", "inside"], &rejected);
+
+    // Redis rejects every client if the root is missing. This server trusts the intermediates, within their constraints.
+    pki.bundle("rootless", &["for-servers", "limited"]);
+    let (_server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @rootless.crt");
+    for client in ["inside", "web", "outside", "outside-ca", "node"] {
+        assert_eq!(pki.connect(port, client, "").contains("+PONG"), client == "inside", "{client}");
+    }
+}
+
+#[test]
+fn tls_accepts_unusual_client_certificates() {
+    let Some(pki) = Pki::new() else { return };
+    pki.issue("version-1", "ca", "");
+    pki.issue("is-ca", "ca", &format!("{CA}\nextendedKeyUsage=clientAuth"));
+    pki.issue("policy", "ca", "certificatePolicies=critical,1.2.3.4");
+    pki.issue_with("long-salt", "ca", LEAF, EC, "-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:max");
+    pki.issue_with("long-serial", "ca", LEAF, EC, &format!("-set_serial 0x{}", "7f".repeat(30)));
+    pki.root("domain", &format!("{EC} -addext nameConstraints=critical,permitted;URI:example.org"));
+    pki.issue("workload", "domain", "subjectAltName=URI:spiffe://example.org/app");
+    pki.issue("foreign", "domain", "subjectAltName=URI:spiffe://example.com/app");
+    pki.issue("server-only", "ca", "extendedKeyUsage=serverAuth");
+    pki.openssl("x509 -in ca.crt -trustout -addtrust clientAuth -out trusted.crt");
+    pki.bundle("all", &["trusted", "domain"]);
+    let accepted = ["version-1", "is-ca", "policy", "long-salt", "long-serial", "workload"];
+    pki.check("long-serial", "tls-ca-cert-file @all.crt", &accepted, &["foreign", "server-only"]);
+    pki.openssl("x509 -in ca.crt -trustout -addreject clientAuth -out distrusted.crt");
+    pki.check("node", "tls-ca-cert-file @distrusted.crt", &[], &["node"]);
+}
+
+#[test]
+fn tls_rejects_weak_certificates_and_logs_why() {
+    let Some(pki) = Pki::new() else { return };
+    pki.issue_with("sha1", "ca", LEAF, EC, "-sha1");
+    pki.issue_with("short", "ca", LEAF, "-newkey rsa:1024", "-sha256");
+    let (server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @ca.crt");
+    for (client, reason) in [("sha1", "signed with SHA-1"), ("short", "shorter than 2048 bits")] {
+        assert!(!pki.connect(port, client, "").contains("+PONG"), "{client}");
+        wait_until(reason, || server.log().contains(reason));
+    }
+}
+
+#[test]
+fn tls_works_with_rsa_pss_keys() {
+    let Some(pki) = Pki::new() else { return };
+    pki.issue_with("pss", "ca", LEAF, "-newkey rsa-pss -pkeyopt rsa_keygen_bits:2048", "-sha256");
+    pki.check("node", "tls-ca-cert-file @ca.crt", &["pss"], &[]);
+    let common = "tls-ca-cert-file @ca.crt\ntls-replication yes\nrepl-diskless-sync-delay 0";
+    let (master, port) = pki.start(&binary(), "pss", common);
+    assert!(pki.connect(port, "node", "-tls1_3").contains("+PONG"));
+    assert!(!pki.connect(port, "node", "-tls1_2").contains("+PONG"));
+    wait_until("the log names the cause", || master.log().contains("An RSA-PSS key needs TLS 1.3"));
+    let (replica, _) = pki.start(&binary(), "pss", &format!("{common}\nreplicaof 127.0.0.1 {port}"));
+    wait_until("the replica is connected", || replica.client().info("master_link_status") == "up");
+}
+
+#[test]
+fn tls_names_a_pinned_client_among_the_accepted_issuers() {
+    let Some(pki) = Pki::new() else { return };
+    pki.0.write("bare.cnf", "[req]\ndistinguished_name=names\n[names]\n");
+    for name in ["pinned", "unknown"] {
+        pki.root(name, &format!("{EC} -config bare.cnf -addext keyUsage=digitalSignature"));
+    }
+    pki.issue("by-pinned", "pinned", LEAF);
+    pki.bundle("all", &["ca", "pinned"]);
+    pki.check("node", "tls-ca-cert-file @all.crt", &["node", "pinned"], &["unknown", "by-pinned"]);
+    // Java presents a certificate only if the server names its issuer.
+    let (_server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @all.crt");
+    let output = pki.connect(port, "pinned", "").replace(' ', "");
+    assert!(output.contains("CAnames\nCN=ca\nCN=pinned\n"), "{output}");
+}
+
+#[test]
+fn tls_accepts_a_ca_that_becomes_valid_after_startup() {
+    let Some(pki) = Pki::new() else { return };
+    pki.0.write("index", "");
+    pki.0.write(
+        "ca.cnf",
+        &format!(
+            "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\ndefault_md=sha256\n\
+             policy=names\nx509_extensions=ext\n[names]\ncommonName=supplied\n[ext]\n{CA}\n"
+        ),
+    );
+    pki.openssl(&format!("req -new {EC} -nodes -keyout later.key -out request -subj /CN=later"));
+    let start = Command::new("date").args(["-u", "-d", "+3 seconds", "+%y%m%d%H%M%SZ"]).output().unwrap().stdout;
+    let start = String::from_utf8(start).unwrap();
+    pki.openssl(&format!(
+        "ca -batch -notext -config ca.cnf -selfsign -keyfile later.key -in request -out later.crt -days 30 -startdate {}",
+        start.trim()
+    ));
+    pki.issue("client", "later", LEAF);
+    let (_server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @later.crt\ntls-auto-reload-interval 0");
+    wait_until("the client is served", || pki.connect(port, "client", "").contains("+PONG"));
+}
+
+#[test]
+fn tls_ignores_unusable_parts_of_the_ca_directory() {
+    let Some(pki) = Pki::new() else { return };
+    for dir in ["unhashed", "hashed"] {
+        fs::create_dir(pki.0.join(dir)).unwrap();
+        fs::copy(pki.0.join("ca.crt"), pki.0.join(&format!("{dir}/ca.crt"))).unwrap();
+    }
+    pki.openssl("rehash hashed");
+    std::os::unix::fs::symlink("removed.pem", pki.0.join("hashed/12345678.0")).unwrap();
+    pki.check("node", "tls-ca-cert-dir @hashed", &["node"], &[]);
+    pki.check("node", "tls-ca-cert-dir @unhashed", &[], &["node"]);
+    for dir in ["unhashed", "missing"] {
+        pki.check("node", &format!("tls-ca-cert-file @ca.crt\ntls-ca-cert-dir @{dir}"), &["node"], &[]);
+    }
+    let (server, _) = pki.start(&binary(), "node", "tls-ca-cert-dir @unhashed");
+    assert!(server.log().contains("run 'openssl rehash "), "{}", server.log());
+}
+
+#[test]
+fn tls_uses_the_supported_part_of_cipher_and_protocol_lists() {
+    let Some(pki) = Pki::new() else { return };
+    let directives = "tls-ca-cert-file @ca.crt\ntls-protocols \"TLSv1.1 TLSv1.2 TLSv1.3\"\n\
+                      tls-ciphers ECDH+AESGCM:DH+AESGCM:!aNULL@SECLEVEL=2";
+    pki.check("node", directives, &["node"], &[]);
+    let log = pki.start(&binary(), "node", directives).0.log();
+    assert!(log.contains("unsupported TLSv1.1.") && log.contains("unsupported DH+AESGCM."), "{log}");
+}
+
+#[test]
+fn tls_decrypts_keys_of_older_and_newer_tools() {
+    let Some(pki) = Pki::new() else { return };
+    pki.bundle("encrypted", &["node"]);
+    for command in [
+        "ec -aes128",
+        "ec -des3",
+        "pkcs8 -topk8 -v1 PBE-SHA1-3DES",
+        "pkcs8 -topk8 -v2 aes256 -v2prf hmacWithSHA1",
+        "pkcs8 -topk8 -scrypt",
+    ] {
+        pki.openssl(&format!("{command} -in node.key -out encrypted.key -passout pass:secret"));
+        pki.check("encrypted", "tls-ca-cert-file @ca.crt\ntls-key-file-pass secret", &["node"], &[]);
+    }
+}
+
+#[test]
+fn tls_logs_the_cause_when_the_sni_is_not_a_dns_name() {
+    let Some(pki) = Pki::new() else { return };
+    let (server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @ca.crt");
+    for name in ["redis_1.internal", "127.0.0.1"] {
+        assert!(pki.connect(port, "node", &format!("-servername {name}")).contains("+PONG"), "{name}");
+    }
+    assert!(!pki.connect(port, "node", "-servername localhost:6379").contains("+PONG"));
+    wait_until("the log names the cause", || server.log().contains("(SNI) that is not a valid DNS name"));
+}
