@@ -100,7 +100,7 @@ fn what_the_manual_names_is_there() {
 #[test]
 fn the_manual_lists_the_gates_in_their_order() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
-    let (source, page) = (read("src/server/gates.rs"), read("docs/requests.md"));
+    let (source, page) = (read("src/server/checks.rs"), read("docs/requests.md"));
     let gates = docs::gates(&source);
     assert!(gates.contains(&"arity"), "the list is not found");
     assert_eq!(docs::told_gates(&page), gates);

@@ -14,14 +14,14 @@ use crate::resp::{Apart, Argv, Batch, Span};
 pub struct Args<'a> {
     buf: &'a [u8],
     spans: &'a [Span],
-    apart: Option<&'a Apart>,
+    big_args: Option<&'a Apart>,
     /// The hash of the argument behind the name, if it is a key whose memory was asked for ahead.
     key_hash: Option<NonZeroU64>,
 }
 
 impl<'a> Args<'a> {
     pub fn new(buf: &'a [u8], spans: &'a [Span]) -> Args<'a> {
-        Args { buf, spans, apart: None, key_hash: None }
+        Args { buf, spans, big_args: None, key_hash: None }
     }
 
     pub fn of(argv: &'a Argv) -> Args<'a> {
@@ -31,13 +31,13 @@ impl<'a> Args<'a> {
     /// Of the command number `i` of a batch that was cut out of `buf`.
     #[inline(always)]
     pub fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
-        Args { apart: Some(&batch.apart), ..Args::new(buf, batch.spans(batch.command(i))) }
+        Args { big_args: Some(&batch.apart), ..Args::new(buf, batch.spans(batch.command(i))) }
     }
 
     #[inline(always)]
     fn at(self, span: Span) -> &'a [u8] {
         let start = span.at as usize;
-        self.buf.get(start..start + span.len as usize).unwrap_or_else(|| lying_apart(self.apart, span))
+        self.buf.get(start..start + span.len as usize).unwrap_or_else(|| big_arg(self.big_args, span))
     }
 
     /// The first eight bytes of the command's name as a number, zeros behind a shorter one.
@@ -117,14 +117,14 @@ impl<'a> Args<'a> {
 
 #[cold]
 #[inline(never)]
-fn lying_apart(apart: Option<&Apart>, span: Span) -> &[u8] {
-    let (apart, number) = apart.zip(span.number_apart()).expect("an argument lies in the buffer or apart");
-    apart.get(number)
+fn big_arg(big_args: Option<&Apart>, span: Span) -> &[u8] {
+    let (big_args, number) = big_args.zip(span.number_apart()).expect("an argument lies in the buffer or apart");
+    big_args.get(number)
 }
 
 /// Up to eight first bytes of a text as a number.
-pub fn word_of(text: &[u8]) -> u64 {
-    text.iter().take(8).rev().fold(0, |word, byte| word << 8 | u64::from(*byte))
+pub fn word_of(bytes: &[u8]) -> u64 {
+    bytes.iter().take(8).rev().fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 
 #[cfg(test)]
@@ -132,19 +132,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_word_of_a_name_is_the_same_wherever_it_stands() {
+    fn name_word_ignores_the_bytes_after_the_name() {
         for name in [b"".as_slice(), b"g", b"get", b"exists", b"getrange", b"zremrangebyscore"] {
-            for behind in [b"".as_slice(), b"x", b"some more bytes"] {
+            for following in [b"".as_slice(), b"x", b"some more bytes"] {
                 let mut argv = Argv::from_args(&[name]);
                 assert_eq!(Args::of(&argv).name_word(), word_of(name));
-                argv.push(behind);
+                argv.push(following);
                 assert_eq!(Args::of(&argv).name_word(), word_of(name));
             }
         }
     }
 
     #[test]
-    fn only_the_very_argument_has_the_hash_that_came_along() {
+    fn precomputed_hash_applies_only_to_the_first_argument() {
         let argv = Argv::from_args(&[b"COPY", b"key", b"key"]);
         let args = Args::of(&argv);
         assert_eq!(args.hash_of(args.get(1)), None);

@@ -58,7 +58,7 @@ impl Caller {
     /// What is done repeats what was done elsewhere or before. It is not asked what it may, and a key that was there
     /// then is there now, overdue or not: its end comes in the same stream.
     #[inline]
-    pub fn repeats(&self) -> bool {
+    pub fn must_obey(&self) -> bool {
         self.replayed || matches!(self.origin, Origin::Master | Origin::Aof)
     }
 }
@@ -107,29 +107,29 @@ impl<'a> Call<'a> {
     /// Replaces the command in the stream to AOF and replicas.
     pub fn replicate_as(&mut self, args: &[&[u8]]) {
         self.fx.replicate = Replicate::Rewritten;
-        self.fx.also(self.caller.db, args);
+        self.fx.also_propagate(self.caller.db, args);
     }
 
     /// [`Call::replicate_as`] for a command whose arguments are made one by one.
     pub fn replicate_argv(&mut self, argv: Argv) {
         self.fx.replicate = Replicate::Rewritten;
-        if self.fx.wants.ops {
+        if self.fx.mask.ops {
             self.fx.ops.push(self.caller.db, Targets::ALL, Args::of(&argv).iter());
         }
     }
 
     /// The command goes to replicas as it came, although it changed nothing: PUBLISH.
-    pub fn tell_replicas(&mut self) {
+    pub fn propagate_to_replicas(&mut self) {
         self.fx.replicate = Replicate::Rewritten;
-        if self.fx.wants.ops {
+        if self.fx.mask.ops {
             self.fx.ops.push(self.caller.db, Targets::REPLICAS, self.args.iter());
         }
     }
 
     /// Whether somebody will read an operation: asked before one is composed at some cost.
     #[inline]
-    pub fn wants_ops(&self) -> bool {
-        self.fx.wants.ops
+    pub fn needs_propagation(&self) -> bool {
+        self.fx.mask.ops
     }
 
     /// Leaves no reply: the caller waits until the command can be served.
@@ -139,7 +139,7 @@ impl<'a> Call<'a> {
 
     /// Whether to look at this key: all of them when the command comes, the one that is ready when it runs again.
     #[inline]
-    pub fn may_take(&self, key: &[u8]) -> bool {
+    pub fn may_serve_from(&self, key: &[u8]) -> bool {
         self.woken_by.is_none_or(|ready| ready == key)
     }
 }

@@ -8,12 +8,12 @@
 
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::call::{DbId, Lends};
+use crate::call::{BulkRefs, DbId};
 use crate::resp::{Argv, encode};
 
 /// Who listens, asked once per unit.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wants {
+pub struct EffectMask {
     /// AOF or replicas exist: record operations.
     pub ops: bool,
     /// Somebody watches, tracks, or waits for keys: record touched keys.
@@ -21,9 +21,9 @@ pub struct Wants {
     /// The event classes to record: those that `notify-keyspace-events` asks for.
     pub events: Class,
     /// Somebody wants to know how long it takes to free overdue values.
-    pub freeing: bool,
+    pub time_frees: bool,
     /// The append only file notes where replies stand in their buffers: none may leave anything out.
-    pub whole_replies: bool,
+    pub copy_replies: bool,
 }
 
 /// A set of keyspace event classes, one bit each (the letters of `notify-keyspace-events`).
@@ -64,7 +64,7 @@ impl Event {
 
 /// An event that happened to a key.
 #[derive(Debug)]
-pub struct Notice {
+pub struct KeyspaceEvent {
     pub event: Event,
     pub db: DbId,
     pub key: Box<[u8]>,
@@ -107,26 +107,26 @@ pub struct Touched {
 /// is up the answer is a null array, whatever the command.
 #[derive(Debug)]
 pub struct BlockOn {
-    pub what: WaitFor,
+    pub wait_for: WaitFor,
     pub keys: Vec<Box<[u8]>>,
     /// When to give up; `None`: never.
     pub deadline: Option<Millis>,
     /// When to look again although no key was touched.
-    pub again: Option<Millis>,
+    pub retry_at: Option<Millis>,
     /// The answer where nobody may wait, inside EXEC and scripts, is a null and not a null array.
-    pub refused_with_null: bool,
+    pub null_if_cannot_block: bool,
     /// What runs again in place of the command as it came: XREAD with `$` made an id.
     pub rerun: Option<Argv>,
 }
 
 impl BlockOn {
-    pub fn new<'k>(what: WaitFor, keys: impl Iterator<Item = &'k [u8]>, deadline: Option<Millis>) -> BlockOn {
+    pub fn new<'k>(wait_for: WaitFor, keys: impl Iterator<Item = &'k [u8]>, deadline: Option<Millis>) -> BlockOn {
         let keys = keys.map(Box::from).collect();
-        BlockOn { what, keys, deadline, again: None, refused_with_null: false, rerun: None }
+        BlockOn { wait_for, keys, deadline, retry_at: None, null_if_cannot_block: false, rerun: None }
     }
 
     pub fn or_null(self) -> BlockOn {
-        BlockOn { refused_with_null: true, ..self }
+        BlockOn { null_if_cannot_block: true, ..self }
     }
 
     pub fn rerun_as(self, argv: Argv) -> BlockOn {
@@ -153,7 +153,7 @@ impl Targets {
     pub const REPLICAS: Targets = Targets(2);
     pub const ALL: Targets = Targets(3);
     /// All, and no script can decide otherwise.
-    const EVERYBODY: Targets = Targets(7);
+    const FORCED: Targets = Targets(7);
 
     #[inline]
     pub fn has(self, other: Targets) -> bool {
@@ -163,7 +163,7 @@ impl Targets {
 
 /// Operations to replay, in order: requests, encoded one behind the other as they will be written.
 #[derive(Debug, Default)]
-pub struct Ops {
+pub struct PropagationBuffer {
     bytes: Vec<u8>,
     marks: Vec<Mark>,
 }
@@ -186,9 +186,9 @@ pub struct Op<'a> {
 }
 
 /// Memory for operations beyond this is not kept from one unit to the next.
-const OPS_KEPT: usize = 64 * 1024;
+const RETAINED_CAPACITY_MAX: usize = 64 * 1024;
 
-impl Ops {
+impl PropagationBuffer {
     #[inline]
     pub fn push<'a>(&mut self, db: DbId, to: Targets, args: impl ExactSizeIterator<Item = &'a [u8]>) {
         encode::request(&mut self.bytes, args);
@@ -206,18 +206,18 @@ impl Ops {
 
     /// Lets only these hear of the operations from number `from` on, those apart that are everybody's.
     pub fn restrict(&mut self, from: usize, to: Option<Targets>) {
-        let Some(to) = to else { return self.withdraw(from) };
-        let restricted = self.marks[from..].iter_mut().filter(|mark| mark.to != Targets::EVERYBODY);
+        let Some(to) = to else { return self.drop_unforced(from) };
+        let restricted = self.marks[from..].iter_mut().filter(|mark| mark.to != Targets::FORCED);
         restricted.for_each(|mark| mark.to = Targets(mark.to.0 & to.0));
     }
 
-    fn withdraw(&mut self, from: usize) {
+    fn drop_unforced(&mut self, from: usize) {
         let begin = from.checked_sub(1).map_or(0, |last| self.marks[last].end);
         let (marks, bytes) = (self.marks.split_off(from), self.bytes.split_off(begin));
         let mut start = 0;
         for mark in marks {
             let end = mark.end - begin;
-            if mark.to == Targets::EVERYBODY {
+            if mark.to == Targets::FORCED {
                 self.bytes.extend_from_slice(&bytes[start..end]);
                 self.marks.push(Mark { end: self.bytes.len(), ..mark });
             }
@@ -228,7 +228,7 @@ impl Ops {
     pub fn clear(&mut self) {
         self.marks.clear();
         self.bytes.clear();
-        if self.bytes.capacity() > OPS_KEPT {
+        if self.bytes.capacity() > RETAINED_CAPACITY_MAX {
             self.bytes = Vec::new();
         }
     }
@@ -256,8 +256,8 @@ impl<'a> Op<'a> {
         let count = line(&mut rest);
         let argument = |_| {
             let len = line(&mut rest);
-            let (arg, behind) = rest.split_at(len);
-            rest = &behind[2..];
+            let (arg, after) = rest.split_at(len);
+            rest = &after[2..];
             arg
         };
         (0..count).map(argument).collect()
@@ -278,22 +278,22 @@ pub struct Garbage {
 
 #[derive(Debug, Default)]
 pub struct Effects {
-    pub wants: Wants,
+    pub mask: EffectMask,
     /// Changes to the data set, as `rdb_changes_since_last_save` counts them.
     pub dirty: u64,
-    pub ops: Ops,
+    pub ops: PropagationBuffer,
     pub replicate: Replicate,
     pub touched: Vec<Touched>,
     /// Of these, how many have been dealt with by client-side caching, command by command.
-    pub settled: usize,
-    pub events: Vec<Notice>,
+    pub invalidated: usize,
+    pub events: Vec<KeyspaceEvent>,
     /// Databases that changed places: whoever watches or waits for a key of theirs must look again.
     pub swapped: Vec<(DbId, DbId)>,
     /// In a box, as this is asked after every call: to take it out is to move it, there or not.
     pub block: Option<Box<BlockOn>>,
     /// Whole data sets and large values.
     pub garbage: Vec<Garbage>,
-    pub lends: Lends,
+    pub bulk_refs: BulkRefs,
     pub counts: Counts,
 }
 
@@ -322,53 +322,53 @@ impl Effects {
     }
 
     /// Records an operation that the command brings with it (a lazy expiry's DEL).
-    pub fn also(&mut self, db: DbId, args: &[&[u8]]) {
-        if self.wants.ops {
+    pub fn also_propagate(&mut self, db: DbId, args: &[&[u8]]) {
+        if self.mask.ops {
             self.ops.push(db, Targets::ALL, args.iter().copied());
         }
     }
 
     /// Records the end of something whose time was over. Whoever has it must hear of that: what follows builds on it.
-    pub fn lapse(&mut self, db: DbId, args: &[&[u8]]) {
-        if self.wants.ops {
-            self.ops.push(db, Targets::EVERYBODY, args.iter().copied());
+    pub fn propagate_deletion(&mut self, db: DbId, args: &[&[u8]]) {
+        if self.mask.ops {
+            self.ops.push(db, Targets::FORCED, args.iter().copied());
         }
     }
 
     #[inline]
     pub fn notify(&mut self, db: DbId, event: Event, key: &[u8]) {
-        if self.wants.events.has(event.class) {
-            self.note_event(db, event, key);
+        if self.mask.events.has(event.class) {
+            self.push_event(db, event, key);
         }
     }
 
     // Apart, so that a change which nobody listens to costs no call.
     #[inline(never)]
-    fn note_event(&mut self, db: DbId, event: Event, key: &[u8]) {
-        self.events.push(Notice { event, db, key: key.into() });
+    fn push_event(&mut self, db: DbId, event: Event, key: &[u8]) {
+        self.events.push(KeyspaceEvent { event, db, key: key.into() });
     }
 
     #[inline]
     pub fn touch(&mut self, db: DbId, key: &[u8]) {
-        if self.wants.touched {
-            self.note_touched(db, key, false);
+        if self.mask.touched {
+            self.push_touched(db, key, false);
         }
     }
 
     /// As [`Effects::touch`], of a key whose time was over.
     pub fn touch_expired(&mut self, db: DbId, key: &[u8]) {
-        if self.wants.touched {
-            self.note_touched(db, key, true);
+        if self.mask.touched {
+            self.push_touched(db, key, true);
         }
     }
 
     #[inline(never)]
-    fn note_touched(&mut self, db: DbId, key: &[u8], expired: bool) {
+    fn push_touched(&mut self, db: DbId, key: &[u8], expired: bool) {
         self.touched.push(Touched { db, key: key.into(), expired });
     }
 
     pub fn swap(&mut self, first: DbId, second: DbId) {
-        if self.wants.touched {
+        if self.mask.touched {
             self.swapped.push((first, second));
         }
     }

@@ -30,7 +30,7 @@ pub enum CmdError {
     NestedMulti,
     WrongPass,
     /// The user lacks a right.
-    NoPermission(Lacking),
+    NoPermission(MissingPermission),
     Busy,
     /// "wrong number of arguments for 'name' command"; the name as `COMMAND` shows it.
     Arity(Cow<'static, str>),
@@ -46,7 +46,7 @@ pub enum CmdError {
 
 /// What a user may not do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lacking {
+pub enum MissingPermission {
     /// Run the command of this full name.
     Command(&'static str),
     Key,
@@ -87,14 +87,14 @@ impl CmdError {
             CmdError::NestedMulti => "ERR MULTI calls can not be nested",
             CmdError::WrongPass => "WRONGPASS invalid username-password pair or user is disabled.",
             CmdError::Busy => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
-            CmdError::NoPermission(Lacking::Key) => {
+            CmdError::NoPermission(MissingPermission::Key) => {
                 "NOPERM this user has no permissions to access one of the keys used as arguments"
             }
-            CmdError::NoPermission(Lacking::Channel) => {
+            CmdError::NoPermission(MissingPermission::Channel) => {
                 "NOPERM this user has no permissions to access one of the channels used as arguments"
             }
             CmdError::Fixed(text) => text,
-            CmdError::NoPermission(Lacking::Command(name)) => {
+            CmdError::NoPermission(MissingPermission::Command(name)) => {
                 let text = format!("NOPERM this user has no permissions to run the '{name}' command");
                 return Cow::Owned(text.into_bytes());
             }

@@ -4,15 +4,15 @@
 //! *Invariant:* nothing here knows the keyspace, the server or a connection.
 
 pub mod args;
+pub mod bulk_refs;
 #[expect(clippy::module_inception, reason = "the folder is named after its main type")]
 pub mod call;
 pub mod effects;
 pub mod error;
-pub mod lends;
 pub mod options;
 
 pub use args::Args;
+pub use bulk_refs::{BulkRef, BulkRefs, ZERO_COPY_MIN};
 pub use call::{Call, Caller, ClientId, ClientRef, CmdResult, DbId, Origin};
-pub use effects::{BlockOn, Class, Effects, Event, Garbage, Notice, Touched, WaitFor, Wants};
-pub use error::{CmdError, Lacking};
-pub use lends::{Lends, Loan, WORTH_LENDING};
+pub use effects::{BlockOn, Class, EffectMask, Effects, Event, Garbage, KeyspaceEvent, Touched, WaitFor};
+pub use error::{CmdError, MissingPermission};

@@ -44,7 +44,7 @@ impl ExpireUnit {
 
     /// The deadline that `value` means. Overflow is an error that names the command; so is a value that is not
     /// positive, unless `any_sign` (the EXPIRE family takes points in the past).
-    pub fn deadline(self, value: i64, now: Millis, any_sign: bool, command: &'static str) -> Result<Millis, CmdError> {
+    pub fn expire_at(self, value: i64, now: Millis, any_sign: bool, command: &'static str) -> Result<Millis, CmdError> {
         let bad = CmdError::InvalidExpire(command);
         if value <= 0 && !any_sign {
             return Err(bad);
@@ -61,7 +61,7 @@ impl ExpireUnit {
 /// Reads an expire argument: an integer, then [`ExpireUnit::deadline`].
 pub fn expire_arg(arg: &[u8], unit: ExpireUnit, now: Millis, command: &'static str) -> Result<Millis, CmdError> {
     let value = num::parse_i64(arg).ok_or(CmdError::NotInteger)?;
-    unit.deadline(value, now, false, command)
+    unit.expire_at(value, now, false, command)
 }
 
 /// A blocking command's timeout in (fractions of) seconds: the deadline, or `None` for "for ever".
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_is_a_point_in_time_or_a_refusal() {
+    fn timeout_parses_to_a_deadline_or_an_error() {
         let now = Millis(5);
         let shown = |timeout: Result<Option<Millis>, CmdError>| match timeout {
             Ok(Some(at)) => at.0.to_string(),

@@ -43,7 +43,7 @@ fn bit_offset(arg: &[u8], width: Option<u32>, limit: u64, call: &Call<'_>) -> Re
     // A product that overflows wraps, as it does in the reference: it may become an offset that is allowed.
     let offset = num::parse_i64(digits).map(|n| n.wrapping_mul(unit));
     match offset.and_then(|n| u64::try_from(n).ok()) {
-        Some(offset) if call.caller.repeats() || offset >> 3 < limit => Ok(offset),
+        Some(offset) if call.caller.must_obey() || offset >> 3 < limit => Ok(offset),
         _ => Err(bad),
     }
 }

@@ -168,7 +168,7 @@ fn geoadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         pairs.push((place_arg(args, at)?.score(), args.get(at + 2)));
     }
     let changed = add_pairs(ks, call, &options, pairs.iter().copied())?;
-    if changed && call.wants_ops() {
+    if changed && call.needs_propagation() {
         let mut zadd = Argv::from_args(&[b"zadd"]);
         args.iter().take(first).skip(1).for_each(|arg| zadd.push(arg));
         for (score, member) in pairs {

@@ -61,7 +61,7 @@ fn drop_overdue<'f>(
     let mut any = false;
     for field in fields {
         if hash.remove_overdue(field, now) {
-            call.fx.lapse(call.caller.db, &[b"HDEL", key, field]);
+            call.fx.propagate_deletion(call.caller.db, &[b"HDEL", key, field]);
             call.fx.counts.expired_fields += 1;
             any = true;
         }

@@ -10,7 +10,7 @@
 
 use super::spec::*;
 use crate::base::num::{self, IntBuf};
-use crate::call::{Call, Class, CmdError, CmdResult, Event, WORTH_LENDING};
+use crate::call::{Call, Class, CmdError, CmdResult, Event, ZERO_COPY_MIN};
 use crate::keyspace::View;
 use crate::resp::ReplyBuf;
 
@@ -76,7 +76,7 @@ fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
 #[inline(always)]
 fn reply_or_lend(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
     match value {
-        View::Str(bytes) if bytes.len() >= WORTH_LENDING => call.reply_large(key, bytes),
+        View::Str(bytes) if bytes.len() >= ZERO_COPY_MIN => call.reply_large(key, bytes),
         _ => reply_string(call.reply, value)?,
     }
     Ok(())
@@ -103,7 +103,7 @@ fn len_of(value: View<'_>) -> Result<usize, CmdError> {
 /// master says is obeyed all the same: it was within the limit where it was first said.
 fn check_len(len: usize, added: usize, limit: u64, call: &Call<'_>) -> CmdResult {
     let fits = len.checked_add(added).is_some_and(|total| total as u64 <= limit);
-    if fits || call.caller.repeats() {
+    if fits || call.caller.must_obey() {
         return Ok(());
     }
     Err(CmdError::Fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))

@@ -216,10 +216,10 @@ impl Keyspace {
     fn lookup(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, look: Look) -> Option<EntryMut<'_>> {
         let Keyspace { dbs, access, settings, rng, .. } = self;
         let dbs = &mut dbs[db.0 as usize];
-        if settings.hide_expired && matches!(look, Look::Read | Look::Inspect) && !call.caller.repeats() {
+        if settings.hide_expired && matches!(look, Look::Read | Look::Inspect) && !call.caller.must_obey() {
             return hidden(dbs, key, call.now);
         }
-        let now = if call.caller.repeats() { Millis(i64::MIN) } else { call.now };
+        let now = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
         match dbs.live(hash_of(dbs, key, call), key, now) {
             Live::Absent => None,
             Live::Present(mut entry) => {
@@ -293,7 +293,7 @@ impl Keyspace {
     fn place<'k>(&'k mut self, key: &[u8], call: &mut Call<'_>) -> (Place<'k>, &'k mut Vec<u8>, u32) {
         let Keyspace { dbs, access, settings, rng, scratch, .. } = self;
         let db = call.db();
-        let now = if call.caller.repeats() { Millis(i64::MIN) } else { call.now };
+        let now = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
         let db = &mut dbs[db.0 as usize];
         let (mut place, taken) = db.place(hash_of(db, key, call), key, now, call.now);
         if let Some(taken) = taken {
@@ -345,7 +345,7 @@ impl Keyspace {
         let db = &mut dbs[call.db().0 as usize];
         match db.set(hash_of(db, key, call), key, value, expire, bits, call.now) {
             Met::Live(taken) => discard(taken, settings.lazy_server_del, call.fx),
-            Met::Overdue(taken) if call.caller.repeats() => discard_overdue(taken, settings.lazy_expire, call.fx),
+            Met::Overdue(taken) if call.caller.must_obey() => discard_overdue(taken, settings.lazy_expire, call.fx),
             Met::Nothing => call.notify(key, event::NEW),
             Met::Overdue(taken) => {
                 discard_overdue(taken, settings.lazy_expire, call.fx);
@@ -386,7 +386,7 @@ impl Keyspace {
         let Keyspace { dbs, access, settings, rng, .. } = self;
         let id = db;
         let db = &mut dbs[id.0 as usize];
-        let deadline = if call.caller.repeats() { Millis(i64::MIN) } else { call.now };
+        let deadline = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
         let (mut place, taken) = db.place(hash_of(db, key, call), key, deadline, call.now);
         if let Some(taken) = taken {
             discard_overdue(taken, settings.lazy_expire, call.fx);
@@ -438,7 +438,7 @@ impl Keyspace {
             more |= db.expire_fields(now, budget, |lapsed| match lapsed {
                 Lapsed::Field(key, field) => {
                     fx.counts.expired_fields += 1;
-                    fx.lapse(id, &[b"HDEL", key, field]);
+                    fx.propagate_deletion(id, &[b"HDEL", key, field]);
                 }
                 Lapsed::Hash(key) => {
                     fx.notify(id, event::FIELD_EXPIRED, key);
@@ -462,7 +462,7 @@ impl Keyspace {
     /// elsewhere or before.
     #[inline]
     pub fn field_clock(call: &Call<'_>) -> Millis {
-        if call.caller.repeats() { Millis(i64::MIN) } else { call.now }
+        if call.caller.must_obey() { Millis(i64::MIN) } else { call.now }
     }
 
     /// Empties databases. What was in them goes to the background thread, unless it is little and freeing lazily was
@@ -543,7 +543,7 @@ fn hidden<'a>(db: &'a mut Db, key: &[u8], now: Millis) -> Option<EntryMut<'a>> {
 /// What follows from a key's expiry, whoever found it: the operation, the event, the count.
 fn tell_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
     fx.counts.expired += 1;
-    fx.lapse(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);
+    fx.propagate_deletion(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);
     fx.notify(db, event::EXPIRED, key);
     fx.touch_expired(db, key);
 }
@@ -561,7 +561,7 @@ pub fn discard(taken: Taken, lazy: bool, fx: &mut Effects) {
 #[inline]
 fn discard_overdue(taken: Taken, lazy: bool, fx: &mut Effects) {
     if !matches!(taken, Taken::Plain) {
-        discard_owned(taken, lazy, fx.wants.freeing, fx);
+        discard_owned(taken, lazy, fx.mask.time_frees, fx);
     }
 }
 

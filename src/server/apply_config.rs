@@ -7,22 +7,22 @@
 //! *Does not know:* who changed what (`commands/config.rs`), nor how texts become values (`config`). *Counterpart in C
 //! Redis:* the `apply` functions of `config.c`.
 
-mod attempts;
+mod prepare;
 
 use std::path::{Path, PathBuf};
 
-pub use self::attempts::OOM_CHILD;
-use self::attempts::{Attempt, Step};
+pub use self::prepare::OOM_CHILD;
+use self::prepare::{PrepareFn, PreparedChange};
 use super::Server;
-use super::event_loop::Loop;
-use super::gates::Alarm;
+use super::checks::SlowPathFlags;
+use super::event_loop::EventLoop;
 use super::startup;
 use crate::config::{Config, Directive, MaxmemoryPolicy};
 use crate::keyspace::{Db, SHARED_INTEGERS};
 use crate::sys::{crash, log as server_log, title};
 
 /// Brings a part of the server in line with the configuration in force. It has no way to refuse.
-type Effect = fn(&mut Server);
+type ApplyFn = fn(&mut Server);
 
 struct Rule<Run> {
     directives: &'static [&'static str],
@@ -41,12 +41,12 @@ const fn on_change<Run>(directives: &'static [&'static str], run: Run) -> Rule<R
 
 impl<Run> Rule<Run> {
     /// The directive that makes this rule apply: of several the one that the rule names first.
-    fn cause(&self, changed: &[&'static Directive]) -> Option<&'static Directive> {
+    fn trigger(&self, changed: &[&'static Directive]) -> Option<&'static Directive> {
         self.directives.iter().find_map(|name| changed.iter().find(|directive| directive.name == *name).copied())
     }
 }
 
-const ATTEMPTS: &[Rule<Attempt>] = &[
+const PREPARE_RULES: &[Rule<PrepareFn>] = &[
     on_change(
         &[
             "tls-cert-file",
@@ -67,22 +67,22 @@ const ATTEMPTS: &[Rule<Attempt>] = &[
             "tls-replication",
             "tls-cluster",
         ],
-        attempts::certificates,
+        prepare::certificates,
     ),
-    on_change(&["dir"], attempts::working_folder),
-    on_change(&["port", "tls-port", "bind"], attempts::sockets),
-    on_change(&["logfile-max-size"], attempts::log_file),
-    rule(&["oom-score-adj", "oom-score-adj-values"], |srv, wished| attempts::oom_score(srv, wished)),
-    rule(&["jemalloc-bg-thread"], attempts::allocator_thread),
-    on_change(&["maxclients"], attempts::file_limit),
-    rule(&["locale-collate"], attempts::locale),
+    on_change(&["dir"], prepare::working_dir),
+    on_change(&["port", "tls-port", "bind"], prepare::sockets),
+    on_change(&["logfile-max-size"], prepare::log_file),
+    rule(&["oom-score-adj", "oom-score-adj-values"], |srv, new_config| prepare::oom_score(srv, new_config)),
+    rule(&["jemalloc-bg-thread"], prepare::allocator_thread),
+    on_change(&["maxclients"], prepare::file_limit),
+    rule(&["locale-collate"], prepare::locale),
 ];
 
 /// The directives that decide which files this instance writes, and so which locks it must have.
-const LOCKED: Rule<()> = on_change(&["dir", "dbfilename", "save", "file-lock", "port", "appendonly"], ());
+const FILE_LOCKS: Rule<()> = on_change(&["dir", "dbfilename", "save", "file-lock", "port", "appendonly"], ());
 const APPEND_ONLY: Rule<()> = on_change(&["appendonly"], ());
 
-const EFFECTS: &[Rule<Effect>] = &[
+const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["dir", "dbfilename"], Server::discount_save_under_way),
     rule(&["loglevel"], set_log_level),
     on_change(&["crash-log-enabled"], |srv| {
@@ -95,7 +95,7 @@ const EFFECTS: &[Rule<Effect>] = &[
         crash::set_exit_on_panic(srv.config.use_exit_on_panic);
     }),
     rule(&["watchdog-period"], |srv| srv.feed_watchdog()),
-    rule(&["maxmemory"], set_memory_alarm),
+    rule(&["maxmemory"], update_memory_flag),
     on_change(&["maxmemory"], shrink_to_limit),
     rule(
         &[
@@ -125,7 +125,7 @@ const EFFECTS: &[Rule<Effect>] = &[
         set_value_limits,
     ),
     rule(&["maxmemory-policy", "lfu-log-factor", "lfu-decay-time"], set_access_clock),
-    rule(&["notify-keyspace-events"], Server::refresh_wants),
+    rule(&["notify-keyspace-events"], Server::refresh_effect_mask),
     rule(
         &[
             "slowlog-log-slower-than",
@@ -138,13 +138,13 @@ const EFFECTS: &[Rule<Effect>] = &[
             "latency-tracking",
         ],
         |srv| {
-            srv.refresh_observation();
-            srv.refresh_wants();
+            srv.refresh_diagnostics();
+            srv.refresh_effect_mask();
         },
     ),
     on_change(&["replica-read-only", "replica-serve-stale-data"], |srv| {
         srv.refresh_replica_alarms();
-        srv.refresh_wants();
+        srv.refresh_effect_mask();
     }),
     rule(&["maxmemory-clients", "maxmemory"], Server::set_client_memory_limit),
     on_change(
@@ -172,33 +172,33 @@ const EFFECTS: &[Rule<Effect>] = &[
     ),
     on_change(&["cluster-slot-stats-enabled"], |srv| {
         srv.reset_slot_costs();
-        srv.refresh_observation();
+        srv.refresh_diagnostics();
     }),
-    on_change(&["tracking-table-max-keys"], Server::refresh_tracking_alarm),
-    on_change(&["hz", "dynamic-hz"], call_cron_soon),
-    on_change(&["stop-writes-on-bgsave-error", "save"], set_disk_alarm),
+    on_change(&["tracking-table-max-keys"], Server::refresh_tracking_flag),
+    on_change(&["hz", "dynamic-hz"], reschedule_cron),
+    on_change(&["stop-writes-on-bgsave-error", "save"], update_disk_flag),
     rule(&["min-replicas-to-write", "min-replicas-max-lag"], Server::refresh_min_replicas),
     on_change(&["repl-backlog-size"], |srv| {
         srv.config.repl_backlog_size = srv.config.repl_backlog_size.max(BACKLOG_MIN);
         srv.replication.backlog.resize(srv.config.repl_backlog_size);
     }),
-    on_change(&["appendonly"], end_append_only_file),
+    on_change(&["appendonly"], stop_aof_if_disabled),
     on_change(&["aof-disable-auto-gc"], Server::remove_history),
-    on_change(&["appendfsync"], Server::refresh_wants),
+    on_change(&["appendfsync"], Server::refresh_effect_mask),
     rule(&["requirepass"], set_default_password),
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),
 ];
 
 /// Whether a value that is good in itself may still be refused, for what it entails.
-pub fn needs_attempt(directive: &'static Directive) -> bool {
-    LOCKED.cause(&[directive]).is_some() || ATTEMPTS.iter().any(|rule| rule.cause(&[directive]).is_some())
+pub fn can_fail_to_apply(directive: &'static Directive) -> bool {
+    FILE_LOCKS.trigger(&[directive]).is_some() || PREPARE_RULES.iter().any(|rule| rule.trigger(&[directive]).is_some())
 }
 
 /// A smaller backlog is none.
 const BACKLOG_MIN: u64 = 16 * 1024;
 
 /// Why a configuration could not be put into effect.
-pub struct NotApplied {
+pub struct ApplyError {
     /// The directive whose change was asked for.
     pub directive: &'static Directive,
     pub reason: String,
@@ -207,79 +207,79 @@ pub struct NotApplied {
 impl Server {
     /// Puts `wished` in force, which differs from the configuration there is in what `changed` names. Refused, it has
     /// left the server as it was.
-    pub fn change_config(&mut self, mut wished: Config, changed: &[&'static Directive]) -> Result<(), NotApplied> {
-        let mut steps: Vec<Step> = Vec::new();
-        for rule in ATTEMPTS {
-            if let Some(directive) = rule.cause(changed) {
-                let step = (rule.run)(self, &mut wished);
-                steps.push(step.map_err(|reason| NotApplied { directive, reason })?);
+    pub fn change_config(&mut self, mut new_config: Config, changed: &[&'static Directive]) -> Result<(), ApplyError> {
+        let mut steps: Vec<PreparedChange> = Vec::new();
+        for rule in PREPARE_RULES {
+            if let Some(directive) = rule.trigger(changed) {
+                let step = (rule.run)(self, &mut new_config);
+                steps.push(step.map_err(|reason| ApplyError { directive, reason })?);
             }
         }
-        let before = std::mem::replace(&mut self.config, wished);
-        self.turn.sockets_on_trial = steps.iter().flat_map(|step| step.sockets.iter().copied()).collect();
+        let before = std::mem::replace(&mut self.config, new_config);
+        self.event_loop.uncommitted_sockets = steps.iter().flat_map(|step| step.sockets.iter().copied()).collect();
         let claimed = self.claim_files(&before, changed);
-        self.turn.sockets_on_trial.clear();
+        self.event_loop.uncommitted_sockets.clear();
         if let Err(refused) = claimed {
             self.config = before;
             return Err(refused);
         }
-        steps.into_iter().for_each(|step| (step.take)(self));
-        self.follow_config(changed);
+        steps.into_iter().for_each(|step| (step.commit)(self));
+        self.apply_config_changes(changed);
         Ok(())
     }
 
     /// Brings the server in line with directives that have changed for good.
-    pub fn follow_config(&mut self, changed: &[&'static Directive]) {
-        EFFECTS.iter().filter(|rule| rule.cause(changed).is_some()).for_each(|rule| (rule.run)(self));
+    pub fn apply_config_changes(&mut self, changed: &[&'static Directive]) {
+        APPLY_RULES.iter().filter(|rule| rule.trigger(changed).is_some()).for_each(|rule| (rule.run)(self));
     }
 
     /// The locks of the files that are to be written, and the append only file if it is to begin. `before` is what the
     /// locks are for if that is refused.
-    fn claim_files(&mut self, before: &Config, changed: &[&'static Directive]) -> Result<(), NotApplied> {
-        let Some(directive) = LOCKED.cause(changed) else { return Ok(()) };
-        let folder = append_folder(&self.config);
-        let is_new = !folder.exists();
-        let claimed = self.lock_and_begin(before, directive, changed);
+    fn claim_files(&mut self, before: &Config, changed: &[&'static Directive]) -> Result<(), ApplyError> {
+        let Some(directive) = FILE_LOCKS.trigger(changed) else { return Ok(()) };
+        let dir = aof_dir_path(&self.config);
+        let is_new = !dir.exists();
+        let claimed = self.lock_files_and_start_aof(before, directive, changed);
         if claimed.is_err() && is_new {
             // Made for a lock. If it holds anything it stays, and so it does if it was never made.
-            let _ = std::fs::remove_dir(folder);
-        } else if claimed.is_ok() && before.appendonly && append_folder(before) != folder {
+            let _ = std::fs::remove_dir(dir);
+        } else if claimed.is_ok() && before.appendonly && aof_dir_path(before) != dir {
             // It is empty only if it was made for a lock and the AOF never moved there.
-            let _ = std::fs::remove_dir(append_folder(before));
+            let _ = std::fs::remove_dir(aof_dir_path(before));
         }
         claimed
     }
 
-    fn lock_and_begin(
+    fn lock_files_and_start_aof(
         &mut self,
         before: &Config,
         directive: &'static Directive,
         changed: &[&'static Directive],
-    ) -> Result<(), NotApplied> {
+    ) -> Result<(), ApplyError> {
         let file = self.identity.config_file.clone();
         let file = Some(file.as_path()).filter(|path| !path.as_os_str().is_empty());
         let in_use = self.aof_directories_in_use();
-        startup::lock_data(&self.config, file, &in_use, &mut self.turn.locks)
-            .map_err(|reason| NotApplied { directive, reason })?;
-        let Some(directive) = APPEND_ONLY.cause(changed).filter(|_| self.config.appendonly) else { return Ok(()) };
+        startup::lock_data(&self.config, file, &in_use, &mut self.event_loop.locks)
+            .map_err(|reason| ApplyError { directive, reason })?;
+        let Some(directive) = APPEND_ONLY.trigger(changed).filter(|_| self.config.appendonly) else { return Ok(()) };
         self.switch_aof().map_err(|reason| {
-            if let Err(lost) = startup::lock_data(before, file, &in_use, &mut self.turn.locks) {
+            if let Err(lost) = startup::lock_data(before, file, &in_use, &mut self.event_loop.locks) {
                 log::error!("{lost}");
             }
-            NotApplied { directive, reason }
+            ApplyError { directive, reason }
         })
     }
 
     /// At a start: carries the configuration to everything that keeps a copy of a part of it.
     pub fn apply_all_config(&mut self) {
-        for rule in ATTEMPTS.iter().filter(|rule| !rule.change_only) {
+        for rule in PREPARE_RULES.iter().filter(|rule| !rule.change_only) {
             let mut config = self.config.clone();
             match (rule.run)(self, &mut config) {
-                Ok(step) => (step.take)(self),
+                Ok(step) => (step.commit)(self),
                 Err(reason) => log::warn!("{}: {reason}", rule.directives.join(", ")),
             }
         }
-        EFFECTS.iter().filter(|rule| !rule.change_only).for_each(|rule| (rule.run)(self));
+        APPLY_RULES.iter().filter(|rule| !rule.change_only).for_each(|rule| (rule.run)(self));
         self.stats.startup_memory = self.used_memory();
         self.stats.startup_tables = self.table_memory();
     }
@@ -292,19 +292,19 @@ impl Server {
 }
 
 /// Where `dir` and `appenddirname` put the append only file.
-fn append_folder(config: &Config) -> PathBuf {
+fn aof_dir_path(config: &Config) -> PathBuf {
     Path::new(&config.dir).join(&config.appenddirname)
 }
 
 /// For a change of the role, on which the score depends.
 pub(super) fn set_oom_score(srv: &mut Server) -> Result<(), String> {
-    let step = attempts::oom_score(srv, &srv.config)?;
-    (step.take)(srv);
+    let step = prepare::oom_score(srv, &srv.config)?;
+    (step.commit)(srv);
     Ok(())
 }
 
 /// That it begins is no effect: it may be refused.
-fn end_append_only_file(srv: &mut Server) {
+fn stop_aof_if_disabled(srv: &mut Server) {
     if !srv.config.appendonly
         && let Err(reason) = srv.switch_aof()
     {
@@ -316,8 +316,8 @@ fn set_log_level(srv: &mut Server) {
     server_log::set_level(startup::log_level(srv.config.loglevel));
 }
 
-fn set_memory_alarm(srv: &mut Server) {
-    srv.exec.set_alarm(Alarm::MEMORY, srv.config.maxmemory > 0);
+fn update_memory_flag(srv: &mut Server) {
+    srv.exec.set_flag(SlowPathFlags::MEMORY, srv.config.maxmemory > 0);
 }
 
 fn shrink_to_limit(srv: &mut Server) {
@@ -370,13 +370,13 @@ fn set_access_clock(srv: &mut Server) {
 }
 
 /// The next call is planned already, by the old frequency.
-fn call_cron_soon(srv: &mut Server) {
+fn reschedule_cron(srv: &mut Server) {
     let period_us = 1_000_000 / srv.effective_hz() as u64;
-    let Loop { next_cron_us, .. } = &mut srv.turn;
+    let EventLoop { next_cron_us, .. } = &mut srv.event_loop;
     *next_cron_us = (*next_cron_us).min(srv.clock.mono_us() + period_us);
 }
 
-fn set_disk_alarm(srv: &mut Server) {
+fn update_disk_flag(srv: &mut Server) {
     srv.refresh_disk_alarm();
 }
 
@@ -396,9 +396,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rule_names_directives_that_can_be_set() {
-        let named = ATTEMPTS.iter().map(|rule| rule.directives).chain(EFFECTS.iter().map(|rule| rule.directives));
-        for name in named.chain([LOCKED.directives]).flatten() {
+    fn rules_name_only_mutable_directives() {
+        let named =
+            PREPARE_RULES.iter().map(|rule| rule.directives).chain(APPLY_RULES.iter().map(|rule| rule.directives));
+        for name in named.chain([FILE_LOCKS.directives]).flatten() {
             let directive = crate::config::lookup(name.as_bytes()).unwrap_or_else(|| panic!("no directive {name}"));
             assert_eq!(directive.name, *name, "an alias is never among the changed directives");
             assert!(!directive.has(crate::config::Flags::IMMUTABLE), "{name} cannot be set");

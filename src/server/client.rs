@@ -7,22 +7,22 @@
 //! while a command is not whole. So an idle connection owns no buffer at all.
 
 mod buffers;
-mod end;
+mod close;
+mod cron;
 mod flags;
 mod input;
-mod lend;
 mod limits;
 mod memory;
-mod upkeep;
+mod zero_copy;
 
 use std::io::IoSlice;
 use std::net::SocketAddr;
 
-pub use buffers::{Buffers, Desk};
+pub use buffers::{BatchScratch, Buffers};
+pub use cron::ClientsCron;
 pub use flags::Flags;
 pub use limits::FIXED_OUTPUT;
 pub use memory::Memory;
-pub use upkeep::Upkeep;
 
 use crate::acl::UserId;
 use crate::base::errors::reason;
@@ -33,14 +33,14 @@ use crate::pubsub::Subscriptions;
 use crate::resp::{Argv, Partial, Proto, ReplyBuf};
 use crate::server::Server;
 use crate::server::blocking::Blocked;
-use crate::server::registry::RowId;
+use crate::server::registry::CommandId;
 use crate::server::replication::master::Link;
-use crate::server::track::Caching;
+use crate::server::tracking::ClientTracking;
 
 /// The commands that MULTI has queued.
 #[derive(Debug, Default)]
 pub struct Transaction {
-    pub queue: Vec<(RowId, Argv)>,
+    pub queue: Vec<(CommandId, Argv)>,
     /// Bytes of all queued arguments, for CLIENT LIST.
     pub memory: usize,
     /// The same without overhead, for `client-query-buffer-limit`.
@@ -54,19 +54,19 @@ pub struct Names {
     pub lib_name: Vec<u8>,
     pub lib_ver: Vec<u8>,
     /// READONLY of one that is [`Flags::REDIRECTED`]: it reads from a replica all the same.
-    pub reads_anywhere: bool,
+    pub readonly: bool,
 }
 
 impl Names {
     /// Whether a text can stand in a line of CLIENT LIST, whose fields end at blanks.
-    pub fn may_be(text: &[u8]) -> bool {
-        text.iter().all(|byte| byte.is_ascii_graphic())
+    pub fn is_valid(name: &[u8]) -> bool {
+        name.iter().all(|byte| byte.is_ascii_graphic())
     }
 }
 
 /// The two ends of a connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Ends {
+pub struct SocketAddrs {
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
 }
@@ -75,7 +75,7 @@ pub struct Client {
     pub id: ClientId,
     pub stream: Stream,
     /// There once somebody has looked at all clients, who will do so again.
-    pub known_ends: Option<Box<Ends>>,
+    pub cached_addrs: Option<Box<SocketAddrs>>,
     pub token: mio::Token,
     pub flags: Flags,
     pub db: DbId,
@@ -87,21 +87,21 @@ pub struct Client {
     pub reply: ReplyBuf,
     /// A request of its own is being dealt with, and its replies are elsewhere: nobody reads from it, writes to it or
     /// frees it meanwhile.
-    pub served: bool,
+    pub executing: bool,
     pub transaction: Option<Box<Transaction>>,
     pub subscriptions: Option<Box<Subscriptions>>,
     pub blocked: Option<Box<Blocked>>,
     pub names: Option<Box<Names>>,
-    pub caching: Option<Box<Caching>>,
+    pub tracking: Option<Box<ClientTracking>>,
     /// What it said about itself as a replica, and what it is being sent.
     pub link: Option<Box<Link>>,
     /// The command that waits for the end of a pause.
     pub postponed: Option<Box<Argv>>,
     /// Bytes that this client was last counted with.
-    pub counted: usize,
+    pub accounted_memory: usize,
     /// The most that `input` held since it was last looked after.
     pub input_peak: u32,
-    pub last_row: Option<RowId>,
+    pub last_command: Option<CommandId>,
     /// Bytes that came and went, and requests that were dealt with, one that waits included.
     pub received: u64,
     pub sent: u64,
@@ -125,18 +125,18 @@ impl Client {
             input: Vec::new(),
             partial: None,
             reply: ReplyBuf::in_blocks(Proto::Resp2),
-            served: false,
-            known_ends: None,
+            executing: false,
+            cached_addrs: None,
             transaction: None,
             subscriptions: None,
             blocked: None,
             names: None,
-            caching: None,
+            tracking: None,
             link: None,
             postponed: None,
-            counted: size_of::<Client>(),
+            accounted_memory: size_of::<Client>(),
             input_peak: 0,
-            last_row: None,
+            last_command: None,
             received: 0,
             sent: 0,
             requests: 0,
@@ -170,7 +170,7 @@ impl Client {
     }
 
     /// Whether the end of the turn is to write to it.
-    pub fn waits_for_write(&self) -> bool {
+    pub fn is_write_pending(&self) -> bool {
         self.flags.has(Flags::WRITE_PENDING) && !self.flags.has(Flags::CLOSE_ASAP)
     }
 
@@ -185,17 +185,17 @@ impl Client {
     }
 
     /// The addresses of the connection.
-    pub fn ends(&self) -> Ends {
-        match &self.known_ends {
-            Some(ends) => **ends,
-            None => Ends { peer: self.stream.peer(), local: self.stream.local() },
+    pub fn addrs(&self) -> SocketAddrs {
+        match &self.cached_addrs {
+            Some(addrs) => **addrs,
+            None => SocketAddrs { peer: self.stream.peer(), local: self.stream.local() },
         }
     }
 
     /// Remembers the addresses, for which the kernel must be asked.
-    pub fn remember_ends(&mut self) {
-        if self.known_ends.is_none() {
-            self.known_ends = Some(Box::new(self.ends()));
+    pub fn cache_addrs(&mut self) {
+        if self.cached_addrs.is_none() {
+            self.cached_addrs = Some(Box::new(self.addrs()));
         }
     }
 
@@ -211,7 +211,7 @@ impl Client {
 
     /// CLIENT SETNAME; an empty name is none.
     pub fn set_name(&mut self, name: &[u8]) -> CmdResult {
-        if !Names::may_be(name) {
+        if !Names::is_valid(name) {
             return Err(CmdError::Fixed("ERR Client names cannot contain spaces, newlines or special characters."));
         }
         if !name.is_empty() {
@@ -231,7 +231,7 @@ const WRITE_BLOCKS_MAX: usize = 64;
 impl Server {
     /// While a client's replies are taken out: adds to them what was pushed to the client meanwhile.
     #[inline]
-    pub fn own_messages(&mut self, slot: usize, reply: &mut ReplyBuf) {
+    pub fn append_pending_pushes(&mut self, slot: usize, reply: &mut ReplyBuf) {
         let pushed = &mut self.clients[slot].reply;
         if !pushed.is_empty() {
             reply.raw(&pushed.since(0));
@@ -240,14 +240,14 @@ impl Server {
     }
 
     /// Takes a client's replies out, to be written to while commands run on its behalf; an empty one stays behind.
-    /// [`Server::give_reply`] puts it back.
+    /// [`Server::restore_reply`] puts it back.
     pub fn take_reply(&mut self, slot: usize) -> ReplyBuf {
         let limit = self.reply_limit(slot);
         let client = &mut self.clients[slot];
-        debug_assert!(!client.served, "replies are taken out once");
-        client.served = true;
-        let stand_in = ReplyBuf::new(client.reply.proto);
-        let mut reply = std::mem::replace(&mut client.reply, stand_in);
+        debug_assert!(!client.executing, "replies are taken out once");
+        client.executing = true;
+        let placeholder = ReplyBuf::new(client.reply.proto);
+        let mut reply = std::mem::replace(&mut client.reply, placeholder);
         reply.limit = limit.saturating_add(reply.sent);
         if reply.capacity() == 0 {
             reply.swap_buffer(self.exec.buffers.replies.pop().unwrap_or_default());
@@ -255,17 +255,17 @@ impl Server {
         reply
     }
 
-    pub fn give_reply(&mut self, slot: usize, mut reply: ReplyBuf) {
+    pub fn restore_reply(&mut self, slot: usize, mut reply: ReplyBuf) {
         let client = &mut self.clients[slot];
         if !client.reply.is_empty() {
             reply.raw(client.reply.bytes());
         }
         let full = reply.is_full();
         client.reply = reply;
-        client.served = false;
+        client.executing = false;
         if full {
             // A command may have stopped in the middle of its answer.
-            self.close_for_output(slot);
+            self.close_for_output_limit(slot);
         }
         self.after_output(slot);
     }
@@ -281,7 +281,7 @@ impl Server {
             }
             return self.memory_changed(slot);
         }
-        self.clients.wants_write(slot);
+        self.clients.schedule_write(slot);
         self.check_output_limit(slot);
         self.memory_changed(slot);
     }
@@ -291,8 +291,8 @@ impl Server {
     pub fn write_client(&mut self, slot: usize) {
         self.write_some(slot, usize::MAX, WRITE_MAX);
         let client = &self.clients[slot];
-        if client.output_len() > 0 && !client.served {
-            self.clients.wants_write(slot);
+        if client.output_len() > 0 && !client.executing {
+            self.clients.schedule_write(slot);
         }
     }
 
@@ -304,7 +304,7 @@ impl Server {
     fn write_some(&mut self, slot: usize, end: usize, at_most: usize) {
         let client = &mut self.clients[slot];
         client.flags.clear(Flags::WRITE_PENDING);
-        if client.served {
+        if client.executing {
             // What is here now belongs behind what is not. It is listed again when that is back.
             return;
         }
@@ -331,7 +331,7 @@ impl Server {
         }
         if client.output_len() == 0 {
             client.soft_limit_since_ms = 0;
-            self.exec.buffers.take_back(&mut client.reply);
+            self.exec.buffers.recycle(&mut client.reply);
             if client.flags.has(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(slot);
             }

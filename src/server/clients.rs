@@ -10,7 +10,7 @@ use std::ops::{Index, IndexMut};
 
 use slab::Slab;
 
-use super::client::{Client, Flags, Upkeep};
+use super::client::{Client, ClientsCron, Flags};
 use crate::call::{ClientId, ClientRef};
 use crate::net::Stream;
 
@@ -29,7 +29,7 @@ pub struct Clients {
     memory: usize,
     /// What all together may take; 0 is no limit.
     pub memory_limit: usize,
-    pub upkeep: Upkeep,
+    pub cron: ClientsCron,
 }
 
 impl Clients {
@@ -39,7 +39,7 @@ impl Clients {
     }
 
     pub fn insert(&mut self, client: Client) -> usize {
-        self.memory += client.counted;
+        self.memory += client.accounted_memory;
         if client.id != ClientId(0) {
             self.slot_of.insert(client.id, self.vacant_slot() as u32);
         }
@@ -47,10 +47,10 @@ impl Clients {
     }
 
     /// Somebody whose commands come from no connection, for as long as they run. Its id is that of the server itself.
-    pub fn insert_stand_in(&mut self) -> ClientRef {
+    pub fn insert_fake_client(&mut self) -> ClientRef {
         let mut client = Client::new(ClientId(0), Stream::nowhere(), mio::Token(usize::MAX), 0);
         client.flags.set(Flags::AUTHENTICATED);
-        client.served = true;
+        client.executing = true;
         let slot = self.insert(client);
         self[slot].reference(slot)
     }
@@ -61,7 +61,7 @@ impl Clients {
     }
 
     pub fn remove(&mut self, slot: usize) -> Box<Client> {
-        self.set_counted(slot, 0);
+        self.set_accounted_memory(slot, 0);
         self.slot_of.remove(&self.slots[slot].id);
         self.slots.remove(slot)
     }
@@ -76,11 +76,11 @@ impl Clients {
     }
 
     /// A client takes so many bytes now. One that is about to be closed counts no more.
-    pub fn set_counted(&mut self, slot: usize, bytes: usize) {
+    pub fn set_accounted_memory(&mut self, slot: usize, bytes: usize) {
         let client = &mut self.slots[slot];
         let bytes = if client.flags.has(Flags::CLOSE_ASAP) { 0 } else { bytes };
-        self.memory = self.memory - client.counted + bytes;
-        client.counted = bytes;
+        self.memory = self.memory - client.accounted_memory + bytes;
+        client.accounted_memory = bytes;
     }
 
     #[inline]
@@ -154,7 +154,7 @@ impl Clients {
 
     /// Has replies: they are written before the loop sleeps.
     #[inline]
-    pub fn wants_write(&mut self, slot: usize) {
+    pub fn schedule_write(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
         if !client.flags.has(Flags(Flags::WRITE_PENDING.0 | Flags::WRITE_BLOCKED.0 | Flags::CLOSE_ASAP.0)) {
             client.flags.set(Flags::WRITE_PENDING);
@@ -163,7 +163,7 @@ impl Clients {
     }
 
     /// The socket may hold more than was read.
-    pub fn read_again(&mut self, slot: usize) {
+    pub fn schedule_read(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
         if !client.flags.has(Flags(Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0)) {
             client.flags.set(Flags::READ_PENDING);
@@ -177,12 +177,12 @@ impl Clients {
         if !client.flags.has(Flags::CLOSE_ASAP) {
             client.flags.set(Flags::CLOSE_ASAP);
             self.to_close.push(slot as u32);
-            self.set_counted(slot, 0);
+            self.set_accounted_memory(slot, 0);
         }
     }
 
     /// As [`Clients::wants_write`], for one whose flag is set although no list names it.
-    pub fn write_listed(&mut self, slot: usize) {
+    pub fn requeue_write(&mut self, slot: usize) {
         self.to_write.push(slot as u32);
     }
 
@@ -201,7 +201,7 @@ impl Clients {
     pub fn take_writers_in_order(&mut self) -> Vec<u32> {
         let (mut writers, mut has_replica) = (self.take_writers(), false);
         writers.retain(|slot| {
-            let Some(client) = self.slots.get_mut(*slot as usize).filter(|client| client.waits_for_write()) else {
+            let Some(client) = self.slots.get_mut(*slot as usize).filter(|client| client.is_write_pending()) else {
                 return false;
             };
             client.flags.clear(Flags::WRITE_PENDING);
@@ -275,17 +275,17 @@ mod tests {
     use crate::net::Stream;
 
     #[test]
-    fn who_was_served_early_is_served_once_more_and_replicas_come_first() {
+    fn write_queue_is_deduplicated_and_puts_replicas_first() {
         let mut clients = Clients::default();
         for slot in 0..4 {
             let id = clients.next_id();
             assert_eq!(clients.insert(Client::new(id, Stream::nowhere(), mio::Token(slot), 0)), slot);
-            clients.wants_write(slot);
+            clients.schedule_write(slot);
         }
         clients[2].flags.set(Flags::REPLICA);
         // Two have been written to, and the replica has more.
         [1, 2].into_iter().for_each(|slot| clients[slot].flags.clear(Flags::WRITE_PENDING));
-        clients.wants_write(2);
+        clients.schedule_write(2);
         assert_eq!(clients.take_writers_in_order(), [2, 0, 3]);
     }
 }

@@ -24,10 +24,10 @@ use bus::Need;
 pub use route::{Elsewhere, sends_away};
 
 use super::Server;
+use super::checks::SlowPathFlags;
 use super::event_loop::Reactor;
-use super::gates::Alarm;
 use super::links::LinkId;
-use super::pause::{Sake, Scope};
+use super::pause::{PausePurpose, PauseScope};
 use super::startup;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
@@ -217,7 +217,7 @@ impl Server {
         }));
         self.reset_slot_costs();
         self.restore_beside_bus();
-        self.exec.set_alarm(Alarm::CLUSTER, true);
+        self.exec.set_flag(SlowPathFlags::CLUSTER, true);
         self.ks.settings.cluster = true;
         self.carry_out_cluster();
         // Whom it follows, nodes.conf knows.
@@ -337,9 +337,9 @@ impl Server {
     pub(super) fn doubt(&mut self) {
         let now = self.mono_ms();
         let Some(node) = &mut self.cluster else { return };
-        if let Some(until) = node.core.asks_until(now).filter(|_| !self.pause.is_on_for(Sake::Majority)) {
+        if let Some(until) = node.core.asks_until(now).filter(|_| !self.pause.is_on_for(PausePurpose::Majority)) {
             node.next_tick_us = 0;
-            self.pause_clients(Sake::Majority, Scope::Writes, self.clock.steady().plus(until.since(now)));
+            self.pause_clients(PausePurpose::Majority, PauseScope::Writes, self.clock.steady().plus(until.since(now)));
         }
     }
 
@@ -420,8 +420,8 @@ impl Server {
     pub(super) fn end_doubts(&mut self) {
         let now = self.mono_ms();
         let Some(node) = &self.cluster else { return };
-        if self.pause.is_on_for(Sake::Majority) && node.core.asks_until(now).is_none() {
-            self.unpause_clients(Sake::Majority);
+        if self.pause.is_on_for(PausePurpose::Majority) && node.core.asks_until(now).is_none() {
+            self.unpause_clients(PausePurpose::Majority);
         }
     }
 }

@@ -5,9 +5,9 @@
 //! `databasesCron`.
 
 use super::Server;
+use super::checks::SlowPathFlags;
 use super::client::Flags;
-use super::gates::Alarm;
-use super::observation::latency;
+use super::diagnostics::latency;
 use crate::sys::clock::{ns_since, ticks};
 use crate::sys::{crash, notify};
 
@@ -20,14 +20,14 @@ const REBALANCE_STEPS: usize = 256;
 impl Server {
     pub(super) fn cron(&mut self) {
         let now_us = self.clock.mono_us();
-        self.turn.next_cron_us = now_us + 1_000_000 / self.effective_hz() as u64;
-        if self.turn.cron_paused {
+        self.event_loop.next_cron_us = now_us + 1_000_000 / self.effective_hz() as u64;
+        if self.event_loop.cron_paused {
             return;
         }
         let began = ticks();
         self.do_periodic_work(now_us);
-        if self.exec.has_alarm(Alarm::LOADING) {
-            self.note_latency(latency::WHILE_BLOCKED_CRON, ns_since(began) / 1000);
+        if self.exec.has_flag(SlowPathFlags::LOADING) {
+            self.record_latency(latency::WHILE_BLOCKED_CRON, ns_since(began) / 1000);
         }
     }
 
@@ -38,17 +38,17 @@ impl Server {
         if now_us >= self.stats.rates.next_sample_us {
             self.stats.rates.next_sample_us = now_us + 100_000;
             self.sample_rates(now_us);
-            self.gather_huge_pages();
-            self.look_for_idle_memory();
+            self.huge_pages_cron();
+            self.start_defrag_if_needed();
         }
         notify::remind();
         self.close_idle_clients();
-        self.look_after_clients();
-        if self.exec.has_alarm(Alarm::TRACKING) {
+        self.clients_cron();
+        if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
         }
         self.migrations.close_idle(now_us);
-        self.accept_leftovers();
+        self.retry_accepts();
         self.look_at_certificates();
         if self.config.activerehashing {
             self.rebalance_tables();
@@ -88,32 +88,32 @@ impl Server {
         stats.rates.output_bytes.sample(stats.net_output_bytes + to_replicas, now_us);
         stats.rates.repl_input_bytes.sample(from_master, now_us);
         stats.rates.repl_output_bytes.sample(to_replicas, now_us);
-        stats.rates.turns.sample(self.turn.turns, now_us);
-        stats.rates.busy_ticks.sample(self.turn.busy_ticks, now_us);
+        stats.rates.iterations.sample(self.event_loop.iterations, now_us);
+        stats.rates.busy_ticks.sample(self.event_loop.busy_ticks, now_us);
     }
 
     /// `timeout`: closes clients that have neither said nor taken anything for too long. Those that wait or listen are
     /// left alone. What came while a command took long has not been read yet, so time counts up to the last look at the
     /// sockets only.
     fn close_idle_clients(&mut self) {
-        let now_ms = self.turn.looked_ms;
+        let now_ms = self.event_loop.last_poll_ms;
         let timeout_ms = self.config.timeout as u64 * 1000;
-        if timeout_ms == 0 || now_ms < self.turn.next_idle_check_ms {
+        if timeout_ms == 0 || now_ms < self.event_loop.next_idle_check_ms {
             return;
         }
-        self.turn.next_idle_check_ms = now_ms + 1000;
+        self.event_loop.next_idle_check_ms = now_ms + 1000;
         let waits = Flags::BLOCKED.0 | Flags::SUBSCRIBED.0 | Flags::MONITOR.0 | Flags::TRACKING.0;
         let exempt = Flags(waits | Flags::REPLICA.0 | Flags::MASTER.0 | Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0);
         let idle = |ms: u64| now_ms.saturating_sub(ms) > timeout_ms;
-        let silent: Vec<usize> = self
+        let idle_slots: Vec<usize> = self
             .clients
             .iter()
             .filter(|(_, c)| !c.flags.has(exempt) && !c.stream.gathers() && idle(c.last_seen_ms))
             .map(|(slot, _)| slot)
             .collect();
-        for slot in silent {
+        for slot in idle_slots {
             log::debug!("Closing idle client {}", self.describe(slot));
-            self.end_client(slot);
+            self.kill_client(slot);
         }
     }
 

@@ -5,7 +5,7 @@
 //! begins only when much is idle. *Counterpart in C Redis:* `activeDefragCycle`.
 
 use super::Server;
-use super::observation::latency;
+use super::diagnostics::latency;
 use crate::config::Config;
 use crate::keyspace::compact::Worth;
 use crate::sys::clock::{ns_since, ticks};
@@ -16,7 +16,7 @@ const SLICE_US: u64 = 500;
 const BUCKETS: usize = 16;
 
 /// From where on memory is worth moving entries for, and how much time that gets.
-struct Plan {
+struct DefragSettings {
     /// Idle bytes that are not worth it.
     ignored_bytes: usize,
     /// Shares of the memory in use, in hundredths, that lie idle: for the least and for the greatest effort.
@@ -26,13 +26,14 @@ struct Plan {
 }
 
 /// Without `activedefrag`: enough for a cache that is always full of keys of changing sizes.
-const UNASKED: Plan = Plan { ignored_bytes: 4 << 20, idle_percent: (25, 100), cpu_percent: (3, 15) };
+const DEFAULT_SETTINGS: DefragSettings =
+    DefragSettings { ignored_bytes: 4 << 20, idle_percent: (25, 100), cpu_percent: (3, 15) };
 
-impl Plan {
-    fn of(config: &Config) -> Plan {
+impl DefragSettings {
+    fn of(config: &Config) -> DefragSettings {
         match config.activedefrag {
-            false => UNASKED,
-            true => Plan {
+            false => DEFAULT_SETTINGS,
+            true => DefragSettings {
                 ignored_bytes: config.active_defrag_ignore_bytes as usize,
                 idle_percent: (config.active_defrag_threshold_lower, config.active_defrag_threshold_upper),
                 cpu_percent: (config.active_defrag_cycle_min, config.active_defrag_cycle_max),
@@ -80,12 +81,12 @@ impl Defrag {
 
 impl Server {
     /// Ten times a second.
-    pub(super) fn look_for_idle_memory(&mut self) {
-        let is_apart = self.persistence.child.is_none() && self.persistence.loading.is_none();
-        if self.defrag.due_us != u64::MAX || !is_apart {
+    pub(super) fn start_defrag_if_needed(&mut self) {
+        let can_start = self.persistence.child.is_none() && self.persistence.loading.is_none();
+        if self.defrag.due_us != u64::MAX || !can_start {
             return;
         }
-        let plan = Plan::of(&self.config);
+        let plan = DefragSettings::of(&self.config);
         self.ks.begin_compacting(Worth { idle_bytes: plan.ignored_bytes, percent: plan.idle_percent.0 as usize });
         if self.ks.compaction.is_running() {
             let now_us = self.clock.mono_us();
@@ -96,7 +97,7 @@ impl Server {
 
     fn defrag_effort(&self) -> u32 {
         let idle_percent = self.ks.spare_bytes() * 100 / self.used_memory().max(1);
-        Plan::of(&self.config).effort(idle_percent as u32)
+        DefragSettings::of(&self.config).effort(idle_percent as u32)
     }
 
     pub fn reset_defrag_stats(&mut self) {
@@ -119,7 +120,7 @@ impl Server {
                 break taken_us;
             }
         };
-        self.note_latency(latency::ACTIVE_DEFRAG_CYCLE, taken_us);
+        self.record_latency(latency::ACTIVE_DEFRAG_CYCLE, taken_us);
         if self.ks.compaction.is_running() {
             self.defrag.cpu_percent = self.defrag_effort();
             self.defrag.due_us = now_us + taken_us * 100 / u64::from(self.defrag.cpu_percent.max(1));
@@ -127,7 +128,7 @@ impl Server {
             self.defrag.spent_us = self.defrag.times(now_us).1;
             self.defrag.due_us = u64::MAX;
             // One pass may not be enough, and nobody shall take the end of the first for that of the work.
-            self.look_for_idle_memory();
+            self.start_defrag_if_needed();
         }
     }
 }
@@ -137,9 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_effort_grows_with_what_is_idle() {
-        assert_eq!([0, 25, 62, 100, 900].map(|idle| UNASKED.effort(idle)), [3, 3, 8, 15, 15]);
-        let odd = Plan { idle_percent: (50, 10), cpu_percent: (9, 1), ..UNASKED };
+    fn defrag_effort_grows_with_fragmentation() {
+        assert_eq!([0, 25, 62, 100, 900].map(|idle| DEFAULT_SETTINGS.effort(idle)), [3, 3, 8, 15, 15]);
+        let odd = DefragSettings { idle_percent: (50, 10), cpu_percent: (9, 1), ..DEFAULT_SETTINGS };
         assert_eq!([0, 50, 900].map(|idle| odd.effort(idle)), [9, 9, 9]);
     }
 }

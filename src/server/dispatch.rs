@@ -8,53 +8,60 @@ use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KE
 use crate::config::AppendFsync;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
-use crate::server::access::context_of;
+use crate::server::acl::context_of;
+use crate::server::checks::{self, SlowPathFlags};
 use crate::server::client::{Flags, Transaction};
 use crate::server::cluster::sends_away;
-use crate::server::gates::{self, Alarm};
-use crate::server::look_ahead::Ahead;
 use crate::server::persistence::aof::Promise;
-use crate::server::registry::{RowId, Unknown};
+use crate::server::prefetch::Prefetched;
+use crate::server::registry::{CommandId, Unknown};
 
 /// Runs, queues or refuses one request of the client in `slot`.
 // From the batch to the handler it is all one function, so that nothing is handed on through memory.
 #[inline(always)]
-pub fn dispatch(srv: &mut Server, slot: usize, ahead: Ahead, args: Args<'_>, reply: &mut ReplyBuf, fx: &mut Effects) {
-    let (row, args) = match ahead.row(&srv.registry, args) {
+pub fn dispatch(
+    srv: &mut Server,
+    slot: usize,
+    prefetched: Prefetched,
+    args: Args<'_>,
+    reply: &mut ReplyBuf,
+    fx: &mut Effects,
+) {
+    let (command_id, args) = match prefetched.command_id(&srv.registry, args) {
         Ok(found) => found,
-        Err(unknown) => return refuse_unknown(srv, slot, unknown, args, reply),
+        Err(unknown) => return reject_unknown(srv, slot, unknown, args, reply),
     };
-    let quiet = srv.exec.alarms == 0
-        || srv.only_memory_alarm_and_fits()
-        || srv.only_reads_here(row)
-        || srv.only_cluster_and_own(row, args);
+    let server_allows_fast_path = srv.exec.slow_path_flags == 0
+        || srv.memory_fast_path_ok()
+        || srv.replica_fast_path_ok(command_id)
+        || srv.only_cluster_and_own(command_id, args);
     let client = &mut srv.clients[slot];
-    client.last_row = Some(row);
-    let calm = quiet
+    client.last_command = Some(command_id);
+    let use_fast_path = server_allows_fast_path
         && client.flags.has(Flags::AUTHENTICATED)
-        && !client.flags.has(Flags::GATED)
-        && srv.registry.row(row).spec.arity_fits(args.len());
-    if calm {
+        && !client.flags.has(Flags::SLOW_PATH)
+        && srv.registry.entry(command_id).spec.arity_fits(args.len());
+    if use_fast_path {
         let caller = client.caller(slot);
-        return srv.run_unit(row, args, &caller, reply, fx);
+        return srv.run_unit(command_id, args, &caller, reply, fx);
     }
-    dispatch_gated(srv, slot, row, args, reply, fx);
+    dispatch_slow_path(srv, slot, command_id, args, reply, fx);
 }
 
 #[cold]
-fn refuse_unknown(srv: &mut Server, slot: usize, unknown: Unknown, args: Args<'_>, reply: &mut ReplyBuf) {
+fn reject_unknown(srv: &mut Server, slot: usize, unknown: Unknown, args: Args<'_>, reply: &mut ReplyBuf) {
     if unknown == Unknown::Command && is_http(args.get(0)) {
-        return srv.hang_up_on_http(slot);
+        return srv.close_http_client(slot);
     }
     let error = unknown_command(srv, unknown, args);
     let before = reply.len();
     begin_reply_mode(srv, slot);
     let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
-    refuse(srv, slot, None, &error, reply);
+    reject(srv, slot, None, &error, reply);
     if is_replica {
         srv.refuse_reply_to_replica(slot, None, before, reply);
     }
-    forget_asking(srv, slot, None);
+    clear_asking_flag(srv, slot, None);
     let flags = &mut srv.clients[slot].flags;
     if !flags.has(Flags::MULTI) {
         flags.clear(Flags::TRACKING_CACHING);
@@ -68,36 +75,43 @@ fn is_http(name: &[u8]) -> bool {
 }
 
 #[cold]
-fn dispatch_gated(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, reply: &mut ReplyBuf, fx: &mut Effects) {
-    if fx.lends.bytes() > 0 && srv.exec.alarms & !Alarm::READ_ONLY.0 != 0 {
+fn dispatch_slow_path(
+    srv: &mut Server,
+    slot: usize,
+    command_id: CommandId,
+    args: Args<'_>,
+    reply: &mut ReplyBuf,
+    fx: &mut Effects,
+) {
+    if fx.bulk_refs.bytes() > 0 && srv.exec.slow_path_flags & !SlowPathFlags::READ_ONLY.0 != 0 {
         // Keys may have to go.
-        srv.settle_loans_early(slot, reply, &mut fx.lends);
+        srv.resolve_refs_early(slot, reply, &mut fx.bulk_refs);
     }
-    if srv.exec.has_alarm(Alarm::ENDED) {
+    if srv.exec.has_flag(SlowPathFlags::EXITING) {
         // No answer: the connection closes with the process.
         return;
     }
     begin_reply_mode(srv, slot);
     if !srv.exec.units.is_open() {
-        srv.make_way();
+        srv.prepare_for_command();
         if srv.clients[slot].flags.has(Flags::CLOSE_ASAP) {
             return;
         }
     }
-    if srv.exec.has_alarm(Alarm::CLUSTER) {
+    if srv.exec.has_flag(SlowPathFlags::CLUSTER) {
         srv.doubt();
     }
     let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
-    let passed = gates::pass(srv, slot, row, args);
+    let passed = checks::run_checks(srv, slot, command_id, args);
     // What the server told the client before the command runs comes before its reply.
-    srv.own_messages(slot, reply);
+    srv.append_pending_pushes(slot, reply);
     let before = reply.len();
     if let Err(error) = passed {
         if matches!(error, CmdError::NoPermission(_)) {
-            srv.log_denied(slot, row, args, context_of(srv.clients[slot].flags));
+            srv.log_denied(slot, command_id, args, context_of(srv.clients[slot].flags));
         }
         // An EXEC that is refused says so in these words whether there was a MULTI or not: clients look for them.
-        let is_exec = srv.registry.row(row).spec.name == "exec";
+        let is_exec = srv.registry.entry(command_id).spec.name == "exec";
         let error = match is_exec {
             true if sends_away(&error) || error.message().starts_with(b"REDIRECT ") => {
                 srv.discard_transaction(slot);
@@ -106,29 +120,30 @@ fn dispatch_gated(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>, rep
             true => srv.abort_transaction(slot, &error),
             false => error,
         };
-        refuse(srv, slot, Some(row), &error, reply);
-    } else if srv.must_wait(slot, row, args) {
+        reject(srv, slot, Some(command_id), &error, reply);
+    } else if srv.must_postpone(slot, command_id, args) {
         return postpone(srv, slot, args);
-    } else if srv.clients[slot].flags.has(Flags::MULTI) && !runs_inside_multi(srv.registry.row(row).spec.name) {
-        queue(srv, slot, row, args);
+    } else if srv.clients[slot].flags.has(Flags::MULTI) && !runs_inside_multi(srv.registry.entry(command_id).spec.name)
+    {
+        queue(srv, slot, command_id, args);
         reply.raw(b"+QUEUED\r\n");
-    } else if let Some(error) = srv.sort_refusal(slot, row, args) {
-        refuse(srv, slot, Some(row), &error, reply);
+    } else if let Some(error) = srv.sort_acl_error(slot, command_id, args) {
+        reject(srv, slot, Some(command_id), &error, reply);
     } else {
         let caller = srv.clients[slot].caller(slot);
         // Such a reply is taken back.
-        let is_unheard = Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0 | Flags::REPLICA.0);
-        fx.lends.is_open &= !srv.clients[slot].flags.has(is_unheard);
+        let reply_discarded = Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0 | Flags::REPLICA.0);
+        fx.bulk_refs.enabled &= !srv.clients[slot].flags.has(reply_discarded);
         // The gates belong to no command either.
         srv.exec.start_timing();
-        srv.run_unit(row, args, &caller, reply, fx);
-        srv.remember_keys(slot, row, args);
+        srv.run_unit(command_id, args, &caller, reply, fx);
+        srv.remember_keys(slot, command_id, args);
     }
     if is_replica {
-        srv.refuse_reply_to_replica(slot, Some(row), before, reply);
+        srv.refuse_reply_to_replica(slot, Some(command_id), before, reply);
     }
-    forget_caching(srv, slot, row);
-    forget_asking(srv, slot, Some(row));
+    clear_caching_flag(srv, slot, command_id);
+    clear_asking_flag(srv, slot, Some(command_id));
     apply_reply_mode(srv, slot, before, reply);
 }
 
@@ -143,11 +158,11 @@ fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
 }
 
 /// CLIENT CACHING is about the next command, or the whole of the next transaction.
-fn forget_caching(srv: &mut Server, slot: usize, row: RowId) {
+fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags::TRACKING_CACHING) && !flags.has(Flags::MULTI) {
-        let row = srv.registry.row(row);
-        let is_client = row.container.is_some_and(|container| srv.registry.row(container).spec.name == "client");
+        let command = srv.registry.entry(command_id);
+        let is_client = command.container.is_some_and(|container| srv.registry.entry(container).spec.name == "client");
         if !is_client {
             flags.clear(Flags::TRACKING_CACHING);
         }
@@ -155,10 +170,10 @@ fn forget_caching(srv: &mut Server, slot: usize, row: RowId) {
 }
 
 /// ASKING is about the next command, or the whole of the next transaction.
-fn forget_asking(srv: &mut Server, slot: usize, row: Option<RowId>) {
+fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId>) {
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags::ASKING) && !flags.has(Flags::MULTI) {
-        let is_asking = row.is_some_and(|row| srv.registry.row(row).spec.name == "asking");
+        let is_asking = command_id.is_some_and(|command_id| srv.registry.entry(command_id).spec.name == "asking");
         if !is_asking {
             flags.clear(Flags::ASKING);
         }
@@ -179,8 +194,8 @@ pub(super) fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, rep
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0)) {
         reply.truncate(before);
-        let who = srv.clients[slot].reference(slot);
-        srv.persistence.aof.withdraw_promises(who, before);
+        let client_ref = srv.clients[slot].reference(slot);
+        srv.persistence.aof.withdraw_promises(client_ref, before);
     }
     // Who waits has no answer yet: the one that comes is the one to skip.
     let flags = &mut srv.clients[slot].flags;
@@ -189,12 +204,12 @@ pub(super) fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, rep
     }
 }
 
-fn refuse(srv: &mut Server, slot: usize, row: Option<RowId>, error: &CmdError, reply: &mut ReplyBuf) {
+fn reject(srv: &mut Server, slot: usize, command_id: Option<CommandId>, error: &CmdError, reply: &mut ReplyBuf) {
     let message = error.message();
     reply.error(&message);
     srv.stats.count_error(&message);
-    if let Some(row) = row {
-        srv.registry.row_mut(row).stats.rejected += 1;
+    if let Some(command_id) = command_id {
+        srv.registry.entry_mut(command_id).stats.rejected += 1;
     }
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags::MULTI) {
@@ -207,7 +222,7 @@ pub(super) fn runs_inside_multi(name: &str) -> bool {
     matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
-pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>) {
+pub(super) fn queue(srv: &mut Server, slot: usize, command_id: CommandId, args: Args<'_>) {
     let client = &mut srv.clients[slot];
     // What can only fail anyway is not kept.
     if client.flags.has(Flags(Flags::DIRTY_EXEC.0 | Flags::DIRTY_CAS.0)) {
@@ -217,7 +232,7 @@ pub(super) fn queue(srv: &mut Server, slot: usize, row: RowId, args: Args<'_>) {
     let transaction = client.transaction.get_or_insert_with(|| Box::new(Transaction::default()));
     transaction.memory += argv.memory();
     transaction.argument_bytes += argv.bytes().len();
-    transaction.queue.push((row, argv));
+    transaction.queue.push((command_id, argv));
 }
 
 /// The text of 7.0.15: the name, and the first arguments within 128 bytes.
@@ -225,7 +240,7 @@ pub(super) fn unknown_command(srv: &Server, unknown: Unknown, args: Args<'_>) ->
     if let Unknown::Subcommand(container) = unknown {
         let mut text = b"ERR unknown subcommand '".to_vec();
         text.extend_from_slice(clip(args.get(1), 128));
-        let container = String::from_utf8_lossy(&srv.registry.row(container).name).to_ascii_uppercase();
+        let container = String::from_utf8_lossy(&srv.registry.entry(container).name).to_ascii_uppercase();
         text.extend_from_slice(format!("'. Try {container} HELP.").as_bytes());
         return CmdError::text(text);
     }
@@ -254,9 +269,10 @@ impl Server {
     /// Nothing but the role of a replica has raised an alarm, and the command changes nothing. What runs a script or a
     /// function (`NO_MANDATORY_KEYS`) is for the gates to look at.
     #[inline]
-    fn only_reads_here(&self, row: RowId) -> bool {
+    fn replica_fast_path_ok(&self, command_id: CommandId) -> bool {
         const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
-        self.exec.alarms == Alarm::READ_ONLY.0 && !self.registry.row(row).spec.flags.has(MAY_CHANGE)
+        self.exec.slow_path_flags == SlowPathFlags::READ_ONLY.0
+            && !self.registry.entry(command_id).spec.flags.has(MAY_CHANGE)
     }
 }
 
@@ -266,7 +282,7 @@ const HTTP_WARNING_US: u64 = 60_000_000;
 impl Server {
     /// A web page can have a browser send what it likes to a server that the browser reaches. So nothing is read of what
     /// stands behind the head of such a request. The warning is worded as filters of logs know it.
-    fn hang_up_on_http(&mut self, slot: usize) {
+    fn close_http_client(&mut self, slot: usize) {
         self.clients.close_asap(slot);
         let now_us = self.clock.mono_us();
         if now_us >= self.stats.next_http_warning_us {
@@ -282,52 +298,52 @@ impl Server {
 
 impl Server {
     /// What must be done before a command may run: what was put off, and room where there is too little.
-    fn make_way(&mut self) {
-        if self.exec.has_alarm(Alarm::PUT_OFF) {
-            self.catch_up();
+    fn prepare_for_command(&mut self) {
+        if self.exec.has_flag(SlowPathFlags::DEFERRED) {
+            self.run_deferred();
         }
-        if self.exec.has_alarm(Alarm::CLIENT_MEMORY) {
+        if self.exec.has_flag(SlowPathFlags::CLIENT_MEMORY) {
             self.evict_clients();
         }
         // After clients have gone, so that no key goes for memory that was theirs.
-        self.make_room();
-        if self.exec.has_alarm(Alarm::TRACKING) {
+        self.perform_evictions();
+        if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
         }
     }
 
     /// Whether what is answered must be on disk.
-    pub fn promises_disk(&self) -> bool {
+    pub fn replies_need_fsync(&self) -> bool {
         self.persistence.aof.is_on() && self.config.appendfsync == AppendFsync::Always
     }
 
     /// A reply tells of a change.
-    pub fn promise(&mut self, promise: Promise) {
-        if self.promises_disk() {
-            self.persistence.aof.promise(promise);
+    pub fn pending_ack(&mut self, pending_ack: Promise) {
+        if self.replies_need_fsync() {
+            self.persistence.aof.promise(pending_ack);
         }
-        self.note_writer(promise.client);
+        self.note_writer(pending_ack.client);
     }
 
     /// One request on behalf of a client: the call, and what follows from it.
     #[inline(always)]
     pub fn run_unit(
         &mut self,
-        row: RowId,
+        command_id: CommandId,
         args: Args<'_>,
         caller: &crate::call::Caller,
         reply: &mut ReplyBuf,
         fx: &mut Effects,
     ) {
         let start = reply.len();
-        self.call(row, args, caller, reply, fx);
-        if self.exec.promises && !fx.ops.is_empty() {
-            self.promise(Promise { client: caller.client, start, end: reply.len() });
+        self.call(command_id, args, caller, reply, fx);
+        if self.exec.tracks_write_acks && !fx.ops.is_empty() {
+            self.pending_ack(Promise { client: caller.client, start, end: reply.len() });
         }
-        if !fx.touched.is_empty() && fx.lends.bytes() > 0 {
+        if !fx.touched.is_empty() && fx.bulk_refs.bytes() > 0 {
             // Those who wait for these keys run next, and remove what is overdue.
-            self.copy_loans(caller.db, reply, &mut fx.lends);
+            self.copy_refs(caller.db, reply, &mut fx.bulk_refs);
         }
-        self.finish_unit(row, args, caller, fx);
+        self.finish_unit(command_id, args, caller, fx);
     }
 }

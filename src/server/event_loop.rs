@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::Server;
 use super::client::{Client, Flags};
+use super::execution_unit::may_deliver;
 use super::links::Owner;
-use super::unit::may_hear;
 use crate::acl::UserId;
 use crate::base::errors::reason;
 use crate::net::stream::is_loopback;
@@ -41,10 +41,10 @@ pub type Ready = net::Ready<Route>;
 
 /// What the loop itself keeps.
 #[derive(Default)]
-pub struct Loop {
+pub struct EventLoop {
     pub listeners: Vec<(Listener, mio::Token)>,
     /// Sockets of a configuration that is not in force yet. A child that is born meanwhile closes them as well.
-    pub sockets_on_trial: Vec<std::os::fd::RawFd>,
+    pub uncommitted_sockets: Vec<std::os::fd::RawFd>,
     /// Set to leave the loop: the process' exit code.
     pub exit: Option<i32>,
     /// Monotonic microseconds of the next cron call.
@@ -52,15 +52,15 @@ pub struct Loop {
     /// SIGTERM or SIGINT has asked for the end.
     pub stop_signal: Option<nix::sys::signal::Signal>,
     /// The end is waiting for replicas.
-    pub lingering: Option<super::shutdown::Lingering>,
+    pub pending_shutdown: Option<super::shutdown::PendingShutdown>,
     /// DEBUG PAUSE-CRON.
     pub cron_paused: bool,
     /// Monotonic milliseconds at which all sockets had been looked at: what had come by then has been read.
-    pub looked_ms: u64,
+    pub last_poll_ms: u64,
     /// Monotonic milliseconds of the next look for idle clients.
     pub next_idle_check_ms: u64,
     /// Turns since the start.
-    pub turns: u64,
+    pub iterations: u64,
     /// Time spent awake, and since when the loop is awake, in ticks.
     pub busy_ticks: u64,
     /// The longest time between two looks at the sockets, sleep not included, in ticks.
@@ -78,11 +78,11 @@ pub struct Loop {
 /// The longest sleep, whatever the timers say.
 const SLEEP_MAX_US: u64 = 1_000_000;
 /// Events of links that are dealt with before clients get their turn.
-const LINK_EVENTS_PER_TURN: usize = 16;
+const LINK_EVENTS_PER_ITERATION: usize = 16;
 /// Connections accepted from one listener before others get their turn.
-const ACCEPTS_PER_TURN: usize = 1000;
+const ACCEPTS_PER_ITERATION: usize = 1000;
 
-impl Loop {
+impl EventLoop {
     /// How long this turn has taken so far.
     pub fn awake_ns(&self) -> u64 {
         ns_since(self.awake_since)
@@ -95,76 +95,76 @@ impl Loop {
 
     /// CONFIG RESETSTAT. What the turn under way took so far is forgotten too.
     pub fn reset_stats(&mut self) {
-        (self.turns, self.busy_ticks, self.longest_ticks) = (0, 0, 0);
+        (self.iterations, self.busy_ticks, self.longest_ticks) = (0, 0, 0);
         self.awake_since = ticks();
     }
 }
 
 impl Server {
-    /// Runs until something sets [`Loop::exit`]; returns the exit code.
+    /// Runs until something sets [`EventLoop::exit`]; returns the exit code.
     pub fn run(&mut self) -> i32 {
         loop {
-            if self.turn.exit.is_none() {
+            if self.event_loop.exit.is_none() {
                 self.before_sleep();
             }
             // Only what is owed still leaves. A PING or an overdue key would take replicas beyond the final snapshot, and
             // they would need all data again when the server is back.
-            if let Some(code) = self.turn.exit {
+            if let Some(code) = self.event_loop.exit {
                 self.write_all_replies();
                 return code;
             }
-            self.turn_once(self.sleep_us());
+            self.run_iteration(self.sleep_us());
         }
     }
 
     /// Waits for events, at most so long, and deals with them and with what is due.
-    pub(super) fn turn_once(&mut self, timeout_us: u64) {
+    pub(super) fn run_iteration(&mut self, timeout_us: u64) {
         self.serve_events(timeout_us);
-        if self.turn.exit.is_none() {
+        if self.event_loop.exit.is_none() {
             self.on_timers();
         }
     }
 
     /// Waits for events, at most so long, and deals with them.
     pub(super) fn serve_events(&mut self, timeout_us: u64) {
-        if self.turn.awake_since != 0 {
-            let awake = ticks().saturating_sub(self.turn.awake_since);
-            self.turn.busy_ticks += awake;
-            self.turn.longest_ticks = self.turn.longest_ticks.max(awake);
+        if self.event_loop.awake_since != 0 {
+            let awake = ticks().saturating_sub(self.event_loop.awake_since);
+            self.event_loop.busy_ticks += awake;
+            self.event_loop.longest_ticks = self.event_loop.longest_ticks.max(awake);
         }
-        if let Err(error) = self.net.sleep(self.clock.mono_us(), timeout_us, &mut self.turn.ready) {
+        if let Err(error) = self.net.sleep(self.clock.mono_us(), timeout_us, &mut self.event_loop.ready) {
             log::error!("Waiting for events failed: {}", reason(&error));
         }
-        self.turn.awake_since = ticks();
-        self.turn.turns += 1;
+        self.event_loop.awake_since = ticks();
+        self.event_loop.iterations += 1;
         self.clock.refresh();
         self.note_lease();
         self.ks.access.tick(self.clock.steady());
-        let looked_ms = self.clock.mono_us() / 1000;
+        let poll_ms = self.clock.mono_us() / 1000;
         let saw_all = self.net.saw_all();
-        self.return_events();
-        while let Some(event) = self.turn.ready.pop_front() {
-            self.take_event(event);
+        self.requeue_deferred_events();
+        while let Some(event) = self.event_loop.ready.pop_front() {
+            self.handle_or_defer_event(event);
         }
         for _ in 0..self.clients.readers() {
             let Some(slot) = self.clients.next_reader() else { break };
             self.read_client(slot);
         }
         if saw_all {
-            self.turn.looked_ms = looked_ms;
+            self.event_loop.last_poll_ms = poll_ms;
         }
     }
 
     /// Waits for events, at most so long, and deals with those of links. All others stay for later.
     pub(super) fn serve_link_events(&mut self, at_most: Duration) {
-        if let Err(error) = self.net.wait(at_most, &mut self.turn.ready) {
+        if let Err(error) = self.net.wait(at_most, &mut self.event_loop.ready) {
             log::error!("Waiting for events failed: {}", reason(&error));
         }
         self.clock.refresh();
-        for event in std::mem::take(&mut self.turn.ready) {
+        for event in std::mem::take(&mut self.event_loop.ready) {
             match event.route {
                 Route::Link(_) | Route::BusListener(_) => self.on_ready(event),
-                _ => self.turn.ready.push_back(event),
+                _ => self.event_loop.ready.push_back(event),
             }
         }
         self.serve_links();
@@ -186,32 +186,32 @@ impl Server {
 
     fn on_timers(&mut self) {
         if !self.blocking.is_empty() {
-            self.end_overdue_waits(self.clock.steady());
+            self.handle_blocked_timeouts(self.clock.steady());
         }
         if self.pause.is_on() {
-            self.end_pause_when_over();
+            self.end_elapsed_pauses();
         }
         self.end_overdue_acks();
         self.serve_links();
         self.tick_cluster();
         self.tick_sentinel();
         self.look_at_examination();
-        if self.clock.mono_us() >= self.turn.next_cron_us {
+        if self.clock.mono_us() >= self.event_loop.next_cron_us {
             self.cron();
         }
         if self.clock.mono_us() >= self.defrag.due_us {
             self.defrag_slice();
         }
-        self.go_on_evicting();
-        self.obey_stop_signal();
+        self.continue_eviction();
+        self.handle_stop_signal();
     }
 
     /// Tells the owners of links what has come of them.
     pub(super) fn serve_links(&mut self) {
         self.links.tick(&mut self.net, self.clock.mono_us());
-        for _ in 0..LINK_EVENTS_PER_TURN {
+        for _ in 0..LINK_EVENTS_PER_ITERATION {
             let between = self.between_units().is_some();
-            let next = self.links.next(&mut self.net, |owner| may_hear(owner, between));
+            let next = self.links.next(&mut self.net, |owner| may_deliver(owner, between));
             let Some((id, owner, event)) = next else { return };
             match owner {
                 Owner::Master => self.on_master_link(id, event),
@@ -233,7 +233,7 @@ impl Server {
         }
         let now = self.clock.steady();
         let until = |at: crate::base::millis::Millis| (at.since(now).max(0) as u64).saturating_mul(1000);
-        let cron = self.turn.next_cron_us.saturating_sub(self.clock.mono_us());
+        let cron = self.event_loop.next_cron_us.saturating_sub(self.clock.mono_us());
         let links = self.links.due_us().saturating_sub(self.clock.mono_us());
         let node = self.cluster.as_ref().map_or(u64::MAX, |node| node.due_us().saturating_sub(self.clock.mono_us()));
         let watch = self.sentinel.as_ref().map_or(u64::MAX, |node| node.due_us().saturating_sub(self.clock.mono_us()));
@@ -259,15 +259,15 @@ impl Server {
 
     /// What must be done before the process waits, in this order.
     fn before_sleep(&mut self) {
-        self.catch_up();
+        self.run_deferred();
         self.note_first_key();
         self.settle_cluster();
         // Before replies, so that what they show and what the events say belong together.
         self.expire_when_due();
         // Clients whose wait has ended: the commands behind the one that waited.
-        while let Some(who) = self.blocking.next_resumed() {
-            let slot = who.slot as usize;
-            if self.clients.find(who).is_some_and(|c| !c.flags.has(Flags::STOPPED) && !c.input.is_empty()) {
+        while let Some(client_ref) = self.blocking.next_resumed() {
+            let slot = client_ref.slot as usize;
+            if self.clients.find(client_ref).is_some_and(|c| !c.flags.has(Flags::STOPPED) && !c.input.is_empty()) {
                 self.process_input(slot);
             }
         }
@@ -287,7 +287,7 @@ impl Server {
         }
         self.free_closing();
         if self.tracking.keys.has_leavers() {
-            self.forget_leavers();
+            self.purge_closed_trackers();
         }
     }
 
@@ -312,9 +312,9 @@ impl Server {
     }
 
     fn accept_clients(&mut self, index: usize) {
-        for _ in 0..ACCEPTS_PER_TURN {
+        for _ in 0..ACCEPTS_PER_ITERATION {
             // A listener may have been closed since its event came (CONFIG SET bind).
-            let Some((listener, _)) = self.turn.listeners.get(index) else {
+            let Some((listener, _)) = self.event_loop.listeners.get(index) else {
                 return;
             };
             match listener.accept() {
@@ -329,18 +329,18 @@ impl Server {
                 Ok(None) => return,
                 Err(error) => {
                     log::warn!("Accepting client connection: {}", reason(&error));
-                    self.turn.accept_again = true;
+                    self.event_loop.accept_again = true;
                     return;
                 }
             }
         }
-        self.turn.accept_again = true;
+        self.event_loop.accept_again = true;
     }
 
     /// Tries all listeners again, after the kernel had no descriptor left or a burst was cut short.
-    pub fn accept_leftovers(&mut self) {
-        if std::mem::take(&mut self.turn.accept_again) {
-            (0..self.turn.listeners.len()).for_each(|i| self.accept_clients(i));
+    pub fn retry_accepts(&mut self) {
+        if std::mem::take(&mut self.event_loop.accept_again) {
+            (0..self.event_loop.listeners.len()).for_each(|i| self.accept_clients(i));
         }
     }
 
@@ -353,7 +353,7 @@ impl Server {
         }
         let peer = stream.peer();
         // With TLS nobody can be told before the handshake.
-        if !stream.is_tls() && !self.is_open_to(&stream) {
+        if !stream.is_tls() && !self.protected_mode_allows(&stream) {
             stream.write_in_passing(PROTECTED);
             self.stats.rejected_connections += 1;
             return;
@@ -372,7 +372,7 @@ impl Server {
     }
 
     /// Protected mode lets nobody else in while there is no password.
-    pub(super) fn is_open_to(&self, stream: &Stream) -> bool {
+    pub(super) fn protected_mode_allows(&self, stream: &Stream) -> bool {
         let open = !self.config.protected_mode || !self.acl.users.default_user().any_password;
         open || stream.is_unix() || is_loopback(stream.peer())
     }
@@ -392,7 +392,7 @@ impl Server {
     fn insert_client(&mut self, stream: Stream, token: mio::Token) -> usize {
         let now_ms = self.clock.mono_us() / 1000;
         let mut flags = Flags::default();
-        if self.acl.is_open() {
+        if self.acl.allows_anonymous() {
             flags.set(Flags::AUTHENTICATED);
         }
         if !self.acl.users.default_user().is_unrestricted() {
@@ -405,7 +405,7 @@ impl Server {
         let user = Some(UserId::DEFAULT);
         let slot = self.clients.insert(Client { flags, user, ..Client::new(id, stream, token, now_ms) });
         // Whoever connects mostly speaks at once, and its first bytes may be there already.
-        self.clients.read_again(slot);
+        self.clients.schedule_read(slot);
         slot
     }
 }

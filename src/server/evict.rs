@@ -33,8 +33,8 @@
 use std::time::Duration;
 
 use super::Server;
-use super::gates::Alarm;
-use super::observation::latency;
+use super::checks::SlowPathFlags;
+use super::diagnostics::latency;
 use crate::call::{Class, Effects, Event};
 use crate::config::MaxmemoryPolicy;
 use crate::keyspace::db::Among;
@@ -45,9 +45,9 @@ use crate::sys::clock::{ns_since, ticks};
 
 const EVICTED: Event = Event::new(Class::EVICTED, "evicted");
 /// Keys between two looks at the time.
-const KEYS_PER_LOOK: usize = 16;
+const KEYS_PER_TIME_CHECK: usize = 16;
 /// How long to sleep while the background thread frees.
-const NAP: Duration = Duration::from_micros(50);
+const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 #[derive(Default)]
 pub struct Evict {
@@ -77,12 +77,12 @@ impl Evict {
 
 /// What an attempt came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Memory {
+enum EvictResult {
     Fits,
     /// Above the limit, but more can be freed.
     Shrinking,
     /// Above the limit, and nothing can go.
-    Short,
+    OutOfMemory,
 }
 
 /// The time one attempt may take, in nanoseconds.
@@ -138,46 +138,46 @@ impl Server {
 
     /// Nothing but the limit has raised an alarm, and memory is plainly below it: a command may take the short way.
     #[inline]
-    pub fn only_memory_alarm_and_fits(&self) -> bool {
-        self.exec.alarms == Alarm::MEMORY.0
+    pub fn memory_fast_path_ok(&self) -> bool {
+        self.exec.slow_path_flags == SlowPathFlags::MEMORY.0
             && self.evict.exceeded_since_us.is_none()
             && alloc::used_memory() as u64 <= self.config.maxmemory
     }
 
     /// Before a command: makes room if there is too little, and notes whether that was in vain.
-    pub fn make_room(&mut self) {
+    pub fn perform_evictions(&mut self) {
         // In the middle of a unit nothing goes: the DELs would reach others before what the unit has written.
         if self.config.maxmemory > 0 && !self.exec.units.is_open() {
-            self.evict.out_of_memory = self.evict_within_time() == Memory::Short;
+            self.evict.out_of_memory = self.evict_within_time() == EvictResult::OutOfMemory;
         }
     }
 
     /// Part of each turn while memory is above the limit.
-    pub(super) fn go_on_evicting(&mut self) {
+    pub(super) fn continue_eviction(&mut self) {
         if self.evict.running {
-            self.evict.running = self.evict_within_time() == Memory::Shrinking;
+            self.evict.running = self.evict_within_time() == EvictResult::Shrinking;
         }
     }
 
-    fn evict_within_time(&mut self) -> Memory {
+    fn evict_within_time(&mut self) -> EvictResult {
         // While a file is loaded, the keys that would go are among those still to come. In a pause data stands still.
         let left_to_master = self.replication.is_replica() && self.config.replica_ignore_maxmemory;
-        let stands_still = self.pause.is_on() || self.exec.has_alarm(Alarm::LEASE);
-        if self.exec.has_alarm(Alarm::LOADING) || stands_still || left_to_master {
-            return Memory::Fits;
+        let writes_paused = self.pause.is_on() || self.exec.has_flag(SlowPathFlags::LEASE);
+        if self.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master {
+            return EvictResult::Fits;
         }
         let memory = match self.excess_memory() {
-            None => Memory::Fits,
+            None => EvictResult::Fits,
             Some(excess) => {
                 let began = ticks();
                 let memory = self.evict_keys(excess);
-                self.note_latency(latency::EVICTION_CYCLE, us_since(began));
+                self.record_latency(latency::EVICTION_CYCLE, us_since(began));
                 memory
             }
         };
         let now_us = self.clock.mono_us();
         match memory {
-            Memory::Fits => {
+            EvictResult::Fits => {
                 let since = self.evict.exceeded_since_us.take();
                 self.evict.exceeded_us += since.map_or(0, |since| now_us.saturating_sub(since));
             }
@@ -187,39 +187,39 @@ impl Server {
     }
 
     #[cold]
-    fn evict_keys(&mut self, mut excess: usize) -> Memory {
+    fn evict_keys(&mut self, mut excess: usize) -> EvictResult {
         let limit_ns = time_limit_ns(self.config.maxmemory_eviction_tenacity);
         let budget = Budget { start: ticks(), limit_ns };
         // Free idle buffers before keys. Otherwise the buffers of invalidation messages cause further evictions.
         self.exec.buffers.free_pool();
         if self.bio.pending_bytes() >= excess {
             self.await_background(&budget);
-            self.note_latency(latency::EVICTION_LAZYFREE, us_since(budget.start));
+            self.record_latency(latency::EVICTION_LAZYFREE, us_since(budget.start));
         }
         // What will come free without an eviction counts as freed already. It is read first: if the thread ends between
         // the two, memory is seen to fit.
         let pending = self.bio.pending_bytes();
         match self.excess_memory() {
             Some(rest) if rest > pending => excess = rest,
-            _ => return Memory::Fits,
+            _ => return EvictResult::Fits,
         }
-        let Some(policy) = policy(self.config.maxmemory_policy) else { return Memory::Short };
+        let Some(policy) = policy(self.config.maxmemory_policy) else { return EvictResult::OutOfMemory };
         let mut freed = pending as isize;
-        let mut fx = Effects { wants: self.exec.wants, ..Effects::default() };
+        let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         let mut evicted = 0;
-        let mut memory = Memory::Fits;
+        let mut memory = EvictResult::Fits;
         while freed < excess as isize {
             let Some(gain) = self.evict_one(policy, &mut fx) else {
                 self.drain_server_side(&mut fx);
-                return if self.await_background(&budget) { Memory::Fits } else { Memory::Short };
+                return if self.await_background(&budget) { EvictResult::Fits } else { EvictResult::OutOfMemory };
             };
             freed += gain;
             evicted += 1;
-            if evicted % KEYS_PER_LOOK == 0 {
+            if evicted % KEYS_PER_TIME_CHECK == 0 {
                 self.drain_server_side(&mut fx);
                 if budget.is_spent() {
                     self.evict.running = true;
-                    memory = Memory::Shrinking;
+                    memory = EvictResult::Shrinking;
                     break;
                 }
             }
@@ -238,13 +238,13 @@ impl Server {
         let taken = self.ks.db_mut(db).remove(&key).expect("a victim is there");
         discard(taken, lazy, fx);
         if self.config.latency_monitor_threshold > 0 {
-            self.note_latency(latency::EVICTION_DEL, us_since(began));
+            self.record_latency(latency::EVICTION_DEL, us_since(began));
         }
-        let promised: usize = fx.garbage[garbage..].iter().map(|g| g.bytes).sum();
+        let lazy_bytes: usize = fx.garbage[garbage..].iter().map(|g| g.bytes).sum();
         // Measured before the effects, whose memory is not that of the keys.
-        let gain = before as isize - self.used_memory() as isize + promised as isize;
+        let gain = before as isize - self.used_memory() as isize + lazy_bytes as isize;
         self.stats.evicted_keys += 1;
-        fx.also(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, &key]);
+        fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, &key]);
         fx.notify(db, EVICTED, &key);
         fx.touch(db, &key);
         self.evict.eviction.recycle(key);
@@ -260,7 +260,7 @@ impl Server {
             if self.bio.pending_bytes() == 0 || budget.is_spent() {
                 return false;
             }
-            std::thread::sleep(NAP);
+            std::thread::sleep(LAZYFREE_POLL_INTERVAL);
         }
     }
 }
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tenacity_rises_gently_and_then_steeply() {
+    fn tenacity_time_limit_is_linear_then_exponential() {
         assert_eq!([0, 1, 10].map(time_limit_ns), [0, 50_000, 500_000]);
         assert_eq!(time_limit_ns(11), 575_000);
         let minutes = time_limit_ns(99) / 1_000_000_000 / 60;
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn every_policy_but_one_evicts() {
+    fn every_policy_except_noeviction_evicts() {
         use crate::config::Choice;
         for configured in MaxmemoryPolicy::NAMES.iter().map(|(_, value)| *value) {
             let name = configured.name();

@@ -5,16 +5,16 @@
 //! *Counterpart in C Redis:* `call`, `afterCommand`, `postExecutionUnitOperations`.
 
 use crate::call::effects::{Counts, Replicate, Targets, Touched};
-use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, Effects, Garbage, Origin, Wants};
+use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
 use crate::command::spec::TOUCHES_ARBITRARY_KEYS;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
+use crate::server::checks::SlowPathFlags;
 use crate::server::client::Buffers;
-use crate::server::gates::Alarm;
-use crate::server::observation::{Done, latency};
+use crate::server::diagnostics::{CompletedCall, latency};
+use crate::server::execution_unit::ExecutionUnits;
 use crate::server::propagate::Wrap;
-use crate::server::registry::{RowId, Run};
-use crate::server::unit::Units;
+use crate::server::registry::{CommandId, Handler};
 use crate::sys::bio::Job;
 use crate::sys::clock::{ns_since, ticks};
 
@@ -23,21 +23,21 @@ use crate::sys::clock::{ns_since, ticks};
 pub struct Exec {
     pub buffers: Buffers,
     /// Whether a unit is open, and what waits for its end.
-    pub units: Units,
-    /// Who listens to effects; see [`Server::refresh_wants`].
-    pub wants: Wants,
+    pub units: ExecutionUnits,
+    /// Who listens to effects; see [`Server::refresh_effect_mask`].
+    pub effect_mask: EffectMask,
     /// States in which some commands are refused; 0 opens the short way through `dispatch`.
-    pub alarms: u32,
+    pub slow_path_flags: u32,
     /// Changes since the last successful save.
     pub dirty: u64,
     /// Bytes of the input that is being dealt with, the request that runs included.
-    pub reading: usize,
-    /// A call that takes so many ticks or more is told to whoever watches; see [`Server::refresh_observation`].
+    pub input_len: usize,
+    /// A call that takes so many ticks or more is told to whoever watches; see [`Server::refresh_diagnostics`].
     pub slow_ticks: u64,
     /// With so many bytes read or to be sent a call is told to whoever watches too.
     pub large_bytes: usize,
     /// A reply to a change promises something: that it is on disk (`appendfsync always`), or that this is the master still.
-    pub promises: bool,
+    pub tracks_write_acks: bool,
     /// `latency-tracking`.
     pub tracks_latency: bool,
     /// Whose unit is being drained; `None`: the server's own.
@@ -48,27 +48,27 @@ pub struct Exec {
 
 /// What belongs to the unit that runs, while others are served in the middle of it.
 #[must_use]
-pub struct Aside {
+pub struct SavedExecState {
     buffers: Buffers,
-    reading: usize,
+    input_len: usize,
     current: Option<ClientRef>,
     last_ticks: u64,
 }
 
 impl Exec {
-    /// Puts the unit that runs aside, so that others can be served. [`Exec::bring_back`] brings all of it back.
-    pub fn put_aside(&mut self) -> Aside {
-        Aside {
+    /// Puts the unit that runs aside, so that others can be served. [`Exec::restore_state`] brings all of it back.
+    pub fn save_state(&mut self) -> SavedExecState {
+        SavedExecState {
             buffers: std::mem::take(&mut self.buffers),
-            reading: std::mem::take(&mut self.reading),
+            input_len: std::mem::take(&mut self.input_len),
             current: self.current.take(),
             last_ticks: self.last_ticks,
         }
     }
 
-    pub fn bring_back(&mut self, aside: Aside) {
-        let Aside { buffers, reading, current, last_ticks } = aside;
-        (self.buffers, self.reading, self.current) = (buffers, reading, current);
+    pub fn restore_state(&mut self, saved: SavedExecState) {
+        let SavedExecState { buffers, input_len, current, last_ticks } = saved;
+        (self.buffers, self.input_len, self.current) = (buffers, input_len, current);
         self.last_ticks = last_ticks;
     }
 
@@ -81,28 +81,35 @@ impl Exec {
         self.last_ticks
     }
 
-    pub fn has_alarm(&self, alarm: Alarm) -> bool {
-        self.alarms & alarm.0 != 0
+    pub fn has_flag(&self, flag: SlowPathFlags) -> bool {
+        self.slow_path_flags & flag.0 != 0
     }
 
-    pub fn set_alarm(&mut self, alarm: Alarm, on: bool) {
-        if on { self.alarms |= alarm.0 } else { self.alarms &= !alarm.0 }
+    pub fn set_flag(&mut self, flag: SlowPathFlags, on: bool) {
+        if on { self.slow_path_flags |= flag.0 } else { self.slow_path_flags &= !flag.0 }
     }
 }
 
 impl Server {
     /// Runs one handler. An error becomes the reply; nothing of what the handler wrote before it remains.
     #[inline(always)]
-    pub fn call(&mut self, row: RowId, args: Args<'_>, caller: &Caller, reply: &mut ReplyBuf, fx: &mut Effects) {
-        self.call_again(row, args, caller, None, reply, fx);
+    pub fn call(
+        &mut self,
+        command_id: CommandId,
+        args: Args<'_>,
+        caller: &Caller,
+        reply: &mut ReplyBuf,
+        fx: &mut Effects,
+    ) {
+        self.call_or_rerun(command_id, args, caller, None, reply, fx);
     }
 
     /// [`Server::call`], or the second run of a command that waited for the key `woken_by`: it was counted when it
     /// came.
     #[inline(always)]
-    pub fn call_again(
+    pub fn call_or_rerun(
         &mut self,
-        row: RowId,
+        command_id: CommandId,
         args: Args<'_>,
         caller: &Caller,
         woken_by: Option<&[u8]>,
@@ -110,14 +117,14 @@ impl Server {
         fx: &mut Effects,
     ) {
         let (start, dirty, began) = (reply.len(), fx.dirty, self.exec.last_ticks);
-        let lent = fx.lends.bytes();
+        let ref_bytes = fx.bulk_refs.bytes();
         let first_run = woken_by.is_none();
-        fx.wants = self.exec.wants;
+        fx.mask = self.exec.effect_mask;
         fx.replicate = Replicate::Verbatim;
         let mut call = Call { args, caller, now: self.clock.now(), woken_by, reply, fx };
-        let result: CmdResult = match self.registry.row(row).run {
-            Run::Data(run) => run(&mut self.ks, &mut call),
-            Run::Server(run) => {
+        let result: CmdResult = match self.registry.entry(command_id).run {
+            Handler::Data(run) => run(&mut self.ks, &mut call),
+            Handler::Server(run) => {
                 let result = run(self, &mut call);
                 self.limit_reply(caller, reply);
                 result
@@ -126,7 +133,7 @@ impl Server {
         let failed = result.is_err();
         if let Err(error) = result {
             if caller.origin == Origin::Master {
-                self.on_master_command_error(row, &error);
+                self.on_master_command_error(command_id, &error);
             }
             self.reply_error(&error, start, reply);
         }
@@ -135,7 +142,7 @@ impl Server {
         self.exec.last_ticks = now;
         // Inside EXEC or a script nobody waits.
         let parked = fx.block.is_some() && caller.origin == Origin::Client;
-        let entry = self.registry.row_mut(row);
+        let entry = self.registry.entry_mut(command_id);
         entry.stats.ticks += spent;
         entry.stats.failed += failed as u64;
         if first_run {
@@ -145,24 +152,32 @@ impl Server {
         if self.exec.tracks_latency && !parked {
             entry.durations.get_or_insert_default().record(spent);
         }
-        if fx.wants.ops && fx.dirty > dirty && fx.replicate == Replicate::Verbatim {
+        if fx.mask.ops && fx.dirty > dirty && fx.replicate == Replicate::Verbatim {
             fx.ops.push(caller.db, Targets::ALL, args.iter());
         }
         if !parked && let Some(wait) = fx.block.take() {
             // The answer is that there is nothing.
-            if wait.refused_with_null { reply.null() } else { reply.null_array() }
+            if wait.null_if_cannot_block { reply.null() } else { reply.null_array() }
         }
-        self.keep_up_with_time();
+        self.refresh_clock_if_stale();
         // What is read may be other requests of the batch: who hears of it looks closer.
-        let replied = (reply.len() + fx.lends.bytes()).saturating_sub(start + lent);
-        if spent >= self.exec.slow_ticks || self.exec.reading.max(replied) >= self.exec.large_bytes {
-            self.observe(&Done { row, args, caller: *caller, ticks: spent, replied, first_run, parked });
+        let reply_bytes = (reply.len() + fx.bulk_refs.bytes()).saturating_sub(start + ref_bytes);
+        if spent >= self.exec.slow_ticks || self.exec.input_len.max(reply_bytes) >= self.exec.large_bytes {
+            self.observe(&CompletedCall {
+                command_id,
+                args,
+                caller: *caller,
+                ticks: spent,
+                reply_bytes,
+                first_run,
+                parked,
+            });
         }
     }
 
     /// Whoever comes next in this turn must not live in the past, a master of a cluster least of all.
     #[inline(always)]
-    pub(super) fn keep_up_with_time(&mut self) {
+    pub(super) fn refresh_clock_if_stale(&mut self) {
         if self.clock.is_stale(self.exec.last_ticks) && !self.exec.units.is_open() {
             self.clock.refresh();
         }
@@ -192,7 +207,7 @@ impl Server {
     #[inline]
     pub(super) fn replay(
         &mut self,
-        row: RowId,
+        command_id: CommandId,
         args: Args<'_>,
         caller: &Caller,
         reply: &mut ReplyBuf,
@@ -200,9 +215,9 @@ impl Server {
     ) {
         let start = reply.len();
         let mut call = Call { args, caller, now: self.clock.now(), woken_by: None, reply, fx };
-        let result: CmdResult = match self.registry.row(row).run {
-            Run::Data(run) => run(&mut self.ks, &mut call),
-            Run::Server(run) => run(self, &mut call),
+        let result: CmdResult = match self.registry.entry(command_id).run {
+            Handler::Data(run) => run(&mut self.ks, &mut call),
+            Handler::Server(run) => run(self, &mut call),
         };
         if let Err(error) = result {
             reply.truncate(start);
@@ -217,27 +232,27 @@ impl Server {
 
     /// Tells the rest of the server what a unit did. Everything in `fx` has been dealt with afterwards.
     #[inline]
-    pub fn finish_unit(&mut self, row: RowId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
+    pub fn finish_unit(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
         if fx.dirty != 0 {
             self.exec.dirty += fx.dirty;
             fx.dirty = 0;
         }
         if !fx.is_quiet() {
-            self.drain(row, args, caller, fx);
+            self.drain(command_id, args, caller, fx);
         }
     }
 
     #[cold]
-    fn drain(&mut self, row: RowId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
+    fn drain(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
         if let Some(block) = fx.block.take() {
-            self.block_client(row, args, *caller, *block);
+            self.block_client(command_id, args, *caller, *block);
         }
         if caller.origin != Origin::Master && self.is_writable_replica() {
             self.remember_own_keys(&fx.touched);
         }
         self.exec.current = Some(caller.client);
-        let scattered = self.registry.row(row).spec.flags.has(TOUCHES_ARBITRARY_KEYS);
-        self.drain_as(if scattered { Wrap::Never } else { Wrap::Several }, fx);
+        let scattered = self.registry.entry(command_id).spec.flags.has(TOUCHES_ARBITRARY_KEYS);
+        self.drain_as(if scattered { Wrap::Never } else { Wrap::IfMultiple }, fx);
         self.exec.current = None;
     }
 
@@ -249,16 +264,16 @@ impl Server {
     /// What follows from changes, whoever made them.
     pub(super) fn drain_as(&mut self, wrap: Wrap, fx: &mut Effects) {
         let Effects {
-            wants: _,
+            mask: _,
             dirty,
             ops,
             replicate: _,
             touched,
-            settled,
+            invalidated,
             events,
             block,
             garbage,
-            lends: _,
+            bulk_refs: _,
             counts: _,
             swapped,
         } = fx;
@@ -271,14 +286,14 @@ impl Server {
         }
         for Touched { db, key, .. } in &touched {
             self.touch_watchers(*db, key);
-            self.blocking.note_ready(*db, key);
+            self.blocking.signal_key_ready(*db, key);
         }
-        self.invalidate(&touched[std::mem::take(settled)..], self.exec.current);
+        self.invalidate(&touched[std::mem::take(invalidated)..], self.exec.current);
         for (first, second) in swapped {
             self.databases_swapped(first, second);
         }
-        for notice in &events {
-            self.publish_notice(notice);
+        for event in &events {
+            self.publish_keyspace_event(event);
         }
         self.serve_blocked();
     }
@@ -290,11 +305,11 @@ impl Server {
         }
         let began = ticks();
         drop(what);
-        self.note_latency(latency::EXPIRE_DEL, ns_since(began) / 1000);
+        self.record_latency(latency::EXPIRE_DEL, ns_since(began) / 1000);
     }
 
     /// Moves the counters that calls left in `fx` to where INFO shows them.
-    pub fn settle_counts(&mut self, fx: &mut Effects) {
+    pub fn flush_counts(&mut self, fx: &mut Effects) {
         let counts = std::mem::take(&mut fx.counts);
         self.stats.keyspace_hits += counts.hits;
         self.stats.keyspace_misses += counts.misses;
@@ -305,17 +320,18 @@ impl Server {
 
     /// Finds out anew who listens to effects. Called whenever a watcher, a waiter, a subscriber or the event classes
     /// of the configuration change.
-    pub fn refresh_wants(&mut self) {
-        self.exec.promises = self.promises_disk() || self.config.cluster_enabled || self.replication.lease.is_on();
-        self.exec.wants = Wants {
+    pub fn refresh_effect_mask(&mut self) {
+        self.exec.tracks_write_acks =
+            self.replies_need_fsync() || self.config.cluster_enabled || self.replication.lease.is_on();
+        self.exec.effect_mask = EffectMask {
             ops: self.propagates(),
             touched: !self.watch.is_empty()
                 || !self.blocking.is_empty()
                 || self.tracking.listens()
                 || self.is_writable_replica(),
             events: self.wanted_events(),
-            freeing: self.config.latency_monitor_threshold > 0,
-            whole_replies: self.promises_disk(),
+            time_frees: self.config.latency_monitor_threshold > 0,
+            copy_replies: self.replies_need_fsync(),
         };
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! *Duty:* run slices of it, and say when the next one is due. *Does not know:* how deadlines are kept (`ds::wheel`).
 //! *Invariants:* a slice ends after a bounded time, whatever there is to do; what it left is done in the next turn,
-//! which comes at once. A deadline that a command has set is known to the loop after [`LOOK_MS`] at the latest.
+//! which comes at once. A deadline that a command has set is known to the loop after [`POLL_INTERVAL_MS`] at the latest.
 //! *Counterpart in C Redis:* `activeExpireCycle`.
 //!
 //! To ask all databases for their next deadline touches memory of each, which costs as much as a short request does. So
@@ -10,7 +10,7 @@
 //! passed.
 
 use super::Server;
-use super::observation::latency;
+use super::diagnostics::latency;
 use crate::base::millis::Millis;
 use crate::call::Effects;
 use crate::sys::clock::{ns_since, ticks, ticks_to_ns};
@@ -27,15 +27,15 @@ pub struct Expiry {
     /// The next deadline of all databases when they were last asked.
     next: Option<Millis>,
     /// When that was, in monotonic milliseconds.
-    asked_ms: u64,
+    polled_ms: u64,
     /// What had been done until then.
-    done: Done,
+    activity: Activity,
 }
 
 /// Commands and changes since the start, or since they were last set back. While both stay what they are no command has
 /// set a deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Done {
+struct Activity {
     commands: u64,
     changes: u64,
 }
@@ -53,25 +53,26 @@ const CATCH_UP_NS_MAX: u64 = 100_000_000;
 /// Leftovers looked at between two looks at the time; the share of a turn that a sweep adds to it, and the most.
 const SWEEP_STEPS: usize = 512;
 const SWEEP_SHARE: u64 = 4;
-const SWEEP_NS_MOST: u64 = 10_000_000;
+const SWEEP_NS_MAX: u64 = 10_000_000;
 /// The databases are asked so long after something was done, in milliseconds: a slot of the wheel. Each time
 /// may take a turn of its own.
-const LOOK_MS: u64 = 16;
+const POLL_INTERVAL_MS: u64 = 16;
 /// They are asked now and then although no command has run: time may have been set back, or keys loaded.
-const LOOK_ANYWAY_MS: u64 = 50;
+const IDLE_POLL_INTERVAL_MS: u64 = 50;
 
 impl Server {
     /// Takes overdue keys out, if there may be any.
     #[inline]
     pub(super) fn expire_when_due(&mut self) {
         let expiry = &self.expiry;
-        let age = self.age_of_deadlines();
-        let overdue = expiry.next.is_some_and(|at| at <= self.clock.now());
-        let outdated = age >= LOOK_MS && (age >= LOOK_ANYWAY_MS || expiry.done != self.done());
-        if expiry.cut_short || expiry.sweeping || overdue || outdated {
+        let age = self.ms_since_expiry_poll();
+        let is_due = expiry.next.is_some_and(|at| at <= self.clock.now());
+        let outdated =
+            age >= POLL_INTERVAL_MS && (age >= IDLE_POLL_INTERVAL_MS || expiry.activity != self.activity_counters());
+        if expiry.cut_short || expiry.sweeping || is_due || outdated {
             self.expire_slice();
-            self.sweep_deadlines();
-            self.ask_for_deadlines();
+            self.sweep_stale_expires();
+            self.poll_next_expiry();
         }
     }
 
@@ -79,37 +80,37 @@ impl Server {
     pub(super) fn next_expiry_us(&self) -> Option<u64> {
         let until = |at: Millis| at.since(self.clock.now()).max(0) as u64 * 1000;
         let next = self.expiry.next.map(until);
-        if self.expiry.done == self.done() {
+        if self.expiry.activity == self.activity_counters() {
             return next;
         }
-        let look = LOOK_MS.saturating_sub(self.age_of_deadlines()) * 1000;
-        Some(next.map_or(look, |next| next.min(look)))
+        let poll_us = POLL_INTERVAL_MS.saturating_sub(self.ms_since_expiry_poll()) * 1000;
+        Some(next.map_or(poll_us, |next| next.min(poll_us)))
     }
 
-    fn done(&self) -> Done {
-        Done { commands: self.stats.commands_processed, changes: self.exec.dirty }
+    fn activity_counters(&self) -> Activity {
+        Activity { commands: self.stats.commands_processed, changes: self.exec.dirty }
     }
 
-    fn age_of_deadlines(&self) -> u64 {
-        (self.clock.mono_us() / 1000).saturating_sub(self.expiry.asked_ms)
+    fn ms_since_expiry_poll(&self) -> u64 {
+        (self.clock.mono_us() / 1000).saturating_sub(self.expiry.polled_ms)
     }
 
-    fn ask_for_deadlines(&mut self) {
+    fn poll_next_expiry(&mut self) {
         let now = self.clock.now();
         let idle = !self.ks.settings.active_expire || self.ks.settings.hide_expired;
         self.expiry.next = if idle { None } else { self.ks.dbs.iter().filter_map(|db| db.next_deadline(now)).min() };
         let own = self.replication.own.next_expiry().filter(|_| !self.pause.is_on());
         self.expiry.next = self.expiry.next.or(own);
-        self.expiry.asked_ms = self.clock.mono_us() / 1000;
-        self.expiry.done = self.done();
+        self.expiry.polled_ms = self.clock.mono_us() / 1000;
+        self.expiry.activity = self.activity_counters();
     }
 
     /// Goes on throwing out what the deadlines of keys that were deleted, evicted or changed have left behind. A replica
     /// does so too: to it, a key that expires is one that is deleted.
-    fn sweep_deadlines(&mut self) {
+    fn sweep_stale_expires(&mut self) {
         let start = ticks();
         // The more was done in this turn, the more may have been left behind.
-        let limit_ns = SLICE_NS.max(self.turn.awake_ns() / SWEEP_SHARE).min(SWEEP_NS_MOST);
+        let limit_ns = SLICE_NS.max(self.event_loop.awake_ns() / SWEEP_SHARE).min(SWEEP_NS_MAX);
         loop {
             self.expiry.sweeping = self.ks.sweep_deadlines(SWEEP_STEPS);
             if !self.expiry.sweeping || ns_since(start) > limit_ns {
@@ -119,7 +120,7 @@ impl Server {
     }
 
     /// The same, to its end: during a load nobody else does it.
-    pub(super) fn forget_old_deadlines(&mut self) {
+    pub(super) fn sweep_all_stale_expires(&mut self) {
         while self.ks.sweep_deadlines(SWEEP_STEPS) {}
     }
 
@@ -130,7 +131,7 @@ impl Server {
             self.expiry.behind_since_ms = now_ms;
         }
         let backlog_ms = now_ms.saturating_sub(self.expiry.behind_since_ms).min(BACKLOG_MS);
-        let catch_up_ns = self.turn.awake_ns().min(CATCH_UP_NS_MAX) * backlog_ms / BACKLOG_MS;
+        let catch_up_ns = self.event_loop.awake_ns().min(CATCH_UP_NS_MAX) * backlog_ms / BACKLOG_MS;
         SLICE_NS + EFFORT_NS * u64::from(self.config.active_expire_effort.saturating_sub(1)) + catch_up_ns
     }
 
@@ -143,12 +144,12 @@ impl Server {
         }
         let (start, expired_before, slice_ns) = (ticks(), self.stats.expired_keys, self.slice_ns());
         loop {
-            let mut fx = Effects { wants: self.exec.wants, ..Effects::default() };
+            let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
             self.expiry.cut_short = match has_own_keys {
                 true => self.expire_own_keys(STEPS, &mut fx),
                 false => self.ks.expire_slice(self.clock.now(), STEPS, &mut fx),
             };
-            self.settle_counts(&mut fx);
+            self.flush_counts(&mut fx);
             if fx.dirty != 0 || !fx.is_quiet() {
                 self.drain_server_side(&mut fx);
             }
@@ -160,7 +161,7 @@ impl Server {
             let spent = ticks().saturating_sub(start);
             self.stats.expire_ticks += spent;
             self.stats.expire_slices_cut += self.expiry.cut_short as u64;
-            self.note_latency(latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
+            self.record_latency(latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
         }
     }
 }

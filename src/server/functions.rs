@@ -6,7 +6,7 @@
 //! *Counterpart in C Redis:* `functions.c`.
 
 use super::Server;
-use super::session::Kind;
+use super::script_host::ScriptKind;
 use super::version::{REDIS_VERSION, version_number};
 use crate::base::glob::{self, Case};
 use crate::call::{Args, Call, CmdError, CmdResult};
@@ -14,7 +14,7 @@ use crate::resp::ReplyBuf;
 use crate::script::functions::FunctionEngine;
 use crate::script::library::{Header, Libraries, Library, Policy};
 use crate::script::{Given, Host, ScriptEngine, Verdict};
-use crate::server::scripting::Way;
+use crate::server::scripting::ScriptMode;
 use crate::sys::clock::{ns_since, ticks};
 
 /// How long the code of a library may run when a client brings it.
@@ -27,7 +27,7 @@ const CHECK_TIMEOUT_MS: u64 = 10_000;
 pub enum Source {
     Client,
     /// Somebody has taken it in before: it comes in, however long that takes here.
-    Known,
+    Trusted,
     /// A file checker, which must finish even if the library's code does not.
     Checker,
 }
@@ -61,11 +61,11 @@ impl Functions {
         let library = self.prepare(code, from, |libraries, name| replace || !libraries.contains(name))?;
         if let Some(function) = self.libraries.taken(&library) {
             let text = format!("Function {function} already exists");
-            self.forget(&library);
+            self.unregister(&library);
             return Err(text.into_bytes());
         }
         if let Some(old) = self.libraries.remove(&library.name) {
-            self.forget(&old);
+            self.unregister(&old);
         }
         let name = library.name.clone();
         self.libraries.insert(library);
@@ -77,14 +77,14 @@ impl Functions {
         &mut self,
         code: &[u8],
         from: Source,
-        fits: impl FnOnce(&Libraries, &str) -> bool,
+        name_allowed: impl FnOnce(&Libraries, &str) -> bool,
     ) -> Result<Library, Vec<u8>> {
         let Header { name, body } = Header::of(code).map_err(String::into_bytes)?;
-        if !fits(&self.libraries, &name) {
+        if !name_allowed(&self.libraries, &name) {
             return Err(format!("Library '{name}' already exists").into_bytes());
         }
         let Some(engine) = &mut self.engine else { return Err(b"A function runs already".to_vec()) };
-        let functions = engine.load(body, &mut Loading { began: ticks(), from })?;
+        let functions = engine.load(body, &mut LoadHost { began: ticks(), from })?;
         if functions.is_empty() {
             return Err(b"No functions registered".to_vec());
         }
@@ -98,7 +98,7 @@ impl Functions {
             let library = self.prepare(code, from, |_, name| !new.contains(name)).and_then(|library| {
                 match new.taken(&library).map(|function| format!("Function {function} already exists")) {
                     Some(text) => {
-                        self.forget(&library);
+                        self.unregister(&library);
                         Err(text.into_bytes())
                     }
                     None => Ok(library),
@@ -107,7 +107,7 @@ impl Functions {
             match library {
                 Ok(library) => new.insert(library),
                 Err(text) => {
-                    new.iter().for_each(|library| self.forget(library));
+                    new.iter().for_each(|library| self.unregister(library));
                     return Err(text);
                 }
             }
@@ -119,17 +119,17 @@ impl Functions {
         let new = self.prepare_all(sources, from)?;
         match self.libraries.join(new, policy) {
             Ok(gone) => {
-                gone.iter().for_each(|library| self.forget(library));
+                gone.iter().for_each(|library| self.unregister(library));
                 Ok(())
             }
             Err((text, refused)) => {
-                refused.iter().for_each(|library| self.forget(library));
+                refused.iter().for_each(|library| self.unregister(library));
                 Err(text.into_bytes())
             }
         }
     }
 
-    fn forget(&mut self, library: &Library) {
+    fn unregister(&mut self, library: &Library) {
         if let Some(engine) = &mut self.engine {
             engine.forget(&library.functions);
         }
@@ -145,12 +145,12 @@ pub fn check_libraries(sources: &[Vec<u8>]) -> Result<(), Vec<u8>> {
 }
 
 /// The host of a library that is being loaded, which runs no command.
-struct Loading {
+struct LoadHost {
     began: u64,
     from: Source,
 }
 
-impl Host for Loading {
+impl Host for LoadHost {
     fn call(&mut self, _: Args<'_>, reply: &mut ReplyBuf) -> Verdict {
         reply.error(b"ERR redis.call/pcall can only be called inside a script invocation");
         Verdict::GoOn
@@ -166,7 +166,7 @@ impl Host for Loading {
     }
 
     fn log(&mut self, level: u8, words: Args<'_>) {
-        super::session::log_of_script(level, words);
+        super::script_host::script_log(level, words);
     }
 
     fn replicate_to(&mut self, _: bool, _: bool) {}
@@ -178,13 +178,13 @@ impl Host for Loading {
     fn note_error(&mut self, _: &[u8]) {}
 }
 
-fn refusal(text: Vec<u8>) -> CmdError {
+fn to_cmd_error(text: Vec<u8>) -> CmdError {
     CmdError::Text([b"ERR ".as_slice(), &text].concat())
 }
 
 impl Server {
     /// The engine, made when the first library comes.
-    fn ready_functions(&mut self, functions: &mut Functions) -> Result<(), CmdError> {
+    fn ensure_function_engine(&mut self, functions: &mut Functions) -> Result<(), CmdError> {
         if functions.engine.is_none() {
             let engine = FunctionEngine::new(self.new_engine()?);
             let failed = |error| CmdError::text(format!("ERR The Lua interpreter does not start: {error}"));
@@ -195,11 +195,12 @@ impl Server {
 
     /// Does something to the libraries, with the engine at hand. Not while a function runs.
     fn with_functions<R>(&mut self, act: impl FnOnce(&mut Functions) -> Result<R, Vec<u8>>) -> Result<R, CmdError> {
-        if self.hosting.running.is_some() {
+        if self.script_run.running.is_some() {
             return Err(CmdError::Fixed("ERR A script runs already"));
         }
         let mut functions = std::mem::take(&mut self.functions);
-        let result = self.ready_functions(&mut functions).and_then(|()| act(&mut functions).map_err(refusal));
+        let result =
+            self.ensure_function_engine(&mut functions).and_then(|()| act(&mut functions).map_err(to_cmd_error));
         self.functions = functions;
         result
     }
@@ -222,10 +223,10 @@ impl Server {
     ) -> Result<(), CmdError> {
         match into {
             Some(functions) => {
-                self.ready_functions(functions)?;
-                functions.load(code, merge, Source::Known).map(|_| ()).map_err(refusal)
+                self.ensure_function_engine(functions)?;
+                functions.load(code, merge, Source::Trusted).map(|_| ()).map_err(to_cmd_error)
             }
-            None => self.load_library(code, merge, Source::Known).map(|_| ()),
+            None => self.load_library(code, merge, Source::Trusted).map(|_| ()),
         }
     }
 
@@ -233,7 +234,7 @@ impl Server {
     pub fn delete_library(&mut self, name: &[u8]) -> bool {
         let name = std::str::from_utf8(name).unwrap_or_default();
         let Some(library) = self.functions.libraries.remove(name) else { return false };
-        self.functions.forget(&library);
+        self.functions.unregister(&library);
         true
     }
 
@@ -243,22 +244,23 @@ impl Server {
     }
 
     /// FCALL and FCALL_RO.
-    pub fn call_function(&mut self, call: &mut Call<'_>, way: Way) -> CmdResult {
+    pub fn call_function(&mut self, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
         let Some(function) = self.functions.libraries.callable(call.arg(1)) else {
             return Err(CmdError::Fixed("ERR Function not found"));
         };
         let keys = key_count(call)?;
-        if self.hosting.running.is_some() {
+        if self.script_run.running.is_some() {
             return Err(CmdError::Fixed("ERR A script runs already"));
         }
-        let rights = self.rights_of_script(Some(function.flags), way, *call.caller)?;
+        let permissions = self.script_permissions(Some(function.flags), mode, *call.caller)?;
         let Some(mut engine) = self.functions.engine.take() else {
             return Err(CmdError::Fixed("ERR Function not found"));
         };
         let given = Given { args: call.args, keys };
         self.declare_keys(call.caller.client, given.keys());
-        let result =
-            self.host(call, Kind::Function, rights, |host, reply| engine.call(function.callback, given, host, reply));
+        let result = self.run_script(call, ScriptKind::Function, permissions, |host, reply| {
+            engine.call(function.callback, given, host, reply)
+        });
         // A data set that came meanwhile has brought its own.
         self.functions.engine.get_or_insert(engine);
         result

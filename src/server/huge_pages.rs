@@ -14,7 +14,7 @@ use crate::sys::huge_pages;
 /// With less than this a fork is short anyway.
 const USED_MIN: usize = 16 << 20;
 /// Memory that grew or shrank by less than this in a tenth of a second is at rest.
-const AT_REST: usize = 1 << 20;
+const STABLE_DELTA: usize = 1 << 20;
 /// A pass is worth it when the memory changed by this share since the last one...
 const CHANGED_SHARE: usize = 64;
 /// ... and by this much.
@@ -22,36 +22,36 @@ const CHANGED_MIN: usize = 4 << 20;
 
 /// What the last look and the last pass met.
 #[derive(Debug, Default)]
-pub struct Gathering {
+pub struct HugePageState {
     used_before: usize,
     used_at_pass: usize,
     forks_at_pass: u64,
     given_up: bool,
 }
 
-impl Gathering {
+impl HugePageState {
     /// Whether a pass should begin, as of the memory in use and the number of forks until now. Asked ten times a second.
     fn is_due(&mut self, used: usize, forks: u64) -> bool {
-        let at_rest = used.abs_diff(std::mem::replace(&mut self.used_before, used)) < AT_REST;
+        let is_stable = used.abs_diff(std::mem::replace(&mut self.used_before, used)) < STABLE_DELTA;
         // After a fork each page that was written to has left its huge one.
         let changed = used.abs_diff(self.used_at_pass) >= CHANGED_MIN.max(self.used_at_pass / CHANGED_SHARE);
-        used >= USED_MIN && at_rest && (changed || forks != self.forks_at_pass)
+        used >= USED_MIN && is_stable && (changed || forks != self.forks_at_pass)
     }
 }
 
 impl Server {
     /// Ten times a second.
-    pub(super) fn gather_huge_pages(&mut self) {
+    pub(super) fn huge_pages_cron(&mut self) {
         let (used, forks) = (self.used_memory(), self.stats.total_forks);
-        let apart = self.persistence.child.is_none() && self.persistence.loading.is_none();
-        if self.gathering.given_up || !self.config.huge_pages || !self.gathering.is_due(used, forks) || !apart {
+        let can_start = self.persistence.child.is_none() && self.persistence.loading.is_none();
+        if self.huge_pages.given_up || !self.config.huge_pages || !self.huge_pages.is_due(used, forks) || !can_start {
             return;
         }
         if let Some(error) = huge_pages::refusal() {
             log::info!("Memory stays in small pages: {}", reason(&error));
-            self.gathering.given_up = true;
+            self.huge_pages.given_up = true;
         } else if !huge_pages::is_gathering() && huge_pages::gather().is_ok() {
-            (self.gathering.used_at_pass, self.gathering.forks_at_pass) = (used, forks);
+            (self.huge_pages.used_at_pass, self.huge_pages.forks_at_pass) = (used, forks);
         }
     }
 }
@@ -63,12 +63,12 @@ mod tests {
     const MB: usize = 1 << 20;
 
     #[test]
-    fn only_what_rests_and_is_new_is_gathered() {
-        let mut gathering = Gathering::default();
+    fn huge_page_pass_needs_stable_and_changed_memory() {
+        let mut state = HugePageState::default();
         let mut due = |used, forks| {
-            let due = gathering.is_due(used, forks);
+            let due = state.is_due(used, forks);
             if due {
-                (gathering.used_at_pass, gathering.forks_at_pass) = (used, forks);
+                (state.used_at_pass, state.forks_at_pass) = (used, forks);
             }
             due
         };

@@ -148,7 +148,7 @@ impl Server {
 
 /// A key's place in the table: a handle of six bytes, with its share of the buckets' room and of their overflow (what a
 /// table of 300,000 keys measures).
-const PLACE: usize = 10;
+const TABLE_OVERHEAD: usize = 10;
 
 /// Bytes that a key takes with its value and everything else about it.
 pub fn entry_bytes(db: &Db, entry: EntryRef<'_>) -> usize {
@@ -161,15 +161,15 @@ pub fn entry_bytes(db: &Db, entry: EntryRef<'_>) -> usize {
         len if entry.is_string() => size_class(len),
         len => len,
     };
-    let deadline = if entry.expires_at().is_some() { db.wheel_bytes() / db.volatile().max(1) } else { 0 };
-    block + own_buffer + PLACE + deadline.min(DEADLINE_MAX)
+    let expiry_overhead = if entry.expires_at().is_some() { db.wheel_bytes() / db.volatile().max(1) } else { 0 };
+    block + own_buffer + TABLE_OVERHEAD + expiry_overhead.min(EXPIRY_OVERHEAD_MAX)
 }
 
 /// A record in the timing wheel with the room around it; few records in a fresh wheel would look larger than that.
-const DEADLINE_MAX: usize = 16;
+const EXPIRY_OVERHEAD_MAX: usize = 16;
 
 /// Below this there is nothing to judge.
-const LITTLE: u64 = 5 << 20;
+const DOCTOR_MIN_USED: u64 = 5 << 20;
 /// An excess that is not worth a line, whatever the ratio.
 const TOLERATED: i64 = 10 << 20;
 /// Average memory of a client that is worth a line.
@@ -177,7 +177,7 @@ const LARGE_CLIENT: u64 = 200 << 10;
 
 /// MEMORY DOCTOR.
 pub fn doctor(report: &MemoryReport, clients: u64) -> String {
-    if report.used < LITTLE {
+    if report.used < DOCTOR_MIN_USED {
         return "This instance holds little or nothing, so there is nothing to say about its memory.\n".to_owned();
     }
     let exceeds = |excess: Excess, ratio: f64| excess.ratio > ratio && excess.bytes > TOLERATED;
@@ -212,7 +212,7 @@ pub fn doctor(report: &MemoryReport, clients: u64) -> String {
              read. CLIENT LIST shows who (qbuf, omem); client-output-buffer-limit bounds it.",
         ),
     ];
-    let found: Vec<&str> = findings.iter().filter(|(is_so, _)| *is_so).map(|(_, text)| *text).collect();
+    let found: Vec<&str> = findings.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text).collect();
     if found.is_empty() {
         return "There is nothing remarkable about the memory of this instance.\n".to_owned();
     }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_doctor_names_what_is_out_of_proportion() {
+    fn memory_doctor_reports_each_kind_of_problem() {
         let healthy = report();
         assert!(doctor(&healthy, 1).starts_with("There is nothing remarkable"));
         assert!(doctor(&MemoryReport { used: 1 << 20, ..healthy.clone() }, 1).starts_with("This instance holds"));
@@ -259,14 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn figures_without_a_base_are_zero() {
+    fn memory_ratios_are_zero_when_the_divisor_is_zero() {
         let empty = MemoryReport { used: 0, startup: 1, keys: 0, peak: 0, dataset: 0, ..report() };
         assert_eq!((empty.bytes_per_key(), empty.peak_percent(), empty.dataset_percent()), (0, 0.0, 0.0));
         assert_eq!(report().bytes_per_key(), (99 << 20) / 10);
     }
 
     #[test]
-    fn an_entry_is_its_block_its_buffer_and_its_place() {
+    fn entry_bytes_includes_block_buffer_and_table_overhead() {
         let mut db = Db::new(HashSeed::new(1));
         let mut put = |key: &str, len: usize| {
             db.put(key.as_bytes(), New::Bytes(&vec![b'x'; len]), Expire::Clear, 0, Millis(0));
@@ -274,11 +274,11 @@ mod tests {
             entry_bytes(&db, entry)
         };
         // Head, key length, key, value length, value: 4 + 1 + 1 + 1 + 3, in the smallest block.
-        assert_eq!(put("a", 3), 16 + PLACE);
-        assert_eq!(put("b", 20), 32 + PLACE);
+        assert_eq!(put("a", 3), 16 + TABLE_OVERHEAD);
+        assert_eq!(put("b", 20), 32 + TABLE_OVERHEAD);
         // Too large for the arena: 4 + 1 + 1 + 4 + 2000 in a block of the allocator.
-        assert_eq!(put("c", 2000), 2048 + PLACE);
+        assert_eq!(put("c", 2000), 2048 + TABLE_OVERHEAD);
         // A buffer of its own behind an entry of 4 + 1 + 1 + 24 bytes.
-        assert_eq!(put("d", 10_000), 32 + 10_240 + PLACE);
+        assert_eq!(put("d", 10_000), 32 + 10_240 + TABLE_OVERHEAD);
     }
 }

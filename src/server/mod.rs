@@ -6,47 +6,47 @@
 //! *Reading order:* `event_loop` (one turn), `client` (bytes to commands), `dispatch` and `gates`, `exec`, then what
 //! you came for. *Counterpart in C Redis:* `server.c`, `networking.c`.
 
-pub mod access;
+pub mod acl;
 pub mod apply_config;
 pub mod blocking;
+pub mod checks;
 pub mod client;
 pub mod clients;
 pub mod cluster;
 pub mod commands;
 pub mod cron;
-pub mod debugging;
+pub mod db_replaced;
 pub mod defrag;
+pub mod diagnostics;
 pub mod dispatch;
 pub mod event_loop;
 pub mod evict;
 pub mod exec;
+pub mod execution_unit;
 pub mod expire;
 pub mod functions;
-pub mod gates;
 pub mod huge_pages;
 pub mod identity;
 pub mod info;
+pub mod ldb;
 pub mod links;
-pub mod look_ahead;
 pub mod memory;
 pub mod notify;
-pub mod observation;
 pub mod pause;
 pub mod persistence;
+pub mod prefetch;
 pub mod propagate;
 pub mod registry;
 pub mod replication;
+pub mod script_host;
 pub mod scripting;
 pub mod sentinel;
-pub mod session;
 pub mod shutdown;
 pub mod specs;
 pub mod startup;
 pub mod stats;
-pub mod swapped;
 pub mod tls;
-pub mod track;
-pub mod unit;
+pub mod tracking;
 pub mod version;
 pub mod watch;
 
@@ -56,24 +56,24 @@ use crate::pubsub::PubSub;
 use crate::sys::bio::Bio;
 use crate::sys::clock::Clock;
 use crate::tracking::Tracking;
-use access::Access;
+use acl::AclState;
 use blocking::Blocking;
 use clients::Clients;
 use commands::migrate::Migrations;
-use event_loop::{Loop, Reactor};
+use diagnostics::Diagnostics;
+use event_loop::{EventLoop, Reactor};
 use evict::Evict;
 use exec::Exec;
 use expire::Expiry;
 use functions::Functions;
 use identity::Identity;
 use links::Links;
-use observation::Observation;
 use pause::Pause;
 use persistence::Persistence;
 use registry::Registry;
 use replication::Replication;
+use script_host::ScriptRunState;
 use scripting::Scripts;
-use session::Hosting;
 use stats::Stats;
 use watch::Watch;
 
@@ -83,9 +83,9 @@ pub struct Server {
     pub net: Reactor,
     pub links: Links,
     pub registry: Registry,
-    pub acl: Access,
+    pub acl: AclState,
     pub exec: Exec,
-    pub turn: Loop,
+    pub event_loop: EventLoop,
     pub expiry: Expiry,
     pub evict: Evict,
     pub migrations: Migrations,
@@ -93,8 +93,8 @@ pub struct Server {
     pub blocking: Blocking,
     pub pubsub: PubSub,
     pub tracking: Tracking,
-    pub hosting: Hosting,
-    pub debugging: debugging::Debugging,
+    pub script_run: ScriptRunState,
+    pub ldb: ldb::LdbState,
     pub defrag: defrag::Defrag,
     pub scripts: Scripts,
     pub functions: Functions,
@@ -105,8 +105,8 @@ pub struct Server {
     pub bio: Bio,
     pub identity: Identity,
     pub persistence: Persistence,
-    pub gathering: huge_pages::Gathering,
-    pub observation: Observation,
+    pub huge_pages: huge_pages::HugePageState,
+    pub diagnostics: Diagnostics,
     pub replication: Replication,
     /// With `cluster-enabled yes`.
     pub cluster: Option<Box<cluster::ClusterNode>>,

@@ -3,7 +3,7 @@
 //! *Duty:* write a message into the replies of each receiver, in its protocol. *Does not know:* who asked.
 //! *Counterpart in C Redis:* `pubsubPublishMessage`, `notifyKeyspaceEvent`.
 
-use crate::call::{Class, ClientRef, Effects, Notice};
+use crate::call::{Class, ClientRef, Effects, KeyspaceEvent};
 use crate::config::NotifyFlags;
 use crate::server::Server;
 use crate::server::client::Client;
@@ -30,9 +30,11 @@ impl Server {
             return 0;
         }
         let mut receivers: Vec<(ClientRef, Option<Vec<u8>>)> = Vec::new();
-        let count = self.pubsub.receivers(channel, |who, pattern| receivers.push((who, pattern.map(<[u8]>::to_vec))));
-        for (who, pattern) in receivers {
-            let Some(out) = self.clients.find(who).and_then(Client::push_buffer) else { continue };
+        let count = self
+            .pubsub
+            .receivers(channel, |client_ref, pattern| receivers.push((client_ref, pattern.map(<[u8]>::to_vec))));
+        for (client_ref, pattern) in receivers {
+            let Some(out) = self.clients.find(client_ref).and_then(Client::push_buffer) else { continue };
             match pattern {
                 None => {
                     out.push(3);
@@ -46,7 +48,7 @@ impl Server {
             }
             out.bulk(channel);
             out.bulk(message);
-            self.after_output(who.slot as usize);
+            self.after_output(client_ref.slot as usize);
         }
         count
     }
@@ -54,13 +56,13 @@ impl Server {
     /// Sends a message to those who listen to a shard channel; returns how many there are.
     pub fn publish_to_shard(&mut self, channel: &[u8], message: &[u8]) -> usize {
         let receivers = self.pubsub.shard_receivers(channel).to_vec();
-        for who in &receivers {
-            let Some(out) = self.clients.find(*who).and_then(Client::push_buffer) else { continue };
+        for client_ref in &receivers {
+            let Some(out) = self.clients.find(*client_ref).and_then(Client::push_buffer) else { continue };
             out.push(3);
             out.bulk(b"smessage");
             out.bulk(channel);
             out.bulk(message);
-            self.after_output(who.slot as usize);
+            self.after_output(client_ref.slot as usize);
         }
         self.charge_message(channel, message, receivers.len());
         receivers.len()
@@ -80,20 +82,20 @@ impl Server {
     /// Sends the events of a unit that is under way. For commands that say something themselves, or change who hears of
     /// events: what came before them is heard before, by those who listened then.
     pub fn publish_events(&mut self, fx: &mut Effects) {
-        for notice in std::mem::take(&mut fx.events) {
-            self.publish_notice(&notice);
+        for event in std::mem::take(&mut fx.events) {
+            self.publish_keyspace_event(&event);
         }
     }
 
-    pub(super) fn publish_notice(&mut self, notice: &Notice) {
-        let (flags, db) = (self.config.notify_keyspace_events, notice.db.0);
+    pub(super) fn publish_keyspace_event(&mut self, event: &KeyspaceEvent) {
+        let (flags, db) = (self.config.notify_keyspace_events, event.db.0);
         if flags.contains(NotifyFlags::KEYSPACE) {
-            let channel = [format!("__keyspace@{db}__:").as_bytes(), &notice.key].concat();
-            self.publish(&channel, notice.event.name.as_bytes());
+            let channel = [format!("__keyspace@{db}__:").as_bytes(), &event.key].concat();
+            self.publish(&channel, event.event.name.as_bytes());
         }
         if flags.contains(NotifyFlags::KEYEVENT) {
-            let channel = format!("__keyevent@{db}__:{}", notice.event.name);
-            self.publish(channel.as_bytes(), &notice.key);
+            let channel = format!("__keyevent@{db}__:{}", event.event.name);
+            self.publish(channel.as_bytes(), &event.key);
         }
     }
 }

@@ -8,7 +8,7 @@
 //! the head of `feedAppendOnlyFile` and of `replicationFeedSlaves`.
 
 use crate::call::DbId;
-use crate::call::effects::{Ops, Targets};
+use crate::call::effects::{PropagationBuffer, Targets};
 use crate::resp::encode;
 use crate::server::Server;
 
@@ -17,7 +17,7 @@ use crate::server::Server;
 pub enum Wrap {
     /// They came about one by one.
     Never,
-    Several,
+    IfMultiple,
 }
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
@@ -46,10 +46,10 @@ impl Feed {
     }
 
     /// Adds what of a unit's operations is meant for this reader.
-    pub fn write(&mut self, ops: &Ops, wrap: Wrap, to: Targets, out: &mut Vec<u8>) {
+    pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, out: &mut Vec<u8>) {
         let mut mine = ops.iter().filter(|op| op.to.has(to)).peekable();
         let Some(first) = mine.peek() else { return };
-        let as_one = wrap == Wrap::Several && ops.len() > 1;
+        let as_one = wrap == Wrap::IfMultiple && ops.len() > 1;
         // Before the MULTI, so that it is no part of it.
         self.select(first.db, out);
         if as_one {
@@ -82,11 +82,11 @@ impl Server {
 
     /// Hands a unit's operations on, and forgets them. What a script has done until SHUTDOWN NOSAVE ended it is half of
     /// something, and goes with the process.
-    pub(super) fn propagate(&mut self, ops: &mut Ops, wrap: Wrap) {
+    pub(super) fn propagate(&mut self, ops: &mut PropagationBuffer, wrap: Wrap) {
         if ops.is_empty() {
             return;
         }
-        if self.turn.exit.is_some() {
+        if self.event_loop.exit.is_some() {
             ops.clear();
             return;
         }
@@ -104,8 +104,8 @@ impl Server {
 mod tests {
     use super::*;
 
-    fn ops(list: &[(u32, Targets, &str)]) -> Ops {
-        let mut ops = Ops::default();
+    fn ops(list: &[(u32, Targets, &str)]) -> PropagationBuffer {
+        let mut ops = PropagationBuffer::default();
         for (db, to, line) in list {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             ops.push(DbId(*db), *to, words.into_iter());
@@ -114,7 +114,7 @@ mod tests {
     }
 
     /// The stream's commands, one line each.
-    fn fed(feed: &mut Feed, ops: &Ops, wrap: Wrap) -> Vec<String> {
+    fn fed(feed: &mut Feed, ops: &PropagationBuffer, wrap: Wrap) -> Vec<String> {
         let mut out = Vec::new();
         feed.write(ops, wrap, Targets::AOF, &mut out);
         let text = String::from_utf8(out).unwrap();
@@ -123,23 +123,26 @@ mod tests {
     }
 
     #[test]
-    fn a_database_is_selected_once_and_before_the_transaction() {
+    fn select_is_emitted_once_and_before_multi() {
         let mut feed = Feed::default();
         let one = ops(&[(0, Targets::ALL, "SET a 1")]);
-        assert_eq!(fed(&mut feed, &one, Wrap::Several), ["SELECT 0", "SET a 1"]);
-        assert_eq!(fed(&mut feed, &one, Wrap::Several), ["SET a 1"]);
+        assert_eq!(fed(&mut feed, &one, Wrap::IfMultiple), ["SELECT 0", "SET a 1"]);
+        assert_eq!(fed(&mut feed, &one, Wrap::IfMultiple), ["SET a 1"]);
         let two = ops(&[(1, Targets::ALL, "SET a 1"), (2, Targets::ALL, "DEL b")]);
-        assert_eq!(fed(&mut feed, &two, Wrap::Several), ["SELECT 1", "MULTI", "SET a 1", "SELECT 2", "DEL b", "EXEC"]);
+        assert_eq!(
+            fed(&mut feed, &two, Wrap::IfMultiple),
+            ["SELECT 1", "MULTI", "SET a 1", "SELECT 2", "DEL b", "EXEC"]
+        );
         assert_eq!(fed(&mut feed, &two, Wrap::Never), ["SELECT 1", "SET a 1", "SELECT 2", "DEL b"]);
         feed.restart();
         assert_eq!(fed(&mut feed, &one, Wrap::Never), ["SELECT 0", "SET a 1"]);
     }
 
     #[test]
-    fn what_is_for_replicas_only_stays_out() {
+    fn replica_only_commands_are_not_written_to_the_aof() {
         let mut feed = Feed::default();
-        let told = ops(&[(0, Targets::REPLICAS, "PUBLISH c m")]);
-        assert_eq!(fed(&mut feed, &told, Wrap::Several), [""; 0]);
+        let replica_only = ops(&[(0, Targets::REPLICAS, "PUBLISH c m")]);
+        assert_eq!(fed(&mut feed, &replica_only, Wrap::IfMultiple), [""; 0]);
         assert_eq!(feed.selected(), None);
     }
 }

@@ -7,9 +7,9 @@
 //! *Counterpart in C Redis:* `scriptPrepareForRun`, `evalGetCommandFlags`, `evalGenericCommand`.
 
 use super::Server;
-use super::gates::{self, Alarm};
-use super::registry::RowId;
-use super::session::Kind;
+use super::checks::{self, SlowPathFlags};
+use super::registry::CommandId;
+use super::script_host::ScriptKind;
 use super::version::{REDIS_VERSION, version_number};
 use crate::call::{Args, Call, Caller, CmdError, CmdResult};
 use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, STALE, WRITE};
@@ -30,8 +30,8 @@ impl Scripts {
     }
 
     /// The digest of a text that comes with EVAL.
-    pub fn digest_of(&mut self, text: &[u8]) -> Digest {
-        self.cache.digest_of(text)
+    pub fn digest_of(&mut self, source: &[u8]) -> Digest {
+        self.cache.digest_of(source)
     }
 
     /// The next script is run under this debugger, which is taken.
@@ -52,9 +52,9 @@ impl Scripts {
 
 /// How a script is called.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum ScriptMode {
     /// EVAL, EVALSHA.
-    AnyCommand,
+    ReadWrite,
     /// EVAL_RO, EVALSHA_RO.
     ReadOnly,
 }
@@ -68,15 +68,15 @@ impl Server {
     }
 
     /// Compiles a script, if it is not known yet.
-    pub fn load_script(&mut self, digest: Digest, text: &[u8], stay: Stay) -> CmdResult {
+    pub fn load_script(&mut self, digest: Digest, source: &[u8], retention: Stay) -> CmdResult {
         if self.scripts.cache.get(&digest).is_some() {
-            if stay == Stay::ForGood {
+            if retention == Stay::ForGood {
                 self.scripts.cache.keep(&digest);
             }
             return Ok(());
         }
         // The engine is away while it runs, and a second one would not know its scripts.
-        if self.hosting.running.is_some() {
+        if self.script_run.running.is_some() {
             return Err(CmdError::Fixed("ERR A script runs already"));
         }
         if self.scripts.engine.is_none() {
@@ -84,7 +84,7 @@ impl Server {
         }
         let Scripts { engine, cache } = &mut self.scripts;
         let Some(engine) = engine else { return Ok(()) };
-        let evicted = cache.add(engine, digest, text, stay).map_err(CmdError::Text)?;
+        let evicted = cache.add(engine, digest, source, retention).map_err(CmdError::Text)?;
         self.stats.evicted_scripts += u64::from(evicted);
         Ok(())
     }
@@ -95,33 +95,34 @@ impl Server {
     }
 
     /// Runs a script that is known, for the caller of EVAL.
-    pub fn eval(&mut self, call: &mut Call<'_>, digest: &Digest, keys: usize, way: Way) -> CmdResult {
-        if self.hosting.running.is_some() {
+    pub fn eval(&mut self, call: &mut Call<'_>, digest: &Digest, keys: usize, mode: ScriptMode) -> CmdResult {
+        if self.script_run.running.is_some() {
             return Err(CmdError::Fixed("ERR A script runs already"));
         }
         let unknown = CmdError::Fixed("NOSCRIPT No matching script. Please use EVAL.");
         let Some(script) = self.scripts.cache.take_up(digest).copied() else { return Err(unknown) };
-        let rights = self.rights_of_script(script.flags, way, *call.caller)?;
+        let permissions = self.script_permissions(script.flags, mode, *call.caller)?;
         let Some(mut engine) = self.scripts.engine.take() else { return Err(unknown) };
         let given = Given { args: call.args, keys };
         self.declare_keys(call.caller.client, given.keys());
-        let result =
-            self.host(call, Kind::Script, rights, |host, reply| engine.eval(script.number, given, host, reply));
+        let result = self.run_script(call, ScriptKind::Script, permissions, |host, reply| {
+            engine.eval(script.number, given, host, reply)
+        });
         self.scripts.engine = Some(engine);
         result
     }
 
     /// Runs what an engine runs, on behalf of a caller, and turns its end into the end of the command.
-    pub fn host(
+    pub fn run_script(
         &mut self,
         call: &mut Call<'_>,
-        kind: Kind,
-        rights: Rights,
+        kind: ScriptKind,
+        permissions: Rights,
         run: impl FnOnce(&mut dyn Host, &mut ReplyBuf) -> Result<(), Raised>,
     ) -> CmdResult {
         let Call { args, caller, reply, fx, .. } = call;
         let start = reply.len();
-        match self.host_script((kind, *args), **caller, fx, rights, |host| run(host, reply)) {
+        match self.host_script((kind, *args), **caller, fx, permissions, |host| run(host, reply)) {
             Ok(()) => match reply.error_since(start) {
                 // An error is an answer like others, but the command counts as one that failed.
                 Some(line) => Err(CmdError::Counted(line)),
@@ -136,12 +137,12 @@ impl Server {
     }
 
     /// The name of what this command runs: the digest of a script, that of a function as it was registered.
-    pub fn name_of_script(&self, kind: Kind, command: Args<'_>) -> String {
+    pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
         let given = command.opt(1).unwrap_or_default();
         match (kind, parse_digest(given)) {
             // No text of a script looks like a digest: it would be no Lua.
-            (Kind::Script, known) => write_digest(&known.unwrap_or_else(|| digest(given))),
-            (Kind::Function, _) => match self.functions.libraries().function(given) {
+            (ScriptKind::Script, known) => write_digest(&known.unwrap_or_else(|| digest(given))),
+            (ScriptKind::Function, _) => match self.functions.libraries().function(given) {
                 Some(function) => function.name.clone(),
                 None => String::from_utf8_lossy(given).into_owned(),
             },
@@ -149,9 +150,14 @@ impl Server {
     }
 
     /// What a script may do; or why it may not run at all.
-    pub fn rights_of_script(&self, flags: Option<ScriptFlags>, way: Way, caller: Caller) -> Result<Rights, CmdError> {
-        let stale = self.exec.has_alarm(Alarm::STALE);
-        let read_only = way == Way::ReadOnly;
+    pub fn script_permissions(
+        &self,
+        flags: Option<ScriptFlags>,
+        mode: ScriptMode,
+        caller: Caller,
+    ) -> Result<Rights, CmdError> {
+        let stale = self.exec.has_flag(SlowPathFlags::STALE);
+        let read_only = mode == ScriptMode::ReadOnly;
         let Some(flags) = flags else {
             // It says nothing about itself: each of its commands is looked at.
             if stale {
@@ -169,20 +175,20 @@ impl Server {
                  is not set on the script.",
             ));
         }
-        let obeyed = caller.repeats();
+        let must_obey = caller.must_obey();
         if !flags.no_writes {
-            if !obeyed {
+            if !must_obey {
                 self.script_may_write()?;
             }
             if read_only {
                 return Err(CmdError::Fixed("ERR Can not execute a script with write flag using *_ro command."));
             }
-            if self.exec.has_alarm(Alarm::MIN_REPLICAS) && !self.has_enough_replicas() {
+            if self.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !self.has_enough_replicas() {
                 return Err(CmdError::NoReplicas);
             }
         }
         let any_memory = flags.allow_oom || flags.no_writes;
-        if !any_memory && !obeyed && self.exec.has_alarm(Alarm::MEMORY) && self.evict.out_of_memory {
+        if !any_memory && !must_obey && self.exec.has_flag(SlowPathFlags::MEMORY) && self.evict.out_of_memory {
             return Err(CmdError::Fixed(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));
@@ -191,11 +197,11 @@ impl Server {
     }
 
     fn script_may_write(&self) -> Result<(), CmdError> {
-        if self.exec.has_alarm(Alarm::READ_ONLY) {
+        if self.exec.has_flag(SlowPathFlags::READ_ONLY) {
             return Err(CmdError::Fixed("READONLY Can not run script with write flag on readonly replica."));
         }
         const FLAG: &str = "Writable scripts are blocked. Use 'no-writes' flag for read only scripts.";
-        match gates::writes_reach_disk(self) {
+        match checks::check_disk_error(self) {
             Ok(()) => Ok(()),
             Err(CmdError::MisconfAof(why)) => Err(CmdError::text(format!(
                 "MISCONF Redis is configured to persist data to AOF, but it's currently unable to persist to disk. \
@@ -209,14 +215,14 @@ impl Server {
     }
 
     /// The flags of a command as the gates see them: those of a script that says something about itself are its own.
-    pub fn flags_of(&self, row: RowId, args: Args<'_>) -> Flags {
-        let spec = self.registry.row(row).spec;
+    pub fn effective_flags(&self, command_id: CommandId, args: Args<'_>) -> Flags {
+        let spec = self.registry.entry(command_id).spec;
         let script = match spec.name {
             "eval" | "eval_ro" => args.opt(1).map(digest),
             "evalsha" | "evalsha_ro" => args.opt(1).and_then(parse_digest),
             "fcall" | "fcall_ro" => {
                 let function = args.opt(1).and_then(|name| self.functions.libraries().function(name));
-                return function.map_or(spec.flags, |function| declared(spec.flags, function.flags));
+                return function.map_or(spec.flags, |function| apply_script_flags(spec.flags, function.flags));
             }
             _ => return spec.flags,
         };
@@ -228,13 +234,13 @@ impl Server {
             (Some(script), _) => self.scripts.cache.get(&script).and_then(|script| script.flags),
             _ => None,
         };
-        flags.map_or(spec.flags, |flags| declared(spec.flags, flags))
+        flags.map_or(spec.flags, |flags| apply_script_flags(spec.flags, flags))
     }
 }
 
 /// The flags of a command that runs a script which says this about itself.
-pub fn declared(of_command: Flags, script: ScriptFlags) -> Flags {
-    let mut flags = of_command.without(STALE | DENYOOM | WRITE | MAY_REPLICATE);
+pub fn apply_script_flags(command_flags: Flags, script: ScriptFlags) -> Flags {
+    let mut flags = command_flags.without(STALE | DENYOOM | WRITE | MAY_REPLICATE);
     if !script.no_writes {
         flags = flags | WRITE;
     }

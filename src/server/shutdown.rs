@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Server;
-use super::gates::Alarm;
-use super::pause::{Sake, Scope};
+use super::checks::SlowPathFlags;
+use super::pause::{PausePurpose, PauseScope};
 use super::persistence::aof::State;
 use super::replication::master::say;
 use crate::base::errors::reason;
@@ -24,7 +24,7 @@ use nix::sys::signal::Signal;
 
 /// Whether the data set is saved on the way out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Saving {
+pub enum ShutdownSave {
     /// If there are save points.
     ByConfig,
     Yes,
@@ -32,8 +32,8 @@ pub enum Saving {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Shutdown {
-    pub saving: Saving,
+pub struct ShutdownOptions {
+    pub saving: ShutdownSave,
     /// Go although saving failed.
     pub force: bool,
     /// Do not wait for replicas.
@@ -41,11 +41,11 @@ pub struct Shutdown {
 }
 
 /// A shutdown that waits for replicas.
-pub struct Lingering {
-    how: Shutdown,
+pub struct PendingShutdown {
+    options: ShutdownOptions,
     deadline: Millis,
     /// Clients that asked for it.
-    askers: Vec<ClientRef>,
+    requesters: Vec<ClientRef>,
     /// So did a signal, whose sender hears of no refusal.
     by_signal: bool,
 }
@@ -54,90 +54,91 @@ const FAILED: &[u8] = b"ERR Errors trying to SHUTDOWN. Check logs.";
 
 impl Server {
     /// Ends the server, or begins to wait for replicas. `Err`: the server stays, for the reason given.
-    pub fn shutdown(&mut self, mut how: Shutdown, asker: Option<ClientRef>) -> Result<(), String> {
+    pub fn shutdown(&mut self, mut options: ShutdownOptions, requester: Option<ClientRef>) -> Result<(), String> {
         if self.sentinel.is_some() {
-            how.saving = Saving::No;
+            options.saving = ShutdownSave::No;
         }
-        if self.turn.lingering.is_none() {
+        if self.event_loop.pending_shutdown.is_none() {
             signals::set_stopping(true);
             log::warn!("User requested shutdown...");
             let wait_secs = i64::from(self.config.shutdown_timeout);
             // Beside a script that does not end nothing looks at the wait.
-            if how.now || wait_secs == 0 || self.exec.has_alarm(Alarm::BUSY) || self.replicas_have_all() {
-                return self.finish_shutdown(how, asker.is_some());
+            if options.now || wait_secs == 0 || self.exec.has_flag(SlowPathFlags::BUSY) || self.replicas_caught_up() {
+                return self.finish_shutdown(options, requester.is_some());
             }
             if !self.pause.is_on() {
                 self.ask_for_acks();
             }
-            self.pause_clients(Sake::Shutdown, Scope::Writes, Millis(i64::MAX));
+            self.pause_clients(PausePurpose::Shutdown, PauseScope::Writes, Millis(i64::MAX));
             log::info!("Waiting for replicas before shutting down.");
             let deadline = self.clock.steady().plus(wait_secs * 1000);
-            self.turn.lingering = Some(Lingering { how, deadline, askers: Vec::new(), by_signal: false });
+            self.event_loop.pending_shutdown =
+                Some(PendingShutdown { options, deadline, requesters: Vec::new(), by_signal: false });
         }
-        let Some(lingering) = &mut self.turn.lingering else { return Ok(()) };
-        lingering.by_signal |= asker.is_none();
-        if let Some(who) = asker {
-            lingering.askers.push(who);
-            self.clients.park(who.slot as usize);
+        let Some(pending) = &mut self.event_loop.pending_shutdown else { return Ok(()) };
+        pending.by_signal |= requester.is_none();
+        if let Some(client_ref) = requester {
+            pending.requesters.push(client_ref);
+            self.clients.park(client_ref.slot as usize);
         }
         Ok(())
     }
 
     /// How long the end waits for replicas still, in milliseconds; None while there is none to come.
     pub fn shutdown_in_ms(&self) -> Option<i64> {
-        self.turn.lingering.as_ref().map(|lingering| lingering.deadline.since(self.clock.steady()))
+        self.event_loop.pending_shutdown.as_ref().map(|pending| pending.deadline.since(self.clock.steady()))
     }
 
-    fn replicas_have_all(&self) -> bool {
+    fn replicas_caught_up(&self) -> bool {
         self.replication.replicas.all_have(self.replication.backlog.offset())
     }
 
     /// Part of cron, and asked when a replica has told how far it is: ends the wait for replicas.
-    pub(super) fn go_on_shutting_down(&mut self) {
-        let Some(lingering) = &self.turn.lingering else { return };
-        if self.turn.exit.is_some() || (lingering.deadline > self.clock.steady() && !self.replicas_have_all()) {
+    pub(super) fn continue_shutdown(&mut self) {
+        let Some(pending) = &self.event_loop.pending_shutdown else { return };
+        if self.event_loop.exit.is_some() || (pending.deadline > self.clock.steady() && !self.replicas_caught_up()) {
             // This wait has an end of its own.
             notify::extend_timeout();
             return;
         }
-        let (how, is_asked) = (lingering.how, !lingering.askers.is_empty() && !lingering.by_signal);
-        if self.finish_shutdown(how, is_asked).is_err() {
-            self.stop_lingering();
+        let (options, by_client) = (pending.options, !pending.requesters.is_empty() && !pending.by_signal);
+        if self.finish_shutdown(options, by_client).is_err() {
+            self.cancel_pending_shutdown();
         }
     }
 
     /// The server stays after all.
-    fn stop_lingering(&mut self) {
-        let Some(lingering) = self.turn.lingering.take() else { return };
-        for who in lingering.askers {
-            if self.clients.find(who).is_some() {
-                self.clients.unpark(who.slot as usize);
-                self.answer_wait(who.slot as usize, |_, reply| reply.error(FAILED));
+    fn cancel_pending_shutdown(&mut self) {
+        let Some(pending) = self.event_loop.pending_shutdown.take() else { return };
+        for client_ref in pending.requesters {
+            if self.clients.find(client_ref).is_some() {
+                self.clients.unpark(client_ref.slot as usize);
+                self.reply_to_blocked(client_ref.slot as usize, |_, reply| reply.error(FAILED));
                 self.stats.count_error(FAILED);
-                self.blocking.resume(who);
+                self.blocking.resume(client_ref);
             }
         }
-        self.unpause_clients(Sake::Shutdown);
+        self.unpause_clients(PausePurpose::Shutdown);
     }
 
     /// Forgets that a client that goes away asked.
-    pub fn drop_asker(&mut self, slot: usize) {
-        let who = self.clients[slot].reference(slot);
-        let Some(lingering) = &mut self.turn.lingering else { return };
-        if let Some(at) = lingering.askers.iter().position(|asker| *asker == who) {
-            lingering.askers.remove(at);
+    pub fn drop_shutdown_requester(&mut self, slot: usize) {
+        let client_ref = self.clients[slot].reference(slot);
+        let Some(pending) = &mut self.event_loop.pending_shutdown else { return };
+        if let Some(at) = pending.requesters.iter().position(|requester| *requester == client_ref) {
+            pending.requesters.remove(at);
             self.clients.unpark(slot);
         }
     }
 
     /// The append only file has been switched on, or must move to a new `dir`, and the next start would find no base: nothing
     /// else has what it was to keep, so it is written now. `Err`: it cannot be.
-    fn mind_first_aof(&mut self) -> Result<(), String> {
+    fn write_initial_aof_if_needed(&mut self) -> Result<(), String> {
         let has_base = self.persistence.aof.state() != State::WaitRewrite && !self.aof_must_move();
         if has_base || self.persistence.loading.is_some() {
             return Ok(());
         }
-        if self.exec.has_alarm(Alarm::BUSY) {
+        if self.exec.has_flag(SlowPathFlags::BUSY) {
             // What is in memory is no state that anybody asked for.
             log::warn!("A script is running: there will be no initial AOF.");
             return Ok(());
@@ -148,8 +149,8 @@ impl Server {
     }
 
     /// What must be there before the process ends could not be written.
-    fn stay(&self, error: String, how: Shutdown) -> Result<(), String> {
-        if how.force {
+    fn fail_shutdown_unless_forced(&self, error: String, options: ShutdownOptions) -> Result<(), String> {
+        if options.force {
             log::warn!("Exiting all the same, as asked.");
             return Ok(());
         }
@@ -161,22 +162,22 @@ impl Server {
 
     /// A client who asks for the end while the first append only file is being written is told to wait, as 7.0.15 has it.
     /// Who sends a signal is not there to read that.
-    fn refuse_amid_first_aof(&self, how: Shutdown) -> Result<(), String> {
+    fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
         let aof = &self.persistence.aof;
-        let ends = how.force || how.saving == Saving::No;
+        let ends = options.force || options.saving == ShutdownSave::No;
         if ends || aof.state() != State::WaitRewrite || !self.persistence.aof_rewrite_in_progress() {
             return Ok(());
         }
         log::warn!("Writing initial AOF, can't exit.");
-        self.stay("the append only file is being written for the first time".to_owned(), how)
+        self.fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
     }
 
     /// Saves what must be saved and sets the loop's exit code. `Err`: the server stays, for the reason given.
-    fn finish_shutdown(&mut self, how: Shutdown, is_asked: bool) -> Result<(), String> {
+    fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
         let replication = &self.replication;
         replication.replicas.lag_report(replication.backlog.offset(), self.clock.steady()).into_iter().for_each(say);
-        if is_asked {
-            self.refuse_amid_first_aof(how)?;
+        if by_client {
+            self.reject_during_initial_aof(options)?;
         }
         // Before the final save, which may outlast the master's lease.
         self.shut_down_cluster();
@@ -184,13 +185,16 @@ impl Server {
             log::warn!("There is a child rewriting the AOF. Killing it!");
         }
         self.kill_child();
-        if let Err(error) = self.mind_first_aof() {
-            self.stay(error, Shutdown { force: how.force || how.saving == Saving::No, ..how })?;
+        if let Err(error) = self.write_initial_aof_if_needed() {
+            self.fail_shutdown_unless_forced(
+                error,
+                ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
+            )?;
         }
-        let save = match how.saving {
-            Saving::ByConfig => !self.config.save.is_empty(),
-            Saving::Yes => true,
-            Saving::No => false,
+        let save = match options.saving {
+            ShutdownSave::ByConfig => !self.config.save.is_empty(),
+            ShutdownSave::Yes => true,
+            ShutdownSave::No => false,
         };
         // In the middle of loading, what is in memory is less than what the file holds.
         let save = save && self.persistence.loading.is_none();
@@ -200,7 +204,7 @@ impl Server {
             super::startup::tell_manager("STATUS=Saving the final RDB snapshot\n");
             if let Err(error) = self.save_now() {
                 log::warn!("Error trying to save the DB, can't exit: {error}");
-                self.stay(error, how)?;
+                self.fail_shutdown_unless_forced(error, options)?;
                 saved = false;
             }
         }
@@ -219,14 +223,14 @@ impl Server {
         }
         super::startup::tell_manager("STOPPING=1\n");
         log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });
-        self.turn.exit = Some(0);
-        self.exec.set_alarm(Alarm::ENDED, true);
+        self.event_loop.exit = Some(0);
+        self.exec.set_flag(SlowPathFlags::EXITING, true);
         Ok(())
     }
 
     /// DEBUG RESTART and CRASH-AND-RECOVER: the program starts again in this process, with the command line that it
     /// had. Returns only to say why it cannot.
-    pub fn start_again(&mut self, gracefully: bool, delay: Duration) -> String {
+    pub fn restart_process(&mut self, gracefully: bool, delay: Duration) -> String {
         let program = Path::new(&self.identity.executable).to_owned();
         if !process::may_execute(&program) {
             return format!("this process has no permissions to execute {}", program.display());
@@ -238,7 +242,9 @@ impl Server {
                 let reason = String::from_utf8_lossy(&error.message()).into_owned();
                 return format!("configuration rewrite process failed: {reason}");
             }
-            if let Err(reason) = self.shutdown(Shutdown { saving: Saving::ByConfig, force: false, now: true }, None) {
+            if let Err(reason) =
+                self.shutdown(ShutdownOptions { saving: ShutdownSave::ByConfig, force: false, now: true }, None)
+            {
                 return format!("error preparing for shutdown: {reason}");
             }
         } else {
@@ -262,7 +268,7 @@ impl Server {
             fork::collect_strangers(|pid| self.is_child(pid));
         }
         let Some(signal) = pending.terminate else { return };
-        self.turn.stop_signal = Some(signal);
+        self.event_loop.stop_signal = Some(signal);
         match signal {
             Signal::SIGINT => log::warn!("Received SIGINT scheduling shutdown..."),
             _ => log::warn!("Received SIGTERM scheduling shutdown..."),
@@ -270,9 +276,9 @@ impl Server {
     }
 
     /// Part of each turn: does what a signal has asked for.
-    pub(super) fn obey_stop_signal(&mut self) {
-        let waits = self.turn.cron_paused || self.turn.exit.is_some();
-        let Some(signal) = self.turn.stop_signal.take_if(|_| !waits) else { return };
+    pub(super) fn handle_stop_signal(&mut self) {
+        let waits = self.event_loop.cron_paused || self.event_loop.exit.is_some();
+        let Some(signal) = self.event_loop.stop_signal.take_if(|_| !waits) else { return };
         let (name, flags) = match signal {
             Signal::SIGINT => ("SIGINT", self.config.shutdown_on_sigint),
             _ => ("SIGTERM", self.config.shutdown_on_sigterm),
@@ -288,21 +294,21 @@ impl Server {
 impl Server {
     /// SHUTDOWN ABORT. `false`: nobody has asked for a shutdown.
     pub fn abort_shutdown(&mut self) -> bool {
-        let was_asked = self.turn.stop_signal.take().is_some() | self.turn.lingering.is_some();
-        if was_asked {
-            self.stop_lingering();
+        let was_pending = self.event_loop.stop_signal.take().is_some() | self.event_loop.pending_shutdown.is_some();
+        if was_pending {
+            self.cancel_pending_shutdown();
             signals::set_stopping(false);
             log::info!("Shutdown manually aborted.");
         }
-        was_asked
+        was_pending
     }
 }
 
-fn by_signal(flags: ShutdownFlags) -> Shutdown {
+fn by_signal(flags: ShutdownFlags) -> ShutdownOptions {
     let saving = match (flags.save, flags.nosave) {
-        (true, _) => Saving::Yes,
-        (_, true) => Saving::No,
-        _ => Saving::ByConfig,
+        (true, _) => ShutdownSave::Yes,
+        (_, true) => ShutdownSave::No,
+        _ => ShutdownSave::ByConfig,
     };
-    Shutdown { saving, force: flags.force, now: flags.now }
+    ShutdownOptions { saving, force: flags.force, now: flags.now }
 }

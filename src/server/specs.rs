@@ -28,46 +28,47 @@ mod tests {
     use crate::command::spec::table::Unknown;
     use crate::command::spec::{Begin, KeyFlags};
     use crate::config::Mode;
-    use crate::server::registry::{Registry, Run};
+    use crate::server::registry::{Handler, Registry};
 
     #[test]
     fn tools_and_server_know_the_same_commands() {
         let (table, registry) = (table(), Registry::new(Mode::Server));
         let of_sentinel = Registry::new(Mode::Sentinel);
-        let own = of_sentinel.rows().filter(|(_, row)| registry.by_full_name(row.spec.name.as_bytes()).is_none());
-        assert_eq!(table.entries().len(), registry.rows().count() + own.count());
-        for (id, row) in registry.rows() {
-            let mut words = row.spec.name.split('|').map(str::to_ascii_uppercase);
+        let own =
+            of_sentinel.entries().filter(|(_, command)| registry.by_full_name(command.spec.name.as_bytes()).is_none());
+        assert_eq!(table.entries().len(), registry.entries().count() + own.count());
+        for (id, command) in registry.entries() {
+            let mut words = command.spec.name.split('|').map(str::to_ascii_uppercase);
             let (name, first) = (words.next().expect("a name"), words.next());
             let entry = table.lookup(name.as_bytes(), first.as_ref().map(String::as_bytes)).expect("it is there");
-            assert!(std::ptr::eq(entry.spec, row.spec), "{}", row.spec.name);
-            assert_eq!(entry.is_data, matches!(row.run, Run::Data(_)), "{}", row.spec.name);
-            assert_eq!(registry.by_full_name(row.spec.name.as_bytes()), Some(id), "a name stands in two rows");
+            assert!(std::ptr::eq(entry.spec, command.spec), "{}", command.spec.name);
+            assert_eq!(entry.is_data, matches!(command.run, Handler::Data(_)), "{}", command.spec.name);
+            assert_eq!(registry.by_full_name(command.spec.name.as_bytes()), Some(id), "a name stands in two rows");
         }
     }
 
     #[test]
-    fn what_is_no_command_is_not_found() {
+    fn spec_lookup_rejects_unknown_commands_and_subcommands() {
         let table = table();
-        let refusal = |name: &str, first: Option<&str>| {
+        let lookup_error = |name: &str, first: Option<&str>| {
             table.lookup(name.as_bytes(), first.map(str::as_bytes)).map(|entry| entry.spec.name).err()
         };
-        assert_eq!(refusal("nothing", None), Some(Unknown::Command));
-        assert_eq!(refusal("set", Some("get")), None);
-        assert_eq!(refusal("config|set", None), Some(Unknown::Command));
-        assert_eq!(refusal("config", Some("nothing")), Some(Unknown::Subcommand));
-        assert_eq!(refusal("config", None), None);
+        assert_eq!(lookup_error("nothing", None), Some(Unknown::Command));
+        assert_eq!(lookup_error("set", Some("get")), None);
+        assert_eq!(lookup_error("config|set", None), Some(Unknown::Command));
+        assert_eq!(lookup_error("config", Some("nothing")), Some(Unknown::Subcommand));
+        assert_eq!(lookup_error("config", None), None);
     }
 
     /// Words that the shortest request with these arguments has.
-    fn least(arguments: &[Argument]) -> usize {
+    fn min_words(arguments: &[Argument]) -> usize {
         let one = |a: &Argument| {
             let token = (a.token.is_some() && a.kind != ArgumentType::PureToken) as usize;
             match a.kind {
                 _ if a.optional => 0,
-                ArgumentType::Block => token + least(&a.arguments),
+                ArgumentType::Block => token + min_words(&a.arguments),
                 ArgumentType::OneOf => {
-                    token + a.arguments.iter().map(|c| least(std::slice::from_ref(c))).min().unwrap_or(0)
+                    token + a.arguments.iter().map(|c| min_words(std::slice::from_ref(c))).min().unwrap_or(0)
                 }
                 _ => token + 1,
             }
@@ -80,8 +81,8 @@ mod tests {
     }
 
     /// Whether one of them, or a part of one, is placed by this key specification.
-    fn placed_by(arguments: &[Argument], key_spec: usize) -> bool {
-        arguments.iter().any(|a| a.key_spec == Some(key_spec) || placed_by(&a.arguments, key_spec))
+    fn uses_key_spec(arguments: &[Argument], key_spec: usize) -> bool {
+        arguments.iter().any(|a| a.key_spec == Some(key_spec) || uses_key_spec(&a.arguments, key_spec))
     }
 
     /// The reference's documentation has an argument too many or too few for these, and so has ours.
@@ -99,21 +100,21 @@ mod tests {
     ];
 
     #[test]
-    fn every_command_has_a_line_that_agrees_with_its_arity_and_keys() {
+    fn command_syntax_matches_arity_and_key_specs() {
         for spec in DATA.iter().chain(&SERVER) {
             let arguments = syntax::parse(spec);
             assert!(spec.syntax.is_empty() || !arguments.is_empty(), "{}: {:?} cannot be read", spec.name, spec.syntax);
-            let is_container = |row: &Spec| row.name.split_once('|').is_some_and(|(name, _)| name == spec.name);
+            let is_container = |other: &Spec| other.name.split_once('|').is_some_and(|(name, _)| name == spec.name);
             if DATA.iter().chain(&SERVER).any(is_container) {
                 continue;
             }
-            let arity = (1 + spec.name.matches('|').count() + least(&arguments)) as i16;
+            let arity = (1 + spec.name.matches('|').count() + min_words(&arguments)) as i16;
             let arity = if varies(&arguments) { -arity } else { arity };
             if !AS_DOCUMENTED.contains(&spec.name) {
                 assert_eq!(spec.arity, arity, "{} {}", spec.name, spec.syntax);
             }
             for (index, key) in spec.keys.iter().enumerate().filter(|(_, key)| !key.flags.has(KeyFlags::NOT_KEY)) {
-                let found = placed_by(&arguments, index) || key.begin == Begin::Unknown;
+                let found = uses_key_spec(&arguments, index) || key.begin == Begin::Unknown;
                 assert!(found, "{}: no argument for key specification {index}", spec.name);
             }
         }

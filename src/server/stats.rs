@@ -35,7 +35,7 @@ impl Stats {
     }
 
     /// Memory has been given back: both are asked anew.
-    pub fn forget_footprint(&mut self) {
+    pub fn invalidate_footprint(&mut self) {
         self.footprint.set(None);
     }
 }
@@ -93,15 +93,15 @@ pub struct Stats {
     /// Errors by their first word.
     pub errors: BTreeMap<Vec<u8>, u64>,
     /// How many of these words are not the server's own.
-    foreign_kinds: usize,
+    custom_error_codes: usize,
     pub rates: Rates,
 }
 
 /// Different first words of scripts counted at most, so that errors made of client input cannot fill memory.
-const FOREIGN_KINDS_MAX: usize = 128;
+const CUSTOM_ERROR_CODES_MAX: usize = 128;
 
 /// The first words of the server's own errors, which are counted whatever scripts answer.
-const OWN_KINDS: &[&str] = &[
+const BUILTIN_ERROR_CODES: &[&str] = &[
     "ASK",
     "BUSY",
     "BUSYGROUP",
@@ -141,8 +141,8 @@ impl Stats {
         let prefix = CmdError::prefix(message);
         if let Some(count) = self.errors.get_mut(prefix) {
             *count += 1;
-        } else if is_own(prefix) || self.foreign_kinds < FOREIGN_KINDS_MAX {
-            self.foreign_kinds += usize::from(!is_own(prefix));
+        } else if is_builtin(prefix) || self.custom_error_codes < CUSTOM_ERROR_CODES_MAX {
+            self.custom_error_codes += usize::from(!is_builtin(prefix));
             self.errors.insert(prefix.to_vec(), 1);
         }
     }
@@ -160,8 +160,8 @@ impl Stats {
     }
 }
 
-fn is_own(prefix: &[u8]) -> bool {
-    OWN_KINDS.binary_search_by(|own| own.as_bytes().cmp(prefix)).is_ok()
+fn is_builtin(prefix: &[u8]) -> bool {
+    BUILTIN_ERROR_CODES.binary_search_by(|own| own.as_bytes().cmp(prefix)).is_ok()
 }
 
 /// Per-second rates over the last 16 samples of 100 ms.
@@ -173,7 +173,7 @@ pub struct Rates {
     pub repl_input_bytes: Rate,
     pub repl_output_bytes: Rate,
     /// Turns of the loop, and the time they took in ticks, sleep not included.
-    pub turns: Rate,
+    pub iterations: Rate,
     pub busy_ticks: Rate,
     /// Monotonic microseconds.
     pub next_sample_us: u64,
@@ -210,14 +210,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_leave_room_for_our_own_errors() {
-        assert!(OWN_KINDS.is_sorted());
+    fn errorstats_tracks_builtin_codes_after_custom_codes_hit_the_limit() {
+        assert!(BUILTIN_ERROR_CODES.is_sorted());
         let mut stats = Stats::default();
         (0..1000).for_each(|n| stats.count_error(format!("KIND{n} of a script").as_bytes()));
-        assert_eq!(stats.errors.len(), FOREIGN_KINDS_MAX);
+        assert_eq!(stats.errors.len(), CUSTOM_ERROR_CODES_MAX);
         for own in [CmdError::Oom, CmdError::ReadOnly, CmdError::WrongType, CmdError::Oom] {
             stats.count_error(&own.message());
         }
-        assert_eq!((stats.errors.len(), stats.errors[&b"OOM"[..]]), (FOREIGN_KINDS_MAX + 3, 2));
+        assert_eq!((stats.errors.len(), stats.errors[&b"OOM"[..]]), (CUSTOM_ERROR_CODES_MAX + 3, 2));
     }
 }

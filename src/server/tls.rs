@@ -231,7 +231,7 @@ impl Server {
             self.clients.close_asap(slot);
             return false;
         }
-        if !self.is_open_to(&self.clients[slot].stream) {
+        if !self.protected_mode_allows(&self.clients[slot].stream) {
             self.clients[slot].stream.write_in_passing(PROTECTED);
             self.stats.rejected_connections += 1;
             self.clients.close_asap(slot);
@@ -255,7 +255,7 @@ impl Server {
         match known {
             Some((name, id)) => {
                 log::debug!("TLS: a certificate lets in the user '{}'", name.escape_debug());
-                self.become_user(slot, id);
+                self.set_client_user(slot, id);
             }
             None => log::debug!("TLS: no user has a name of the certificate: {}", names.join(" ").escape_debug()),
         }

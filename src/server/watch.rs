@@ -52,13 +52,13 @@ impl Watch {
         self.clients.get(&client).map_or(0, |keys| keys.capacity() * size_of::<Key>() + keys.len() * shared)
     }
 
-    fn add(&mut self, client: ClientRef, db: DbId, key: &[u8], overdue: bool) {
+    fn add(&mut self, client: ClientRef, db: DbId, key: &[u8], expired: bool) {
         let watchers = self.keys.entry(db).or_default().entry(key.into()).or_default();
         // Watched twice, it is as it was found the first time.
         if watchers.contains_key(&client) {
             return;
         }
-        watchers.insert(client, overdue);
+        watchers.insert(client, expired);
         self.clients.entry(client).or_default().push((db, key.into()));
     }
 
@@ -84,11 +84,11 @@ impl Watch {
 
 impl Server {
     pub fn watch_key(&mut self, slot: usize, key: &[u8]) {
-        let (who, db) = (self.clients[slot].reference(slot), self.clients[slot].db);
-        let overdue = self.is_overdue(db, key, self.clock.now());
-        self.watch.add(who, db, key, overdue);
+        let (client_ref, db) = (self.clients[slot].reference(slot), self.clients[slot].db);
+        let expired = self.is_key_expired(db, key, self.clock.now());
+        self.watch.add(client_ref, db, key, expired);
         self.clients[slot].flags.set(Flags::WATCHING);
-        self.refresh_wants();
+        self.refresh_effect_mask();
     }
 
     pub fn unwatch(&mut self, slot: usize) {
@@ -97,23 +97,23 @@ impl Server {
             return;
         }
         client.flags.clear(Flags::WATCHING);
-        let who = self.clients[slot].reference(slot);
-        self.watch.remove(who);
-        self.refresh_wants();
+        let client_ref = self.clients[slot].reference(slot);
+        self.watch.remove(client_ref);
+        self.refresh_effect_mask();
     }
 
-    fn is_overdue(&self, db: DbId, key: &[u8], now: Millis) -> bool {
+    fn is_key_expired(&self, db: DbId, key: &[u8], now: Millis) -> bool {
         let entries = &self.ks.db(db).entries;
         entries.get(entries.hash(key), key).is_some_and(|e| e.is_expired(now))
     }
 
     /// A watched key ran out after the watch began, and nobody has taken it out yet.
     pub fn watched_key_expired(&self, slot: usize) -> bool {
-        let who = self.clients[slot].reference(slot);
-        let own = self.watch.clients.get(&who).map(Vec::as_slice).unwrap_or_default();
-        let was_overdue =
-            |db: DbId, key: &[u8]| self.watch.watchers(db, key).and_then(|all| all.get(&who)) == Some(&true);
-        own.iter().any(|(db, key)| self.is_overdue(*db, key, self.clock.now()) && !was_overdue(*db, key))
+        let client_ref = self.clients[slot].reference(slot);
+        let own = self.watch.clients.get(&client_ref).map(Vec::as_slice).unwrap_or_default();
+        let was_expired =
+            |db: DbId, key: &[u8]| self.watch.watchers(db, key).and_then(|all| all.get(&client_ref)) == Some(&true);
+        own.iter().any(|(db, key)| self.is_key_expired(*db, key, self.clock.now()) && !was_expired(*db, key))
     }
 
     /// A key changed: whoever watches it cannot EXEC any more.
@@ -121,8 +121,8 @@ impl Server {
         let Some(watchers) = self.watch.watchers(db, key) else { return };
         // A key that was gone for its deadline when the watch began and is deleted now has not changed.
         let is_there = self.key_exists(db, key);
-        for (who, _) in watchers.iter().filter(|(_, was_overdue)| is_there || !**was_overdue) {
-            if let Some(client) = self.clients.find(*who) {
+        for (client_ref, _) in watchers.iter().filter(|(_, was_expired)| is_there || !**was_expired) {
+            if let Some(client) = self.clients.find(*client_ref) {
                 client.flags.set(Flags::DIRTY_CAS);
             }
         }
@@ -134,15 +134,15 @@ impl Server {
         let keys: Vec<Box<[u8]>> = self.watch.keys_in(db).map(Box::from).collect();
         for key in keys {
             let (was_there, is_there) = (self.key_exists(before, &key), self.key_exists(db, &key));
-            let is_overdue = self.is_overdue(db, &key, self.clock.now());
+            let is_expired = self.is_key_expired(db, &key, self.clock.now());
             if !was_there && !is_there {
                 continue;
             }
             let watchers = self.watch.keys.get_mut(&db).and_then(|keys| keys.get_mut(&key));
-            for (who, overdue) in watchers.into_iter().flatten() {
-                if (*overdue || !was_there) && (is_overdue || !is_there) {
-                    *overdue = is_overdue;
-                } else if let Some(client) = self.clients.find(*who) {
+            for (client_ref, expired) in watchers.into_iter().flatten() {
+                if (*expired || !was_there) && (is_expired || !is_there) {
+                    *expired = is_expired;
+                } else if let Some(client) = self.clients.find(*client_ref) {
                     client.flags.set(Flags::DIRTY_CAS);
                 }
             }

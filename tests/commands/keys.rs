@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
-use redstart::call::{Args, Call, Caller, Class, Effects, Wants};
+use redstart::call::{Args, Call, Caller, Class, EffectMask, Effects};
 use redstart::command::FAMILIES;
 use redstart::command::spec::{KeyFlags, found_keys};
 use redstart::keyspace::Keyspace;
@@ -63,8 +63,8 @@ fn request(template: &str, rng: &mut Rng) -> Vec<String> {
 
 /// Runs a request; tells which keys it missed and which it changed, if it was not refused.
 fn run(ks: &mut Keyspace, argv: &Argv) -> Option<[BTreeSet<Vec<u8>>; 2]> {
-    let wants = Wants { touched: true, events: Class(u16::MAX), ..Wants::default() };
-    let (mut fx, mut reply) = (Effects { wants, ..Effects::default() }, ReplyBuf::new(Proto::Resp2));
+    let mask = EffectMask { touched: true, events: Class(u16::MAX), ..EffectMask::default() };
+    let (mut fx, mut reply) = (Effects { mask, ..Effects::default() }, ReplyBuf::new(Proto::Resp2));
     let args = Args::of(argv);
     let name = String::from_utf8_lossy(args.get(0)).into_owned();
     let rows = || FAMILIES.iter().copied().flatten();

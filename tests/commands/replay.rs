@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
 use redstart::call::effects::{Replicate, Targets};
-use redstart::call::{Args, Call, Caller, DbId, Effects, Origin, Wants};
+use redstart::call::{Args, Call, Caller, DbId, EffectMask, Effects, Origin};
 use redstart::command::FAMILIES;
 use redstart::command::spec::{DataCommand, WRITE};
 use redstart::keyspace::Keyspace;
@@ -303,7 +303,7 @@ fn fill(line: &str, now: Millis, rng: &mut Rng) -> Vec<String> {
 }
 
 fn recording() -> Effects {
-    Effects { wants: Wants { ops: true, ..Wants::default() }, ..Effects::default() }
+    Effects { mask: EffectMask { ops: true, ..EffectMask::default() }, ..Effects::default() }
 }
 
 fn setting(name: &str, default: u64) -> u64 {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use redstart::base::millis::Millis;
 use redstart::base::{quote, units};
 use redstart::call::effects::{Replicate, Targets};
-use redstart::call::{Args, Call, Caller, Class, CmdError, DbId, Effects, Wants};
+use redstart::call::{Args, Call, Caller, Class, CmdError, DbId, EffectMask, Effects};
 use redstart::command::FAMILIES;
 use redstart::command::spec::{DataCommand, MAY_REPLICATE, READONLY};
 use redstart::keyspace::Keyspace;
@@ -135,8 +135,8 @@ impl World {
 
 /// Effects of which all are recorded.
 fn all_effects() -> Effects {
-    let wants = Wants { ops: true, touched: true, events: Class(u16::MAX), ..Wants::default() };
-    Effects { wants, ..Effects::default() }
+    let mask = EffectMask { ops: true, touched: true, events: Class(u16::MAX), ..EffectMask::default() };
+    Effects { mask, ..Effects::default() }
 }
 
 /// Operations, then events, then what the caller waits for, each in order.

@@ -47,7 +47,7 @@ pub fn dead_ends(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> Ve
     findings
 }
 
-/// The gates of src/server/gates.rs, in the order in which they are asked.
+/// The gates of src/server/checks.rs, in the order in which they are asked.
 pub fn gates(source: &str) -> Vec<&str> {
     let list = source.lines().skip_while(|line| !line.starts_with("const GATES")).skip(1);
     list.take_while(|line| *line != "];").map(|line| line.trim().trim_end_matches(',')).collect()

@@ -1,6 +1,6 @@
 //! Slots that move while a node refuses, is gone or hangs: no key may be lost, whatever the step, and `fix` goes on.
 //!
-//! *Duty:* [`Between`], which stands between redis-cli and a node and answers in its place where a test says so. *Does not
+//! *Duty:* [`NoOpenUnit`], which stands between redis-cli and a node and answers in its place where a test says so. *Does not
 //! know:* how slots move when all is well; `cli_cluster` has that.
 
 use std::io::{Read, Write};

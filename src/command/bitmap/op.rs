@@ -181,7 +181,7 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     call.reply.len_of(result.len());
     if !result.is_empty() {
-        let told = (operation.is_new() && call.wants_ops()).then(|| result.clone());
+        let told = (operation.is_new() && call.needs_propagation()).then(|| result.clone());
         ks.set(target, New::Owned(result), Expire::Clear, call);
         call.modified(target, SET_EVENT, 1);
         if let Some(result) = told {

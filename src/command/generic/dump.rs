@@ -140,7 +140,7 @@ fn restore(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 /// Returns true if RESTORE must verify the checksum. Only a master or the append only file may leave it out.
 pub fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
-    ks.settings.checksums && !(call.caller.repeats() && rdb::lacks_checksum(call.arg(3)))
+    ks.settings.checksums && !(call.caller.must_obey() && rdb::lacks_checksum(call.arg(3)))
 }
 
 /// What RESTORE looks at before it reads the payload, which may take long.
@@ -209,13 +209,13 @@ pub fn store(
 
 /// As for EXPIRE: on a replica and while the AOF is read, the end comes as a command of its own.
 fn has_passed(deadline: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
-    deadline <= call.now && !ks.settings.hide_expired && !call.caller.repeats()
+    deadline <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }
 
 /// The same command with its deadline as a point in time, and with a payload that 7.0 reads if the one given is of a
 /// newer release. Expire times of hash fields follow as HPEXPIREAT, because no payload with them suits both Redis and Valkey.
 fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, deadline: Option<Millis>) {
-    if !call.wants_ops() {
+    if !call.needs_propagation() {
         return;
     }
     let mut expiring = ExpiringFields::new();

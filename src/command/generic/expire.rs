@@ -113,7 +113,7 @@ impl Condition {
 
 fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'static str) -> CmdResult {
     let condition = Condition::parse(call.args.from(3))?;
-    let deadline = unit.deadline(call.args.int(2)?, call.now, true, name)?;
+    let deadline = unit.expire_at(call.args.int(2)?, call.now, true, name)?;
     let key = call.arg(1);
     let (passed, lazy) = (has_passed(deadline, ks, call), ks.settings.lazy_expire);
     let allowed = |place: &Place<'_>| condition.allows(place.entry().and_then(EntryRef::expires_at), deadline);
@@ -137,12 +137,12 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
 /// The key can go at once. Not on a replica and not while the AOF is read: there the deletion comes as a command of
 /// its own, and until then the key must be there for the commands between.
 fn has_passed(deadline: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
-    deadline <= call.now && !ks.settings.hide_expired && !call.caller.repeats()
+    deadline <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }
 
 /// The same command with an absolute time; its options stay.
 fn propagate(call: &mut Call<'_>, unit: ExpireUnit, deadline: Millis) {
-    if unit == ExpireUnit::UnixMillis || !call.wants_ops() {
+    if unit == ExpireUnit::UnixMillis || !call.needs_propagation() {
         return;
     }
     let mut digits = [0; 20];

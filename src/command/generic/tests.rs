@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::COMMANDS;
 use crate::base::millis::Millis;
-use crate::call::{Args, Call, Caller, DbId, Effects, Origin, Wants};
+use crate::call::{Args, Call, Caller, DbId, EffectMask, Effects, Origin};
 use crate::keyspace::{Expire, Keyspace, New};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::value::list::End;
@@ -32,8 +32,8 @@ impl World {
     fn run_args(&mut self, args: &[&[u8]]) -> (String, Effects) {
         let argv = Argv::from_args(args);
         let mut reply = ReplyBuf::new(Proto::Resp2);
-        let wants = Wants { touched: true, ..Wants::default() };
-        let mut fx = Effects { wants, ..Effects::default() };
+        let mask = EffectMask { touched: true, ..EffectMask::default() };
+        let mut fx = Effects { mask, ..Effects::default() };
         let mut call = Call {
             args: Args::of(&argv),
             caller: &self.caller,

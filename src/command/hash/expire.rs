@@ -208,7 +208,7 @@ impl<'a> Moved<'a> {
             return;
         }
         call.modified(key, if self.is_past { REMOVED } else { EXPIRES }, self.fields.len() as u64);
-        if !call.wants_ops() {
+        if !call.needs_propagation() {
             return;
         }
         let mut argv = Argv::new();

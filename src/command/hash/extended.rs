@@ -127,7 +127,7 @@ fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 /// Replicates a command as `head` and these fields.
 fn replicate<'a>(call: &mut Call<'_>, head: &[&[u8]], fields: impl IntoIterator<Item = &'a [u8]>) {
     let mut argv = Argv::new();
-    if call.wants_ops() {
+    if call.needs_propagation() {
         head.iter().for_each(|arg| argv.push(arg));
         fields.into_iter().for_each(|arg| argv.push(arg));
     }

@@ -77,7 +77,7 @@ pub(super) fn deadline(
     if value < 0 {
         return Err(CmdError::Fixed("ERR invalid expire time, must be >= 0"));
     }
-    match unit.deadline(value, call.now, true, command)? {
+    match unit.expire_at(value, call.now, true, command)? {
         Millis(at) if at > LATEST => Err(CmdError::InvalidExpire(command)),
         at => Ok(at),
     }

@@ -41,7 +41,7 @@ fn blocking_pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let deadline = timeout_seconds(call.arg(last), call.now)?;
     let keys = call.args.from(1).take(last - 1);
     for key in keys.clone() {
-        if !call.may_take(key) {
+        if !call.may_serve_from(key) {
             continue;
         }
         let Some(mut list) = ks.write_typed::<List>(key, call)? else {
@@ -149,7 +149,7 @@ impl Wish {
     /// Takes from the first list that there is and answers with key and elements. `false`: there is none.
     fn take(&self, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
         for key in call.args.from(self.first_key).take(self.keys) {
-            if !call.may_take(key) {
+            if !call.may_serve_from(key) {
                 continue;
             }
             let Some(mut list) = ks.write_typed::<List>(key, call)? else {

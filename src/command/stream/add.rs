@@ -220,7 +220,7 @@ impl Trim {
 /// client left open.
 fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, log: &Log, steps: &Steps) {
     let mut argv = Argv::new();
-    if call.wants_ops() {
+    if call.needs_propagation() {
         let id_at = options.id.map_or(usize::MAX, |(at, _)| at);
         let trim = options.trim.as_ref();
         let trims_singly = trim.is_some_and(|trim| trim.refs == Refs::Acked);
@@ -243,7 +243,7 @@ fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, lo
 
 fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limits = ks.settings.limits;
-    let repeats = call.caller.repeats();
+    let repeats = call.caller.must_obey();
     let mut options = Options::parse(call.args, true, repeats)?;
     options.settle(true, repeats, &limits)?;
     let (id_at, given) = options.id.ok_or(CmdError::Arity("xadd".into()))?;
@@ -322,7 +322,7 @@ fn new_id(log: &Log, given: Option<Given>, now: u64) -> Result<StreamId, CmdErro
 fn xtrim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limits = ks.settings.limits;
     let mut options = Options::parse(call.args, false, false)?;
-    options.settle(false, call.caller.repeats(), &limits)?;
+    options.settle(false, call.caller.must_obey(), &limits)?;
     let trim = options.trim.as_ref().expect("settled only with a strategy");
     let key = call.arg(1);
     let Some(mut stream) = ks.write_typed::<Stream>(key, call)? else {

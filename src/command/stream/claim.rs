@@ -270,7 +270,7 @@ fn claim_idle(
         group.set_pending(id, pending);
         claimed.ids.push(id);
         count -= 1;
-        if call.wants_ops() {
+        if call.needs_propagation() {
             replicate_pending(call, key, name, group, &id.to_text(), pending);
         }
         call.fx.dirty += 1;

@@ -118,7 +118,7 @@ fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdRe
 /// Replicates a deletion in words that every release knows.
 pub(super) fn replicate_steps(key: &[u8], steps: &Steps, call: &mut Call<'_>) {
     call.fx.replicate = Replicate::Rewritten;
-    if !call.wants_ops() {
+    if !call.needs_propagation() {
         return;
     }
     let mut replicate = |head: &[&[u8]], ids: &[StreamId]| {

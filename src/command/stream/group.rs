@@ -174,7 +174,7 @@ impl Options {
     /// command does too.
     fn entries_read_of(&self, log: &Log, call: &Call<'_>) -> i64 {
         match i64::try_from(log.entries_added()) {
-            Ok(added) if !call.caller.repeats() => self.entries_read.min(added),
+            Ok(added) if !call.caller.must_obey() => self.entries_read.min(added),
             _ => self.entries_read,
         }
     }

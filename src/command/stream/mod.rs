@@ -150,7 +150,7 @@ fn no_group_of_key(key: &[u8], group: &[u8]) -> CmdError {
 /// Tells AOF and replicas who has `id` now, in a way that may be repeated. `id` stands as the client wrote it.
 fn replicate_pending(call: &mut Call<'_>, key: &[u8], name: &[u8], group: &Group, id: &[u8], pending: Pending) {
     call.fx.replicate = crate::call::effects::Replicate::Rewritten;
-    if !call.wants_ops() {
+    if !call.needs_propagation() {
         return;
     }
     let (mut time, mut count) = (Vec::new(), Vec::new());

@@ -176,7 +176,7 @@ fn xsetid(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut stream = ks.write_typed::<Stream>(key, call)?.ok_or(CmdError::NoSuchKey)?;
     let log = stream.log_mut();
     // An id that was deleted would come twice. A master that let it happen is followed.
-    if id < log.max_deleted_id() && !call.caller.repeats() {
+    if id < log.max_deleted_id() && !call.caller.must_obey() {
         return Err(CmdError::Fixed("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }
     if log.last_entry_id().is_some_and(|last| id < last) {

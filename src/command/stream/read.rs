@@ -417,7 +417,7 @@ impl Member<'_> {
     }
 
     fn replicate(&self, group: &ConsumerGroup, id: StreamId, pending: Pending, call: &mut Call<'_>) {
-        if call.wants_ops() {
+        if call.needs_propagation() {
             replicate_pending(call, self.key, self.name, group, &id.to_text(), pending);
         }
     }
@@ -473,7 +473,7 @@ pub(super) fn replicate_position(call: &mut Call<'_>, key: &[u8], name: &[u8], g
 fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[From], deadline: Option<Millis>) {
     let keys = call.args.from(options.keys_at).take(options.keys);
     let what = if options.member.is_some() { WaitFor::Group } else { WaitFor::Stream };
-    let mut on = BlockOn { again: next_idle(ks, call, options), ..BlockOn::new(what, keys, deadline) };
+    let mut on = BlockOn { retry_at: next_idle(ks, call, options), ..BlockOn::new(what, keys, deadline) };
     let ids_at = options.keys_at + options.keys;
     if call.args.from(ids_at).any(|id| id == b"$") {
         let mut argv = Argv::new();

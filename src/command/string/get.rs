@@ -125,5 +125,5 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 /// Whether a key with this deadline is better deleted at once. A replica and a file being loaded leave that to those
 /// who know: the deletion is in the stream.
 pub(super) fn is_past(deadline: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
-    deadline <= call.now && !ks.settings.hide_expired && !call.caller.repeats()
+    deadline <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }

@@ -42,7 +42,7 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.ok();
         return Ok(());
     }
-    let options = Options::parse(call.args, call.caller.repeats())?;
+    let options = Options::parse(call.args, call.caller.must_obey())?;
     let deadline = options.expiry.deadline(call.now, "set")?;
     if (options.condition.is_some() || options.get) && !admits(&options, ks, call)? {
         return Ok(());
@@ -185,7 +185,7 @@ fn set_until(ks: &mut Keyspace, call: &mut Call<'_>, i: usize, deadline: Millis)
     ks.set(key, string(call.arg(i)), Expire::At(deadline), call);
     call.modified(key, SET_EVENT, 1);
     call.notify(key, event::EXPIRE);
-    if call.wants_ops() {
+    if call.needs_propagation() {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         call.replicate_as(&[b"SET", key, call.arg(i), b"PXAT", num::format_i64(deadline.0, &mut digits)]);
     }

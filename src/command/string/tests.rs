@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::millis::Millis;
 use crate::call::effects::{Op, Replicate};
-use crate::call::{Args, Caller, DbId, Effects, Origin, Wants};
+use crate::call::{Args, Caller, DbId, EffectMask, Effects, Origin};
 use crate::keyspace::Keyspace;
 use crate::resp::{Argv, Proto};
 
@@ -11,13 +11,13 @@ struct World {
     ks: Keyspace,
     now: Millis,
     origin: Origin,
-    wants: Wants,
+    wants: EffectMask,
     fx: Effects,
 }
 
 impl World {
     fn new(origin: Origin) -> World {
-        let wants = Wants { ops: true, touched: true, events: Class(u16::MAX), ..Wants::default() };
+        let wants = EffectMask { ops: true, touched: true, events: Class(u16::MAX), ..EffectMask::default() };
         World { ks: Keyspace::new(1, 7), now: Millis(1000), origin, wants, fx: Effects::default() }
     }
 
@@ -27,7 +27,7 @@ impl World {
         let argv = Argv::from_args(&words);
         let name = line.split(' ').next().unwrap().to_ascii_lowercase();
         let command = COMMANDS.iter().find(|command| command.spec.name == name).unwrap();
-        self.fx = Effects { wants: self.wants, ..Effects::default() };
+        self.fx = Effects { mask: self.wants, ..Effects::default() };
         let mut reply = ReplyBuf::new(Proto::Resp2);
         let caller = Caller { origin: self.origin, ..Caller::default() };
         let args = Args::of(&argv);
@@ -94,7 +94,7 @@ fn the_length_limit_binds_clients_only() {
 #[test]
 fn nothing_is_recorded_that_nobody_reads() {
     let mut world = World::new(Origin::Client);
-    world.wants = Wants::default();
+    world.wants = EffectMask::default();
     for line in ["SET k 1", "SET k 1 GET EX 5", "INCRBYFLOAT k 1", "GETEX k PERSIST", "MSET k a l b", "GETDEL k"] {
         world.run(line);
         assert!(world.fx.is_quiet() && world.fx.dirty > 0, "{line}");

@@ -241,7 +241,7 @@ fn blocking_pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let deadline = timeout_seconds(call.arg(last), call.now)?;
     let keys = call.args.from(1).take(last - 1);
     for key in keys.clone() {
-        if call.may_take(key) && take(ks, call, key, end, 1, Shape::KeyAndFlat)?.is_some() {
+        if call.may_serve_from(key) && take(ks, call, key, end, 1, Shape::KeyAndFlat)?.is_some() {
             replicate_pop(call, end, key, None);
             return Ok(());
         }
@@ -255,7 +255,7 @@ fn blocking_pop_many(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let deadline = timeout_seconds(call.arg(1), call.now)?;
     let keys = call.args.from(3).take(count_of_keys);
     for key in keys.clone() {
-        if !call.may_take(key) {
+        if !call.may_serve_from(key) {
             continue;
         }
         if let Some(taken) = take(ks, call, key, end, count, Shape::KeyAndPairs)? {

@@ -30,7 +30,7 @@ pub(in crate::command) fn store(
 
 /// Propagates the stored result instead of the command, for options that Redis 7.0 does not know.
 pub(in crate::command) fn propagate_result(ks: &mut Keyspace, key: &[u8], call: &mut Call<'_>) {
-    if !call.wants_ops() {
+    if !call.needs_propagation() {
         return;
     }
     let compress = ks.settings.compress_dumps;

@@ -25,28 +25,28 @@ impl Queue {
     }
 
     /// Whether it concerns somebody that the key is not there.
-    pub fn minds_absence(&self) -> bool {
+    pub fn unblocks_on_nokey(&self) -> bool {
         self.for_groups > 0
     }
 
     pub fn clients(&self) -> impl Iterator<Item = ClientRef> {
-        self.waiters.iter().map(|(_, who)| *who)
+        self.waiters.iter().map(|(_, client_ref)| *client_ref)
     }
 
     /// `false`: this wait is here already, as it names the key twice.
-    pub fn join(&mut self, ticket: Ticket, who: ClientRef, what: WaitFor) -> bool {
+    pub fn join(&mut self, ticket: Ticket, client_ref: ClientRef, wait_for: WaitFor) -> bool {
         let is_new = self.waiters.back().is_none_or(|(last, _)| *last != ticket);
         if is_new {
-            self.waiters.push_back((ticket, who));
-            self.for_groups += usize::from(what == WaitFor::Group);
+            self.waiters.push_back((ticket, client_ref));
+            self.for_groups += usize::from(wait_for == WaitFor::Group);
         }
         is_new
     }
 
-    pub fn leave(&mut self, ticket: Ticket, what: WaitFor) {
-        if let Ok(place) = self.waiters.binary_search_by_key(&ticket, |(own, _)| *own) {
-            self.waiters.remove(place);
-            self.for_groups -= usize::from(what == WaitFor::Group);
+    pub fn leave(&mut self, ticket: Ticket, wait_for: WaitFor) {
+        if let Ok(index) = self.waiters.binary_search_by_key(&ticket, |(own, _)| *own) {
+            self.waiters.remove(index);
+            self.for_groups -= usize::from(wait_for == WaitFor::Group);
         }
     }
 

@@ -50,11 +50,11 @@ impl Flags {
     /// Has at least one subscription.
     pub const SUBSCRIBED: Flags = Flags(1 << 19);
     /// Understands being sent from a replica to its master (CLIENT CAPA redirect).
-    pub const REDIRECTED: Flags = Flags(1 << 20);
+    pub const CAPA_REDIRECT: Flags = Flags(1 << 20);
     /// ASKING was just called: the next command may be about a slot that comes here.
     pub const ASKING: Flags = Flags(1 << 21);
     /// READONLY: it takes what a replica has.
-    pub const READS_REPLICA: Flags = Flags(1 << 22);
+    pub const READONLY: Flags = Flags(1 << 22);
 
     /// CLIENT TRACKING ON, and its options.
     pub const TRACKING: Flags = Flags(1 << 23);
@@ -72,7 +72,7 @@ impl Flags {
     pub const UNIX_SOCKET: Flags = Flags(1 << 32);
 
     /// Any of these sends a command through all gates.
-    pub const GATED: Flags = Flags(
+    pub const SLOW_PATH: Flags = Flags(
         Flags::MULTI.0
             | Flags::SUBSCRIBED.0
             | Flags::REPLY_OFF.0
@@ -82,7 +82,7 @@ impl Flags {
             | Flags::REPLICA.0
             | Flags::RESTRICTED.0
             | Flags::TRACKING.0
-            | Flags::REDIRECTED.0
+            | Flags::CAPA_REDIRECT.0
             | Flags::ASKING.0,
     );
     /// Any of these ends the processing of a pipeline.

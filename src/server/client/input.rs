@@ -8,7 +8,7 @@
 //! bulk is read straight into that, and has it for itself ([`Apart`]).
 
 use super::buffers::READ_SIZE;
-use super::{Client, Desk, Flags};
+use super::{BatchScratch, Client, Flags};
 use crate::base::copy;
 use crate::base::errors::reason;
 use crate::call::{Args, Effects};
@@ -19,24 +19,24 @@ use crate::resp::{Apart, Argv, Batch, ProtocolError, ReplyBuf};
 use crate::server::Server;
 use crate::server::dispatch;
 use crate::server::event_loop::Ready;
-use crate::server::look_ahead::{Ahead, LookAhead};
+use crate::server::prefetch::{Prefetched, Prefetcher};
 
 /// Bytes read first from a connection that has its own buffer for large commands: they must be copied there.
-const HEAD_OF_BIG: usize = 2 * 1024;
+const BIG_HEAD_READ: usize = 2 * 1024;
 /// A bulk of this length is read straight into the connection's own buffer, to its last byte: were its end to come with
 /// the next commands, that buffer would have to grow for them.
 const BIG_BULK: usize = 32 * 1024;
 /// Bytes of such a bulk that one event reads: so many keep others waiting for half a millisecond. With a limit to the
 /// memory of clients all that has come is read, so that it is counted before the next command of anybody runs.
 const BIG_READ: usize = 1 << 20;
-const BIG_READ_COUNTED: usize = 4 << 20;
+const BIG_READ_WITH_LIMIT: usize = 4 << 20;
 /// Commands with such bulks are read one behind the other until so many bytes have come, and are answered together: a
 /// turn and a write for each would be much of what they cost.
-const BIG_IN_A_ROW: u64 = 384 * 1024;
+const BIG_BATCH_INPUT_MAX: u64 = 384 * 1024;
 /// But no more replies than this wait for that: they would count against a limit that the client keeps.
-const OWED_IN_A_ROW: usize = 1024;
+const BIG_BATCH_OUTPUT_MAX: usize = 1024;
 /// Who has sent so much of an argument is believed that the rest will come.
-const LARGE: usize = 1 << 20;
+const PREALLOC_THRESHOLD: usize = 1 << 20;
 /// A connection's own buffer up to this size is kept for the next large command, until the connection is looked after.
 const KEPT_INPUT_MAX: usize = 1 << 20;
 pub(super) const KEPT_INPUT_MIN: usize = 32 * 1024;
@@ -44,7 +44,7 @@ pub(super) const KEPT_INPUT_MIN: usize = 32 * 1024;
 impl Client {
     /// Makes room for `more` bytes of input: as much as there is already, or what the argument that is being read wants.
     /// That counts for `maxmemory`, used or not.
-    fn make_room(&mut self, more: usize) {
+    fn reserve_input(&mut self, more: usize) {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         let needed = len + more;
         if needed > capacity {
@@ -54,26 +54,26 @@ impl Client {
             // before it.
             let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.wanted() / 2);
             let wanted = partial.map_or(0, |partial| partial.room());
-            let is_near = capacity >= LARGE || wanted / 2 <= doubled.max(self.input_peak as usize);
+            let is_near = capacity >= PREALLOC_THRESHOLD || wanted / 2 <= doubled.max(self.input_peak as usize);
             let target = if wanted >= needed && is_near { wanted } else { doubled };
             self.input.reserve_exact(target - len);
         }
     }
 
     /// Bytes that must come before a half command gets on.
-    fn missing(&self) -> usize {
+    fn bytes_needed(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.wanted().saturating_sub(self.input.len()))
     }
 
     /// The most that the next read to the shared buffer should bring.
     #[inline]
-    fn worth_reading(&self) -> usize {
+    fn next_read_limit(&self) -> usize {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         match len {
             // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
-            0 if capacity >= KEPT_INPUT_MIN => HEAD_OF_BIG,
+            0 if capacity >= KEPT_INPUT_MIN => BIG_HEAD_READ,
             // Options follow, or a key and the next large bulk.
-            1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_apart()) => HEAD_OF_BIG,
+            1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_apart()) => BIG_HEAD_READ,
             // A master's stream stays in one buffer. Options behind a large bulk have room there; commands have none.
             BIG_BULK.. if (1..=ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
             _ => usize::MAX,
@@ -83,7 +83,7 @@ impl Client {
     /// How many bytes that were left over go in front of those that are read next: all if they are few, else none. Who
     /// sends a row of commands leaves half of one each time, and all that comes would be copied behind that.
     #[inline]
-    fn short_rest(&self, room: usize) -> usize {
+    fn leftover_to_prepend(&self, room: usize) -> usize {
         let is_short = (1..=room / 4).contains(&self.input.len())
             && self.partial.as_ref().is_some_and(|partial| partial.wanted() < BIG_BULK)
             && !self.flags.has(Flags(Flags::STOPPED.0 | Flags::MASTER.0));
@@ -101,7 +101,7 @@ impl Client {
 
     /// Adds bytes that cannot be dealt with yet.
     fn keep_input(&mut self, bytes: &[u8]) {
-        self.make_room(bytes.len());
+        self.reserve_input(bytes.len());
         copy::append(&mut self.input, bytes);
         self.input_peak = self.input_peak.max(self.input.len() as u32);
     }
@@ -115,14 +115,14 @@ impl Server {
         };
         if ready.writable && client.flags.has(Flags::WRITE_BLOCKED) {
             client.flags.clear(Flags::WRITE_BLOCKED);
-            self.clients.wants_write(slot);
+            self.clients.schedule_write(slot);
         }
         if ready.drain {
             self.clients[slot].stream.drain();
         }
         // What is left of our part of a handshake is written by reading.
-        let goes_on = ready.writable && self.clients[slot].stream.is_shaking_hands();
-        if ready.readable || ready.drain || goes_on {
+        let resume_handshake = ready.writable && self.clients[slot].stream.is_shaking_hands();
+        if ready.readable || ready.drain || resume_handshake {
             self.read_client(slot);
         }
     }
@@ -134,8 +134,8 @@ impl Server {
         };
         while self.read_once(slot) {
             let client = &self.clients[slot];
-            if client.received - before >= BIG_IN_A_ROW || client.output_len() > OWED_IN_A_ROW {
-                return self.clients.read_again(slot);
+            if client.received - before >= BIG_BATCH_INPUT_MAX || client.output_len() > BIG_BATCH_OUTPUT_MAX {
+                return self.clients.schedule_read(slot);
             }
         }
     }
@@ -149,66 +149,66 @@ impl Server {
         // What it sends comes after what it has asked for. And a master waits when too much lies here that cannot run yet.
         let is_full =
             client.flags.has(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
-        if client.served || is_full && self.between_units().is_none() {
-            self.clients.read_again(slot);
+        if client.executing || is_full && self.between_units().is_none() {
+            self.clients.schedule_read(slot);
             return false;
         }
         if client.partial.is_some() && self.wants_big_read(slot) {
-            return self.read_big(slot);
+            return self.read_big_arg(slot);
         }
         let client = &mut self.clients[slot];
         let mut buffer = std::mem::take(&mut self.exec.buffers.read);
-        let is_stranger = client.requests == 0 && client.stream.is_shaking_hands();
-        let room = buffer.len().min(client.worth_reading());
-        let rest = client.short_rest(room);
-        let mut got = client.stream.read(&mut buffer[rest..room]);
+        let in_handshake = client.requests == 0 && client.stream.is_shaking_hands();
+        let room = buffer.len().min(client.next_read_limit());
+        let leftover = client.leftover_to_prepend(room);
+        let mut got = client.stream.read(&mut buffer[leftover..room]);
         self.stats.reads_processed += 1;
-        if is_stranger && !self.clients[slot].stream.is_shaking_hands() && !self.greet_over_tls(slot) {
+        if in_handshake && !self.clients[slot].stream.is_shaking_hands() && !self.greet_over_tls(slot) {
             // What it said does not count.
             got = Ok(Moved::WouldBlock);
         }
         let client = &mut self.clients[slot];
-        let mut goes_on = false;
+        let mut read_more = false;
         match got {
             Ok(Moved::Bytes(n)) => {
                 self.stats.net_input_bytes += n as u64;
                 client.received += n as u64;
                 let more = client.stream.may_have_more();
-                if rest > 0 {
-                    buffer[..rest].copy_from_slice(&std::mem::take(&mut client.input));
+                if leftover > 0 {
+                    buffer[..leftover].copy_from_slice(&std::mem::take(&mut client.input));
                 }
-                self.consume(slot, &mut buffer[..rest + n]);
-                if n == HEAD_OF_BIG && self.clients[slot].input.is_empty() {
+                self.consume(slot, &mut buffer[..leftover + n]);
+                if n == BIG_HEAD_READ && self.clients[slot].input.is_empty() {
                     // A row of small commands that happens to end with the read: the buffer for large ones can go.
                     self.clients[slot].input = Vec::new();
                 }
                 // A short read may have opened a closed TCP window: the rest of a large bulk is there at once. But a
                 // mere promise of one reserves nothing.
                 if (more || n >= BIG_BULK) && self.wants_big_read(slot) {
-                    goes_on = self.read_big(slot);
+                    read_more = self.read_big_arg(slot);
                 } else if more {
-                    self.clients.read_again(slot);
+                    self.clients.schedule_read(slot);
                 }
             }
             // A handshake that has to wait for its turn.
-            Ok(Moved::WouldBlock) if client.stream.may_have_more() => self.clients.read_again(slot),
+            Ok(Moved::WouldBlock) if client.stream.may_have_more() => self.clients.schedule_read(slot),
             Ok(Moved::WouldBlock) => {}
-            Ok(Moved::Closed) => self.heard_last(slot),
-            Err(error) => self.lost_connection(slot, &error),
+            Ok(Moved::Closed) => self.handle_eof(slot),
+            Err(error) => self.handle_read_error(slot, &error),
         }
         self.exec.buffers.read = buffer;
-        goes_on
+        read_more
     }
 
     /// What a master has said before its connection ended is run first: nobody else may have it. While a unit is open that
     /// must wait, and so must the end, which is read once more.
-    fn stream_comes_first(&mut self, slot: usize) -> bool {
+    fn drain_master_input(&mut self, slot: usize) -> bool {
         let client = &self.clients[slot];
         if !client.flags.has(Flags::MASTER) || client.input.is_empty() || client.flags.has(Flags::STOPPED) {
             return false;
         }
         if self.between_units().is_none() {
-            self.clients.read_again(slot);
+            self.clients.schedule_read(slot);
             return true;
         }
         self.process_input(slot);
@@ -217,13 +217,13 @@ impl Server {
 
     /// The peer has closed its half. It waits for nothing more and gets no message; what it asked for before is
     /// answered, as somebody may be listening still.
-    fn heard_last(&mut self, slot: usize) {
-        if self.stream_comes_first(slot) {
+    fn handle_eof(&mut self, slot: usize) {
+        if self.drain_master_input(slot) {
             return;
         }
         log::debug!("Client closed connection {}", self.describe(slot));
         self.stream_broke(slot, Lost::Eof);
-        self.drop_state(slot);
+        self.unlink_client(slot);
         let client = &mut self.clients[slot];
         if client.output_len() > 0 && !client.flags.has(Flags(Flags::MASTER.0 | Flags::REPLICA.0)) {
             client.flags.set(Flags::CLOSE_AFTER_REPLY);
@@ -232,8 +232,8 @@ impl Server {
         }
     }
 
-    fn lost_connection(&mut self, slot: usize, error: &std::io::Error) {
-        if self.stream_comes_first(slot) {
+    fn handle_read_error(&mut self, slot: usize, error: &std::io::Error) {
+        if self.drain_master_input(slot) {
             return;
         }
         match self.clients[slot].stream.is_shaking_hands() {
@@ -241,7 +241,7 @@ impl Server {
             false => log::debug!("Reading from client: {} {}", reason(error), self.describe(slot)),
         }
         self.stream_broke(slot, Lost::Io(error.to_string()));
-        self.drop_state(slot);
+        self.unlink_client(slot);
         self.clients.close_asap(slot);
     }
 
@@ -272,23 +272,23 @@ impl Server {
     fn wants_big_read(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
         let is_large = client.partial.as_ref().is_some_and(|partial| partial.bulk_len() >= BIG_BULK);
-        is_large && client.missing() > 0 && !client.flags.has(Flags::STOPPED)
+        is_large && client.bytes_needed() > 0 && !client.flags.has(Flags::STOPPED)
     }
 
     /// Reads of the rest of a large bulk what is there, or as much as a turn has time for, into the connection's own
     /// buffer. That grows with what arrives, or has arrived of late, and not with a mere promise. `true`: there may be more.
-    fn read_big(&mut self, slot: usize) -> bool {
-        self.let_value_begin(slot);
+    fn read_big_arg(&mut self, slot: usize) -> bool {
+        self.isolate_big_arg(slot);
         let received = self.clients[slot].received;
-        let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_COUNTED };
+        let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_WITH_LIMIT };
         let mut ended = Ok(Moved::Bytes(0));
         while left > 0 && matches!(ended, Ok(Moved::Bytes(_))) {
             let client = &mut self.clients[slot];
-            let (before, missing) = (client.input.len(), client.missing());
+            let (before, missing) = (client.input.len(), client.bytes_needed());
             if missing == 0 {
                 break;
             }
-            client.make_room(missing.min(READ_SIZE));
+            client.reserve_input(missing.min(READ_SIZE));
             let room = (client.input.capacity() - before).min(missing).min(left);
             ended = client.stream.read_more(&mut client.input, room);
             let got = client.input.len() - before;
@@ -301,22 +301,22 @@ impl Server {
             }
         }
         self.stats.reads_processed += 1;
-        let is_counted = self.clients.memory_limit != 0;
+        let has_memory_limit = self.clients.memory_limit != 0;
         let client = &mut self.clients[slot];
-        let (has_sent, missing) = (client.received > received, client.missing());
+        let (has_sent, missing) = (client.received > received, client.bytes_needed());
         if has_sent {
             client.last_seen_ms = self.clock.mono_us() / 1000;
         }
         let is_open = matches!(ended, Ok(Moved::Bytes(_) | Moved::WouldBlock));
         // The stream of a master is also read in other ways, while it may not run.
-        let may_gather = has_sent && is_open && !is_counted && !client.flags.has(Flags::MASTER);
+        let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.has(Flags::MASTER);
         client.stream.expect(if may_gather { missing } else { 0 });
         if missing == 0 {
             self.process_input(slot);
         }
         match &ended {
-            Ok(Moved::Closed) => self.heard_last(slot),
-            Err(error) => self.lost_connection(slot, error),
+            Ok(Moved::Closed) => self.handle_eof(slot),
+            Err(error) => self.handle_read_error(slot, error),
             Ok(Moved::Bytes(_) | Moved::WouldBlock) => {}
         }
         self.check_input_limit(slot);
@@ -324,7 +324,7 @@ impl Server {
     }
 
     /// A large bulk gets the buffer for itself, but for that of a master: its stream is passed on as it came.
-    fn let_value_begin(&mut self, slot: usize) {
+    fn isolate_big_arg(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         if let Some(partial) = &mut client.partial
             && !client.flags.has(Flags::MASTER)
@@ -361,13 +361,13 @@ impl Server {
 
     /// Dispatches a command that had been parked whole, and then what the client has sent behind it.
     pub(in crate::server) fn run_parked(&mut self, slot: usize, argv: &Argv) {
-        let mut desk = self.exec.buffers.desk.take().unwrap_or_default();
+        let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let mut reply = self.take_reply(slot);
         self.exec.start_timing();
-        dispatch::dispatch(self, slot, Ahead::default(), Args::of(argv), &mut reply, &mut desk.fx);
-        self.settle_counts(&mut desk.fx);
-        self.exec.buffers.desk = Some(desk);
-        self.give_reply(slot, reply);
+        dispatch::dispatch(self, slot, Prefetched::default(), Args::of(argv), &mut reply, &mut scratch.fx);
+        self.flush_counts(&mut scratch.fx);
+        self.exec.buffers.scratch = Some(scratch);
+        self.restore_reply(slot, reply);
         let client = &self.clients[slot];
         if !client.flags.has(Flags::STOPPED) && !client.input.is_empty() {
             self.process_input(slot);
@@ -380,24 +380,24 @@ impl Server {
         if self.clients[slot].flags.has(Flags::MASTER) {
             // It is read all the time: a master gives up a replica that takes nothing. It runs when no unit is open.
             if self.between_units().is_none() {
-                let who = self.clients[slot].reference(slot);
-                self.blocking.resume(who);
+                let client_ref = self.clients[slot].reference(slot);
+                self.blocking.resume(client_ref);
                 return 0;
             }
             return self.process_stream(slot, buf);
         }
-        let mut desk = self.exec.buffers.desk.take().unwrap_or_default();
-        let Desk { batch, ahead, fx } = &mut *desk;
+        let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
+        let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
         let mut partial = self.clients[slot].partial.take();
         let mut reply = self.take_reply(slot);
-        self.exec.reading = buf.len() + partial.as_ref().map_or(0, |partial| partial.bytes_apart());
+        self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.bytes_apart());
         let mut at = 0;
         loop {
             let limits = self.request_limits(slot);
             let progress = request::parse(buf, at, &mut partial, limits, batch);
-            ahead.look(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
+            prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
             at = progress.consumed;
-            if let Some(end) = self.run_batch(slot, buf, batch, ahead, &mut reply, fx) {
+            if let Some(end) = self.run_batch(slot, buf, batch, prefetcher, &mut reply, fx) {
                 // What was parsed ahead is parsed again when the client may go on.
                 partial = None;
                 at = end;
@@ -407,21 +407,21 @@ impl Server {
                 End::BatchFull => {}
                 End::NeedMore => break,
                 End::Error(error) => {
-                    self.refuse_protocol(slot, error, &mut reply);
+                    self.reply_protocol_error(slot, error, &mut reply);
                     at = buf.len();
                     break;
                 }
             }
         }
-        if fx.lends.bytes() > 0 {
-            self.settle_loans(slot, &mut reply, &mut fx.lends);
+        if fx.bulk_refs.bytes() > 0 {
+            self.resolve_refs(slot, &mut reply, &mut fx.bulk_refs);
         }
         // A command that runs by itself, as one that was parked does, has nobody who would send what it lends.
-        fx.lends.is_open = false;
-        self.settle_counts(fx);
-        self.exec.buffers.desk = Some(desk);
+        fx.bulk_refs.enabled = false;
+        self.flush_counts(fx);
+        self.exec.buffers.scratch = Some(scratch);
         self.clients[slot].partial = partial;
-        self.give_reply(slot, reply);
+        self.restore_reply(slot, reply);
         at
     }
 
@@ -431,26 +431,26 @@ impl Server {
         slot: usize,
         buf: &[u8],
         batch: &mut Batch,
-        ahead: &LookAhead,
+        prefetcher: &Prefetcher,
         reply: &mut ReplyBuf,
         fx: &mut Effects,
     ) -> Option<usize> {
         let (mut requests, mut stopped_at) = (0, None);
-        fx.lends.is_open = self.clients[slot].may_borrow();
+        fx.bulk_refs.enabled = self.clients[slot].supports_zero_copy();
         // Reading ahead belongs to no command.
         self.exec.start_timing();
         for i in 0..batch.len() {
             let args = Args::in_batch(buf, batch, i);
             requests += 1;
-            if fx.lends.bytes() > 0 {
-                self.lend_across(slot, ahead.of(i), args, reply, &mut fx.lends);
+            if fx.bulk_refs.bytes() > 0 {
+                self.resolve_refs_if_needed(slot, prefetcher.get(i), args, reply, &mut fx.bulk_refs);
             }
-            dispatch::dispatch(self, slot, ahead.of(i), args, reply, fx);
+            dispatch::dispatch(self, slot, prefetcher.get(i), args, reply, fx);
             if !batch.apart.is_empty() {
                 self.clients[slot].reuse_buffer(std::mem::take(&mut batch.apart));
             }
             // What the command pushed to its own client follows its reply.
-            self.own_messages(slot, reply);
+            self.append_pending_pushes(slot, reply);
             let client = &self.clients[slot];
             if client.flags.has(Flags::STOPPED) || reply.is_full() {
                 stopped_at = Some(batch.command(i).end as usize);
@@ -461,7 +461,7 @@ impl Server {
         stopped_at
     }
 
-    fn refuse_protocol(&mut self, slot: usize, error: ProtocolError, reply: &mut ReplyBuf) {
+    fn reply_protocol_error(&mut self, slot: usize, error: ProtocolError, reply: &mut ReplyBuf) {
         let message = error.message();
         reply.error(&message);
         self.stats.count_error(&message);

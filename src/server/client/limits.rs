@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// Waiting output as limits count it.
-    pub fn listed_output(&self) -> usize {
+    pub fn output_memory(&self) -> usize {
         self.output_blocks() * BLOCK_MEMORY
     }
 }
@@ -44,7 +44,7 @@ impl Server {
     /// May it ask for more than a login?
     #[inline]
     pub(in crate::server) fn is_authenticated(&self, slot: usize) -> bool {
-        self.clients[slot].flags.has(Flags::AUTHENTICATED) || self.acl.is_open()
+        self.clients[slot].flags.has(Flags::AUTHENTICATED) || self.acl.allows_anonymous()
     }
 
     pub(super) fn request_limits(&self, slot: usize) -> Limits {
@@ -56,22 +56,22 @@ impl Server {
     pub(super) fn check_input_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
         if !client.input.is_empty() || client.flags.has(Flags::MULTI) {
-            self.judge_input(slot);
+            self.enforce_input_limit(slot);
         }
         self.memory_changed(slot);
     }
 
-    fn judge_input(&mut self, slot: usize) {
+    fn enforce_input_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
         let exempt = Flags(Flags::CLOSE_ASAP.0 | Flags::MASTER.0);
         // Arguments that are whole are input no more: each may be as large as it likes within its own limit.
-        let cut = client.partial.as_ref().map_or(0, |partial| partial.cut());
-        let uncut = client.input.len().saturating_sub(cut) as u64;
+        let parsed = client.partial.as_ref().map_or(0, |partial| partial.cut());
+        let unparsed = client.input.len().saturating_sub(parsed) as u64;
         let to_queue =
             client.partial.as_ref().filter(|_| client.flags.has(Flags::MULTI)).map_or(0, |it| it.arguments());
         let queued =
             (client.transaction.as_ref().map_or(0, |transaction| transaction.argument_bytes) + to_queue) as u64;
-        if uncut + queued > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
+        if unparsed + queued > self.config.client_query_buffer_limit && !client.flags.has(exempt) {
             self.stats.query_buffer_limit_disconnections += 1;
             log::warn!("Closing client that reached max query buffer length: {}", self.describe(slot));
             self.clients.close_asap(slot);
@@ -79,7 +79,7 @@ impl Server {
     }
 
     /// Bytes of unsent replies at which no further command of a pipeline runs, and a command that makes many stops.
-    /// What is missing then is never missed: the connection is closed ([`Server::close_for_output`]).
+    /// What is missing then is never missed: the connection is closed ([`Server::close_for_output_limit`]).
     pub(in crate::server) fn reply_limit(&self, slot: usize) -> usize {
         let client = &self.clients[slot];
         let hard = self.config.client_output_buffer_limit[client.class().index()].hard;
@@ -101,25 +101,25 @@ impl Server {
         let client = &self.clients[slot];
         let counts = client.output_len() > FIXED_OUTPUT || client.soft_limit_since_ms != 0;
         if counts || client.flags.has(Flags::REPLICA) {
-            self.judge_output(slot);
+            self.enforce_output_limit(slot);
         }
     }
 
-    fn judge_output(&mut self, slot: usize) {
+    fn enforce_output_limit(&mut self, slot: usize) {
         let kept = self.stream_kept_for(slot);
         // Before its login nobody has a use for that many replies.
-        let stranger_over = self.clients[slot].output_blocks() > 0 && !self.is_authenticated(slot);
+        let unauthenticated_over = self.clients[slot].output_blocks() > 0 && !self.is_authenticated(slot);
         let client = &mut self.clients[slot];
         let mut limit = self.config.client_output_buffer_limit[client.class().index()];
         if kept.is_some() {
             limit.hard = self.replication.backlog.output_limit(limit.hard);
         }
-        if limit.hard == 0 && limit.soft == 0 && !stranger_over {
+        if limit.hard == 0 && limit.soft == 0 && !unauthenticated_over {
             return;
         }
-        let listed = client.listed_output() as u64 + kept.unwrap_or(0);
+        let listed = client.output_memory() as u64 + kept.unwrap_or(0);
         let now_ms = self.clock.mono_us() / 1000;
-        let mut over = stranger_over || limit.hard > 0 && listed >= limit.hard;
+        let mut over = unauthenticated_over || limit.hard > 0 && listed >= limit.hard;
         if limit.soft == 0 || listed < limit.soft {
             client.soft_limit_since_ms = 0;
         } else if client.soft_limit_since_ms == 0 {
@@ -128,17 +128,17 @@ impl Server {
             over = true;
         }
         if over {
-            self.close_for_output(slot);
+            self.close_for_output_limit(slot);
         }
     }
 
     /// A client is owed more than it may be. Nothing more of it is sent: it may end anywhere.
     #[cold]
-    pub(super) fn close_for_output(&mut self, slot: usize) {
+    pub(super) fn close_for_output_limit(&mut self, slot: usize) {
         if !self.clients[slot].flags.has(Flags::CLOSE_ASAP) {
             self.stats.output_buffer_limit_disconnections += 1;
-            let who = self.describe(slot);
-            log::warn!("Client {who} scheduled to be closed ASAP for overcoming of output buffer limits.");
+            let client_info = self.describe(slot);
+            log::warn!("Client {client_info} scheduled to be closed ASAP for overcoming of output buffer limits.");
             self.clients.close_asap(slot);
         }
     }

@@ -12,14 +12,14 @@ use std::mem::{size_of, size_of_val};
 
 use super::{Client, Flags};
 use crate::server::Server;
-use crate::server::gates::Alarm;
+use crate::server::checks::SlowPathFlags;
 
 /// Bytes that a connection takes in one way or another.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Memory {
     /// Input that has arrived and is not cut into arguments yet, and the room behind it.
     pub input: usize,
-    pub input_room: usize,
+    pub input_free: usize,
     /// Arguments of the command that is being read, runs, or waits.
     pub argv: usize,
     /// Arguments of the commands that MULTI queued.
@@ -34,7 +34,7 @@ pub struct Memory {
 
 impl Memory {
     pub fn total(&self) -> usize {
-        self.input + self.input_room + self.argv + self.queued + self.reply + self.other
+        self.input + self.input_free + self.argv + self.queued + self.reply + self.other
     }
 
     fn of(client: &Client) -> Memory {
@@ -44,11 +44,11 @@ impl Memory {
         let waits = client.blocked.as_ref().map_or(0, |blocked| blocked.argument_memory());
         let postponed = client.postponed.as_ref().map_or(0, |argv| argv.memory());
         let partial = client.partial.as_ref().map_or(0, |p| size_of_val(&**p) + p.memory());
-        let (cut, arguments) = client.partial.as_ref().map_or((0, 0), |p| (p.cut(), p.arguments()));
-        let input = client.input.len().saturating_sub(cut);
+        let (parsed, arguments) = client.partial.as_ref().map_or((0, 0), |p| (p.cut(), p.arguments()));
+        let input = client.input.len().saturating_sub(parsed);
         Memory {
             input,
-            input_room: client.input.capacity() - client.input.len(),
+            input_free: client.input.capacity() - client.input.len(),
             argv: waits + postponed + arguments,
             queued: client.transaction.as_ref().map_or(0, |t| t.memory),
             reply: client.reply.capacity(),
@@ -58,7 +58,7 @@ impl Memory {
                 + (client.input.len() - input + partial).saturating_sub(arguments)
                 + names
                 + client.subscriptions.as_ref().map_or(0, |s| s.memory())
-                + client.caching.as_ref().map_or(0, |c| c.memory()),
+                + client.tracking.as_ref().map_or(0, |c| c.memory()),
         }
     }
 }
@@ -80,17 +80,17 @@ impl Server {
     #[inline]
     pub fn memory_changed(&mut self, slot: usize) {
         if self.clients.memory_limit != 0 {
-            self.count_client(slot);
+            self.update_client_memory(slot);
         }
     }
 
-    pub fn count_client(&mut self, slot: usize) {
+    pub fn update_client_memory(&mut self, slot: usize) {
         // What a replica keeps is the stream, which is counted elsewhere.
         let is_replica = self.clients[slot].flags.has(Flags::REPLICA);
         let bytes = if is_replica { 0 } else { self.client_memory(slot).total() };
-        self.clients.set_counted(slot, bytes);
+        self.clients.set_accounted_memory(slot, bytes);
         if self.clients.over_memory_limit() {
-            self.exec.set_alarm(Alarm::CLIENT_MEMORY, true);
+            self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, true);
         }
     }
 
@@ -105,24 +105,25 @@ impl Server {
         self.clients.memory_limit = limit;
         if limit != 0 {
             let slots: Vec<usize> = self.clients.iter().map(|(slot, _)| slot).collect();
-            slots.into_iter().for_each(|slot| self.count_client(slot));
+            slots.into_iter().for_each(|slot| self.update_client_memory(slot));
         }
     }
 
     /// Ends clients until all together take less than the limit.
     pub fn evict_clients(&mut self) {
-        self.exec.set_alarm(Alarm::CLIENT_MEMORY, false);
+        self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, false);
         let candidates = self.clients.iter().filter(|(_, c)| {
-            !c.flags.has(Flags(Flags::NO_EVICT.0 | Flags::REPLICA.0 | Flags::MASTER.0)) && c.counted > 0
+            !c.flags.has(Flags(Flags::NO_EVICT.0 | Flags::REPLICA.0 | Flags::MASTER.0)) && c.accounted_memory > 0
         });
-        let mut candidates: BinaryHeap<(usize, usize)> = candidates.map(|(slot, c)| (c.counted, slot)).collect();
+        let mut candidates: BinaryHeap<(usize, usize)> =
+            candidates.map(|(slot, c)| (c.accounted_memory, slot)).collect();
         while self.clients.over_memory_limit() {
             let Some((_, slot)) = candidates.pop() else {
-                return self.tell_nobody_left();
+                return self.warn_no_evictable_clients();
             };
             log::info!("Evicting client: {}", self.describe(slot));
             self.stats.evicted_clients += 1;
-            self.end_client(slot);
+            self.kill_client(slot);
             // It goes with the end of the turn. Its memory goes now, or the next command would have keys evicted for
             // it.
             let client = &mut self.clients[slot];
@@ -132,10 +133,10 @@ impl Server {
     }
 
     /// Once a second at most: the state may last, and every turn finds it.
-    fn tell_nobody_left(&mut self) {
+    fn warn_no_evictable_clients(&mut self) {
         let now_ms = self.clock.mono_us() / 1000;
-        if now_ms >= self.clients.upkeep.next_complaint_ms {
-            self.clients.upkeep.next_complaint_ms = now_ms + 1000;
+        if now_ms >= self.clients.cron.next_warning_ms {
+            self.clients.cron.next_warning_ms = now_ms + 1000;
             log::warn!("Over client maxmemory after evicting all evictable clients");
         }
     }

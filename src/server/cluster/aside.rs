@@ -12,7 +12,7 @@ use crate::call::{Call, CmdResult, Origin};
 use crate::command::generic::dump;
 use crate::rdb::{self, PayloadError, ValueOwned};
 use crate::server::Server;
-use crate::server::registry::Run;
+use crate::server::registry::Handler;
 use crate::sys::lookup::Question;
 
 /// Between two looks at the bus.
@@ -32,10 +32,10 @@ impl Server {
             return;
         }
         self.open_unit();
-        let aside = self.exec.put_aside();
+        let aside = self.exec.save_state();
         self.serve_link_events(at_most);
         self.tick_cluster();
-        self.exec.bring_back(aside);
+        self.exec.restore_state(aside);
         self.close_unit();
     }
 
@@ -43,7 +43,7 @@ impl Server {
     pub(super) fn restore_beside_bus(&mut self) {
         for name in [b"restore".as_slice(), b"restore-asking"] {
             if let Some(row) = self.registry.by_full_name(name) {
-                self.registry.row_mut(row).run = Run::Server(restore);
+                self.registry.entry_mut(row).run = Handler::Server(restore);
             }
         }
     }
@@ -73,7 +73,7 @@ fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // The slot may have gone meanwhile.
     let client = call.caller.client.slot as usize;
     if call.caller.origin == Origin::Client
-        && let Some(row) = srv.clients[client].last_row
+        && let Some(row) = srv.clients[client].last_command
     {
         srv.is_elsewhere(client, row, call.args)?;
     }

@@ -101,7 +101,7 @@ fn parse_ranges(args: Args<'_>, first: usize, end: usize) -> Result<SlotSet, Cmd
 
 /// CLUSTER SYNCSLOTS. Most of its forms are the dialogue of the two masters, which Valkey passes on to replicas unfiltered.
 pub fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    if !call.caller.repeats() {
+    if !call.caller.must_obey() {
         core(srv)?;
         return Err(CmdError::Fixed(
             "ERR This node does not support atomic slot migration. Move the slots with CLUSTER SETSLOT and MIGRATE.",
@@ -125,7 +125,7 @@ pub fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// TRIMSLOTS RANGES count first last [first last ...]
 pub fn trim_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // The master's view of who owns a slot may be newer than this node's.
-    let owners = if call.caller.repeats() { None } else { Some(core(srv)?.owners()) };
+    let owners = if call.caller.must_obey() { None } else { Some(core(srv)?.owners()) };
     if !call.args.is(1, "RANGES") {
         return Err(CmdError::Fixed("ERR missing ranges argument"));
     }
@@ -145,7 +145,7 @@ pub fn trim_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// CLUSTER FLUSHSLOT slot [ASYNC|SYNC]
 pub fn flush_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    if !call.caller.repeats() {
+    if !call.caller.must_obey() {
         core(srv)?;
     }
     let slots: SlotSet = std::iter::once(slot_of(call.arg(2))?).collect();
@@ -176,7 +176,7 @@ fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bo
         for key in keys {
             let Some(removed) = srv.ks.db_mut(db).remove(&key) else { continue };
             discard(removed, lazy, call.fx);
-            call.fx.also(db, &[b"DEL", &key]);
+            call.fx.also_propagate(db, &[b"DEL", &key]);
             call.fx.touch(db, &key);
             if notify {
                 call.fx.notify(db, event::DEL, &key);

@@ -20,9 +20,9 @@ use crate::server::Server;
 use crate::server::cluster::keys::filled_slots;
 use crate::server::cluster::{ClusterNode, Incoming};
 use crate::server::event_loop::{Reactor, Route};
+use crate::server::execution_unit::Deferred;
 use crate::server::links::{Event, LinkId, Owner, Target};
-use crate::server::pause::{Sake, Scope};
-use crate::server::unit::PutOff;
+use crate::server::pause::{PausePurpose, PauseScope};
 
 /// Which end of the bus a link is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -246,15 +246,15 @@ impl Server {
                 Action::Lead => {
                     // Of a master that was still dropping keys its replica has some left.
                     node.core.claim_what_is_here(&filled_slots(&self.ks));
-                    self.now_or_later(PutOff::Lead);
+                    self.now_or_later(Deferred::Promote);
                 }
                 Action::PauseWrites { until } => {
                     let rest = until.since(self.cluster_facts().now);
-                    self.pause_clients(Sake::Failover, Scope::Writes, self.clock.steady().plus(rest));
+                    self.pause_clients(PausePurpose::Failover, PauseScope::Writes, self.clock.steady().plus(rest));
                 }
-                Action::ResumeWrites => self.unpause_clients(Sake::Failover),
+                Action::ResumeWrites => self.unpause_clients(PausePurpose::Failover),
                 Action::DropKeys(slots) => self.drop_keys_of(&slots),
-                Action::OwnersChanged => self.now_or_later(PutOff::OwnersChanged),
+                Action::OwnersChanged => self.now_or_later(Deferred::OwnersChanged),
                 Action::Deliver { is_sharded, channel, message } => {
                     let deliver = if is_sharded { Server::publish_to_shard } else { Server::publish };
                     deliver(self, &channel, &message);
@@ -368,7 +368,7 @@ impl Server {
 
     fn follow_node(&mut self, address: &Address) {
         if let Some(node) = &self.cluster {
-            self.now_or_later(PutOff::Follow(self.master_address(&node.core, address)));
+            self.now_or_later(Deferred::ReplicateFrom(self.master_address(&node.core, address)));
         }
     }
 
@@ -378,8 +378,8 @@ impl Server {
     }
 
     /// What must not happen in the middle of a unit happens at its end.
-    fn now_or_later(&mut self, what: PutOff) {
-        self.put_off(what);
-        self.catch_up();
+    fn now_or_later(&mut self, what: Deferred) {
+        self.defer(what);
+        self.run_deferred();
     }
 }

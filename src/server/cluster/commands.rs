@@ -93,7 +93,7 @@ pub fn asking(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// READONLY and READWRITE.
 pub fn reads_replica(srv: &mut Server, call: &mut Call<'_>, on: bool) -> CmdResult {
-    mark(srv, call, Flags::READS_REPLICA, on)
+    mark(srv, call, Flags::READONLY, on)
 }
 
 fn mark(srv: &mut Server, call: &mut Call<'_>, flag: Flags, on: bool) -> CmdResult {

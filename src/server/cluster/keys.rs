@@ -12,7 +12,7 @@ use crate::command::spec::WRITE;
 use crate::keyspace::{Keyspace, discard};
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::pause::Sake;
+use crate::server::pause::PausePurpose;
 use crate::sys::clock::{ns_since, ticks};
 
 /// A node of a cluster has this database alone.
@@ -109,12 +109,12 @@ impl Server {
     /// Takes up to `count` keys of a slot out; returns how many there were.
     fn drop_some(&mut self, slot: Slot, count: usize) -> usize {
         let keys = self.keys_there(slot, count);
-        let mut fx = Effects { wants: self.exec.wants, ..Effects::default() };
+        let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         for key in &keys {
             let Some(taken) = self.ks.db_mut(DB).remove(key) else { continue };
             discard(taken, true, &mut fx);
             fx.dirty += 1;
-            fx.also(DB, &[b"DEL", key]);
+            fx.also_propagate(DB, &[b"DEL", key]);
             fx.touch(DB, key);
         }
         self.drain_server_side(&mut fx);
@@ -130,7 +130,7 @@ impl Server {
         let waiting = self.blocking.clients();
         for who in waiting {
             if let Some(refusal) = self.waits_in_vain(who) {
-                self.refuse_wait(who, &refusal);
+                self.reject_blocked(who, &refusal);
             }
         }
     }
@@ -153,7 +153,8 @@ impl Server {
         let core = &self.cluster.as_ref()?.core;
         let client = self.clients.get(who.slot as usize)?;
         let blocked = client.blocked.as_ref()?;
-        let reads = client.flags.has(Flags::READS_REPLICA) && !self.registry.row(blocked.row()).spec.flags.has(WRITE);
+        let reads =
+            client.flags.has(Flags::READONLY) && !self.registry.entry(blocked.command_id()).spec.flags.has(WRITE);
         let (owners, me) = (core.owners(), core.nodes().me());
         let elsewhere = blocked.keys().map(Slot::of).find_map(|slot| match owners.of(slot) {
             _ if owners.importing.contains_key(&slot) && (me.is_master() || reads) => None,
@@ -162,7 +163,7 @@ impl Server {
             Some(owner) => Some(Elsewhere::Moved(slot, owner)),
         });
         // A manual failover is no outage: its end decides where the client goes.
-        let is_down = !core.state().is_ok && !self.pause.is_on_for(Sake::Failover);
+        let is_down = !core.state().is_ok && !self.pause.is_on_for(PausePurpose::Failover);
         let why = match elsewhere {
             Some(moved @ Elsewhere::Moved(..)) => moved,
             // Also where reads are allowed: it takes a write to end the wait.

@@ -12,11 +12,11 @@ use crate::command::spec::{MOVABLEKEYS, WRITE};
 use crate::config::ClusterEndpointType;
 use crate::resp::Argv;
 use crate::server::Server;
+use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
 use crate::server::cluster::ClusterNode;
-use crate::server::gates::Alarm;
-use crate::server::pause::Sake;
-use crate::server::registry::RowId;
+use crate::server::pause::PausePurpose;
+use crate::server::registry::CommandId;
 use crate::spec::found_keys;
 use crate::sys::clock::monotonic_ns;
 
@@ -74,14 +74,14 @@ impl ClusterNode {
 impl Server {
     /// Nothing but cluster mode has raised an alarm, and all keys of the request are of one slot of this node.
     #[inline]
-    pub fn only_cluster_and_own(&self, row: RowId, args: Args<'_>) -> bool {
-        self.exec.alarms == Alarm::CLUSTER.0 && self.is_plainly_own(row, args)
+    pub fn only_cluster_and_own(&self, row: CommandId, args: Args<'_>) -> bool {
+        self.exec.slow_path_flags == SlowPathFlags::CLUSTER.0 && self.is_plainly_own(row, args)
     }
 
     /// The quick look, for commands whose keys stand where their row says. `false`: [`Server::is_elsewhere`] knows.
     #[inline]
-    fn is_plainly_own(&self, row: RowId, args: Args<'_>) -> bool {
-        let (Some(node), row) = (&self.cluster, self.registry.row(row)) else { return false };
+    fn is_plainly_own(&self, row: CommandId, args: Args<'_>) -> bool {
+        let (Some(node), row) = (&self.cluster, self.registry.entry(row)) else { return false };
         let (first, last, step) = row.key_range;
         if first == 0 {
             return row.spec.keys.is_empty() && row.spec.name != "exec";
@@ -100,12 +100,12 @@ impl Server {
     }
 
     /// The gate of cluster mode: whether a client's request is served here.
-    pub fn is_elsewhere(&self, client: usize, row: RowId, args: Args<'_>) -> Result<(), CmdError> {
+    pub fn is_elsewhere(&self, client: usize, row: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[client];
         if self.cluster.is_none() || client.flags.has(Flags::MASTER) {
             return Ok(());
         }
-        let is_exec = self.registry.row(row).spec.name == "exec";
+        let is_exec = self.registry.entry(row).spec.name == "exec";
         let queue = client.transaction.iter().filter(|_| is_exec).flat_map(|transaction| &transaction.queue);
         let requests = std::iter::once((row, args)).chain(queue.map(|(row, argv)| (*row, Args::of(argv))));
         self.place_of(requests, client.flags, false)
@@ -118,11 +118,11 @@ impl Server {
         &self,
         flags: Flags,
         has_written: bool,
-        row: RowId,
+        row: CommandId,
         args: Args<'_>,
     ) -> Result<Option<Slot>, Elsewhere> {
         if self.is_plainly_own(row, args) {
-            let first = self.registry.row(row).key_range.0 as usize;
+            let first = self.registry.entry(row).key_range.0 as usize;
             return Ok(args.opt(first).filter(|_| first > 0).map(Slot::of));
         }
         self.place_of(std::iter::once((row, args)), flags, has_written)
@@ -135,13 +135,13 @@ impl Server {
     }
 
     /// The slot of what a client has queued, if that has keys. All of them have it: EXEC has passed the gate.
-    pub fn slot_of_queue(&self, queue: &[(RowId, Argv)]) -> Option<Slot> {
+    pub fn slot_of_queue(&self, queue: &[(CommandId, Argv)]) -> Option<Slot> {
         self.cluster.as_ref()?;
         queue.iter().find_map(|(row, argv)| self.keys_of(*row, Args::of(argv)).first().map(|key| Slot::of(key)))
     }
 
-    pub(super) fn keys_of<'a>(&self, row: RowId, args: Args<'a>) -> Vec<&'a [u8]> {
-        let spec = self.registry.row(row).spec;
+    pub(super) fn keys_of<'a>(&self, row: CommandId, args: Args<'a>) -> Vec<&'a [u8]> {
+        let spec = self.registry.entry(row).spec;
         if is_about_channels(spec.name) {
             let end = if spec.name == "spublish" { 2 } else { args.len() };
             return (1..end).filter_map(|at| args.opt(at)).collect();
@@ -152,18 +152,18 @@ impl Server {
     /// Whether all these requests together are served here, for a client with these flags. The slot of their keys.
     fn place_of<'a>(
         &self,
-        requests: impl Iterator<Item = (RowId, Args<'a>)>,
+        requests: impl Iterator<Item = (CommandId, Args<'a>)>,
         client: Flags,
         goes_on: bool,
     ) -> Result<Option<Slot>, Elsewhere> {
         let Some(node) = &self.cluster else { return Ok(None) };
         let (mut keys, mut channels, mut visit) = (Vec::new(), Vec::new(), Visit { goes_on, ..Visit::default() });
-        (visit.asks, visit.reads) = (client.has(Flags::ASKING), client.has(Flags::READS_REPLICA));
+        (visit.asks, visit.reads) = (client.has(Flags::ASKING), client.has(Flags::READONLY));
         for (at, (row, args)) in requests.enumerate() {
-            let name = self.registry.row(row).spec.name;
+            let name = self.registry.entry(row).spec.name;
             let names = if is_about_channels(name) { &mut channels } else { &mut keys };
             names.extend(self.keys_of(row, args));
-            visit.writes |= self.flags_of(row, args).has(WRITE);
+            visit.writes |= self.effective_flags(row, args).has(WRITE);
             if at == 0 {
                 visit.asks |= name == "restore-asking";
                 visit.migrates = name == "migrate";
@@ -187,7 +187,7 @@ impl Server {
             return Ok(());
         }
         // During these pauses a write is held, and routed again when the pause ends.
-        let is_held = self.pause.is_on_for(Sake::Majority) || self.pause.is_on_for(Sake::Failover);
+        let is_held = self.pause.is_on_for(PausePurpose::Majority) || self.pause.is_on_for(PausePurpose::Failover);
         let may_write = is_held || node.core.may_write(self.mono_ms());
         let is_up = node.core.state().is_ok && !node.waits_for_disk && (owner != MYSELF || !visit.writes || may_write);
         match () {

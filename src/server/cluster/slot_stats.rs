@@ -13,8 +13,8 @@ use crate::command::help;
 use crate::command::spec::MOVABLEKEYS;
 use crate::resp::encode;
 use crate::server::Server;
-use crate::server::observation::Done;
-use crate::server::registry::RowId;
+use crate::server::diagnostics::CompletedCall;
+use crate::server::registry::CommandId;
 use crate::sys::clock::ticks_to_ns;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,14 +66,14 @@ impl Server {
     }
 
     /// A call is over.
-    pub fn charge_slot(&mut self, done: &Done<'_>) {
+    pub fn charge_slot(&mut self, done: &CompletedCall<'_>) {
         let origin = done.caller.origin;
         let is_counted = matches!(origin, Origin::Client | Origin::Exec | Origin::Master);
         // EXEC comes behind the calls of its transaction, whose slot is that of the whole.
-        if !is_counted || self.costs().is_none() || self.registry.row(done.row).spec.name == "exec" {
+        if !is_counted || self.costs().is_none() || self.registry.entry(done.command_id).spec.name == "exec" {
             return;
         }
-        let slot = self.slot_of_request(done.row, done.args);
+        let slot = self.slot_of_request(done.command_id, done.args);
         let Some(costs) = self.costs() else { return };
         costs.last = slot;
         let Some(slot) = slot else { return };
@@ -83,12 +83,12 @@ impl Server {
             cost.received += encode::request_len(done.args.iter()) as u64;
         }
         if origin != Origin::Master {
-            cost.sent += done.replied as u64;
+            cost.sent += done.reply_bytes as u64;
         }
     }
 
-    fn slot_of_request(&self, row: RowId, args: Args<'_>) -> Option<Slot> {
-        let found = self.registry.row(row);
+    fn slot_of_request(&self, row: CommandId, args: Args<'_>) -> Option<Slot> {
+        let found = self.registry.entry(row);
         match found.key_range.0 {
             _ if found.spec.keys.is_empty() => None,
             first if first > 0 && !found.spec.flags.has(MOVABLEKEYS) => args.opt(first as usize).map(Slot::of),

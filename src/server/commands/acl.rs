@@ -21,17 +21,17 @@ use crate::sys::random;
 pub const COMMANDS: &[ServerCommand] =
     &[ACL, CAT, DELUSER, DRYRUN, GENPASS, GETUSER, HELP, LIST, LOAD, log::LOG, SAVE, SETUSER, USERS, WHOAMI];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
 /// For everybody.
-const OPEN: Spec = Spec { flags: NOSCRIPT.or(LOADING).or(STALE), since: "6.0.0", ..Spec::BASE };
+const USER_SPEC: Spec = Spec { flags: NOSCRIPT.or(LOADING).or(STALE), since: "6.0.0", ..Spec::BASE };
 /// For those who manage users.
-const MANAGE: Spec = Spec { flags: ADMIN.or(OPEN.flags), ..OPEN };
+const ADMIN_SPEC: Spec = Spec { flags: ADMIN.or(USER_SPEC.flags), ..USER_SPEC };
 const ON_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
-pub const ACL: ServerCommand = row(
+pub const ACL: ServerCommand = command(
     |_, _| Err(CmdError::Syntax),
     Spec {
         name: "acl",
@@ -39,11 +39,11 @@ pub const ACL: ServerCommand = row(
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
         summary: "A container for commands about users and their rights.",
-        ..OPEN
+        ..USER_SPEC
     },
 );
 
-pub const CAT: ServerCommand = row(
+pub const CAT: ServerCommand = command(
     cat,
     Spec {
         name: "acl|cat",
@@ -51,7 +51,7 @@ pub const CAT: ServerCommand = row(
         complexity: "O(1) since the categories and commands are a fixed set.",
         summary: "Lists the categories of commands, or the commands of one.",
         syntax: "[categoryname]",
-        ..OPEN
+        ..USER_SPEC
     },
 );
 
@@ -75,7 +75,7 @@ fn cat(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const DELUSER: ServerCommand = row(
+pub const DELUSER: ServerCommand = command(
     deluser,
     Spec {
         name: "acl|deluser",
@@ -84,7 +84,7 @@ pub const DELUSER: ServerCommand = row(
         summary: "Removes users, and closes their connections.",
         syntax: "username [username ...]",
         tips: ON_ALL_NODES,
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -97,7 +97,7 @@ fn deluser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const DRYRUN: ServerCommand = row(
+pub const DRYRUN: ServerCommand = command(
     dryrun,
     Spec {
         name: "acl|dryrun",
@@ -106,7 +106,7 @@ pub const DRYRUN: ServerCommand = row(
         complexity: "O(1).",
         summary: "Tells whether a user may run a command, without running it.",
         syntax: "username command [(arg) [(arg) ...]]",
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -121,12 +121,12 @@ fn dryrun(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     });
     let args = Args::of(&argv);
     let no_command = |_| CmdError::text([b"ERR Command '", args.get(0), b"' not found"].concat());
-    let row = srv.registry.lookup(args).map_err(no_command)?;
-    let spec = srv.registry.row(row).spec;
+    let command_id = srv.registry.lookup(args).map_err(no_command)?;
+    let spec = srv.registry.entry(command_id).spec;
     if !spec.arity_fits(args.len()) {
         return Err(CmdError::Arity(spec.name.into()));
     }
-    let (verb, what, kind): (&str, &[u8], &str) = match srv.acl_check(Some(user), row, args) {
+    let (verb, what, kind): (&str, &[u8], &str) = match srv.acl_check(Some(user), command_id, args) {
         Ok(()) => {
             call.reply.ok();
             return Ok(());
@@ -140,7 +140,7 @@ fn dryrun(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const GENPASS: ServerCommand = row(
+pub const GENPASS: ServerCommand = command(
     genpass,
     Spec {
         name: "acl|genpass",
@@ -148,7 +148,7 @@ pub const GENPASS: ServerCommand = row(
         complexity: "O(1)",
         summary: "Makes a password that nobody can guess.",
         syntax: "[bits]",
-        ..OPEN
+        ..USER_SPEC
     },
 );
 
@@ -175,7 +175,7 @@ fn genpass(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const GETUSER: ServerCommand = row(
+pub const GETUSER: ServerCommand = command(
     getuser,
     Spec {
         name: "acl|getuser",
@@ -184,7 +184,7 @@ pub const GETUSER: ServerCommand = row(
         summary: "Shows a user.",
         syntax: "username",
         history: &[("6.2.0", "Shows channels."), ("7.0.0", "Shows selectors, and rights as rules.")],
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -226,14 +226,14 @@ fn show_selector(selector: &Selector, reply: &mut ReplyBuf) {
     }
 }
 
-pub const LIST: ServerCommand = row(
+pub const LIST: ServerCommand = command(
     list,
     Spec {
         name: "acl|list",
         arity: 2,
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Shows all users as the lines that would make them.",
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -248,14 +248,14 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LOAD: ServerCommand = row(
+pub const LOAD: ServerCommand = command(
     load,
     Spec {
         name: "acl|load",
         arity: 2,
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Reads the file of users again: all of it or, if there is an error, nothing.",
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -265,7 +265,7 @@ fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SAVE: ServerCommand = row(
+pub const SAVE: ServerCommand = command(
     save,
     Spec {
         name: "acl|save",
@@ -273,7 +273,7 @@ pub const SAVE: ServerCommand = row(
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Writes all users to the file of users.",
         tips: ON_ALL_NODES,
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -283,7 +283,7 @@ fn save(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SETUSER: ServerCommand = row(
+pub const SETUSER: ServerCommand = command(
     setuser,
     Spec {
         name: "acl|setuser",
@@ -293,7 +293,7 @@ pub const SETUSER: ServerCommand = row(
         syntax: "username [(rule) [(rule) ...]]",
         tips: ON_ALL_NODES,
         history: &[("6.2.0", "Rules about channels."), ("7.0.0", "Selectors, and rights to read or to write keys.")],
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -316,14 +316,14 @@ fn setuser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const USERS: ServerCommand = row(
+pub const USERS: ServerCommand = command(
     users,
     Spec {
         name: "acl|users",
         arity: 2,
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Lists the names of all users.",
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
@@ -334,14 +334,14 @@ fn users(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const WHOAMI: ServerCommand = row(
+pub const WHOAMI: ServerCommand = command(
     whoami,
     Spec {
         name: "acl|whoami",
         arity: 2,
         complexity: "O(1)",
         summary: "Tells the name of the user of this connection.",
-        ..OPEN
+        ..USER_SPEC
     },
 );
 
@@ -354,7 +354,7 @@ fn whoami(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HELP: ServerCommand = row(show_help, Spec { name: "acl|help", since: "6.0.0", ..Spec::HELP });
+pub const HELP: ServerCommand = command(show_help, Spec { name: "acl|help", since: "6.0.0", ..Spec::HELP });
 
 fn show_help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     help::reply(

@@ -10,7 +10,7 @@ mod list;
 mod pause;
 mod tracking;
 
-pub use list::{asking, peer};
+pub use list::{denied_client_info, peer};
 
 use super::{ServerCommand, ServerHandler};
 use crate::base::num;
@@ -18,7 +18,7 @@ use crate::call::{Args, Call, ClientId, CmdError, CmdResult};
 use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::blocking::Unblock;
+use crate::server::blocking::UnblockReason;
 use crate::server::client::{Client, Flags as ClientFlags, Names};
 
 pub const COMMANDS: &[ServerCommand] = &[
@@ -45,11 +45,11 @@ pub const COMMANDS: &[ServerCommand] = &[
 ];
 
 /// About the own connection: for everybody.
-const OWN: Spec = Spec { flags: NOSCRIPT.or(LOADING).or(STALE), complexity: "O(1)", ..Spec::BASE };
+const USER_SPEC: Spec = Spec { flags: NOSCRIPT.or(LOADING).or(STALE), complexity: "O(1)", ..Spec::BASE };
 /// For those who may look at others, or touch them.
-const OTHERS: Spec = Spec { flags: ADMIN.or(OWN.flags), ..OWN };
+const ADMIN_SPEC: Spec = Spec { flags: ADMIN.or(USER_SPEC.flags), ..USER_SPEC };
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { acl: Categories::CONNECTION, ..container(spec) })
 }
 
@@ -74,15 +74,15 @@ pub const CLIENT: ServerCommand = Command::new(
     }),
 );
 
-pub const ID: ServerCommand = row(
+pub const ID: ServerCommand = command(
     |_, call| {
         call.reply.int(call.caller.client.id.0 as i64);
         Ok(())
     },
-    Spec { name: "client|id", arity: 2, since: "5.0.0", summary: "Tells the connection's id.", ..OWN },
+    Spec { name: "client|id", arity: 2, since: "5.0.0", summary: "Tells the connection's id.", ..USER_SPEC },
 );
 
-pub const GETNAME: ServerCommand = row(
+pub const GETNAME: ServerCommand = command(
     |srv, call| {
         match caller(srv, call).name() {
             b"" => call.reply.null(),
@@ -90,10 +90,10 @@ pub const GETNAME: ServerCommand = row(
         }
         Ok(())
     },
-    Spec { name: "client|getname", arity: 2, since: "2.6.9", summary: "Tells the connection's name.", ..OWN },
+    Spec { name: "client|getname", arity: 2, since: "2.6.9", summary: "Tells the connection's name.", ..USER_SPEC },
 );
 
-pub const SETNAME: ServerCommand = row(
+pub const SETNAME: ServerCommand = command(
     |srv, call| {
         caller(srv, call).set_name(call.arg(2))?;
         call.reply.ok();
@@ -105,11 +105,11 @@ pub const SETNAME: ServerCommand = row(
         since: "2.6.9",
         summary: "Names the connection.",
         syntax: "connection-name",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
-pub const SETINFO: ServerCommand = row(
+pub const SETINFO: ServerCommand = command(
     setinfo,
     Spec {
         name: "client|setinfo",
@@ -118,7 +118,7 @@ pub const SETINFO: ServerCommand = row(
         summary: "Tells the server which library speaks.",
         syntax: "<LIB-NAME libname|LIB-VER libver>",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        ..OWN
+        ..USER_SPEC
     },
 );
 
@@ -128,7 +128,7 @@ fn setinfo(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !is_name && !call.args.is(2, "LIB-VER") {
         return Err(CmdError::text([b"ERR Unrecognized option '", option, b"'"].concat()));
     }
-    if !Names::may_be(value) {
+    if !Names::is_valid(value) {
         let rest = b" cannot contain spaces, newlines or special characters.";
         return Err(CmdError::text([b"ERR ", option, rest.as_slice()].concat()));
     }
@@ -142,11 +142,11 @@ fn setinfo(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const CAPA: ServerCommand = row(
+pub const CAPA: ServerCommand = command(
     |srv, call| {
         // What is not known here is what a later server understands.
         if (2..call.args.len()).any(|i| call.args.is(i, "redirect")) {
-            caller(srv, call).flags.set(ClientFlags::REDIRECTED);
+            caller(srv, call).flags.set(ClientFlags::CAPA_REDIRECT);
         }
         call.reply.ok();
         Ok(())
@@ -157,11 +157,11 @@ pub const CAPA: ServerCommand = row(
         since: "8.0.0",
         summary: "Tells the server which answers the client understands: `redirect`, which a replica sends to its master.",
         syntax: "capability [capability ...]",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
-pub const REPLY: ServerCommand = row(
+pub const REPLY: ServerCommand = command(
     reply,
     Spec {
         name: "client|reply",
@@ -169,7 +169,7 @@ pub const REPLY: ServerCommand = row(
         since: "3.2.0",
         summary: "Says whether the connection wants replies.",
         syntax: "<ON|OFF|SKIP>",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
@@ -188,7 +188,7 @@ fn reply(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const NO_EVICT: ServerCommand = row(
+pub const NO_EVICT: ServerCommand = command(
     |srv, call| switch(srv, call, ClientFlags::NO_EVICT),
     Spec {
         name: "client|no-evict",
@@ -196,11 +196,11 @@ pub const NO_EVICT: ServerCommand = row(
         since: "7.0.0",
         summary: "Keeps the connection when memory for clients runs out.",
         syntax: "<ON|OFF>:enabled",
-        ..OTHERS
+        ..ADMIN_SPEC
     },
 );
 
-pub const NO_TOUCH: ServerCommand = row(
+pub const NO_TOUCH: ServerCommand = command(
     |srv, call| switch(srv, call, ClientFlags::NO_TOUCH),
     Spec {
         name: "client|no-touch",
@@ -208,7 +208,7 @@ pub const NO_TOUCH: ServerCommand = row(
         since: "7.2.0",
         summary: "Says whether the connection's reading counts as use of keys.",
         syntax: "<ON|OFF>:enabled",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
@@ -225,7 +225,7 @@ fn switch(srv: &mut Server, call: &mut Call<'_>, flag: ClientFlags) -> CmdResult
     Ok(())
 }
 
-pub const UNBLOCK: ServerCommand = row(
+pub const UNBLOCK: ServerCommand = command(
     unblock,
     Spec {
         name: "client|unblock",
@@ -234,15 +234,15 @@ pub const UNBLOCK: ServerCommand = row(
         complexity: "O(log N) where N is the number of client connections",
         summary: "Ends the wait of a blocked connection.",
         syntax: "client-id [<TIMEOUT|ERROR>]",
-        ..OTHERS
+        ..ADMIN_SPEC
     },
 );
 
 fn unblock(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let why = match call.args.len() {
-        3 => Unblock::Timeout,
-        4 if call.args.is(3, "TIMEOUT") => Unblock::Timeout,
-        4 if call.args.is(3, "ERROR") => Unblock::Error,
+        3 => UnblockReason::Timeout,
+        4 if call.args.is(3, "TIMEOUT") => UnblockReason::Timeout,
+        4 if call.args.is(3, "ERROR") => UnblockReason::Error,
         4 => return Err(CmdError::Fixed("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
         _ => return Err(unknown_or_misused(call)),
     };
@@ -255,21 +255,21 @@ fn unblock(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// What a connection is for, as `TYPE` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ClientType {
     Normal,
     Master,
     Replica,
     PubSub,
 }
 
-impl Kind {
-    fn parse(args: Args<'_>, i: usize) -> Result<Kind, CmdError> {
+impl ClientType {
+    fn parse(args: Args<'_>, i: usize) -> Result<ClientType, CmdError> {
         let names = [
-            ("normal", Kind::Normal),
-            ("slave", Kind::Replica),
-            ("replica", Kind::Replica),
-            ("pubsub", Kind::PubSub),
-            ("master", Kind::Master),
+            ("normal", ClientType::Normal),
+            ("slave", ClientType::Replica),
+            ("replica", ClientType::Replica),
+            ("pubsub", ClientType::PubSub),
+            ("master", ClientType::Master),
         ];
         match names.into_iter().find(|(name, _)| args.is(i, name)) {
             Some((_, kind)) => Ok(kind),
@@ -277,25 +277,25 @@ impl Kind {
         }
     }
 
-    fn of(client: &Client) -> Kind {
+    fn of(client: &Client) -> ClientType {
         if client.flags.has(ClientFlags::MASTER) {
-            Kind::Master
+            ClientType::Master
         } else if client.flags.has(ClientFlags::REPLICA) {
-            Kind::Replica
+            ClientType::Replica
         } else if client.flags.has(ClientFlags::SUBSCRIBED) {
-            Kind::PubSub
+            ClientType::PubSub
         } else {
-            Kind::Normal
+            ClientType::Normal
         }
     }
 }
 
 /// A client id among options, with the text that refuses one.
-fn client_id(arg: &[u8], refusal: &'static str) -> Result<i64, CmdError> {
-    num::parse_i64(arg).ok_or(CmdError::Fixed(refusal))
+fn parse_int(arg: &[u8], error: &'static str) -> Result<i64, CmdError> {
+    num::parse_i64(arg).ok_or(CmdError::Fixed(error))
 }
 
-pub const HELP: ServerCommand = row(help, Spec { name: "client|help", since: "5.0.0", ..Spec::HELP });
+pub const HELP: ServerCommand = command(help, Spec { name: "client|help", since: "5.0.0", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     crate::command::help::reply(

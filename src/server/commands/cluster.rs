@@ -53,26 +53,28 @@ pub const COMMANDS: &[ServerCommand] = &[
     TRIMSLOTS,
 ];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     let acl = Categories::CONNECTION;
     Command::new(run, Spec { arity: 1, acl, group: Group::Cluster, since: "3.0.0", complexity: "O(1)", ..spec })
 }
 
-fn read_anywhere(srv: &mut Server, call: &mut Call<'_>, anywhere: bool) -> CmdResult {
+fn set_readonly(srv: &mut Server, call: &mut Call<'_>, readonly: bool) -> CmdResult {
     let client = &mut srv.clients[call.caller.client.slot as usize];
-    if srv.cluster.is_some() || !client.flags.has(ClientFlags::REDIRECTED) {
-        return node::reads_replica(srv, call, anywhere);
+    if srv.cluster.is_some() || !client.flags.has(ClientFlags::CAPA_REDIRECT) {
+        return node::reads_replica(srv, call, readonly);
     }
-    client.names.get_or_insert_default().reads_anywhere = anywhere;
+    client.names.get_or_insert_default().readonly = readonly;
     call.reply.ok();
     Ok(())
 }
 
-pub const ASKING: ServerCommand =
-    row(node::asking, Spec { name: "asking", flags: FAST, summary: "Follows an -ASK of another node.", ..Spec::BASE });
+pub const ASKING: ServerCommand = command(
+    node::asking,
+    Spec { name: "asking", flags: FAST, summary: "Follows an -ASK of another node.", ..Spec::BASE },
+);
 
-pub const READONLY_MODE: ServerCommand = row(
-    |srv, call| read_anywhere(srv, call, true),
+pub const READONLY_MODE: ServerCommand = command(
+    |srv, call| set_readonly(srv, call, true),
     Spec {
         name: "readonly",
         flags: LOADING.or(STALE).or(FAST),
@@ -81,18 +83,18 @@ pub const READONLY_MODE: ServerCommand = row(
     },
 );
 
-pub const READWRITE_MODE: ServerCommand = row(
-    |srv, call| read_anywhere(srv, call, false),
+pub const READWRITE_MODE: ServerCommand = command(
+    |srv, call| set_readonly(srv, call, false),
     Spec { name: "readwrite", flags: LOADING.or(STALE).or(FAST), summary: "Ends what READONLY began.", ..Spec::BASE },
 );
 
 /// What the rows of CLUSTER have in common, by what they do: look at this node, look at another one, change something.
-const LOOK: Spec = Spec { flags: STALE, since: "3.0.0", group: Group::Cluster, ..Spec::BASE };
-const LOOK_AT_NODE: Spec = Spec { flags: STALE.or(ADMIN), ..LOOK };
-const CHANGE: Spec = Spec { flags: STALE.or(ADMIN).or(NO_ASYNC_LOADING), ..LOOK };
-const UNSTEADY: &[&str] = &["nondeterministic_output"];
+const QUERY_SPEC: Spec = Spec { flags: STALE, since: "3.0.0", group: Group::Cluster, ..Spec::BASE };
+const ADMIN_QUERY_SPEC: Spec = Spec { flags: STALE.or(ADMIN), ..QUERY_SPEC };
+const CHANGE_SPEC: Spec = Spec { flags: STALE.or(ADMIN).or(NO_ASYNC_LOADING), ..QUERY_SPEC };
+const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 
-const fn of_cluster(spec: Spec) -> ServerCommand {
+const fn subcommand(spec: Spec) -> ServerCommand {
     Command::new(node::cluster, spec)
 }
 
@@ -104,253 +106,258 @@ pub const CLUSTER: ServerCommand = Command::new(
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
         summary: "A container for commands about the cluster.",
-        ..LOOK
+        ..QUERY_SPEC
     },
 );
 
-pub const ADDSLOTS: ServerCommand = of_cluster(Spec {
+pub const ADDSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|addslots",
     arity: -3,
     complexity: "O(N) where N is the total number of hash slot arguments",
     summary: "Gives slots to this node.",
     syntax: "slot [slot ...]",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const ADDSLOTSRANGE: ServerCommand = of_cluster(Spec {
+pub const ADDSLOTSRANGE: ServerCommand = subcommand(Spec {
     name: "cluster|addslotsrange",
     arity: -4,
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
     summary: "Gives ranges of slots to this node.",
     syntax: "start-slot end-slot [start-slot end-slot ...]",
     since: "7.0.0",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const BUMPEPOCH: ServerCommand = of_cluster(Spec {
+pub const BUMPEPOCH: ServerCommand = subcommand(Spec {
     name: "cluster|bumpepoch",
     arity: 2,
     complexity: "O(1)",
     summary: "Raises the node's configuration epoch.",
-    tips: UNSTEADY,
-    ..CHANGE
+    tips: NONDETERMINISTIC,
+    ..CHANGE_SPEC
 });
 
-pub const COUNT_FAILURE_REPORTS: ServerCommand = of_cluster(Spec {
+pub const COUNT_FAILURE_REPORTS: ServerCommand = subcommand(Spec {
     name: "cluster|count-failure-reports",
     arity: 3,
     complexity: "O(N) where N is the number of failure reports",
     summary: "Tells how many nodes report that this one fails.",
     syntax: "node-id",
-    tips: UNSTEADY,
-    ..LOOK_AT_NODE
+    tips: NONDETERMINISTIC,
+    ..ADMIN_QUERY_SPEC
 });
 
-pub const COUNTKEYSINSLOT: ServerCommand = of_cluster(Spec {
+pub const COUNTKEYSINSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|countkeysinslot",
     arity: 3,
     complexity: "O(1)",
     summary: "Tells how many keys are in a slot.",
     syntax: "slot",
-    ..LOOK
+    ..QUERY_SPEC
 });
 
-pub const DELSLOTS: ServerCommand = of_cluster(Spec {
+pub const DELSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|delslots",
     arity: -3,
     complexity: "O(N) where N is the total number of hash slot arguments",
     summary: "Takes slots from this node.",
     syntax: "slot [slot ...]",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const DELSLOTSRANGE: ServerCommand = of_cluster(Spec {
+pub const DELSLOTSRANGE: ServerCommand = subcommand(Spec {
     name: "cluster|delslotsrange",
     arity: -4,
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
     summary: "Takes ranges of slots from this node.",
     syntax: "start-slot end-slot [start-slot end-slot ...]",
     since: "7.0.0",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const CLUSTER_FAILOVER: ServerCommand = of_cluster(Spec {
+pub const CLUSTER_FAILOVER: ServerCommand = subcommand(Spec {
     name: "cluster|failover",
     arity: -2,
     complexity: "O(1)",
     summary: "Makes this replica the master.",
     syntax: "[<FORCE|TAKEOVER>]:options",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const FLUSHSLOTS: ServerCommand = of_cluster(Spec {
+pub const FLUSHSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|flushslots",
     arity: 2,
     complexity: "O(1)",
     summary: "Takes all slots from this node.",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const FORGET: ServerCommand = of_cluster(Spec {
+pub const FORGET: ServerCommand = subcommand(Spec {
     name: "cluster|forget",
     arity: 3,
     complexity: "O(1)",
     summary: "Removes a node from the list of nodes.",
     syntax: "node-id",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const GETKEYSINSLOT: ServerCommand = of_cluster(Spec {
+pub const GETKEYSINSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|getkeysinslot",
     arity: 4,
     complexity: "O(log(N)) where N is the number of requested keys",
     summary: "Names keys of a slot.",
     syntax: "slot count",
-    tips: UNSTEADY,
-    ..LOOK
+    tips: NONDETERMINISTIC,
+    ..QUERY_SPEC
 });
 
 pub const CLUSTER_HELP: ServerCommand =
-    of_cluster(Spec { name: "cluster|help", since: "5.0.0", group: Group::Cluster, ..Spec::HELP });
+    subcommand(Spec { name: "cluster|help", since: "5.0.0", group: Group::Cluster, ..Spec::HELP });
 
-pub const CLUSTER_INFO: ServerCommand = of_cluster(Spec {
+pub const CLUSTER_INFO: ServerCommand = subcommand(Spec {
     name: "cluster|info",
     arity: 2,
     complexity: "O(1)",
     summary: "Tells how the cluster is.",
-    tips: UNSTEADY,
-    ..LOOK
+    tips: NONDETERMINISTIC,
+    ..QUERY_SPEC
 });
 
-pub const KEYSLOT: ServerCommand = of_cluster(Spec {
+pub const KEYSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|keyslot",
     arity: 3,
     complexity: "O(N) where N is the number of bytes in the key",
     summary: "Tells the slot of a key.",
     syntax: "key",
-    ..LOOK
+    ..QUERY_SPEC
 });
 
-pub const LINKS: ServerCommand = of_cluster(Spec {
+pub const LINKS: ServerCommand = subcommand(Spec {
     name: "cluster|links",
     arity: 2,
     complexity: "O(N) where N is the total number of Cluster nodes",
     summary: "Lists the connections between this node and others.",
-    tips: UNSTEADY,
+    tips: NONDETERMINISTIC,
     since: "7.0.0",
-    ..LOOK
+    ..QUERY_SPEC
 });
 
-pub const MEET: ServerCommand = of_cluster(Spec {
+pub const MEET: ServerCommand = subcommand(Spec {
     name: "cluster|meet",
     arity: -4,
     complexity: "O(1)",
     summary: "Makes this node and another one know each other.",
     syntax: "ip port [cluster_bus_port:integer@4.0.0]",
     history: &[("4.0.0", "Added the optional `cluster_bus_port` argument.")],
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const MYID: ServerCommand =
-    of_cluster(Spec { name: "cluster|myid", arity: 2, complexity: "O(1)", summary: "Tells the node's id.", ..LOOK });
+pub const MYID: ServerCommand = subcommand(Spec {
+    name: "cluster|myid",
+    arity: 2,
+    complexity: "O(1)",
+    summary: "Tells the node's id.",
+    ..QUERY_SPEC
+});
 
-pub const MYSHARDID: ServerCommand = of_cluster(Spec {
+pub const MYSHARDID: ServerCommand = subcommand(Spec {
     name: "cluster|myshardid",
     arity: 2,
     complexity: "O(1)",
     summary: "Tells the id of the node's shard.",
-    tips: UNSTEADY,
+    tips: NONDETERMINISTIC,
     since: "7.2.0",
-    ..LOOK
+    ..QUERY_SPEC
 });
 
-pub const NODES: ServerCommand = of_cluster(Spec {
+pub const NODES: ServerCommand = subcommand(Spec {
     name: "cluster|nodes",
     arity: 2,
     complexity: "O(N) where N is the total number of Cluster nodes",
     summary: "Lists the nodes as this one sees them.",
-    tips: UNSTEADY,
-    ..LOOK
+    tips: NONDETERMINISTIC,
+    ..QUERY_SPEC
 });
 
-pub const REPLICAS: ServerCommand = of_cluster(Spec {
+pub const REPLICAS: ServerCommand = subcommand(Spec {
     name: "cluster|replicas",
     arity: 3,
     complexity: "O(1)",
     summary: "Lists the replicas of a master.",
     syntax: "node-id",
-    tips: UNSTEADY,
+    tips: NONDETERMINISTIC,
     since: "5.0.0",
-    ..LOOK_AT_NODE
+    ..ADMIN_QUERY_SPEC
 });
 
-pub const REPLICATE: ServerCommand = of_cluster(Spec {
+pub const REPLICATE: ServerCommand = subcommand(Spec {
     name: "cluster|replicate",
     arity: 3,
     complexity: "O(1)",
     summary: "Makes this node a replica.",
     syntax: "node-id",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const CLUSTER_RESET: ServerCommand = of_cluster(Spec {
+pub const CLUSTER_RESET: ServerCommand = subcommand(Spec {
     name: "cluster|reset",
     arity: -2,
     flags: STALE.or(ADMIN).or(NOSCRIPT),
     complexity: "O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.",
     summary: "Makes this a new node.",
     syntax: "[<HARD|SOFT>]",
-    ..LOOK
+    ..QUERY_SPEC
 });
 
-pub const SAVECONFIG: ServerCommand = of_cluster(Spec {
+pub const SAVECONFIG: ServerCommand = subcommand(Spec {
     name: "cluster|saveconfig",
     arity: 2,
     complexity: "O(1)",
     summary: "Writes the node's file.",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const SET_CONFIG_EPOCH: ServerCommand = of_cluster(Spec {
+pub const SET_CONFIG_EPOCH: ServerCommand = subcommand(Spec {
     name: "cluster|set-config-epoch",
     arity: 3,
     complexity: "O(1)",
     summary: "Sets the configuration epoch of a new node.",
     syntax: "config-epoch",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const SETSLOT: ServerCommand = of_cluster(Spec {
+pub const SETSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|setslot",
     arity: -4,
     complexity: "O(1)",
     summary: "Gives a slot to a node, or says where it moves.",
     syntax: "slot <IMPORTING node-id|MIGRATING node-id|NODE node-id|STABLE>:subcommand",
-    ..CHANGE
+    ..CHANGE_SPEC
 });
 
-pub const SHARDS: ServerCommand = of_cluster(Spec {
+pub const SHARDS: ServerCommand = subcommand(Spec {
     name: "cluster|shards",
     arity: 2,
     complexity: "O(N) where N is the total number of cluster nodes",
     summary: "Lists the shards with their slots and nodes.",
-    tips: UNSTEADY,
+    tips: NONDETERMINISTIC,
     since: "7.0.0",
-    ..LOOK
+    ..QUERY_SPEC
 });
 
-pub const SLAVES: ServerCommand = of_cluster(Spec {
+pub const SLAVES: ServerCommand = subcommand(Spec {
     name: "cluster|slaves",
     arity: 3,
     complexity: "O(1)",
     summary: "Lists the replicas of a master.",
     syntax: "node-id",
-    tips: UNSTEADY,
+    tips: NONDETERMINISTIC,
     deprecated: Some(("5.0.0", "`CLUSTER REPLICAS`")),
-    ..LOOK_AT_NODE
+    ..ADMIN_QUERY_SPEC
 });
 
-pub const SLOT_STATS: ServerCommand = of_cluster(Spec {
+pub const SLOT_STATS: ServerCommand = subcommand(Spec {
     name: "cluster|slot-stats",
     arity: -4,
     complexity: "O(N log N) where N is the number of slots of this node, O(N) for a range",
@@ -359,18 +366,18 @@ pub const SLOT_STATS: ServerCommand = of_cluster(Spec {
     tips: &["nondeterministic_output", "request_policy:all_shards"],
     flags: STALE.or(LOADING),
     since: "8.0.0",
-    ..LOOK
+    ..QUERY_SPEC
 });
 
-pub const SLOTS: ServerCommand = of_cluster(Spec {
+pub const SLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|slots",
     arity: 2,
     complexity: "O(N) where N is the total number of Cluster nodes",
     summary: "Lists the slots with their nodes.",
-    tips: UNSTEADY,
+    tips: NONDETERMINISTIC,
     deprecated: Some(("7.0.0", "`CLUSTER SHARDS`")),
     history: &[("4.0.0", "Added node IDs."), ("7.0.0", "Added additional networking metadata field.")],
-    ..LOOK
+    ..QUERY_SPEC
 });
 
 // A standalone server runs the next three too, when they come from its master or its append only file.
@@ -386,7 +393,7 @@ pub const FLUSHSLOT: ServerCommand = Command::new(
         summary: "Deletes all keys of a slot.",
         syntax: "slot [<ASYNC|SYNC>:flush-type]",
         since: "9.0.0",
-        ..LOOK
+        ..QUERY_SPEC
     },
 );
 
@@ -399,7 +406,7 @@ pub const SYNCSLOTS: ServerCommand = Command::new(
         summary: "Internal: reports the progress of a master's atomic slot migration to its replicas.",
         syntax: "subcommand [argument [argument ...]]",
         since: "8.4.0",
-        ..CHANGE
+        ..CHANGE_SPEC
     },
 );
 
@@ -420,11 +427,11 @@ pub const TRIMSLOTS: ServerCommand = Command::new(
 );
 
 /// Ours.
-pub const VOTERS: ServerCommand = of_cluster(Spec {
+pub const VOTERS: ServerCommand = subcommand(Spec {
     name: "cluster|voters",
     arity: -2,
     complexity: "O(N) where N is the number of voters",
     summary: "Lists the nodes that decide who is a master, or says who shall.",
     syntax: "[node-id [node-id ...] [FORCE]]",
-    ..CHANGE
+    ..CHANGE_SPEC
 });

@@ -10,7 +10,7 @@ use crate::base::glob::{self, Case};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::registry::{Registry, Row};
+use crate::server::registry::{CommandEntry, Registry};
 
 pub const COMMANDS: &[ServerCommand] = &[
     COMMAND,
@@ -23,13 +23,13 @@ pub const COMMANDS: &[ServerCommand] = &[
     COMMAND_LIST,
 ];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, flags: LOADING.or(STALE), acl: Categories::CONNECTION, ..spec })
 }
 
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 
-pub const COMMAND: ServerCommand = row(
+pub const COMMAND: ServerCommand = command(
     all,
     Spec {
         name: "command",
@@ -50,7 +50,7 @@ fn all(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const COMMAND_COUNT: ServerCommand = row(
+pub const COMMAND_COUNT: ServerCommand = command(
     count,
     Spec {
         name: "command|count",
@@ -67,7 +67,7 @@ fn count(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const COMMAND_INFO: ServerCommand = row(
+pub const COMMAND_INFO: ServerCommand = command(
     info,
     Spec {
         name: "command|info",
@@ -96,7 +96,7 @@ fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const COMMAND_DOCS: ServerCommand = row(
+pub const COMMAND_DOCS: ServerCommand = command(
     docs,
     Spec {
         name: "command|docs",
@@ -119,13 +119,13 @@ fn docs(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     };
     call.reply.map(wanted.len());
     for id in wanted {
-        call.reply.bulk(registry.row(id).spec.name.as_bytes());
+        call.reply.bulk(registry.entry(id).spec.name.as_bytes());
         describe::docs(registry, id, call.reply);
     }
     Ok(())
 }
 
-pub const COMMAND_LIST: ServerCommand = row(
+pub const COMMAND_LIST: ServerCommand = command(
     list,
     Spec {
         name: "command|list",
@@ -197,21 +197,21 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (filter, is_sentinel) = (filter(call.args)?, srv.sentinel.is_some());
     let mark = call.reply.defer();
     let mut found = 0;
-    let mut show = |row: &Row| {
-        if filter.passes(row.spec) && !(is_sentinel && BEYOND_7_0.contains(&row.spec.name)) {
-            call.reply.bulk(row.spec.name.as_bytes());
+    let mut show = |entry: &CommandEntry| {
+        if filter.passes(entry.spec) && !(is_sentinel && BEYOND_7_0.contains(&entry.spec.name)) {
+            call.reply.bulk(entry.spec.name.as_bytes());
             found += 1;
         }
     };
-    for (_, row) in srv.registry.commands() {
-        show(row);
-        row.subcommands.iter().for_each(|id| show(srv.registry.row(*id)));
+    for (_, entry) in srv.registry.commands() {
+        show(entry);
+        entry.subcommands.iter().for_each(|id| show(srv.registry.entry(*id)));
     }
     call.reply.close_array(mark, found);
     Ok(())
 }
 
-pub const COMMAND_GETKEYS: ServerCommand = row(
+pub const COMMAND_GETKEYS: ServerCommand = command(
     |srv, call| keys(&srv.registry, call, |reply, key, _| reply.bulk(key)),
     Spec {
         name: "command|getkeys",
@@ -223,7 +223,7 @@ pub const COMMAND_GETKEYS: ServerCommand = row(
     },
 );
 
-pub const COMMAND_GETKEYSANDFLAGS: ServerCommand = row(
+pub const COMMAND_GETKEYSANDFLAGS: ServerCommand = command(
     |srv, call| {
         keys(&srv.registry, call, |reply, key, flags| {
             reply.array(2);
@@ -253,7 +253,7 @@ fn keys(registry: &Registry, call: &mut Call<'_>, show: ShowKey) -> CmdResult {
     let Ok(id) = registry.lookup(args) else {
         return Err(CmdError::Fixed("ERR Invalid command specified"));
     };
-    let spec = registry.row(id).spec;
+    let spec = registry.entry(id).spec;
     if spec.keys.is_empty() {
         return Err(CmdError::Fixed("ERR The command has no key arguments"));
     }
@@ -271,7 +271,7 @@ fn keys(registry: &Registry, call: &mut Call<'_>, show: ShowKey) -> CmdResult {
     Ok(())
 }
 
-pub const COMMAND_HELP: ServerCommand = row(
+pub const COMMAND_HELP: ServerCommand = command(
     help,
     Spec {
         name: "command|help",

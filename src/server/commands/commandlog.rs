@@ -3,22 +3,22 @@
 //! *Duty:* the rows, and which log is meant. *Does not know:* how a log is shown (`slowlog`), what gets into it
 //! (`observation`). *Counterpart in C Redis:* none; `commandlogCommand` of Valkey.
 
-use super::slowlog::{parse_count, show};
+use super::slowlog::{parse_count, write_entries};
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::observation::Log;
+use crate::server::diagnostics::LogKind;
 
 pub const COMMANDS: &[ServerCommand] = &[COMMANDLOG, GET, HELP, LEN, RESET];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
 /// What the rows have in common.
-const WATCH: Spec = Spec {
+const BASE_SPEC: Spec = Spec {
     flags: ADMIN.or(LOADING).or(STALE),
     since: "8.1.0",
     complexity: "O(N) where N is the number of entries",
@@ -26,7 +26,7 @@ const WATCH: Spec = Spec {
 };
 const KIND: &str = "<SLOW|LARGE-REQUEST|LARGE-REPLY>";
 
-const COMMANDLOG: ServerCommand = row(
+const COMMANDLOG: ServerCommand = command(
     |_, _| Err(CmdError::Syntax),
     Spec {
         name: "commandlog",
@@ -34,14 +34,14 @@ const COMMANDLOG: ServerCommand = row(
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
         summary: "A container for commands about calls that cost much.",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-const GET: ServerCommand = row(
+const GET: ServerCommand = command(
     |srv, call| {
-        let log = srv.observation.log(kind(call.arg(3))?);
-        show(log, parse_count(call.arg(2), log)?, call.reply);
+        let log = srv.diagnostics.log(kind(call.arg(3))?);
+        write_entries(log, parse_count(call.arg(2), log)?, call.reply);
         Ok(())
     },
     Spec {
@@ -50,13 +50,13 @@ const GET: ServerCommand = row(
         summary: "Shows calls that took long, or were large, the newest first.",
         syntax: "count <SLOW|LARGE-REQUEST|LARGE-REPLY>",
         tips: &["nondeterministic_output", "request_policy:all_nodes"],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-const LEN: ServerCommand = row(
+const LEN: ServerCommand = command(
     |srv, call| {
-        call.reply.len_of(srv.observation.log(kind(call.arg(2))?).len());
+        call.reply.len_of(srv.diagnostics.log(kind(call.arg(2))?).len());
         Ok(())
     },
     Spec {
@@ -66,13 +66,13 @@ const LEN: ServerCommand = row(
         summary: "Counts the calls that are kept.",
         syntax: KIND,
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:agg_sum"],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-const RESET: ServerCommand = row(
+const RESET: ServerCommand = command(
     |srv, call| {
-        srv.observation.log(kind(call.arg(2))?).reset();
+        srv.diagnostics.log(kind(call.arg(2))?).reset();
         call.reply.ok();
         Ok(())
     },
@@ -82,11 +82,11 @@ const RESET: ServerCommand = row(
         summary: "Forgets the calls that are kept.",
         syntax: KIND,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-const HELP: ServerCommand = row(
+const HELP: ServerCommand = command(
     help,
     Spec {
         name: "commandlog|help",
@@ -94,12 +94,16 @@ const HELP: ServerCommand = row(
         flags: LOADING.or(STALE),
         complexity: "O(1)",
         summary: "Lists the subcommands.",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-fn kind(word: &[u8]) -> Result<Log, CmdError> {
-    let kinds = [(&b"slow"[..], Log::Slow), (b"large-request", Log::LargeRequest), (b"large-reply", Log::LargeReply)];
+fn kind(word: &[u8]) -> Result<LogKind, CmdError> {
+    let kinds = [
+        (&b"slow"[..], LogKind::Slow),
+        (b"large-request", LogKind::LargeRequest),
+        (b"large-reply", LogKind::LargeReply),
+    ];
     let found = kinds.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name));
     let unknown = CmdError::Fixed("ERR type should be one of the following: SLOW, LARGE-REQUEST, LARGE-REPLY");
     found.map(|(_, log)| log).ok_or(unknown)

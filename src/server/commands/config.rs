@@ -15,20 +15,20 @@ use crate::command::spec::*;
 use crate::config::{Change, CmdText, SetContext, command, get_many, later, lookup, rewrite, set_many, set_one};
 use crate::net::stream::is_loopback;
 use crate::server::Server;
-use crate::server::apply_config::needs_attempt;
+use crate::server::apply_config::can_fail_to_apply;
+use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags as ClientFlags;
-use crate::server::gates::Alarm;
 use crate::sys::files::rewrite_file;
 
 pub const COMMANDS: &[ServerCommand] = &[CONFIG, CONFIG_GET, CONFIG_HELP, CONFIG_RESETSTAT, CONFIG_REWRITE, CONFIG_SET];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn server_command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
-const MANAGE: Flags = ADMIN.or(NOSCRIPT).or(LOADING).or(STALE);
+const ADMIN_FLAGS: Flags = ADMIN.or(NOSCRIPT).or(LOADING).or(STALE);
 
-pub const CONFIG: ServerCommand = row(
+pub const CONFIG: ServerCommand = server_command(
     |_, _| Err(CmdError::Syntax),
     Spec {
         name: "config",
@@ -40,12 +40,12 @@ pub const CONFIG: ServerCommand = row(
     },
 );
 
-pub const CONFIG_GET: ServerCommand = row(
+pub const CONFIG_GET: ServerCommand = server_command(
     get,
     Spec {
         name: "config|get",
         arity: -3,
-        flags: MANAGE,
+        flags: ADMIN_FLAGS,
         since: "2.0.0",
         complexity: "O(N) when N is the number of configuration parameters provided",
         summary: "Shows the values of parameters.",
@@ -66,12 +66,12 @@ fn get(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const CONFIG_SET: ServerCommand = row(
+pub const CONFIG_SET: ServerCommand = server_command(
     set,
     Spec {
         name: "config|set",
         arity: -4,
-        flags: MANAGE,
+        flags: ADMIN_FLAGS,
         since: "2.0.0",
         complexity: "O(N) when N is the number of configuration parameters provided",
         summary: "Gives parameters new values: all of them or, if one is refused, none.",
@@ -89,39 +89,39 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let words: Vec<&[u8]> = call.args.from(2).collect();
     let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let context = SetContext {
-        loading: srv.exec.has_alarm(Alarm::LOADING) || srv.exec.has_alarm(Alarm::ASYNC_LOADING),
+        loading: srv.exec.has_flag(SlowPathFlags::LOADING) || srv.exec.has_flag(SlowPathFlags::ASYNC_LOADING),
         protected: srv.config.enable_protected_configs.allows(|| srv.is_local(call.caller.client.slot as usize)),
     };
     srv.publish_events(call.fx);
-    let refusal = |text: CmdText| CmdError::text(text.0);
+    let to_error = |text: CmdText| CmdError::text(text.0);
     if let [pair] = pairs[..]
-        && let Some(directive) = lookup(pair.0).filter(|directive| !needs_attempt(directive))
+        && let Some(directive) = lookup(pair.0).filter(|directive| !can_fail_to_apply(directive))
     {
-        if set_one(&mut srv.config, directive, pair, context).map_err(refusal)? == Change::Changed {
-            srv.follow_config(&[directive]);
+        if set_one(&mut srv.config, directive, pair, context).map_err(to_error)? == Change::Changed {
+            srv.apply_config_changes(&[directive]);
         }
-    } else if let (Some(wished), changed) = set_many(&srv.config, &pairs, context).map_err(refusal)? {
-        srv.change_config(wished, &changed).map_err(|refused| {
+    } else if let (Some(new_config), changed) = set_many(&srv.config, &pairs, context).map_err(to_error)? {
+        srv.change_config(new_config, &changed).map_err(|refused| {
             let name = refused.directive.name;
             log::warn!("The new value of {name} can't be put into effect ({}). The old ones are.", refused.reason);
-            refusal(command::apply_failed(refused.directive, &refused.reason))
+            to_error(command::apply_failed(refused.directive, &refused.reason))
         })?;
     }
     for (name, value) in pairs {
-        if let Some(complaint) = later::find(name).and_then(|later| later.complaint(value)) {
-            log::warn!("CONFIG SET: {complaint}");
+        if let Some(warning) = later::find(name).and_then(|later| later.complaint(value)) {
+            log::warn!("CONFIG SET: {warning}");
         }
     }
     call.reply.ok();
     Ok(())
 }
 
-pub const CONFIG_REWRITE: ServerCommand = row(
+pub const CONFIG_REWRITE: ServerCommand = server_command(
     rewrite,
     Spec {
         name: "config|rewrite",
         arity: 2,
-        flags: MANAGE,
+        flags: ADMIN_FLAGS,
         since: "2.8.0",
         complexity: "O(1)",
         summary: "Writes the parameters in force to the configuration file.",
@@ -135,12 +135,12 @@ fn rewrite(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const CONFIG_RESETSTAT: ServerCommand = row(
+pub const CONFIG_RESETSTAT: ServerCommand = server_command(
     resetstat,
     Spec {
         name: "config|resetstat",
         arity: 2,
-        flags: MANAGE,
+        flags: ADMIN_FLAGS,
         since: "2.0.0",
         complexity: "O(1)",
         summary: "Sets the counters that INFO shows to zero.",
@@ -153,7 +153,7 @@ fn resetstat(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.stats.lazyfreed_before = srv.bio.dropped_objects();
     srv.evict.reset_stats();
     srv.reset_defrag_stats();
-    srv.turn.reset_stats();
+    srv.event_loop.reset_stats();
     srv.persistence.reset_stats();
     srv.registry.reset_stats();
     srv.reset_slot_costs();
@@ -161,7 +161,7 @@ fn resetstat(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const CONFIG_HELP: ServerCommand = row(help, Spec { name: "config|help", since: "5.0.0", ..Spec::HELP });
+pub const CONFIG_HELP: ServerCommand = server_command(help, Spec { name: "config|help", since: "5.0.0", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     crate::command::help::reply(
@@ -202,7 +202,7 @@ impl Server {
     }
 
     /// The text that a configuration file is to have, in the place of an old one.
-    pub fn new_config(&self, old: &[u8], all: bool) -> Vec<u8> {
+    pub fn rewritten_config(&self, old: &[u8], all: bool) -> Vec<u8> {
         match &self.sentinel {
             Some(node) => rewrite::rewrite_sentinel(old, &self.config, &self.user_lines(), &node.core.lines()),
             None => rewrite::rewrite(old, &self.config, &self.user_lines(), all),
@@ -214,10 +214,10 @@ impl Server {
         match std::fs::read(path) {
             Ok(old) => {
                 let mode = std::fs::metadata(path).map_or(NEW_FILE_MODE, |file| file.permissions().mode() & 0o7777);
-                rewrite_file(path, &self.new_config(&old, all), mode)
+                rewrite_file(path, &self.rewritten_config(&old, all), mode)
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                rewrite_file(path, &self.new_config(b"", all), NEW_FILE_MODE)
+                rewrite_file(path, &self.rewritten_config(b"", all), NEW_FILE_MODE)
             }
             Err(error) => Err(error),
         }

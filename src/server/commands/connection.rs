@@ -17,14 +17,14 @@ use crate::server::version::REDIS_VERSION;
 
 pub const COMMANDS: &[ServerCommand] = &[AUTH, ECHO, HELLO, PING, QUIT, RESET, SELECT];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { acl: Categories::CONNECTION, group: Group::Connection, complexity: "O(1)", ..spec })
 }
 
 /// Commands by which a stranger may begin.
-const GREETING: Flags = NOSCRIPT.or(LOADING).or(STALE).or(FAST).or(NO_AUTH).or(ALLOW_BUSY);
+const PRE_AUTH: Flags = NOSCRIPT.or(LOADING).or(STALE).or(FAST).or(NO_AUTH).or(ALLOW_BUSY);
 
-pub const PING: ServerCommand = row(
+pub const PING: ServerCommand = command(
     ping,
     Spec {
         name: "ping",
@@ -42,8 +42,8 @@ fn ping(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Arity("ping".into()));
     }
     let message = call.args.opt(1);
-    let listens = srv.clients[call.caller.client.slot as usize].flags.has(ClientFlags::SUBSCRIBED);
-    if listens && call.reply.proto == Proto::Resp2 {
+    let is_subscribed = srv.clients[call.caller.client.slot as usize].flags.has(ClientFlags::SUBSCRIBED);
+    if is_subscribed && call.reply.proto == Proto::Resp2 {
         // Who listens in RESP2 takes everything for a message: the answer has the form of one.
         call.reply.array(2);
         call.reply.bulk(b"pong");
@@ -57,7 +57,7 @@ fn ping(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const ECHO: ServerCommand = row(
+pub const ECHO: ServerCommand = command(
     echo,
     Spec {
         name: "echo",
@@ -74,12 +74,12 @@ fn echo(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const AUTH: ServerCommand = row(
+pub const AUTH: ServerCommand = command(
     auth,
     Spec {
         name: "auth",
         arity: -2,
-        flags: GREETING,
+        flags: PRE_AUTH,
         complexity: "O(N) where N is the length of the password",
         summary: "Shows who is calling.",
         syntax: "[username]@6.0.0 password",
@@ -110,17 +110,17 @@ impl Server {
             self.log_failed_login(slot, call.args, user);
             return Err(CmdError::WrongPass);
         };
-        self.become_user(slot, id);
+        self.set_client_user(slot, id);
         Ok(())
     }
 }
 
-pub const HELLO: ServerCommand = row(
+pub const HELLO: ServerCommand = command(
     hello,
     Spec {
         name: "hello",
         arity: -1,
-        flags: GREETING,
+        flags: PRE_AUTH,
         since: "6.0.0",
         summary: "Chooses the protocol, and tells who answers.",
         syntax: "[protover [AUTH username password] [SETNAME clientname]]:arguments",
@@ -129,7 +129,7 @@ pub const HELLO: ServerCommand = row(
     },
 );
 
-const STRANGER: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
+const HELLO_NOAUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
                         <user> <pass> option can be used to authenticate the client and select the RESP protocol \
                         version at the same time";
 
@@ -149,7 +149,7 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             at += 3;
         } else if call.args.is(at, "SETNAME") && rest >= 1 {
             let given = call.arg(at + 1);
-            if !Names::may_be(given) {
+            if !Names::is_valid(given) {
                 // The refusal is that of CLIENT SETNAME, which changes nothing then.
                 return srv.clients[slot].set_name(given);
             }
@@ -162,15 +162,15 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if let Some((user, password)) = login {
         srv.authenticate(call, user, password)?;
     } else if !srv.is_authenticated(slot) {
-        return Err(CmdError::Fixed(STRANGER));
+        return Err(CmdError::Fixed(HELLO_NOAUTH));
     }
     if let Some(name) = name {
         srv.clients[slot].set_name(name)?;
     }
     if let Some(proto) = proto {
-        speak(srv, call, proto);
+        set_protocol(srv, call, proto);
     }
-    introduce(srv, call);
+    write_hello_reply(srv, call);
     Ok(())
 }
 
@@ -184,12 +184,12 @@ fn protocol(version: &[u8]) -> Result<Proto, CmdError> {
 }
 
 /// From here on, to this client, in this protocol.
-fn speak(srv: &mut Server, call: &mut Call<'_>, proto: Proto) {
+fn set_protocol(srv: &mut Server, call: &mut Call<'_>, proto: Proto) {
     call.reply.proto = proto;
     srv.clients[call.caller.client.slot as usize].reply.proto = proto;
 }
 
-fn introduce(srv: &Server, call: &mut Call<'_>) {
+fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
     let id = srv.clients[call.caller.client.slot as usize].id;
     let version = match call.reply.proto {
         Proto::Resp2 => 2,
@@ -216,7 +216,7 @@ fn introduce(srv: &Server, call: &mut Call<'_>) {
     reply.array(0);
 }
 
-pub const SELECT: ServerCommand = row(
+pub const SELECT: ServerCommand = command(
     select,
     Spec {
         name: "select",
@@ -242,7 +242,7 @@ fn select(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub const QUIT: ServerCommand =
-    row(quit, Spec { name: "quit", arity: -1, flags: GREETING, summary: "Closes the connection.", ..Spec::BASE });
+    command(quit, Spec { name: "quit", arity: -1, flags: PRE_AUTH, summary: "Closes the connection.", ..Spec::BASE });
 
 fn quit(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     call.reply.ok();
@@ -250,12 +250,12 @@ fn quit(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const RESET: ServerCommand = row(
+pub const RESET: ServerCommand = command(
     reset,
     Spec {
         name: "reset",
         arity: 1,
-        flags: GREETING,
+        flags: PRE_AUTH,
         since: "6.2.0",
         summary: "Makes the connection as it was when it began.",
         ..Spec::BASE
@@ -268,24 +268,24 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.drop_subscriptions(slot);
     srv.stop_monitor(slot);
     srv.disable_tracking(slot);
-    speak(srv, call, Proto::Resp2);
+    set_protocol(srv, call, Proto::Resp2);
     let client = &mut srv.clients[slot];
     client.db = DbId(0);
     // The library behind the connection is still the same one: only the name goes.
     client.set_name(b"")?;
     if let Some(names) = &mut client.names {
-        names.reads_anywhere = false;
+        names.readonly = false;
     }
     client.flags.clear(ClientFlags(
         ClientFlags::REPLY_OFF.0
             | ClientFlags::REPLY_SKIP_NEXT.0
             | ClientFlags::NO_TOUCH.0
             | ClientFlags::NO_EVICT.0
-            | ClientFlags::REDIRECTED.0
+            | ClientFlags::CAPA_REDIRECT.0
             | ClientFlags::ASKING.0
-            | ClientFlags::READS_REPLICA.0,
+            | ClientFlags::READONLY.0,
     ));
-    srv.become_default(slot);
+    srv.set_default_user(slot);
     call.reply.status("RESET");
     Ok(())
 }
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_two_protocols() {
+    fn hello_accepts_only_protocol_2_and_3() {
         assert_eq!((protocol(b"2"), protocol(b"3")), (Ok(Proto::Resp2), Ok(Proto::Resp3)));
         assert!(protocol(b"4").is_err() && protocol(b"two").is_err());
     }

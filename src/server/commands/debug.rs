@@ -7,9 +7,9 @@
 //! container, as in 7.0: its subcommands have no rows. *Counterpart in C Redis:* `debugCommand`.
 
 mod digest;
-mod harm;
+mod faults;
+mod inspect;
 mod knobs;
-mod look;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -70,7 +70,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "CHANGE-REPL-ID",
         "    Gives the data set another replication id, so that no replica can go on with it.",
     ]),
-    sub("CLIENT-EVICTION", 2..=2, harm::client_classes, &[
+    sub("CLIENT-EVICTION", 2..=2, faults::client_eviction, &[
         "CLIENT-EVICTION",
         "    Shows how many clients of each size there are, and what they take.",
     ]),
@@ -82,7 +82,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "CONFIG-REWRITE-FORCE-ALL",
         "    As CONFIG REWRITE, parameters at their defaults included.",
     ]),
-    sub("CRASH-AND-RECOVER", 2..=usize::MAX, harm::crash_and_recover, &[
+    sub("CRASH-AND-RECOVER", 2..=usize::MAX, faults::crash_and_recover, &[
         "CRASH-AND-RECOVER [<milliseconds>]",
         "    Drops everything and starts the program again, after so long.",
     ]),
@@ -102,19 +102,19 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "ERROR <string>",
         "    Answers with this error.",
     ]),
-    sub("HTSTATS", 3..=3, look::table_figures, &[
+    sub("HTSTATS", 3..=3, inspect::htstats, &[
         "HTSTATS <dbid>",
         "    Shows how full the tables of a database are.",
     ]),
-    sub("HTSTATS-KEY", 3..=3, look::value_table_figures, &[
+    sub("HTSTATS-KEY", 3..=3, inspect::htstats_key, &[
         "HTSTATS-KEY <key>",
         "    Shows how full the table of a value is.",
     ]),
-    sub("LEAK", 3..=3, harm::leak, &[
+    sub("LEAK", 3..=3, faults::leak, &[
         "LEAK <string>",
         "    Copies a string and forgets where the copy is.",
     ]),
-    sub("LISTPACK", 3..=3, look::listpack, &[
+    sub("LISTPACK", 3..=3, inspect::listpack, &[
         "LISTPACK <key>",
         "    Prints the elements of a packed hash or sorted set.",
     ]),
@@ -126,15 +126,15 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "MALLCTL <key> [<val>]",
         "    Shows or sets a number of the allocator.",
     ]),
-    sub("MALLCTL-STR", 3..=4, knobs::mallctl_text, &[
+    sub("MALLCTL-STR", 3..=4, knobs::mallctl_str, &[
         "MALLCTL-STR <key> [VOID]",
         "    Shows a text of the allocator, or carries an order out.",
     ]),
-    sub("OBJECT", 3..=3, look::object, &[
+    sub("OBJECT", 3..=3, inspect::object, &[
         "OBJECT <key>",
         "    Shows where and how the value of <key> is kept.",
     ]),
-    sub("OOM", 2..=usize::MAX, harm::out_of_memory, &[
+    sub("OOM", 2..=usize::MAX, faults::out_of_memory, &[
         "OOM",
         "    Ends the server as a want of memory does.",
     ]),
@@ -156,7 +156,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "    Answers with a value of this type of the protocol: string, integer,",
         "    double, bignum, null, array, set, map, attrib, push, verbatim, true, false.",
     ]),
-    sub("QUICKLIST", 3..=4, look::quicklist, &[
+    sub("QUICKLIST", 3..=4, inspect::quicklist, &[
         "QUICKLIST <key> [<0|1>]",
         "    Prints the nodes of a list, with 1 their elements as well.",
     ]),
@@ -189,12 +189,12 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "REPLYBUFFER RESIZING <0|1>",
         "    With 0, connections keep their reply buffers.",
     ]),
-    sub("RESTART", 2..=usize::MAX, harm::restart, &[
+    sub("RESTART", 2..=usize::MAX, faults::restart, &[
         "RESTART [<milliseconds>]",
         "    Saves what is to be saved, rewrites the configuration file and starts the",
         "    program again, after so long.",
     ]),
-    sub("SDSLEN", 3..=3, look::string_lengths, &[
+    sub("SDSLEN", 3..=3, inspect::string_lengths, &[
         "SDSLEN <key>",
         "    Shows how much room a string and its key have.",
     ]),
@@ -206,7 +206,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "SET-ACTIVE-EXPIRE <0|1>",
         "    With 0, keys expire only when somebody looks at them.",
     ]),
-    sub("SET-DISABLE-DENY-SCRIPTS", 3..=3, harm::allow_noscript, &[
+    sub("SET-DISABLE-DENY-SCRIPTS", 3..=3, faults::allow_noscript, &[
         "SET-DISABLE-DENY-SCRIPTS <0|1>",
         "    With 1, scripts may call commands that are not meant for them.",
     ]),
@@ -226,19 +226,23 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "STRINGMATCH-LEN <pattern> <string>",
         "    Tells whether a pattern matches.",
     ]),
-    sub("STRINGMATCH-TEST", 2..=2, harm::try_patterns, &[
+    sub("STRINGMATCH-TEST", 2..=2, faults::stringmatch_test, &[
         "STRINGMATCH-TEST",
         "    Matches random patterns against random strings.",
     ]),
 ];
 
-const REFUSAL: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run \
+const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run \
                        it from a local connection, otherwise you need to set this option in the configuration file, \
                        and then restart the server.";
 
 /// `enable-debug-command`.
 pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
-    if srv.config.enable_debug_command.allows(|| srv.is_local(slot)) { Ok(()) } else { Err(CmdError::Fixed(REFUSAL)) }
+    if srv.config.enable_debug_command.allows(|| srv.is_local(slot)) {
+        Ok(())
+    } else {
+        Err(CmdError::Fixed(NOT_ALLOWED))
+    }
 }
 
 /// It bears the name that it has in Redis, because stack traces are searched for it.
@@ -250,8 +254,8 @@ fn debugCommand(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         crate::command::help::reply(call, &lines);
         return Ok(());
     }
-    let meant = |s: &&Subcommand| call.args.is(1, s.name) && s.arguments.contains(&call.args.len());
-    match SUBCOMMANDS.iter().find(meant) {
+    let is_match = |s: &&Subcommand| call.args.is(1, s.name) && s.arguments.contains(&call.args.len());
+    match SUBCOMMANDS.iter().find(is_match) {
         Some(subcommand) => (subcommand.run)(srv, call),
         None => Err(unknown_or_misused(call)),
     }

@@ -8,24 +8,24 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::script::cache::{Stay, parse_digest};
 use crate::server::Server;
-use crate::server::scripting::Way;
+use crate::server::scripting::ScriptMode;
 
 pub const COMMANDS: &[ServerCommand] = &[EVAL, EVALSHA, EVAL_RO, EVALSHA_RO];
 
-const ANY: Flags = NOSCRIPT.or(SKIP_MONITOR).or(NO_MANDATORY_KEYS).or(STALE).or(MOVABLEKEYS);
+const COMMON_FLAGS: Flags = NOSCRIPT.or(SKIP_MONITOR).or(NO_MANDATORY_KEYS).or(STALE).or(MOVABLEKEYS);
 const CHANGED: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE);
 const READ: KeyFlags = KeyFlags::RO.or(KeyFlags::ACCESS);
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     let complexity = "Depends on the script that is executed.";
     Command::new(run, Spec { arity: -3, group: Group::Scripting, acl: Categories::SCRIPTING, complexity, ..spec })
 }
 
-pub const EVAL: ServerCommand = row(
-    |srv, call| eval(srv, call, Way::AnyCommand),
+pub const EVAL: ServerCommand = command(
+    |srv, call| eval(srv, call, ScriptMode::ReadWrite),
     Spec {
         name: "eval",
-        flags: ANY.or(MAY_REPLICATE),
+        flags: COMMON_FLAGS.or(MAY_REPLICATE),
         keys: &[KeySpec::numkeys(2, CHANGED)],
         since: "2.6.0",
         summary: "Runs a Lua script.",
@@ -34,11 +34,11 @@ pub const EVAL: ServerCommand = row(
     },
 );
 
-pub const EVALSHA: ServerCommand = row(
-    |srv, call| evalsha(srv, call, Way::AnyCommand),
+pub const EVALSHA: ServerCommand = command(
+    |srv, call| evalsha(srv, call, ScriptMode::ReadWrite),
     Spec {
         name: "evalsha",
-        flags: ANY.or(MAY_REPLICATE),
+        flags: COMMON_FLAGS.or(MAY_REPLICATE),
         keys: &[KeySpec::numkeys(2, CHANGED)],
         since: "2.6.0",
         summary: "Runs a Lua script that the server knows, by its SHA-1.",
@@ -47,11 +47,11 @@ pub const EVALSHA: ServerCommand = row(
     },
 );
 
-pub const EVAL_RO: ServerCommand = row(
-    |srv, call| eval(srv, call, Way::ReadOnly),
+pub const EVAL_RO: ServerCommand = command(
+    |srv, call| eval(srv, call, ScriptMode::ReadOnly),
     Spec {
         name: "eval_ro",
-        flags: ANY.or(READONLY),
+        flags: COMMON_FLAGS.or(READONLY),
         keys: &[KeySpec::numkeys(2, READ)],
         since: "7.0.0",
         summary: "Runs a Lua script that may not write.",
@@ -60,11 +60,11 @@ pub const EVAL_RO: ServerCommand = row(
     },
 );
 
-pub const EVALSHA_RO: ServerCommand = row(
-    |srv, call| evalsha(srv, call, Way::ReadOnly),
+pub const EVALSHA_RO: ServerCommand = command(
+    |srv, call| evalsha(srv, call, ScriptMode::ReadOnly),
     Spec {
         name: "evalsha_ro",
-        flags: ANY.or(READONLY),
+        flags: COMMON_FLAGS.or(READONLY),
         keys: &[KeySpec::numkeys(2, READ)],
         since: "7.0.0",
         summary: "Runs a Lua script that the server knows and that may not write, by its SHA-1.",
@@ -82,27 +82,27 @@ pub fn key_count(call: &Call<'_>) -> Result<usize, CmdError> {
     usize::try_from(keys).map_err(|_| CmdError::Fixed("ERR Number of keys can't be negative"))
 }
 
-fn eval(srv: &mut Server, call: &mut Call<'_>, way: Way) -> CmdResult {
+fn eval(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     srv.show_script_to_monitors(call);
-    if let Some(place) = srv.debugs(call.caller.client) {
-        return srv.debug_script(call, place, way);
+    if let Some(session) = srv.debug_mode_of(call.caller.client) {
+        return srv.debug_script(call, session, mode);
     }
     let keys = key_count(call)?;
     let digest = srv.scripts.digest_of(call.arg(1));
     // Redis before 7 writes EVAL once to its file and to replicas, and EVALSHA from then on.
-    let stay = if call.caller.repeats() { Stay::ForGood } else { Stay::WhileUsed };
-    srv.load_script(digest, call.arg(1), stay)?;
-    srv.eval(call, &digest, keys, way)
+    let retention = if call.caller.must_obey() { Stay::ForGood } else { Stay::WhileUsed };
+    srv.load_script(digest, call.arg(1), retention)?;
+    srv.eval(call, &digest, keys, mode)
 }
 
-fn evalsha(srv: &mut Server, call: &mut Call<'_>, way: Way) -> CmdResult {
+fn evalsha(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     srv.show_script_to_monitors(call);
-    if srv.debugs(call.caller.client).is_some() {
+    if srv.debug_mode_of(call.caller.client).is_some() {
         return Err(CmdError::Fixed("ERR Please use EVAL instead of EVALSHA for debugging"));
     }
     let Some(digest) = parse_digest(call.arg(1)).filter(|digest| srv.scripts.cache().get(digest).is_some()) else {
         return Err(CmdError::Fixed("NOSCRIPT No matching script. Please use EVAL."));
     };
     let keys = key_count(call)?;
-    srv.eval(call, &digest, keys, way)
+    srv.eval(call, &digest, keys, mode)
 }

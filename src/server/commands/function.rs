@@ -12,16 +12,16 @@ use crate::resp::ReplyBuf;
 use crate::script::library::{Library, Policy, Registered};
 use crate::server::Server;
 use crate::server::functions::Source;
-use crate::server::scripting::Way;
-use crate::server::session::Kind;
+use crate::server::script_host::ScriptKind;
+use crate::server::scripting::ScriptMode;
 
 pub const COMMANDS: &[ServerCommand] =
     &[FCALL, FCALL_RO, FUNCTION, DELETE, DUMP, FLUSH, HELP, KILL, LIST, LOAD, RESTORE, STATS];
 
-const ANY: Flags = NOSCRIPT.or(SKIP_MONITOR).or(NO_MANDATORY_KEYS).or(STALE).or(MOVABLEKEYS);
+const COMMON_FLAGS: Flags = NOSCRIPT.or(SKIP_MONITOR).or(NO_MANDATORY_KEYS).or(STALE).or(MOVABLEKEYS);
 const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     let since = "7.0.0";
     Command::new(run, Spec { group: Group::Scripting, acl: Categories::SCRIPTING, since, ..spec })
 }
@@ -33,31 +33,31 @@ const CALL: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const FCALL: ServerCommand = row(
-    |srv, call| fcall(srv, call, Way::AnyCommand),
+pub const FCALL: ServerCommand = command(
+    |srv, call| fcall(srv, call, ScriptMode::ReadWrite),
     Spec {
         name: "fcall",
-        flags: ANY,
+        flags: COMMON_FLAGS,
         keys: &[KeySpec::numkeys(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
         summary: "Calls a function of a library.",
         ..CALL
     },
 );
 
-pub const FCALL_RO: ServerCommand = row(
-    |srv, call| fcall(srv, call, Way::ReadOnly),
+pub const FCALL_RO: ServerCommand = command(
+    |srv, call| fcall(srv, call, ScriptMode::ReadOnly),
     Spec {
         name: "fcall_ro",
-        flags: ANY.or(READONLY),
+        flags: COMMON_FLAGS.or(READONLY),
         keys: &[KeySpec::numkeys(2, KeyFlags::RO.or(KeyFlags::ACCESS))],
         summary: "Calls a function of a library that does not write.",
         ..CALL
     },
 );
 
-fn fcall(srv: &mut Server, call: &mut Call<'_>, way: Way) -> CmdResult {
+fn fcall(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     srv.show_script_to_monitors(call);
-    srv.call_function(call, way)
+    srv.call_function(call, mode)
 }
 
 pub const FUNCTION: ServerCommand = Command::new(
@@ -74,12 +74,12 @@ pub const FUNCTION: ServerCommand = Command::new(
 );
 
 /// The libraries have changed: counted, and told as it was asked for.
-fn changed(call: &mut Call<'_>) {
+fn propagate_change(call: &mut Call<'_>) {
     call.fx.dirty += 1;
     call.replicate_argv(call.args.to_argv());
 }
 
-pub const LOAD: ServerCommand = row(
+pub const LOAD: ServerCommand = command(
     load,
     Spec {
         name: "function|load",
@@ -95,7 +95,7 @@ pub const LOAD: ServerCommand = row(
 
 /// Whose library this call brings.
 fn source_of(call: &Call<'_>) -> Source {
-    if call.caller.repeats() { Source::Known } else { Source::Client }
+    if call.caller.must_obey() { Source::Trusted } else { Source::Client }
 }
 
 fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -109,12 +109,12 @@ fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         replace = true;
     }
     let name = srv.load_library(call.arg(last), replace, source_of(call))?;
-    changed(call);
+    propagate_change(call);
     call.reply.bulk(name.as_bytes());
     Ok(())
 }
 
-pub const DELETE: ServerCommand = row(
+pub const DELETE: ServerCommand = command(
     delete,
     Spec {
         name: "function|delete",
@@ -132,12 +132,12 @@ fn delete(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !srv.delete_library(call.arg(2)) {
         return Err(CmdError::Fixed("ERR Library not found"));
     }
-    changed(call);
+    propagate_change(call);
     call.reply.ok();
     Ok(())
 }
 
-pub const FLUSH: ServerCommand = row(
+pub const FLUSH: ServerCommand = command(
     flush,
     Spec {
         name: "function|flush",
@@ -160,12 +160,12 @@ fn flush(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     srv.flush_functions();
-    changed(call);
+    propagate_change(call);
     call.reply.ok();
     Ok(())
 }
 
-pub const LIST: ServerCommand = row(
+pub const LIST: ServerCommand = command(
     list,
     Spec {
         name: "function|list",
@@ -228,7 +228,7 @@ fn write_function(reply: &mut ReplyBuf, function: &Registered) {
     flags.iter().for_each(|flag| reply.status(flag));
 }
 
-pub const STATS: ServerCommand = row(
+pub const STATS: ServerCommand = command(
     stats,
     Spec {
         name: "function|stats",
@@ -242,9 +242,9 @@ pub const STATS: ServerCommand = row(
 );
 
 fn stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let running = srv.hosting.running.as_ref();
-    if let Some(script) = running.filter(|running| running.kind == Kind::Script) {
-        return Err(script.kind.busy());
+    let running = srv.script_run.running.as_ref();
+    if let Some(script) = running.filter(|running| running.kind == ScriptKind::Script) {
+        return Err(script.kind.busy_error());
     }
     let reply = &mut *call.reply;
     reply.map(2);
@@ -259,7 +259,7 @@ fn stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             reply.array(command.len());
             command.iter().for_each(|arg| reply.bulk(arg));
             reply.bulk(b"duration_ms");
-            reply.int(function.ms() as i64);
+            reply.int(function.elapsed_ms() as i64);
         }
         None => reply.null(),
     }
@@ -274,7 +274,7 @@ fn stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const KILL: ServerCommand = row(
+pub const KILL: ServerCommand = command(
     kill,
     Spec {
         name: "function|kill",
@@ -288,12 +288,12 @@ pub const KILL: ServerCommand = row(
 );
 
 fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.kill_script(Kind::Function)?;
+    srv.kill_script(ScriptKind::Function)?;
     call.reply.ok();
     Ok(())
 }
 
-pub const DUMP: ServerCommand = row(
+pub const DUMP: ServerCommand = command(
     dump,
     Spec {
         name: "function|dump",
@@ -311,7 +311,7 @@ fn dump(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const RESTORE: ServerCommand = row(
+pub const RESTORE: ServerCommand = command(
     restore,
     Spec {
         name: "function|restore",
@@ -356,7 +356,7 @@ fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HELP: ServerCommand = row(help, Spec { name: "function|help", ..Spec::HELP });
+pub const HELP: ServerCommand = command(help, Spec { name: "function|help", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     crate::command::help::reply(

@@ -8,8 +8,8 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::observation::{doctor, graph};
-use crate::server::registry::{Registry, Row};
+use crate::server::diagnostics::{doctor, graph};
+use crate::server::registry::{CommandEntry, Registry};
 use crate::sys::clock::wall_us;
 use crate::sys::process;
 
@@ -24,12 +24,12 @@ pub const COMMANDS: &[ServerCommand] = &[
     LATENCY_RESET,
 ];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
 /// What the rows have in common.
-const WATCH: Spec = Spec {
+const BASE_SPEC: Spec = Spec {
     flags: ADMIN.or(NOSCRIPT).or(LOADING).or(STALE),
     since: "2.8.13",
     complexity: "O(1)",
@@ -37,7 +37,7 @@ const WATCH: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const LATENCY: ServerCommand = row(
+pub const LATENCY: ServerCommand = command(
     |_, _| Err(CmdError::Syntax),
     Spec {
         name: "latency",
@@ -46,7 +46,7 @@ pub const LATENCY: ServerCommand = row(
         complexity: "Depends on subcommand.",
         summary: "A container for commands about what holds the server up.",
         tips: &[],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
@@ -54,13 +54,13 @@ fn now_s() -> i64 {
     wall_us() / 1_000_000
 }
 
-pub const LATENCY_LATEST: ServerCommand = row(
+pub const LATENCY_LATEST: ServerCommand = command(
     latest,
-    Spec { name: "latency|latest", arity: 2, summary: "Shows the latest sample of each kind of event.", ..WATCH },
+    Spec { name: "latency|latest", arity: 2, summary: "Shows the latest sample of each kind of event.", ..BASE_SPEC },
 );
 
 fn latest(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let events = srv.observation.latency.iter();
+    let events = srv.diagnostics.latency.iter();
     call.reply.array(events.len());
     for (event, series) in events {
         let last = series.last().expect("a series begins with a sample");
@@ -73,19 +73,19 @@ fn latest(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LATENCY_HISTORY: ServerCommand = row(
+pub const LATENCY_HISTORY: ServerCommand = command(
     history,
     Spec {
         name: "latency|history",
         arity: 3,
         summary: "Shows the samples of a kind of event, oldest first.",
         syntax: "event",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
 fn history(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let Some((_, series)) = srv.observation.latency.get(call.arg(2)) else {
+    let Some((_, series)) = srv.diagnostics.latency.get(call.arg(2)) else {
         call.reply.array(0);
         return Ok(());
     };
@@ -98,28 +98,28 @@ fn history(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LATENCY_GRAPH: ServerCommand = row(
+pub const LATENCY_GRAPH: ServerCommand = command(
     draw,
     Spec {
         name: "latency|graph",
         arity: 3,
         summary: "Draws the samples of a kind of event.",
         syntax: "event",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
 fn draw(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let Some((event, series)) = srv.observation.latency.get(call.arg(2)) else {
+    let Some((event, series)) = srv.diagnostics.latency.get(call.arg(2)) else {
         return Err(CmdError::text([b"ERR No samples available for event '", call.arg(2), b"'"].concat()));
     };
     call.reply.verbatim("txt", graph(event, series, now_s()).as_bytes());
     Ok(())
 }
 
-pub const LATENCY_DOCTOR: ServerCommand = row(
+pub const LATENCY_DOCTOR: ServerCommand = command(
     |srv, call| {
-        let report = doctor(&srv.observation.latency, &srv.config, process::huge_page_bytes, now_s());
+        let report = doctor(&srv.diagnostics.latency, &srv.config, process::huge_page_bytes, now_s());
         call.reply.verbatim("txt", report.as_bytes());
         Ok(())
     },
@@ -127,14 +127,14 @@ pub const LATENCY_DOCTOR: ServerCommand = row(
         name: "latency|doctor",
         arity: 2,
         summary: "Reports in words what held the server up and what may help.",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-pub const LATENCY_RESET: ServerCommand = row(
+pub const LATENCY_RESET: ServerCommand = command(
     |srv, call| {
-        let forgotten = srv.observation.latency.reset(call.args.from(2));
-        call.reply.len_of(forgotten);
+        let cleared = srv.diagnostics.latency.reset(call.args.from(2));
+        call.reply.len_of(cleared);
         Ok(())
     },
     Spec {
@@ -143,11 +143,11 @@ pub const LATENCY_RESET: ServerCommand = row(
         summary: "Forgets the samples of some kinds of events, or of all.",
         syntax: "[event [event ...]]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-pub const LATENCY_HISTOGRAM: ServerCommand = row(
+pub const LATENCY_HISTOGRAM: ServerCommand = command(
     histogram,
     Spec {
         name: "latency|histogram",
@@ -156,24 +156,24 @@ pub const LATENCY_HISTOGRAM: ServerCommand = row(
         complexity: "O(N) where N is the number of commands with latency information being retrieved.",
         summary: "Shows how long calls of commands took: the named ones, or all.",
         syntax: "[command [command ...]]",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
 fn histogram(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let registry = &srv.registry;
-    let wanted: Vec<&Row> = if call.args.len() == 2 {
-        registry.commands().flat_map(|(_, row)| family(registry, row)).collect()
+    let wanted: Vec<&CommandEntry> = if call.args.len() == 2 {
+        registry.commands().flat_map(|(_, entry)| with_subcommands(registry, entry)).collect()
     } else {
         let named = call.args.from(2).filter_map(|name| registry.by_full_name(name));
-        named.flat_map(|id| family(registry, registry.row(id))).collect()
+        named.flat_map(|id| with_subcommands(registry, registry.entry(id))).collect()
     };
-    let known = wanted.into_iter().filter_map(|row| Some((row, row.latencies()?)));
+    let known = wanted.into_iter().filter_map(|entry| Some((entry, entry.latencies()?)));
     let mark = call.reply.defer();
     let mut shown = 0;
-    for (row, latencies) in known {
+    for (entry, latencies) in known {
         let doublings = latencies.doublings();
-        call.reply.bulk(row.spec.name.as_bytes());
+        call.reply.bulk(entry.spec.name.as_bytes());
         call.reply.map(2);
         call.reply.bulk(b"calls");
         call.reply.int(latencies.count() as i64);
@@ -190,11 +190,11 @@ fn histogram(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// A command and its subcommands.
-fn family<'a>(registry: &'a Registry, row: &'a Row) -> impl Iterator<Item = &'a Row> {
-    std::iter::once(row).chain(row.subcommands.iter().map(|id| registry.row(*id)))
+fn with_subcommands<'a>(registry: &'a Registry, entry: &'a CommandEntry) -> impl Iterator<Item = &'a CommandEntry> {
+    std::iter::once(entry).chain(entry.subcommands.iter().map(|id| registry.entry(*id)))
 }
 
-pub const LATENCY_HELP: ServerCommand = row(
+pub const LATENCY_HELP: ServerCommand = command(
     help,
     Spec {
         name: "latency|help",
@@ -202,7 +202,7 @@ pub const LATENCY_HELP: ServerCommand = row(
         flags: LOADING.or(STALE),
         summary: "Lists the subcommands.",
         tips: &[],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 

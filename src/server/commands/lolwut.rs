@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_maze_has_the_size_asked_for_and_both_walls() {
+    fn lolwut_maze_has_requested_size_and_both_slashes() {
         let text = maze(40, 3, &mut Rng::new(1));
         let widths: Vec<usize> = text.lines().map(|line| line.chars().count()).collect();
         assert_eq!(widths, [40; 3]);

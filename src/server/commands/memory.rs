@@ -15,13 +15,13 @@ use crate::sys::alloc;
 pub const COMMANDS: &[ServerCommand] =
     &[MEMORY, MEMORY_DOCTOR, MEMORY_HELP, MEMORY_MALLOC_STATS, MEMORY_PURGE, MEMORY_STATS, MEMORY_USAGE];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, since: "4.0.0", ..spec })
 }
 
-const OF_EACH_SHARD: &[&str] = &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
+const PER_SHARD_TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
-pub const MEMORY: ServerCommand = row(
+pub const MEMORY: ServerCommand = command(
     |_, _| Err(CmdError::Syntax),
     Spec {
         name: "memory",
@@ -32,7 +32,7 @@ pub const MEMORY: ServerCommand = row(
     },
 );
 
-pub const MEMORY_USAGE: ServerCommand = row(
+pub const MEMORY_USAGE: ServerCommand = command(
     usage,
     Spec {
         name: "memory|usage",
@@ -64,26 +64,26 @@ fn usage(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const MEMORY_STATS: ServerCommand = row(
+pub const MEMORY_STATS: ServerCommand = command(
     stats,
     Spec {
         name: "memory|stats",
         arity: 2,
         complexity: "O(1)",
         summary: "Shows where the memory is.",
-        tips: OF_EACH_SHARD,
+        tips: PER_SHARD_TIPS,
         ..Spec::BASE
     },
 );
 
 /// Lines before and behind those of the databases.
-const LINES: usize = 27;
+const FIXED_FIELDS: usize = 27;
 
 fn stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.stats.peak_memory = srv.stats.peak_memory.max(srv.used_memory());
     let report = srv.memory_report();
     let reply = &mut *call.reply;
-    reply.map(LINES + report.tables.len());
+    reply.map(FIXED_FIELDS + report.tables.len());
     numbers(
         reply,
         &[
@@ -158,7 +158,7 @@ fn proportions(reply: &mut ReplyBuf, report: &MemoryReport) {
     }
 }
 
-pub const MEMORY_DOCTOR: ServerCommand = row(
+pub const MEMORY_DOCTOR: ServerCommand = command(
     |srv, call| {
         let report = doctor(&srv.memory_report(), srv.clients.len() as u64);
         call.reply.verbatim("txt", report.as_bytes());
@@ -169,12 +169,12 @@ pub const MEMORY_DOCTOR: ServerCommand = row(
         arity: 2,
         complexity: "O(1)",
         summary: "Reports in words what is remarkable about the memory.",
-        tips: OF_EACH_SHARD,
+        tips: PER_SHARD_TIPS,
         ..Spec::BASE
     },
 );
 
-pub const MEMORY_MALLOC_STATS: ServerCommand = row(
+pub const MEMORY_MALLOC_STATS: ServerCommand = command(
     |_, call| {
         call.reply.verbatim("txt", &alloc::statistics_text());
         Ok(())
@@ -184,17 +184,17 @@ pub const MEMORY_MALLOC_STATS: ServerCommand = row(
         arity: 2,
         complexity: "Depends on how much memory is allocated, could be slow",
         summary: "Shows the allocator's own report.",
-        tips: OF_EACH_SHARD,
+        tips: PER_SHARD_TIPS,
         ..Spec::BASE
     },
 );
 
-pub const MEMORY_PURGE: ServerCommand = row(
+pub const MEMORY_PURGE: ServerCommand = command(
     |srv, call| {
         if !alloc::purge() {
             return Err(CmdError::Fixed("ERR Error purging dirty pages"));
         }
-        srv.stats.forget_footprint();
+        srv.stats.invalidate_footprint();
         call.reply.ok();
         Ok(())
     },
@@ -208,7 +208,7 @@ pub const MEMORY_PURGE: ServerCommand = row(
     },
 );
 
-pub const MEMORY_HELP: ServerCommand = row(help, Spec { name: "memory|help", ..Spec::HELP });
+pub const MEMORY_HELP: ServerCommand = command(help, Spec { name: "memory|help", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     help::reply(

@@ -59,12 +59,12 @@ pub const MIGRATE: ServerCommand = Command::new(
 );
 
 /// Connections kept, and for how long without use.
-const KEPT_MAX: usize = 64;
-const KEPT_US: u64 = 10_000_000;
+const CACHED_CONNECTIONS_MAX: usize = 64;
+const IDLE_TIMEOUT_US: u64 = 10_000_000;
 /// Where the timeout makes no sense.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
 /// Behind a payload of so many bytes the bus of a cluster has a turn.
-const LONG: usize = 1 << 20;
+const LARGE_PAYLOAD: usize = 1 << 20;
 /// A reply to RESTORE is one line; nobody needs more of it.
 const REPLY_MAX: usize = 16 * 1024;
 
@@ -94,15 +94,15 @@ impl Migrations {
 
     /// Part of cron: closes what was not used lately.
     pub fn close_idle(&mut self, now_us: u64) {
-        self.peers.retain(|_, peer| now_us.saturating_sub(peer.used_us) <= KEPT_US);
+        self.peers.retain(|_, peer| now_us.saturating_sub(peer.used_us) <= IDLE_TIMEOUT_US);
     }
 
-    fn keep(&mut self, place: (Vec<u8>, Vec<u8>), peer: Peer, now_us: u64) {
-        if self.peers.len() >= KEPT_MAX {
-            let oldest = self.peers.iter().min_by_key(|(_, peer)| peer.used_us).map(|(place, _)| place.clone());
-            oldest.and_then(|place| self.peers.remove(&place));
+    fn keep(&mut self, target: (Vec<u8>, Vec<u8>), peer: Peer, now_us: u64) {
+        if self.peers.len() >= CACHED_CONNECTIONS_MAX {
+            let oldest = self.peers.iter().min_by_key(|(_, peer)| peer.used_us).map(|(target, _)| target.clone());
+            oldest.and_then(|target| self.peers.remove(&target));
         }
-        self.peers.insert(place, Peer { used_us: now_us, ..peer });
+        self.peers.insert(target, Peer { used_us: now_us, ..peer });
     }
 }
 
@@ -110,16 +110,16 @@ fn connect(
     (host, port): &(Vec<u8>, Vec<u8>),
     tls: Option<&Connector>,
     timeout: Duration,
-    meanwhile: Meanwhile<'_>,
+    while_waiting: Meanwhile<'_>,
 ) -> io::Result<Peer> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let port: u16 = text(port).trim().parse().map_err(|_| io::Error::from(ErrorKind::InvalidInput))?;
-    let stream = Waiting::open((&text(host), port), tls, timeout, meanwhile)?;
+    let stream = Waiting::open((&text(host), port), tls, timeout, while_waiting)?;
     Ok(Peer { stream, db: None, used_us: 0 })
 }
 
 /// One answer: the text of an error, or none.
-fn refusal(stream: &mut BufReader<Talk<'_>>) -> io::Result<Option<Vec<u8>>> {
+fn read_error_reply(stream: &mut BufReader<Talk<'_>>) -> io::Result<Option<Vec<u8>>> {
     let reply = reader::read(stream, REPLY_MAX)?;
     match reader::next(&reply) {
         Ok(Some((Element::Error(text), _))) => Ok(Some(text.to_vec())),
@@ -128,8 +128,8 @@ fn refusal(stream: &mut BufReader<Talk<'_>>) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// What was asked for.
-struct Wish<'a> {
-    place: (Vec<u8>, Vec<u8>),
+struct MigrateArgs<'a> {
+    target: (Vec<u8>, Vec<u8>),
     db: i64,
     timeout: Duration,
     copy: bool,
@@ -139,20 +139,20 @@ struct Wish<'a> {
     keys: Vec<&'a [u8]>,
 }
 
-impl<'a> Wish<'a> {
-    fn parse(args: Args<'a>) -> Result<Wish<'a>, CmdError> {
+impl<'a> MigrateArgs<'a> {
+    fn parse(args: Args<'a>) -> Result<MigrateArgs<'a>, CmdError> {
         let (mut copy, mut replace, mut auth, mut keys) = (false, false, Vec::new(), vec![args.get(3)]);
         let mut at = 6;
         while at < args.len() {
-            let behind = args.len() - at - 1;
+            let remaining = args.len() - at - 1;
             if args.is(at, "COPY") {
                 copy = true;
             } else if args.is(at, "REPLACE") {
                 replace = true;
-            } else if args.is(at, "AUTH") && behind >= 1 {
+            } else if args.is(at, "AUTH") && remaining >= 1 {
                 auth = vec![b"AUTH", args.get(at + 1)];
                 at += 1;
-            } else if args.is(at, "AUTH2") && behind >= 2 {
+            } else if args.is(at, "AUTH2") && remaining >= 2 {
                 auth = vec![b"AUTH", args.get(at + 1), args.get(at + 2)];
                 at += 2;
             } else if args.is(at, "KEYS") {
@@ -169,8 +169,8 @@ impl<'a> Wish<'a> {
             at += 1;
         }
         let timeout = u64::try_from(args.int(5)?).ok().filter(|ms| *ms > 0).unwrap_or(DEFAULT_TIMEOUT_MS);
-        let place = (args.get(1).to_vec(), args.get(2).to_vec());
-        Ok(Wish { place, db: args.int(4)?, timeout: Duration::from_millis(timeout), copy, replace, auth, keys })
+        let target = (args.get(1).to_vec(), args.get(2).to_vec());
+        Ok(MigrateArgs { target, db: args.int(4)?, timeout: Duration::from_millis(timeout), copy, replace, auth, keys })
     }
 }
 
@@ -178,23 +178,23 @@ impl<'a> Wish<'a> {
 #[derive(Default)]
 struct Attempt {
     /// The error that AUTH or SELECT was answered with: then no key was stored where it should be.
-    barred: Option<Vec<u8>>,
+    setup_error: Option<Vec<u8>>,
     /// The same for each key answered for. Without one the other side has it now.
-    answers: Vec<Option<Vec<u8>>>,
+    replies: Vec<Option<Vec<u8>>>,
     failed: Option<Failure>,
 }
 
 impl Attempt {
     /// The first error that the other side answered with. An answer to AUTH or SELECT alone says nothing of the keys.
-    fn refusal(&self) -> Option<&Vec<u8>> {
-        let barred = self.barred.as_ref().filter(|_| self.failed.is_none() || !self.answers.is_empty());
-        barred.or_else(|| self.answers.iter().flatten().next())
+    fn first_error(&self) -> Option<&Vec<u8>> {
+        let setup_error = self.setup_error.as_ref().filter(|_| self.failed.is_none() || !self.replies.is_empty());
+        setup_error.or_else(|| self.replies.iter().flatten().next())
     }
 }
 
 struct Failure {
     error: io::Error,
-    doing: &'static str,
+    operation: &'static str,
 }
 
 impl Failure {
@@ -203,49 +203,51 @@ impl Failure {
     }
 
     fn message(&self) -> CmdError {
-        CmdError::text(format!("IOERR error or timeout {} to target instance", self.doing))
+        CmdError::text(format!("IOERR error or timeout {} to target instance", self.operation))
     }
 }
 
 fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let wish = Wish::parse(call.args)?;
-    if srv.debugging.is_child {
+    let options = MigrateArgs::parse(call.args)?;
+    if srv.ldb.is_child {
         return Err(CmdError::Fixed(
             "ERR MIGRATE would really move keys, and this session changes only a copy of them",
         ));
     }
-    let (found, restores) = requests(srv, &wish, &wish.keys, |view, compress| Some(dump_payload(view, compress)), call);
-    let keys: Vec<&[u8]> = found.into_iter().map(|at| wish.keys[at]).collect();
+    let (found, restores) =
+        encode_restores(srv, &options, &options.keys, |view, compress| Some(dump_payload(view, compress)), call);
+    let keys: Vec<&[u8]> = found.into_iter().map(|at| options.keys[at]).collect();
     if keys.is_empty() {
         call.reply.status("NOKEY");
         return Ok(());
     }
     let mut may_retry = true;
     let attempt = loop {
-        let kept = srv.migrations.peers.remove(&wish.place);
+        let kept = srv.migrations.peers.remove(&options.target);
         let tls = srv.tls.connector.clone().filter(|_| srv.config.tls_cluster);
         // A node of a cluster that is silent is held for dead.
-        let mut meanwhile = || srv.serve_bus(Duration::ZERO);
-        let peer = kept.map_or_else(|| connect(&wish.place, tls.as_ref(), wish.timeout, &mut meanwhile), Ok);
+        let mut while_waiting = || srv.serve_bus(Duration::ZERO);
+        let peer = kept.map_or_else(|| connect(&options.target, tls.as_ref(), options.timeout, &mut while_waiting), Ok);
         let mut peer = peer.map_err(|_| CmdError::Fixed("IOERR error or timeout connecting to the client"))?;
-        let mut attempt = exchange(&mut peer, &wish, &restores, keys.len(), &mut meanwhile);
-        tell_valkey(srv, &mut peer, &wish, &keys, &mut attempt, call);
+        let mut attempt = exchange(&mut peer, &options, &restores, keys.len(), &mut while_waiting);
+        retry_in_valkey_format(srv, &mut peer, &options, &keys, &mut attempt, call);
         let Some(failure) = &attempt.failed else {
-            srv.migrations.keep(wish.place.clone(), peer, srv.clock.mono_us());
+            srv.migrations.keep(options.target.clone(), peer, srv.clock.mono_us());
             break attempt;
         };
         // A connection that was kept may have been closed by the other side: then nothing has happened.
-        if attempt.answers.is_empty() && may_retry && !failure.is_timeout() {
+        if attempt.replies.is_empty() && may_retry && !failure.is_timeout() {
             may_retry = false;
             continue;
         }
         break attempt;
     };
-    if !wish.copy {
-        let moved = keys.iter().zip(&attempt.answers).filter(|(_, error)| attempt.barred.is_none() && error.is_none());
-        forget(srv, &moved.map(|(key, _)| *key).collect::<Vec<_>>(), call);
+    if !options.copy {
+        let moved =
+            keys.iter().zip(&attempt.replies).filter(|(_, error)| attempt.setup_error.is_none() && error.is_none());
+        delete_migrated(srv, &moved.map(|(key, _)| *key).collect::<Vec<_>>(), call);
     }
-    if let Some(text) = attempt.refusal() {
+    if let Some(text) = attempt.first_error() {
         return Err(CmdError::text([b"ERR Target instance replied with error: ", text.as_slice()].concat()));
     }
     match attempt.failed {
@@ -258,9 +260,9 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// A RESTORE for each key that is there and has a payload of this kind, and which they are.
-fn requests(
+fn encode_restores(
     srv: &mut Server,
-    wish: &Wish<'_>,
+    options: &MigrateArgs<'_>,
     keys: &[&[u8]],
     dump: impl Fn(View<'_>, bool) -> Option<Vec<u8>>,
     call: &mut Call<'_>,
@@ -268,7 +270,7 @@ fn requests(
     let compress = srv.config.rdbcompression;
     let name: &[u8] = if srv.ks.settings.cluster { b"RESTORE-ASKING" } else { b"RESTORE" };
     let (mut found, mut out) = (Vec::new(), Vec::new());
-    for (place, key) in keys.iter().enumerate() {
+    for (index, key) in keys.iter().enumerate() {
         let now = call.now;
         let Some((view, at)) = srv.ks.read(key, call).map(|entry: EntryRef<'_>| (entry.view(), entry.expires_at()))
         else {
@@ -277,12 +279,12 @@ fn requests(
         let ttl = at.map_or(0, |at| at.since(now).max(1)).to_string();
         let Some(payload) = dump(view, compress) else { continue };
         let mut words = vec![name, key, ttl.as_bytes(), &payload];
-        if wish.replace {
+        if options.replace {
             words.push(b"REPLACE");
         }
         encode::request(&mut out, words.into_iter());
-        found.push(place);
-        if payload.len() >= LONG {
+        found.push(index);
+        if payload.len() >= LARGE_PAYLOAD {
             srv.serve_bus(Duration::ZERO);
         }
     }
@@ -290,70 +292,76 @@ fn requests(
 }
 
 /// What those answer who do not know the version of a payload.
-const UNREAD: &[u8] = b"ERR DUMP payload version or checksum are wrong";
+const BAD_PAYLOAD_ERROR: &[u8] = b"ERR DUMP payload version or checksum are wrong";
 
 /// Sends once more what the other side could not read, if there is a form for a Valkey.
-fn tell_valkey(
+fn retry_in_valkey_format(
     srv: &mut Server,
     peer: &mut Peer,
-    wish: &Wish<'_>,
+    options: &MigrateArgs<'_>,
     keys: &[&[u8]],
     attempt: &mut Attempt,
     call: &mut Call<'_>,
 ) {
-    let is_unread = |at: &usize| attempt.answers[*at].as_deref() == Some(UNREAD);
-    let unread: Vec<usize> = (0..attempt.answers.len()).filter(is_unread).collect();
-    if unread.is_empty() || attempt.failed.is_some() || attempt.barred.is_some() {
+    let is_unread = |at: &usize| attempt.replies[*at].as_deref() == Some(BAD_PAYLOAD_ERROR);
+    let unread: Vec<usize> = (0..attempt.replies.len()).filter(is_unread).collect();
+    if unread.is_empty() || attempt.failed.is_some() || attempt.setup_error.is_some() {
         return;
     }
     let again: Vec<&[u8]> = unread.iter().map(|at| keys[*at]).collect();
-    let (found, restores) = requests(srv, wish, &again, dump_for_valkey, call);
+    let (found, restores) = encode_restores(srv, options, &again, dump_for_valkey, call);
     if found.is_empty() {
         return;
     }
-    let second = exchange(peer, wish, &restores, found.len(), &mut || srv.serve_bus(Duration::ZERO));
-    for (at, answer) in found.into_iter().zip(second.answers) {
-        attempt.answers[unread[at]] = answer;
+    let second = exchange(peer, options, &restores, found.len(), &mut || srv.serve_bus(Duration::ZERO));
+    for (at, answer) in found.into_iter().zip(second.replies) {
+        attempt.replies[unread[at]] = answer;
     }
-    (attempt.barred, attempt.failed) = (second.barred, second.failed);
+    (attempt.setup_error, attempt.failed) = (second.setup_error, second.failed);
 }
 
 /// Sends everything and reads the answers.
-fn exchange(peer: &mut Peer, wish: &Wish<'_>, restores: &[u8], count: usize, meanwhile: Meanwhile<'_>) -> Attempt {
+fn exchange(
+    peer: &mut Peer,
+    options: &MigrateArgs<'_>,
+    restores: &[u8],
+    count: usize,
+    while_waiting: Meanwhile<'_>,
+) -> Attempt {
     let mut attempt = Attempt::default();
     let mut head = Vec::new();
-    if !wish.auth.is_empty() {
-        encode::request(&mut head, wish.auth.iter().copied());
+    if !options.auth.is_empty() {
+        encode::request(&mut head, options.auth.iter().copied());
     }
-    let selects = peer.db != Some(wish.db);
+    let selects = peer.db != Some(options.db);
     if selects {
-        encode::request(&mut head, [b"SELECT".as_slice(), wish.db.to_string().as_bytes()].into_iter());
+        encode::request(&mut head, [b"SELECT".as_slice(), options.db.to_string().as_bytes()].into_iter());
     }
-    let mut stream = peer.stream.talk(wish.timeout, meanwhile);
+    let mut stream = peer.stream.talk(options.timeout, while_waiting);
     let sent = stream.write_all(&head).and_then(|()| stream.write_all(restores));
     if let Err(error) = sent {
-        attempt.failed = Some(Failure { error, doing: "writing" });
+        attempt.failed = Some(Failure { error, operation: "writing" });
         return attempt;
     }
     let mut answers = BufReader::new(stream);
-    let before = usize::from(!wish.auth.is_empty()) + usize::from(selects);
+    let before = usize::from(!options.auth.is_empty()) + usize::from(selects);
     for n in 0..before + count {
-        match refusal(&mut answers) {
-            Ok(refusal) if n < before => attempt.barred = attempt.barred.or(refusal),
-            Ok(refusal) => attempt.answers.push(refusal),
+        match read_error_reply(&mut answers) {
+            Ok(refusal) if n < before => attempt.setup_error = attempt.setup_error.or(refusal),
+            Ok(refusal) => attempt.replies.push(refusal),
             Err(error) => {
-                attempt.failed = Some(Failure { error, doing: "reading" });
+                attempt.failed = Some(Failure { error, operation: "reading" });
                 return attempt;
             }
         }
     }
     drop(answers);
-    peer.db = attempt.barred.is_none().then_some(wish.db);
+    peer.db = attempt.setup_error.is_none().then_some(options.db);
     attempt
 }
 
 /// Deletes keys that are elsewhere now.
-fn forget(srv: &mut Server, keys: &[&[u8]], call: &mut Call<'_>) {
+fn delete_migrated(srv: &mut Server, keys: &[&[u8]], call: &mut Call<'_>) {
     if keys.is_empty() {
         return;
     }

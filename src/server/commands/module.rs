@@ -12,19 +12,19 @@ use crate::server::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[MODULE, HELP, LIST, LOAD, LOADEX, UNLOAD];
 
-const REFUSAL: &str = "ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can \
+const NOT_ALLOWED: &str = "ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can \
                        run it from a local connection, otherwise you need to set this option in the configuration \
                        file, and then restart the server.";
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
 /// What the rows that change something have in common.
-const CHANGE: Spec =
+const CHANGE_SPEC: Spec =
     Spec { flags: ADMIN.or(NOSCRIPT).or(NO_ASYNC_LOADING), since: "4.0.0", complexity: "O(1)", ..Spec::BASE };
 
-pub const MODULE: ServerCommand = row(
+pub const MODULE: ServerCommand = command(
     |_, call| Err(help::unknown_subcommand(call)),
     Spec {
         name: "module",
@@ -32,11 +32,11 @@ pub const MODULE: ServerCommand = row(
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
         summary: "A container for commands about modules.",
-        ..CHANGE
+        ..CHANGE_SPEC
     },
 );
 
-pub const LIST: ServerCommand = row(
+pub const LIST: ServerCommand = command(
     |_, call| {
         call.reply.array(0);
         Ok(())
@@ -48,16 +48,16 @@ pub const LIST: ServerCommand = row(
         complexity: "O(N) where N is the number of loaded modules.",
         summary: "Lists the modules that are loaded.",
         tips: &["nondeterministic_output_order"],
-        ..CHANGE
+        ..CHANGE_SPEC
     },
 );
 
-pub const LOAD: ServerCommand = row(
+pub const LOAD: ServerCommand = command(
     load,
-    Spec { name: "module|load", arity: -3, summary: "Loads a module.", syntax: "path [arg [arg ...]]", ..CHANGE },
+    Spec { name: "module|load", arity: -3, summary: "Loads a module.", syntax: "path [arg [arg ...]]", ..CHANGE_SPEC },
 );
 
-pub const LOADEX: ServerCommand = row(
+pub const LOADEX: ServerCommand = command(
     load,
     Spec {
         name: "module|loadex",
@@ -65,7 +65,7 @@ pub const LOADEX: ServerCommand = row(
         since: "7.0.0",
         summary: "Loads a module and gives it its parameters.",
         syntax: "path [CONFIG name value [CONFIG name value ...]]:configs [ARGS arg [arg ...]]",
-        ..CHANGE
+        ..CHANGE_SPEC
     },
 );
 
@@ -74,20 +74,24 @@ fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Err(CmdError::Fixed("ERR Error loading the extension. Modules are not part of this release yet."))
 }
 
-pub const UNLOAD: ServerCommand = row(
+pub const UNLOAD: ServerCommand = command(
     |srv, call| {
         allowed(srv, call.caller.client.slot as usize)?;
         Err(CmdError::Fixed("ERR Error unloading module: no such module with that name"))
     },
-    Spec { name: "module|unload", arity: 3, summary: "Unloads a module.", syntax: "name", ..CHANGE },
+    Spec { name: "module|unload", arity: 3, summary: "Unloads a module.", syntax: "name", ..CHANGE_SPEC },
 );
 
 /// `enable-module-command`.
 pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
-    if srv.config.enable_module_command.allows(|| srv.is_local(slot)) { Ok(()) } else { Err(CmdError::Fixed(REFUSAL)) }
+    if srv.config.enable_module_command.allows(|| srv.is_local(slot)) {
+        Ok(())
+    } else {
+        Err(CmdError::Fixed(NOT_ALLOWED))
+    }
 }
 
-pub const HELP: ServerCommand = row(
+pub const HELP: ServerCommand = command(
     |_, call| {
         help::reply(
             call,

@@ -28,11 +28,11 @@ fn monitor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.caller.origin != Origin::Client {
         return Err(CmdError::Fixed("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    let who = call.caller.client;
+    let client_ref = call.caller.client;
     // Asked for again it answers nothing, as in 7.0.15: the connection speaks of others by now. So does a replica's.
-    let listens = ClientFlags(ClientFlags::MONITOR.0 | ClientFlags::REPLICA.0);
-    if !srv.clients[who.slot as usize].flags.has(listens) {
-        srv.start_monitor(who);
+    let streaming = ClientFlags(ClientFlags::MONITOR.0 | ClientFlags::REPLICA.0);
+    if !srv.clients[client_ref.slot as usize].flags.has(streaming) {
+        srv.start_monitor(client_ref);
         call.reply.ok();
     }
     Ok(())

@@ -10,13 +10,13 @@ use crate::server::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[BGREWRITEAOF, BGSAVE, LASTSAVE, SAVE];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
 const IN_PROGRESS: CmdError = CmdError::Fixed("ERR Background save already in progress");
 
-pub const SAVE: ServerCommand = row(
+pub const SAVE: ServerCommand = command(
     save,
     Spec {
         name: "save",
@@ -39,7 +39,7 @@ fn save(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const BGSAVE: ServerCommand = row(
+pub const BGSAVE: ServerCommand = command(
     bgsave,
     Spec {
         name: "bgsave",
@@ -94,7 +94,7 @@ fn cancel(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const BGREWRITEAOF: ServerCommand = row(
+pub const BGREWRITEAOF: ServerCommand = command(
     bgrewriteaof,
     Spec {
         name: "bgrewriteaof",
@@ -126,7 +126,7 @@ fn bgrewriteaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const LASTSAVE: ServerCommand = row(
+pub const LASTSAVE: ServerCommand = command(
     lastsave,
     Spec {
         name: "lastsave",

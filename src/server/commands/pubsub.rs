@@ -3,7 +3,7 @@
 //! *Duty:* keep a client's own list, the table and the flag in step, and write the confirmations, one for each name.
 //! *Counterpart in C Redis:* `pubsub.c`.
 
-mod ask;
+mod introspection;
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult, Origin};
@@ -17,13 +17,13 @@ use crate::server::sentinel::commands as sentinel;
 pub const COMMANDS: &[ServerCommand] = &[
     PSUBSCRIBE,
     PUBLISH,
-    ask::PUBSUB,
-    ask::CHANNELS,
-    ask::HELP,
-    ask::NUMPAT,
-    ask::NUMSUB,
-    ask::SHARDCHANNELS,
-    ask::SHARDNUMSUB,
+    introspection::PUBSUB,
+    introspection::CHANNELS,
+    introspection::HELP,
+    introspection::NUMPAT,
+    introspection::NUMSUB,
+    introspection::SHARDCHANNELS,
+    introspection::SHARDNUMSUB,
     PUNSUBSCRIBE,
     SPUBLISH,
     SSUBSCRIBE,
@@ -32,15 +32,16 @@ pub const COMMANDS: &[ServerCommand] = &[
     UNSUBSCRIBE,
 ];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::PubSub, ..spec })
 }
 
 const PUBSUB_FLAG: Flags = crate::command::spec::PUBSUB;
 
-const LISTENING: Spec = Spec { flags: PUBSUB_FLAG.or(NOSCRIPT).or(LOADING).or(STALE), since: "2.0.0", ..Spec::BASE };
+const SUBSCRIBE_SPEC: Spec =
+    Spec { flags: PUBSUB_FLAG.or(NOSCRIPT).or(LOADING).or(STALE), since: "2.0.0", ..Spec::BASE };
 
-pub const SUBSCRIBE: ServerCommand = row(
+pub const SUBSCRIBE: ServerCommand = command(
     |srv, call| subscribe(srv, call, Kind::Channel),
     Spec {
         name: "subscribe",
@@ -48,11 +49,11 @@ pub const SUBSCRIBE: ServerCommand = row(
         complexity: "O(N) where N is the number of channels to subscribe to.",
         summary: "Listens to channels.",
         syntax: "channel [channel ...]",
-        ..LISTENING
+        ..SUBSCRIBE_SPEC
     },
 );
 
-pub const PSUBSCRIBE: ServerCommand = row(
+pub const PSUBSCRIBE: ServerCommand = command(
     |srv, call| subscribe(srv, call, Kind::Pattern),
     Spec {
         name: "psubscribe",
@@ -60,11 +61,11 @@ pub const PSUBSCRIBE: ServerCommand = row(
         complexity: "O(N) where N is the number of patterns to subscribe to.",
         summary: "Listens to all channels whose names match patterns.",
         syntax: "(pattern) [(pattern) ...]",
-        ..LISTENING
+        ..SUBSCRIBE_SPEC
     },
 );
 
-pub const UNSUBSCRIBE: ServerCommand = row(
+pub const UNSUBSCRIBE: ServerCommand = command(
     |srv, call| unsubscribe(srv, call, Kind::Channel),
     Spec {
         name: "unsubscribe",
@@ -72,11 +73,11 @@ pub const UNSUBSCRIBE: ServerCommand = row(
         complexity: "O(N) where N is the number of channels to unsubscribe.",
         summary: "Stops listening to channels: the named ones, or all.",
         syntax: "[channel [channel ...]]",
-        ..LISTENING
+        ..SUBSCRIBE_SPEC
     },
 );
 
-pub const PUNSUBSCRIBE: ServerCommand = row(
+pub const PUNSUBSCRIBE: ServerCommand = command(
     |srv, call| unsubscribe(srv, call, Kind::Pattern),
     Spec {
         name: "punsubscribe",
@@ -84,15 +85,15 @@ pub const PUNSUBSCRIBE: ServerCommand = row(
         complexity: "O(N) where N is the number of patterns to unsubscribe.",
         summary: "Stops listening by patterns: the named ones, or all.",
         syntax: "[pattern [pattern ...]]",
-        ..LISTENING
+        ..SUBSCRIBE_SPEC
     },
 );
 
 /// Shard channels stand where keys stand, so that a client library finds their slot.
-const SHARD_LISTENING: Spec =
-    Spec { keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)], since: "7.0.0", ..LISTENING };
+const SHARD_SUBSCRIBE_SPEC: Spec =
+    Spec { keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)], since: "7.0.0", ..SUBSCRIBE_SPEC };
 
-pub const SSUBSCRIBE: ServerCommand = row(
+pub const SSUBSCRIBE: ServerCommand = command(
     |srv, call| subscribe(srv, call, Kind::Shard),
     Spec {
         name: "ssubscribe",
@@ -100,11 +101,11 @@ pub const SSUBSCRIBE: ServerCommand = row(
         complexity: "O(N) where N is the number of shard channels to subscribe to.",
         summary: "Listens to shard channels.",
         syntax: "shardchannel [shardchannel ...]",
-        ..SHARD_LISTENING
+        ..SHARD_SUBSCRIBE_SPEC
     },
 );
 
-pub const SUNSUBSCRIBE: ServerCommand = row(
+pub const SUNSUBSCRIBE: ServerCommand = command(
     |srv, call| unsubscribe(srv, call, Kind::Shard),
     Spec {
         name: "sunsubscribe",
@@ -112,7 +113,7 @@ pub const SUNSUBSCRIBE: ServerCommand = row(
         complexity: "O(N) where N is the number of clients already subscribed to a shard channel.",
         summary: "Stops listening to shard channels: the named ones, or all.",
         syntax: "[shardchannel [shardchannel ...]]",
-        ..SHARD_LISTENING
+        ..SHARD_SUBSCRIBE_SPEC
     },
 );
 
@@ -133,7 +134,7 @@ fn confirmations<'a>(srv: &'a mut Server, call: &'a mut Call<'_>, slot: usize) -
     if srv.clients[slot].flags.has(silenced) { &mut srv.clients[slot].reply } else { call.reply }
 }
 
-fn words(kind: Kind) -> (&'static [u8], &'static [u8]) {
+fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
     match kind {
         Kind::Channel => (b"subscribe", b"unsubscribe"),
         Kind::Pattern => (b"psubscribe", b"punsubscribe"),
@@ -145,45 +146,45 @@ fn subscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     let slot = call.caller.client.slot as usize;
     // A script expects one reply for each command. EXEC does too, but clients have long relied on it there, save for
     // shard channels, which are younger.
-    let alone = call.caller.origin == Origin::Client;
-    if !alone && (kind == Kind::Shard || call.caller.origin == Origin::Script) {
+    let is_top_level = call.caller.origin == Origin::Client;
+    if !is_top_level && (kind == Kind::Shard || call.caller.origin == Origin::Script) {
         return Err(CmdError::text(format!(
             "ERR {} isn't allowed for a DENY BLOCKING client",
-            words(kind).0.escape_ascii().to_string().to_ascii_uppercase()
+            confirmation_names(kind).0.escape_ascii().to_string().to_ascii_uppercase()
         )));
     }
     srv.publish_events(call.fx);
-    let mut own = srv.clients[slot].subscriptions.take().unwrap_or_default();
+    let mut subscriptions = srv.clients[slot].subscriptions.take().unwrap_or_default();
     for name in call.args.from(1) {
-        srv.pubsub.subscribe(kind, call.caller.client, &mut own, name);
-        confirm(confirmations(srv, call, slot), words(kind).0, Some(name), own.count(kind));
+        srv.pubsub.subscribe(kind, call.caller.client, &mut subscriptions, name);
+        confirm(confirmations(srv, call, slot), confirmation_names(kind).0, Some(name), subscriptions.count(kind));
     }
-    srv.clients[slot].subscriptions = Some(own);
+    srv.clients[slot].subscriptions = Some(subscriptions);
     srv.clients[slot].flags.set(ClientFlags::SUBSCRIBED);
-    srv.refresh_wants();
+    srv.refresh_effect_mask();
     Ok(())
 }
 
 fn unsubscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     let slot = call.caller.client.slot as usize;
-    let word = words(kind).1;
+    let word = confirmation_names(kind).1;
     srv.publish_events(call.fx);
-    let mut own = srv.clients[slot].subscriptions.take().unwrap_or_default();
+    let mut subscriptions = srv.clients[slot].subscriptions.take().unwrap_or_default();
     let named = call.args.from(1);
-    let names = if named.len() > 0 { named.map(Box::from).collect() } else { own.names(kind) };
+    let names = if named.len() > 0 { named.map(Box::from).collect() } else { subscriptions.names(kind) };
     for name in &names {
-        srv.pubsub.unsubscribe(kind, call.caller.client, &mut own, name);
-        confirm(confirmations(srv, call, slot), word, Some(name), own.count(kind));
+        srv.pubsub.unsubscribe(kind, call.caller.client, &mut subscriptions, name);
+        confirm(confirmations(srv, call, slot), word, Some(name), subscriptions.count(kind));
     }
     if names.is_empty() {
-        confirm(confirmations(srv, call, slot), word, None, own.count(kind));
+        confirm(confirmations(srv, call, slot), word, None, subscriptions.count(kind));
     }
-    if own.is_empty() {
+    if subscriptions.is_empty() {
         srv.clients[slot].flags.clear(ClientFlags::SUBSCRIBED);
     } else {
-        srv.clients[slot].subscriptions = Some(own);
+        srv.clients[slot].subscriptions = Some(subscriptions);
     }
-    srv.refresh_wants();
+    srv.refresh_effect_mask();
     Ok(())
 }
 
@@ -191,15 +192,15 @@ impl Server {
     /// Ends all subscriptions of a client that goes away or starts anew.
     pub fn drop_subscriptions(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
-        let Some(own) = client.subscriptions.take() else { return };
+        let Some(subscriptions) = client.subscriptions.take() else { return };
         client.flags.clear(ClientFlags::SUBSCRIBED);
-        let who = client.reference(slot);
-        self.pubsub.drop_client(who, &own);
-        self.refresh_wants();
+        let client_ref = client.reference(slot);
+        self.pubsub.drop_client(client_ref, &subscriptions);
+        self.refresh_effect_mask();
     }
 }
 
-pub const PUBLISH: ServerCommand = row(
+pub const PUBLISH: ServerCommand = command(
     publish,
     Spec {
         name: "publish",
@@ -220,25 +221,25 @@ fn publish(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     srv.observe_hello(call.arg(1), call.arg(2));
     let receivers = srv.publish(call.arg(1), call.arg(2));
-    spread(srv, call, false);
+    propagate_publish(srv, call, false);
     call.reply.len_of(receivers);
     Ok(())
 }
 
 /// Tells those whose subscribers are elsewhere: the other nodes of a cluster, else the replicas.
-fn spread(srv: &mut Server, call: &mut Call<'_>, is_sharded: bool) {
+fn propagate_publish(srv: &mut Server, call: &mut Call<'_>, is_sharded: bool) {
     if srv.cluster.is_some() {
         srv.publish_to_cluster(is_sharded, call.arg(1), call.arg(2));
     } else if !srv.replication.lease.keeps_silent() {
-        call.tell_replicas();
+        call.propagate_to_replicas();
     }
 }
 
-pub const SPUBLISH: ServerCommand = row(
+pub const SPUBLISH: ServerCommand = command(
     |srv, call| {
         srv.publish_events(call.fx);
         let receivers = srv.publish_to_shard(call.arg(1), call.arg(2));
-        spread(srv, call, true);
+        propagate_publish(srv, call, true);
         call.reply.len_of(receivers);
         Ok(())
     },

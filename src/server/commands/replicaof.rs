@@ -10,11 +10,11 @@ use crate::config::MasterAddr;
 use crate::config::number::parse_lenient;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
-use crate::server::unit::PutOff;
+use crate::server::execution_unit::Deferred;
 
 pub const COMMANDS: &[ServerCommand] = &[REPLICAOF, SLAVEOF];
 
-const BOTH: Spec = Spec {
+const BASE_SPEC: Spec = Spec {
     arity: 3,
     flags: ADMIN.or(NOSCRIPT).or(STALE).or(NO_ASYNC_LOADING),
     group: Group::Server,
@@ -29,7 +29,7 @@ pub const REPLICAOF: ServerCommand = Command::new(
         name: "replicaof",
         since: "5.0.0",
         summary: "Makes this server the replica of another one, or a master.",
-        ..BOTH
+        ..BASE_SPEC
     },
 );
 
@@ -40,7 +40,7 @@ pub const SLAVEOF: ServerCommand = Command::new(
         since: "1.0.0",
         summary: "Makes this server the replica of another one, or a master.",
         deprecated: Some(("5.0.0", "`REPLICAOF`")),
-        ..BOTH
+        ..BASE_SPEC
     },
 );
 
@@ -52,10 +52,10 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR REPLICAOF not allowed while failing over."));
     }
     let slot = call.caller.client.slot as usize;
-    let who = srv.describe(slot);
+    let client_info = srv.describe(slot);
     if call.args.is(1, "NO") && call.args.is(2, "ONE") {
         if srv.stop_following() {
-            log::info!("MASTER MODE enabled (user request from '{who}')");
+            log::info!("MASTER MODE enabled (user request from '{client_info}')");
         }
         call.reply.ok();
         return Ok(());
@@ -69,7 +69,7 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let host = host.map_err(|_| CmdError::Fixed("ERR Invalid master host"))?;
     let master = MasterAddr { host, port };
     let text = format!("{}:{}", master.host, master.port);
-    if !follow(srv, master) {
+    if !set_master(srv, master) {
         log::info!(
             "REPLICAOF would result into synchronization with the master we are already connected with. No operation \
              performed."
@@ -77,19 +77,19 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call.reply.status("OK Already connected to specified master");
         return Ok(());
     }
-    log::info!("REPLICAOF {text} enabled (user request from '{who}')");
+    log::info!("REPLICAOF {text} enabled (user request from '{client_info}')");
     call.reply.ok();
     Ok(())
 }
 
 /// `false`: that master is followed already. Inside a transaction the role changes at its end: what comes before
 /// belongs to the stream of the old one. The configuration says so at once, as CONFIG REWRITE may be next.
-fn follow(srv: &mut Server, master: MasterAddr) -> bool {
+fn set_master(srv: &mut Server, master: MasterAddr) -> bool {
     if srv.between_units().is_some() {
         return srv.follow_master(master);
     }
     let new = !srv.follows(&master);
     srv.config.replicaof = Some(master.clone());
-    srv.put_off(PutOff::Follow(master));
+    srv.defer(Deferred::ReplicateFrom(master));
     new
 }

@@ -13,11 +13,11 @@ use crate::server::sentinel::commands as sentinel;
 
 pub const COMMANDS: &[ServerCommand] = &[FAILOVER, PSYNC, REPLCONF, ROLE, SYNC, WAIT, WAITAOF];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, spec)
 }
 
-pub const ROLE: ServerCommand = row(
+pub const ROLE: ServerCommand = command(
     role,
     Spec {
         name: "role",
@@ -50,7 +50,7 @@ fn role(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const SYNC: ServerCommand = row(
+pub const SYNC: ServerCommand = command(
     |srv, call| srv.sync(call, false),
     Spec {
         name: "sync",
@@ -63,7 +63,7 @@ pub const SYNC: ServerCommand = row(
     },
 );
 
-pub const PSYNC: ServerCommand = row(
+pub const PSYNC: ServerCommand = command(
     |srv, call| srv.sync(call, true),
     Spec {
         name: "psync",
@@ -77,7 +77,7 @@ pub const PSYNC: ServerCommand = row(
     },
 );
 
-pub const REPLCONF: ServerCommand = row(
+pub const REPLCONF: ServerCommand = command(
     replconf,
     Spec {
         name: "replconf",
@@ -105,7 +105,7 @@ fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const WAIT: ServerCommand = row(
+pub const WAIT: ServerCommand = command(
     |srv, call| srv.wait_for_replicas(call),
     Spec {
         name: "wait",
@@ -121,7 +121,7 @@ pub const WAIT: ServerCommand = row(
     },
 );
 
-pub const WAITAOF: ServerCommand = row(
+pub const WAITAOF: ServerCommand = command(
     |srv, call| srv.wait_for_disk(call),
     Spec {
         name: "waitaof",
@@ -138,7 +138,7 @@ pub const WAITAOF: ServerCommand = row(
     },
 );
 
-pub const FAILOVER: ServerCommand = row(
+pub const FAILOVER: ServerCommand = command(
     |srv, call| srv.failover(call),
     Spec {
         name: "failover",

@@ -8,12 +8,12 @@ use crate::call::{Call, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
 use crate::script::cache::{Stay, digest, parse_digest, write_digest};
 use crate::server::Server;
-use crate::server::debugging::Place;
-use crate::server::session::Kind;
+use crate::server::ldb::DebugMode;
+use crate::server::script_host::ScriptKind;
 
 pub const COMMANDS: &[ServerCommand] = &[SCRIPT, DEBUG, EXISTS, FLUSH, HELP, KILL, LOAD];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Scripting, acl: Categories::SCRIPTING, ..spec })
 }
 
@@ -30,7 +30,7 @@ pub const SCRIPT: ServerCommand = Command::new(
     },
 );
 
-pub const LOAD: ServerCommand = row(
+pub const LOAD: ServerCommand = command(
     load,
     Spec {
         name: "script|load",
@@ -52,7 +52,7 @@ fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const EXISTS: ServerCommand = row(
+pub const EXISTS: ServerCommand = command(
     exists,
     Spec {
         name: "script|exists",
@@ -76,7 +76,7 @@ fn exists(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const FLUSH: ServerCommand = row(
+pub const FLUSH: ServerCommand = command(
     flush,
     Spec {
         name: "script|flush",
@@ -103,7 +103,7 @@ fn flush(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const KILL: ServerCommand = row(
+pub const KILL: ServerCommand = command(
     kill,
     Spec {
         name: "script|kill",
@@ -118,12 +118,12 @@ pub const KILL: ServerCommand = row(
 );
 
 fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.kill_script(Kind::Script)?;
+    srv.kill_script(ScriptKind::Script)?;
     call.reply.ok();
     Ok(())
 }
 
-pub const DEBUG: ServerCommand = row(
+pub const DEBUG: ServerCommand = command(
     debug,
     Spec {
         name: "script|debug",
@@ -142,18 +142,18 @@ fn debug(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.caller.origin != Origin::Client {
         return Err(CmdError::Fixed("ERR SCRIPT DEBUG must be called outside a pipeline"));
     }
-    let place = match () {
+    let mode = match () {
         () if call.args.is(2, "no") => None,
-        () if call.args.is(2, "yes") => Some(Place::Child),
-        () if call.args.is(2, "sync") => Some(Place::Server),
+        () if call.args.is(2, "yes") => Some(DebugMode::Forked),
+        () if call.args.is(2, "sync") => Some(DebugMode::Synchronous),
         () => return Err(CmdError::Fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
     };
-    srv.ask_for_debugger(call.caller.client, place);
+    srv.set_debug_mode(call.caller.client, mode);
     call.reply.ok();
     Ok(())
 }
 
-pub const HELP: ServerCommand = row(help, Spec { name: "script|help", since: "5.0.0", ..Spec::HELP });
+pub const HELP: ServerCommand = command(help, Spec { name: "script|help", since: "5.0.0", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     crate::command::help::reply(

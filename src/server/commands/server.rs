@@ -15,7 +15,7 @@ use crate::sys::clock::wall_us;
 
 pub const COMMANDS: &[ServerCommand] = &[FLUSHALL, FLUSHDB, TIME];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
@@ -32,7 +32,7 @@ const FLUSH: Spec = Spec {
     ..Spec::BASE
 };
 
-pub const FLUSHDB: ServerCommand = row(
+pub const FLUSHDB: ServerCommand = command(
     flushdb,
     Spec {
         name: "flushdb",
@@ -52,7 +52,7 @@ fn flushdb(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const FLUSHALL: ServerCommand = row(
+pub const FLUSHALL: ServerCommand = command(
     flushall,
     Spec {
         name: "flushall",
@@ -94,7 +94,7 @@ impl Server {
             gone.extend(there.map(|key| (db, key.into())));
         }
         let dbs: Vec<DbId> = which.clone().map(|i| DbId(i as u32)).collect();
-        let awaited = self.blocking.awaited_in(&dbs);
+        let awaited = self.blocking.blocked_keys_in(&dbs);
         for (db, key) in awaited.into_iter().filter(|(db, key)| self.key_exists(*db, key)) {
             fx.touch(db, &key);
         }
@@ -108,7 +108,7 @@ impl Server {
     }
 }
 
-pub const TIME: ServerCommand = row(
+pub const TIME: ServerCommand = command(
     time,
     Spec {
         name: "time",
@@ -124,7 +124,7 @@ pub const TIME: ServerCommand = row(
 
 fn time(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // Read now: who asks twice in a pipeline may measure with it.
-    let now = if srv.time_stands_still() { srv.clock.now_us() } else { wall_us() };
+    let now = if srv.is_time_frozen() { srv.clock.now_us() } else { wall_us() };
     call.reply.array(2);
     call.reply.bulk_int(now.div_euclid(1_000_000));
     call.reply.bulk_int(now.rem_euclid(1_000_000));

@@ -7,7 +7,7 @@ use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
-use crate::server::shutdown::{Saving, Shutdown};
+use crate::server::shutdown::{ShutdownOptions, ShutdownSave};
 
 pub const COMMANDS: &[ServerCommand] = &[SHUTDOWN];
 
@@ -28,12 +28,12 @@ pub const SHUTDOWN: ServerCommand = Command::new(
 );
 
 fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let mut how = Shutdown { saving: Saving::ByConfig, force: false, now: false };
+    let mut how = ShutdownOptions { saving: ShutdownSave::ByConfig, force: false, now: false };
     let mut abort = false;
     for word in call.args.from(1) {
         match word.to_ascii_lowercase().as_slice() {
-            b"nosave" if how.saving != Saving::Yes => how.saving = Saving::No,
-            b"save" if how.saving != Saving::No => how.saving = Saving::Yes,
+            b"nosave" if how.saving != ShutdownSave::Yes => how.saving = ShutdownSave::No,
+            b"save" if how.saving != ShutdownSave::No => how.saving = ShutdownSave::Yes,
             b"now" => how.now = true,
             b"force" => how.force = true,
             b"abort" => abort = true,
@@ -41,7 +41,7 @@ fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
     }
     if abort {
-        if how.now || how.force || how.saving != Saving::ByConfig {
+        if how.now || how.force || how.saving != ShutdownSave::ByConfig {
             return Err(CmdError::Syntax);
         }
         if !srv.abort_shutdown() {
@@ -51,7 +51,7 @@ fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
     // A script that runs may have done half of what it is to do.
-    if let Some(error) = srv.busy_with_script().filter(|_| how.saving != Saving::No) {
+    if let Some(error) = srv.busy_with_script().filter(|_| how.saving != ShutdownSave::No) {
         return Err(error);
     }
     srv.shutdown(how, Some(call.caller.client))

@@ -10,21 +10,21 @@ use crate::command::help;
 use crate::command::spec::*;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
-use crate::server::observation::slowlog::{Entry, SlowLog};
+use crate::server::diagnostics::slowlog::{Entry, SlowLog};
 
 pub const COMMANDS: &[ServerCommand] = &[SLOWLOG, SLOWLOG_GET, SLOWLOG_HELP, SLOWLOG_LEN, SLOWLOG_RESET];
 
 /// Entries shown when no number is asked for.
-const SHOWN: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
 /// What the rows have in common.
-const WATCH: Spec = Spec { flags: ADMIN.or(LOADING).or(STALE), since: "2.2.12", ..Spec::BASE };
+const BASE_SPEC: Spec = Spec { flags: ADMIN.or(LOADING).or(STALE), since: "2.2.12", ..Spec::BASE };
 
-pub const SLOWLOG: ServerCommand = row(
+pub const SLOWLOG: ServerCommand = command(
     |_, _| Err(CmdError::Syntax),
     Spec {
         name: "slowlog",
@@ -32,11 +32,11 @@ pub const SLOWLOG: ServerCommand = row(
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
         summary: "A container for commands about calls that took long.",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-pub const SLOWLOG_GET: ServerCommand = row(
+pub const SLOWLOG_GET: ServerCommand = command(
     get,
     Spec {
         name: "slowlog|get",
@@ -46,18 +46,18 @@ pub const SLOWLOG_GET: ServerCommand = row(
         syntax: "[count]",
         tips: &["nondeterministic_output", "request_policy:all_nodes"],
         history: &[("4.0.0", "Shows the client's address and name as well.")],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
 fn get(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let log = &srv.observation.slowlog;
+    let log = &srv.diagnostics.slowlog;
     let count = match (call.args.len(), call.args.opt(2)) {
-        (2, _) => SHOWN,
+        (2, _) => DEFAULT_COUNT,
         (3, Some(count)) => parse_count(count, log)?,
         _ => return Err(help::unknown_or_misused(call)),
     };
-    show(log, count, call.reply);
+    write_entries(log, count, call.reply);
     Ok(())
 }
 
@@ -71,7 +71,7 @@ pub(super) fn parse_count(count: &[u8], log: &SlowLog) -> Result<usize, CmdError
 }
 
 /// The newest entries: number, Unix time, cost, arguments, address, name.
-pub(super) fn show(log: &SlowLog, count: usize, reply: &mut ReplyBuf) {
+pub(super) fn write_entries(log: &SlowLog, count: usize, reply: &mut ReplyBuf) {
     reply.array(count.min(log.len()));
     for Entry { id, call } in log.iter().take(count) {
         reply.array(6);
@@ -85,9 +85,9 @@ pub(super) fn show(log: &SlowLog, count: usize, reply: &mut ReplyBuf) {
     }
 }
 
-pub const SLOWLOG_LEN: ServerCommand = row(
+pub const SLOWLOG_LEN: ServerCommand = command(
     |srv, call| {
-        call.reply.len_of(srv.observation.slowlog.len());
+        call.reply.len_of(srv.diagnostics.slowlog.len());
         Ok(())
     },
     Spec {
@@ -96,13 +96,13 @@ pub const SLOWLOG_LEN: ServerCommand = row(
         complexity: "O(1)",
         summary: "Counts the calls that are kept.",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:agg_sum"],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-pub const SLOWLOG_RESET: ServerCommand = row(
+pub const SLOWLOG_RESET: ServerCommand = command(
     |srv, call| {
-        srv.observation.slowlog.reset();
+        srv.diagnostics.slowlog.reset();
         call.reply.ok();
         Ok(())
     },
@@ -112,11 +112,11 @@ pub const SLOWLOG_RESET: ServerCommand = row(
         complexity: "O(N) where N is the number of entries in the slowlog",
         summary: "Forgets the calls that are kept.",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 
-pub const SLOWLOG_HELP: ServerCommand = row(
+pub const SLOWLOG_HELP: ServerCommand = command(
     help,
     Spec {
         name: "slowlog|help",
@@ -125,7 +125,7 @@ pub const SLOWLOG_HELP: ServerCommand = row(
         since: "6.2.0",
         complexity: "O(1)",
         summary: "Lists the subcommands.",
-        ..WATCH
+        ..BASE_SPEC
     },
 );
 

@@ -12,18 +12,18 @@ use crate::server::client::Flags as ClientFlags;
 
 pub const COMMANDS: &[ServerCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
-const fn row(run: ServerHandler, spec: Spec) -> ServerCommand {
+const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Transactions, acl: Categories::TRANSACTION, ..spec })
 }
 
-const ALWAYS: Flags = NOSCRIPT.or(LOADING).or(STALE).or(FAST).or(ALLOW_BUSY);
+const COMMON_FLAGS: Flags = NOSCRIPT.or(LOADING).or(STALE).or(FAST).or(ALLOW_BUSY);
 
-pub const MULTI: ServerCommand = row(
+pub const MULTI: ServerCommand = command(
     multi,
     Spec {
         name: "multi",
         arity: 1,
-        flags: ALWAYS,
+        flags: COMMON_FLAGS,
         since: "1.2.0",
         complexity: "O(1)",
         summary: "Starts a transaction: the commands that follow are queued.",
@@ -41,12 +41,12 @@ fn multi(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const DISCARD: ServerCommand = row(
+pub const DISCARD: ServerCommand = command(
     discard,
     Spec {
         name: "discard",
         arity: 1,
-        flags: ALWAYS,
+        flags: COMMON_FLAGS,
         since: "2.0.0",
         complexity: "O(N), when N is the number of queued commands",
         summary: "Ends a transaction without running it.",
@@ -64,12 +64,12 @@ fn discard(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const WATCH: ServerCommand = row(
+pub const WATCH: ServerCommand = command(
     watch,
     Spec {
         name: "watch",
         arity: -2,
-        flags: ALWAYS,
+        flags: COMMON_FLAGS,
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
         since: "2.2.0",
         complexity: "O(1) for every key.",
@@ -92,12 +92,12 @@ fn watch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const UNWATCH: ServerCommand = row(
+pub const UNWATCH: ServerCommand = command(
     unwatch,
     Spec {
         name: "unwatch",
         arity: 1,
-        flags: ALWAYS,
+        flags: COMMON_FLAGS,
         since: "2.2.0",
         complexity: "O(1)",
         summary: "Forgets the keys that this connection watches.",
@@ -113,7 +113,7 @@ fn unwatch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const EXEC: ServerCommand = row(
+pub const EXEC: ServerCommand = command(
     exec,
     Spec {
         name: "exec",
@@ -153,24 +153,24 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdR
     }
     call.reply.array(queue.len());
     let began = srv.exec.last_ticks();
-    srv.hosting.outer_slot = srv.slot_of_queue(&queue);
-    call.fx.lends.is_open &= queue.iter().all(|(row, _)| srv.registry.row(*row).only_reads());
-    for (row, argv) in queue {
+    srv.script_run.outer_slot = srv.slot_of_queue(&queue);
+    call.fx.bulk_refs.enabled &= queue.iter().all(|(command_id, _)| srv.registry.entry(*command_id).is_read_only());
+    for (command_id, argv) in queue {
         // A command may have changed the database, or the protocol.
         let caller = srv.clients[slot].caller(slot);
         let origin = if caller.origin == Origin::Master { Origin::Master } else { Origin::Exec };
         let caller = Caller { origin, ..caller };
-        if let Err(refusal) = srv.still_permitted(slot, row, Args::of(&argv)) {
-            let message = refusal.message();
+        if let Err(error) = srv.recheck_permissions(slot, command_id, Args::of(&argv)) {
+            let message = error.message();
             call.reply.error(&message);
             srv.stats.count_error(&message);
             continue;
         }
-        srv.call(row, Args::of(&argv), &caller, call.reply, call.fx);
-        srv.settle_tracking(call.fx, caller.client);
-        srv.remember_keys(slot, row, Args::of(&argv));
+        srv.call(command_id, Args::of(&argv), &caller, call.reply, call.fx);
+        srv.flush_invalidations(call.fx, caller.client);
+        srv.remember_keys(slot, command_id, Args::of(&argv));
     }
-    srv.hosting.outer_slot = None;
+    srv.script_run.outer_slot = None;
     // The transaction is replayed by what its commands did.
     call.fx.replicate = Replicate::Rewritten;
     srv.stats.nested_ticks += srv.exec.last_ticks().saturating_sub(began);

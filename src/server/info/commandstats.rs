@@ -5,21 +5,21 @@
 
 use std::fmt::Write;
 
-use super::Text;
+use super::InfoWriter;
 use crate::server::Server;
-use crate::server::registry::RowStats;
+use crate::server::registry::CommandStats;
 use crate::sys::clock;
 
-pub fn commands(srv: &Server, out: &mut Text) {
-    for (_, row) in srv.registry.rows() {
-        let RowStats { calls, ticks, rejected, failed } = row.stats;
+pub fn commands(srv: &Server, out: &mut InfoWriter) {
+    for (_, command) in srv.registry.entries() {
+        let CommandStats { calls, ticks, rejected, failed } = command.stats;
         if calls == 0 && rejected == 0 && failed == 0 {
             continue;
         }
         let us = clock::ticks_to_ns(ticks) as f64 / 1000.0;
         let mean = if calls == 0 { 0.0 } else { us / calls as f64 };
         out.line(
-            format_args!("cmdstat_{}", row.spec.name),
+            format_args!("cmdstat_{}", command.spec.name),
             format_args!(
                 "calls={calls},usec={us:.0},usec_per_call={mean:.2},rejected_calls={rejected},failed_calls={failed}"
             ),
@@ -27,34 +27,34 @@ pub fn commands(srv: &Server, out: &mut Text) {
     }
 }
 
-pub fn errors(srv: &Server, out: &mut Text) {
+pub fn errors(srv: &Server, out: &mut InfoWriter) {
     for (prefix, count) in &srv.stats.errors {
-        out.line_of("errorstat_", prefix, format_args!("count={count}"));
+        out.sanitized_line("errorstat_", prefix, format_args!("count={count}"));
     }
 }
 
 /// How long most calls of each command took.
-pub fn latencies(srv: &Server, out: &mut Text) {
+pub fn latencies(srv: &Server, out: &mut InfoWriter) {
     if !srv.config.latency_tracking {
         return;
     }
     let percents = &srv.config.latency_tracking_info_percentiles;
-    let names: Vec<String> = percents.iter().map(|percent| short(*percent)).collect();
+    let names: Vec<String> = percents.iter().map(|percent| format_percentile(*percent)).collect();
     let mut shown = String::new();
-    for (_, row) in srv.registry.rows() {
-        let Some(found) = row.percentiles(percents) else { continue };
+    for (_, command) in srv.registry.entries() {
+        let Some(found) = command.percentiles(percents) else { continue };
         shown.clear();
         for (name, ns) in names.iter().zip(found) {
             let comma = if shown.is_empty() { "" } else { "," };
             // Into a text nothing fails.
             let _ = write!(shown, "{comma}p{name}={}.{:03}", ns / 1000, ns % 1000);
         }
-        out.line(format_args!("latency_percentiles_usec_{}", row.spec.name), &shown);
+        out.line(format_args!("latency_percentiles_usec_{}", command.spec.name), &shown);
     }
 }
 
 /// Six digits behind the point, but none that says nothing.
-fn short(percent: f64) -> String {
+fn format_percentile(percent: f64) -> String {
     let text = format!("{percent:.6}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

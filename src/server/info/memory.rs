@@ -3,13 +3,13 @@
 //! *Duty:* the names under which the figures are known. *Does not know:* where they come from (`server::memory`).
 //! *Counterpart in C Redis:* the memory section of `genRedisInfoString`.
 
-use super::Text;
+use super::InfoWriter;
 use crate::config::Choice;
 use crate::server::Server;
 use crate::server::memory::MemoryReport;
 use crate::sys::{alloc, huge_pages, kernel};
 
-pub fn write(srv: &Server, out: &mut Text) {
+pub fn write(srv: &Server, out: &mut InfoWriter) {
     let (report, stream) = (srv.memory_report(), srv.replication.backlog.memory());
     out.bytes("used_memory", report.used);
     out.bytes("used_memory_rss", report.rss);
@@ -48,25 +48,25 @@ pub fn write(srv: &Server, out: &mut Text) {
 }
 
 /// Lua and what it runs.
-fn scripts(srv: &Server, out: &mut Text) {
-    let (vm, texts) = (srv.scripts.vm_memory() as u64, srv.scripts.cache().memory() as u64);
+fn scripts(srv: &Server, out: &mut InfoWriter) {
+    let (vm, scripts_memory) = (srv.scripts.vm_memory() as u64, srv.scripts.cache().memory() as u64);
     let (functions_vm, functions) = (srv.functions.vm_memory() as u64, srv.functions.libraries());
-    let functions_texts = functions.memory() as u64;
+    let functions_memory = functions.memory() as u64;
     out.numbers(&[("used_memory_lua", vm), ("used_memory_vm_eval", vm)]);
     out.human("used_memory_lua", vm);
     out.numbers(&[
-        ("used_memory_scripts_eval", texts),
+        ("used_memory_scripts_eval", scripts_memory),
         ("number_of_cached_scripts", srv.scripts.cache().len() as u64),
         ("number_of_functions", functions.function_count() as u64),
         ("number_of_libraries", functions.len() as u64),
         ("used_memory_vm_functions", functions_vm),
     ]);
     out.bytes("used_memory_vm_total", vm + functions_vm);
-    out.line("used_memory_functions", functions_texts);
-    out.bytes("used_memory_scripts", texts + functions_texts);
+    out.line("used_memory_functions", functions_memory);
+    out.bytes("used_memory_scripts", scripts_memory + functions_memory);
 }
 
-fn fragmentation(report: &MemoryReport, out: &mut Text) {
+fn fragmentation(report: &MemoryReport, out: &mut InfoWriter) {
     let excesses = [
         ("allocator_frag", report.allocator_fragmentation()),
         ("allocator_rss", report.allocator_rss()),

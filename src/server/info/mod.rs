@@ -14,11 +14,11 @@ mod process;
 mod replication;
 mod sentinel;
 mod stats;
-mod text;
 mod tls;
+mod writer;
 
-pub use persistence::{PersistenceFacts, facts};
-pub use text::Text;
+pub use persistence::{PersistenceStatus, persistence_status};
+pub use writer::InfoWriter;
 
 use super::Server;
 
@@ -30,10 +30,10 @@ struct Section {
     title: &'static str,
     /// Part of what INFO without arguments shows.
     default: bool,
-    write: fn(&Server, &mut Text),
+    write: fn(&Server, &mut InfoWriter),
 }
 
-const fn section(name: &'static str, title: &'static str, write: fn(&Server, &mut Text)) -> Section {
+const fn section(name: &'static str, title: &'static str, write: fn(&Server, &mut InfoWriter)) -> Section {
     Section { name, alias: name, title, default: true, write }
 }
 
@@ -54,7 +54,7 @@ const SECTIONS: [Section; 13] = [
 ];
 
 /// All that a sentinel has, and all of it whenever nothing else is asked for.
-const OF_SENTINEL: [Section; 5] = [
+const SENTINEL_SECTIONS: [Section; 5] = [
     section("server", "Server", process::server),
     section("clients", "Clients", process::clients),
     section("stats", "Stats", stats::write),
@@ -64,21 +64,21 @@ const OF_SENTINEL: [Section; 5] = [
 
 /// The sections that `asked` names, in the order of the table; those of `default` when nothing is asked for. What
 /// there is not shows nothing.
-pub fn text<'a>(srv: &Server, asked: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
-    let names = |word: &str| asked.clone().any(|a| a.eq_ignore_ascii_case(word.as_bytes()));
+pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
+    let names = |word: &str| requested.clone().any(|a| a.eq_ignore_ascii_case(word.as_bytes()));
     let all = names("all") || names("everything");
-    let default = names("default") || asked.clone().next().is_none();
-    let mut out = Text::default();
-    let sections = if srv.sentinel.is_some() { OF_SENTINEL.as_slice() } else { &SECTIONS };
+    let default = names("default") || requested.clone().next().is_none();
+    let mut out = InfoWriter::default();
+    let sections = if srv.sentinel.is_some() { SENTINEL_SECTIONS.as_slice() } else { &SECTIONS };
     for section in sections {
         if all || (default && section.default) || names(section.name) || names(section.alias) {
-            out.head(section.title);
+            out.section(section.title);
             (section.write)(srv, &mut out);
         }
     }
     // Where nobody speaks TLS there is nothing to tell.
     if !srv.tls.shown.is_empty() && (all || default || names("tls")) {
-        out.head("TLS");
+        out.section("TLS");
         tls::write(srv, &mut out);
     }
     out.finish()

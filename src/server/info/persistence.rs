@@ -1,15 +1,15 @@
 //! INFO persistence.
 //!
-//! *Duty:* [`PersistenceFacts`] is all that the section, CONFIG SET and the gates' alarm need to know of snapshots.
+//! *Duty:* [`PersistenceStatus`] is all that the section, CONFIG SET and the gates' alarm need to know of snapshots.
 //! *Does not know:* how snapshots are made. *Counterpart in C Redis:* the same section of `genRedisInfoString`.
 
-use super::Text;
+use super::InfoWriter;
 use crate::server::Server;
 use crate::sys::bio::Kind;
 
 /// What is known of loading, snapshots and the append only file.
 #[derive(Clone, Debug, Default)]
-pub struct PersistenceFacts {
+pub struct PersistenceStatus {
     pub loading: Option<Loading>,
     /// Copy-on-write bytes of the child that runs, now and at most, and how old that report is, in seconds.
     pub cow_size: u64,
@@ -42,9 +42,9 @@ pub struct Loading {
     pub writer_memory: u64,
 }
 
-pub fn facts(srv: &Server) -> PersistenceFacts {
+pub fn persistence_status(srv: &Server) -> PersistenceStatus {
     let (state, now) = (&srv.persistence, srv.clock.now());
-    PersistenceFacts {
+    PersistenceStatus {
         loading: state.loading.map(|loading| Loading {
             started_s: loading.loading_start_time,
             total_bytes: loading.loading_total_bytes,
@@ -69,43 +69,43 @@ pub fn facts(srv: &Server) -> PersistenceFacts {
     }
 }
 
-pub fn write(srv: &Server, out: &mut Text) {
-    let facts = facts(srv);
+pub fn write(srv: &Server, out: &mut InfoWriter) {
+    let status = persistence_status(srv);
     let percent =
-        if facts.keys_total == 0 { 0.0 } else { 100.0 * facts.keys_processed as f64 / facts.keys_total as f64 };
-    out.flag("loading", facts.loading.is_some() && !srv.persistence.async_loading);
+        if status.keys_total == 0 { 0.0 } else { 100.0 * status.keys_processed as f64 / status.keys_total as f64 };
+    out.flag("loading", status.loading.is_some() && !srv.persistence.async_loading);
     out.numbers(&[
         ("async_loading", srv.persistence.async_loading as u64),
-        ("current_cow_peak", facts.cow_peak),
-        ("current_cow_size", facts.cow_size),
-        ("current_cow_size_age", facts.cow_age_s),
+        ("current_cow_peak", status.cow_peak),
+        ("current_cow_size", status.cow_size),
+        ("current_cow_size_age", status.cow_age_s),
     ]);
     out.hundredths("current_fork_perc", percent);
     out.numbers(&[
-        ("current_save_keys_processed", facts.keys_processed),
-        ("current_save_keys_total", facts.keys_total),
+        ("current_save_keys_processed", status.keys_processed),
+        ("current_save_keys_total", status.keys_total),
         ("rdb_changes_since_last_save", srv.exec.dirty),
-        ("rdb_bgsave_in_progress", facts.bgsave_running as u64),
+        ("rdb_bgsave_in_progress", status.bgsave_running as u64),
     ]);
-    out.line("rdb_last_save_time", facts.last_save_s);
-    out.line("rdb_last_bgsave_status", if facts.last_bgsave_ok { "ok" } else { "err" });
-    out.line("rdb_last_bgsave_time_sec", facts.last_bgsave_time_s.unwrap_or(-1));
-    out.line("rdb_current_bgsave_time_sec", facts.current_bgsave_time_s.unwrap_or(-1));
+    out.line("rdb_last_save_time", status.last_save_s);
+    out.line("rdb_last_bgsave_status", if status.last_bgsave_ok { "ok" } else { "err" });
+    out.line("rdb_last_bgsave_time_sec", status.last_bgsave_time_s.unwrap_or(-1));
+    out.line("rdb_current_bgsave_time_sec", status.current_bgsave_time_s.unwrap_or(-1));
     out.numbers(&[
-        ("rdb_saves", facts.saves),
-        ("rdb_last_cow_size", facts.last_cow_size),
-        ("rdb_last_load_keys_expired", facts.last_load_keys_expired),
-        ("rdb_last_load_keys_loaded", facts.last_load_keys_loaded),
+        ("rdb_saves", status.saves),
+        ("rdb_last_cow_size", status.last_cow_size),
+        ("rdb_last_load_keys_expired", status.last_load_keys_expired),
+        ("rdb_last_load_keys_loaded", status.last_load_keys_loaded),
     ]);
     append_only_file(srv, out);
     out.numbers(&[("module_fork_in_progress", 0), ("module_fork_last_cow_size", 0)]);
     append_only_growth(srv, out);
-    if let Some(loading) = &facts.loading {
+    if let Some(loading) = &status.loading {
         progress(loading, srv.clock.now().secs(), out);
     }
 }
 
-fn append_only_file(srv: &Server, out: &mut Text) {
+fn append_only_file(srv: &Server, out: &mut InfoWriter) {
     let state = &srv.persistence;
     let aof = &state.aof;
     out.numbers(&[
@@ -125,7 +125,7 @@ fn append_only_file(srv: &Server, out: &mut Text) {
 }
 
 /// What there is to say of the append only file while there is one.
-fn append_only_growth(srv: &Server, out: &mut Text) {
+fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
     let aof = &srv.persistence.aof;
     if !aof.is_on() {
         return;
@@ -141,7 +141,7 @@ fn append_only_growth(srv: &Server, out: &mut Text) {
     ]);
 }
 
-fn progress(loading: &Loading, now_s: i64, out: &mut Text) {
+fn progress(loading: &Loading, now_s: i64, out: &mut InfoWriter) {
     let (done, total) = (loading.loaded_bytes, loading.total_bytes);
     let elapsed = (now_s - loading.started_s).max(0) as u64;
     // Before the first byte nothing can be foretold; the reference says 1 second then.

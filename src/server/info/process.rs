@@ -2,8 +2,8 @@
 //!
 //! *Does not know:* how sockets work. *Counterpart in C Redis:* the same sections of `genRedisInfoString`.
 
-use super::Text;
-use super::text::Shown;
+use super::InfoWriter;
+use super::writer::InfoValue;
 use crate::base::crc64;
 use crate::config::Supervised;
 use crate::server::Server;
@@ -20,13 +20,13 @@ const GIT_SHA1: &str = match option_env!("REDSTART_GIT_SHA1") {
 /// The clock of idle times has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
-pub fn server(srv: &Server, out: &mut Text) {
+pub fn server(srv: &Server, out: &mut InfoWriter) {
     let id = &srv.identity;
     let build = [REDSTART_VERSION, GIT_SHA1, std::env::consts::ARCH].concat();
     let build = format!("{:x}", crc64::update(0, build.as_bytes()));
     let uptime = srv.clock.mono_us().saturating_sub(id.started_mono_us) / 1_000_000;
     let mode = srv.mode();
-    let lines: &[(&str, &dyn Shown)] = &[
+    let lines: &[(&str, &dyn InfoValue)] = &[
         ("redis_version", &REDIS_VERSION),
         ("redstart_version", &REDSTART_VERSION),
         ("redis_git_sha1", &GIT_SHA1),
@@ -65,7 +65,7 @@ pub fn server(srv: &Server, out: &mut Text) {
 }
 
 /// One line for each kind of listener, as 7.2 has them.
-fn listeners(srv: &Server, out: &mut Text) {
+fn listeners(srv: &Server, out: &mut InfoWriter) {
     let config = &srv.config;
     let mut count = 0;
     if config.port != 0 {
@@ -83,8 +83,8 @@ fn listeners(srv: &Server, out: &mut Text) {
     }
 }
 
-fn supervised(wish: Supervised) -> &'static str {
-    match wish {
+fn supervised(setting: Supervised) -> &'static str {
+    match setting {
         Supervised::Systemd => "systemd",
         Supervised::Upstart => "upstart",
         Supervised::Auto if notify::is_supervised_systemd() => "systemd",
@@ -92,8 +92,8 @@ fn supervised(wish: Supervised) -> &'static str {
     }
 }
 
-pub fn clients(srv: &Server, out: &mut Text) {
-    let (input, output) = srv.clients.upkeep.recent_peaks();
+pub fn clients(srv: &Server, out: &mut InfoWriter) {
+    let (input, output) = srv.clients.cron.recent_peaks();
     out.numbers(&[
         ("connected_clients", srv.clients.open_count().saturating_sub(srv.replication.replicas.len()) as u64),
         ("cluster_connections", srv.bus_connections() as u64),
@@ -104,18 +104,18 @@ pub fn clients(srv: &Server, out: &mut Text) {
         ("tracking_clients", srv.tracking.clients as u64),
         ("pubsub_clients", srv.pubsub.clients as u64),
         ("watching_clients", srv.watch.clients() as u64),
-        ("clients_in_timeout_table", srv.blocking.timed() as u64),
+        ("clients_in_timeout_table", srv.blocking.timer_count() as u64),
         ("total_watched_keys", srv.watch.key_count() as u64),
         ("total_blocking_keys", srv.blocking.key_count() as u64),
         ("total_blocking_keys_on_nokey", 0),
     ]);
 }
 
-pub fn cpu(_: &Server, out: &mut Text) {
-    let mut both = |who: &str, time: CpuTime| {
+pub fn cpu(_: &Server, out: &mut InfoWriter) {
+    let mut both = |suffix: &str, time: CpuTime| {
         let seconds = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
-        out.line(format_args!("used_cpu_sys{who}"), seconds(time.sys_us));
-        out.line(format_args!("used_cpu_user{who}"), seconds(time.user_us));
+        out.line(format_args!("used_cpu_sys{suffix}"), seconds(time.sys_us));
+        out.line(format_args!("used_cpu_user{suffix}"), seconds(time.user_us));
     };
     both("", cpu_time(CpuOf::Process));
     both("_children", cpu_time(CpuOf::Children));

@@ -3,10 +3,10 @@
 //! *Duty:* the lines of a master and its replicas; those about a server's own master are `replica`'s.
 //! *Counterpart in C Redis:* the same sections of `genRedisInfoString`.
 
-use super::Text;
+use super::InfoWriter;
 use crate::server::Server;
 
-pub fn write(srv: &Server, out: &mut Text) {
+pub fn write(srv: &Server, out: &mut InfoWriter) {
     let replication = &srv.replication;
     if !srv.write_replica_info(out) {
         out.line("role", "master");
@@ -43,7 +43,7 @@ pub fn write(srv: &Server, out: &mut Text) {
     ]);
 }
 
-pub fn cluster(srv: &Server, out: &mut Text) {
+pub fn cluster(srv: &Server, out: &mut InfoWriter) {
     out.flag("cluster_enabled", srv.config.cluster_enabled);
     if let Some((fault, failover)) = srv.cluster_in_words() {
         out.line("cluster_fault", fault);

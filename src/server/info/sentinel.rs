@@ -3,10 +3,10 @@
 //! *Duty:* the lines from which monitoring, and some clients, take the masters. *Counterpart in C Redis:*
 //! `sentinelInfoCommand`.
 
-use super::Text;
+use super::InfoWriter;
 use crate::server::Server;
 
-pub fn write(srv: &Server, out: &mut Text) {
+pub fn write(srv: &Server, out: &mut InfoWriter) {
     let Some(node) = &srv.sentinel else { return };
     let (core, simulated) = (&node.core, node.core.simulated());
     let masters = core.summaries();

@@ -3,13 +3,13 @@
 //! *Duty:* counters since the start or the last CONFIG RESETSTAT; the databases' sizes.
 //! *Counterpart in C Redis:* the same sections of `genRedisInfoString`.
 
-use super::Text;
-use super::persistence::facts;
+use super::InfoWriter;
+use super::persistence::persistence_status;
 use crate::pubsub::Kind;
 use crate::server::Server;
 use crate::sys::clock;
 
-pub fn write(srv: &Server, out: &mut Text) {
+pub fn write(srv: &Server, out: &mut InfoWriter) {
     traffic(srv, out);
     keys(srv, out);
     let moves = &srv.ks.compaction.moves;
@@ -19,7 +19,7 @@ pub fn write(srv: &Server, out: &mut Text) {
         ("pubsub_channels", srv.pubsub.channel_count(Kind::Channel) as u64),
         ("pubsub_patterns", srv.pubsub.pattern_count() as u64),
         ("pubsubshard_channels", srv.pubsub.channel_count(Kind::Shard) as u64),
-        ("latest_fork_usec", facts(srv).latest_fork_us),
+        ("latest_fork_usec", persistence_status(srv).latest_fork_us),
         ("total_forks", srv.stats.total_forks),
         ("migrate_cached_sockets", srv.migrations.len() as u64),
         ("slave_expires_tracked_keys", srv.replication.own.len() as u64),
@@ -33,10 +33,10 @@ pub fn write(srv: &Server, out: &mut Text) {
         ("tracking_total_items", srv.tracking.keys.items() as u64),
         ("tracking_total_prefixes", srv.tracking.prefixes.len() as u64),
     ]);
-    errors_and_turns(srv, out);
+    errors_and_event_loop(srv, out);
 }
 
-fn traffic(srv: &Server, out: &mut Text) {
+fn traffic(srv: &Server, out: &mut InfoWriter) {
     let (stats, rates) = (&srv.stats, &srv.stats.rates);
     out.numbers(&[
         ("total_connections_received", stats.connections_received),
@@ -59,7 +59,7 @@ fn traffic(srv: &Server, out: &mut Text) {
     ]);
 }
 
-fn keys(srv: &Server, out: &mut Text) {
+fn keys(srv: &Server, out: &mut InfoWriter) {
     let (stats, now) = (&srv.stats, srv.clock.now());
     let with_keys = srv.ks.dbs.iter().filter(|db| !db.is_empty());
     let lag = with_keys.map(|db| db.expire_lag(now)).max().unwrap_or(0);
@@ -84,14 +84,14 @@ fn keys(srv: &Server, out: &mut Text) {
     ]);
 }
 
-fn errors_and_turns(srv: &Server, out: &mut Text) {
+fn errors_and_event_loop(srv: &Server, out: &mut InfoWriter) {
     let stats = &srv.stats;
     let us = |ticks: u64| clock::ticks_to_ns(ticks) / 1000;
     // A container's row counts nothing; each call is in the row that ran.
-    let in_commands: u64 = srv.registry.rows().map(|(_, row)| row.stats.ticks).sum();
+    let in_commands: u64 = srv.registry.entries().map(|(_, command)| command.stats.ticks).sum();
     let in_commands = in_commands.saturating_sub(stats.nested_ticks);
-    let turns_per_second = stats.rates.turns.per_second();
-    let turn_us = us(stats.rates.busy_ticks.per_second()).checked_div(turns_per_second).unwrap_or(0);
+    let iterations_per_second = stats.rates.iterations.per_second();
+    let iteration_us = us(stats.rates.busy_ticks.per_second()).checked_div(iterations_per_second).unwrap_or(0);
     out.numbers(&[
         ("unexpected_error_replies", stats.unexpected_error_replies),
         ("total_error_replies", stats.error_replies),
@@ -104,12 +104,12 @@ fn errors_and_turns(srv: &Server, out: &mut Text) {
         ("client_output_buffer_limit_disconnections", stats.output_buffer_limit_disconnections),
         ("reply_buffer_shrinks", 0),
         ("reply_buffer_expands", 0),
-        ("eventloop_cycles", srv.turn.turns),
-        ("eventloop_duration_sum", us(srv.turn.busy_ticks)),
-        ("eventloop_duration_max", us(srv.turn.longest_ticks)),
+        ("eventloop_cycles", srv.event_loop.iterations),
+        ("eventloop_duration_sum", us(srv.event_loop.busy_ticks)),
+        ("eventloop_duration_max", us(srv.event_loop.longest_ticks)),
         ("eventloop_duration_cmd_sum", us(in_commands)),
-        ("instantaneous_eventloop_cycles_per_sec", turns_per_second),
-        ("instantaneous_eventloop_duration_usec", turn_us),
+        ("instantaneous_eventloop_cycles_per_sec", iterations_per_second),
+        ("instantaneous_eventloop_duration_usec", iteration_us),
         ("acl_access_denied_auth", stats.auth_failures),
         ("acl_access_denied_cmd", stats.denied_commands),
         ("acl_access_denied_key", stats.denied_keys),
@@ -117,7 +117,7 @@ fn errors_and_turns(srv: &Server, out: &mut Text) {
     ]);
 }
 
-pub fn keyspace(srv: &Server, out: &mut Text) {
+pub fn keyspace(srv: &Server, out: &mut InfoWriter) {
     let now = srv.clock.now();
     for (id, db) in srv.ks.dbs.iter().enumerate().filter(|(_, db)| !db.is_empty()) {
         let (keys, expires, ttl, hashes) = (db.len(), db.volatile(), db.average_ttl(now), db.expiring_hashes());

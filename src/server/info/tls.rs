@@ -1,11 +1,11 @@
 //! The section of INFO about certificates, under the names that Valkey 9.1 gave its fields.
 
-use super::Text;
+use super::InfoWriter;
 use crate::server::Server;
 
-pub fn write(srv: &Server, out: &mut Text) {
-    for (whose, certificate) in &srv.tls.shown {
-        out.line(format_args!("tls_{whose}_cert_serial"), &certificate.serial);
-        out.line(format_args!("tls_{whose}_cert_expires_in_seconds"), certificate.expires_in());
+pub fn write(srv: &Server, out: &mut InfoWriter) {
+    for (kind, certificate) in &srv.tls.shown {
+        out.line(format_args!("tls_{kind}_cert_serial"), &certificate.serial);
+        out.line(format_args!("tls_{kind}_cert_expires_in_seconds"), certificate.expires_in());
     }
 }

@@ -20,8 +20,8 @@ use crate::base::errors::reason;
 use crate::base::ids::RunId;
 use crate::repl::master::{Filter, Target};
 use crate::server::Server;
-use crate::server::observation::latency;
-use crate::server::unit::Between;
+use crate::server::diagnostics::latency;
+use crate::server::execution_unit::NoOpenUnit;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
@@ -89,7 +89,7 @@ impl Server {
         if status != ExitStatus::Code(0) {
             let began = clock::monotonic_ns();
             self.remove_in_background(temp);
-            self.note_latency(latency::RDB_UNLINK_TEMP_FILE, (clock::monotonic_ns() - began) / 1000);
+            self.record_latency(latency::RDB_UNLINK_TEMP_FILE, (clock::monotonic_ns() - began) / 1000);
         }
         if let Some(before) = replaces {
             self.child_saved(&before);
@@ -101,7 +101,7 @@ impl Server {
     /// itself. When all is written it waits for the end of `until`.
     pub(in crate::server) fn bgsave_to_pipe(
         &mut self,
-        between: &Between,
+        between: &NoOpenUnit,
         (mut out, mut until): (File, File),
         not_childs: [RawFd; 2],
         mark: RunId,

@@ -20,9 +20,9 @@ use crate::config::Config;
 use crate::config::values::OomScoreAdj;
 use crate::server::Server;
 use crate::server::apply_config::OOM_CHILD;
+use crate::server::diagnostics::latency;
 use crate::server::event_loop::Route;
-use crate::server::observation::latency;
-use crate::server::unit::Between;
+use crate::server::execution_unit::NoOpenUnit;
 use crate::sys::affinity;
 use crate::sys::bio::Job;
 use crate::sys::clock;
@@ -102,7 +102,7 @@ impl Server {
     /// Forks a child that does `work` and ends with the exit code which that returns. It sees no half of a unit.
     pub(super) fn fork_child(
         &mut self,
-        _: &Between,
+        _: &NoOpenUnit,
         trade: Trade,
         work: impl FnOnce(&Server, Reporter) -> i32,
     ) -> std::io::Result<(Pid, ReportReader)> {
@@ -120,7 +120,7 @@ impl Server {
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
         self.persistence.latest_fork_usec = took_us;
-        self.note_latency(latency::FORK, took_us);
+        self.record_latency(latency::FORK, took_us);
         self.stats.total_forks += 1;
         Ok((pid, reader))
     }
@@ -142,11 +142,11 @@ impl Server {
     /// In a child: a port that it keeps open is not free when the server has gone; and a connection that the server
     /// closes would stay open for its peer. Only the descriptors are closed: freeing memory would copy it.
     pub(in crate::server) fn close_sockets_in_child(&self) {
-        let listeners = self.turn.listeners.iter().map(|(listener, _)| listener.fd());
+        let listeners = self.event_loop.listeners.iter().map(|(listener, _)| listener.fd());
         let clients = self.clients.iter().map(|(_, client)| client.stream.fd());
         let bus = self.cluster.iter().flat_map(|node| node.descriptors());
         let connections = clients.chain(self.links.descriptors()).chain(bus);
-        for fd in listeners.chain(connections).chain(self.turn.sockets_on_trial.iter().copied()) {
+        for fd in listeners.chain(connections).chain(self.event_loop.uncommitted_sockets.iter().copied()) {
             // It is open, and the child never uses it again.
             let _ = unistd::close(fd);
         }

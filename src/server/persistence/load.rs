@@ -18,14 +18,14 @@ use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::DbId;
-use crate::call::effects::{Ops, Targets};
+use crate::call::effects::{PropagationBuffer, Targets};
 use crate::keyspace::{Db, Expire, Met, New};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::Saved;
 use crate::server::Server;
+use crate::server::checks::SlowPathFlags;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::functions::Functions;
-use crate::server::gates::Alarm;
 use crate::server::propagate::Wrap;
 use crate::sys::{clock, notify, temp_files};
 
@@ -47,7 +47,7 @@ pub(super) enum Stop {
     Reported,
     /// The file is whole, but this server cannot hold what is in it.
     Unfit(String),
-    /// The server is to end; [`Loop::exit`](crate::server::event_loop::Loop::exit) is set.
+    /// The server is to end; [`EventLoop::exit`](crate::server::event_loop::Loop::exit) is set.
     Exit,
 }
 
@@ -152,7 +152,7 @@ impl Server {
             }
             Found::Nothing => {
                 let found = self.load_snapshot()?;
-                if self.turn.exit.is_some() {
+                if self.event_loop.exit.is_some() {
                     return Ok(());
                 }
                 if found {
@@ -294,8 +294,8 @@ impl Server {
     pub(super) fn abandon_loading(&mut self) {
         self.persistence.loading = None;
         self.persistence.async_loading = false;
-        self.exec.set_alarm(Alarm::LOADING, false);
-        self.exec.set_alarm(Alarm::ASYNC_LOADING, false);
+        self.exec.set_flag(SlowPathFlags::LOADING, false);
+        self.exec.set_flag(SlowPathFlags::ASYNC_LOADING, false);
         self.clock.refresh();
     }
 
@@ -306,10 +306,10 @@ impl Server {
             loading.loading_loaded_bytes = loaded;
         }
         // A file may set and delete a hundred times the keys that there are in the end.
-        self.forget_old_deadlines();
+        self.sweep_all_stale_expires();
         if serve {
             self.serve_while_loading();
-            if self.turn.exit.is_some() {
+            if self.event_loop.exit.is_some() {
                 return Err(Stop::Exit);
             }
         }
@@ -325,7 +325,7 @@ impl Server {
             loading_loaded_bytes: 0,
             loading_rdb_used_mem: 0,
         });
-        self.exec.set_alarm(Alarm::LOADING, true);
+        self.exec.set_flag(SlowPathFlags::LOADING, true);
     }
 
     pub(super) fn end_loading(&mut self, loader: &Loader) {
@@ -349,7 +349,7 @@ impl Server {
     /// One turn of the loop in the middle of a load: what has come is answered, without waiting for more. Nothing
     /// expires, and clients whose time has come are freed.
     fn serve_while_loading(&mut self) {
-        self.turn_once(0);
+        self.run_iteration(0);
         self.flush_aof(true);
         self.write_replies();
         self.free_closing();
@@ -463,7 +463,7 @@ impl Loader {
         self.expired += 1;
         if self.manner.tell_expired {
             let name: &[u8] = if srv.config.lazyfree_lazy_expire { b"UNLINK" } else { b"DEL" };
-            let mut ops = Ops::default();
+            let mut ops = PropagationBuffer::default();
             ops.push(DbId(self.db as u32), Targets::REPLICAS, [name, key].into_iter());
             srv.feed_replicas(&ops, Wrap::Never);
         }

@@ -19,10 +19,10 @@ pub use child::{Purpose, SavingChild};
 pub use load::Loading;
 
 use super::Server;
-use super::gates::Alarm;
+use super::checks::SlowPathFlags;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, Effects};
-use crate::server::unit::PutOff;
+use crate::server::execution_unit::Deferred;
 use crate::sys::clock;
 use crate::sys::fork::Pid;
 
@@ -189,7 +189,7 @@ impl Server {
     /// cron.
     pub fn refresh_disk_alarm(&mut self) {
         let on = self.snapshots_fail() || self.persistence.aof.refuses_changes(self.replication.is_replica());
-        self.exec.set_alarm(Alarm::DISK_ERROR, on);
+        self.exec.set_flag(SlowPathFlags::DISK_ERROR, on);
     }
 
     /// Whether writes are refused because snapshots fail.
@@ -209,7 +209,7 @@ impl Server {
     /// Whether somebody here waits for the end of this process.
     pub(super) fn is_child(&self, pid: Pid) -> bool {
         let saves = self.persistence.child.as_ref().is_some_and(|child| child.pid == pid);
-        saves || self.debugging.has_child(pid) || self.sentinel.as_ref().is_some_and(|node| node.has_script(pid))
+        saves || self.ldb.has_child(pid) || self.sentinel.as_ref().is_some_and(|node| node.has_script(pid))
     }
 
     /// FLUSHALL has emptied all databases: no snapshot may bring back what is gone, neither the one that is being
@@ -220,7 +220,7 @@ impl Server {
         if !self.config.save.is_empty() {
             match self.between_units() {
                 Some(_) => self.save_emptied(),
-                None => self.put_off(PutOff::SaveEmptied),
+                None => self.defer(Deferred::SaveAfterFlush),
             }
         }
     }

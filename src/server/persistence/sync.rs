@@ -16,8 +16,8 @@ use crate::keyspace::Db;
 use crate::rdb::{Item, RdbErrorKind, ReadOptions, Reader};
 use crate::repl::replica::LoadFailure;
 use crate::server::Server;
+use crate::server::checks::SlowPathFlags;
 use crate::server::functions::Functions;
-use crate::server::gates::Alarm;
 
 /// Where a data set goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,8 +105,8 @@ impl Server {
             loader.spare_functions = Some(Functions::default());
             if serve {
                 self.persistence.async_loading = true;
-                self.exec.set_alarm(Alarm::LOADING, false);
-                self.exec.set_alarm(Alarm::ASYNC_LOADING, true);
+                self.exec.set_flag(SlowPathFlags::LOADING, false);
+                self.exec.set_flag(SlowPathFlags::ASYNC_LOADING, true);
             }
         }
         let mut reader = Reader::new(input, self.read_options(size));
@@ -120,7 +120,7 @@ impl Server {
                 self.end_loading(&loader);
                 if loader.spare.is_none() {
                     // Blocked readers may stay connected through a change of master, and their keys may have arrived.
-                    self.everything_replaced();
+                    self.signal_dataset_replaced();
                 }
                 let (spare, spare_functions) = (loader.spare.take(), loader.spare_functions.take());
                 Ok(Arrived { len: reader.offset(), stream_db: loader.stream_db(), spare, spare_functions })

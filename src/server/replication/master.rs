@@ -27,7 +27,7 @@ use crate::repl::replica::trouble::quote;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::{Client, Flags};
-use crate::server::registry::RowId;
+use crate::server::registry::CommandId;
 use acks::Waiter;
 pub(in crate::server) use sync::say;
 use transfer::SyncPipe;
@@ -119,7 +119,7 @@ impl Server {
         for at in 0..self.replication.master.peers.len() {
             let peer = self.replication.master.peers[at];
             if self.replication.replicas.get(peer.id.0).is_some_and(|peer| peer.streams_from().is_some()) {
-                self.clients.wants_write(peer.slot as usize);
+                self.clients.schedule_write(peer.slot as usize);
             }
         }
     }
@@ -136,7 +136,7 @@ impl Server {
     pub(in crate::server) fn write_to_replicas(&mut self) {
         for at in 0..self.replication.master.peers.len() {
             let slot = self.replication.master.peers[at].slot as usize;
-            if self.clients.get(slot).is_some_and(Client::waits_for_write) {
+            if self.clients.get(slot).is_some_and(Client::is_write_pending) {
                 self.write_client(slot);
             }
         }
@@ -192,7 +192,7 @@ impl Server {
                 Err(error) => return self.replica_write_failed(slot, &error),
             }
         }
-        self.clients.wants_write(slot);
+        self.clients.schedule_write(slot);
     }
 
     fn replica_write_failed(&mut self, slot: usize, error: &std::io::Error) {
@@ -236,11 +236,17 @@ impl Server {
     }
 
     /// A replica's command wrote an answer, which it would take for a part of the stream.
-    pub fn refuse_reply_to_replica(&mut self, slot: usize, row: Option<RowId>, before: usize, reply: &mut ReplyBuf) {
+    pub fn refuse_reply_to_replica(
+        &mut self,
+        slot: usize,
+        row: Option<CommandId>,
+        before: usize,
+        reply: &mut ReplyBuf,
+    ) {
         if reply.len() == before {
             return;
         }
-        let name = row.map_or("<unknown>", |row| self.registry.row(row).spec.name);
+        let name = row.map_or("<unknown>", |row| self.registry.entry(row).spec.name);
         if let Some(error) = reply.error_since(before) {
             let text = quote(error.trim_ascii_end());
             self.stats.unexpected_error_replies += 1;

@@ -8,7 +8,7 @@
 
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
-use crate::call::effects::{Ops, Targets};
+use crate::call::effects::{PropagationBuffer, Targets};
 use crate::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
@@ -97,7 +97,7 @@ impl Replication {
 
 impl Server {
     /// Adds a unit's operations to the stream.
-    pub(in crate::server) fn feed_replicas(&mut self, ops: &Ops, wrap: Wrap) {
+    pub(in crate::server) fn feed_replicas(&mut self, ops: &PropagationBuffer, wrap: Wrap) {
         let replication = &mut self.replication;
         replication.scratch.clear();
         replication.feed.write(ops, wrap, Targets::REPLICAS, &mut replication.scratch);

@@ -27,9 +27,9 @@ use crate::repl::replica::{Address, Lost, MasterNode, Settings};
 use crate::repl::{Action, Level, LogLine, MasterLink, Resume, Saved, Start};
 use crate::server::Server;
 use crate::server::apply_config::set_oom_score;
-use crate::server::blocking::Unblock;
+use crate::server::blocking::UnblockReason;
+use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
-use crate::server::gates::Alarm;
 use crate::server::links::{LinkId, Released};
 use crate::server::startup::tell_manager;
 use crate::sys::log::{Role, set_role};
@@ -158,7 +158,7 @@ impl Server {
 
     /// REPLICAOF NO ONE. `false`: this is a master.
     pub fn stop_following(&mut self) -> bool {
-        self.forget_new_role();
+        self.cancel_deferred_role_change();
         self.config.replicaof = None;
         let now = self.clock.steady();
         let Some(follow) = &mut self.replication.follow else {
@@ -195,8 +195,8 @@ impl Server {
         }
         self.refresh_replica_alarms();
         self.refresh_disk_alarm();
-        self.refresh_hidden();
-        self.refresh_wants();
+        self.refresh_hide_expired();
+        self.refresh_effect_mask();
     }
 
     /// Raises or ends the alarms of a replica: to be called whenever the link, or a directive about them, changes.
@@ -204,8 +204,8 @@ impl Server {
         let follow = self.replication.follow.as_ref();
         let read_only = follow.is_some() && self.config.replica_read_only;
         let stale = follow.is_some_and(|follow| !follow.link.is_online()) && !self.config.replica_serve_stale_data;
-        self.exec.set_alarm(Alarm::READ_ONLY, read_only);
-        self.exec.set_alarm(Alarm::STALE, stale);
+        self.exec.set_flag(SlowPathFlags::READ_ONLY, read_only);
+        self.exec.set_flag(SlowPathFlags::STALE, stale);
     }
 
     /// Nobody waits for keys where nobody may take them, nor for what another master would have said.
@@ -218,11 +218,11 @@ impl Server {
         let waiting: Vec<ClientRef> =
             self.clients.open().filter(|(_, c)| c.blocked.is_some()).map(|(slot, c)| c.reference(slot)).collect();
         for who in waiting {
-            if self.clients[who.slot as usize].flags.has(Flags::REDIRECTED) {
+            if self.clients[who.slot as usize].flags.has(Flags::CAPA_REDIRECT) {
                 self.redirect_blocked_to_master(who);
                 continue;
             }
-            self.unblock(who, Unblock::RoleChanged);
+            self.unblock(who, UnblockReason::RoleChanged);
             self.clients[who.slot as usize].flags.set(Flags::CLOSE_AFTER_REPLY);
         }
     }
@@ -277,7 +277,7 @@ impl Server {
             replication.backlog.rebase(saved.offset);
             replication.replicas.restart_ttl(self.clock.steady());
         }
-        self.refresh_wants();
+        self.refresh_effect_mask();
     }
 
     /// In cluster mode, passes the master's node id to the link. The caller carries out the link's actions.
@@ -369,7 +369,7 @@ impl Server {
     pub(super) fn drop_replicas(&mut self) {
         let all: Vec<usize> =
             self.clients.open().filter(|(_, c)| c.flags.has(Flags::REPLICA)).map(|(slot, _)| slot).collect();
-        all.into_iter().for_each(|slot| self.end_client(slot));
+        all.into_iter().for_each(|slot| self.kill_client(slot));
     }
 }
 

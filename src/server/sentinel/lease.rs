@@ -3,7 +3,7 @@
 //! *Duty:* FAILOVER LEASE; look at the lease when a turn begins, and again before replies leave, as the process may have
 //! stood still in between. *Does not know:* when a lease holds (`crate::sentinel::lease`). *Invariants:* who hears of a
 //! change hears of it while the lease holds, or when every replica that could take over has it. Whoever raises
-//! `Sake::Lease` or `Alarm::LEASE` is in this file, and [`Lapse`] is there as long as the lease is over. *Counterpart in C
+//! `PausePurpose::Lease` or `SlowPathFlags::LEASE` is in this file, and [`Lapse`] is there as long as the lease is over. *Counterpart in C
 //! Redis:* none.
 //!
 //! Without a lease, writes wait for a moment: mostly sentinels or replicas answer. Then they are refused with READONLY, at
@@ -17,9 +17,9 @@ use crate::repl::master::{Peer, PeerState};
 use crate::sentinel::lease_command::LeaseCommand;
 use crate::sentinel::{Lease, hello_sender};
 use crate::server::Server;
+use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
-use crate::server::gates::Alarm;
-use crate::server::pause::{Sake, Scope};
+use crate::server::pause::{PausePurpose, PauseScope};
 use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 
@@ -187,7 +187,7 @@ impl Server {
     fn lease_changed(&mut self) {
         let is_on = self.replication.lease.is_on();
         if std::mem::replace(&mut self.replication.lease.was_on, is_on) != is_on {
-            self.refresh_wants();
+            self.refresh_effect_mask();
             match (is_on, self.replication.lease.core.off_reason()) {
                 (false, Some(why)) if !self.replication.is_replica() => {
                     log::warn!("This master has no lease of its sentinels any more, and does without: {why}.");
@@ -216,7 +216,7 @@ impl Server {
         }
         let may_refuse = !core.is_unconfirmed();
         if self.replication.lease.lapse.is_none() {
-            self.pause_clients(Sake::Lease, Scope::Writes, Millis(i64::MAX));
+            self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             let lapse = Lapse { since: now, mark: None, is_covered: false, refuses: false };
             self.replication.lease.lapse = Some(lapse);
         }
@@ -232,7 +232,7 @@ impl Server {
             log::info!("Too few sentinels renew the lease. Each change waits until all replicas have it.");
             self.set_lapse(now, true, false);
         } else if was_covered && !is_covered {
-            self.pause_clients(Sake::Lease, Scope::Writes, Millis(i64::MAX));
+            self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.set_lapse(now, false, false);
         } else if !is_covered && !refuses && may_refuse && now.since(since) >= PATIENCE_MS {
             log::warn!(
@@ -255,24 +255,24 @@ impl Server {
         if let Some(lapse) = &mut self.replication.lease.lapse {
             (lapse.since, lapse.is_covered, lapse.refuses) = (since, is_covered, refuses);
         }
-        self.exec.set_alarm(Alarm::LEASE, refuses);
+        self.exec.set_flag(SlowPathFlags::LEASE, refuses);
         if (is_covered || refuses) && self.replication.lease.held.is_empty() {
-            self.unpause_clients(Sake::Lease);
+            self.unpause_clients(PausePurpose::Lease);
         }
-        self.refresh_hidden();
+        self.refresh_hide_expired();
     }
 
     fn end_lapse(&mut self) {
-        if self.replication.lease.lapse.is_none() && !self.pause.is_on_for(Sake::Lease) {
+        if self.replication.lease.lapse.is_none() && !self.pause.is_on_for(PausePurpose::Lease) {
             return;
         }
         if self.replication.lease.lapse.take().is_some_and(|lapse| lapse.refuses || lapse.is_covered) {
             log::info!("Writes go on as before.");
         }
         self.let_held_go();
-        self.exec.set_alarm(Alarm::LEASE, false);
-        self.unpause_clients(Sake::Lease);
-        self.refresh_hidden();
+        self.exec.set_flag(SlowPathFlags::LEASE, false);
+        self.unpause_clients(PausePurpose::Lease);
+        self.refresh_hide_expired();
     }
 
     /// Has replicas tell how far they are. Who has all up to the offset that is returned has read it from now on.
@@ -323,12 +323,12 @@ impl Server {
                 return self.let_held_go();
             }
             // Nobody changes anything before that is settled, or it never would be.
-            self.pause_clients(Sake::Lease, Scope::Writes, Millis(i64::MAX));
+            self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.mark_stream();
         } else if self.heirs_have(self.replication.lease.owed) {
             self.let_held_go();
             if self.replication.lease.lapse.as_ref().is_none_or(|lapse| lapse.is_covered) {
-                self.unpause_clients(Sake::Lease);
+                self.unpause_clients(PausePurpose::Lease);
             }
             return;
         }
@@ -370,7 +370,7 @@ impl Server {
         for slot in all {
             let who = self.clients.get(slot as usize).map(|client| client.reference(slot as usize));
             if who.is_some_and(|who| !self.replication.lease.held.contains(&who)) {
-                self.clients.write_listed(slot as usize);
+                self.clients.requeue_write(slot as usize);
             }
         }
     }
@@ -378,7 +378,7 @@ impl Server {
     fn let_held_go(&mut self) {
         for who in std::mem::take(&mut self.replication.lease.held) {
             if self.clients.find(who).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
-                self.clients.write_listed(who.slot as usize);
+                self.clients.requeue_write(who.slot as usize);
             }
         }
     }

@@ -65,7 +65,7 @@ impl Server {
         }
         if !self.replication.is_replica() {
             self.replication.lease.resume(&text, is_confirmed);
-            self.refresh_wants();
+            self.refresh_effect_mask();
             log::info!(
                 "This master had a Sentinel lease before its restart. Writes wait for a new lease or for all replicas, for \
                  at most {}. 'FAILOVER LEASE OFF' ends the wait.",

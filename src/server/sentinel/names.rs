@@ -150,7 +150,7 @@ impl Server {
         if self.clients.find(who).is_none() {
             return;
         }
-        self.answer_wait(slot, |srv, reply| match ordered {
+        self.reply_to_blocked(slot, |srv, reply| match ordered {
             Ok(()) => reply.ok(),
             Err(Refusal(text)) => {
                 srv.stats.count_error(text.as_bytes());

@@ -22,7 +22,7 @@ use crate::config::arguments::CommandLine;
 use crate::config::parse::Loaded;
 use crate::config::{Config, Mode, fix};
 use crate::server::Server;
-use crate::server::observation::testify;
+use crate::server::diagnostics::register_crash_sections;
 use crate::sys::clock::Clock;
 use crate::sys::daemon::{self, Daemon};
 use crate::sys::log as server_log;
@@ -132,8 +132,8 @@ fn start(argv: &[OsString], source: &Source, daemon: &mut Option<Daemon>) -> Res
         locks = files::lock_data_at_start(config, source.file.as_deref())?;
         Ok(clock)
     })?;
-    testify(&srv);
-    srv.turn.locks = locks;
+    register_crash_sections(&srv);
+    srv.event_loop.locks = locks;
     if source.mode == Mode::Server {
         let number = srv.ks.rng.next_u64() as u32;
         srv.identity.temp_names = TempNames::claim(&srv.data_folder(), number);
@@ -197,7 +197,7 @@ fn come_up(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> R
     srv.join_cluster()?;
     srv.replication.expect_role(srv.config.replicaof.is_some());
     srv.load_at_start()?;
-    if srv.turn.exit.is_some() {
+    if srv.event_loop.exit.is_some() {
         // It was told to end in the middle of loading.
         return Ok(());
     }

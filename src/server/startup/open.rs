@@ -68,11 +68,11 @@ pub fn build(
         ks,
         clients: Default::default(),
         net,
-        acl: crate::server::access::Access::new(&registry),
+        acl: crate::server::acl::AclState::new(&registry),
         registry,
         expiry: Default::default(),
         exec: Default::default(),
-        turn: Default::default(),
+        event_loop: Default::default(),
         evict: Default::default(),
         migrations: Default::default(),
         links: Default::default(),
@@ -80,8 +80,8 @@ pub fn build(
         blocking: Default::default(),
         pubsub: Default::default(),
         tracking: Tracking { keys: Keys::new(rng.next_u64()), ..Tracking::default() },
-        hosting: Default::default(),
-        debugging: Default::default(),
+        script_run: Default::default(),
+        ldb: Default::default(),
         defrag: Default::default(),
         scripts: Default::default(),
         functions: Default::default(),
@@ -92,8 +92,8 @@ pub fn build(
         bio,
         identity,
         persistence,
-        gathering: Default::default(),
-        observation: Default::default(),
+        huge_pages: Default::default(),
+        diagnostics: Default::default(),
         replication,
         cluster: None,
         sentinel,
@@ -169,7 +169,7 @@ impl Server {
         if self.identity.pidfile.is_some() {
             log::info!("Removing the pid file.");
         }
-        self.turn.listeners.clear();
+        self.event_loop.listeners.clear();
         if let Some(path) = self.identity.unix_socket.take() {
             log::info!("Removing the unix socket file.");
             remove_socket(&path);
@@ -197,10 +197,10 @@ impl Server {
         {
             log::warn!("socket-mark-id {mark}: the kernel refuses: {}", reason(&error));
         }
-        let index = self.turn.listeners.len() as u32;
+        let index = self.event_loop.listeners.len() as u32;
         let token = self.net.add(&mut listener, Route::Listener(index));
         let token = token.map_err(|e| format!("Can't watch a listening socket: {}", reason(&e)))?;
-        self.turn.listeners.push((listener, token));
+        self.event_loop.listeners.push((listener, token));
         Ok(())
     }
 }

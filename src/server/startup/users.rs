@@ -16,7 +16,7 @@ pub fn judge(loaded: &mut Loaded, mode: Mode) {
         return;
     }
     let registry = Registry::new(mode);
-    let commands = Commands::new(registry.rows().map(|(_, row)| row.spec));
+    let commands = Commands::new(registry.entries().map(|(_, row)| row.spec));
     let all_channels = config.acl_pubsub_default == AclPubsubDefault::Allchannels;
     let grammar = Grammar { commands: &commands, all_channels };
     for (index, line) in config.user.iter().enumerate() {

@@ -3,7 +3,7 @@
 //! *Duty:* the log of refusals as a reply, with the fields of 7.2. *Does not know:* what gets into it (`access`).
 //! *Counterpart in C Redis:* the LOG branch of `aclCommand`.
 
-use super::{MANAGE, row};
+use super::{ADMIN_SPEC, command};
 use crate::acl::log::Entry;
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdResult};
@@ -14,9 +14,9 @@ use crate::server::Server;
 use crate::server::commands::ServerCommand;
 
 /// Entries shown when no number is asked for.
-const SHOWN: i64 = 10;
+const DEFAULT_COUNT: i64 = 10;
 
-pub const LOG: ServerCommand = row(
+pub const LOG: ServerCommand = command(
     log,
     Spec {
         name: "acl|log",
@@ -25,13 +25,13 @@ pub const LOG: ServerCommand = row(
         summary: "Shows what was refused lately, the newest first, or forgets it.",
         syntax: "[<(count)|RESET>:operation]",
         history: &[("7.2.0", "Shows the id of an entry, when it was made, and when it was last changed.")],
-        ..MANAGE
+        ..ADMIN_SPEC
     },
 );
 
 fn log(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let count = match call.args.len() {
-        2 => SHOWN,
+        2 => DEFAULT_COUNT,
         3 if call.args.is(2, "RESET") => {
             srv.acl.log.clear();
             call.reply.ok();
@@ -48,15 +48,15 @@ fn log(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn show(entry: &Entry, now: Millis, reply: &mut ReplyBuf) {
-    let what = &entry.what;
+    let denial = &entry.what;
     reply.map(10);
     reply.bulk(b"count");
     reply.int(entry.count as i64);
     let texts: [(&str, &[u8]); 4] = [
-        ("reason", what.reason.name().as_bytes()),
-        ("context", what.context.name().as_bytes()),
-        ("object", &what.object),
-        ("username", &what.username),
+        ("reason", denial.reason.name().as_bytes()),
+        ("context", denial.context.name().as_bytes()),
+        ("object", &denial.object),
+        ("username", &denial.username),
     ];
     for (name, text) in texts {
         reply.bulk(name.as_bytes());
@@ -65,7 +65,7 @@ fn show(entry: &Entry, now: Millis, reply: &mut ReplyBuf) {
     reply.bulk(b"age-seconds");
     reply.double(now.since(entry.updated) as f64 / 1000.0);
     reply.bulk(b"client-info");
-    reply.bulk(&what.client);
+    reply.bulk(&denial.client);
     let numbers = [
         ("entry-id", entry.id as i64),
         ("timestamp-created", entry.created.0),

@@ -6,16 +6,16 @@
 
 use std::mem::discriminant;
 
-use super::{Kind, client_id, list};
+use super::{ClientType, list, parse_int};
 use crate::acl::UserId;
 use crate::base::num;
 use crate::call::{Args, ClientId, CmdError};
 use crate::server::Server;
 use crate::server::client::{Client, Flags as ClientFlags};
 
-enum Test<'a> {
+enum Condition<'a> {
     Ids(Vec<u64>),
-    Kind(Kind),
+    Kind(ClientType),
     /// With the port that it ends in, which spares most connections the text of their address.
     Addr(&'a [u8], Option<u64>),
     Laddr(&'a [u8]),
@@ -35,13 +35,13 @@ enum Test<'a> {
 
 /// What must be true of a connection.
 pub(super) struct Filter<'a> {
-    tests: Vec<(Test<'a>, bool)>,
+    conditions: Vec<(Condition<'a>, bool)>,
     /// The one that asks is not meant.
     skip_caller: bool,
 }
 
 /// The words of filters, those that may be negated first.
-const WORDS: [&str; 15] = [
+const KEYWORDS: [&str; 15] = [
     "ID", "TYPE", "ADDR", "LADDR", "IP", "USER", "NAME", "LIB-NAME", "LIB-VER", "FLAGS", "DB", "CAPA", "IDLE",
     "MAXAGE", "SKIPME",
 ];
@@ -50,22 +50,22 @@ const NEGATABLE: usize = 12;
 /// The filter that the argument at `i` names, and whether it is negated.
 pub(super) fn word(args: Args<'_>, i: usize) -> Option<(&'static str, bool)> {
     let text = args.opt(i)?;
-    if let Some(word) = WORDS.iter().find(|word| args.is(i, word)) {
+    if let Some(word) = KEYWORDS.iter().find(|word| args.is(i, word)) {
         return Some((*word, false));
     }
     let rest = text.get(4..).filter(|_| text[..4].eq_ignore_ascii_case(b"NOT-"))?;
-    let words = WORDS[..NEGATABLE].iter();
+    let words = KEYWORDS[..NEGATABLE].iter();
     words.clone().find(|word| rest.eq_ignore_ascii_case(word.as_bytes())).map(|word| (*word, true))
 }
 
 impl<'a> Filter<'a> {
     pub fn by_address(addr: &'a [u8]) -> Filter<'a> {
-        Filter { tests: vec![(Test::addr(addr), true)], skip_caller: false }
+        Filter { conditions: vec![(Condition::addr(addr), true)], skip_caller: false }
     }
 
     /// Reads filters to the end of `args`.
     pub fn parse(srv: &Server, args: Args<'a>, from: usize, skip_caller: bool) -> Result<Filter<'a>, CmdError> {
-        let mut filter = Filter { tests: Vec::new(), skip_caller };
+        let mut filter = Filter { conditions: Vec::new(), skip_caller };
         let mut at = from;
         while at < args.len() {
             let (word, negated) = word(args, at).ok_or(CmdError::Syntax)?;
@@ -78,7 +78,7 @@ impl<'a> Filter<'a> {
                 at += 2;
                 continue;
             }
-            let (test, next) = Test::parse(srv, word, args, at + 1)?;
+            let (test, next) = Condition::parse(srv, word, args, at + 1)?;
             filter.add(test, !negated);
             at = next;
         }
@@ -86,116 +86,118 @@ impl<'a> Filter<'a> {
     }
 
     /// Of a filter that stands there twice the last one counts; ids add up.
-    fn add(&mut self, test: Test<'a>, wanted: bool) {
-        let same = |(known, way): &&mut (Test<'a>, bool)| *way == wanted && discriminant(known) == discriminant(&test);
-        match (self.tests.iter_mut().find(same), test) {
-            (None, test) => self.tests.push((test, wanted)),
-            (Some((Test::Ids(known), _)), Test::Ids(more)) => known.extend(more),
+    fn add(&mut self, test: Condition<'a>, wanted: bool) {
+        let same = |(known, known_wanted): &&mut (Condition<'a>, bool)| {
+            *known_wanted == wanted && discriminant(known) == discriminant(&test)
+        };
+        match (self.conditions.iter_mut().find(same), test) {
+            (None, test) => self.conditions.push((test, wanted)),
+            (Some((Condition::Ids(known), _)), Condition::Ids(more)) => known.extend(more),
             (Some((known, _)), test) => *known = test,
         }
     }
 
     /// The slots of the connections that are meant, when the one in `own` asks; ascending.
-    pub fn meant(&self, srv: &mut Server, own: usize) -> Vec<usize> {
-        if self.tests.iter().any(|(test, _)| matches!(test, Test::Addr(..) | Test::Laddr(_))) {
-            srv.clients.iter_mut().for_each(Client::remember_ends);
+    pub fn matching_slots(&self, srv: &mut Server, caller_slot: usize) -> Vec<usize> {
+        if self.conditions.iter().any(|(test, _)| matches!(test, Condition::Addr(..) | Condition::Laddr(_))) {
+            srv.clients.iter_mut().for_each(Client::cache_addrs);
         }
         let srv = &*srv;
-        let mut slots: Vec<usize> = match &self.tests[..] {
-            [(Test::Ids(ids), true), ..] => ids.iter().filter_map(|id| srv.clients.by_id(ClientId(*id))).collect(),
-            [(Test::Kind(kind), true), ..] => {
-                srv.clients.open().filter(|(_, client)| Kind::of(client) == *kind).map(|(slot, _)| slot).collect()
+        let mut slots: Vec<usize> = match &self.conditions[..] {
+            [(Condition::Ids(ids), true), ..] => ids.iter().filter_map(|id| srv.clients.by_id(ClientId(*id))).collect(),
+            [(Condition::Kind(kind), true), ..] => {
+                srv.clients.open().filter(|(_, client)| ClientType::of(client) == *kind).map(|(slot, _)| slot).collect()
             }
             _ => srv.clients.open().map(|(slot, _)| slot).collect(),
         };
         slots.sort_unstable();
         slots.dedup();
-        let meets = |client| self.tests.iter().all(|(test, wanted)| test.holds(srv, client) == *wanted);
-        slots.retain(|slot| !(self.skip_caller && *slot == own) && meets(&srv.clients[*slot]));
+        let meets = |client| self.conditions.iter().all(|(test, wanted)| test.matches(srv, client) == *wanted);
+        slots.retain(|slot| !(self.skip_caller && *slot == caller_slot) && meets(&srv.clients[*slot]));
         slots
     }
 }
 
-impl<'a> Test<'a> {
+impl<'a> Condition<'a> {
     /// The test that `word` asks for with what stands at `at`, and where the next word stands.
-    fn parse(srv: &Server, word: &str, args: Args<'a>, at: usize) -> Result<(Test<'a>, usize), CmdError> {
+    fn parse(srv: &Server, word: &str, args: Args<'a>, at: usize) -> Result<(Condition<'a>, usize), CmdError> {
         let value = args.get(at);
         let test = match word {
-            "ID" => return Test::ids(args, at),
-            "TYPE" => Test::Kind(Kind::parse(args, at)?),
-            "ADDR" => Test::addr(value),
-            "LADDR" => Test::Laddr(value),
-            "IP" => Test::Ip(value),
+            "ID" => return Condition::ids(args, at),
+            "TYPE" => Condition::Kind(ClientType::parse(args, at)?),
+            "ADDR" => Condition::addr(value),
+            "LADDR" => Condition::Laddr(value),
+            "IP" => Condition::Ip(value),
             "USER" => {
                 let no_such = || CmdError::text([b"ERR No such user '", value, b"'"].concat());
-                Test::User(srv.acl.users.find(value).ok_or_else(no_such)?)
+                Condition::User(srv.acl.users.find(value).ok_or_else(no_such)?)
             }
-            "NAME" => Test::Name(value),
-            "LIB-NAME" => Test::LibName(value),
-            "LIB-VER" => Test::LibVer(value),
-            "FLAGS" => Test::Flags(value),
-            "CAPA" => Test::Capa(value),
+            "NAME" => Condition::Name(value),
+            "LIB-NAME" => Condition::LibName(value),
+            "LIB-VER" => Condition::LibVer(value),
+            "FLAGS" => Condition::Flags(value),
+            "CAPA" => Condition::Capa(value),
             "DB" => {
-                let db = client_id(value, "ERR DB is not an integer or out of range")?;
-                Test::Db(u32::try_from(db).map_err(|_| CmdError::Fixed("ERR DB index is out of range"))?)
+                let db = parse_int(value, "ERR DB is not an integer or out of range")?;
+                Condition::Db(u32::try_from(db).map_err(|_| CmdError::Fixed("ERR DB index is out of range"))?)
             }
             "IDLE" => {
-                client_id(value, "ERR idle is not an integer or out of range")?;
-                Test::MinIdle(positive(value, "ERR idle should be greater than 0")?)
+                parse_int(value, "ERR idle is not an integer or out of range")?;
+                Condition::MinIdle(positive(value, "ERR idle should be greater than 0")?)
             }
             _ => {
-                client_id(value, "ERR maxage is not an integer or out of range")?;
-                Test::MinAge(positive(value, "ERR maxage should be greater than 0")?)
+                parse_int(value, "ERR maxage is not an integer or out of range")?;
+                Condition::MinAge(positive(value, "ERR maxage should be greater than 0")?)
             }
         };
         Ok((test, at + 1))
     }
 
-    fn addr(text: &'a [u8]) -> Test<'a> {
-        Test::Addr(text, text.rsplit(|byte| *byte == b':').next().and_then(num::parse_u64))
+    fn addr(text: &'a [u8]) -> Condition<'a> {
+        Condition::Addr(text, text.rsplit(|byte| *byte == b':').next().and_then(num::parse_u64))
     }
 
     /// One id or more, as far as there are numbers.
-    fn ids(args: Args<'a>, at: usize) -> Result<(Test<'a>, usize), CmdError> {
+    fn ids(args: Args<'a>, at: usize) -> Result<(Condition<'a>, usize), CmdError> {
         let end = (at + 1..args.len()).find(|i| num::parse_i64(args.get(*i)).is_none()).unwrap_or(args.len());
         let ids = (at..end).map(|i| positive(args.get(i), "ERR client-id should be greater than 0"));
-        Ok((Test::Ids(ids.collect::<Result<_, _>>()?), end))
+        Ok((Condition::Ids(ids.collect::<Result<_, _>>()?), end))
     }
 
     #[inline]
-    fn holds(&self, srv: &Server, client: &Client) -> bool {
+    fn matches(&self, srv: &Server, client: &Client) -> bool {
         let names = client.names.as_deref();
-        let said = |name: Option<&'_ Vec<u8>>, wanted: &[u8]| name.map_or(b"".as_slice(), |n| n) == wanted;
+        let equals = |name: Option<&'_ Vec<u8>>, wanted: &[u8]| name.map_or(b"".as_slice(), |n| n) == wanted;
         match self {
-            Test::Ids(ids) => ids.contains(&client.id.0),
-            Test::Kind(kind) => Kind::of(client) == *kind,
-            Test::Addr(addr, port) => {
-                client.ends().peer.is_none_or(|peer| Some(peer.port().into()) == *port)
+            Condition::Ids(ids) => ids.contains(&client.id.0),
+            Condition::Kind(kind) => ClientType::of(client) == *kind,
+            Condition::Addr(addr, port) => {
+                client.addrs().peer.is_none_or(|peer| Some(peer.port().into()) == *port)
                     && list::peer(srv, client).as_bytes() == *addr
             }
-            Test::Laddr(addr) => list::local(srv, client).as_bytes() == *addr,
-            Test::Ip(ip) => client.stream.peer().is_some_and(|peer| peer.ip().to_string().as_bytes() == *ip),
-            Test::User(user) => client.user == Some(*user),
-            Test::MinAge(seconds) => list::seconds_since(srv, client.created_ms) >= *seconds,
-            Test::MinIdle(seconds) => list::seconds_since(srv, client.last_seen_ms) >= *seconds,
-            Test::Name(name) => client.name() == *name,
-            Test::LibName(name) => said(names.map(|n| &n.lib_name), name),
-            Test::LibVer(version) => said(names.map(|n| &n.lib_ver), version),
-            Test::Flags(letters) => {
+            Condition::Laddr(addr) => list::local(srv, client).as_bytes() == *addr,
+            Condition::Ip(ip) => client.stream.peer().is_some_and(|peer| peer.ip().to_string().as_bytes() == *ip),
+            Condition::User(user) => client.user == Some(*user),
+            Condition::MinAge(seconds) => list::seconds_since(srv, client.created_ms) >= *seconds,
+            Condition::MinIdle(seconds) => list::seconds_since(srv, client.last_seen_ms) >= *seconds,
+            Condition::Name(name) => client.name() == *name,
+            Condition::LibName(name) => equals(names.map(|n| &n.lib_name), name),
+            Condition::LibVer(version) => equals(names.map(|n| &n.lib_ver), version),
+            Condition::Flags(letters) => {
                 let has = list::flag_letters(client);
                 letters.iter().all(|letter| has.as_bytes().contains(letter))
             }
-            Test::Capa(letters) => {
-                letters.iter().all(|letter| *letter == b'r' && client.flags.has(ClientFlags::REDIRECTED))
+            Condition::Capa(letters) => {
+                letters.iter().all(|letter| *letter == b'r' && client.flags.has(ClientFlags::CAPA_REDIRECT))
             }
-            Test::Db(db) => client.db.0 == *db,
+            Condition::Db(db) => client.db.0 == *db,
         }
     }
 }
 
-fn positive(arg: &[u8], refusal: &'static str) -> Result<u64, CmdError> {
-    match client_id(arg, refusal)? {
+fn positive(arg: &[u8], error: &'static str) -> Result<u64, CmdError> {
+    match parse_int(arg, error)? {
         n @ 1.. => Ok(n as u64),
-        _ => Err(CmdError::Fixed(refusal)),
+        _ => Err(CmdError::Fixed(error)),
     }
 }

@@ -4,14 +4,14 @@
 //! *Counterpart in C Redis:* the KILL branch of `clientCommand`.
 
 use super::filter::Filter;
-use super::{OTHERS, row};
+use super::{ADMIN_SPEC, command};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
 use crate::server::commands::ServerCommand;
 
-pub const KILL: ServerCommand = row(
+pub const KILL: ServerCommand = command(
     kill,
     Spec {
         name: "client|kill",
@@ -32,25 +32,25 @@ pub const KILL: ServerCommand = row(
                 "Options of Valkey: several ids, `NAME`, `IDLE`, `FLAGS`, `DB`, `CAPA`, `IP`, `LIB-NAME`, `LIB-VER`, `NOT-...`.",
             ),
         ],
-        ..OTHERS
+        ..ADMIN_SPEC
     },
 );
 
 fn kill(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let old_form = call.args.len() == 3;
     let filter = if old_form { Filter::by_address(call.arg(2)) } else { Filter::parse(srv, call.args, 2, true)? };
-    let own = call.caller.client.slot as usize;
-    let meant = filter.meant(srv, own);
-    match (old_form, meant.len()) {
+    let caller_slot = call.caller.client.slot as usize;
+    let matched = filter.matching_slots(srv, caller_slot);
+    match (old_form, matched.len()) {
         (true, 0) => return Err(CmdError::Fixed("ERR No such client")),
         (true, _) => call.reply.ok(),
         (false, count) => call.reply.len_of(count),
     }
-    for slot in meant {
-        if slot == own {
+    for slot in matched {
+        if slot == caller_slot {
             srv.clients[slot].flags.set(ClientFlags::CLOSE_AFTER_REPLY);
         } else {
-            srv.end_client(slot);
+            srv.kill_client(slot);
         }
     }
     Ok(())

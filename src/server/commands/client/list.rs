@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 use super::filter::{self, Filter};
 use super::tracking::redirect_of;
-use super::{OTHERS, OWN, client_id, row};
+use super::{ADMIN_SPEC, USER_SPEC, command, parse_int};
 use crate::base::num;
 use crate::call::{Call, ClientId, CmdResult};
 use crate::command::spec::*;
@@ -19,7 +19,7 @@ use crate::server::Server;
 use crate::server::client::{Client, FIXED_OUTPUT, Flags as ClientFlags, Memory};
 use crate::server::commands::ServerCommand;
 
-pub const LIST: ServerCommand = row(
+pub const LIST: ServerCommand = command(
     list,
     Spec {
         name: "client|list",
@@ -36,7 +36,7 @@ pub const LIST: ServerCommand = row(
             ("6.2.0", "Added `argv-mem`, `tot-mem`, `laddr` and `redir` fields and the optional `ID` filter."),
             ("8.1.0", "Options of Valkey: the filters of `CLIENT KILL`, and more of them."),
         ],
-        ..OTHERS
+        ..ADMIN_SPEC
     },
 );
 
@@ -45,28 +45,28 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let only_ids = call.args.is(2, "ID") && (3..call.args.len()).all(|i| filter::word(call.args, i).is_none());
     if call.args.len() > 3 && only_ids {
         for arg in call.args.from(3) {
-            let id = client_id(arg, "ERR Invalid client ID")?;
+            let id = parse_int(arg, "ERR Invalid client ID")?;
             let id = ClientId(u64::try_from(id).unwrap_or_default());
             shown.extend(srv.clients.by_id(id).map(|slot| (id, slot)));
         }
     } else {
         let filter = Filter::parse(srv, call.args, 2, false)?;
-        let meant = filter.meant(srv, call.caller.client.slot as usize);
-        shown.extend(meant.into_iter().map(|slot| (srv.clients[slot].id, slot)));
+        let matched = filter.matching_slots(srv, call.caller.client.slot as usize);
+        shown.extend(matched.into_iter().map(|slot| (srv.clients[slot].id, slot)));
         // Slots are used again; ids tell who came first.
         shown.sort();
     }
-    shown.iter().for_each(|(_, slot)| srv.clients[*slot].remember_ends());
-    let mut text = Vec::with_capacity(LINE * shown.len());
+    shown.iter().for_each(|(_, slot)| srv.clients[*slot].cache_addrs());
+    let mut text = Vec::with_capacity(LINE_CAPACITY * shown.len());
     shown.iter().for_each(|(_, slot)| line(srv, *slot, memory(srv, *slot, call), &mut text));
     call.reply.verbatim("txt", &text);
     Ok(())
 }
 
 /// What most lines take at most.
-const LINE: usize = 512;
+const LINE_CAPACITY: usize = 512;
 
-pub const INFO: ServerCommand = row(
+pub const INFO: ServerCommand = command(
     info,
     Spec {
         name: "client|info",
@@ -74,14 +74,14 @@ pub const INFO: ServerCommand = row(
         since: "6.2.0",
         summary: "Shows the connection.",
         tips: &["nondeterministic_output"],
-        ..OWN
+        ..USER_SPEC
     },
 );
 
 fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let mut text = Vec::new();
     let slot = call.caller.client.slot as usize;
-    srv.clients[slot].remember_ends();
+    srv.clients[slot].cache_addrs();
     line(srv, slot, memory(srv, slot, call), &mut text);
     call.reply.verbatim("txt", &text);
     Ok(())
@@ -93,12 +93,12 @@ pub(super) fn seconds_since(srv: &Server, then_ms: u64) -> u64 {
 
 /// Where a connection comes from.
 pub fn peer(srv: &Server, client: &Client) -> String {
-    address(srv, client, client.ends().peer)
+    address(srv, client, client.addrs().peer)
 }
 
 /// The address of ours that it came to.
 pub(super) fn local(srv: &Server, client: &Client) -> String {
-    address(srv, client, client.ends().local)
+    address(srv, client, client.addrs().local)
 }
 
 fn address(srv: &Server, client: &Client, address: Option<SocketAddr>) -> String {
@@ -124,7 +124,7 @@ pub(super) fn flag_letters(client: &Client) -> String {
         (ClientFlags::CLOSE_AFTER_REPLY, 'c'),
         (ClientFlags::CLOSE_ASAP, 'A'),
         (ClientFlags::UNIX_SOCKET, 'U'),
-        (ClientFlags::READS_REPLICA, 'r'),
+        (ClientFlags::READONLY, 'r'),
         (ClientFlags::NO_EVICT, 'e'),
         (ClientFlags::NO_TOUCH, 'T'),
     ];
@@ -140,7 +140,7 @@ fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
         return memory;
     }
     Memory {
-        input: srv.exec.reading,
+        input: srv.exec.input_len,
         argv: call.args.total_len(),
         reply: call.reply.capacity(),
         reply_used: call.reply.len().min(call.reply.capacity()),
@@ -149,18 +149,18 @@ fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
 }
 
 /// The client of a request that is refused.
-pub fn asking(srv: &Server, slot: usize, argv: usize) -> String {
-    lone_line(srv, slot, Memory { input: srv.exec.reading, argv, ..srv.client_memory(slot) })
+pub fn denied_client_info(srv: &Server, slot: usize, argv: usize) -> String {
+    info_string(srv, slot, Memory { input: srv.exec.input_len, argv, ..srv.client_memory(slot) })
 }
 
 impl Server {
     /// A client in a log line.
     pub fn describe(&self, slot: usize) -> String {
-        lone_line(self, slot, self.client_memory(slot))
+        info_string(self, slot, self.client_memory(slot))
     }
 }
 
-fn lone_line(srv: &Server, slot: usize, memory: Memory) -> String {
+fn info_string(srv: &Server, slot: usize, memory: Memory) -> String {
     let mut text = Vec::new();
     line(srv, slot, memory, &mut text);
     String::from_utf8_lossy(text.trim_ascii_end()).into_owned()
@@ -207,17 +207,17 @@ fn line(srv: &Server, slot: usize, memory: Memory, text: &mut Vec<u8>) {
     fields.number("ssub", ssub);
     fields.number("multi", multi);
     fields.number("qbuf", memory.input);
-    fields.number("qbuf-free", memory.input_room);
+    fields.number("qbuf-free", memory.input_free);
     fields.number("argv-mem", memory.argv);
     fields.number("multi-mem", memory.queued);
     fields.number("rbs", memory.reply);
     fields.number("rbp", memory.reply_used);
     fields.number("obl", memory.unsent.min(FIXED_OUTPUT));
     fields.number("oll", client.output_blocks());
-    fields.number("omem", client.listed_output() + srv.stream_kept_for(slot).unwrap_or(0) as usize);
+    fields.number("omem", client.output_memory() + srv.stream_kept_for(slot).unwrap_or(0) as usize);
     fields.number("tot-mem", memory.total());
     fields.text("events", if client.flags.has(ClientFlags::WRITE_BLOCKED) { b"rw" } else { b"r" });
-    fields.text("cmd", client.last_row.map_or("NULL", |row| srv.registry.row(row).spec.name).as_bytes());
+    fields.text("cmd", client.last_command.map_or("NULL", |id| srv.registry.entry(id).spec.name).as_bytes());
     fields.text("user", srv.acl.name_of(client.user).unwrap_or(b"(superuser)"));
     fields.number("redir", redirect_of(client));
     fields.number("resp", if client.proto() == Proto::Resp3 { 3 } else { 2 });

@@ -3,7 +3,7 @@
 //! *Duty:* the rows and the arguments. *Does not know:* what a pause is (`server/pause.rs`).
 //! *Counterpart in C Redis:* the PAUSE branch of `clientCommand`.
 
-use super::{OTHERS, row};
+use super::{ADMIN_SPEC, command};
 use crate::base::millis::Millis;
 use crate::call::options::timeout_millis;
 use crate::call::{Call, CmdError, CmdResult};
@@ -11,9 +11,9 @@ use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::commands::ServerCommand;
-use crate::server::pause::{Sake, Scope};
+use crate::server::pause::{PausePurpose, PauseScope};
 
-pub const PAUSE: ServerCommand = row(
+pub const PAUSE: ServerCommand = command(
     pause,
     Spec {
         name: "client|pause",
@@ -22,15 +22,15 @@ pub const PAUSE: ServerCommand = row(
         summary: "Lets commands wait for some time, all or those that write.",
         syntax: "timeout:integer [<WRITE|ALL>:mode@6.2.0]",
         history: &[("6.2.0", "`CLIENT PAUSE WRITE` mode added along with the `mode` option.")],
-        ..OTHERS
+        ..ADMIN_SPEC
     },
 );
 
 fn pause(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let scope = match call.args.len() {
-        3 => Scope::Everything,
-        4 if call.args.is(3, "WRITE") => Scope::Writes,
-        4 if call.args.is(3, "ALL") => Scope::Everything,
+        3 => PauseScope::Everything,
+        4 if call.args.is(3, "WRITE") => PauseScope::Writes,
+        4 if call.args.is(3, "ALL") => PauseScope::Everything,
         4 => return Err(CmdError::Fixed("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         _ => return Err(unknown_or_misused(call)),
     };
@@ -40,14 +40,14 @@ fn pause(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if until == Millis(i64::MAX) {
         return Err(CmdError::Fixed("ERR timeout is out of range"));
     }
-    srv.pause_clients(Sake::Command, scope, until);
+    srv.pause_clients(PausePurpose::Command, scope, until);
     call.reply.ok();
     Ok(())
 }
 
-pub const UNPAUSE: ServerCommand = row(
+pub const UNPAUSE: ServerCommand = command(
     |srv, call| {
-        srv.unpause_clients(Sake::Command);
+        srv.unpause_clients(PausePurpose::Command);
         call.reply.ok();
         Ok(())
     },
@@ -57,6 +57,6 @@ pub const UNPAUSE: ServerCommand = row(
         since: "6.2.0",
         complexity: "O(N) Where N is the number of paused clients",
         summary: "Ends a pause: what waited runs.",
-        ..OTHERS
+        ..ADMIN_SPEC
     },
 );

@@ -3,14 +3,14 @@
 //! *Duty:* the rows, and which options go together. *Does not know:* what is noted and sent (`server/track.rs`).
 //! *Counterpart in C Redis:* the branches of `clientCommand` with these names, `checkPrefixCollisionsOrReply`.
 
-use super::{OWN, caller, row};
+use super::{USER_SPEC, caller, command};
 use crate::call::{Args, Call, ClientId, ClientRef, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
 use crate::server::client::{Client, Flags as ClientFlags};
 use crate::server::commands::ServerCommand;
 
-pub const TRACKING: ServerCommand = row(
+pub const TRACKING: ServerCommand = command(
     tracking,
     Spec {
         name: "client|tracking",
@@ -19,22 +19,22 @@ pub const TRACKING: ServerCommand = row(
         complexity: "O(1). Some options may introduce additional complexity.",
         summary: "Switches messages about keys that the connection has read and that changed since.",
         syntax: "<ON|OFF>:status [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
 /// What the words behind ON or OFF ask for.
-struct Wish<'a> {
+struct TrackingArgs<'a> {
     options: ClientFlags,
     redirect: Option<ClientRef>,
     prefixes: Vec<&'a [u8]>,
 }
 
 fn tracking(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let wish = parse(srv, call.args)?;
+    let parsed = parse(srv, call.args)?;
     if call.args.is(2, "ON") {
-        check(caller(srv, call), &wish)?;
-        srv.enable_tracking(call.caller.client.slot as usize, wish.options, wish.redirect, &wish.prefixes);
+        check(caller(srv, call), &parsed)?;
+        srv.enable_tracking(call.caller.client.slot as usize, parsed.options, parsed.redirect, &parsed.prefixes);
     } else if call.args.is(2, "OFF") {
         srv.disable_tracking(call.caller.client.slot as usize);
     } else {
@@ -44,8 +44,8 @@ fn tracking(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-fn parse<'a>(srv: &Server, args: Args<'a>) -> Result<Wish<'a>, CmdError> {
-    let mut wish = Wish { options: ClientFlags::default(), redirect: None, prefixes: Vec::new() };
+fn parse<'a>(srv: &Server, args: Args<'a>) -> Result<TrackingArgs<'a>, CmdError> {
+    let mut parsed = TrackingArgs { options: ClientFlags::default(), redirect: None, prefixes: Vec::new() };
     let flags = [
         ("BCAST", ClientFlags::TRACKING_BCAST),
         ("OPTIN", ClientFlags::TRACKING_OPTIN),
@@ -55,22 +55,22 @@ fn parse<'a>(srv: &Server, args: Args<'a>) -> Result<Wish<'a>, CmdError> {
     let mut at = 3;
     while at < args.len() {
         if let Some((_, flag)) = flags.iter().find(|(word, _)| args.is(at, word)) {
-            wish.options.set(*flag);
+            parsed.options.set(*flag);
         } else if args.is(at, "REDIRECT") && at + 1 < args.len() {
             at += 1;
-            if wish.redirect.is_some() {
+            if parsed.redirect.is_some() {
                 return Err(CmdError::Fixed("ERR A client can only redirect to a single other client"));
             }
-            wish.redirect = redirect(srv, args.int(at)?)?;
+            parsed.redirect = redirect(srv, args.int(at)?)?;
         } else if args.is(at, "PREFIX") && at + 1 < args.len() {
             at += 1;
-            wish.prefixes.push(args.get(at));
+            parsed.prefixes.push(args.get(at));
         } else {
             return Err(CmdError::Syntax);
         }
         at += 1;
     }
-    Ok(wish)
+    Ok(parsed)
 }
 
 fn redirect(srv: &Server, id: i64) -> Result<Option<ClientRef>, CmdError> {
@@ -82,11 +82,11 @@ fn redirect(srv: &Server, id: i64) -> Result<Option<ClientRef>, CmdError> {
 }
 
 /// Whether the options go together, and with what the client has asked for before.
-fn check(client: &Client, wish: &Wish<'_>) -> CmdResult {
-    let (old, new) = (client.flags, wish.options);
+fn check(client: &Client, parsed: &TrackingArgs<'_>) -> CmdResult {
+    let (old, new) = (client.flags, parsed.options);
     let bcast = new.has(ClientFlags::TRACKING_BCAST);
     let (opt_in, opt_out) = (ClientFlags::TRACKING_OPTIN, ClientFlags::TRACKING_OPTOUT);
-    let refusal = if !bcast && !wish.prefixes.is_empty() {
+    let error = if !bcast && !parsed.prefixes.is_empty() {
         "ERR PREFIX option requires BCAST mode to be enabled"
     } else if old.has(ClientFlags::TRACKING) && old.has(ClientFlags::TRACKING_BCAST) != bcast {
         "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it \
@@ -99,11 +99,11 @@ fn check(client: &Client, wish: &Wish<'_>) -> CmdResult {
         "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
          with a different mode."
     } else if bcast {
-        return check_prefixes(client, &wish.prefixes);
+        return check_prefixes(client, &parsed.prefixes);
     } else {
         return Ok(());
     };
-    Err(CmdError::Fixed(refusal))
+    Err(CmdError::Fixed(error))
 }
 
 /// No prefix of a client may begin another one: it would be told twice.
@@ -117,7 +117,7 @@ fn check_prefixes(client: &Client, prefixes: &[&[u8]]) -> CmdResult {
             let head = [b"ERR Prefix '", *prefix, b"' overlaps with ", what.as_bytes(), b" '", other, b"'. "].concat();
             Err(CmdError::text([&head, b"Prefixes for a single client must not overlap.".as_slice()].concat()))
         };
-        if let Some(other) = client.caching.as_ref().and_then(|caching| caching.overlapping(prefix)) {
+        if let Some(other) = client.tracking.as_ref().and_then(|caching| caching.overlapping(prefix)) {
             return refuse("an existing prefix", other);
         }
         let overlaps = |other: &&&[u8]| other.starts_with(prefix) || prefix.starts_with(other);
@@ -128,7 +128,7 @@ fn check_prefixes(client: &Client, prefixes: &[&[u8]]) -> CmdResult {
     Ok(())
 }
 
-pub const CACHING: ServerCommand = row(
+pub const CACHING: ServerCommand = command(
     caching,
     Spec {
         name: "client|caching",
@@ -136,7 +136,7 @@ pub const CACHING: ServerCommand = row(
         since: "6.0.0",
         summary: "Says whether the keys of the next command are tracked.",
         syntax: "<YES|NO>:mode",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
@@ -163,7 +163,7 @@ fn caching(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const GETREDIR: ServerCommand = row(
+pub const GETREDIR: ServerCommand = command(
     |srv, call| {
         let id = redirect_of(caller(srv, call));
         call.reply.int(id);
@@ -174,26 +174,26 @@ pub const GETREDIR: ServerCommand = row(
         arity: 2,
         since: "6.0.0",
         summary: "Tells the id of the connection that gets the messages about changed keys.",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
 /// The id of who gets a client's messages: 0 is itself, -1 nobody.
 pub(super) fn redirect_of(client: &Client) -> i64 {
-    match &client.caching {
+    match &client.tracking {
         Some(caching) if client.flags.has(ClientFlags::TRACKING) => caching.redirect_id() as i64,
         _ => -1,
     }
 }
 
-pub const TRACKINGINFO: ServerCommand = row(
+pub const TRACKINGINFO: ServerCommand = command(
     trackinginfo,
     Spec {
         name: "client|trackinginfo",
         arity: 2,
         since: "6.2.0",
         summary: "Tells which messages about changed keys the connection gets.",
-        ..OWN
+        ..USER_SPEC
     },
 );
 
@@ -217,12 +217,12 @@ fn trackinginfo(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let reply = &mut *call.reply;
     reply.map(3);
     reply.bulk(b"flags");
-    reply.set(words.iter().filter(|(is_so, _)| *is_so).count());
-    words.iter().filter(|(is_so, _)| *is_so).for_each(|(_, word)| reply.bulk(word.as_bytes()));
+    reply.set(words.iter().filter(|(is_set, _)| *is_set).count());
+    words.iter().filter(|(is_set, _)| *is_set).for_each(|(_, word)| reply.bulk(word.as_bytes()));
     reply.bulk(b"redirect");
     reply.int(redirect_of(client));
     reply.bulk(b"prefixes");
-    let prefixes = client.caching.iter().flat_map(|caching| &caching.prefixes);
+    let prefixes = client.tracking.iter().flat_map(|caching| &caching.prefixes);
     reply.array(prefixes.clone().count());
     prefixes.for_each(|prefix| reply.bulk(prefix));
     Ok(())

@@ -6,16 +6,16 @@
 use crate::command::spec::syntax::{self, Argument, ArgumentType};
 use crate::command::spec::*;
 use crate::resp::ReplyBuf;
-use crate::server::registry::{Description, Registry, Row, RowId};
+use crate::server::registry::{CommandEntry, CommandId, Description, Registry};
 
-pub fn info(registry: &Registry, id: RowId, out: &mut ReplyBuf) {
-    out.raw(registry.described(id, Description::Info, out.proto, |reply| write_info(registry, id, reply)));
+pub fn info(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
+    out.raw(registry.cached_description(id, Description::Info, out.proto, |reply| write_info(registry, id, reply)));
 }
 
 /// Ten fields, in this order.
-fn write_info(registry: &Registry, id: RowId, out: &mut ReplyBuf) {
-    let row = registry.row(id);
-    let spec = row.spec;
+fn write_info(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
+    let command = registry.entry(id);
+    let spec = command.spec;
     out.array(10);
     out.bulk(spec.name.as_bytes());
     out.int(spec.arity as i64);
@@ -29,11 +29,11 @@ fn write_info(registry: &Registry, id: RowId, out: &mut ReplyBuf) {
     spec.tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
     out.set(spec.keys.len());
     spec.keys.iter().for_each(|keys| key_spec(keys, out));
-    if row.subcommands.is_empty() {
+    if command.subcommands.is_empty() {
         out.set(0);
     } else {
-        out.array(row.subcommands.len());
-        row.subcommands.iter().for_each(|id| write_info(registry, *id, out));
+        out.array(command.subcommands.len());
+        command.subcommands.iter().for_each(|id| write_info(registry, *id, out));
     }
 }
 
@@ -110,15 +110,17 @@ fn pair(name: &str, value: &str, out: &mut ReplyBuf) {
 /// Commands that are not for users: other servers and tests call them.
 const SYSTEM: [&str; 5] = ["debug", "pfdebug", "pfselftest", "replconf", "restore-asking"];
 
-pub fn docs(registry: &Registry, id: RowId, out: &mut ReplyBuf) {
+pub fn docs(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
     out.raw(
-        registry.described(id, Description::Docs, out.proto, |reply| write_docs(registry, registry.row(id), reply)),
+        registry.cached_description(id, Description::Docs, out.proto, |reply| {
+            write_docs(registry, registry.entry(id), reply)
+        }),
     );
 }
 
 /// A map of what is known; fields without a value are left out.
-fn write_docs(registry: &Registry, row: &Row, out: &mut ReplyBuf) {
-    let spec = row.spec;
+fn write_docs(registry: &Registry, command: &CommandEntry, out: &mut ReplyBuf) {
+    let spec = command.spec;
     let mark = out.defer();
     let mut count = 0;
     let mut text = |name: &str, value: &str, out: &mut ReplyBuf| {
@@ -158,12 +160,12 @@ fn write_docs(registry: &Registry, row: &Row, out: &mut ReplyBuf) {
         argument_list(&arguments, out);
         count += 1;
     }
-    if !row.subcommands.is_empty() {
+    if !command.subcommands.is_empty() {
         word("subcommands", out);
-        out.map(row.subcommands.len());
-        for row in row.subcommands.iter().map(|id| registry.row(*id)) {
-            word(row.spec.name, out);
-            write_docs(registry, row, out);
+        out.map(command.subcommands.len());
+        for command in command.subcommands.iter().map(|id| registry.entry(*id)) {
+            word(command.spec.name, out);
+            write_docs(registry, command, out);
         }
         count += 1;
     }

@@ -16,7 +16,7 @@ use crate::server::Server;
 use crate::value::stream::StreamId;
 use crate::value::{Stream, ValueRef, View};
 
-use super::look::find;
+use super::inspect::find;
 
 /// 160 bits about data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Digest {
         self.append(element.text(&mut TextBuf::default()));
     }
 
-    fn text(self) -> String {
+    fn to_hex(self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
@@ -109,7 +109,7 @@ pub(super) fn digest(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     for (i, db) in srv.ks.dbs.iter().enumerate() {
         add_db(&mut all, DbId(i as u32), db.entries.iter());
     }
-    call.reply.status(&all.text());
+    call.reply.status(&all.to_hex());
     Ok(())
 }
 
@@ -120,7 +120,7 @@ pub(super) fn digest_value(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         if let Some(entry) = find(srv, call, key) {
             add_value(&mut digest, entry);
         }
-        call.reply.status(&digest.text());
+        call.reply.status(&digest.to_hex());
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn order_and_encoding_do_not_matter_but_all_else_does() {
+    fn digest_ignores_only_key_order_and_encoding() {
         let a = |value| ("a", value, Expire::Clear);
         let b = ("b", New::Bytes(b"x"), Expire::Clear);
         let one = digest_of(&[a(New::Int(12)), ("b", New::Bytes(b"x"), Expire::Clear)]);
@@ -158,8 +158,8 @@ mod tests {
         assert_ne!(digest_of(&[a(New::Int(12))]), digest_of(&[a(New::Int(13))]));
         let ends = ("a", New::Int(12), Expire::At(Millis(i64::MAX)));
         assert_ne!(digest_of(&[a(New::Int(12))]), digest_of(&[ends]));
-        assert_eq!(digest_of(&[]).text(), "0".repeat(40));
-        assert_eq!(one.text().len(), 40);
+        assert_eq!(digest_of(&[]).to_hex(), "0".repeat(40));
+        assert_eq!(one.to_hex().len(), 40);
     }
 
     fn digest_of_value(value: Value) -> Digest {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn members_count_in_any_order_and_form() {
+    fn set_digest_ignores_member_order_and_encoding() {
         let roomy = Limits::new(HashSeed::new(3));
         let tight = Limits { set_max_intset_entries: 0, set_max_listpack_entries: 0, ..Limits::new(HashSeed::new(4)) };
         let one = set_of(&["a", "7", "bc"], &roomy);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_member_counts() {
+    fn digest_covers_hash_values_and_zset_scores() {
         let limits = Limits::new(HashSeed::new(3));
         let hash = |pairs: &[(&str, &str)]| {
             let mut hash = Hash::default();

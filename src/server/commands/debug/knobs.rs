@@ -49,7 +49,7 @@ pub(super) fn skip_checksums(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
 }
 
 pub(super) fn pause_cron(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.turn.cron_paused = is_on(call.arg(2));
+    srv.event_loop.cron_paused = is_on(call.arg(2));
     call.reply.ok();
     Ok(())
 }
@@ -76,7 +76,7 @@ fn control_name(name: &[u8]) -> Result<CString, CmdError> {
 }
 
 /// The kernel's words for why the allocator refused.
-fn refusal(errno: i32) -> CmdError {
+fn mallctl_error(errno: i32) -> CmdError {
     CmdError::text(format!("ERR {}", reason(&std::io::Error::from_raw_os_error(errno))))
 }
 
@@ -86,21 +86,21 @@ pub(super) fn mallctl(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         4 => Some(call.args.int(3)?),
         _ => None,
     };
-    let old = alloc::control_number(&name, new).map_err(refusal)?;
+    let old = alloc::control_number(&name, new).map_err(mallctl_error)?;
     call.reply.int(old);
     Ok(())
 }
 
-pub(super) fn mallctl_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
+pub(super) fn mallctl_str(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let name = control_name(call.arg(2))?;
     match call.args.opt(3) {
         // A control that is an order and not a value.
         Some(word) if word.eq_ignore_ascii_case(b"VOID") => {
-            alloc::control_order(&name).map_err(refusal)?;
+            alloc::control_order(&name).map_err(mallctl_error)?;
             call.reply.ok();
         }
         Some(_) => return Err(CmdError::Fixed("ERR Only VOID can be given to a control of texts")),
-        None => match alloc::control_text(&name).map_err(refusal)? {
+        None => match alloc::control_text(&name).map_err(mallctl_error)? {
             Some(text) => call.reply.bulk(text.as_bytes()),
             None => call.reply.null(),
         },
@@ -112,7 +112,7 @@ pub(super) fn mallctl_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// is checked and means nothing. Without resizing a connection keeps its buffer.
 pub(super) fn reply_buffer(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.is(2, "RESIZING") {
-        srv.exec.buffers.replies_stay = num::parse_i64(call.arg(3)) == Some(0);
+        srv.exec.buffers.pooling_disabled = num::parse_i64(call.arg(3)) == Some(0);
     } else if call.args.is(2, "PEAK-RESET-TIME") {
         let word = call.args.is(3, "NEVER") || call.args.is(3, "RESET");
         if !word && num::parse_i64(call.arg(3)).is_none() {

@@ -267,7 +267,7 @@ impl Server {
         let landed = flights.landed.drain(..).map(|(who, _)| who);
         for who in landed.chain(flights.held.drain(..)) {
             if self.clients.find(who).is_some_and(|c| c.flags.has(Flags::WRITE_PENDING)) {
-                self.clients.write_listed(who.slot as usize);
+                self.clients.requeue_write(who.slot as usize);
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::aof::manifest::{self, Manifest, ManifestError};
 use crate::aof::sums::HEADER;
 use crate::base::errors::reason;
 use crate::server::Server;
-use crate::server::observation::latency;
+use crate::server::diagnostics::latency;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::{clock, files, notify};
 
@@ -48,7 +48,7 @@ impl Server {
         if let Ok(left) = left.canonicalize()
             && Some(&left) != here.as_ref()
         {
-            self.turn.locks.retain(|lock| lock.path().parent() != Some(&left));
+            self.event_loop.locks.retain(|lock| lock.path().parent() != Some(&left));
         }
     }
 
@@ -65,7 +65,7 @@ impl Server {
     pub(super) fn append_file_size(&mut self, path: &Path) -> io::Result<u64> {
         let began = clock::monotonic_ns();
         let size = std::fs::metadata(path).map(|meta| meta.len());
-        self.note_latency(latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
+        self.record_latency(latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
         size
     }
 

@@ -38,7 +38,7 @@ pub use promises::Promise;
 
 use crate::aof::journal::Journal;
 use crate::base::millis::Millis;
-use crate::call::effects::{Ops, Targets};
+use crate::call::effects::{PropagationBuffer, Targets};
 use crate::server::propagate::{Feed, Wrap};
 use increment::Increment;
 use promises::Promises;
@@ -147,7 +147,7 @@ impl Aof {
     }
 
     /// Takes a unit's operations in.
-    pub fn feed(&mut self, ops: &Ops, wrap: Wrap, now: Millis, annotate: bool) {
+    pub fn feed(&mut self, ops: &PropagationBuffer, wrap: Wrap, now: Millis, annotate: bool) {
         if self.journal.takes_new_reader() {
             self.feed.restart();
         }

@@ -12,14 +12,14 @@ use crate::base::num;
 use crate::call::{Args, Caller, DbId, Effects, Origin};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
-use crate::server::look_ahead::LookAhead;
-use crate::server::registry::RowId;
+use crate::server::prefetch::Prefetcher;
+use crate::server::registry::CommandId;
 use crate::spec::table::is_needless;
 
 pub(super) struct Replay {
     db: DbId,
     transaction: Option<Transaction>,
-    ahead: LookAhead,
+    ahead: Prefetcher,
     fx: Effects,
     reply: ReplyBuf,
     delay: KeyDelay,
@@ -35,7 +35,7 @@ pub(super) struct Replay {
 struct Transaction {
     /// Where its MULTI begins.
     start: u64,
-    queue: Vec<(RowId, Argv)>,
+    queue: Vec<(CommandId, Argv)>,
 }
 
 /// Errors of replayed commands that are logged one by one.
@@ -47,7 +47,7 @@ impl Replay {
         Replay {
             db: DbId(0),
             transaction: None,
-            ahead: LookAhead::default(),
+            ahead: Prefetcher::default(),
             fx: Effects::default(),
             reply: ReplyBuf::new(Proto::Resp2),
             delay: KeyDelay::new(srv.config.key_load_delay),
@@ -65,11 +65,11 @@ impl Replay {
     }
 
     pub fn run(&mut self, srv: &mut Server, file: &[u8], commands: Commands<'_>) -> Result<(), Stop> {
-        self.ahead.look(&srv.registry, &srv.ks.db(self.db).entries, commands.buf(), commands.batch());
+        self.ahead.prepare(&srv.registry, &srv.ks.db(self.db).entries, commands.buf(), commands.batch());
         for i in 0..commands.len() {
             let args = Args::new(commands.buf(), commands.spans(i));
             let start = commands.start(i);
-            let known = self.ahead.of(i).row(&srv.registry, args);
+            let known = self.ahead.get(i).command_id(&srv.registry, args);
             if known.is_err() && is_needless(args.get(0)) {
                 continue;
             }
@@ -92,8 +92,8 @@ impl Replay {
         self.serve_if_due(srv, commands.end(commands.len() - 1))
     }
 
-    fn one(&mut self, srv: &mut Server, row: RowId, args: Args<'_>, start: u64) -> Result<(), String> {
-        let spec = srv.registry.row(row).spec;
+    fn one(&mut self, srv: &mut Server, row: CommandId, args: Args<'_>, start: u64) -> Result<(), String> {
+        let spec = srv.registry.entry(row).spec;
         if !spec.arity_fits(args.len()) {
             return Err("wrong number of arguments".to_owned());
         }
@@ -115,8 +115,8 @@ impl Replay {
     }
 
     #[inline]
-    fn call(&mut self, srv: &mut Server, row: RowId, args: Args<'_>) -> Result<(), String> {
-        let entry = srv.registry.row(row);
+    fn call(&mut self, srv: &mut Server, row: CommandId, args: Args<'_>) -> Result<(), String> {
+        let entry = srv.registry.entry(row);
         let spec = entry.spec;
         if !entry.belongs_in_aof() || spec.name == "select" {
             if spec.name == "select" {

@@ -18,8 +18,8 @@ use super::increment::seals_path;
 use super::{Owed, Rewrites, State};
 use crate::base::errors::reason;
 use crate::server::Server;
-use crate::server::observation::latency;
-use crate::server::unit::Between;
+use crate::server::diagnostics::latency;
+use crate::server::execution_unit::NoOpenUnit;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
@@ -113,7 +113,7 @@ impl Server {
         })
     }
 
-    fn start_rewrite(&mut self, between: &Between) -> Result<(), NoRewrite> {
+    fn start_rewrite(&mut self, between: &NoOpenUnit) -> Result<(), NoRewrite> {
         self.begin_increment()?;
         self.persistence.aof.rewrites.begun += 1;
         let forked = self.fork_child(between, TRADE, write_base);
@@ -150,7 +150,7 @@ impl Server {
         let begun = journal.begin_rewrite(files.filename, &mut files);
         begun.map_err(|failure| NoRewrite::new(files.text(&failure), &failure.error))?;
         self.persistence.aof.clocks.last_fsync = self.aof_seconds();
-        self.refresh_wants();
+        self.refresh_effect_mask();
         Ok(())
     }
 
@@ -165,7 +165,7 @@ impl Server {
             self.forget_disk_error();
         }
         self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
-        self.refresh_wants();
+        self.refresh_effect_mask();
     }
 
     /// A file that is owed could not be made. A master's clients are told, as after a write that failed.
@@ -295,7 +295,7 @@ impl Server {
         let finished = journal.finish_rewrite((files.filename, rewrite.rdb, old.is_some()), &mut files);
         let named = files.named.take();
         let finished = finished.map_err(|failure| NoRewrite::new(files.text(&failure), &failure.error));
-        self.note_latency(latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
+        self.record_latency(latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
         if let Ok(true) = finished {
             self.base_installed(rewrite, &named.unwrap_or_default());
             self.release_left_folder(old);

@@ -15,7 +15,7 @@ use crate::aof::Manifest;
 use crate::base::errors::reason;
 use crate::rdb;
 use crate::server::Server;
-use crate::server::gates::Alarm;
+use crate::server::checks::SlowPathFlags;
 
 impl Server {
     /// At a start, when everything is loaded: opens the file that grows. `loaded` is what is known of it.
@@ -42,7 +42,7 @@ impl Server {
         }
         self.persistence.aof.clocks.last_fsync = self.aof_seconds();
         self.remove_history();
-        self.refresh_wants();
+        self.refresh_effect_mask();
         if self.base_is_linked_to_snapshot() {
             log::info!("The AOF base is a hard link to {}. A rewrite separates the two.", self.config.dbfilename);
             self.persistence.aof.schedule_rewrite();
@@ -216,14 +216,14 @@ impl Server {
         aof.owed = Owed::Nothing;
         aof.rewrites.scheduled = false;
         self.forget_disk_error();
-        self.refresh_wants();
+        self.refresh_effect_mask();
     }
 
     /// The end: all that is in the file is in a final snapshot too. So a start without the file goes on from what it
     /// holds, and what that one saves is newer.
     pub(in crate::server) fn leave_equal_snapshot(&mut self) {
         // Of a script that was cut off the snapshot may have a part.
-        if self.persistence.aof.state() != State::On || self.exec.has_alarm(Alarm::BUSY) {
+        if self.persistence.aof.state() != State::On || self.exec.has_flag(SlowPathFlags::BUSY) {
             return;
         }
         let (journal, mut files) = self.journal();

@@ -15,7 +15,7 @@ use crate::aof::journal::Folder;
 use crate::base::errors::reason;
 use crate::config::AppendFsync;
 use crate::server::Server;
-use crate::server::observation::latency;
+use crate::server::diagnostics::latency;
 use crate::sys::bio::{Job, Kind};
 use crate::sys::clock::{ns_since, ticks};
 
@@ -123,8 +123,8 @@ impl Server {
             (_, true) => latency::AOF_WRITE_ACTIVE_CHILD,
             _ => latency::AOF_WRITE_ALONE,
         };
-        self.note_latency(how, spent_us);
-        self.note_latency(latency::AOF_WRITE, spent_us);
+        self.record_latency(how, spent_us);
+        self.record_latency(latency::AOF_WRITE, spent_us);
         let whole = self.note_appended(&bytes, appended);
         if whole && bytes.capacity() <= BUFFER_KEPT {
             bytes.clear();
@@ -183,7 +183,7 @@ impl Server {
                 increment.sync_asked = size;
                 aof.journal.synced(upto);
                 aof.clocks.last_fsync = now;
-                self.note_latency(latency::AOF_FSYNC_ALWAYS, spent_ns / 1000);
+                self.record_latency(latency::AOF_FSYNC_ALWAYS, spent_ns / 1000);
             }
             Err(error) => self.sync_failed(&error, upto),
         }

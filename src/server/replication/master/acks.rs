@@ -11,9 +11,9 @@ use crate::call::options::timeout_millis;
 use crate::call::{Call, ClientRef, CmdError, CmdResult, Origin};
 use crate::repl::master::{Ack, Acked};
 use crate::server::Server;
-use crate::server::blocking::{ROLE_CHANGED, UNBLOCKED, Unblock};
+use crate::server::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
+use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
-use crate::server::gates::Alarm;
 use crate::server::persistence::aof::Point;
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
@@ -140,7 +140,7 @@ impl Server {
             ack = self.replication.replicas.ack(id, acked, now);
         }
         if ack == Ack::StartStream {
-            self.clients.wants_write(slot);
+            self.clients.schedule_write(slot);
         }
         self.replication.master.acked = true;
     }
@@ -158,7 +158,7 @@ impl Server {
         if std::mem::take(&mut self.replication.master.acked) || disk_waits {
             self.end_met_waits();
             self.tick_failover();
-            self.go_on_shutting_down();
+            self.continue_shutdown();
         }
     }
 
@@ -175,7 +175,7 @@ impl Server {
             waiters.filter(|waiter| self.is_met(&waiter.need)).map(|waiter| waiter.who).collect()
         };
         met.into_iter().for_each(|who| {
-            self.end_ack_wait(who, Unblock::Timeout);
+            self.end_ack_wait(who, UnblockReason::Timeout);
         });
         if !self.persistence.aof.is_on() {
             let needs = |waiter: &&Waiter| waiter.need.disk.is_some_and(|disk| disk.needed);
@@ -197,7 +197,7 @@ impl Server {
         let over = waiters.filter(|waiter| waiter.deadline.is_some_and(|at| at <= now));
         let over: Vec<ClientRef> = over.map(|waiter| waiter.who).collect();
         over.into_iter().for_each(|who| {
-            self.end_ack_wait(who, Unblock::Timeout);
+            self.end_ack_wait(who, UnblockReason::Timeout);
         });
     }
 
@@ -212,8 +212,8 @@ impl Server {
     }
 
     /// Ends a client's wait with what there is by now, or with an error. `false`: it did not wait here.
-    pub fn end_ack_wait(&mut self, who: ClientRef, why: Unblock) -> bool {
-        self.end_wait(who, (why == Unblock::Error).then_some(UNBLOCKED))
+    pub fn end_ack_wait(&mut self, who: ClientRef, why: UnblockReason) -> bool {
+        self.end_wait(who, (why == UnblockReason::Error).then_some(UNBLOCKED))
     }
 
     /// This server is to be a replica: nothing that was written here is told to replicas any more, and what comes back
@@ -229,7 +229,7 @@ impl Server {
 
     fn end_wait(&mut self, who: ClientRef, error: Option<&[u8]>) -> bool {
         let Some(waiter) = self.take_waiter(who) else { return false };
-        self.answer_wait(who.slot as usize, |srv, reply| match error {
+        self.reply_to_blocked(who.slot as usize, |srv, reply| match error {
             Some(error) => {
                 reply.error(error);
                 srv.stats.count_error(error);
@@ -258,6 +258,6 @@ impl Server {
 
     pub fn refresh_min_replicas(&mut self) {
         let on = self.config.min_replicas_to_write > 0 && self.config.min_replicas_max_lag > 0;
-        self.exec.set_alarm(Alarm::MIN_REPLICAS, on);
+        self.exec.set_flag(SlowPathFlags::MIN_REPLICAS, on);
     }
 }

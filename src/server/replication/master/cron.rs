@@ -8,7 +8,7 @@ use super::sync::say;
 use crate::base::ids::RunId;
 use crate::repl::master::PeerId;
 use crate::server::Server;
-use crate::server::pause::Sake;
+use crate::server::pause::PausePurpose;
 
 const PERIOD_US: u64 = 1_000_000;
 const FAILOVER_PERIOD_US: u64 = 100_000;
@@ -17,7 +17,7 @@ impl Server {
     /// Part of cron.
     pub fn master_cron(&mut self) {
         let now_us = self.clock.mono_us();
-        self.go_on_shutting_down();
+        self.continue_shutdown();
         if now_us < self.replication.master.next_cron_us {
             return;
         }
@@ -50,7 +50,7 @@ impl Server {
         let due = replication.replicas.ping_due(self.clock.steady(), self.config.repl_ping_replica_period);
         // A replica of 7.0.15 waits for exactly the offset at which its master has stopped.
         let stands_still = replication.failover.holds_stream() && self.pause.is_on()
-            || self.pause.is_on_for(Sake::Failover) && self.cluster.is_some();
+            || self.pause.is_on_for(PausePurpose::Failover) && self.cluster.is_some();
         if due && !stands_still {
             self.feed_own(&[b"PING"]);
         }
@@ -66,7 +66,7 @@ impl Server {
         let line = replication.replicas.expire_backlog(now, ttl, &mut replication.ids, &mut replication.backlog, id);
         if let Some(line) = line {
             say(line);
-            self.refresh_wants();
+            self.refresh_effect_mask();
         }
     }
 

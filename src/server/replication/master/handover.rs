@@ -11,7 +11,7 @@ use crate::repl::failover::{Candidate, Command, FailoverAction, FailoverFacts};
 use crate::repl::master::PeerState;
 use crate::repl::replica::Address;
 use crate::server::Server;
-use crate::server::pause::{Sake, Scope};
+use crate::server::pause::{PausePurpose, PauseScope};
 
 impl Server {
     /// FAILOVER.
@@ -88,8 +88,10 @@ impl Server {
     pub fn obey_failover(&mut self) {
         while let Some(action) = self.replication.failover.take_action() {
             match action {
-                FailoverAction::PauseWrites => self.pause_clients(Sake::Failover, Scope::Writes, Millis(i64::MAX)),
-                FailoverAction::ResumeWrites => self.unpause_clients(Sake::Failover),
+                FailoverAction::PauseWrites => {
+                    self.pause_clients(PausePurpose::Failover, PauseScope::Writes, Millis(i64::MAX))
+                }
+                FailoverAction::ResumeWrites => self.unpause_clients(PausePurpose::Failover),
                 FailoverAction::Follow(target) => self.hand_over_to(&target),
                 FailoverAction::StayMaster => {
                     self.stop_following();

@@ -70,7 +70,7 @@ impl Server {
         let who = self.clients[slot].reference(slot);
         self.clients[slot].flags.set(Flags::REPLICA);
         self.replication.master.peers.push(who);
-        self.count_client(slot);
+        self.update_client_memory(slot);
     }
 
     /// Whether the replica may go on where it was; if so, it does.
@@ -93,7 +93,7 @@ impl Server {
         let (id, now) = (call.caller.client.id.0, self.clock.steady());
         replication.replicas.add_continued(id, name.to_owned(), options, from, &mut replication.backlog, now);
         self.become_replica(slot);
-        self.clients.wants_write(slot);
+        self.clients.schedule_write(slot);
         // Who waits has asked for acknowledgements when this one was not there.
         let master = &mut self.replication.master;
         master.wants_acks |= !master.waiters.is_empty();
@@ -107,7 +107,7 @@ impl Server {
         if let Some(line) = begin_history(&mut replication.ids, &mut replication.backlog, id) {
             say(line);
             replication.feed.restart();
-            self.refresh_wants();
+            self.refresh_effect_mask();
         }
     }
 
@@ -193,7 +193,7 @@ impl Server {
         let Some(peer) = self.replication.master.peer(id) else { return };
         if let Some(client) = self.clients.find(peer) {
             client.reply.raw(bytes);
-            self.clients.wants_write(peer.slot as usize);
+            self.clients.schedule_write(peer.slot as usize);
         }
     }
 

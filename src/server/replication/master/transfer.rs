@@ -20,7 +20,7 @@ use crate::repl::master::{Job, PeerId};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::event_loop::Route;
-use crate::server::unit::Between;
+use crate::server::execution_unit::NoOpenUnit;
 use crate::sys::pipe;
 
 const PIECE: usize = 64 << 10;
@@ -115,12 +115,12 @@ impl Server {
                 }
             }
         }
-        self.clients.wants_write(slot);
+        self.clients.schedule_write(slot);
         false
     }
 
     /// Starts a child that writes to a pipe for the replicas of `job`.
-    pub(super) fn start_transfer(&mut self, between: &Between, job: &Job) -> Result<(), String> {
+    pub(super) fn start_transfer(&mut self, between: &NoOpenUnit, job: &Job) -> Result<(), String> {
         let text = |error: std::io::Error| error.to_string();
         let (reader, writer) = pipe::from_child().map_err(text)?;
         let (childs_wait, child_waits_on) = pipe::to_child().map_err(text)?;
@@ -163,7 +163,7 @@ impl Server {
         // Others get their turn; the writing of this one goes on with the pipe.
         let first = self.replication.master.pipe.as_ref().and_then(|pipe| pipe.peers.first().copied());
         if let Some(peer) = first.and_then(|(id, _)| self.replication.master.peer(id)) {
-            self.clients.wants_write(peer.slot as usize);
+            self.clients.schedule_write(peer.slot as usize);
         }
     }
 

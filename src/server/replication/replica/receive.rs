@@ -237,7 +237,7 @@ impl Server {
 
     fn empty_all(&mut self) {
         let lazy = self.config.replica_lazy_flush;
-        let mut fx = Effects { wants: self.exec.wants, ..Effects::default() };
+        let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         self.empty_databases(0..self.ks.dbs.len(), lazy, &mut fx);
         self.flush_functions();
         fx.ops.clear();
@@ -326,7 +326,7 @@ impl Server {
         self.leave_history();
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
         let spare: Vec<Db> = arrived.spare.unwrap_or_default();
-        let mut fx = Effects { wants: self.exec.wants, ..Effects::default() };
+        let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         self.empty_databases(0..self.ks.dbs.len(), true, &mut fx);
         for (db, new) in self.ks.dbs.iter_mut().zip(spare) {
             *db = new;
@@ -334,7 +334,7 @@ impl Server {
         self.functions = arrived.spare_functions.unwrap_or_default();
         fx.ops.clear();
         self.drain_server_side(&mut fx);
-        self.everything_replaced();
+        self.signal_dataset_replaced();
         log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
     }
 }

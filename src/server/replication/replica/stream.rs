@@ -18,12 +18,12 @@ use crate::repl::replica::trouble::quote;
 use crate::resp::request::{self, End};
 use crate::resp::{Batch, Limits, Proto, ReplyBuf};
 use crate::server::Server;
-use crate::server::client::{Desk, Flags};
+use crate::server::checks::{self, SlowPathFlags};
+use crate::server::client::{BatchScratch, Flags};
 use crate::server::dispatch;
-use crate::server::gates::{self, Alarm};
 use crate::server::links::Released;
-use crate::server::look_ahead::LookAhead;
-use crate::server::registry::{RowId, Unknown};
+use crate::server::prefetch::Prefetcher;
+use crate::server::registry::{CommandId, Unknown};
 use crate::spec::table::is_needless;
 
 /// A master may send what it was allowed to take itself.
@@ -63,7 +63,7 @@ impl Server {
         let _ = client.stream.set_client_options(self.config.tcp_keepalive);
         client.reply.raw(&unsent);
         let who = client.reference(slot);
-        self.clients.wants_write(slot);
+        self.clients.schedule_write(slot);
         if let Some(follow) = &mut self.replication.follow {
             follow.way = Way::Stream(who);
             follow.lacks_database = selected.is_none();
@@ -125,18 +125,18 @@ impl Server {
 
     /// Runs what is whole of the stream. Returns how many bytes have been dealt with.
     pub(in crate::server) fn process_stream(&mut self, slot: usize, buf: &mut [u8]) -> usize {
-        let mut desk = self.exec.buffers.desk.take().unwrap_or_default();
-        let Desk { batch, ahead, fx } = &mut *desk;
+        let mut desk = self.exec.buffers.scratch.take().unwrap_or_default();
+        let BatchScratch { batch, prefetcher, fx } = &mut *desk;
         let mut reply = ReplyBuf::new(Proto::Resp2);
         let mut partial = self.clients[slot].partial.take();
         self.exec.start_timing();
-        self.exec.reading = buf.len();
+        self.exec.input_len = buf.len();
         let mut at = 0;
         loop {
             let begin = at;
             let progress = request::parse(buf, at, &mut partial, LIMITS, batch);
-            ahead.look(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
-            match self.run_stream_batch(slot, &buf[..progress.consumed], begin, (batch, ahead), &mut reply, fx) {
+            prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
+            match self.run_stream_batch(slot, &buf[..progress.consumed], begin, (batch, prefetcher), &mut reply, fx) {
                 Ok(()) => at = progress.consumed,
                 Err(end) => {
                     partial = None;
@@ -156,8 +156,8 @@ impl Server {
                 }
             }
         }
-        self.settle_counts(fx);
-        self.exec.buffers.desk = Some(desk);
+        self.flush_counts(fx);
+        self.exec.buffers.scratch = Some(desk);
         self.clients[slot].partial = partial;
         self.note_applied();
         at
@@ -169,7 +169,7 @@ impl Server {
         slot: usize,
         buf: &[u8],
         begin: usize,
-        (batch, ahead): (&Batch, &LookAhead),
+        (batch, ahead): (&Batch, &Prefetcher),
         reply: &mut ReplyBuf,
         fx: &mut Effects,
     ) -> Result<(), usize> {
@@ -184,7 +184,7 @@ impl Server {
                 return Err(buf.len());
             }
             let args = Args::new(buf, batch.spans(command));
-            let known = ahead.of(i).row(&self.registry, args);
+            let known = ahead.get(i).command_id(&self.registry, args);
             if known.is_ok_and(|(row, _)| self.stream_must_wait(slot, row, args)) {
                 return Err(start);
             }
@@ -200,8 +200,8 @@ impl Server {
     }
 
     /// A pause holds the stream as well: the data set stands still. The client is dealt with again when it is over.
-    fn stream_must_wait(&mut self, slot: usize, row: RowId, args: Args<'_>) -> bool {
-        let waits = self.pause.is_on() && self.must_wait(slot, row, args);
+    fn stream_must_wait(&mut self, slot: usize, row: CommandId, args: Args<'_>) -> bool {
+        let waits = self.pause.is_on() && self.must_postpone(slot, row, args);
         if waits {
             self.park_stream(slot);
         }
@@ -211,7 +211,7 @@ impl Server {
     fn run_stream_command(
         &mut self,
         slot: usize,
-        known: Result<(RowId, Args<'_>), Unknown>,
+        known: Result<(CommandId, Args<'_>), Unknown>,
         args: Args<'_>,
         reply: &mut ReplyBuf,
         fx: &mut Effects,
@@ -227,7 +227,7 @@ impl Server {
                 return self.refuse_of_stream(slot, "<unknown>", &error);
             }
         };
-        let spec = &self.registry.row(row).spec;
+        let spec = &self.registry.entry(row).spec;
         let name = spec.name;
         if !spec.arity_fits(args.len()) {
             return self.refuse_of_stream(slot, name, &CmdError::Arity(name.into()));
@@ -237,15 +237,15 @@ impl Server {
             return self.lacks_database(slot, args);
         }
         let client = &mut self.clients[slot];
-        client.last_row = Some(row);
+        client.last_command = Some(row);
         client.requests += 1;
         if client.flags.has(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
             return dispatch::queue(self, slot, row, args);
         }
-        if self.exec.has_alarm(Alarm::DISK_ERROR) {
+        if self.exec.has_flag(SlowPathFlags::DISK_ERROR) {
             self.complain_of_disk();
         }
-        self.make_room();
+        self.perform_evictions();
         let caller = self.clients[slot].caller(slot);
         self.call(row, args, &caller, reply, fx);
         self.finish_unit(row, args, &caller, fx);
@@ -259,9 +259,9 @@ impl Server {
     }
 
     /// Whether this selects a database that is not there, or would change it.
-    fn leads_nowhere(&mut self, row: RowId, args: Args<'_>) -> bool {
+    fn leads_nowhere(&mut self, row: CommandId, args: Args<'_>) -> bool {
         let Some(follow) = &mut self.replication.follow else { return false };
-        let spec = self.registry.row(row).spec;
+        let spec = self.registry.entry(row).spec;
         if spec.name != "select" {
             return follow.lacks_database && spec.flags.has(WRITE);
         }
@@ -283,8 +283,8 @@ impl Server {
     /// Records an error of a master's command if it shows an option or payload of a newer version. Other errors may be
     /// harmless, such as those of a script that an old master replicates verbatim.
     #[cold]
-    pub(in crate::server) fn on_master_command_error(&mut self, row: RowId, error: &CmdError) {
-        let name = self.registry.row(row).spec.name;
+    pub(in crate::server) fn on_master_command_error(&mut self, row: CommandId, error: &CmdError) {
+        let name = self.registry.entry(row).spec.name;
         let has_own_errors = ["restore", "restore-asking", "function|restore", "hsetex", "hgetex"].contains(&name);
         if matches!(error, CmdError::Syntax) || has_own_errors && !self.is_writable_replica() {
             self.record_skipped_command(name);
@@ -331,7 +331,7 @@ impl Server {
         let now = self.clock.steady();
         let Some(follow) = &self.replication.follow else { return };
         let lately = follow.disk_complaint.is_some_and(|at| now.since(at) < DISK_COMPLAINT_MS);
-        if !lately && gates::writes_reach_disk(self).is_err() {
+        if !lately && checks::check_disk_error(self).is_err() {
             log::warn!("Replica is applying a command even though it is unable to write to disk.");
             if let Some(follow) = &mut self.replication.follow {
                 follow.disk_complaint = Some(now);

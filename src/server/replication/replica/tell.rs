@@ -5,12 +5,12 @@
 
 use crate::call::Call;
 use crate::server::Server;
-use crate::server::info::Text;
+use crate::server::info::InfoWriter;
 use crate::server::replication::replica::Follow;
 
 impl Server {
     /// The lines behind `role:slave`; `false`: this is a master.
-    pub(in crate::server) fn write_replica_info(&self, out: &mut Text) -> bool {
+    pub(in crate::server) fn write_replica_info(&self, out: &mut InfoWriter) -> bool {
         let Some(master) = &self.config.replicaof else { return false };
         out.line("role", "slave");
         out.line("master_host", &master.host);
@@ -33,7 +33,7 @@ impl Server {
         true
     }
 
-    fn write_link_info(&self, follow: &Follow, out: &mut Text) {
+    fn write_link_info(&self, follow: &Follow, out: &mut InfoWriter) {
         let (link, now) = (&follow.link, self.clock.steady());
         out.line("master_link_status", if follow.is_up() { "up" } else { "down" });
         out.line("master_last_io_seconds_ago", link.last_io_secs(now).unwrap_or(-1));

@@ -35,7 +35,7 @@ impl Server {
             Way::Link(id) => self.links.close(&mut self.net, id),
             Way::Stream(who) => {
                 if self.clients.find(who).is_some() {
-                    self.end_client(who.slot as usize);
+                    self.kill_client(who.slot as usize);
                 }
             }
         }
@@ -49,7 +49,7 @@ impl Server {
             Way::Stream(who) => {
                 if let Some(out) = self.clients.find(who).and_then(|client| client.push_buffer()) {
                     out.raw(bytes);
-                    self.clients.wants_write(who.slot as usize);
+                    self.clients.schedule_write(who.slot as usize);
                 }
             }
         }

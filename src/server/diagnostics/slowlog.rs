@@ -65,16 +65,16 @@ impl SlowLog {
 }
 
 /// Copies of the arguments without what is too much, and with a note at the place of how much that was.
-pub fn shortened(args: &[&[u8]]) -> Vec<Vec<u8>> {
+pub fn truncate_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
-    let mut short: Vec<Vec<u8>> = args[..kept].iter().map(|arg| shortened_one(arg)).collect();
+    let mut short: Vec<Vec<u8>> = args[..kept].iter().map(|arg| truncate_arg(arg)).collect();
     if kept < args.len() {
         short.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
     short
 }
 
-fn shortened_one(arg: &[u8]) -> Vec<u8> {
+fn truncate_arg(arg: &[u8]) -> Vec<u8> {
     match arg.split_at_checked(ARG_LEN_MAX) {
         Some((kept, rest)) if !rest.is_empty() => {
             [kept, format!("... ({} more bytes)", rest.len()).as_bytes()].concat()
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_stay_and_ids_go_on_after_a_reset() {
+    fn slowlog_keeps_newest_entries_and_ids_continue_after_reset() {
         let mut log = SlowLog::default();
         (0..5).for_each(|_| log.push(call(vec![]), 3));
         assert_eq!(log.iter().map(|e| e.id).collect::<Vec<_>>(), [4, 3, 2]);
@@ -105,12 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn long_calls_are_cut_and_say_so() {
+    fn slowlog_truncates_long_calls_with_a_marker() {
         let texts: Vec<String> = (0..33).map(|n| n.to_string()).collect();
-        let args = shortened(&texts.iter().map(String::as_bytes).collect::<Vec<_>>());
+        let args = truncate_args(&texts.iter().map(String::as_bytes).collect::<Vec<_>>());
         assert_eq!(args.len(), 32);
         assert_eq!((&*args[30], &*args[31]), (&b"30"[..], &b"... (2 more arguments)"[..]));
-        let args = shortened(&[&[b'a'; 128], &[b'b'; 129]]);
+        let args = truncate_args(&[&[b'a'; 128], &[b'b'; 129]]);
         assert_eq!(args[0], [b'a'; 128]);
         assert_eq!(args[1], [&[b'b'; 128][..], b"... (1 more bytes)"].concat());
     }

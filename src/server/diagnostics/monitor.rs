@@ -6,21 +6,21 @@
 
 use std::io::Write;
 
-use super::{Done, redact};
+use super::{CompletedCall, redact};
 use crate::base::quote::repr;
 use crate::call::{Args, Call, Caller, ClientRef, Origin};
 use crate::command::spec::{ADMIN, SKIP_MONITOR};
 use crate::server::Server;
+use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
-use crate::server::gates::Alarm;
 use crate::sys::clock::wall_us;
 
 impl Server {
     /// From here on this client hears of every call.
-    pub fn start_monitor(&mut self, who: ClientRef) {
-        self.clients[who.slot as usize].flags.set(Flags::MONITOR);
-        self.observation.monitors.push(who);
-        self.refresh_observation();
+    pub fn start_monitor(&mut self, client_ref: ClientRef) {
+        self.clients[client_ref.slot as usize].flags.set(Flags::MONITOR);
+        self.diagnostics.monitors.push(client_ref);
+        self.refresh_diagnostics();
     }
 
     /// RESET, or the client goes away.
@@ -30,35 +30,35 @@ impl Server {
             return;
         }
         client.flags.clear(Flags::MONITOR);
-        let who = client.reference(slot);
-        self.observation.monitors.retain(|monitor| *monitor != who);
-        self.refresh_observation();
+        let client_ref = client.reference(slot);
+        self.diagnostics.monitors.retain(|monitor| *monitor != client_ref);
+        self.refresh_diagnostics();
     }
 
-    pub(super) fn feed_monitors(&mut self, done: &Done<'_>) {
-        let spec = self.registry.row(done.row).spec;
+    pub(super) fn feed_monitors(&mut self, call: &CompletedCall<'_>) {
+        let spec = self.registry.entry(call.command_id).spec;
         if !spec.flags.has(ADMIN.or(SKIP_MONITOR)) {
-            self.show_to_monitors(spec.name, done.args, done.caller);
+            self.show_to_monitors(spec.name, call.args, call.caller);
         }
     }
 
     /// A command that runs a script is shown before what the script does.
     pub fn show_script_to_monitors(&mut self, call: &Call<'_>) {
-        if !self.observation.monitors.is_empty() {
+        if !self.diagnostics.monitors.is_empty() {
             self.show_to_monitors("", call.args, *call.caller);
         }
     }
 
     fn show_to_monitors(&mut self, command: &str, args: Args<'_>, caller: Caller) {
-        if self.exec.has_alarm(Alarm::LOADING) {
+        if self.exec.has_flag(SlowPathFlags::LOADING) {
             return;
         }
         let line = self.monitor_line(command, args, caller);
-        let deaf = Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0 | Flags::REPLY_OFF.0);
-        for who in self.observation.monitors.clone() {
-            let Some(client) = self.clients.find(who).filter(|c| !c.flags.has(deaf)) else { continue };
+        let no_output = Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0 | Flags::REPLY_OFF.0);
+        for client_ref in self.diagnostics.monitors.clone() {
+            let Some(client) = self.clients.find(client_ref).filter(|c| !c.flags.has(no_output)) else { continue };
             client.reply.raw(&line);
-            self.after_output(who.slot as usize);
+            self.after_output(client_ref.slot as usize);
         }
     }
 
@@ -76,7 +76,7 @@ impl Server {
             _ => write!(line, "[{db} {}]", self.peer_name(slot)),
         };
         written.expect("a Vec takes all");
-        for arg in redact::shown(command, args) {
+        for arg in redact::redacted_args(command, args) {
             line.push(b' ');
             repr(&mut line, arg);
         }

@@ -15,8 +15,8 @@ use nix::unistd;
 use super::Server;
 use super::client::Flags as ClientFlags;
 use super::commands::eval::key_count;
-use super::observation::latency;
-use super::scripting::Way;
+use super::diagnostics::latency;
+use super::scripting::ScriptMode;
 use crate::base::errors::reason;
 use crate::call::{Call, ClientRef, CmdError, CmdResult};
 use crate::net::Stream;
@@ -31,21 +31,21 @@ use crate::sys::signals;
 
 /// Where a session runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    Child,
-    Server,
+pub enum DebugMode {
+    Forked,
+    Synchronous,
 }
 
 #[derive(Default)]
-pub struct Debugging {
+pub struct LdbState {
     /// Whose next EVAL is a session.
-    asked: Vec<(ClientRef, Place)>,
+    requested: Vec<(ClientRef, DebugMode)>,
     children: Vec<Pid>,
     /// This process is the child of a session: a copy, whose commands must not reach other servers or files.
     pub is_child: bool,
 }
 
-impl Debugging {
+impl LdbState {
     pub fn has_child(&self, pid: Pid) -> bool {
         self.children.contains(&pid)
     }
@@ -54,22 +54,22 @@ impl Debugging {
 /// How long a line may take to be sent.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a script goes on when nobody has answered its debugger, where `busy-reply-threshold` does not say.
-const PATIENCE_MS: u64 = 5000;
+const DEFAULT_TIMEOUT_MS: u64 = 5000;
 /// How often the console looks whether the server is to end.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The connection of who debugs, which its client lends. Reads and writes wait.
 struct Terminal {
     stream: Stream,
     input: Vec<u8>,
     /// When it last answered, in ticks.
-    answered: u64,
-    patience_ms: u64,
+    last_input: u64,
+    timeout_ms: u64,
 }
 
 impl Terminal {
-    fn of(stream: Stream, patience_ms: u64) -> Terminal {
-        Terminal { stream, input: Vec::new(), answered: ticks(), patience_ms }
+    fn of(stream: Stream, timeout_ms: u64) -> Terminal {
+        Terminal { stream, input: Vec::new(), last_input: ticks(), timeout_ms }
     }
 
     /// Takes a request out of what has come. An error: what has come is none.
@@ -97,7 +97,7 @@ impl Console for Terminal {
             match self.stream.write(&reply[sent..]) {
                 Ok(Moved::Bytes(count)) => sent += count,
                 Ok(_) if Duration::from_nanos(ns_since(began)) < WRITE_TIMEOUT => {
-                    self.stream.wait(true, LOOK);
+                    self.stream.wait(true, POLL_INTERVAL);
                 }
                 // Whoever is gone is missed when the next question comes.
                 _ => return,
@@ -109,52 +109,52 @@ impl Console for Terminal {
         let mut buffer = [0; 4096];
         loop {
             if let Some(words) = self.take_request().ok()? {
-                self.answered = ticks();
+                self.last_input = ticks();
                 return Some(words);
             }
             match self.stream.read(&mut buffer).ok()? {
                 Moved::Bytes(count) => self.input.extend_from_slice(&buffer[..count]),
-                Moved::WouldBlock if !signals::end_is_asked() => self.stream.wait(false, LOOK),
+                Moved::WouldBlock if !signals::end_is_asked() => self.stream.wait(false, POLL_INTERVAL),
                 Moved::WouldBlock | Moved::Closed => return None,
             }
         }
     }
 
     fn waits_long(&self) -> bool {
-        ns_since(self.answered) / 1_000_000 >= self.patience_ms
+        ns_since(self.last_input) / 1_000_000 >= self.timeout_ms
     }
 }
 
 impl Server {
     /// SCRIPT DEBUG.
-    pub fn ask_for_debugger(&mut self, who: ClientRef, place: Option<Place>) {
+    pub fn set_debug_mode(&mut self, client_ref: ClientRef, debug_mode: Option<DebugMode>) {
         let clients = &self.clients;
         let is_there = |other: &ClientRef| clients.get(other.slot as usize).is_some_and(|client| client.id == other.id);
-        self.debugging.asked.retain(|(other, _)| *other != who && is_there(other));
-        self.debugging.asked.extend(place.map(|place| (who, place)));
+        self.ldb.requested.retain(|(other, _)| *other != client_ref && is_there(other));
+        self.ldb.requested.extend(debug_mode.map(|debug_mode| (client_ref, debug_mode)));
     }
 
     /// Where this client's scripts are debugged, if they are.
-    pub fn debugs(&self, who: ClientRef) -> Option<Place> {
-        self.debugging.asked.iter().find(|(other, _)| *other == who).map(|(_, place)| *place)
+    pub fn debug_mode_of(&self, client_ref: ClientRef) -> Option<DebugMode> {
+        self.ldb.requested.iter().find(|(other, _)| *other == client_ref).map(|(_, debug_mode)| *debug_mode)
     }
 
     /// EVAL of a client who debugs. The connection ends with the session.
-    pub fn debug_script(&mut self, call: &mut Call<'_>, place: Place, way: Way) -> CmdResult {
-        let who = call.caller.client;
-        self.ask_for_debugger(who, None);
-        let slot = who.slot as usize;
-        let patience_ms = match self.config.busy_reply_threshold {
-            0 => PATIENCE_MS,
+    pub fn debug_script(&mut self, call: &mut Call<'_>, debug_mode: DebugMode, mode: ScriptMode) -> CmdResult {
+        let client_ref = call.caller.client;
+        self.set_debug_mode(client_ref, None);
+        let slot = client_ref.slot as usize;
+        let timeout_ms = match self.config.busy_reply_threshold {
+            0 => DEFAULT_TIMEOUT_MS,
             ms => ms,
         };
         let stream = std::mem::replace(&mut self.clients[slot].stream, Stream::nowhere());
-        let terminal = Terminal::of(stream, patience_ms);
-        if place == Place::Child {
-            return self.debug_in_child(call, terminal, way);
+        let terminal = Terminal::of(stream, timeout_ms);
+        if debug_mode == DebugMode::Forked {
+            return self.debug_in_child(call, terminal, mode);
         }
         log::warn!("Redis synchronous debugging eval session started");
-        let (result, terminal) = self.run_session(call, terminal, way);
+        let (result, terminal) = self.run_session(call, terminal, mode);
         log::warn!("Redis synchronous debugging eval session ended");
         if let Some(terminal) = terminal {
             self.clients[slot].stream = terminal.stream;
@@ -163,7 +163,7 @@ impl Server {
         result
     }
 
-    fn debug_in_child(&mut self, call: &mut Call<'_>, terminal: Terminal, way: Way) -> CmdResult {
+    fn debug_in_child(&mut self, call: &mut Call<'_>, terminal: Terminal, mode: ScriptMode) -> CmdResult {
         let slot = call.caller.client.slot as usize;
         let (server, began) = (unistd::getpid(), clock::monotonic_ns());
         let mut terminal = Some(terminal);
@@ -173,12 +173,12 @@ impl Server {
             self.close_sockets_in_child();
             // The server's own child is none of this one's: FLUSHALL would end it.
             self.persistence.child = None;
-            self.debugging.is_child = true;
+            self.ldb.is_child = true;
             // Commands that are not meant for scripts save, listen and connect.
-            self.hosting.deny_nothing = false;
+            self.script_run.allow_noscript = false;
             log_raw(Level::Warning, "Redis forked for debugging eval");
             let start = call.reply.len();
-            let (result, terminal) = self.run_session(call, terminal, way);
+            let (result, terminal) = self.run_session(call, terminal, mode);
             let answer = match result {
                 Ok(()) => call.reply.since(start).into_owned(),
                 Err(error) => [b"-", error.message().as_ref(), b"\r\n"].concat(),
@@ -197,9 +197,9 @@ impl Server {
             CmdError::text(format!("ERR Fork() failed: can't run EVAL in debugging mode: {}", reason(&error)))
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
-        self.note_latency(latency::FORK, took_us);
+        self.record_latency(latency::FORK, took_us);
         self.stats.total_forks += 1;
-        self.debugging.children.push(pid);
+        self.ldb.children.push(pid);
         // The child has the connection now.
         self.clients[slot].stream.leave_to_another();
         self.clients.close_asap(slot);
@@ -207,15 +207,20 @@ impl Server {
     }
 
     /// The terminal comes back, unless the debugger did not start.
-    fn run_session(&mut self, call: &mut Call<'_>, terminal: Terminal, way: Way) -> (CmdResult, Option<Terminal>) {
+    fn run_session(
+        &mut self,
+        call: &mut Call<'_>,
+        terminal: Terminal,
+        mode: ScriptMode,
+    ) -> (CmdResult, Option<Terminal>) {
         let mut debugger = Some(Debugger::new(Box::new(terminal), call.arg(1)));
         let result = key_count(call).and_then(|keys| {
             let digest = digest(call.arg(1));
             self.load_script(digest, call.arg(1), Stay::WhileUsed)?;
             self.scripts.attach(&mut debugger)?;
-            self.hosting.debugged = true;
-            let result = self.eval(call, &digest, keys, way);
-            self.hosting.debugged = false;
+            self.script_run.debugged = true;
+            let result = self.eval(call, &digest, keys, mode);
+            self.script_run.debugged = false;
             debugger = self.scripts.detach();
             result
         });
@@ -225,6 +230,6 @@ impl Server {
 
     /// Children that have ended are let go.
     pub fn reap_debugging(&mut self) {
-        self.debugging.children.retain(|pid| fork::wait_nohang(*pid).is_none());
+        self.ldb.children.retain(|pid| fork::wait_nohang(*pid).is_none());
     }
 }

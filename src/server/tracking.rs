@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::Server;
+use super::checks::SlowPathFlags;
 use super::client::Flags;
-use super::gates::Alarm;
-use super::registry::RowId;
+use super::registry::CommandId;
 use crate::call::{Args, ClientId, ClientRef, Effects, Touched};
 use crate::cluster::Slot;
 use crate::command::spec::{READONLY, found_keys};
@@ -24,7 +24,7 @@ use crate::tracking::{Broadcast, TrackerId};
 
 /// What a client that tracks, or has tracked, keeps beside its flags.
 #[derive(Debug, Default)]
-pub struct Caching {
+pub struct ClientTracking {
     /// Who gets the messages instead.
     pub redirect: Option<ClientRef>,
     pub prefixes: BTreeSet<Box<[u8]>>,
@@ -32,7 +32,7 @@ pub struct Caching {
     tracker: Option<TrackerId>,
 }
 
-impl Caching {
+impl ClientTracking {
     /// A prefix of the client that begins with `prefix`, or the other way round. As no two of a client's own do, save the
     /// empty one that BCAST alone stands for, only the neighbours can.
     pub fn overlapping(&self, prefix: &[u8]) -> Option<&[u8]> {
@@ -47,7 +47,7 @@ impl Caching {
 
     /// Bytes of the prefixes, here and in the table.
     pub fn memory(&self) -> usize {
-        size_of::<Caching>() + self.prefixes.len() * PREFIX_BYTES
+        size_of::<ClientTracking>() + self.prefixes.len() * PREFIX_BYTES
     }
 
     /// The id that CLIENT GETREDIR tells.
@@ -71,7 +71,7 @@ const KEY_BYTES: usize = 96;
 /// Keys given up in one go while the table is too large; more each time that was not enough.
 const TRIM_STEPS: u32 = 100;
 /// Keys that a client which goes away is taken out of, in one turn.
-const LEAVE_STEPS: usize = 500;
+const CLEANUP_STEPS: usize = 500;
 
 impl Server {
     /// CLIENT TRACKING ON, its options checked.
@@ -80,103 +80,104 @@ impl Server {
         if !client.flags.has(Flags::TRACKING) {
             self.tracking.clients += 1;
         }
-        let who = client.reference(slot);
+        let client_ref = client.reference(slot);
         client.flags.clear(OPTIONS);
         client.flags.set(Flags(options.0 | Flags::TRACKING.0));
-        let caching = client.caching.get_or_insert_default();
+        let caching = client.tracking.get_or_insert_default();
         caching.redirect = redirect;
         if options.has(Flags::TRACKING_BCAST) {
             let all: &[&[u8]] = &[b""];
             for prefix in if prefixes.is_empty() { all } else { prefixes } {
-                self.tracking.prefixes.add(prefix, who);
+                self.tracking.prefixes.add(prefix, client_ref);
                 caching.prefixes.insert((*prefix).into());
             }
         }
-        self.refresh_wants();
+        self.refresh_effect_mask();
     }
 
     /// CLIENT TRACKING OFF. What the client has read stays in the table: it counts again if tracking comes back.
     pub fn disable_tracking(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
-        let who = client.reference(slot);
-        if let Some(caching) = &mut client.caching {
+        let client_ref = client.reference(slot);
+        if let Some(caching) = &mut client.tracking {
             for prefix in std::mem::take(&mut caching.prefixes) {
-                self.tracking.prefixes.remove(&prefix, who);
+                self.tracking.prefixes.remove(&prefix, client_ref);
             }
         }
         if client.flags.has(Flags::TRACKING) {
             self.tracking.clients -= 1;
             client.flags.clear(Flags(OPTIONS.0 | Flags::TRACKING.0 | Flags::TRACKING_CACHING.0));
-            self.refresh_wants();
+            self.refresh_effect_mask();
         }
     }
 
     /// Takes a client that goes away out of all tables.
     pub fn drop_tracking(&mut self, slot: usize) {
-        if self.clients[slot].caching.is_none() {
+        if self.clients[slot].tracking.is_none() {
             return;
         }
         self.disable_tracking(slot);
-        let tracker = self.clients[slot].caching.take().and_then(|caching| caching.tracker);
+        let tracker = self.clients[slot].tracking.take().and_then(|caching| caching.tracker);
         if let Some(tracker) = tracker {
             self.tracking.keys.dismiss(tracker);
-            self.forget_leavers();
+            self.purge_closed_trackers();
         }
     }
 
     /// A slice of the work that clients which went away have left in the table of keys. `true`: there is more.
-    pub(super) fn forget_leavers(&mut self) -> bool {
-        let more = self.tracking.keys.forget_leavers(LEAVE_STEPS);
+    pub(super) fn purge_closed_trackers(&mut self) -> bool {
+        let more = self.tracking.keys.forget_leavers(CLEANUP_STEPS);
         if !more {
-            self.refresh_wants();
+            self.refresh_effect_mask();
         }
         more
     }
 
     /// A tracking client has run a command: notes the keys if it read them. Of scripts, the commands in them count.
-    pub fn remember_keys(&mut self, slot: usize, row: RowId, args: Args<'_>) {
-        let spec = self.registry.row(row).spec;
+    pub fn remember_keys(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
+        let spec = self.registry.entry(command_id).spec;
         let script = matches!(spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro");
         if spec.flags.has(READONLY) && !script && self.clients[slot].flags.has(Flags::TRACKING) {
-            self.remember(slot, found_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
+            self.track_keys(slot, found_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
         }
     }
 
     /// A command in a script of this client has read something. Its keys count, as since 7.2, and all that the script
     /// was given, as in 7.0.15: a client may keep the answer under either.
-    pub fn remember_keys_of_script(&mut self, slot: usize, row: RowId, args: Args<'_>) {
-        let reads = self.registry.row(row).spec.flags.has(READONLY);
+    pub fn remember_keys_of_script(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
+        let reads = self.registry.entry(command_id).spec.flags.has(READONLY);
         if reads && self.clients[slot].flags.has(Flags::TRACKING) {
-            let keys = std::mem::take(&mut self.hosting.declared);
-            self.remember(slot, keys.iter().map(Vec::as_slice));
-            self.hosting.declared = keys;
-            self.remember_keys(slot, row, args);
+            let keys = std::mem::take(&mut self.script_run.declared_keys);
+            self.track_keys(slot, keys.iter().map(Vec::as_slice));
+            self.script_run.declared_keys = keys;
+            self.remember_keys(slot, command_id, args);
         }
     }
 
-    fn remember<'a>(&mut self, slot: usize, keys: impl Iterator<Item = &'a [u8]>) {
+    fn track_keys<'a>(&mut self, slot: usize, keys: impl Iterator<Item = &'a [u8]>) {
         let client = &mut self.clients[slot];
         let flags = client.flags;
-        let said = flags.has(Flags::TRACKING_CACHING);
-        let out = flags.has(Flags::TRACKING_OPTIN) && !said || flags.has(Flags::TRACKING_OPTOUT) && said;
-        if out || flags.has(Flags::TRACKING_BCAST) {
+        let caching_called = flags.has(Flags::TRACKING_CACHING);
+        let opted_out =
+            flags.has(Flags::TRACKING_OPTIN) && !caching_called || flags.has(Flags::TRACKING_OPTOUT) && caching_called;
+        if opted_out || flags.has(Flags::TRACKING_BCAST) {
             return;
         }
-        let who = client.reference(slot);
-        let caching = client.caching.get_or_insert_default();
+        let client_ref = client.reference(slot);
+        let caching = client.tracking.get_or_insert_default();
         for key in keys {
-            let tracker = *caching.tracker.get_or_insert_with(|| self.tracking.keys.enlist(who));
+            let tracker = *caching.tracker.get_or_insert_with(|| self.tracking.keys.enlist(client_ref));
             self.tracking.keys.remember(tracker, key);
         }
-        self.refresh_tracking_alarm();
+        self.refresh_tracking_flag();
     }
 
     /// The keys that a script is given, as long as it may have to remember them.
-    pub fn declare_keys<'a>(&mut self, who: ClientRef, keys: impl Iterator<Item = &'a [u8]> + Clone) {
-        self.hosting.slot =
-            self.cluster.as_ref().and_then(|_| keys.clone().next().map(Slot::of)).or(self.hosting.outer_slot);
-        let tracks = self.clients.find(who).is_some_and(|client| client.flags.has(Flags::TRACKING));
-        self.hosting.declared = if tracks { keys.map(<[u8]>::to_vec).collect() } else { Vec::new() };
+    pub fn declare_keys<'a>(&mut self, client_ref: ClientRef, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+        self.script_run.slot =
+            self.cluster.as_ref().and_then(|_| keys.clone().next().map(Slot::of)).or(self.script_run.outer_slot);
+        let tracks = self.clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::TRACKING));
+        self.script_run.declared_keys = if tracks { keys.map(<[u8]>::to_vec).collect() } else { Vec::new() };
     }
 
     /// Keys changed, by `by` or by the server itself.
@@ -202,21 +203,21 @@ impl Server {
         let mut payload = ReplyBuf::default();
         payload.array(1);
         payload.bulk(key);
-        for who in readers {
-            let Some(client) = self.clients.find(who) else { continue };
+        for client_ref in readers {
+            let Some(client) = self.clients.find(client_ref) else { continue };
             let wants = client.flags.has(Flags::TRACKING) && !client.flags.has(Flags::TRACKING_BCAST);
-            let own = by == Some(who) && client.flags.has(Flags::TRACKING_NOLOOP);
+            let own = by == Some(client_ref) && client.flags.has(Flags::TRACKING_NOLOOP);
             if wants && !own {
-                self.send_invalidation(who, payload.bytes());
+                self.send_invalidation(client_ref, payload.bytes());
             }
         }
     }
 
     /// Within a unit: what the last command changed is dealt with before the next one reads.
-    pub(super) fn settle_tracking(&mut self, fx: &mut Effects, by: ClientRef) {
+    pub(super) fn flush_invalidations(&mut self, fx: &mut Effects, by: ClientRef) {
         if self.tracking.listens() {
-            self.invalidate(&fx.touched[fx.settled..], Some(by));
-            fx.settled = fx.touched.len();
+            self.invalidate(&fx.touched[fx.invalidated..], Some(by));
+            fx.invalidated = fx.touched.len();
         }
     }
 
@@ -225,53 +226,53 @@ impl Server {
         if self.tracking.clients > 0 {
             let all = self.clients.iter().filter(|(_, c)| c.flags.has(Flags::TRACKING));
             let all: Vec<(ClientRef, Proto)> = all.map(|(slot, c)| (c.reference(slot), c.proto())).collect();
-            for (who, proto) in all {
+            for (client_ref, proto) in all {
                 // The form is that of who tracks, even if somebody else gets it.
                 let mut payload = ReplyBuf::new(proto);
                 payload.null();
-                self.send_invalidation(who, payload.bytes());
+                self.send_invalidation(client_ref, payload.bytes());
             }
         }
         if !self.tracking.keys.is_empty() {
             let objects = self.tracking.keys.len();
             let what = Box::new(self.tracking.keys.clear());
             self.bio.submit(Job::Drop { what, objects, bytes: objects * KEY_BYTES });
-            self.refresh_wants();
+            self.refresh_effect_mask();
         }
-        self.refresh_tracking_alarm();
+        self.refresh_tracking_flag();
     }
 
     /// Sends the changed keys that have gathered for BCAST clients.
     pub(super) fn broadcast_invalidations(&mut self) {
         for Broadcast { clients, keys } in self.tracking.prefixes.take_pending() {
             let everything = keys_message(keys.keys());
-            for who in clients {
-                let Some(client) = self.clients.find(who) else { continue };
+            for client_ref in clients {
+                let Some(client) = self.clients.find(client_ref) else { continue };
                 if !client.flags.has(Flags::TRACKING_NOLOOP) {
-                    self.send_invalidation(who, everything.bytes());
+                    self.send_invalidation(client_ref, everything.bytes());
                     continue;
                 }
-                let own: Option<ClientId> = Some(who.id);
+                let own: Option<ClientId> = Some(client_ref.id);
                 let others = keys.iter().filter(|(_, by)| **by != own).map(|(key, _)| key);
                 if others.clone().next().is_some() {
-                    self.send_invalidation(who, keys_message(others).bytes());
+                    self.send_invalidation(client_ref, keys_message(others).bytes());
                 }
             }
         }
     }
 
     /// Writes a message to a tracking client, or to whom it redirects.
-    fn send_invalidation(&mut self, who: ClientRef, payload: &[u8]) {
-        let Some(client) = self.clients.find(who) else { return };
-        let redirect = client.caching.as_ref().and_then(|caching| caching.redirect);
-        let to = redirect.unwrap_or(who);
+    fn send_invalidation(&mut self, client_ref: ClientRef, payload: &[u8]) {
+        let Some(client) = self.clients.find(client_ref) else { return };
+        let redirect = client.tracking.as_ref().and_then(|caching| caching.redirect);
+        let to = redirect.unwrap_or(client_ref);
         let Some(target) = self.clients.find(to) else {
-            return self.tell_broken_redirect(who, to.id);
+            return self.notify_broken_redirect(client_ref, to.id);
         };
         let listens = redirect.is_some() && target.flags.has(Flags::SUBSCRIBED);
         let Some(out) = target.push_buffer() else {
             return if redirect.is_some() {
-                self.tell_broken_redirect(who, to.id)
+                self.notify_broken_redirect(client_ref, to.id)
             };
         };
         match out.proto {
@@ -291,22 +292,22 @@ impl Server {
         self.after_output(to.slot as usize);
     }
 
-    fn tell_broken_redirect(&mut self, who: ClientRef, gone: ClientId) {
-        let Some(client) = self.clients.find(who) else { return };
+    fn notify_broken_redirect(&mut self, client_ref: ClientRef, gone: ClientId) {
+        let Some(client) = self.clients.find(client_ref) else { return };
         client.flags.set(Flags::TRACKING_BROKEN);
         let Some(out) = client.push_buffer().filter(|out| out.proto == Proto::Resp3) else { return };
         out.push(2);
         out.bulk(b"tracking-redir-broken");
         out.int(gone.0 as i64);
-        self.after_output(who.slot as usize);
+        self.after_output(client_ref.slot as usize);
     }
 
     /// Raised while the table of keys is larger than `tracking-table-max-keys`: then keys are given up before each
     /// command.
-    pub(super) fn refresh_tracking_alarm(&mut self) {
+    pub(super) fn refresh_tracking_flag(&mut self) {
         let limit = self.config.tracking_table_max_keys;
         let too_large = limit > 0 && self.tracking.keys.len() as u64 > limit;
-        self.exec.set_alarm(Alarm::TRACKING, too_large && self.tracking.clients > 0);
+        self.exec.set_flag(SlowPathFlags::TRACKING, too_large && self.tracking.clients > 0);
         if !too_large {
             self.tracking.too_large = 0;
         }
@@ -322,7 +323,7 @@ impl Server {
             }
         }
         self.tracking.too_large += 1;
-        self.refresh_tracking_alarm();
+        self.refresh_tracking_flag();
     }
 }
 

@@ -3,7 +3,7 @@
 //! *Duty:* the rows and the answers. *Does not know:* how one subscribes.
 //! *Counterpart in C Redis:* `pubsubCommand`, `channelList`.
 
-use super::row;
+use super::command;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
@@ -11,7 +11,7 @@ use crate::pubsub::Kind;
 use crate::server::Server;
 use crate::server::commands::ServerCommand;
 
-pub const PUBSUB: ServerCommand = row(
+pub const PUBSUB: ServerCommand = command(
     container,
     Spec {
         name: "pubsub",
@@ -28,14 +28,14 @@ fn container(_: &mut Server, _: &mut Call<'_>) -> CmdResult {
     Err(CmdError::Syntax)
 }
 
-const ASK: Flags = crate::command::spec::PUBSUB.or(LOADING).or(STALE);
+const QUERY_FLAGS: Flags = crate::command::spec::PUBSUB.or(LOADING).or(STALE);
 
-pub const CHANNELS: ServerCommand = row(
+pub const CHANNELS: ServerCommand = command(
     |srv, call| channels(srv, call, Kind::Channel),
     Spec {
         name: "pubsub|channels",
         arity: -2,
-        flags: ASK,
+        flags: QUERY_FLAGS,
         since: "2.8.0",
         complexity: "O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)",
         summary: "Lists the channels that somebody listens to.",
@@ -44,12 +44,12 @@ pub const CHANNELS: ServerCommand = row(
     },
 );
 
-pub const SHARDCHANNELS: ServerCommand = row(
+pub const SHARDCHANNELS: ServerCommand = command(
     |srv, call| channels(srv, call, Kind::Shard),
     Spec {
         name: "pubsub|shardchannels",
         arity: -2,
-        flags: ASK,
+        flags: QUERY_FLAGS,
         since: "7.0.0",
         complexity: "O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels).",
         summary: "Lists the shard channels that somebody listens to.",
@@ -72,12 +72,12 @@ fn channels(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     Ok(())
 }
 
-pub const NUMSUB: ServerCommand = row(
+pub const NUMSUB: ServerCommand = command(
     |srv, call| numsub(srv, call, Kind::Channel),
     Spec {
         name: "pubsub|numsub",
         arity: -2,
-        flags: ASK,
+        flags: QUERY_FLAGS,
         since: "2.8.0",
         complexity: "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
         summary: "Tells how many listen to each of some channels.",
@@ -86,12 +86,12 @@ pub const NUMSUB: ServerCommand = row(
     },
 );
 
-pub const SHARDNUMSUB: ServerCommand = row(
+pub const SHARDNUMSUB: ServerCommand = command(
     |srv, call| numsub(srv, call, Kind::Shard),
     Spec {
         name: "pubsub|shardnumsub",
         arity: -2,
-        flags: ASK,
+        flags: QUERY_FLAGS,
         since: "7.0.0",
         complexity: "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
         summary: "Tells how many listen to each of some shard channels.",
@@ -109,12 +109,12 @@ fn numsub(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     Ok(())
 }
 
-pub const NUMPAT: ServerCommand = row(
+pub const NUMPAT: ServerCommand = command(
     numpat,
     Spec {
         name: "pubsub|numpat",
         arity: 2,
-        flags: ASK,
+        flags: QUERY_FLAGS,
         since: "2.8.0",
         complexity: "O(1)",
         summary: "Tells how many patterns are listened to.",
@@ -128,7 +128,7 @@ fn numpat(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub const HELP: ServerCommand =
-    row(help, Spec { name: "pubsub|help", acl: Categories::NONE, since: "6.2.0", ..Spec::HELP });
+    command(help, Spec { name: "pubsub|help", acl: Categories::NONE, since: "6.2.0", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     crate::command::help::reply(

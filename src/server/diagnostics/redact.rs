@@ -7,15 +7,15 @@
 use crate::call::Args;
 use crate::config;
 
-const INSTEAD: &[u8] = b"(redacted)";
+const REDACTED: &[u8] = b"(redacted)";
 /// Where the options of MIGRATE begin.
 const MIGRATE_OPTIONS: usize = 6;
 
 /// The arguments, with what is secret replaced.
-pub fn shown<'a>(command: &str, args: Args<'a>) -> Vec<&'a [u8]> {
+pub fn redacted_args<'a>(command: &str, args: Args<'a>) -> Vec<&'a [u8]> {
     let mut shown: Vec<&[u8]> = args.iter().collect();
     for at in secrets(command, args) {
-        shown[at] = INSTEAD;
+        shown[at] = REDACTED;
     }
     shown
 }
@@ -37,9 +37,9 @@ fn secrets(command: &str, args: Args<'_>) -> Vec<usize> {
 fn hello(args: Args<'_>) -> Vec<usize> {
     let (mut at, mut found) = (2, Vec::new());
     while at < args.len() {
-        let behind = args.len() - at - 1;
+        let remaining = args.len() - at - 1;
         if args.is(at, "auth") {
-            found.extend(at + 1..=at + behind.min(2));
+            found.extend(at + 1..=at + remaining.min(2));
             at += 3;
         } else {
             at += if args.is(at, "setname") { 2 } else { 1 };
@@ -51,11 +51,11 @@ fn hello(args: Args<'_>) -> Vec<usize> {
 fn migrate(args: Args<'_>) -> Vec<usize> {
     let (mut at, mut found) = (MIGRATE_OPTIONS, Vec::new());
     while at < args.len() {
-        let behind = args.len() - at - 1;
-        if args.is(at, "auth") && behind >= 1 {
+        let remaining = args.len() - at - 1;
+        if args.is(at, "auth") && remaining >= 1 {
             found.push(at + 1);
             at += 2;
-        } else if args.is(at, "auth2") && behind >= 2 {
+        } else if args.is(at, "auth2") && remaining >= 2 {
             found.extend([at + 1, at + 2]);
             at += 3;
         } else if args.is(at, "copy") || args.is(at, "replace") {
@@ -72,15 +72,15 @@ mod tests {
     use super::*;
     use crate::resp::Argv;
 
-    fn after(command: &str, line: &str) -> String {
+    fn redact_line(command: &str, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from_args(&words);
-        let shown = shown(command, Args::of(&argv));
+        let shown = redacted_args(command, Args::of(&argv));
         shown.iter().map(|word| String::from_utf8_lossy(word).replace("(redacted)", "*")).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn what_is_secret_is_replaced_and_nothing_else() {
+    fn redaction_replaces_secrets_and_nothing_else() {
         let cases = [
             ("auth", "auth pw", "auth *"),
             ("auth", "auth user pw", "auth * *"),
@@ -102,7 +102,7 @@ mod tests {
             ("set", "set auth pw", "set auth pw"),
         ];
         for (command, line, expected) in cases {
-            assert_eq!(after(command, line), expected);
+            assert_eq!(redact_line(command, line), expected);
         }
     }
 }

@@ -9,10 +9,10 @@
 //! *Counterpart in C Redis:* `scriptCall`, `scriptPrepareForRun`, `scriptInterrupt`, `processEventsWhileBlocked`.
 
 use super::Server;
+use super::checks::{self, SlowPathFlags};
 use super::client::{Client, Flags as ClientFlags};
 use super::cluster::Elsewhere;
-use super::gates::{self, Alarm};
-use super::registry::{RowId, Unknown};
+use super::registry::{CommandId, Unknown};
 use super::sentinel::lease::NO_LEASE;
 use crate::acl::Denied;
 use crate::acl::log::Context;
@@ -26,14 +26,14 @@ use crate::sys::clock::{ns_since, ticks};
 
 /// What the server knows of scripts while none, or one, runs.
 #[derive(Default)]
-pub struct Hosting {
+pub struct ScriptRunState {
     /// DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call what is not meant for them.
-    pub deny_nothing: bool,
-    pub running: Option<Running>,
+    pub allow_noscript: bool,
+    pub running: Option<RunningScript>,
     /// Somebody looks on and stops the script where he likes.
     pub debugged: bool,
     /// The keys that the script was given, if its client tracks what it reads.
-    pub declared: Vec<Vec<u8>>,
+    pub declared_keys: Vec<Vec<u8>>,
     /// On a node of a cluster: the slot of the keys that the script was given or has used; and that of the transaction
     /// that it is part of.
     pub slot: Option<Slot>,
@@ -41,11 +41,11 @@ pub struct Hosting {
 }
 
 /// So long TIME says the same in a script.
-const MOMENT_MS: u64 = 100;
+const FROZEN_TIME_MS: u64 = 100;
 
 /// The script that runs, as others see it.
-pub struct Running {
-    pub kind: Kind,
+pub struct RunningScript {
+    pub kind: ScriptKind,
     /// The digest of a script, the name of a function; not before it is slow.
     pub name: String,
     /// The command that runs it; not before it is slow.
@@ -57,37 +57,37 @@ pub struct Running {
     /// A command that writes has been called.
     written: bool,
     /// Comes from a master or the append only file, where what was written is no question.
-    obeyed: bool,
+    must_obey: bool,
     /// Somebody has asked for its end.
     killed: bool,
 }
 
-impl Running {
-    fn new(kind: Kind, obeyed: bool) -> Running {
+impl RunningScript {
+    fn new(kind: ScriptKind, must_obey: bool) -> RunningScript {
         let (name, command, began) = (String::new(), Argv::new(), ticks());
-        Running { kind, name, command, began, slow: false, written: false, obeyed, killed: false }
+        RunningScript { kind, name, command, began, slow: false, written: false, must_obey, killed: false }
     }
 
     /// How long it has been running.
-    pub fn ms(&self) -> u64 {
+    pub fn elapsed_ms(&self) -> u64 {
         ns_since(self.began) / 1_000_000
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ScriptKind {
     /// EVAL and its kin.
     Script,
     /// FCALL.
     Function,
 }
 
-impl Kind {
+impl ScriptKind {
     /// The refusal of all others while a slow one runs.
-    pub fn busy(self) -> CmdError {
+    pub fn busy_error(self) -> CmdError {
         match self {
-            Kind::Script => CmdError::Busy,
-            Kind::Function => CmdError::Fixed(
+            ScriptKind::Script => CmdError::Busy,
+            ScriptKind::Function => CmdError::Fixed(
                 "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.",
             ),
         }
@@ -95,73 +95,83 @@ impl Kind {
 }
 
 /// One run of a script.
-struct Session<'a> {
+struct ScriptHost<'a> {
     srv: &'a mut Server,
     /// The command that runs the script.
     command: Args<'a>,
     caller: Caller,
     fx: &'a mut Effects,
-    rights: Rights,
-    obeyed: bool,
+    permissions: Rights,
+    must_obey: bool,
     /// A command that writes has been called.
     written: bool,
     /// Who hears of what is written; `None`: nobody.
-    told: Option<Targets>,
+    repl_targets: Option<Targets>,
     /// From when on a command that has run is a reason to look whether others wait, in ticks.
-    look_at: u64,
+    next_check: u64,
 }
 
 /// Ticks between two looks from commands: about a millisecond, whatever a tick is.
-const LOOK_TICKS: u64 = 1 << 21;
+const CHECK_INTERVAL_TICKS: u64 = 1 << 21;
 
-type Gate = fn(&Session<'_>, Flags) -> Result<(), CmdError>;
+type Check = fn(&ScriptHost<'_>, Flags) -> Result<(), CmdError>;
 
 /// Asked in this order, after the name, the number of arguments, and the rights of the caller's user.
-const GATES: &[Gate] = &[fresh, may_write, replica, leased, disk_error, replicas_in_reach, memory];
+const CHECKS: &[Check] = &[stale, may_write, replica, leased, disk_error, min_replicas, memory];
 
 impl Server {
     /// Lends the server to a script of `caller`, which `command` runs, while `run` runs. What the script did is in `fx`, as
     /// one unit.
     pub fn host_script<R>(
         &mut self,
-        (kind, command): (Kind, Args<'_>),
+        (kind, command): (ScriptKind, Args<'_>),
         caller: Caller,
         fx: &mut Effects,
-        rights: Rights,
+        permissions: Rights,
         run: impl FnOnce(&mut dyn Host) -> R,
     ) -> R {
-        let obeyed = caller.repeats();
-        let running = self.hosting.running.insert(Running::new(kind, obeyed));
-        let look_at = running.began.saturating_add(LOOK_TICKS);
+        let must_obey = caller.must_obey();
+        let running = self.script_run.running.insert(RunningScript::new(kind, must_obey));
+        let next_check = running.began.saturating_add(CHECK_INTERVAL_TICKS);
         // The append only file is no connection, and a command may need the state of one.
-        let stand_in = (caller.origin == Origin::Aof).then(|| self.clients.insert_stand_in());
-        let client = stand_in.unwrap_or(caller.client);
-        let caller = Caller { client, origin: Origin::Script, replayed: obeyed, ..caller };
-        let told = Some(Targets::ALL);
+        let fake_client = (caller.origin == Origin::Aof).then(|| self.clients.insert_fake_client());
+        let client = fake_client.unwrap_or(caller.client);
+        let caller = Caller { client, origin: Origin::Script, replayed: must_obey, ..caller };
+        let repl_targets = Some(Targets::ALL);
         self.open_unit();
-        let mut session = Session { srv: self, command, caller, fx, rights, obeyed, written: false, told, look_at };
-        let result = run(&mut session);
+        let mut host = ScriptHost {
+            srv: self,
+            command,
+            caller,
+            fx,
+            permissions,
+            must_obey,
+            written: false,
+            repl_targets,
+            next_check,
+        };
+        let result = run(&mut host);
         // The script is replayed by what it did.
-        session.fx.replicate = Replicate::Rewritten;
+        host.fx.replicate = Replicate::Rewritten;
         self.close_unit();
-        self.hosting.running = None;
-        if let Some(stand_in) = stand_in {
-            let slot = stand_in.slot as usize;
-            self.drop_state(slot);
+        self.script_run.running = None;
+        if let Some(fake_client) = fake_client {
+            let slot = fake_client.slot as usize;
+            self.unlink_client(slot);
             self.clients.remove(slot);
         }
         result
     }
 
     /// SCRIPT KILL, FUNCTION KILL: the script that runs ends at its next look at the time.
-    pub fn kill_script(&mut self, kind: Kind) -> Result<(), CmdError> {
-        let Some(running) = &mut self.hosting.running else {
+    pub fn kill_script(&mut self, kind: ScriptKind) -> Result<(), CmdError> {
+        let Some(running) = &mut self.script_run.running else {
             return Err(CmdError::Fixed("NOTBUSY No scripts in execution right now."));
         };
         if running.kind != kind {
-            return Err(running.kind.busy());
+            return Err(running.kind.busy_error());
         }
-        if running.obeyed {
+        if running.must_obey {
             return Err(CmdError::Fixed(
                 "UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be \
                  killed.",
@@ -178,20 +188,20 @@ impl Server {
     }
 
     /// A transaction and a script have one moment. But a script that goes on may be waiting for time to pass.
-    pub fn time_stands_still(&self) -> bool {
-        let is_slow = self.hosting.running.as_ref().is_some_and(|running| running.ms() >= MOMENT_MS);
+    pub fn is_time_frozen(&self) -> bool {
+        let is_slow = self.script_run.running.as_ref().is_some_and(|running| running.elapsed_ms() >= FROZEN_TIME_MS);
         self.exec.units.is_open() && !is_slow
     }
 
     /// Whether a script runs for so long that others are served beside it, and how they are refused then.
     pub fn busy_with_script(&self) -> Option<CmdError> {
-        let running = self.hosting.running.as_ref().filter(|_| self.exec.has_alarm(Alarm::BUSY))?;
-        Some(running.kind.busy())
+        let running = self.script_run.running.as_ref().filter(|_| self.exec.has_flag(SlowPathFlags::BUSY))?;
+        Some(running.kind.busy_error())
     }
 }
 
 /// `redis.log`.
-pub fn log_of_script(level: u8, words: Args<'_>) {
+pub fn script_log(level: u8, words: Args<'_>) {
     let text = || words.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ");
     match level {
         0 => log::trace!("{}", text()),
@@ -201,35 +211,35 @@ pub fn log_of_script(level: u8, words: Args<'_>) {
     }
 }
 
-impl Host for Session<'_> {
+impl Host for ScriptHost<'_> {
     fn call(&mut self, args: Args<'_>, reply: &mut ReplyBuf) -> Verdict {
-        match self.admit(args) {
-            Ok(row) => self.run(row, args, reply),
-            Err((row, error)) => {
+        match self.check_command(args) {
+            Ok(command_id) => self.run(command_id, args, reply),
+            Err((command_id, error)) => {
                 let message = error.message();
                 reply.error(&message);
                 self.srv.stats.count_error(&message);
-                if let Some(row) = row {
-                    self.srv.registry.row_mut(row).stats.rejected += 1;
+                if let Some(command_id) = command_id {
+                    self.srv.registry.entry_mut(command_id).stats.rejected += 1;
                 }
             }
         }
         // When the command ended has been measured already, so a quick script pays nothing for this.
-        if self.srv.exec.last_ticks() < self.look_at { Verdict::GoOn } else { self.on_tick() }
+        if self.srv.exec.last_ticks() < self.next_check { Verdict::GoOn } else { self.on_tick() }
     }
 
     fn on_tick(&mut self) -> Verdict {
-        let verdict = self.look_up();
-        self.look_at = ticks().saturating_add(LOOK_TICKS);
+        let verdict = self.check_slow_script();
+        self.next_check = ticks().saturating_add(CHECK_INTERVAL_TICKS);
         verdict
     }
 
     fn log(&mut self, level: u8, words: Args<'_>) {
-        log_of_script(level, words);
+        script_log(level, words);
     }
 
     fn replicate_to(&mut self, aof: bool, replicas: bool) {
-        self.told = match (aof, replicas) {
+        self.repl_targets = match (aof, replicas) {
             (true, true) => Some(Targets::ALL),
             (true, false) => Some(Targets::AOF),
             (false, true) => Some(Targets::REPLICAS),
@@ -238,9 +248,9 @@ impl Host for Session<'_> {
     }
 
     fn allows(&mut self, args: Args<'_>) -> Option<bool> {
-        let row = self.srv.registry.lookup(args).ok()?;
+        let command_id = self.srv.registry.lookup(args).ok()?;
         let user = self.restricted().and_then(|client| client.user);
-        Some(self.srv.acl_check(user, row, args).is_ok())
+        Some(self.srv.acl_check(user, command_id, args).is_ok())
     }
 
     fn note_error(&mut self, message: &[u8]) {
@@ -248,84 +258,84 @@ impl Host for Session<'_> {
     }
 }
 
-impl Session<'_> {
+impl ScriptHost<'_> {
     /// Serves others if the script has been running for long. Whether it goes on.
-    fn look_up(&mut self) -> Verdict {
-        if self.srv.hosting.debugged {
+    fn check_slow_script(&mut self) -> Verdict {
+        if self.srv.script_run.debugged {
             return Verdict::GoOn;
         }
         let limit = self.srv.config.busy_reply_threshold;
-        let Some(running) = &mut self.srv.hosting.running else { return Verdict::GoOn };
-        let ms = running.ms();
+        let Some(running) = &mut self.srv.script_run.running else { return Verdict::GoOn };
+        let ms = running.elapsed_ms();
         if limit == 0 || ms < limit {
             return Verdict::GoOn;
         }
         if !running.slow {
             running.slow = true;
             let kind = running.kind;
-            self.name_slow(kind, ms);
+            self.report_slow_script(kind, ms);
         }
-        self.srv.serve_beside_script();
-        let killed = self.srv.hosting.running.as_ref().is_some_and(|running| running.killed);
+        self.srv.serve_while_script_busy();
+        let killed = self.srv.script_run.running.as_ref().is_some_and(|running| running.killed);
         if killed {
             log::info!("Lua script killed by user with SCRIPT KILL.");
         }
-        if killed || self.srv.turn.exit.is_some() { Verdict::Stop } else { Verdict::GoOn }
+        if killed || self.srv.event_loop.exit.is_some() { Verdict::Stop } else { Verdict::GoOn }
     }
 
     /// Others may ask for the script now.
-    fn name_slow(&mut self, kind: Kind, ms: u64) {
+    fn report_slow_script(&mut self, kind: ScriptKind, ms: u64) {
         let name = self.srv.name_of_script(kind, self.command);
-        let command = if kind == Kind::Script { "SCRIPT KILL" } else { "FUNCTION KILL" };
+        let command = if kind == ScriptKind::Script { "SCRIPT KILL" } else { "FUNCTION KILL" };
         log::warn!(
             "Slow script detected: still in execution after {ms} milliseconds. You can try killing the script using the \
              {command} command. Script name is: {name}."
         );
-        if let Some(running) = &mut self.srv.hosting.running {
+        if let Some(running) = &mut self.srv.script_run.running {
             (running.name, running.command) = (name, self.command.to_argv());
         }
     }
 
     /// The row of a command that may run; else why not, and the row if there is one.
-    fn admit(&mut self, args: Args<'_>) -> Result<RowId, (Option<RowId>, CmdError)> {
+    fn check_command(&mut self, args: Args<'_>) -> Result<CommandId, (Option<CommandId>, CmdError)> {
         let unknown = CmdError::Fixed(refusal::UNKNOWN);
-        let row = match self.srv.registry.lookup(args) {
-            Ok(row) => row,
+        let command_id = match self.srv.registry.lookup(args) {
+            Ok(command_id) => command_id,
             Err(Unknown::Command | Unknown::Subcommand(_)) => return Err((None, unknown)),
         };
-        let spec = self.srv.registry.row(row).spec;
+        let spec = self.srv.registry.entry(command_id).spec;
         if !spec.arity_fits(args.len()) {
             let error = CmdError::Fixed(refusal::ARITY);
-            return Err((Some(row), error));
+            return Err((Some(command_id), error));
         }
-        for_scripts(self, spec.flags).map_err(|error| (Some(row), error))?;
-        self.permitted(row, args).map_err(|error| (Some(row), error))?;
-        GATES.iter().try_for_each(|gate| gate(self, spec.flags)).map_err(|error| (Some(row), error))?;
-        self.at_owner(row, args).map_err(|error| (Some(row), CmdError::Fixed(error)))?;
+        noscript(self, spec.flags).map_err(|error| (Some(command_id), error))?;
+        self.permitted(command_id, args).map_err(|error| (Some(command_id), error))?;
+        CHECKS.iter().try_for_each(|check| check(self, spec.flags)).map_err(|error| (Some(command_id), error))?;
+        self.check_cluster(command_id, args).map_err(|error| (Some(command_id), CmdError::Fixed(error)))?;
         if spec.flags.has(WRITE) && !self.written {
             self.written = true;
-            if let Some(running) = &mut self.srv.hosting.running {
+            if let Some(running) = &mut self.srv.script_run.running {
                 running.written = true;
             }
         }
-        Ok(row)
+        Ok(command_id)
     }
 
     /// Who runs the script, if it is a client whose user may not do everything.
     fn restricted(&self) -> Option<&Client> {
-        let who = self.caller.client;
-        let client = self.srv.clients.get(who.slot as usize).filter(|client| client.id == who.id);
+        let client_ref = self.caller.client;
+        let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
         client.filter(|client| client.flags.has(ClientFlags::RESTRICTED))
     }
 
     /// A script has the rights of whoever runs it.
-    fn permitted(&mut self, row: RowId, args: Args<'_>) -> Result<(), CmdError> {
+    fn permitted(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let Some(client) = self.restricted() else { return Ok(()) };
         let (user, slot) = (client.user, self.caller.client.slot as usize);
-        let Err(denied) = self.srv.acl_check(user, row, args) else {
-            return self.srv.sort_refusal(slot, row, args).map_or(Ok(()), Err);
+        let Err(denied) = self.srv.acl_check(user, command_id, args) else {
+            return self.srv.sort_acl_error(slot, command_id, args).map_or(Ok(()), Err);
         };
-        self.srv.log_denied(slot, row, args, Context::Lua);
+        self.srv.log_denied(slot, command_id, args, Context::Lua);
         Err(CmdError::Fixed(match denied {
             Denied::Command => "ERR The user executing the script can't run this command or subcommand",
             Denied::Key(_) => {
@@ -339,14 +349,14 @@ impl Session<'_> {
     }
 
     /// On a node of a cluster a script has what its client has there, and does not leave its slot unless it says so.
-    fn at_owner(&mut self, row: RowId, args: Args<'_>) -> Result<(), &'static str> {
-        if self.srv.cluster.is_none() || self.obeyed {
+    fn check_cluster(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), &'static str> {
+        if self.srv.cluster.is_none() || self.must_obey {
             return Ok(());
         }
-        let who = self.caller.client;
-        let client = self.srv.clients.get(who.slot as usize).filter(|client| client.id == who.id);
+        let client_ref = self.caller.client;
+        let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
         let flags = client.map_or(ClientFlags::default(), |client| client.flags);
-        let slot = self.srv.slot_for_script(flags, self.written, row, args).map_err(|why| match why {
+        let slot = self.srv.slot_for_script(flags, self.written, command_id, args).map_err(|why| match why {
             Elsewhere::IsDown => "ERR Script attempted to execute a command while the cluster is down",
             Elsewhere::ReadsOnly => {
                 "ERR Script attempted to execute a write command while the cluster is down and readonly"
@@ -354,90 +364,91 @@ impl Session<'_> {
             _ => "ERR Script attempted to access a non local key in a cluster node",
         })?;
         // It may have run for long since its client was let in.
-        if !self.written && self.srv.registry.row(row).spec.flags.has(WRITE) && !self.srv.is_master_still() {
+        if !self.written && self.srv.registry.entry(command_id).spec.flags.has(WRITE) && !self.srv.is_master_still() {
             return Err("ERR Script attempted to execute a command while the cluster is down");
         }
-        match slot.filter(|_| self.rights.one_slot) {
-            Some(slot) if *self.srv.hosting.slot.get_or_insert(slot) != slot => {
+        match slot.filter(|_| self.permissions.one_slot) {
+            Some(slot) if *self.srv.script_run.slot.get_or_insert(slot) != slot => {
                 Err("ERR Script attempted to access keys that do not hash to the same slot")
             }
             _ => Ok(()),
         }
     }
 
-    fn run(&mut self, row: RowId, args: Args<'_>, reply: &mut ReplyBuf) {
+    fn run(&mut self, command_id: CommandId, args: Args<'_>, reply: &mut ReplyBuf) {
         // The script's own work is counted with the command that runs it.
         self.srv.exec.start_timing();
         let began = self.srv.exec.last_ticks();
-        let who = self.caller.client;
-        let told_before = self.fx.ops.len();
-        let selected = self.srv.clients.find_any(who).map(|client| std::mem::replace(&mut client.db, self.caller.db));
-        self.srv.call(row, args, &self.caller, reply, self.fx);
+        let client_ref = self.caller.client;
+        let ops_before = self.fx.ops.len();
+        let selected =
+            self.srv.clients.find_any(client_ref).map(|client| std::mem::replace(&mut client.db, self.caller.db));
+        self.srv.call(command_id, args, &self.caller, reply, self.fx);
         // What was selected stays with the script.
-        if let (Some(selected), Some(client)) = (selected, self.srv.clients.find_any(who)) {
+        if let (Some(selected), Some(client)) = (selected, self.srv.clients.find_any(client_ref)) {
             self.caller.db = std::mem::replace(&mut client.db, selected);
-            self.srv.settle_tracking(self.fx, who);
-            self.srv.remember_keys_of_script(who.slot as usize, row, args);
+            self.srv.flush_invalidations(self.fx, client_ref);
+            self.srv.remember_keys_of_script(client_ref.slot as usize, command_id, args);
         }
-        if self.told != Some(Targets::ALL) {
-            self.fx.ops.restrict(told_before, self.told);
+        if self.repl_targets != Some(Targets::ALL) {
+            self.fx.ops.restrict(ops_before, self.repl_targets);
         }
         self.srv.stats.nested_ticks += self.srv.exec.last_ticks().saturating_sub(began);
     }
 }
 
-fn for_scripts(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    if flags.has(NOSCRIPT) && !session.srv.hosting.deny_nothing {
+fn noscript(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    if flags.has(NOSCRIPT) && !host.srv.script_run.allow_noscript {
         return Err(CmdError::Fixed(refusal::NOT_FOR_SCRIPTS));
     }
     Ok(())
 }
 
 /// A script that may see stale data may call only what may, too.
-fn fresh(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    if session.srv.exec.has_alarm(Alarm::STALE) && !flags.has(STALE) {
+fn stale(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    if host.srv.exec.has_flag(SlowPathFlags::STALE) && !flags.has(STALE) {
         return Err(CmdError::Fixed("ERR Can not execute the command on a stale replica"));
     }
     Ok(())
 }
 
-fn may_write(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    if session.rights.read_only && flags.has(WRITE.or(MAY_REPLICATE)) {
+fn may_write(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    if host.permissions.read_only && flags.has(WRITE.or(MAY_REPLICATE)) {
         return Err(CmdError::Fixed("ERR Write commands are not allowed from read-only scripts."));
     }
     Ok(())
 }
 
-impl Session<'_> {
+impl ScriptHost<'_> {
     /// A command changes data, and may still be refused: once a script has written, nothing of that kind stops it.
     fn may_refuse_write(&self, flags: Flags) -> bool {
-        flags.has(WRITE) && !self.written && !self.obeyed
+        flags.has(WRITE) && !self.written && !self.must_obey
     }
 }
 
-fn replica(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    let refused = session.may_refuse_write(flags) && session.srv.exec.has_alarm(Alarm::READ_ONLY);
+fn replica(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    let refused = host.may_refuse_write(flags) && host.srv.exec.has_flag(SlowPathFlags::READ_ONLY);
     if refused { Err(CmdError::ReadOnly) } else { Ok(()) }
 }
 
-fn leased(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    let refused = session.may_refuse_write(flags) && session.srv.exec.has_alarm(Alarm::LEASE);
+fn leased(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    let refused = host.may_refuse_write(flags) && host.srv.exec.has_flag(SlowPathFlags::LEASE);
     if refused { Err(NO_LEASE) } else { Ok(()) }
 }
 
-fn disk_error(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    if session.may_refuse_write(flags) { gates::writes_reach_disk(session.srv) } else { Ok(()) }
+fn disk_error(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    if host.may_refuse_write(flags) { checks::check_disk_error(host.srv) } else { Ok(()) }
 }
 
-fn replicas_in_reach(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    let srv = &session.srv;
-    let few = srv.exec.has_alarm(Alarm::MIN_REPLICAS) && !srv.has_enough_replicas();
-    if few && session.may_refuse_write(flags) { Err(CmdError::NoReplicas) } else { Ok(()) }
+fn min_replicas(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    let srv = &host.srv;
+    let few = srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.has_enough_replicas();
+    if few && host.may_refuse_write(flags) { Err(CmdError::NoReplicas) } else { Ok(()) }
 }
 
-fn memory(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
-    let asks = flags.has(DENYOOM) && !session.written && !session.obeyed && !session.rights.any_memory;
-    if asks && session.srv.exec.has_alarm(Alarm::MEMORY) && session.srv.evict.out_of_memory {
+fn memory(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    let needs_memory = flags.has(DENYOOM) && !host.written && !host.must_obey && !host.permissions.any_memory;
+    if needs_memory && host.srv.exec.has_flag(SlowPathFlags::MEMORY) && host.srv.evict.out_of_memory {
         return Err(CmdError::Oom);
     }
     Ok(())
@@ -445,10 +456,10 @@ fn memory(session: &Session<'_>, flags: Flags) -> Result<(), CmdError> {
 
 impl Server {
     /// What has come from others is answered, mostly with BUSY.
-    fn serve_beside_script(&mut self) {
-        let aside = self.exec.put_aside();
+    fn serve_while_script_busy(&mut self) {
+        let saved = self.exec.save_state();
         let frozen = self.clock.freeze();
-        self.exec.set_alarm(Alarm::BUSY, true);
+        self.exec.set_flag(SlowPathFlags::BUSY, true);
         self.serve_events(0);
         // Nodes of a cluster that hear nothing hold this one for dead.
         self.serve_links();
@@ -459,10 +470,10 @@ impl Server {
         self.write_to_replicas();
         self.hold_writers_beside_script();
         self.write_replies();
-        self.hang_up_closing();
-        self.exec.set_alarm(Alarm::BUSY, false);
+        self.disconnect_closing();
+        self.exec.set_flag(SlowPathFlags::BUSY, false);
         self.clock.thaw(frozen);
-        self.exec.bring_back(aside);
+        self.exec.restore_state(saved);
     }
 }
 

@@ -12,18 +12,18 @@ use crate::server::Server;
 impl Server {
     /// Ends a connection other than the one whose command runs. Its peer hears of it before whoever asked for it does,
     /// so that what is asked there next shows it.
-    pub fn end_client(&mut self, slot: usize) {
+    pub fn kill_client(&mut self, slot: usize) {
         self.clients[slot].stream.hang_up();
-        self.drop_state(slot);
+        self.unlink_client(slot);
         self.clients.close_asap(slot);
     }
 
     /// Takes a connection out of everything that knows it.
-    pub fn drop_state(&mut self, slot: usize) {
+    pub fn unlink_client(&mut self, slot: usize) {
         self.drop_blocked(slot);
         self.drop_postponed(slot);
         self.drop_ack_wait(slot);
-        self.drop_asker(slot);
+        self.drop_shutdown_requester(slot);
         self.drop_monitor(slot);
         self.drop_subscriptions(slot);
         self.drop_tracking(slot);
@@ -35,7 +35,7 @@ impl Server {
     /// Frees the clients whose time has come. One whose request is being dealt with stays until it has been.
     pub fn free_closing(&mut self) {
         for slot in self.clients.take_closing() {
-            match self.clients[slot as usize].served {
+            match self.clients[slot as usize].executing {
                 true => self.clients.close_later(slot),
                 false => self.free_client(slot as usize),
             }
@@ -44,7 +44,7 @@ impl Server {
 
     /// While a unit is open no client is freed. But a descriptor that nobody uses may be the last one that the next
     /// connection, which is to end a slow script, could have had.
-    pub(in crate::server) fn hang_up_closing(&mut self) {
+    pub(in crate::server) fn disconnect_closing(&mut self) {
         for at in 0..self.clients.closing().len() {
             let slot = self.clients.closing()[at] as usize;
             self.disconnect(slot);
@@ -54,7 +54,7 @@ impl Server {
     /// Closes the connection of a client that stays for a while without one.
     fn disconnect(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
-        if !client.served && !client.stream.is_nowhere() {
+        if !client.executing && !client.stream.is_nowhere() {
             let mut stream = std::mem::replace(&mut client.stream, Stream::nowhere());
             self.net.remove(&mut stream, client.token);
         }
@@ -62,7 +62,7 @@ impl Server {
 
     /// Takes a connection out of everything that knows it, and closes it.
     fn free_client(&mut self, slot: usize) {
-        self.drop_state(slot);
+        self.unlink_client(slot);
         self.disconnect(slot);
         let client = self.clients.remove(slot);
         if client.flags.has(Flags::MASTER) {

@@ -10,29 +10,29 @@ use std::io::Write;
 use crate::base::{num, units};
 
 /// What can stand in a line. Numbers and texts do without `std::fmt`, which takes longer than all else in INFO.
-pub trait Shown {
+pub trait InfoValue {
     fn show(&self, out: &mut Vec<u8>);
 }
 
-impl Shown for str {
+impl InfoValue for str {
     fn show(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.as_bytes());
     }
 }
 
-impl Shown for String {
+impl InfoValue for String {
     fn show(&self, out: &mut Vec<u8>) {
         self.as_str().show(out);
     }
 }
 
-impl<T: Shown + ?Sized> Shown for &T {
+impl<T: InfoValue + ?Sized> InfoValue for &T {
     fn show(&self, out: &mut Vec<u8>) {
         (**self).show(out);
     }
 }
 
-impl Shown for Arguments<'_> {
+impl InfoValue for Arguments<'_> {
     fn show(&self, out: &mut Vec<u8>) {
         out.write_fmt(*self).expect("writing to memory cannot fail");
     }
@@ -40,7 +40,7 @@ impl Shown for Arguments<'_> {
 
 macro_rules! integers {
     ($write:path as $wide:ty: $($kind:ty),*) => {
-        $(impl Shown for $kind {
+        $(impl InfoValue for $kind {
             fn show(&self, out: &mut Vec<u8>) {
                 $write(out, *self as $wide);
             }
@@ -51,20 +51,20 @@ macro_rules! integers {
 integers!(num::write_u64 as u64: u8, u16, u32, u64, usize);
 integers!(num::write_i64 as i64: i32, i64);
 
-pub struct Text {
+pub struct InfoWriter {
     out: Vec<u8>,
 }
 
-impl Default for Text {
+impl Default for InfoWriter {
     /// With some room at once. More would show in the memory that INFO tells of.
-    fn default() -> Text {
-        Text { out: Vec::with_capacity(2048) }
+    fn default() -> InfoWriter {
+        InfoWriter { out: Vec::with_capacity(2048) }
     }
 }
 
-impl Text {
+impl InfoWriter {
     /// Opens a section.
-    pub fn head(&mut self, title: &str) {
+    pub fn section(&mut self, title: &str) {
         if !self.out.is_empty() {
             self.out.extend_from_slice(b"\r\n");
         }
@@ -73,7 +73,7 @@ impl Text {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    pub fn line(&mut self, name: impl Shown, value: impl Shown) {
+    pub fn line(&mut self, name: impl InfoValue, value: impl InfoValue) {
         name.show(&mut self.out);
         self.out.push(b':');
         value.show(&mut self.out);
@@ -81,14 +81,14 @@ impl Text {
     }
 
     /// A line whose name ends with bytes that came from outside. What has a meaning in INFO becomes `_`.
-    pub fn line_of(&mut self, prefix: &str, name: &[u8], value: impl Shown) {
+    pub fn sanitized_line(&mut self, prefix: &str, name: &[u8], value: impl InfoValue) {
         self.out.extend_from_slice(prefix.as_bytes());
         self.out.extend(name.iter().map(|byte| if b"#:\r\n".contains(byte) { b'_' } else { *byte }));
         self.line("", value);
     }
 
     /// Several lines at once.
-    pub fn lines(&mut self, lines: &[(&str, &dyn Shown)]) {
+    pub fn lines(&mut self, lines: &[(&str, &dyn InfoValue)]) {
         lines.iter().for_each(|(name, value)| self.line(name, value));
     }
 
@@ -131,21 +131,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sections_are_parted_and_lines_ended_as_the_protocol_of_info_wants() {
-        let mut text = Text::default();
-        text.head("First");
+    fn info_separates_sections_and_ends_lines_with_crlf() {
+        let mut text = InfoWriter::default();
+        text.section("First");
         text.flag("on", true);
         text.bytes("used", 1536);
-        text.head("Second");
+        text.section("Second");
         text.hundredths("ratio", 1.0 / 3.0);
         let expected = "# First\r\non:1\r\nused:1536\r\nused_human:1.50K\r\n\r\n# Second\r\nratio:0.33\r\n";
         assert_eq!(String::from_utf8(text.finish()).unwrap(), expected);
     }
 
     #[test]
-    fn names_from_outside_keep_their_bytes_but_those_that_mean_something_in_info() {
-        let mut text = Text::default();
-        text.line_of("seen_", b"\xff#a:b\r\n", 1);
+    fn info_replaces_special_characters_in_untrusted_names() {
+        let mut text = InfoWriter::default();
+        text.sanitized_line("seen_", b"\xff#a:b\r\n", 1);
         assert_eq!(text.finish(), b"seen_\xff_a_b__:1\r\n");
     }
 }

@@ -12,14 +12,14 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::server::Server;
 
 pub(super) fn restart(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    start_again(srv, call, true)
+    restart_after_delay(srv, call, true)
 }
 
 pub(super) fn crash_and_recover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    start_again(srv, call, false)
+    restart_after_delay(srv, call, false)
 }
 
-fn start_again(srv: &mut Server, call: &Call<'_>, gracefully: bool) -> CmdResult {
+fn restart_after_delay(srv: &mut Server, call: &Call<'_>, gracefully: bool) -> CmdResult {
     let delay = if call.args.len() > 2 { call.args.int(2)?.max(0) } else { 0 };
     let argv = srv.identity.argv.clone();
     // After CONFIG SET dir, the original arguments would lead away from the data.
@@ -27,7 +27,7 @@ fn start_again(srv: &mut Server, call: &Call<'_>, gracefully: bool) -> CmdResult
         let end = argv.len() - usize::from(argv.len() > 2 && argv[argv.len() - 1] == "-");
         srv.identity.argv.splice(end..end, ["--dir".into(), dir.into()]);
     }
-    let reason = srv.start_again(gracefully, Duration::from_millis(delay as u64));
+    let reason = srv.restart_process(gracefully, Duration::from_millis(delay as u64));
     srv.identity.argv = argv;
     log::warn!("Can't restart: {reason}");
     Err(CmdError::Fixed("ERR failed to restart the server. Check server logs."))
@@ -47,7 +47,7 @@ pub(super) fn out_of_memory(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub(super) fn allow_noscript(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.hosting.deny_nothing = num::parse_i64(call.arg(2)).is_some_and(|n| n != 0);
+    srv.script_run.allow_noscript = num::parse_i64(call.arg(2)).is_some_and(|n| n != 0);
     call.reply.ok();
     Ok(())
 }
@@ -55,7 +55,7 @@ pub(super) fn allow_noscript(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
 const MATCHES: usize = 1_000_000;
 
 /// Random patterns against random texts: it is enough that all of them end.
-pub(super) fn try_patterns(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+pub(super) fn stringmatch_test(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (mut pattern, mut text) = ([0u8; 32], [0u8; 32]);
     for _ in 0..MATCHES {
         let rng = &mut srv.ks.rng;
@@ -69,24 +69,24 @@ pub(super) fn try_patterns(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// The classes of clients by their memory, as 7.0.15 shows them: below 32 KiB, then powers of two.
 const SMALLEST_LOG: u32 = 15;
-const CLASSES: usize = 19;
+const BUCKETS: usize = 19;
 
 /// Here clients are not kept in classes: eviction takes the largest first. The table shows how they would lie.
-pub(super) fn client_classes(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+pub(super) fn client_eviction(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.clients.memory_limit == 0 {
         return Err(CmdError::Fixed("ERR maxmemory-clients is disabled."));
     }
-    let mut classes = [(0usize, 0usize); CLASSES];
+    let mut classes = [(0usize, 0usize); BUCKETS];
     for (_, client) in srv.clients.open() {
-        let class = (client.counted >> (SMALLEST_LOG - 1)).checked_ilog2().unwrap_or(0) as usize;
-        let class = &mut classes[class.min(CLASSES - 1)];
-        *class = (class.0 + client.counted, class.1 + 1);
+        let class = (client.accounted_memory >> (SMALLEST_LOG - 1)).checked_ilog2().unwrap_or(0) as usize;
+        let class = &mut classes[class.min(BUCKETS - 1)];
+        *class = (class.0 + client.accounted_memory, class.1 + 1);
     }
     let mut text = String::new();
     for (i, (memory, clients)) in classes.into_iter().enumerate() {
         let from = if i == 0 { 0 } else { 1usize << (SMALLEST_LOG as usize + i - 1) };
         let to = match i + 1 {
-            CLASSES => "+            ".to_owned(),
+            BUCKETS => "+            ".to_owned(),
             _ => format!(" - {:>10}", (1usize << (SMALLEST_LOG as usize + i)) - 1),
         };
         text += &format!("bucket {from:>10}{to}: tot-mem: {memory:>10}, clients: {clients}\n");

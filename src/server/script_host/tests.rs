@@ -10,9 +10,9 @@ use crate::call::{Class, DbId};
 use crate::config::{Config, MasterAddr, Mode};
 use crate::resp::Argv;
 use crate::server::client::Flags as ClientFlags;
+use crate::server::execution_unit::Deferred;
 use crate::server::propagate::{Feed, Wrap};
 use crate::server::startup;
-use crate::server::unit::PutOff;
 use crate::sys::clock::Clock;
 
 /// A server, and the far ends of two connections: slot 0 calls the scripts.
@@ -27,15 +27,15 @@ fn server() -> (Box<Server>, [UnixStream; 2]) {
 }
 
 /// What runs the scripts here: a command without a word.
-fn eval() -> (Kind, Args<'static>) {
-    (Kind::Script, Args::new(b"", &[]))
+fn eval() -> (ScriptKind, Args<'static>) {
+    (ScriptKind::Script, Args::new(b"", &[]))
 }
 
 /// Runs the requests as one script; their replies, and the effects of the whole.
-fn run(srv: &mut Server, rights: Rights, script: &[&str]) -> (Vec<String>, Effects) {
+fn run(srv: &mut Server, permissions: Rights, script: &[&str]) -> (Vec<String>, Effects) {
     let mut fx = Effects::default();
     let caller = srv.clients[0].caller(0);
-    let replies = srv.host_script(eval(), caller, &mut fx, rights, |host| {
+    let replies = srv.host_script(eval(), caller, &mut fx, permissions, |host| {
         let reply = |line: &&str| {
             let words: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
             let mut reply = ReplyBuf::default();
@@ -48,27 +48,27 @@ fn run(srv: &mut Server, rights: Rights, script: &[&str]) -> (Vec<String>, Effec
 }
 
 #[test]
-fn a_script_is_one_unit() {
+fn script_is_one_execution_unit() {
     let (mut srv, _far) = server();
-    srv.exec.wants.ops = true;
-    srv.exec.wants.touched = true;
-    srv.exec.wants.events = Class::STRING;
+    srv.exec.effect_mask.ops = true;
+    srv.exec.effect_mask.touched = true;
+    srv.exec.effect_mask.events = Class::STRING;
     let (replies, mut fx) = run(&mut srv, Rights::default(), &["SET a 1", "INCR a", "SETEX b 10 x", "GET a"]);
     assert_eq!(replies, ["+OK\r\n", ":2\r\n", "+OK\r\n", "$1\r\n2\r\n"]);
     assert_eq!((fx.dirty, fx.touched.len(), fx.events.len(), fx.replicate), (3, 3, 3, Replicate::Rewritten));
     let mut stream = Vec::new();
-    Feed::default().write(&fx.ops, Wrap::Several, Targets::AOF, &mut stream);
+    Feed::default().write(&fx.ops, Wrap::IfMultiple, Targets::AOF, &mut stream);
     let stream = String::from_utf8(stream).unwrap();
     let names = ["SELECT", "MULTI", "SET", "INCR", "SET", "EXEC"];
     let firsts = stream.split('*').skip(1).map(|request| request.split("\r\n").nth(2).unwrap());
     assert_eq!(firsts.collect::<Vec<_>>(), names);
-    srv.drain_as(Wrap::Several, &mut fx);
+    srv.drain_as(Wrap::IfMultiple, &mut fx);
     assert!(fx.is_quiet());
     assert_eq!(srv.exec.dirty, 3);
 }
 
 #[test]
-fn a_script_has_gates_of_its_own() {
+fn script_commands_have_their_own_pre_execution_checks() {
     let (mut srv, _far) = server();
     let script = ["NOSUCH a", "GET", "SUBSCRIBE c", "EXEC", "GET a", "CLIENT ID"];
     let refused = "-ERR This Redis command is not allowed from script\r\n";
@@ -77,9 +77,9 @@ fn a_script_has_gates_of_its_own() {
     assert_eq!(replies[1], "-ERR Wrong number of args calling Redis command from script\r\n");
     assert_eq!(replies[2..], [refused, refused, "$-1\r\n", refused]);
     assert!(fx.is_quiet() && fx.dirty == 0);
-    let rejected = |srv: &Server, name: &[u8]| srv.registry.row(srv.registry.command(name).unwrap()).stats.rejected;
+    let rejected = |srv: &Server, name: &[u8]| srv.registry.entry(srv.registry.command(name).unwrap()).stats.rejected;
     assert_eq!((rejected(&srv, b"get"), rejected(&srv, b"subscribe")), (1, 1));
-    srv.hosting.deny_nothing = true;
+    srv.script_run.allow_noscript = true;
     assert_eq!(run(&mut srv, Rights::default(), &["CLIENT ID"]).0, [":1\r\n"]);
     let reader = Rights { read_only: true, ..Rights::default() };
     let (replies, _) = run(&mut srv, reader, &["SET a 1", "PUBLISH c m", "EXISTS a"]);
@@ -88,9 +88,9 @@ fn a_script_has_gates_of_its_own() {
 }
 
 #[test]
-fn memory_is_asked_for_until_something_was_written() {
+fn script_oom_check_applies_only_before_the_first_write() {
     let (mut srv, _far) = server();
-    srv.exec.set_alarm(Alarm::MEMORY, true);
+    srv.exec.set_flag(SlowPathFlags::MEMORY, true);
     srv.evict.out_of_memory = true;
     let oom = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
     assert_eq!(run(&mut srv, Rights::default(), &["SET a 1", "DEL a", "SET a 1"]).0, [oom, ":0\r\n", "+OK\r\n"]);
@@ -99,7 +99,7 @@ fn memory_is_asked_for_until_something_was_written() {
 }
 
 #[test]
-fn nobody_waits_and_a_selected_database_is_the_scripts_own() {
+fn script_never_blocks_and_select_does_not_affect_the_caller() {
     let (mut srv, _far) = server();
     let waiting = [
         ("BLPOP list 0", "*-1\r\n"),
@@ -126,7 +126,7 @@ fn nobody_waits_and_a_selected_database_is_the_scripts_own() {
 }
 
 #[test]
-fn an_error_leaves_what_was_done_before_it() {
+fn script_error_keeps_earlier_writes() {
     let (mut srv, _far) = server();
     let (replies, fx) = run(&mut srv, Rights::default(), &["SET a x", "INCR a", "APPEND a y"]);
     assert_eq!(replies[1], "-ERR value is not an integer or out of range\r\n");
@@ -134,7 +134,7 @@ fn an_error_leaves_what_was_done_before_it() {
 }
 
 #[test]
-fn others_are_answered_beside_a_slow_script() {
+fn slow_script_serves_other_clients() {
     let (mut srv, mut far) = server();
     far[0].write_all(b"PING\r\n").unwrap();
     far[1].write_all(b"GET a\r\nDISCARD\r\n").unwrap();
@@ -154,22 +154,22 @@ fn others_are_answered_beside_a_slow_script() {
         verdict
     });
     srv.close_unit();
-    assert_eq!((verdict, srv.exec.has_alarm(Alarm::BUSY)), (Verdict::GoOn, false));
-    let mut heard = [0; 256];
-    let n = far[1].read(&mut heard).unwrap();
-    let heard = String::from_utf8_lossy(&heard[..n]);
-    assert!(heard.starts_with("-BUSY Redis is busy running a script."), "{heard}");
-    assert!(heard.ends_with("\r\n-ERR DISCARD without MULTI\r\n"), "{heard}");
+    assert_eq!((verdict, srv.exec.has_flag(SlowPathFlags::BUSY)), (Verdict::GoOn, false));
+    let mut received = [0; 256];
+    let n = far[1].read(&mut received).unwrap();
+    let received = String::from_utf8_lossy(&received[..n]);
+    assert!(received.starts_with("-BUSY Redis is busy running a script."), "{received}");
+    assert!(received.ends_with("\r\n-ERR DISCARD without MULTI\r\n"), "{received}");
     // The caller's next command has waited.
     assert!(far[0].read(&mut [0; 16]).is_err());
-    srv.give_reply(0, reply);
+    srv.restore_reply(0, reply);
     srv.serve_events(0);
     srv.write_replies();
-    let mut heard = [0; 16];
-    let n = far[0].read(&mut heard).unwrap();
-    assert_eq!(&heard[..n], b"+PONG\r\n");
+    let mut received = [0; 16];
+    let n = far[0].read(&mut received).unwrap();
+    assert_eq!(&received[..n], b"+PONG\r\n");
     assert_eq!(fx.dirty, 1);
-    srv.turn.exit = Some(0);
+    srv.event_loop.exit = Some(0);
     let verdict = srv.host_script(eval(), caller, &mut fx, Rights::default(), |host| {
         std::thread::sleep(std::time::Duration::from_millis(3));
         host.on_tick()
@@ -178,7 +178,7 @@ fn others_are_answered_beside_a_slow_script() {
 }
 
 #[test]
-fn others_are_answered_between_the_commands_of_a_slow_script() {
+fn slow_script_serves_other_clients_between_its_commands() {
     let (mut srv, mut far) = server();
     srv.config.busy_reply_threshold = 5;
     let (caller, mut fx) = (srv.clients[0].caller(0), Effects::default());
@@ -189,19 +189,19 @@ fn others_are_answered_between_the_commands_of_a_slow_script() {
             std::thread::sleep(std::time::Duration::from_millis(6));
             far[1].write_all(b"PING\r\n").unwrap();
             assert_eq!(call(&[b"GET", b"a"]), Verdict::GoOn);
-            let mut heard = [0; 256];
-            let n = far[1].read(&mut heard).unwrap();
-            assert!(heard[..n].starts_with(b"-BUSY "), "{}", String::from_utf8_lossy(&heard[..n]));
+            let mut received = [0; 256];
+            let n = far[1].read(&mut received).unwrap();
+            assert!(received[..n].starts_with(b"-BUSY "), "{}", String::from_utf8_lossy(&received[..n]));
         }
         std::thread::sleep(std::time::Duration::from_millis(6));
         far[1].write_all(b"SCRIPT KILL\r\n").unwrap();
         assert_eq!(call(&[b"GET", b"a"]), Verdict::Stop);
     });
-    srv.give_reply(0, reply);
+    srv.restore_reply(0, reply);
 }
 
 #[test]
-fn the_freeing_of_an_overdue_value_is_measured_when_somebody_wants_to_know() {
+fn expire_del_latency_is_recorded_only_with_the_latency_monitor_on() {
     struct Slow;
     impl Drop for Slow {
         fn drop(&mut self) {
@@ -211,7 +211,7 @@ fn the_freeing_of_an_overdue_value_is_measured_when_somebody_wants_to_know() {
     let (mut srv, _far) = server();
     let mut freed = |threshold| {
         srv.config.latency_monitor_threshold = threshold;
-        srv.refresh_wants();
+        srv.refresh_effect_mask();
         let fill = format!("HSET h f {}", "x".repeat(600));
         run(&mut srv, Rights::default(), &[&fill, "PEXPIRE h 1"]);
         std::thread::sleep(std::time::Duration::from_millis(3));
@@ -220,8 +220,8 @@ fn the_freeing_of_an_overdue_value_is_measured_when_somebody_wants_to_know() {
         assert_eq!(replies, [":0\r\n"]);
         let timed = fx.garbage.iter().filter(|garbage| garbage.timed).count();
         fx.garbage.iter_mut().for_each(|garbage| garbage.what = Box::new(Slow));
-        srv.drain_as(Wrap::Several, &mut fx);
-        let series = srv.observation.latency.get(b"expire-del").and_then(|(_, series)| series.last());
+        srv.drain_as(Wrap::IfMultiple, &mut fx);
+        let series = srv.diagnostics.latency.get(b"expire-del").and_then(|(_, series)| series.last());
         (timed, series.map(|sample| sample.ms >= 2))
     };
     assert_eq!(freed(0), (0, None));
@@ -229,19 +229,19 @@ fn the_freeing_of_an_overdue_value_is_measured_when_somebody_wants_to_know() {
 }
 
 /// What the append only file gets of these effects, a command a line.
-fn told_aof(fx: &Effects) -> Vec<String> {
+fn aof_commands(fx: &Effects) -> Vec<String> {
     let mine = fx.ops.iter().filter(|op| op.to.has(Targets::AOF));
     let line = |args: Vec<&[u8]>| String::from_utf8(args.join(&b' ')).unwrap();
     mine.map(|op| line(op.args())).collect()
 }
 
 #[test]
-fn the_end_of_an_overdue_key_is_everybodys_whatever_a_script_withholds() {
+fn lazy_expiry_is_propagated_despite_set_repl_none() {
     let (mut srv, _far) = server();
     run(&mut srv, Rights::default(), &["SET over 1 PX 1", "HSET h f 1 g 1", "HPEXPIRE h 1 FIELDS 1 f"]);
     std::thread::sleep(std::time::Duration::from_millis(3));
     srv.clock.refresh();
-    srv.exec.wants.ops = true;
+    srv.exec.effect_mask.ops = true;
     let (caller, mut fx) = (srv.clients[0].caller(0), Effects::default());
     srv.host_script(eval(), caller, &mut fx, Rights::default(), |host| {
         host.replicate_to(false, false);
@@ -249,11 +249,11 @@ fn the_end_of_an_overdue_key_is_everybodys_whatever_a_script_withholds() {
             host.call(Args::of(&Argv::from_args(line)), &mut ReplyBuf::default());
         }
     });
-    assert_eq!(told_aof(&fx), ["DEL over", "HDEL h f"]);
+    assert_eq!(aof_commands(&fx), ["DEL over", "HDEL h f"]);
 }
 
 #[test]
-fn a_script_of_the_append_only_file_touches_no_client_and_finds_overdue_keys() {
+fn aof_script_affects_no_client_and_sees_expired_keys() {
     let (mut srv, _far) = server();
     run(&mut srv, Rights::default(), &["SET n 5 PX 1"]);
     std::thread::sleep(std::time::Duration::from_millis(3));
@@ -270,17 +270,17 @@ fn a_script_of_the_append_only_file_touches_no_client_and_finds_overdue_keys() {
 }
 
 #[test]
-fn while_a_unit_is_open_nothing_forks_and_the_role_stays() {
+fn execution_unit_defers_forks_and_role_changes() {
     let (mut srv, _far) = server();
     srv.open_unit();
     assert!(srv.between_units().is_none());
     assert_eq!((srv.bgsave(), srv.rewrite_aof()), (Ok(()), Ok(())));
     assert!(srv.persistence.child.is_none() && srv.persistence.bgsave_scheduled);
     assert!(srv.persistence.aof.rewrites.scheduled);
-    srv.put_off(PutOff::Follow(MasterAddr { host: "127.0.0.1".to_owned(), port: 1 }));
-    srv.catch_up();
+    srv.defer(Deferred::ReplicateFrom(MasterAddr { host: "127.0.0.1".to_owned(), port: 1 }));
+    srv.run_deferred();
     assert!(!srv.replication.is_replica());
     srv.close_unit();
-    srv.catch_up();
-    assert!(srv.replication.is_replica() && !srv.exec.has_alarm(Alarm::PUT_OFF));
+    srv.run_deferred();
+    assert!(srv.replication.is_replica() && !srv.exec.has_flag(SlowPathFlags::DEFERRED));
 }

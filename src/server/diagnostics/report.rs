@@ -17,17 +17,17 @@ const LEVELS: [char; 3] = ['_', 'o', '#'];
 const BAR: char = '|';
 
 pub fn graph(event: &str, series: &Series, now_s: i64) -> String {
-    let figures = series.figures(now_s);
+    let stats = series.stats(now_s);
     let mut out = format!(
         "{event} - high {} ms, low {} ms (all time high {} ms)\n{}\n",
-        figures.max_ms,
-        figures.min_ms,
+        stats.max_ms,
+        stats.min_ms,
         series.max_ms,
         "-".repeat(COLUMNS)
     );
     let steps = ROWS * LEVELS.len() as u64;
-    let range = (figures.max_ms - figures.min_ms).max(1);
-    let heights = series.samples().map(|s| ((s.ms - figures.min_ms) * steps / range).min(steps - 1));
+    let range = (stats.max_ms - stats.min_ms).max(1);
+    let heights = series.samples().map(|s| ((s.ms - stats.min_ms) * steps / range).min(steps - 1));
     let heights: Vec<u64> = heights.collect();
     let labels: Vec<String> = series.samples().map(|s| age(now_s - s.unix_s)).collect();
     for (i, (heights, labels)) in heights.chunks(COLUMNS).zip(labels.chunks(COLUMNS)).enumerate() {
@@ -163,16 +163,16 @@ pub fn doctor(latency: &Latency, config: &Config, huge_pages: fn() -> u64, now_s
         out.push_str("These events took as long as the threshold or longer:\n\n");
     }
     for (number, (event, series)) in latency.iter().enumerate() {
-        let figures = series.figures(now_s);
-        let period = figures.span_s as f64 / figures.count as f64;
+        let stats = series.stats(now_s);
+        let period = stats.span_s as f64 / stats.count as f64;
         writeln!(
             out,
             "{}. {event}: {} latency spikes (average {}ms, mean deviation {}ms, period {period:.2} sec). Worst all \
              time event {}ms.",
             number + 1,
-            figures.count,
-            figures.average_ms,
-            figures.deviation_ms,
+            stats.count,
+            stats.average_ms,
+            stats.deviation_ms,
             series.max_ms
         )
         .expect("a String takes all");
@@ -198,7 +198,7 @@ mod tests {
 
     /// As 7.0.15 drew it for the same samples.
     #[test]
-    fn a_graph_has_a_bar_and_an_age_for_each_sample() {
+    fn latency_graph_has_a_bar_and_an_age_per_sample() {
         let latency = command();
         let text = graph("command", latency.get(b"command").unwrap().1, 17);
         let lines: Vec<&str> = text.lines().collect();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn more_samples_than_columns_go_on_below() {
+    fn latency_graph_wraps_after_80_samples() {
         let mut latency = Latency::default();
         (0..81).for_each(|second| latency.add("fork", 7, second));
         let text = graph("fork", latency.get(b"fork").unwrap().1, 100);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_doctor_says_what_was_seen_and_what_helps_here() {
+    fn latency_doctor_reports_events_and_applicable_advice() {
         let mut config = Config::default();
         assert!(doctor(&Latency::default(), &config, || 0, 1).contains("monitoring is off"));
         config.latency_monitor_threshold = 1;

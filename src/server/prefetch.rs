@@ -12,30 +12,30 @@ use std::num::NonZeroU64;
 use crate::call::Args;
 use crate::keyspace::Entries;
 use crate::resp::Batch;
-use crate::server::registry::{Registry, RowId, Run, Unknown};
+use crate::server::registry::{CommandId, Handler, Registry, Unknown};
 
 /// What is known ahead of the requests of one batch.
 #[derive(Default)]
-pub struct LookAhead {
-    found: Vec<Ahead>,
+pub struct Prefetcher {
+    found: Vec<Prefetched>,
     /// Of the keys whose memory is asked for.
     hashes: Vec<u64>,
     /// The command that was found last: the next request mostly means it again.
-    last: Option<Named>,
+    last: Option<CachedLookup>,
 }
 
 /// A row and the name under which it is found: one that has no subcommands and a name that is all in its word.
 #[derive(Clone, Copy)]
-struct Named {
+struct CachedLookup {
     word: u64,
     len: usize,
-    row: RowId,
+    command_id: CommandId,
 }
 
 /// What is known ahead of one request: nothing, by default.
 #[derive(Clone, Copy, Default)]
-pub struct Ahead {
-    row: Option<RowId>,
+pub struct Prefetched {
+    command_id: Option<CommandId>,
     /// Of the argument behind the name, a key.
     key_hash: Option<NonZeroU64>,
 }
@@ -45,28 +45,28 @@ const PREFETCH_MAX: usize = 64;
 /// A table with fewer keys fits the cache and gains nothing.
 const PREFETCH_MIN_KEYS: usize = 10_000;
 
-impl LookAhead {
+impl Prefetcher {
     /// Looks at a batch, in place of the one before: finds the rows, and has the memory of the keys fetched. The misses
     /// overlap, so a request that comes alone gains nothing from that.
     #[inline]
-    pub fn look(&mut self, registry: &Registry, entries: &Entries, buf: &[u8], batch: &Batch) {
+    pub fn prepare(&mut self, registry: &Registry, entries: &Entries, buf: &[u8], batch: &Batch) {
         self.found.clear();
         if batch.len() >= 2 && entries.len() >= PREFETCH_MIN_KEYS {
-            return self.look_and_fetch(registry, entries, buf, batch);
+            return self.lookup_and_prefetch(registry, entries, buf, batch);
         }
         for i in 0..batch.len() {
-            let row = self.row_of(registry, Args::in_batch(buf, batch, i));
-            self.found.push(Ahead { row, key_hash: None });
+            let command_id = self.lookup_cached(registry, Args::in_batch(buf, batch, i));
+            self.found.push(Prefetched { command_id, key_hash: None });
         }
     }
 
     #[inline(never)]
-    fn look_and_fetch(&mut self, registry: &Registry, entries: &Entries, buf: &[u8], batch: &Batch) {
+    fn lookup_and_prefetch(&mut self, registry: &Registry, entries: &Entries, buf: &[u8], batch: &Batch) {
         for i in 0..batch.len() {
             let args = Args::in_batch(buf, batch, i);
-            let row = self.row_of(registry, args);
-            let key_hash = row.and_then(|row| self.hash_keys(registry, entries, args, row));
-            self.found.push(Ahead { row, key_hash });
+            let command_id = self.lookup_cached(registry, args);
+            let key_hash = command_id.and_then(|command_id| self.hash_keys(registry, entries, args, command_id));
+            self.found.push(Prefetched { command_id, key_hash });
         }
         self.prefetch(entries);
     }
@@ -84,35 +84,41 @@ impl LookAhead {
 
     /// What is known of the request number `i` of the batch.
     #[inline]
-    pub fn of(&self, i: usize) -> Ahead {
+    pub fn get(&self, i: usize) -> Prefetched {
         self.found.get(i).copied().unwrap_or_default()
     }
 
     #[inline(always)]
-    fn row_of(&mut self, registry: &Registry, args: Args<'_>) -> Option<RowId> {
+    fn lookup_cached(&mut self, registry: &Registry, args: Args<'_>) -> Option<CommandId> {
         let (word, len) = (args.name_word(), args.get(0).len());
         match self.last {
-            Some(last) if last.word == word && last.len == len => Some(last.row),
-            _ => self.another_row(registry, args),
+            Some(last) if last.word == word && last.len == len => Some(last.command_id),
+            _ => self.lookup_uncached(registry, args),
         }
     }
 
     #[inline(never)]
-    fn another_row(&mut self, registry: &Registry, args: Args<'_>) -> Option<RowId> {
-        let row = registry.lookup(args).ok()?;
+    fn lookup_uncached(&mut self, registry: &Registry, args: Args<'_>) -> Option<CommandId> {
+        let command_id = registry.lookup(args).ok()?;
         let (word, len) = (args.name_word(), args.get(0).len());
-        if len <= size_of_val(&word) && registry.is_plain(row) {
-            self.last = Some(Named { word, len, row });
+        if len <= size_of_val(&word) && registry.is_plain(command_id) {
+            self.last = Some(CachedLookup { word, len, command_id });
         }
-        Some(row)
+        Some(command_id)
     }
 
     /// Hashes the keys of a request, as long as there is room. Returns the hash of the argument behind the name.
     #[inline]
-    fn hash_keys(&mut self, registry: &Registry, entries: &Entries, args: Args<'_>, row: RowId) -> Option<NonZeroU64> {
-        let row = registry.row(row);
-        let (first, last, step) = row.key_range;
-        if first == 0 || !matches!(row.run, Run::Data(_)) {
+    fn hash_keys(
+        &mut self,
+        registry: &Registry,
+        entries: &Entries,
+        args: Args<'_>,
+        command_id: CommandId,
+    ) -> Option<NonZeroU64> {
+        let command = registry.entry(command_id);
+        let (first, last, step) = command.key_range;
+        if first == 0 || !matches!(command.run, Handler::Data(_)) {
             return None;
         }
         if first == last && self.hashes.len() < PREFETCH_MAX {
@@ -121,7 +127,7 @@ impl LookAhead {
             self.hashes.push(hash);
             return if first == 1 { NonZeroU64::new(hash) } else { None };
         }
-        let mut behind_name = None;
+        let mut first_key_hash = None;
         let last = if last < 0 { args.len() as i64 + last } else { last };
         let mut at = first;
         while at <= last && self.hashes.len() < PREFETCH_MAX {
@@ -129,20 +135,20 @@ impl LookAhead {
             let hash = entries.hash(key);
             self.hashes.push(hash);
             if at == 1 {
-                behind_name = NonZeroU64::new(hash);
+                first_key_hash = NonZeroU64::new(hash);
             }
             at += step.max(1);
         }
-        behind_name
+        first_key_hash
     }
 }
 
-impl Ahead {
+impl Prefetched {
     /// The request's row, and its arguments with what is known of them.
     #[inline(always)]
-    pub fn row<'a>(self, registry: &Registry, args: Args<'a>) -> Result<(RowId, Args<'a>), Unknown> {
-        match self.row {
-            Some(row) => Ok((row, args.with_key_hash(self.key_hash))),
+    pub fn command_id<'a>(self, registry: &Registry, args: Args<'a>) -> Result<(CommandId, Args<'a>), Unknown> {
+        match self.command_id {
+            Some(command_id) => Ok((command_id, args.with_key_hash(self.key_hash))),
             None => Ok((registry.lookup(args)?, args)),
         }
     }
@@ -163,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_what_would_be_found_again() {
+    fn prefetch_results_match_a_fresh_lookup() {
         let registry = Registry::new(Mode::Server);
         let mut entries = Entries::new(HashSeed::new(1));
         for i in 0..PREFETCH_MIN_KEYS {
@@ -172,12 +178,12 @@ mod tests {
         }
         let mut text = b"GET 5\r\nnone 5\r\nPING\r\nOBJECT ENCODING 7\r\nMSET 8 x 9 y\r\nGET\r\n".to_vec();
         let batch = parsed(&mut text);
-        let mut ahead = LookAhead::default();
-        ahead.look(&registry, &entries, &text, &batch);
+        let mut prefetcher = Prefetcher::default();
+        prefetcher.prepare(&registry, &entries, &text, &batch);
         let hashed = |i: usize| {
             let args = Args::in_batch(&text, &batch, i);
-            let (row, args) = ahead.of(i).row(&registry, args).ok()?;
-            assert_eq!(Ok(row), registry.lookup(args), "{i}");
+            let (command_id, args) = prefetcher.get(i).command_id(&registry, args).ok()?;
+            assert_eq!(Ok(command_id), registry.lookup(args), "{i}");
             Some(args.opt(1).and_then(|key| args.hash_of(key)))
         };
         assert_eq!(hashed(0), Some(Some(entries.hash(b"5"))));
@@ -187,25 +193,25 @@ mod tests {
         // The next batch is a single command: no hash of this one is left.
         let mut text = b"GET 6\r\n".to_vec();
         let batch = parsed(&mut text);
-        ahead.look(&registry, &entries, &text, &batch);
-        assert_eq!((ahead.of(0).row, ahead.of(0).key_hash), (registry.command(b"get"), None));
+        prefetcher.prepare(&registry, &entries, &text, &batch);
+        assert_eq!((prefetcher.get(0).command_id, prefetcher.get(0).key_hash), (registry.command(b"get"), None));
     }
 
     #[test]
-    fn the_command_found_last_is_no_other() {
+    fn lookup_cache_never_returns_a_different_command() {
         let registry = Registry::new(Mode::Server);
         let entries = Entries::new(HashSeed::new(1));
-        let mut ahead = LookAhead::default();
+        let mut prefetcher = Prefetcher::default();
         let names = b"GET GET get GETEX GETRANGE GETRANGE getrang CONFIG CONFIG GETDEL GET\0 GET SMEMBERS SMEMBERs \
             SISMEMBER SMISMEMBER OBJECT";
         let names = names.split(|byte| *byte == b' ');
         let mut text = Vec::new();
         names.for_each(|name| crate::resp::encode::request(&mut text, [name].into_iter()));
         let batch = parsed(&mut text);
-        ahead.look(&registry, &entries, &text, &batch);
+        prefetcher.prepare(&registry, &entries, &text, &batch);
         for i in 0..batch.len() {
             let args = Args::in_batch(&text, &batch, i);
-            assert_eq!(ahead.of(i).row, registry.lookup(args).ok(), "{}", args.get(0).escape_ascii());
+            assert_eq!(prefetcher.get(i).command_id, registry.lookup(args).ok(), "{}", args.get(0).escape_ascii());
         }
         assert_eq!(batch.len(), 17);
     }

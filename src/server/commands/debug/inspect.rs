@@ -43,7 +43,7 @@ pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         entry.access(),
         srv.ks.access.idle_seconds(entry.access()),
         match value {
-            View::Object(ValueRef::List(list)) => list_figures(list, &srv.ks.settings.limits),
+            View::Object(ValueRef::List(list)) => list_stats(list, &srv.ks.settings.limits),
             _ => String::new(),
         },
     );
@@ -51,7 +51,7 @@ pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-fn list_figures(list: ListRef<'_>, limits: &Limits) -> String {
+fn list_stats(list: ListRef<'_>, limits: &Limits) -> String {
     let shape = list.shape(limits);
     format!(
         " ql_nodes:{} ql_avg_node:{:.2} ql_listpack_max:{} ql_compressed:{} ql_uncompressed_size:{}",
@@ -126,9 +126,9 @@ pub(super) fn string_lengths(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
         return Err(CmdError::Fixed("ERR Not an sds encoded string."));
     };
     // What has a buffer of its own may have room in it; what lies in the entry shares its block with the key.
-    let room = entry.outside_len().saturating_sub(value.len());
+    let spare = entry.outside_len().saturating_sub(value.len());
     call.reply.status(&format!(
-        "key_sds_len:{}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{}, val_sds_avail:{room}, val_zmalloc: {}",
+        "key_sds_len:{}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{}, val_sds_avail:{spare}, val_zmalloc: {}",
         entry.key().len(),
         entry.block_size(),
         value.len(),
@@ -137,11 +137,11 @@ pub(super) fn string_lengths(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
     Ok(())
 }
 
-pub(super) fn table_figures(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+pub(super) fn htstats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let db = u64::try_from(call.args.int(2)?).ok().and_then(|db| srv.ks.database(db));
     let db = srv.ks.db(db.ok_or(CmdError::Fixed("ERR Out of range database"))?);
     let mut text = String::from("[Dictionary HT]\n");
-    figures(&db.entries.table().stats(), &mut text);
+    write_table_stats(&db.entries.table().stats(), &mut text);
     text.push_str("[Expires HT]\n");
     writeln!(text, " number of elements: {}\n wheel bytes: {}", db.volatile(), db.wheel_bytes())
         .expect("a String takes all");
@@ -149,7 +149,7 @@ pub(super) fn table_figures(srv: &mut Server, call: &mut Call<'_>) -> CmdResult 
     Ok(())
 }
 
-fn figures(stats: &TableStats, text: &mut String) {
+fn write_table_stats(stats: &TableStats, text: &mut String) {
     let mut line = |name: &str, value: usize| writeln!(text, " {name}: {value}").expect("a String takes all");
     line("table size", stats.buckets);
     line("number of elements", stats.len);
@@ -164,7 +164,7 @@ fn figures(stats: &TableStats, text: &mut String) {
     }
 }
 
-pub(super) fn value_table_figures(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+pub(super) fn htstats_key(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let stats = match entry.view() {
         View::Object(ValueRef::Hash(hash)) => hash.dict().map(|dict| dict.stats()),
@@ -178,7 +178,7 @@ pub(super) fn value_table_figures(srv: &mut Server, call: &mut Call<'_>) -> CmdR
         ));
     };
     let mut text = String::new();
-    figures(&stats, &mut text);
+    write_table_stats(&stats, &mut text);
     call.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! [`Latency`]: for each kind of event that held the server up, when it did and for how long.
 //!
 //! *Duty:* the samples: one for each second in which something took too long, the last 160 of each kind.
-//! *Does not know:* what is too long ([`super::Server::note_latency`] does), nor how it is shown.
+//! *Does not know:* what is too long ([`super::Server::record_latency`] does), nor how it is shown.
 //! *Invariant:* two samples of a kind never have the same second: the longer one stays.
 //! *Counterpart in C Redis:* `latencyAddSample`, `struct latencyTimeSeries`.
 
@@ -110,12 +110,12 @@ impl Series {
         self.samples.back().copied()
     }
 
-    pub fn figures(&self, now_s: i64) -> Figures {
+    pub fn stats(&self, now_s: i64) -> SeriesStats {
         let count = self.samples.len() as u64;
         let of_all = |sum: u64| sum.checked_div(count).unwrap_or(0);
         let average_ms = of_all(self.samples().map(|s| s.ms).sum());
         let oldest = self.samples().map(|s| s.unix_s).min().unwrap_or(now_s);
-        Figures {
+        SeriesStats {
             count,
             average_ms,
             deviation_ms: of_all(self.samples().map(|s| s.ms.abs_diff(average_ms)).sum()),
@@ -128,7 +128,7 @@ impl Series {
 
 /// What the samples of a kind come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Figures {
+pub struct SeriesStats {
     pub count: u64,
     pub average_ms: u64,
     /// Mean distance from the average.
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_one_sample_and_the_oldest_go() {
+    fn latency_keeps_one_sample_per_second_and_drops_the_oldest() {
         let mut latency = Latency::default();
         for (second, ms) in [(1, 5), (1, 9), (1, 7), (2, 3)] {
             latency.add("fork", ms, second);
@@ -158,18 +158,18 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_over_the_samples_that_are_left() {
+    fn latency_stats_summarize_the_retained_samples() {
         let mut latency = Latency::default();
         for (second, ms) in [(10, 5), (11, 30), (12, 2), (13, 17), (15, 60), (16, 11)] {
             latency.add("command", ms, second);
         }
-        let figures = latency.get(b"command").unwrap().1.figures(17);
-        let expected = Figures { count: 6, average_ms: 20, deviation_ms: 15, min_ms: 2, max_ms: 60, span_s: 7 };
-        assert_eq!(figures, expected);
+        let stats = latency.get(b"command").unwrap().1.stats(17);
+        let expected = SeriesStats { count: 6, average_ms: 20, deviation_ms: 15, min_ms: 2, max_ms: 60, span_s: 7 };
+        assert_eq!(stats, expected);
     }
 
     #[test]
-    fn kinds_are_forgotten_by_name_or_together() {
+    fn latency_reset_clears_named_events_or_all() {
         let mut latency = Latency::default();
         ["fork", "command", "fast-command"].iter().for_each(|event| latency.add(event, 1, 1));
         let words = |words: &'static [&'static str]| words.iter().map(|w| w.as_bytes());

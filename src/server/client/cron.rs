@@ -13,25 +13,25 @@ use crate::server::Server;
 /// Seconds that "recent" means in INFO's `client_recent_max_*`.
 const RECENT_SECONDS: usize = 8;
 /// Clients that one call looks after at least.
-const SHARE_MIN: usize = 5;
+const MIN_CLIENTS_PER_CALL: usize = 5;
 /// Silence after which a client keeps no room for input, in ms.
 const IDLE_MS: u64 = 2000;
 /// Who is to be closed behind its last replies and takes none of them for so long is closed without, in ms.
 const LINGER_MS: u64 = 30_000;
 /// Room that is not worth giving back.
-const ROOM_MIN: usize = 4096;
+const SPARE_CAPACITY_MIN: usize = 4096;
 /// What a client that is not idle keeps.
-const ROOM_OF_ACTIVE: usize = 16 * 1024;
+const ACTIVE_CAPACITY: usize = 16 * 1024;
 
 #[derive(Default)]
-pub struct Upkeep {
+pub struct ClientsCron {
     cursor: usize,
     /// The largest input and output of each of the last seconds.
     peaks: [(usize, usize); RECENT_SECONDS],
-    pub next_complaint_ms: u64,
+    pub next_warning_ms: u64,
 }
 
-impl Upkeep {
+impl ClientsCron {
     /// The largest input buffer and the largest output of late.
     pub fn recent_peaks(&self) -> (usize, usize) {
         self.peaks.iter().fold((0, 0), |(i, o), peak| (i.max(peak.0), o.max(peak.1)))
@@ -39,37 +39,37 @@ impl Upkeep {
 }
 
 impl Server {
-    pub(in crate::server) fn look_after_clients(&mut self) {
+    pub(in crate::server) fn clients_cron(&mut self) {
         let now_ms = self.clock.mono_us() / 1000;
         let second = (now_ms / 1000) as usize % RECENT_SECONDS;
-        self.clients.upkeep.peaks[(second + 1) % RECENT_SECONDS] = (0, 0);
+        self.clients.cron.peaks[(second + 1) % RECENT_SECONDS] = (0, 0);
         let all = self.clients.len();
-        let share = (all / self.effective_hz() as usize).max(SHARE_MIN).min(all);
+        let share = (all / self.effective_hz() as usize).max(MIN_CLIENTS_PER_CALL).min(all);
         for _ in 0..share {
-            let Some(slot) = self.next_to_look_after() else { return };
+            let Some(slot) = self.next_client_for_cron() else { return };
             let client = &mut self.clients[slot];
             if client.flags.has(Flags::CLOSE_AFTER_REPLY) && now_ms.saturating_sub(client.last_seen_ms) > LINGER_MS {
                 log::debug!("Client takes no more of its last replies: {}", self.describe(slot));
-                self.end_client(slot);
+                self.kill_client(slot);
                 continue;
             }
-            client.give_back_room(now_ms);
-            let (input, output) = (client.input.capacity(), client.listed_output());
-            let peak = &mut self.clients.upkeep.peaks[second];
+            client.shrink_input(now_ms);
+            let (input, output) = (client.input.capacity(), client.output_memory());
+            let peak = &mut self.clients.cron.peaks[second];
             *peak = (peak.0.max(input), peak.1.max(output));
             if self.clients[slot].stream.gathers() {
-                self.clients.read_again(slot);
+                self.clients.schedule_read(slot);
             }
-            self.count_client(slot);
+            self.update_client_memory(slot);
             self.check_output_limit(slot);
         }
     }
 
-    fn next_to_look_after(&mut self) -> Option<usize> {
+    fn next_client_for_cron(&mut self) -> Option<usize> {
         let slots = self.clients.slot_count();
         for _ in 0..=slots {
-            let slot = self.clients.upkeep.cursor;
-            self.clients.upkeep.cursor = if slot + 1 < slots { slot + 1 } else { 0 };
+            let slot = self.clients.cron.cursor;
+            self.clients.cron.cursor = if slot + 1 < slots { slot + 1 } else { 0 };
             if self.clients.get(slot).is_some_and(|c| !c.flags.has(Flags::CLOSE_ASAP)) {
                 return Some(slot);
             }
@@ -80,11 +80,11 @@ impl Server {
 
 impl Client {
     /// Gives back room for input that was not needed of late.
-    fn give_back_room(&mut self, now_ms: u64) {
+    fn shrink_input(&mut self, now_ms: u64) {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         let peak = (self.input_peak as usize).max(len);
         self.input_peak = len as u32;
-        if capacity - len <= ROOM_MIN {
+        if capacity - len <= SPARE_CAPACITY_MIN {
             return;
         }
         // Room for a large argument that is on its way.
@@ -92,7 +92,7 @@ impl Client {
         if now_ms.saturating_sub(self.last_seen_ms) > IDLE_MS {
             self.input.shrink_to(len);
         } else if !is_awaited && capacity > KEPT_INPUT_MIN && capacity / 2 > peak {
-            self.input.shrink_to(peak.max(ROOM_OF_ACTIVE));
+            self.input.shrink_to(peak.max(ACTIVE_CAPACITY));
         }
     }
 }

@@ -1,25 +1,25 @@
-//! [`Lends`]: zero-copy replies. A reply refers to a large string value instead of holding its bytes.
+//! [`BulkRefs`]: zero-copy replies. A reply refers to a large string value instead of holding its bytes.
 //!
 //! *Duty:* decide which values may be referenced, and record their positions in the reply. *Does not know:* when they are
-//! written. *Invariants:* the caller that sets [`Lends::is_open`] resolves the references before any key can change. A
+//! written. *Invariants:* the caller that sets [`BulkRefs::is_open`] resolves the references before any key can change. A
 //! command does not fail after it has added a reference.
 
 use crate::base::millis::Millis;
 use crate::call::{Call, Origin};
 
 /// From this size on, copying a string takes longer than looking its key up again.
-pub const WORTH_LENDING: usize = 8 * 1024;
+pub const ZERO_COPY_MIN: usize = 8 * 1024;
 /// With the bytes between them, this many strings fit the 1,024 pieces of one `writev`.
-const LOANS_MAX: usize = 500;
+const REFS_MAX: usize = 500;
 /// Writing or copying this many bytes takes a few milliseconds, which the slow log does not attribute to any command.
-const LENT_MAX: usize = 8 << 20;
+const REF_BYTES_MAX: usize = 8 << 20;
 /// Each reference copies its key and hashes it again.
 const KEY_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
-pub struct Lends {
-    pub is_open: bool,
-    loans: Vec<Loan>,
+pub struct BulkRefs {
+    pub enabled: bool,
+    refs: Vec<BulkRef>,
     bytes: usize,
     /// How many references have been checked for a TTL, and the earliest expire time among them.
     checked: usize,
@@ -28,7 +28,7 @@ pub struct Lends {
 
 /// A string value of the caller's database. It belongs at the offset `at`, between its header and its line end.
 #[derive(Debug)]
-pub struct Loan {
+pub struct BulkRef {
     pub key: Box<[u8]>,
     pub at: usize,
     pub len: usize,
@@ -39,21 +39,22 @@ impl Call<'_> {
     #[cold]
     #[inline(never)]
     pub fn reply_large(&mut self, key: &[u8], value: &[u8]) {
-        let is_sent = matches!(self.caller.origin, Origin::Client | Origin::Exec) && !self.fx.wants.whole_replies;
-        let lends = &mut self.fx.lends;
-        let has_room = key.len() <= KEY_MAX && lends.loans.len() < LOANS_MAX && lends.bytes + value.len() <= LENT_MAX;
+        let is_sent = matches!(self.caller.origin, Origin::Client | Origin::Exec) && !self.fx.mask.copy_replies;
+        let bulk_refs = &mut self.fx.bulk_refs;
+        let has_room =
+            key.len() <= KEY_MAX && bulk_refs.refs.len() < REFS_MAX && bulk_refs.bytes + value.len() <= REF_BYTES_MAX;
         // An output limit counts only the bytes in the buffer.
-        if !is_sent || !lends.is_open || !has_room || self.reply.limit != usize::MAX {
+        if !is_sent || !bulk_refs.enabled || !has_room || self.reply.limit != usize::MAX {
             return self.reply.bulk(value);
         }
         self.reply.bulk_head(value.len());
-        lends.loans.push(Loan { key: key.into(), at: self.reply.len(), len: value.len() });
+        bulk_refs.refs.push(BulkRef { key: key.into(), at: self.reply.len(), len: value.len() });
         self.reply.raw(b"\r\n");
-        lends.bytes += value.len();
+        bulk_refs.bytes += value.len();
     }
 }
 
-impl Lends {
+impl BulkRefs {
     /// Returns the total length of the referenced strings.
     #[inline]
     pub fn bytes(&self) -> usize {
@@ -61,15 +62,15 @@ impl Lends {
     }
 
     /// Returns true if a read could lazily expire a referenced key. Calls `expiry_of` once for each reference.
-    pub fn has_expired(&mut self, now: Millis, expiry_of: impl Fn(&Loan) -> Option<Millis>) -> bool {
-        self.first_expiry = self.loans[self.checked..].iter().filter_map(expiry_of).chain(self.first_expiry).min();
-        self.checked = self.loans.len();
+    pub fn has_expired(&mut self, now: Millis, expiry_of: impl Fn(&BulkRef) -> Option<Millis>) -> bool {
+        self.first_expiry = self.refs[self.checked..].iter().filter_map(expiry_of).chain(self.first_expiry).min();
+        self.checked = self.refs.len();
         self.first_expiry.is_some_and(|expiry| expiry <= now)
     }
 
     /// Removes all references and returns them in the order of the reply.
-    pub fn take(&mut self) -> Vec<Loan> {
+    pub fn take(&mut self) -> Vec<BulkRef> {
         (self.bytes, self.checked, self.first_expiry) = (0, 0, None);
-        std::mem::take(&mut self.loans)
+        std::mem::take(&mut self.refs)
     }
 }

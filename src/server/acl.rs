@@ -3,7 +3,7 @@
 //! *Duty:* find the keys and channels of a request and ask the user ([`Server::acl_check`]); log refusals; keep each
 //! client's flag `RESTRICTED` true. *Does not know:* the language of rules (`acl`), how the commands answer
 //! (`commands/acl.rs`). *Invariants:* a client whose user may do everything has no flag set for it, so the short way
-//! through `dispatch` never asks; a command that changes whether a user may do so calls [`Server::refresh_rights`]. A
+//! through `dispatch` never asks; a command that changes whether a user may do so calls [`Server::refresh_restricted_flags`]. A
 //! client without a user is the server itself and may do everything. Nobody is connected as a user who was removed:
 //! such clients become strangers and are closed. *Counterpart in C Redis:* the callers of `ACLCheckAllPerm` and
 //! `addACLLogEntry`, `ACLFreeUserAndKillClients`.
@@ -13,25 +13,25 @@ mod files;
 use crate::acl::log::{Context, Reason, Refusal};
 use crate::acl::user::may_stay;
 use crate::acl::{AccessLog, CmdId, Commands, Denied, Grammar, Heard, Request, Touched, User, UserId, Users};
-use crate::call::{Args, CmdError, Lacking};
+use crate::call::{Args, CmdError, MissingPermission};
 use crate::command::spec::found_keys;
 use crate::config::{AclPubsubDefault, Config};
 use crate::server::Server;
 use crate::server::client::{Client, Flags};
-use crate::server::commands::client::asking;
-use crate::server::registry::{Registry, RowId};
+use crate::server::commands::client::denied_client_info;
+use crate::server::registry::{CommandId, Registry};
 
-pub struct Access {
+pub struct AclState {
     pub commands: Commands,
     pub users: Users,
     pub log: AccessLog,
 }
 
-impl Access {
-    pub fn new(registry: &Registry) -> Access {
-        let commands = Commands::new(registry.rows().map(|(_, row)| row.spec));
+impl AclState {
+    pub fn new(registry: &Registry) -> AclState {
+        let commands = Commands::new(registry.entries().map(|(_, command)| command.spec));
         let users = Users::new(Grammar { commands: &commands, all_channels: false });
-        Access { commands, users, log: AccessLog::default() }
+        AclState { commands, users, log: AccessLog::default() }
     }
 
     /// What rules mean under this configuration.
@@ -41,7 +41,7 @@ impl Access {
     }
 
     /// Whoever connects is in without a word.
-    pub fn is_open(&self) -> bool {
+    pub fn allows_anonymous(&self) -> bool {
         let user = self.users.default_user();
         user.any_password && user.enabled
     }
@@ -58,9 +58,9 @@ pub fn context_of(flags: Flags) -> Context {
 /// The refusal of a request to run the command of this full name.
 pub fn no_permission(denied: Denied, name: &'static str) -> CmdError {
     CmdError::NoPermission(match denied {
-        Denied::Command => Lacking::Command(name),
-        Denied::Key(_) => Lacking::Key,
-        Denied::Channel(_) => Lacking::Channel,
+        Denied::Command => MissingPermission::Command(name),
+        Denied::Key(_) => MissingPermission::Key,
+        Denied::Channel(_) => MissingPermission::Channel,
     })
 }
 
@@ -78,18 +78,18 @@ fn channels<'a>(command: &str, args: Args<'a>) -> Vec<Heard<'a>> {
 impl Server {
     /// Whether `user` may run this request, which names the command of `row`. The one place that is asked by gates,
     /// EXEC, scripts, waits that end, and ACL DRYRUN.
-    pub fn acl_check(&self, user: Option<UserId>, row: RowId, args: Args<'_>) -> Result<(), Denied> {
+    pub fn acl_check(&self, user: Option<UserId>, command_id: CommandId, args: Args<'_>) -> Result<(), Denied> {
         let Some(user) = user else { return Ok(()) };
         let user = self.acl.users.get(user).ok_or(Denied::Command)?;
-        user.check(&self.acl.commands, &self.acl_request(user, row, args))
+        user.check(&self.acl.commands, &self.acl_request(user, command_id, args))
     }
 
     /// The request as rights see it. What the user need not be asked for is not looked for.
-    fn acl_request<'a>(&self, user: &User, row: RowId, args: Args<'a>) -> Request<'a> {
-        let row_of = self.registry.row(row);
-        let spec = row_of.spec;
-        let first_arg = args.opt(if row_of.container.is_some() { 2 } else { 1 });
-        let mut request = Request { command: CmdId(row.0), first_arg, keys: Vec::new(), channels: Vec::new() };
+    fn acl_request<'a>(&self, user: &User, command_id: CommandId, args: Args<'a>) -> Request<'a> {
+        let command = self.registry.entry(command_id);
+        let spec = command.spec;
+        let first_arg = args.opt(if command.container.is_some() { 2 } else { 1 });
+        let mut request = Request { command: CmdId(command_id.0), first_arg, keys: Vec::new(), channels: Vec::new() };
         if user.selectors.iter().any(|selector| !selector.all_keys) {
             let found = found_keys(spec, args).into_iter();
             request.keys = found.map(|(at, flags)| Touched { at, name: args.get(at), flags }).collect();
@@ -102,15 +102,20 @@ impl Server {
 
     /// A request that passed the gates a while ago, in the queue of a transaction, may not run any more; or it is a
     /// SORT that would read keys which the user may not.
-    pub(super) fn still_permitted(&mut self, slot: usize, row: RowId, args: Args<'_>) -> Result<(), CmdError> {
+    pub(super) fn recheck_permissions(
+        &mut self,
+        slot: usize,
+        command_id: CommandId,
+        args: Args<'_>,
+    ) -> Result<(), CmdError> {
         let client = &self.clients[slot];
         if !client.flags.has(Flags::RESTRICTED) {
             return Ok(());
         }
-        let Err(denied) = self.acl_check(client.user, row, args) else {
-            return self.sort_refusal(slot, row, args).map_or(Ok(()), Err);
+        let Err(denied) = self.acl_check(client.user, command_id, args) else {
+            return self.sort_acl_error(slot, command_id, args).map_or(Ok(()), Err);
         };
-        self.log_denied(slot, row, args, Context::Multi);
+        self.log_denied(slot, command_id, args, Context::Multi);
         let reason = match denied {
             Denied::Command => "no permission to execute the command or subcommand",
             Denied::Key(_) => "no permission to touch the specified keys",
@@ -124,33 +129,33 @@ impl Server {
 
     /// BY and GET make SORT read keys that no argument names, so they are for those who may read all. What else is
     /// wrong with the request before that place is for SORT itself to say.
-    pub(super) fn sort_refusal(&self, slot: usize, row: RowId, args: Args<'_>) -> Option<CmdError> {
+    pub(super) fn sort_acl_error(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> Option<CmdError> {
         let client = &self.clients[slot];
-        let is_sort = || matches!(self.registry.row(row).spec.name, "sort" | "sort_ro");
+        let is_sort = || matches!(self.registry.entry(command_id).spec.name, "sort" | "sort_ro");
         if !client.flags.has(Flags::RESTRICTED) || !is_sort() {
             return None;
         }
         let user = self.acl.users.get(client.user?)?;
-        if user.reads_all_keys(&self.acl.commands, &self.acl_request(user, row, args)) {
+        if user.reads_all_keys(&self.acl.commands, &self.acl_request(user, command_id, args)) {
             return None;
         }
         let mut at = 2;
         while at < args.len() {
-            let behind = args.len() - at - 1;
+            let remaining = args.len() - at - 1;
             if args.is(at, "asc") || args.is(at, "desc") || args.is(at, "alpha") {
                 at += 1;
-            } else if args.is(at, "limit") && behind >= 2 {
+            } else if args.is(at, "limit") && remaining >= 2 {
                 args.int(at + 1).and(args.int(at + 2)).ok()?;
                 at += 3;
-            } else if args.is(at, "store") && behind >= 1 {
+            } else if args.is(at, "store") && remaining >= 1 {
                 at += 2;
-            } else if args.is(at, "by") && behind >= 1 {
+            } else if args.is(at, "by") && remaining >= 1 {
                 // A constant, as in BY nosort, is no key.
                 if args.get(at + 1).contains(&b'*') {
                     return Some(CmdError::Fixed("ERR BY option of SORT denied due to insufficient ACL permissions."));
                 }
                 at += 2;
-            } else if args.is(at, "get") && behind >= 1 {
+            } else if args.is(at, "get") && remaining >= 1 {
                 return Some(CmdError::Fixed("ERR GET option of SORT denied due to insufficient ACL permissions."));
             } else {
                 return None;
@@ -161,12 +166,12 @@ impl Server {
 
     /// Logs and counts a request that the client's user may not make.
     #[cold]
-    pub(super) fn log_denied(&mut self, slot: usize, row: RowId, args: Args<'_>, context: Context) {
+    pub(super) fn log_denied(&mut self, slot: usize, command_id: CommandId, args: Args<'_>, context: Context) {
         let user = self.clients[slot].user;
-        let Err(denied) = self.acl_check(user, row, args) else { return };
+        let Err(denied) = self.acl_check(user, command_id, args) else { return };
         let (reason, object, count) = match denied {
             Denied::Command => {
-                let name = self.registry.row(row).spec.name.as_bytes();
+                let name = self.registry.entry(command_id).spec.name.as_bytes();
                 (Reason::Command, name, &mut self.stats.denied_commands)
             }
             Denied::Key(at) => (Reason::Key, args.get(at), &mut self.stats.denied_keys),
@@ -174,16 +179,16 @@ impl Server {
         };
         *count += 1;
         let username = self.acl.name_of(user).unwrap_or_default().to_vec();
-        self.log_refusal(slot, reason, context, (object.to_vec(), username), args);
+        self.add_acl_log_entry(slot, reason, context, (object.to_vec(), username), args);
     }
 
     pub(super) fn log_failed_login(&mut self, slot: usize, args: Args<'_>, username: &[u8]) {
         self.stats.auth_failures += 1;
         let context = context_of(self.clients[slot].flags);
-        self.log_refusal(slot, Reason::Auth, context, (args.get(0).to_vec(), username.to_vec()), args);
+        self.add_acl_log_entry(slot, Reason::Auth, context, (args.get(0).to_vec(), username.to_vec()), args);
     }
 
-    fn log_refusal(
+    fn add_acl_log_entry(
         &mut self,
         slot: usize,
         reason: Reason,
@@ -191,13 +196,13 @@ impl Server {
         (object, username): (Vec<u8>, Vec<u8>),
         args: Args<'_>,
     ) {
-        let client = asking(self, slot, args.total_len()).into_bytes();
-        let what = Refusal { reason, context, object, username, client };
-        self.acl.log.add(what, self.clock.now(), self.config.acllog_max_len);
+        let client = denied_client_info(self, slot, args.total_len()).into_bytes();
+        let denial = Refusal { reason, context, object, username, client };
+        self.acl.log.add(denial, self.clock.now(), self.config.acllog_max_len);
     }
 
     /// From here on the connection is this user's.
-    pub(super) fn become_user(&mut self, slot: usize, id: UserId) {
+    pub(super) fn set_client_user(&mut self, slot: usize, id: UserId) {
         let restricted = !self.acl.users.get(id).is_some_and(User::is_unrestricted);
         let client = &mut self.clients[slot];
         client.user = Some(id);
@@ -206,15 +211,15 @@ impl Server {
     }
 
     /// As when the connection began.
-    pub(super) fn become_default(&mut self, slot: usize) {
-        self.become_user(slot, UserId::DEFAULT);
-        if !self.acl.is_open() {
+    pub(super) fn set_default_user(&mut self, slot: usize) {
+        self.set_client_user(slot, UserId::DEFAULT);
+        if !self.acl.allows_anonymous() {
             self.clients[slot].flags.clear(Flags::AUTHENTICATED);
         }
     }
 
     /// Users have changed: finds out anew who is restricted.
-    pub(super) fn refresh_rights(&mut self) {
+    pub(super) fn refresh_restricted_flags(&mut self) {
         for client in self.clients.iter_mut() {
             let Some(id) = client.user else { continue };
             set_restricted(client, !self.acl.users.get(id).is_some_and(User::is_unrestricted));
@@ -222,56 +227,56 @@ impl Server {
     }
 
     /// Puts a changed user in place. Who listens to a channel that the user may no longer hear is closed.
-    pub(super) fn put_user(&mut self, user: User, own: usize) {
+    pub(super) fn put_user(&mut self, user: User, current_slot: usize) {
         let before = self.acl.users.by_name(&user.name).cloned();
         let id = self.acl.users.put(user);
         // Nobody is connected as a new one.
         let Some(before) = before else { return };
-        self.close_listeners(id, &before, own);
+        self.close_denied_subscribers(id, &before, current_slot);
         if self.acl.users.get(id).is_none_or(|now| now.is_unrestricted() != before.is_unrestricted()) {
-            self.refresh_rights();
+            self.refresh_restricted_flags();
         }
     }
 
     /// A user is no longer what it was `before`: closes who listens as this user to a channel that it lost.
-    fn close_listeners(&mut self, id: UserId, before: &User, own: usize) {
+    fn close_denied_subscribers(&mut self, id: UserId, before: &User, current_slot: usize) {
         let now = self.acl.users.get(id);
-        let Some(left) = now.and_then(|now| User::channels_left(before, now)) else { return };
+        let Some(allowed) = now.and_then(|now| User::channels_left(before, now)) else { return };
         let stays = |client: &Client| {
-            let Some(heard) = &client.subscriptions else { return true };
-            let names = heard.channels.iter().chain(&heard.shard_channels).map(|name| (&**name, false));
-            may_stay(&left, names.chain(heard.patterns().map(|name| (name, true))))
+            let Some(subscriptions) = &client.subscriptions else { return true };
+            let names = subscriptions.channels.iter().chain(&subscriptions.shard_channels).map(|name| (&**name, false));
+            may_stay(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
         };
         let gone = self.clients_where(|client| client.user == Some(id) && !stays(client));
-        gone.into_iter().for_each(|slot| self.part_with(slot, own));
+        gone.into_iter().for_each(|slot| self.close_for_acl_change(slot, current_slot));
     }
 
     /// Removes users, with whoever is connected as one of them. How many there were.
-    pub(super) fn remove_users<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, own: usize) -> usize {
+    pub(super) fn remove_users<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, current_slot: usize) -> usize {
         let removed: Vec<UserId> = names.filter_map(|name| self.acl.users.remove(name)).collect();
-        self.close_clients_of(|id| removed.contains(&id), own);
+        self.close_clients_of(|id| removed.contains(&id), current_slot);
         removed.len()
     }
 
     /// Closes the connections of users who are gone. Until they are, they are strangers.
-    fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, own: usize) {
+    fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
         for slot in self.clients_where(|client| client.user.is_some_and(&is_gone)) {
-            self.become_default(slot);
+            self.set_default_user(slot);
             self.clients[slot].flags.clear(Flags::AUTHENTICATED);
-            self.part_with(slot, own);
+            self.close_for_acl_change(slot, current_slot);
         }
     }
 
-    fn clients_where(&self, fits: impl Fn(&Client) -> bool) -> Vec<usize> {
-        self.clients.open().filter(|(_, client)| fits(client)).map(|(slot, _)| slot).collect()
+    fn clients_where(&self, predicate: impl Fn(&Client) -> bool) -> Vec<usize> {
+        self.clients.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
     }
 
     /// Ends a connection; the one whose command runs gets its answer first.
-    fn part_with(&mut self, slot: usize, own: usize) {
-        if slot == own {
+    fn close_for_acl_change(&mut self, slot: usize, current_slot: usize) {
+        if slot == current_slot {
             self.clients[slot].flags.set(Flags::CLOSE_AFTER_REPLY);
         } else {
-            self.end_client(slot);
+            self.kill_client(slot);
         }
     }
 }

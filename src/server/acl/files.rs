@@ -20,7 +20,7 @@ use crate::sys::files::rewrite_file;
 /// The permissions of a new file: there are hashes of passwords in it.
 const NEW_FILE_MODE: u32 = 0o600;
 
-const BOTH: &str = "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is \
+const ERR_USERS_AND_ACLFILE: &str = "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is \
                     invalid. This setup is very likely to lead to configuration errors and security holes, please \
                     define either an ACL file or declare users directly in your redis.conf, but not both.";
 
@@ -32,7 +32,7 @@ impl Server {
     /// At a start, before anybody can connect.
     pub fn load_users(&mut self) -> Result<(), String> {
         if !self.config.aclfile.is_empty() && !self.config.user.is_empty() {
-            return Err(BOTH.to_owned());
+            return Err(ERR_USERS_AND_ACLFILE.to_owned());
         }
         for index in 0..self.config.user.len() {
             self.load_user_line(index).map_err(|error| {
@@ -105,17 +105,17 @@ impl Server {
 
     /// ACL LOAD. As after ACL SETUSER and DELUSER, only those are closed whose user is gone or who listen to what it may
     /// no longer hear.
-    pub fn load_acl_file(&mut self, own: usize) -> Result<(), CmdError> {
+    pub fn load_acl_file(&mut self, current_slot: usize) -> Result<(), CmdError> {
         if self.config.aclfile.is_empty() {
             return Err(CmdError::Fixed(NO_FILE));
         }
         let before = self.read_users().map_err(|errors| CmdError::text([b"ERR ", errors.as_slice()].concat()))?;
         let gone: BTreeSet<UserId> = before.keys().copied().filter(|id| self.acl.users.get(*id).is_none()).collect();
-        self.close_clients_of(|id| gone.contains(&id), own);
+        self.close_clients_of(|id| gone.contains(&id), current_slot);
         for (id, user) in &before {
-            self.close_listeners(*id, user, own);
+            self.close_denied_subscribers(*id, user, current_slot);
         }
-        self.refresh_rights();
+        self.refresh_restricted_flags();
         Ok(())
     }
 

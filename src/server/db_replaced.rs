@@ -9,7 +9,7 @@ use crate::call::DbId;
 impl Server {
     /// The whole data set was replaced: each key that somebody waits for may be there now, and who watches one that is
     /// there has not seen this one.
-    pub fn everything_replaced(&mut self) {
+    pub fn signal_dataset_replaced(&mut self) {
         let dbs: Vec<DbId> = (0..self.ks.dbs.len()).map(|i| DbId(i as u32)).collect();
         for db in &dbs {
             let keys: Vec<Box<[u8]>> = self.watch.keys_in(*db).map(Box::from).collect();
@@ -19,8 +19,8 @@ impl Server {
                 }
             }
         }
-        for (db, key) in self.blocking.awaited_in(&dbs) {
-            self.blocking.note_ready(db, &key);
+        for (db, key) in self.blocking.blocked_keys_in(&dbs) {
+            self.blocking.signal_key_ready(db, &key);
         }
         self.serve_blocked();
     }
@@ -31,8 +31,8 @@ impl Server {
         self.invalidate_everything();
         self.watched_keys_replaced(first, second);
         self.watched_keys_replaced(second, first);
-        for (db, key) in self.blocking.awaited_in(&[first, second]) {
-            self.blocking.note_ready(db, &key);
+        for (db, key) in self.blocking.blocked_keys_in(&[first, second]) {
+            self.blocking.signal_key_ready(db, &key);
         }
     }
 }
