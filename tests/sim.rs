@@ -7,13 +7,13 @@
 mod cases;
 #[path = "sim/operations.rs"]
 mod operations;
+#[path = "sim/rule_mutations.rs"]
+mod rule_mutations;
 #[path = "sim/scenarios.rs"]
 mod scenarios;
 #[path = "sim/sentinel.rs"]
 mod sentinel;
 #[path = "sim/sentinel_votes.rs"]
 mod sentinel_votes;
-#[path = "sim/stories.rs"]
-mod stories;
 #[path = "sim/world.rs"]
 mod world;

@@ -46,8 +46,9 @@ impl Cluster {
     /// Removes the TLS port from a message on a plain bus if a receiver may be of revision 1, which takes every secondary
     /// port for a plain one. `sender` is the node at the other end of an incoming link.
     pub(super) fn hide_tls_port(&self, message: &mut Message, to: &To, sender: Option<Peer>) {
-        let understands =
-            |peer: &Peer| self.nodes.get(*peer).is_some_and(|node| node.heard.is_some() && !node.is_revision_1());
+        let understands = |peer: &Peer| {
+            self.nodes.get(*peer).is_some_and(|node| node.data_received.is_some() && !node.is_revision_1())
+        };
         let all_understand = || match to {
             To::Peers(peers) => peers.iter().all(understands),
             To::Incoming(_) => sender.as_ref().is_some_and(understands),
@@ -58,19 +59,19 @@ impl Cluster {
     }
 
     /// Starts a handshake with the node at this address. With an `id`, the node must have that id.
-    pub(super) fn greet(&mut self, facts: &Facts, address: Address, id: Option<NodeId>) {
+    pub(super) fn start_handshake(&mut self, facts: &Facts, address: Address, id: Option<NodeId>) {
         if !address.host.is_empty() {
-            self.start_handshake(facts, address, Vec::new(), id);
+            self.add_handshake_node(facts, address, Vec::new(), id);
         }
     }
 
     /// CLUSTER MEET with a host name. The driver resolves the name and reports the result to [`Cluster::on_resolved`].
     pub fn meet_by_name(&mut self, facts: &Facts, name: &[u8], address: Address) {
-        self.start_handshake(facts, address, name.to_vec(), None);
+        self.add_handshake_node(facts, address, name.to_vec(), None);
         self.save_later();
     }
 
-    fn start_handshake(&mut self, facts: &Facts, address: Address, hostname: Vec<u8>, id: Option<NodeId>) {
+    fn add_handshake_node(&mut self, facts: &Facts, address: Address, hostname: Vec<u8>, id: Option<NodeId>) {
         let is_pending = |node: &Node| {
             let target = (node.address.host, node.address.bus_port, &node.hostname);
             node.is_in_handshake() && target == (address.host, address.bus_port, &hostname)
@@ -80,7 +81,7 @@ impl Cluster {
         }
         let flags = if id.is_some() { Flags::HANDSHAKE } else { Flags::HANDSHAKE.or(Flags::MEET) };
         let name = id.unwrap_or_else(|| NodeId::random(&mut self.rng));
-        let node = Node { is_expected: id.is_some(), hostname, ..Node::new(name, flags, address, facts.now) };
+        let node = Node { has_expected_id: id.is_some(), hostname, ..Node::new(name, flags, address, facts.now) };
         let peer = self.nodes.insert(node);
         self.connect(facts, peer);
     }
@@ -109,7 +110,7 @@ impl Cluster {
 
     /// A known node has connected from `remote`. While the node at the recorded address answers, a different address is not
     /// adopted from here: the sender may be a clone with a copy of its nodes.conf.
-    pub(super) fn learn_address_of_caller(&mut self, facts: &Facts, sender: Peer, remote: Host, message: &Message) {
+    pub(super) fn learn_inbound_address(&mut self, facts: &Facts, sender: Peer, remote: Host, message: &Message) {
         let (node, address) = (&mut self.nodes[sender], announced_address(remote, message));
         if address == node.address {
             return;
@@ -127,10 +128,10 @@ impl Cluster {
         for (peer, (address, since)) in pending.collect::<Vec<_>>() {
             let awake_since = self.awake_since(facts.now);
             let node = &mut self.nodes[peer];
-            let is_overdue = node.ping_sent.is_some_and(|at| facts.now.since(at.max(awake_since)) > PROBE_MS);
-            if node.reached.is_some_and(|at| at >= since) {
+            let has_timed_out = node.ping_sent.is_some_and(|at| facts.now.since(at.max(awake_since)) > PROBE_MS);
+            if node.acked_ping_sent.is_some_and(|at| at >= since) {
                 node.pending_address = None;
-            } else if is_overdue || !Cluster::is_linked(node) {
+            } else if has_timed_out || !Cluster::is_linked(node) {
                 self.set_address(facts, peer, address);
             } else if node.ping_sent.is_none() && node.pinged.is_none_or(|at| facts.now.since(at) > PROBE_MS / 2) {
                 self.ping(facts, peer);
@@ -153,27 +154,28 @@ impl Cluster {
         node.pending_address = None;
         node.flags.set(Flags::NO_ADDRESS, false);
         if (address.host, address.port) != (before.host, before.port) {
-            let text = format!("Address updated for node {}, now {}:{}", node.shown(), address.host, address.port);
+            let text =
+                format!("Address updated for node {}, now {}:{}", node.display_name(), address.host, address.port);
             self.log(Level::Notice, text);
         }
         if (address.host, address.bus_port) != (before.host, before.bus_port) {
             self.reconnect(facts, peer);
         }
         if self.nodes.me().master == Some(peer) {
-            self.act(Action::Follow(address));
+            self.push_action(Action::ReplicateFrom(address));
         }
         self.save_later();
     }
 
     /// Another node answers at this node's address. It counts as failed after the node timeout unless it shows up elsewhere.
-    pub(super) fn lose_address(&mut self, peer: Peer) {
+    pub(super) fn mark_no_address(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer];
         node.flags.set(Flags::NO_ADDRESS, true);
         // The ports are still needed to connect by host name.
         let kept = if node.hostname.is_empty() { Address::default() } else { node.address };
         node.address = Address { host: Host::default(), ..kept };
         node.link = Link::Down;
-        self.act(Action::Disconnect(peer));
+        self.push_action(Action::Disconnect(peer));
         self.save_later();
     }
 
@@ -192,7 +194,7 @@ impl Cluster {
         me.hostname.clone_from(&settings.hostname);
         me.human_name.clone_from(&settings.human_name);
         self.save_later();
-        for peer in self.linked(|_| true) {
+        for peer in self.linked_peers(|_| true) {
             self.ping(facts, peer);
         }
     }

@@ -13,7 +13,7 @@ use super::nodes::{Flags, MYSELF, Nodes, Peer};
 use super::slots::{SLOTS, Slot, SlotSet};
 use super::wire::{Body, Message};
 
-const NOBODY: u32 = u32::MAX;
+const UNASSIGNED: u32 = u32::MAX;
 /// For this long after a promotion, messages from before it may still arrive on the other link.
 const REORDER_MS: i64 = 1_000;
 
@@ -34,13 +34,13 @@ pub struct Owners {
     pub migrating: BTreeMap<Slot, Peer>,
     pub importing: BTreeMap<Slot, Peer>,
     /// The slots of the master that was asked for last, at that version.
-    claim: Option<(Peer, u64, SlotSet)>,
+    cache: Option<(Peer, u64, SlotSet)>,
 }
 
 impl Default for Owners {
     fn default() -> Owners {
         Owners {
-            owners: Box::new([NOBODY; SLOTS]),
+            owners: Box::new([UNASSIGNED; SLOTS]),
             own: SlotSet::default(),
             borders: SlotSet::default(),
             unowned: SLOTS,
@@ -48,7 +48,7 @@ impl Default for Owners {
             version: 0,
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
-            claim: None,
+            cache: None,
         }
     }
 }
@@ -56,7 +56,7 @@ impl Default for Owners {
 impl Owners {
     #[inline]
     pub fn of(&self, slot: Slot) -> Option<Peer> {
-        Some(self.owners[slot.index()]).filter(|owner| *owner != NOBODY).map(Peer)
+        Some(self.owners[slot.index()]).filter(|owner| *owner != UNASSIGNED).map(Peer)
     }
 
     #[inline]
@@ -83,11 +83,11 @@ impl Owners {
 
     /// The slots that have an owner, in ascending ranges: first, last and owner of each.
     pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
-        self.borders.pieces().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
+        self.borders.split_ranges().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
     }
 
-    fn enter(&mut self, slot: Slot, owner: Option<Peer>) {
-        self.owners[slot.index()] = owner.map_or(NOBODY, |peer| peer.0);
+    fn write_owner(&mut self, slot: Slot, owner: Option<Peer>) {
+        self.owners[slot.index()] = owner.map_or(UNASSIGNED, |peer| peer.0);
         for border in [slot.index().max(1), slot.index() + 1].into_iter().filter_map(|at| Slot::new(at as u64)) {
             if self.owners[border.index() - 1] == self.owners[border.index()] {
                 self.borders.remove(border);
@@ -98,25 +98,25 @@ impl Owners {
     }
 
     /// The same, remembered: each message needs it.
-    pub fn claim_of(&mut self, peer: Peer) -> SlotSet {
-        match &self.claim {
+    pub fn cached_slots_of(&mut self, peer: Peer) -> SlotSet {
+        match &self.cache {
             _ if peer == MYSELF => self.own.clone(),
-            Some((whose, version, slots)) if (*whose, *version) == (peer, self.version) => slots.clone(),
+            Some((cached_peer, version, slots)) if (*cached_peer, *version) == (peer, self.version) => slots.clone(),
             _ => {
                 let slots = self.slots_of(peer);
-                self.claim = Some((peer, self.version, slots.clone()));
+                self.cache = Some((peer, self.version, slots.clone()));
                 slots
             }
         }
     }
 
     /// Gives a slot to a node, or to nobody. Who had it?
-    pub fn give(&mut self, nodes: &mut Nodes, slot: Slot, to: Option<Peer>) -> Option<Peer> {
+    pub fn assign(&mut self, nodes: &mut Nodes, slot: Slot, to: Option<Peer>) -> Option<Peer> {
         let before = self.of(slot);
         if before == to {
             return before;
         }
-        self.enter(slot, to);
+        self.write_owner(slot, to);
         self.released.remove(slot);
         if to == Some(MYSELF) {
             self.own.insert(slot)
@@ -140,12 +140,12 @@ impl Owners {
     }
 
     /// Slots were marked as moving or are not any more, or an owner has a new epoch: claims have to be looked at again.
-    pub fn moves_changed(&mut self) {
+    pub fn bump_version(&mut self) {
         self.version += 1;
     }
 
     /// What an owner claims of the slots that it has here.
-    fn compare(&mut self, owner: Peer, claim: &SlotSet) {
+    fn update_released(&mut self, owner: Peer, claim: &SlotSet) {
         for slot in self.slots_of(owner).iter() {
             let is_released = !claim.has(slot);
             if is_released != self.released.has(slot) {
@@ -160,9 +160,9 @@ impl Owners {
     }
 
     /// A node goes. Its slots are nobody's.
-    pub fn leave(&mut self, peer: Peer) {
+    pub fn remove_node(&mut self, peer: Peer) {
         for slot in self.slots_of(peer).iter() {
-            self.enter(slot, None);
+            self.write_owner(slot, None);
             self.released.remove(slot);
             self.unowned += 1;
             self.version += 1;
@@ -177,7 +177,7 @@ impl Cluster {
     pub(super) fn predates_promotion(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
         let node = &self.nodes[sender];
         let is_recent = node.promoted_at.is_some_and(|at| facts.now.since(at) < REORDER_MS);
-        is_recent && node.is_voter() && message.master.is_some() && message.config_epoch < node.config_epoch
+        is_recent && node.owns_slots() && message.master.is_some() && message.config_epoch < node.config_epoch
     }
 
     /// What a node says of its role.
@@ -188,17 +188,17 @@ impl Cluster {
         let master = self.nodes.find(master).filter(is_known);
         // The header has the claim of the new master, whose own message may come later. The slots stay covered that way.
         let node = &self.nodes[sender];
-        if let Some(master) = master.filter(|_| node.is_voter() && message.config_epoch > node.config_epoch) {
+        if let Some(master) = master.filter(|_| node.owns_slots() && message.config_epoch > node.config_epoch) {
             self.on_update(facts, self.nodes[master].id, message.config_epoch, &message.slots);
         }
         let node = &mut self.nodes[sender];
         if node.is_master() {
             node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), false);
             node.flags.set(Flags::REPLICA, true);
-            let text = format!("Node {} is a replica now.", node.shown());
+            let text = format!("Node {} is a replica now.", node.display_name());
             self.log(Level::Debug, text);
             // Who has them now will say so in a moment; the state is judged with the next look at the time.
-            self.take_slots_of(sender);
+            self.unassign_slots_of(sender);
             self.save_later();
         }
         if master.is_some() && self.nodes[sender].master != master {
@@ -212,38 +212,39 @@ impl Cluster {
         if node.is_master() {
             return;
         }
-        node.promoted_at = Some(self.watch.looked);
+        node.promoted_at = Some(self.stall_detector.last_tick);
         // These votes were about its previous term as a master.
-        (node.voted_at, node.given_up) = (None, None);
+        (node.voted_at, node.failover_vote) = (None, None);
         node.flags.set(Flags::REPLICA, false);
         node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), true);
         self.nodes.set_master(peer, None);
         self.save_later();
     }
 
-    fn take_slots_of(&mut self, peer: Peer) {
+    fn unassign_slots_of(&mut self, peer: Peer) {
         for slot in self.owners.slots_of(peer).iter() {
-            self.owners.give(&mut self.nodes, slot, None);
+            self.owners.assign(&mut self.nodes, slot, None);
         }
     }
 
     /// What a node says of the slots of its shard.
     pub(super) fn learn_claims(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) {
         let is_master = self.nodes[sender].is_master();
-        let (epoch, claim) = (message.config_epoch, message.slots.print() ^ message.config_epoch.rotate_left(32));
-        if self.nodes[sender].settled != Some((claim, self.owners.version())) {
+        let (epoch, claim) = (message.config_epoch, message.slots.fingerprint() ^ message.config_epoch.rotate_left(32));
+        if self.nodes[sender].processed_claim != Some((claim, self.owners.version())) {
             if is_master {
-                self.adopt(facts, sender, epoch, &message.slots);
+                self.apply_claim(facts, sender, epoch, &message.slots);
             }
-            if !self.correct(facts, via, sender, message) {
-                self.nodes[sender].settled = Some((claim, self.owners.version()));
+            if !self.correct_stale_claim(facts, via, sender, message) {
+                self.nodes[sender].processed_claim = Some((claim, self.owners.version()));
             }
         }
         let me = self.nodes.me();
         // Of two masters with the same epoch, the one with the smaller id takes a new one. If that one has no lease it may
         // not, so the other does.
-        let lacks_lease =
-            self.has_list() && !message.slots.is_empty() && message.stamp.is_some_and(|stamp| !stamp.is_leased);
+        let lacks_lease = self.has_voter_config()
+            && !message.slots.is_empty()
+            && message.lease_header.is_some_and(|stamp| !stamp.is_leased);
         let collides =
             is_master && me.is_master() && epoch == me.config_epoch && (me.id < message.sender || lacks_lease);
         if collides && self.may_take_epoch(facts) {
@@ -266,13 +267,13 @@ impl Cluster {
         self.set_master_role(peer);
         self.nodes[peer].config_epoch = epoch;
         self.save_later();
-        self.adopt(facts, peer, epoch, slots);
+        self.apply_claim(facts, peer, epoch, slots);
     }
 
     /// A master claims slots: it gets those that are nobody's or were released, or whose owner has an older epoch.
-    fn adopt(&mut self, facts: &Facts, claimant: Peer, epoch: u64, claim: &SlotSet) {
+    fn apply_claim(&mut self, facts: &Facts, claimant: Peer, epoch: u64, claim: &SlotSet) {
         if epoch == self.nodes[claimant].config_epoch {
-            self.owners.compare(claimant, claim);
+            self.owners.update_released(claimant, claim);
         }
         let shard = self.shard_master();
         let (mut lost, mut taken_over, mut changed) = (SlotSet::default(), 0, false);
@@ -281,10 +282,10 @@ impl Cluster {
             let owner = self.owners.of(slot);
             // A slot that comes here by hand is this node's as soon as the administrator says so. But who has taken over
             // all that its owner had has taken over this one too.
-            let comes_here = shard != claimant
+            let is_importing = shard != claimant
                 && self.owners.importing.contains_key(&slot)
                 && !owner.is_some_and(|owner| self.owners.slots_of(owner).iter().all(|slot| claim.has(slot)));
-            if owner == Some(claimant) || comes_here {
+            if owner == Some(claimant) || is_importing {
                 continue;
             }
             let is_released = self.owners.released.has(slot);
@@ -297,7 +298,7 @@ impl Cluster {
                 lost.insert(slot);
             }
             self.owners.migrating.remove(&slot);
-            self.owners.give(&mut self.nodes, slot, Some(claimant));
+            self.owners.assign(&mut self.nodes, slot, Some(claimant));
             changed = true;
         }
         if !changed {
@@ -308,25 +309,25 @@ impl Cluster {
         let moves = self.owners.migrating.values_mut().chain(self.owners.importing.values_mut());
         moves.filter(|other| changed_owners.contains(other)).for_each(|other| *other = claimant);
         self.save_later();
-        self.act(Action::OwnersChanged);
+        self.push_action(Action::OwnersChanged);
         // The last slot of this shard has gone, so this node follows who has it: its successor, or where it may help.
         let is_successor = taken_over == claim.len() || self.settings.allow_migration;
         if taken_over > 0 && self.nodes[shard].slots == 0 && is_successor {
             let text = format!(
                 "Configuration change detected. Reconfiguring myself as a replica of {}",
-                self.nodes[claimant].shown()
+                self.nodes[claimant].display_name()
             );
             self.log(Level::Notice, text);
-            self.follow(facts, claimant, taken_over == claim.len());
+            self.become_replica_of(facts, claimant, taken_over == claim.len());
         } else if !lost.is_empty() {
-            self.act(Action::DropKeys(lost));
+            self.push_action(Action::DropKeys(lost));
         }
         self.update_state(facts);
     }
 
     /// Whoever claims what belongs to another with a newer epoch is told so, on the connection on which he speaks: this
     /// node may not have one to him yet. `true`: he was.
-    fn correct(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) -> bool {
+    fn correct_stale_claim(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) -> bool {
         let is_newer = |owner: &Peer| *owner != sender && self.nodes[*owner].config_epoch > message.config_epoch;
         let mut held = message.slots.iter().filter(|slot| !self.owners.released.has(*slot));
         let Some(owner) = held.find_map(|slot| self.owners.of(slot).filter(is_newer)) else { return false };
@@ -341,20 +342,20 @@ impl Cluster {
     }
 
     /// A replica of a replica goes to the master of both.
-    pub(super) fn follow_the_head(&mut self, facts: &Facts) {
+    pub(super) fn fix_replica_chain(&mut self, facts: &Facts) {
         let master = self.nodes.me().master.and_then(|master| self.nodes[master].master);
         if let Some(master) = master.filter(|master| *master != MYSELF && self.nodes[*master].is_master()) {
             self.log(Level::Notice, "I'm a replica of a replica. Reconfiguring myself to follow the master of both.");
             // A successor in the same shard goes on from the same data.
             let (own, theirs) = (self.nodes.me().shard, self.nodes[master].shard);
-            self.follow(facts, master, own.is_some() && own == theirs);
+            self.become_replica_of(facts, master, own.is_some() && own == theirs);
         }
     }
 
     /// Becomes a replica of a master. `is_kept`: its data set is that of this node, or goes on from it.
-    pub(super) fn follow(&mut self, facts: &Facts, master: Peer, is_kept: bool) {
+    pub(super) fn become_replica_of(&mut self, facts: &Facts, master: Peer, is_same_dataset: bool) {
         if self.nodes.me().master != Some(master) {
-            self.data.is_foreign |= !is_kept;
+            self.data.is_foreign |= !is_same_dataset;
         }
         self.empty_restart = None;
         let shard = self.nodes[master].shard;
@@ -365,16 +366,16 @@ impl Cluster {
         self.nodes.set_master(MYSELF, Some(master));
         self.owners.migrating.clear();
         self.owners.importing.clear();
-        self.take_slots_of(MYSELF);
+        self.unassign_slots_of(MYSELF);
         let (address, id) = (self.nodes[master].address, self.nodes[master].id);
-        self.act(Action::Follow(address));
-        self.act(Action::OwnersChanged);
+        self.push_action(Action::ReplicateFrom(address));
+        self.push_action(Action::OwnersChanged);
         self.end_election();
-        self.forget_handover(facts);
+        self.reset_manual_failover(facts);
         self.save_later();
         self.update_state(facts);
         // Messages for subscribers go to the replicas that a master knows.
-        self.tell(facts, |node| node.id == id || node.master == Some(master));
+        self.broadcast_pong(facts, |node| node.id == id || node.master == Some(master));
     }
 }
 
@@ -384,15 +385,15 @@ mod tests {
     use crate::base::rng::Rng;
 
     #[test]
-    fn the_ranges_follow_each_change_of_the_table() {
+    fn slot_ranges_match_table_after_each_change() {
         let (mut owners, mut rng) = (Owners::default(), Rng::new(2));
         for _ in 0..400 {
             let slot = Slot::new((SLOTS as u64 - 5 + rng.below(10)) % SLOTS as u64).unwrap();
-            owners.enter(slot, [None, Some(Peer(1)), Some(Peer(2))][rng.index(3)]);
+            owners.write_owner(slot, [None, Some(Peer(1)), Some(Peer(2))][rng.index(3)]);
             let ranges: Vec<_> = owners.ranges().collect();
-            let told =
+            let reported =
                 ranges.iter().flat_map(|&(first, last, owner)| Slot::range(first, last).map(move |slot| (slot, owner)));
-            assert!(told.eq(Slot::all().filter_map(|slot| Some((slot, owners.of(slot)?)))));
+            assert!(reported.eq(Slot::all().filter_map(|slot| Some((slot, owners.of(slot)?)))));
             assert!(ranges.windows(2).all(|two| two[0].2 != two[1].2 || two[0].1.index() + 1 < two[1].0.index()));
         }
     }

@@ -20,7 +20,7 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::num;
 
-const WORDS: &[(Flags, &str)] = &[
+const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::MYSELF, "myself"),
     (Flags::MASTER, "master"),
     (Flags::REPLICA, "slave"),
@@ -33,25 +33,26 @@ const WORDS: &[(Flags, &str)] = &[
 
 /// What is wrong with a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct ParseError {
     /// Counted from 1; 0 is the file as a whole.
     pub line: usize,
-    pub what: String,
+    pub message: String,
 }
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for ParseError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.line > 0 {
             write!(f, "line {}: ", self.line)?;
         }
-        f.write_str(&self.what)
+        f.write_str(&self.message)
     }
 }
 
 impl Cluster {
     /// The words for a node's flags.
     pub fn flags_text(node: &Node) -> String {
-        let words: Vec<&str> = WORDS.iter().filter(|(flag, _)| node.flags.has(*flag)).map(|(_, word)| *word).collect();
+        let words: Vec<&str> =
+            FLAG_NAMES.iter().filter(|(flag, _)| node.flags.has(*flag)).map(|(_, word)| *word).collect();
         if words.is_empty() { "noflags".to_owned() } else { words.join(",") }
     }
 
@@ -107,55 +108,59 @@ impl Cluster {
         let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
         let keys = if self.data.had_keys { " hadKeys 1" } else { "" };
         let foreign = if self.data.is_foreign { " foreignKeys 1" } else { "" };
-        let pinned = if self.voters.list.is_pinned { " votersPinned 1" } else { "" };
-        let list = self.newest_list().map_or_else(String::new, |epoch| format!(" votersEpoch {epoch}"));
+        let pinned = if self.voters.config.is_pinned { " votersPinned 1" } else { "" };
+        let voters_epoch = self.voter_config_epoch().map_or_else(String::new, |epoch| format!(" votersEpoch {epoch}"));
         let shard = self.nodes().me().shard.map_or_else(String::new, |id| format!(" shardId {id}"));
-        let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{list}{pinned}\n");
+        let vars =
+            format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{voters_epoch}{pinned}\n");
         self.nodes_text(facts, None) + &vars
     }
 
     /// The node that this file is about.
-    pub fn load(text: &[u8], settings: Settings, seed: u64, now: Millis) -> Result<Cluster, Fault> {
+    pub fn load(text: &[u8], settings: Settings, seed: u64, now: Millis) -> Result<Cluster, ParseError> {
         let lines: Vec<&[u8]> = text.split(|b| *b == b'\n').collect();
         let mut nodes = Vec::new();
         let mut epochs = None;
         for (at, line) in lines.iter().enumerate() {
             let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
-            let told = |what: String| Fault { line: at + 1, what };
+            let line_error = |message: String| ParseError { line: at + 1, message };
             match words.first() {
                 None => {}
-                Some(&b"vars") => epochs = Some(vars(&words[1..]).map_err(told)?),
-                Some(_) => nodes.push((at + 1, Line::parse(&words).map_err(told)?)),
+                Some(&b"vars") => epochs = Some(parse_vars(&words[1..]).map_err(line_error)?),
+                Some(_) => nodes.push((at + 1, Line::parse(&words).map_err(line_error)?)),
             }
         }
-        let whole = |what: &str| Fault { line: 0, what: what.to_owned() };
-        let vars = epochs.ok_or_else(|| whole("the line 'vars' at its end is missing: it is cut off"))?;
+        let file_error = |message: &str| ParseError { line: 0, message: message.to_owned() };
+        let vars = epochs.ok_or_else(|| file_error("the line 'vars' at its end is missing: it is cut off"))?;
         let own = nodes.iter().position(|(_, node)| node.flags.has(Flags::MYSELF));
-        let own = nodes.remove(own.ok_or_else(|| whole("no line is marked 'myself'"))?);
+        let own = nodes.remove(own.ok_or_else(|| file_error("no line is marked 'myself'"))?);
         let mut cluster = Cluster::new(own.1.id, settings, seed, now);
         (cluster.current_epoch, cluster.last_vote_epoch) = (vars.current_epoch, vars.last_vote_epoch);
         (cluster.data.had_keys, cluster.data.is_foreign) = (vars.had_keys, vars.is_foreign);
-        cluster.voters.list.is_pinned = vars.is_pinned;
-        cluster.expect_list(vars.list_epoch);
+        cluster.voters.config.is_pinned = vars.is_pinned;
+        cluster.expect_voter_config(vars.voters_epoch);
         let all: Vec<(usize, Line<'_>)> = std::iter::once(own).chain(nodes).collect();
         for (line, node) in &all {
-            cluster.enter(node, now).map_err(|what| Fault { line: *line, what })?;
+            cluster.load_node(node, now).map_err(|message| ParseError { line: *line, message })?;
         }
         let me = cluster.nodes.me_mut();
         me.shard = vars.shard.or(me.shard);
         // The own line comes last: who has edited it may have given this node a slot that another one has.
-        let mut doubled = SlotSet::default();
+        let mut duplicates = SlotSet::default();
         for (line, node) in all.iter().skip(1).chain(&all[..1]) {
-            cluster.relate(node, now, &mut doubled).map_err(|what| Fault { line: *line, what })?;
+            cluster
+                .load_master_and_slots(node, now, &mut duplicates)
+                .map_err(|message| ParseError { line: *line, message })?;
         }
-        if !doubled.is_empty() {
-            let text = format!("The file gives two nodes the same slots: {doubled}. Those of another node stay there.");
+        if !duplicates.is_empty() {
+            let text =
+                format!("The file gives two nodes the same slots: {duplicates}. Those of another node stay there.");
             cluster.log(Level::Warning, text);
         }
         Ok(cluster)
     }
 
-    fn enter(&mut self, line: &Line<'_>, now: Millis) -> Result<(), String> {
+    fn load_node(&mut self, line: &Line<'_>, now: Millis) -> Result<(), String> {
         let is_own = line.flags.has(Flags::MYSELF);
         if !is_own && self.nodes().find(line.id).is_some() {
             return Err(format!("the node {} was there already", line.id));
@@ -175,34 +180,34 @@ impl Cluster {
     }
 
     /// A node without a line of its own had not answered yet when the file was written. Others will tell where it is.
-    fn found_or_new(&mut self, id: NodeId, now: Millis) -> Peer {
+    fn find_or_insert_node(&mut self, id: NodeId, now: Millis) -> Peer {
         let unknown = || Node::new(id, Flags::MASTER.or(Flags::NO_ADDRESS), Address::default(), now);
         self.nodes.find(id).unwrap_or_else(|| self.nodes.insert(unknown()))
     }
 
     /// Whom it follows, and what belongs to it.
-    fn relate(&mut self, line: &Line<'_>, now: Millis, doubled: &mut SlotSet) -> Result<(), String> {
+    fn load_master_and_slots(&mut self, line: &Line<'_>, now: Millis, duplicates: &mut SlotSet) -> Result<(), String> {
         let peer = self.nodes().find(line.id).expect("it was entered");
         if let Some(master) = line.master {
-            let master = self.found_or_new(master, now);
+            let master = self.find_or_insert_node(master, now);
             self.nodes.set_master(peer, Some(master));
         }
         for word in &line.slots {
             let wrong = || format!("'{}' is no slot, range or move of one", word.escape_ascii());
             if let Some(inside) = word.strip_prefix(b"[").and_then(|rest| rest.strip_suffix(b"]")) {
-                let (slot, other) = parse_move(inside).ok_or_else(wrong)?;
-                let goes = inside.windows(3).any(|arrow| arrow == b"->-");
-                let other = self.found_or_new(other, now);
-                let moves = if goes { &mut self.owners.migrating } else { &mut self.owners.importing };
+                let (slot, other) = parse_migration(inside).ok_or_else(wrong)?;
+                let is_migrating = inside.windows(3).any(|arrow| arrow == b"->-");
+                let other = self.find_or_insert_node(other, now);
+                let moves = if is_migrating { &mut self.owners.migrating } else { &mut self.owners.importing };
                 moves.insert(slot, other);
                 continue;
             }
             let (first, last) = parse_range(word).ok_or_else(wrong)?;
             for slot in Slot::range(first, last) {
                 if self.owners.of(slot).is_some_and(|owner| owner != peer) {
-                    doubled.insert(slot);
+                    duplicates.insert(slot);
                 } else {
-                    self.owners.give(&mut self.nodes, slot, Some(peer));
+                    self.owners.assign(&mut self.nodes, slot, Some(peer));
                 }
             }
         }
@@ -228,13 +233,14 @@ impl<'a> Line<'a> {
         };
         let wrong = |word: &[u8], what: &str| format!("'{}' is no {what}", word.escape_ascii());
         let mut parts = address.split(|b| *b == b',');
-        let place = parts.next().unwrap_or_default();
+        let host_and_ports = parts.next().unwrap_or_default();
         // 7.2 adds pairs behind the name.
         let hostname = parts.next().filter(|name| !name.contains(&b'=')).unwrap_or_default();
         let shard = address.split(|b| *b == b',').find_map(|pair| RunId::parse(pair.strip_prefix(b"shard-id=")?));
         Ok(Line {
             id: RunId::parse(id).ok_or_else(|| wrong(id, "name of a node"))?,
-            address: parse_place(place).ok_or_else(|| wrong(place, "address of the form HOST:PORT@BUSPORT"))?,
+            address: parse_address(host_and_ports)
+                .ok_or_else(|| wrong(host_and_ports, "address of the form HOST:PORT@BUSPORT"))?,
             hostname,
             shard,
             flags: parse_flags(flags).map_err(|word| wrong(word, "flag of a node"))?,
@@ -248,14 +254,14 @@ impl<'a> Line<'a> {
     }
 }
 
-fn parse_place(text: &[u8]) -> Option<Address> {
+fn parse_address(text: &[u8]) -> Option<Address> {
     let colon = text.iter().rposition(|b| *b == b':')?;
     let (host, ports) = (Host::parse(&text[..colon])?, &text[colon + 1..]);
     let number = |text: &[u8]| num::parse_u64(text).and_then(|number| u16::try_from(number).ok());
     let (port, bus_port) = match ports.iter().position(|b| *b == b'@') {
         Some(at) => (number(&ports[..at])?, number(&ports[at + 1..])?),
         // Before 4.0 the bus was always at the same distance.
-        None => number(ports).and_then(|port| Some((port, port.checked_add(super::BUS_DISTANCE)?)))?,
+        None => number(ports).and_then(|port| Some((port, port.checked_add(super::BUS_PORT_OFFSET)?)))?,
     };
     Some(Address { host, port, secondary_port: 0, bus_port })
 }
@@ -263,7 +269,7 @@ fn parse_place(text: &[u8]) -> Option<Address> {
 fn parse_flags(text: &[u8]) -> Result<Flags, &[u8]> {
     let mut flags = Flags::NONE;
     for word in text.split(|b| *b == b',').filter(|word| *word != b"noflags") {
-        let (flag, _) = WORDS.iter().find(|(_, name)| name.as_bytes() == word).ok_or(word)?;
+        let (flag, _) = FLAG_NAMES.iter().find(|(_, name)| name.as_bytes() == word).ok_or(word)?;
         flags.set(*flag, true);
     }
     Ok(flags)
@@ -281,7 +287,7 @@ fn parse_range(text: &[u8]) -> Option<(Slot, Slot)> {
 }
 
 /// `93->-ID` or `93-<-ID`.
-fn parse_move(text: &[u8]) -> Option<(Slot, NodeId)> {
+fn parse_migration(text: &[u8]) -> Option<(Slot, NodeId)> {
     let at = text.iter().position(|b| *b == b'-')?;
     let (slot, rest) = text.split_at(at);
     Some((parse_slot(slot)?, RunId::parse(rest.get(3..)?)?))
@@ -295,11 +301,11 @@ struct Vars {
     had_keys: bool,
     is_foreign: bool,
     is_pinned: bool,
-    list_epoch: u64,
+    voters_epoch: u64,
     shard: Option<NodeId>,
 }
 
-fn vars(words: &[&[u8]]) -> Result<Vars, String> {
+fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
     let mut vars = Vars::default();
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a value of 'vars' is missing".to_owned()) };
@@ -310,7 +316,7 @@ fn vars(words: &[&[u8]]) -> Result<Vars, String> {
             b"hadKeys" => vars.had_keys = number? > 0,
             b"foreignKeys" => vars.is_foreign = number? > 0,
             b"votersPinned" => vars.is_pinned = number? > 0,
-            b"votersEpoch" => vars.list_epoch = number?,
+            b"votersEpoch" => vars.voters_epoch = number?,
             b"shardId" => vars.shard = RunId::parse(value),
             _ => {}
         }

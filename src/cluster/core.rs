@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 use super::NodeId;
 use super::addresses::{ClientAddress, announced_address};
 use super::claims::Owners;
-use super::data::Holdings;
+use super::data::DataState;
 use super::election::Election;
 use super::empty_restart::EmptyRestart;
-use super::failure::{State, Watch};
-use super::gossip::Rounds;
-use super::manual_failover::Handover;
+use super::failure::{StallDetector, State};
+use super::gossip::PingState;
+use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
 use super::slots::SlotSet;
 use super::voters::{Policy, Voters};
@@ -91,7 +91,7 @@ pub enum Action {
     /// Open a connection to this node; answer with [`Cluster::on_link`].
     Connect(Peer, Address),
     /// The same, to where the name of this node leads.
-    LookUp(Peer),
+    ConnectByName(Peer),
     /// Close it, without an answer.
     Disconnect(Peer),
     Send(To, Box<Message>),
@@ -100,9 +100,9 @@ pub enum Action {
         sync: bool,
     },
     /// Become a replica of the server at this address.
-    Follow(Address),
+    ReplicateFrom(Address),
     /// Become a master.
-    Lead,
+    Promote,
     /// For a manual failover.
     PauseWrites {
         until: Millis,
@@ -135,13 +135,13 @@ pub struct Cluster {
     pub(super) current_epoch: u64,
     pub(super) last_vote_epoch: u64,
     pub(super) state: State,
-    pub(super) rounds: Rounds,
+    pub(super) ping_state: PingState,
     pub(super) election: Election,
-    pub(super) handover: Handover,
+    pub(super) manual_failover: ManualFailover,
     pub(super) rng: Rng,
-    pub(super) data: Holdings,
+    pub(super) data: DataState,
     pub(super) empty_restart: Option<EmptyRestart>,
-    pub(super) watch: Watch,
+    pub(super) stall_detector: StallDetector,
     pub(super) no_vote_until: Option<Millis>,
     pub(super) voters: Voters,
     /// The first connection of a known node since then has told where this node is.
@@ -163,13 +163,13 @@ impl Cluster {
             current_epoch: 0,
             last_vote_epoch: 0,
             state: State::default(),
-            rounds: Rounds::default(),
+            ping_state: PingState::default(),
             election: Election::default(),
-            handover: Handover::default(),
+            manual_failover: ManualFailover::default(),
             rng: Rng::new(seed),
-            data: Holdings::default(),
+            data: DataState::default(),
             empty_restart: None,
-            watch: Watch::new(now),
+            stall_detector: StallDetector::new(now),
             no_vote_until: None,
             voters: Voters::new(seed),
             knows_own_host: false,
@@ -186,12 +186,12 @@ impl Cluster {
         self.actions.pop_front()
     }
 
-    pub(super) fn act(&mut self, action: Action) {
+    pub(super) fn push_action(&mut self, action: Action) {
         self.actions.push_back(action);
     }
 
     pub(super) fn log(&mut self, level: Level, text: impl Into<String>) {
-        self.act(Action::Log(level, text.into()));
+        self.push_action(Action::Log(level, text.into()));
     }
 
     /// The file may wait until everything else is done.
@@ -202,7 +202,7 @@ impl Cluster {
     /// What is said from now on depends on the file.
     pub(super) fn save_now(&mut self) {
         self.unsaved = false;
-        self.act(Action::SaveConfig { sync: true });
+        self.push_action(Action::SaveConfig { sync: true });
     }
 
     pub fn nodes(&self) -> &Nodes {
@@ -230,10 +230,10 @@ impl Cluster {
     pub fn on_message(&mut self, facts: &Facts, via: Via, message: &Message) {
         let known = self.nodes.find(message.sender).filter(|peer| !self.nodes[*peer].is_in_handshake());
         if let Some(sender) = known.filter(|sender| *sender != MYSELF) {
-            self.note_sender(facts, sender, message);
+            self.update_sender(facts, sender, message);
         }
-        let Some(greeting) = message.body.greeting() else {
-            return self.on_order(facts, known, message);
+        let Some(payload) = message.body.ping_payload() else {
+            return self.on_control_message(facts, known, message);
         };
         if let Via::Incoming { remote, local, .. } = via {
             let is_meet = matches!(message.body, Body::Meet(_));
@@ -241,7 +241,7 @@ impl Cluster {
                 self.learn_own_host(local);
             }
             if is_meet && known.is_none() {
-                self.greet(facts, announced_address(remote, message), None);
+                self.start_handshake(facts, announced_address(remote, message), None);
             }
         }
         if let Some(sender) = self.identify(facts, via, known, message) {
@@ -251,15 +251,16 @@ impl Cluster {
             }
             // A broadcast has no extensions that depend on the receiver.
             if !matches!((via, &message.body), (Via::Incoming { .. }, Body::Pong(_))) {
-                self.nodes[sender].client_address = greeting.client_address;
+                self.nodes[sender].client_address = payload.client_address;
             }
-            self.learn_names(facts, sender, greeting);
-            self.learn_gossip(facts, sender, greeting);
+            self.process_ping_extensions(facts, sender, payload);
+            self.learn_gossip(facts, sender, payload);
         }
         // Who has been replaced hears that first: with the answer alone it might go on writing.
         if let (Via::Incoming { link, .. }, Body::Ping(_) | Body::Meet(_)) = (via, &message.body) {
-            let stamp = self.answer_stamp(facts, known.filter(|peer| self.nodes.get(*peer).is_some()), message);
-            self.answer(facts, link, known, Some(stamp));
+            let header =
+                self.handle_lease_request(facts, known.filter(|peer| self.nodes.get(*peer).is_some()), message);
+            self.send_pong(facts, link, known, Some(header));
         }
     }
 
@@ -271,7 +272,7 @@ impl Cluster {
                 let sender = known.filter(|sender| *sender != MYSELF);
                 if let Some(sender) = sender {
                     self.nodes[sender].meet_until = None;
-                    self.learn_address_of_caller(facts, sender, remote, message);
+                    self.learn_inbound_address(facts, sender, remote, message);
                 }
                 sender
             }
@@ -279,47 +280,47 @@ impl Cluster {
     }
 
     /// What each message says of its sender.
-    fn note_sender(&mut self, facts: &Facts, sender: Peer, message: &Message) {
+    fn update_sender(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         if message.current_epoch > self.current_epoch {
             self.current_epoch = message.current_epoch;
             self.save_later();
         }
         let node = &mut self.nodes[sender];
-        node.heard = Some(facts.now);
-        node.stamp = message.stamp;
+        node.data_received = Some(facts.now);
+        node.lease_header = message.lease_header;
         node.offset = message.offset;
         node.flags.set(Flags::NO_FAILOVER, message.flags.has(Flags::NO_FAILOVER));
         node.is_valkey = message.flags.has(Flags::VALKEY);
         // The header of a replica has its master's epoch. It must not count for the slots that the sender has just lost.
-        let is_demoted = node.is_voter() && message.master.is_some();
+        let is_demoted = node.owns_slots() && message.master.is_some();
         if message.config_epoch > node.config_epoch && !is_demoted {
             node.config_epoch = message.config_epoch;
-            if node.is_voter() {
-                self.owners.moves_changed();
+            if node.owns_slots() {
+                self.owners.bump_version();
             }
             self.save_later();
         }
-        self.note_pause(sender, message);
-        self.note_stamp(facts, sender, message);
+        self.record_paused_offset(sender, message);
+        self.on_lease_header(facts, sender, message);
     }
 
     /// All messages but pings and pongs: only known nodes have something to say.
-    fn on_order(&mut self, facts: &Facts, sender: Option<Peer>, message: &Message) {
+    fn on_control_message(&mut self, facts: &Facts, sender: Option<Peer>, message: &Message) {
         let Some(sender) = sender.filter(|sender| *sender != MYSELF) else { return };
         match &message.body {
             Body::Fail(node) => self.on_fail(facts, sender, *node),
             Body::Publish { is_sharded, channel, message } => {
                 let (is_sharded, channel, message) = (*is_sharded, channel.clone(), message.clone());
-                self.act(Action::Deliver { is_sharded, channel, message });
+                self.push_action(Action::Deliver { is_sharded, channel, message });
             }
-            Body::VoteRequest if self.has_list() => self.on_listed_request(facts, sender, message),
-            Body::Vote if self.has_list() => self.on_listed_vote(facts, sender, message),
+            Body::VoteRequest if self.has_voter_config() => self.on_config_vote_request(facts, sender, message),
+            Body::Vote if self.has_voter_config() => self.on_config_vote(facts, sender, message),
             Body::VoteRequest => self.on_vote_request(facts, sender, message),
             Body::Vote => self.on_vote(facts, sender, message),
-            Body::Voters(word) => self.on_word(facts, sender, message, word),
+            Body::Voters(reconfig) => self.on_reconfig_message(facts, sender, message, reconfig),
             Body::Update { node, slots, .. } if *node == self.nodes.me().id => self.on_handoff(facts, sender, slots),
             Body::Update { node, config_epoch, slots } => self.on_update(facts, *node, *config_epoch, slots),
-            Body::ManualFailover => self.on_handover_request(facts, sender, message),
+            Body::ManualFailover => self.on_manual_failover_request(facts, sender, message),
             Body::Module | Body::Ping(_) | Body::Pong(_) | Body::Meet(_) => {}
         }
     }
@@ -333,38 +334,38 @@ impl Cluster {
                 let host = node.address.host;
                 self.drop_node(peer);
                 if known != MYSELF {
-                    self.learn_address_of_caller(facts, known, host, message);
+                    self.learn_inbound_address(facts, known, host, message);
                 }
                 return None;
             }
-            if node.is_expected && node.id != message.sender {
+            if node.has_expected_id && node.id != message.sender {
                 let shown = format!("{}:{}", node.address.host, node.address.bus_port);
                 self.log(Level::Debug, format!("The node at {shown} is not the one that others know there."));
                 self.drop_node(peer);
                 return None;
             }
             // Hearsay does not bring back who was forgotten. MEET does.
-            if node.is_expected && self.nodes.is_forgotten(message.sender, facts.now) {
+            if node.has_expected_id && self.nodes.is_forgotten(message.sender, facts.now) {
                 self.drop_node(peer);
                 return None;
             }
-            self.admit(facts, peer, message);
+            self.complete_handshake(facts, peer, message);
         } else if node.id != message.sender {
             if node.is_by_name {
                 // What its name leads to may be out of date, or ahead of it.
                 self.nodes[peer].link = Link::Down;
-                self.act(Action::Disconnect(peer));
+                self.push_action(Action::Disconnect(peer));
                 return None;
             }
             // Its address belongs to another node now.
-            let shown = node.shown();
+            let shown = node.display_name();
             self.log(Level::Notice, format!("Another node answers at the address of {shown}."));
-            self.lose_address(peer);
+            self.mark_no_address(peer);
             return None;
         }
         if matches!(message.body, Body::Pong(_)) {
-            if let Some(stamp) = &message.stamp {
-                self.note_grant(peer, stamp);
+            if let Some(header) = &message.lease_header {
+                self.record_grant(peer, header);
             }
             self.on_pong(facts, peer);
             self.learn_announced_address(facts, peer, message);
@@ -373,51 +374,55 @@ impl Cluster {
     }
 
     /// A handshake has come to its end: the node has a name and counts.
-    fn admit(&mut self, facts: &Facts, peer: Peer, message: &Message) {
+    fn complete_handshake(&mut self, facts: &Facts, peer: Peer, message: &Message) {
         self.nodes.rename(peer, message.sender);
         let node = &mut self.nodes[peer];
         node.meet_until = node.flags.has(Flags::MEET).then(|| facts.now.plus(MEET_RETRY_MS));
         node.flags.set(Flags::HANDSHAKE.or(Flags::MEET), false);
         node.flags.set(message.flags.role(), true);
-        node.heard = Some(facts.now);
-        node.stamp = message.stamp;
+        node.data_received = Some(facts.now);
+        node.lease_header = message.lease_header;
         node.config_epoch = message.config_epoch;
-        let text =
-            format!("{} at {}:{} is a node of this cluster now.", node.shown(), node.address.host, node.address.port);
+        let text = format!(
+            "{} at {}:{} is a node of this cluster now.",
+            node.display_name(),
+            node.address.host,
+            node.address.port
+        );
         self.log(Level::Notice, text);
         self.current_epoch = self.current_epoch.max(message.current_epoch);
         self.save_later();
     }
 
     pub(super) fn drop_node(&mut self, peer: Peer) {
-        self.owners.leave(peer);
+        self.owners.remove_node(peer);
         if self.nodes.remove(peer).is_some() {
-            self.act(Action::Disconnect(peer));
+            self.push_action(Action::Disconnect(peer));
             self.save_later();
         }
     }
 
     /// Time has passed. To be called ten times a second.
     pub fn tick(&mut self, facts: &Facts) {
-        self.look(facts.now);
+        self.record_tick(facts.now);
         self.announce(facts);
-        self.look_at_data(facts);
+        self.update_data_state(facts);
         self.check_empty_restart(facts);
-        self.speak_again(facts);
-        self.follow_the_head(facts);
-        self.end_handshakes(facts);
+        self.resume_bus(facts);
+        self.fix_replica_chain(facts);
+        self.expire_handshakes(facts);
         self.check_pending_addresses(facts);
-        self.keep_links(facts);
-        self.ping_in_turn(facts);
+        self.maintain_links(facts);
+        self.send_periodic_pings(facts);
         self.report_late_master(facts);
-        self.judge_silence(facts);
-        self.end_handover(facts);
+        self.check_node_timeouts(facts);
+        self.tick_manual_failover(facts);
         self.tick_voters(facts);
         if self.nodes.me().master.is_some() {
-            if !self.has_list() {
+            if !self.has_voter_config() {
                 self.stand_for_election(facts);
             }
-            self.help_orphans(facts);
+            self.migrate_to_orphan_if_needed(facts);
         }
         self.update_state(facts);
     }

@@ -16,7 +16,7 @@ const NO_VOTE_MIN_MS: i64 = 5_000;
 const EMPTY_MS: i64 = 10_000;
 
 #[derive(Debug, Default)]
-pub struct Holdings {
+pub struct DataState {
     /// The data of this replica are those of another shard.
     pub is_foreign: bool,
     /// This node had keys when its file was written; since when it has none.
@@ -27,7 +27,7 @@ pub struct Holdings {
     /// The data set was loaded at the start.
     has_loaded: bool,
     /// Whether this node kept silent at the last look, and who has asked since it does.
-    pub was_mute: bool,
+    pub was_bus_suspended: bool,
     unanswered: BTreeMap<u64, Option<NodeId>>,
 }
 
@@ -39,21 +39,21 @@ impl Cluster {
 
     /// Up to where this node has the stream of its shard, as others are told; 0: it has nothing of use. What a replica has
     /// from its own file, or is about to have at its start, may be of no known place there, but it is more than nothing.
-    pub fn told_offset(&self, facts: &Facts) -> u64 {
+    pub fn advertised_offset(&self, facts: &Facts) -> u64 {
         let is_replica = self.nodes.me().master.is_some();
-        let starts = facts.is_loading && !self.data.has_loaded;
-        let has_nothing = self.data.is_foreign || is_replica && facts.is_loading && !starts;
-        if has_nothing { 0 } else { facts.offset.max(u64::from(is_replica && (facts.has_keys || starts))) }
+        let is_initial_load = facts.is_loading && !self.data.has_loaded;
+        let has_nothing = self.data.is_foreign || is_replica && facts.is_loading && !is_initial_load;
+        if has_nothing { 0 } else { facts.offset.max(u64::from(is_replica && (facts.has_keys || is_initial_load))) }
     }
 
     /// What this node has of its shard's data.
-    pub fn look_at_data(&mut self, facts: &Facts) {
+    pub fn update_data_state(&mut self, facts: &Facts) {
         if facts.is_in_sync && std::mem::take(&mut self.data.is_foreign) {
             self.save_later();
         }
         let is_eligible = self.is_eligible(facts);
         if std::mem::replace(&mut self.data.announced_eligible, is_eligible) != is_eligible {
-            self.tell(facts, |node| node.is_revision_2());
+            self.broadcast_pong(facts, |node| node.is_revision_2());
         }
         if facts.is_loading || self.has_restarted_empty() {
             return;
@@ -76,14 +76,14 @@ impl Cluster {
     }
 
     /// What was asked and what would have been asked while this node kept silent.
-    pub(super) fn speak_again(&mut self, facts: &Facts) {
-        let is_mute = self.is_mute(facts);
-        if std::mem::replace(&mut self.data.was_mute, is_mute) && !is_mute {
+    pub(super) fn resume_bus(&mut self, facts: &Facts) {
+        let is_suspended = self.is_bus_suspended(facts);
+        if std::mem::replace(&mut self.data.was_bus_suspended, is_suspended) && !is_suspended {
             for (link, sender) in std::mem::take(&mut self.data.unanswered) {
                 // The sender may have been forgotten meanwhile.
-                self.answer(facts, link, sender.and_then(|id| self.nodes.find(id)), None);
+                self.send_pong(facts, link, sender.and_then(|id| self.nodes.find(id)), None);
             }
-            for peer in self.linked(|_| true) {
+            for peer in self.linked_peers(|_| true) {
                 self.nodes[peer].ping_sent = None;
                 self.ping(facts, peer);
             }
@@ -91,25 +91,25 @@ impl Cluster {
     }
 
     /// Somebody waits for an answer that this node will give as soon as it speaks.
-    pub(super) fn answer_later(&mut self, link: u64, sender: Option<NodeId>) {
-        self.data.was_mute = true;
+    pub(super) fn defer_pong(&mut self, link: u64, sender: Option<NodeId>) {
+        self.data.was_bus_suspended = true;
         self.data.unanswered.insert(link, sender);
     }
 
     /// The dataset has been loaded at startup, or there was none.
     pub fn loaded(&mut self, facts: &Facts, filled: &SlotSet) {
         self.data.has_loaded = true;
-        self.claim_what_is_here(filled);
+        self.claim_slots_with_keys(filled);
         let me = self.nodes.me();
         let has_replicas = self.nodes.replicas_of(MYSELF).next().is_some();
-        if self.data.had_keys && !facts.has_keys && me.is_voter() && has_replicas {
+        if self.data.had_keys && !facts.has_keys && me.owns_slots() && has_replicas {
             self.begin_empty_restart(facts);
         }
     }
 
     /// Keys of slots that nobody owns make them this master's. Those of another's slots are for the administrator to move
     /// or to drop, and `redis-cli --cluster check` finds them by the mark.
-    pub fn claim_what_is_here(&mut self, filled: &SlotSet) {
+    pub fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
         if !self.nodes.me().is_master() {
             return;
         }
@@ -118,7 +118,7 @@ impl Cluster {
             match self.owners.of(slot) {
                 _ if self.owners.importing.contains_key(&slot) => {}
                 None => {
-                    self.owners.give(&mut self.nodes, slot, Some(MYSELF));
+                    self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
                     taken.insert(slot);
                 }
                 Some(owner) if owner != MYSELF => {
@@ -139,13 +139,13 @@ impl Cluster {
             self.log(Level::Warning, format!("{text} {foreign}"));
         }
         if !taken.is_empty() || !foreign.is_empty() {
-            self.owners.moves_changed();
+            self.owners.bump_version();
             self.save_later();
         }
     }
 
     /// The file did not tell how this node voted last. Until every election of that time is over it casts no vote.
-    pub fn votes_again_later(&mut self, now: Millis) {
+    pub fn suspend_voting(&mut self, now: Millis) {
         self.no_vote_until = Some(now.plus(NO_VOTE_MIN_MS.max(4 * self.settings.node_timeout)));
     }
 }

@@ -24,7 +24,7 @@ const REPEAT_MS: i64 = 100;
 /// Without a majority the next epoch follows after so long.
 const EPOCH_MS: i64 = 500;
 /// An election without a majority ends after this, or after two node timeouts.
-const PATIENCE_MIN_MS: i64 = 2_000;
+const ELECTION_TIMEOUT_MIN_MS: i64 = 2_000;
 
 /// A manual failover is refused for this long after a vote for another replica of the same master, which may be winning.
 pub(super) const FORCED_VOTE_GAP_MS: i64 = 500;
@@ -33,7 +33,7 @@ pub(super) const FORCED_VOTE_GAP_MS: i64 = 500;
 #[derive(Debug, Default)]
 pub struct Election {
     /// When the first request leaves, or left.
-    begins: Option<Millis>,
+    starts_at: Option<Millis>,
     /// How many siblings had more of the data.
     rank: usize,
     /// The epoch of the request, that of the first one, and since when it is asked with.
@@ -41,59 +41,59 @@ pub struct Election {
     first_epoch: u64,
     epoch_at: Option<Millis>,
     /// The last request; `None`: there was none.
-    asked: Option<Millis>,
+    requested_at: Option<Millis>,
     votes: BTreeSet<Peer>,
     /// Why this node does not stand, as it was told last.
-    obstacle: Option<&'static str>,
+    logged_blocker: Option<&'static str>,
 }
 
 impl Cluster {
     pub(super) fn end_election(&mut self) {
-        self.end_candidature();
+        self.reset_candidate();
         self.election = Election::default();
     }
 
     /// So long votes count, and who has given one does not answer the old master.
     pub(super) fn election_ms(&self) -> i64 {
-        PATIENCE_MIN_MS.max(2 * self.settings.node_timeout)
+        ELECTION_TIMEOUT_MIN_MS.max(2 * self.settings.node_timeout)
     }
 
     pub(super) fn stand_for_election(&mut self, facts: &Facts) {
         let Some(master) = self.nodes.me().master else { return };
-        let is_ordered = self.handover.may_begin();
-        if !(self.nodes[master].has_failed() || is_ordered) || self.nodes[master].slots == 0 {
+        let is_manual = self.manual_failover.can_start_election();
+        if !(self.nodes[master].has_failed() || is_manual) || self.nodes[master].slots == 0 {
             self.end_election();
             return;
         }
-        if let Some(obstacle) = self.obstacle(facts, is_ordered) {
-            if self.election.obstacle != Some(obstacle) {
-                self.log(Level::Warning, format!("Currently unable to failover: {obstacle}"));
-                self.election.obstacle = Some(obstacle);
+        if let Some(blocker) = self.election_blocker(facts, is_manual) {
+            if self.election.logged_blocker != Some(blocker) {
+                self.log(Level::Warning, format!("Currently unable to failover: {blocker}"));
+                self.election.logged_blocker = Some(blocker);
             }
             return;
         }
-        match self.election.begins {
+        match self.election.starts_at {
             Some(begins) if facts.now.since(begins) <= self.election_ms() => {}
-            _ => return self.schedule(facts, master, is_ordered),
+            _ => return self.schedule_election(facts, master, is_manual),
         }
         // Siblings that have more of the data go first, also those that say so only now.
-        let rank = if is_ordered || self.election.asked.is_some() { 0 } else { self.rank(facts, master) };
+        let rank = if is_manual || self.election.requested_at.is_some() { 0 } else { self.rank(facts, master) };
         if rank > self.election.rank {
             let delay = (rank - self.election.rank) as i64 * DELAY_PER_RANK_MS;
             self.election.rank = rank;
-            self.election.begins = self.election.begins.map(|at| at.plus(delay));
+            self.election.starts_at = self.election.starts_at.map(|at| at.plus(delay));
             let text = format!("Replica rank updated to #{rank}, added {delay} milliseconds of delay.");
             self.log(Level::Notice, text);
         }
-        let is_due = self.election.begins.is_some_and(|begins| facts.now >= begins);
-        if is_due && self.election.asked.is_none_or(|at| facts.now.since(at) >= REPEAT_MS) {
-            self.ask_for_votes(facts, is_ordered);
+        let is_due = self.election.starts_at.is_some_and(|begins| facts.now >= begins);
+        if is_due && self.election.requested_at.is_none_or(|at| facts.now.since(at) >= REPEAT_MS) {
+            self.request_votes(facts, is_manual);
         }
     }
 
     /// What keeps this replica from standing, though its master has failed.
-    pub(super) fn obstacle(&self, facts: &Facts, is_ordered: bool) -> Option<&'static str> {
-        if is_ordered {
+    pub(super) fn election_blocker(&self, facts: &Facts, is_manual: bool) -> Option<&'static str> {
+        if is_manual {
             return None;
         }
         if self.settings.no_failover {
@@ -105,7 +105,8 @@ impl Cluster {
         let (factor, timeout) = (self.settings.validity_factor, self.settings.node_timeout);
         // With factor 0 Redis promotes any replica. It has no failover where a voter set is needed, so there an empty
         // replica is not promoted.
-        let is_any_age_accepted = factor == 0 && if facts.has_keys { !self.data.is_foreign } else { !self.has_list() };
+        let is_any_age_accepted =
+            factor == 0 && if facts.has_keys { !self.data.is_foreign } else { !self.has_voter_config() };
         let age = match facts.data_age {
             Some(age) if !self.data.is_foreign => age,
             _ if is_any_age_accepted => 0,
@@ -122,21 +123,21 @@ impl Cluster {
 
     /// Returns true for a replica that would stand for election if its master failed.
     pub(super) fn is_eligible(&self, facts: &Facts) -> bool {
-        self.nodes.me().master.is_some() && self.obstacle(facts, false).is_none()
+        self.nodes.me().master.is_some() && self.election_blocker(facts, false).is_none()
     }
 
-    fn schedule(&mut self, facts: &Facts, master: Peer, is_ordered: bool) {
+    fn schedule_election(&mut self, facts: &Facts, master: Peer, is_manual: bool) {
         let rank = self.rank(facts, master);
         let random = self.rng.below(DELAY_RANDOM_MS) as i64;
-        let delay = if is_ordered { 0 } else { DELAY_MS + random + rank as i64 * DELAY_PER_RANK_MS };
-        self.election = Election { begins: Some(facts.now.plus(delay)), rank, ..Election::default() };
+        let delay = if is_manual { 0 } else { DELAY_MS + random + rank as i64 * DELAY_PER_RANK_MS };
+        self.election = Election { starts_at: Some(facts.now.plus(delay)), rank, ..Election::default() };
         let text =
             format!("Start of election delayed for {delay} milliseconds (rank #{rank}, offset {}).", facts.offset);
         self.log(Level::Notice, text);
         // The siblings learn how much of the data is here, and rank themselves by that.
-        self.tell(facts, move |node| node.master == Some(master));
-        if is_ordered {
-            self.ask_for_votes(facts, true);
+        self.broadcast_pong(facts, move |node| node.master == Some(master));
+        if is_manual {
+            self.request_votes(facts, true);
         }
     }
 
@@ -151,7 +152,7 @@ impl Cluster {
         self.nodes.replicas_of(master).filter(is_better).count()
     }
 
-    fn ask_for_votes(&mut self, facts: &Facts, is_ordered: bool) {
+    fn request_votes(&mut self, facts: &Facts, is_manual: bool) {
         // In one epoch each master votes once, and another shard may have been quicker. The votes that are there stay.
         if self.election.epoch_at.is_none_or(|at| facts.now.since(at) >= EPOCH_MS) {
             self.current_epoch += 1;
@@ -163,19 +164,19 @@ impl Cluster {
             self.log(Level::Notice, format!("Starting a failover election for epoch {}.", self.current_epoch));
             self.save_now();
         }
-        self.election.asked = Some(facts.now);
-        let peers = self.linked(Node::is_master);
+        self.election.requested_at = Some(facts.now);
+        let peers = self.linked_peers(Node::is_master);
         let mut request = self.message(facts, Body::VoteRequest);
-        request.is_forced = is_ordered;
+        request.is_forced = is_manual;
         request.current_epoch = self.election.epoch.max(self.current_epoch);
-        self.act(Action::Send(To::Peers(peers), request));
+        self.push_action(Action::Send(To::Peers(peers), request));
     }
 
     pub(super) fn on_vote(&mut self, facts: &Facts, by: Peer, message: &Message) {
-        let is_asked = self.election.asked.is_some() && message.current_epoch >= self.election.first_epoch;
+        let is_requested = self.election.requested_at.is_some() && message.current_epoch >= self.election.first_epoch;
         // A vote that has lain about for long is no vote: its master may be back.
-        let is_open = self.election.begins.is_some_and(|at| facts.now.since(at) <= self.election_ms());
-        if !is_asked || !is_open || self.handover.is_over(facts.now) || !self.nodes[by].is_voter() {
+        let is_open = self.election.starts_at.is_some_and(|at| facts.now.since(at) <= self.election_ms());
+        if !is_requested || !is_open || self.manual_failover.has_timed_out(facts.now) || !self.nodes[by].owns_slots() {
             return;
         }
         self.election.votes.insert(by);
@@ -193,42 +194,45 @@ impl Cluster {
         let me = self.nodes.me_mut();
         me.config_epoch = me.config_epoch.max(epoch);
         for slot in self.owners.slots_of(master).iter() {
-            self.owners.give(&mut self.nodes, slot, Some(MYSELF));
+            self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
         }
         self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));
         self.end_election();
-        self.forget_handover(facts);
+        self.reset_manual_failover(facts);
         self.save_now();
-        self.act(Action::Lead);
-        self.act(Action::OwnersChanged);
+        self.push_action(Action::Promote);
+        self.push_action(Action::OwnersChanged);
         self.request_lease(facts);
         self.update_state(facts);
-        self.tell(facts, |_| true);
+        self.broadcast_pong(facts, |_| true);
     }
 
     /// A replica asks for the slots of its master.
     pub(super) fn on_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
-        if !self.nodes.me().is_voter() || self.is_mute(facts) || self.is_behind() {
+        if !self.nodes.me().owns_slots() || self.is_bus_suspended(facts) || self.is_awaiting_voter_config() {
             return;
         }
-        if let Some(reason) = self.refusal(facts, candidate, message) {
-            let text = format!("Failover auth denied to {}: {reason}", self.nodes[candidate].shown());
+        if let Some(reason) = self.vote_refusal(facts, candidate, message) {
+            let text = format!("Failover auth denied to {}: {reason}", self.nodes[candidate].display_name());
             self.log(Level::Debug, text);
             return;
         }
         self.last_vote_epoch = self.current_epoch;
         if let Some(master) = self.nodes[candidate].master {
             self.nodes[master].voted_at = Some(facts.now);
-            self.nodes[master].given_up = (!message.is_forced).then_some((facts.now, candidate));
+            self.nodes[master].failover_vote = (!message.is_forced).then_some((facts.now, candidate));
         }
         self.save_now();
-        let text =
-            format!("Failover auth granted to {} for epoch {}", self.nodes[candidate].shown(), self.current_epoch);
+        let text = format!(
+            "Failover auth granted to {} for epoch {}",
+            self.nodes[candidate].display_name(),
+            self.current_epoch
+        );
         self.log(Level::Notice, text);
         self.send(facts, To::Peers(vec![candidate]), Body::Vote);
     }
 
-    fn refusal(&self, facts: &Facts, candidate: Peer, message: &Message) -> Option<&'static str> {
+    fn vote_refusal(&self, facts: &Facts, candidate: Peer, message: &Message) -> Option<&'static str> {
         if message.current_epoch < self.current_epoch {
             return Some("its epoch is not the current one");
         }
@@ -236,10 +240,10 @@ impl Cluster {
             return Some("this node does not know how it voted last");
         }
         // What it has answered, and whom it has given up, is in no file.
-        if !message.is_forced && facts.now.since(self.watch.started) <= self.settings.node_timeout {
+        if !message.is_forced && facts.now.since(self.stall_detector.started) <= self.settings.node_timeout {
             return Some("this node has just started");
         }
-        if !message.is_forced && self.has_just_stored(facts) {
+        if !message.is_forced && self.config_changed_recently(facts) {
             return Some("a list of voters has decided until a moment ago");
         }
         if self.last_vote_epoch == self.current_epoch {

@@ -5,7 +5,7 @@
 
 use super::core::{Cluster, Facts, Level, To};
 use super::nodes::{Flags, MYSELF, Node, Peer};
-use super::wire::{Body, Stamp};
+use super::wire::{Body, LeaseHeader};
 use crate::base::millis::Millis;
 
 /// How long the master waits for a replica with data. A Redis master refuses writes for as long after its start.
@@ -65,7 +65,7 @@ impl Cluster {
             Some(_) if must_appear_failed => ELECTION_MS + 2 * self.settings.node_timeout,
             Some(_) => ELECTION_MS,
         };
-        if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().is_voter() {
+        if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().owns_slots() {
             self.log(Level::Warning, "No replica has taken over. This master continues with an empty dataset.");
             self.empty_restart = None;
             return;
@@ -81,6 +81,6 @@ impl Cluster {
 /// does with a master of its own kind, because this node cannot tell whether it would stand for election.
 fn can_take_over(replica: &Node, can_fail_over: bool) -> bool {
     let has_keys =
-        |stamp: Stamp| if stamp.is_revision_2 { stamp.has_keys } else { can_fail_over && replica.offset > 0 };
-    replica.stamp.is_some_and(has_keys) && !replica.flags.has(Flags::NO_FAILOVER)
+        |stamp: LeaseHeader| if stamp.is_revision_2 { stamp.has_keys } else { can_fail_over && replica.offset > 0 };
+    replica.lease_header.is_some_and(has_keys) && !replica.flags.has(Flags::NO_FAILOVER)
 }

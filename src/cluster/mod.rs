@@ -7,6 +7,7 @@
 //! *Counterpart in C Redis:* `cluster.c`.
 
 pub mod addresses;
+pub mod admin;
 pub mod claims;
 pub mod config_file;
 pub mod core;
@@ -17,7 +18,6 @@ pub mod failure;
 pub mod gossip;
 pub mod manual_failover;
 pub mod nodes;
-pub mod orders;
 pub mod publish;
 pub mod quorum;
 pub mod replica_migration;
@@ -26,7 +26,7 @@ pub mod voters;
 pub mod wire;
 
 /// From the port for clients to that of the bus, unless told otherwise.
-pub const BUS_DISTANCE: u16 = 10_000;
+pub const BUS_PORT_OFFSET: u16 = 10_000;
 
 /// The name of a node.
 pub type NodeId = crate::base::ids::RunId;

@@ -11,7 +11,7 @@ use std::fmt;
 use super::NodeId;
 use super::addresses::ClientAddress;
 use super::voters::Grant;
-use super::wire::Stamp;
+use super::wire::LeaseHeader;
 use crate::base::millis::Millis;
 
 /// Nodes tell each other of one FORGET late and in whole seconds: two times that differ by less belong to the same one.
@@ -141,7 +141,7 @@ pub const MYSELF: Peer = Peer(0);
 pub enum Link {
     Down,
     /// The driver was asked for it.
-    Asked,
+    Connecting,
     Up {
         since: Millis,
     },
@@ -173,35 +173,35 @@ pub struct Node {
     /// The newest ping.
     pub pinged: Option<Millis>,
     /// When the newest ping was sent that it has answered.
-    pub reached: Option<Millis>,
+    pub acked_ping_sent: Option<Millis>,
     /// Any message from it.
-    pub heard: Option<Millis>,
+    pub data_received: Option<Millis>,
     pub failed_at: Option<Millis>,
     /// When this node last voted for a successor of it.
     pub voted_at: Option<Millis>,
     /// When this node last answered it: it may write for a timeout from then on.
     pub answered_at: Option<Millis>,
     /// This node has voted for a successor who takes over because it is silent: when, and for whom.
-    pub given_up: Option<(Millis, Peer)>,
+    pub failover_vote: Option<(Millis, Peer)>,
     pub offset: u64,
     /// Since when it is a master with slots and without a replica that works.
     pub orphaned_at: Option<Millis>,
     /// Who says that it does not answer, and when he said so last.
     pub reports: Vec<(Peer, Millis)>,
     /// The last slots that it claimed, and the state of the table of slots when all was said about that.
-    pub settled: Option<(u64, u64)>,
+    pub processed_claim: Option<(u64, u64)>,
     /// In a handshake: others have told the name that it must have.
-    pub is_expected: bool,
+    pub has_expected_id: bool,
     /// What it has said last of those who decide. `None`: it is not Redstart.
-    pub stamp: Option<Stamp>,
+    pub lease_header: Option<LeaseHeader>,
     /// With a list of voters: what this node has let it do, and the newest question to it that it has let this node write
     /// for.
-    pub granted: Option<Grant>,
-    pub grant: Option<Millis>,
+    pub grant_given: Option<Grant>,
+    pub grant_received: Option<Millis>,
     /// Its last reply refused this node a lease because it has voted in a newer epoch.
     pub needs_new_epoch: bool,
     /// The token in its last ping. A node that pings this node knows it.
-    pub ping_token: Option<u32>,
+    pub ping_incarnation: Option<u32>,
     /// It has answered a MEET but has not connected back. Until this time pings to it are sent as MEET.
     pub meet_until: Option<Millis>,
     /// When this node saw it change from replica to master.
@@ -235,22 +235,22 @@ impl Node {
             ping_sent: None,
             pong_received: None,
             pinged: None,
-            reached: None,
-            heard: None,
+            acked_ping_sent: None,
+            data_received: None,
             failed_at: None,
             voted_at: None,
             answered_at: None,
-            given_up: None,
+            failover_vote: None,
             offset: 0,
             orphaned_at: None,
             reports: Vec::new(),
-            settled: None,
-            is_expected: false,
-            stamp: None,
-            granted: None,
-            grant: None,
+            processed_claim: None,
+            has_expected_id: false,
+            lease_header: None,
+            grant_given: None,
+            grant_received: None,
             needs_new_epoch: false,
-            ping_token: None,
+            ping_incarnation: None,
             meet_until: None,
             promoted_at: None,
             is_valkey: false,
@@ -265,7 +265,7 @@ impl Node {
     }
 
     /// A master that takes part in decisions.
-    pub fn is_voter(&self) -> bool {
+    pub fn owns_slots(&self) -> bool {
         self.is_master() && self.slots > 0
     }
 
@@ -273,17 +273,17 @@ impl Node {
         self.flags.has(Flags::FAIL)
     }
 
-    pub fn is_silent(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         self.flags.has(Flags::FAIL.or(Flags::PFAIL))
     }
 
     /// It does not answer where it was, and has a name that may lead to where it is.
-    pub fn is_silent_and_named(&self) -> bool {
-        (self.is_silent() || self.flags.has(Flags::NO_ADDRESS)) && !self.hostname.is_empty()
+    pub fn is_unreachable_with_hostname(&self) -> bool {
+        (self.is_failing() || self.flags.has(Flags::NO_ADDRESS)) && !self.hostname.is_empty()
     }
 
     /// The name is tried in turn with the address.
-    pub fn looks_up(&self, now: Millis, node_timeout: i64) -> bool {
+    pub fn is_lookup_due(&self, now: Millis, node_timeout: i64) -> bool {
         self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
@@ -291,12 +291,12 @@ impl Node {
     /// master is replaced if possible but never stops the cluster. An address that is wrong from the start does not count:
     /// all nodes may have restarted with new ones.
     pub fn is_displaced(&self) -> bool {
-        self.flags.has(Flags::NO_ADDRESS) && (self.reached.is_some() || self.had_no_address)
+        self.flags.has(Flags::NO_ADDRESS) && (self.acked_ping_sent.is_some() || self.had_no_address)
     }
 
     /// It knows what 7.2 has added to pings.
-    pub fn is_newer(&self) -> bool {
-        self.is_kin() || self.shard.is_some()
+    pub fn supports_7_2_extensions(&self) -> bool {
+        self.supports_extensions() || self.shard.is_some()
     }
 
     pub fn is_in_handshake(&self) -> bool {
@@ -304,22 +304,22 @@ impl Node {
     }
 
     /// It knows what only Redstart says.
-    pub fn is_kin(&self) -> bool {
-        self.stamp.is_some()
+    pub fn supports_extensions(&self) -> bool {
+        self.lease_header.is_some()
     }
 
     /// Returns true for a node of Redstart 0.1.0.
     pub fn is_revision_1(&self) -> bool {
-        self.is_kin() && !self.is_revision_2()
+        self.supports_extensions() && !self.is_revision_2()
     }
 
     /// Returns true for a Redstart node with [`Stamp::is_revision_2`].
     pub fn is_revision_2(&self) -> bool {
-        self.stamp.is_some_and(|stamp| stamp.is_revision_2)
+        self.lease_header.is_some_and(|header| header.is_revision_2)
     }
 
     /// Its name, and how people call it.
-    pub fn shown(&self) -> String {
+    pub fn display_name(&self) -> String {
         match self.human_name.is_empty() {
             true => self.id.to_string(),
             false => format!("{} ({})", self.id, self.human_name.escape_ascii()),
@@ -331,7 +331,7 @@ impl Node {
 pub struct Nodes {
     peers: Vec<Peer>,
     nodes: Vec<Node>,
-    names: BTreeMap<NodeId, Peer>,
+    by_id: BTreeMap<NodeId, Peer>,
     next: u32,
     /// Nodes that were forgotten, and until when nobody may bring them back.
     forgotten: BTreeMap<NodeId, Millis>,
@@ -339,8 +339,8 @@ pub struct Nodes {
 
 impl Nodes {
     pub fn new(myself: Node) -> Nodes {
-        let (names, forgotten) = (BTreeMap::new(), BTreeMap::new());
-        let mut nodes = Nodes { peers: Vec::new(), nodes: Vec::new(), names, next: 0, forgotten };
+        let (by_id, forgotten) = (BTreeMap::new(), BTreeMap::new());
+        let mut nodes = Nodes { peers: Vec::new(), nodes: Vec::new(), by_id, next: 0, forgotten };
         nodes.insert(myself);
         nodes
     }
@@ -348,35 +348,35 @@ impl Nodes {
     pub fn insert(&mut self, node: Node) -> Peer {
         let peer = Peer(self.next);
         self.next += 1;
-        self.names.insert(node.id, peer);
+        self.by_id.insert(node.id, peer);
         self.peers.push(peer);
         self.nodes.push(node);
         peer
     }
 
-    fn place_of(&self, peer: Peer) -> Option<usize> {
+    fn index_of(&self, peer: Peer) -> Option<usize> {
         // As long as few were removed it is near.
         let end = self.peers.len().min(peer.0 as usize + 1);
         let near = end.saturating_sub(8);
         match self.peers[near..end].iter().rposition(|other| *other == peer) {
-            Some(place) => Some(near + place),
+            Some(index) => Some(near + index),
             None => self.peers[..near].binary_search(&peer).ok(),
         }
     }
 
     pub fn remove(&mut self, peer: Peer) -> Option<Node> {
         debug_assert_ne!(peer, MYSELF);
-        let place = self.place_of(peer)?;
-        self.peers.remove(place);
-        let node = self.nodes.remove(place);
-        self.unname(node.id, peer);
+        let index = self.index_of(peer)?;
+        self.peers.remove(index);
+        let node = self.nodes.remove(index);
+        self.unindex(node.id, peer);
         for other in &mut self.nodes {
             other.reports.retain(|(by, _)| *by != peer);
             if other.master == Some(peer) {
                 other.master = None;
             }
         }
-        self.has_lost_replica(node.master);
+        self.on_replica_removed(node.master);
         Some(node)
     }
 
@@ -388,11 +388,11 @@ impl Nodes {
             self[master].flags.set(Flags::MIGRATE_TO, true);
         }
         if before != master {
-            self.has_lost_replica(before);
+            self.on_replica_removed(before);
         }
     }
 
-    fn has_lost_replica(&mut self, master: Option<Peer>) {
+    fn on_replica_removed(&mut self, master: Option<Peer>) {
         if let Some(master) = master
             && self.replicas_of(master).next().is_none()
             && let Some(master) = self.get_mut(master)
@@ -405,27 +405,27 @@ impl Nodes {
     pub fn rename(&mut self, peer: Peer, id: NodeId) {
         let Some(node) = self.get_mut(peer) else { return };
         let before = std::mem::replace(&mut node.id, id);
-        self.unname(before, peer);
-        self.names.insert(id, peer);
+        self.unindex(before, peer);
+        self.by_id.insert(id, peer);
     }
 
     /// Two that shake hands may turn out to be one.
-    fn unname(&mut self, id: NodeId, peer: Peer) {
-        if self.names.get(&id) == Some(&peer) {
-            self.names.remove(&id);
+    fn unindex(&mut self, id: NodeId, peer: Peer) {
+        if self.by_id.get(&id) == Some(&peer) {
+            self.by_id.remove(&id);
         }
     }
 
     pub fn find(&self, id: NodeId) -> Option<Peer> {
-        self.names.get(&id).copied()
+        self.by_id.get(&id).copied()
     }
 
     pub fn get(&self, peer: Peer) -> Option<&Node> {
-        self.place_of(peer).map(|place| &self.nodes[place])
+        self.index_of(peer).map(|index| &self.nodes[index])
     }
 
     pub fn get_mut(&mut self, peer: Peer) -> Option<&mut Node> {
-        self.place_of(peer).map(|place| &mut self.nodes[place])
+        self.index_of(peer).map(|index| &mut self.nodes[index])
     }
 
     pub fn me(&self) -> &Node {
@@ -458,13 +458,13 @@ impl Nodes {
     }
 
     /// The masters that decide, those that do not answer included.
-    pub fn voters(&self) -> impl Iterator<Item = (Peer, &Node)> {
-        self.iter().filter(|(_, node)| node.is_voter())
+    pub fn slot_owners(&self) -> impl Iterator<Item = (Peer, &Node)> {
+        self.iter().filter(|(_, node)| node.owns_slots())
     }
 
     /// How many of them a decision takes.
     pub fn quorum(&self) -> usize {
-        self.voters().count() / 2 + 1
+        self.slot_owners().count() / 2 + 1
     }
 
     pub fn forget(&mut self, id: NodeId, until: Millis) {
@@ -483,7 +483,7 @@ impl Nodes {
     }
 
     /// Whether this node has heard of that FORGET before. If it knows the other all the same, that was met again since.
-    pub fn has_obeyed(&self, id: NodeId, until: Millis) -> bool {
+    pub fn has_applied_forget(&self, id: NodeId, until: Millis) -> bool {
         self.forgotten.get(&id).is_some_and(|known| until.since(*known) < SAME_FORGET_MS)
     }
 
@@ -494,7 +494,7 @@ impl Nodes {
         gone.filter_map(|(id, until)| Some((*id, left(until)?))).collect()
     }
 
-    pub fn forgive_all(&mut self) {
+    pub fn clear_blacklist(&mut self) {
         self.forgotten.clear();
     }
 }

@@ -31,12 +31,12 @@ impl Cluster {
         // After a stall of this node the answer may be waiting to be read.
         let awake_since = self.awake_since(facts.now);
         let is_on_time = node.ping_sent.is_none_or(|at| facts.now.since(at.max(awake_since)) <= limit);
-        peer == MYSELF || node.reached.is_some() && is_on_time && !node.flags.has(Flags::PFAIL)
+        peer == MYSELF || node.acked_ping_sent.is_some() && is_on_time && !node.flags.has(Flags::PFAIL)
     }
 
     /// Returns true if these nodes are a majority of the masters with slots: the quorum of Redis.
-    pub(super) fn masters_agree(&self, includes: impl Fn(Peer) -> bool) -> bool {
-        self.nodes.voters().filter(|(peer, _)| includes(*peer)).count() >= self.nodes.quorum()
+    pub(super) fn is_master_majority(&self, includes: impl Fn(Peer) -> bool) -> bool {
+        self.nodes.slot_owners().filter(|(peer, _)| includes(*peer)).count() >= self.nodes.quorum()
     }
 
     /// Returns false if an election cannot get a quorum, because too many voters are disconnected, late or have left. A node
@@ -47,15 +47,17 @@ impl Cluster {
             let is_pending = |at| Cluster::is_linked(node) && facts.now.since(at) <= self.ping_limit();
             peer == MYSELF || node.ping_sent.is_none_or(is_pending)
         };
-        let may_vote =
-            |peer: Peer| may_answer(peer) && (self.has_say(peer) || self.nodes[peer].heard.is_none() && peer != MYSELF);
-        self.is_majority(may_vote) || self.masters_override_voters() && self.masters_agree(may_answer)
+        let may_vote = |peer: Peer| {
+            may_answer(peer)
+                && (self.is_valid_voter(peer) || self.nodes[peer].data_received.is_none() && peer != MYSELF)
+        };
+        self.is_majority(may_vote) || self.masters_override_voters() && self.is_master_majority(may_answer)
     }
 
     /// Returns true if a manual failover needs voters of revision 1, which refuse it after a change of the voter set.
     pub(super) fn older_voters_must_wait(&self, facts: &Facts) -> bool {
         let votes_now = |peer: Peer| !self.nodes[peer].is_revision_1();
-        self.has_list() && self.has_just_stored(facts) && !self.is_majority(votes_now)
+        self.has_voter_config() && self.config_changed_recently(facts) && !self.is_majority(votes_now)
     }
 
     fn ping_limit(&self) -> i64 {
@@ -64,8 +66,8 @@ impl Cluster {
 
     /// Returns true if this replica responds and would stand for election if its master failed.
     pub(super) fn is_candidate(&self, facts: &Facts, peer: Peer, node: &Node) -> bool {
-        let is_eligible = match node.stamp {
-            _ if peer == MYSELF => self.obstacle(facts, false).is_none(),
+        let is_eligible = match node.lease_header {
+            _ if peer == MYSELF => self.election_blocker(facts, false).is_none(),
             Some(stamp) if stamp.is_revision_2 => stamp.is_eligible,
             _ => node.offset > 0 && !node.flags.has(Flags::NO_FAILOVER),
         };
@@ -78,20 +80,20 @@ impl Cluster {
 
     /// Returns `None` if every master that has replicas would be replaced if it failed now.
     pub fn failover_blocker(&self, facts: &Facts) -> Option<FailoverBlocker> {
-        let masters: Vec<Peer> = self.nodes.voters().map(|(peer, _)| peer).collect();
+        let masters: Vec<Peer> = self.nodes.slot_owners().map(|(peer, _)| peer).collect();
         let responsive: Vec<Peer> = self
             .nodes
             .iter()
             .map(|(peer, _)| peer)
-            .filter(|peer| self.has_say(*peer) && self.is_responsive(facts, *peer))
+            .filter(|peer| self.is_valid_voter(*peer) && self.is_responsive(facts, *peer))
             .collect();
         // With the masters' rule it does not matter which of the responsive masters fails.
-        let has_quorum_without = |master: &Peer| match self.has_list() {
+        let has_quorum_without = |master: &Peer| match self.has_voter_config() {
             true => self.is_majority(|peer| peer != *master && responsive.contains(&peer)),
             false => responsive.len() > masters.len() / 2 + usize::from(responsive.binary_search(master).is_ok()),
         };
         let mut replicated: Vec<Peer> = self.nodes.iter().filter_map(|(_, node)| node.master).collect();
-        replicated.retain(|master| self.nodes[*master].is_voter());
+        replicated.retain(|master| self.nodes[*master].owns_slots());
         if masters.is_empty() {
             Some(FailoverBlocker::NoMasters)
         } else if !masters.iter().all(has_quorum_without) {

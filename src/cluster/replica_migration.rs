@@ -10,45 +10,46 @@ use super::nodes::{Flags, Node, Peer};
 use crate::base::millis::Millis;
 
 /// A replica may come back, and a failover needs its time.
-const PATIENCE_MS: i64 = 5_000;
+const MIGRATION_DELAY_MS: i64 = 5_000;
 
 impl Cluster {
     /// Replicas of a master that answer.
-    fn helpers(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
+    fn working_replicas(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
         self.nodes.replicas_of(master).filter(|(_, node)| !node.has_failed())
     }
 
-    pub(super) fn help_orphans(&mut self, facts: &Facts) {
-        let mut helpers: BTreeMap<Peer, usize> = BTreeMap::new();
+    pub(super) fn migrate_to_orphan_if_needed(&mut self, facts: &Facts) {
+        let mut replicas: BTreeMap<Peer, usize> = BTreeMap::new();
         for master in self.nodes.iter().filter(|(_, node)| !node.has_failed()).filter_map(|(_, node)| node.master) {
-            *helpers.entry(master).or_default() += 1;
+            *replicas.entry(master).or_default() += 1;
         }
         let masters: Vec<(Peer, usize)> = self
             .nodes
-            .voters()
+            .slot_owners()
             .filter(|(_, node)| !node.has_failed())
-            .map(|(peer, _)| (peer, helpers.get(&peer).copied().unwrap_or(0)))
+            .map(|(peer, _)| (peer, replicas.get(&peer).copied().unwrap_or(0)))
             .collect();
-        for (peer, helpers) in &masters {
+        for (peer, replicas) in &masters {
             let node = &mut self.nodes[*peer];
-            let is_orphan = *helpers == 0 && node.flags.has(Flags::MIGRATE_TO);
+            let is_orphan = *replicas == 0 && node.flags.has(Flags::MIGRATE_TO);
             node.orphaned_at = is_orphan.then(|| node.orphaned_at.unwrap_or(facts.now));
         }
-        let most = masters.iter().map(|(_, helpers)| *helpers).max().unwrap_or(0);
+        let most = masters.iter().map(|(_, replicas)| *replicas).max().unwrap_or(0);
         let Some(own) = self.nodes.me().master else { return };
-        let is_rich = self.helpers(own).count() == most && most >= 2.max(self.settings.migration_barrier + 1);
-        if !is_rich || !self.settings.allow_migration || !self.state.is_ok {
+        let has_spare_replica =
+            self.working_replicas(own).count() == most && most >= 2.max(self.settings.migration_barrier + 1);
+        if !has_spare_replica || !self.settings.allow_migration || !self.state.is_ok {
             return;
         }
         // Of all that could go it is the one with the smallest name.
-        let rich = masters.iter().filter(|(_, helpers)| *helpers == most);
-        let first = rich.flat_map(|(peer, _)| self.helpers(*peer)).map(|(_, node)| node.id).min();
-        let waits = |at: Option<Millis>| at.is_some_and(|at| facts.now.since(at) > PATIENCE_MS);
+        let donors = masters.iter().filter(|(_, replicas)| *replicas == most);
+        let first = donors.flat_map(|(peer, _)| self.working_replicas(*peer)).map(|(_, node)| node.id).min();
+        let waits = |at: Option<Millis>| at.is_some_and(|at| facts.now.since(at) > MIGRATION_DELAY_MS);
         let target = masters.iter().find(|(peer, _)| waits(self.nodes[*peer].orphaned_at));
         if let (Some((target, _)), true) = (target, first == Some(self.nodes.me().id)) {
-            let text = format!("Migrating to orphaned master {}", self.nodes[*target].shown());
+            let text = format!("Migrating to orphaned master {}", self.nodes[*target].display_name());
             self.log(Level::Notice, text);
-            self.follow(facts, *target, false);
+            self.become_replica_of(facts, *target, false);
         }
     }
 }

@@ -58,8 +58,8 @@ impl fmt::Debug for Slot {
 const BLOCK: usize = 8;
 
 /// What a byte adds to the sum, by how many bytes follow it in its block.
-static SHARES: [[u16; 256]; BLOCK] = {
-    let mut shares = [[0; 256]; BLOCK];
+static CRC_TABLES: [[u16; 256]; BLOCK] = {
+    let mut tables = [[0; 256]; BLOCK];
     let mut byte = 0;
     while byte < 256 {
         let mut sum = (byte as u16) << 8;
@@ -70,12 +70,12 @@ static SHARES: [[u16; 256]; BLOCK] = {
                 sum = (sum << 1) ^ if sum >> 15 == 1 { 0x1021 } else { 0 };
                 bit += 1;
             }
-            shares[after][byte] = sum;
+            tables[after][byte] = sum;
             after += 1;
         }
         byte += 1;
     }
-    shares
+    tables
 };
 
 /// CRC-16/XMODEM.
@@ -85,8 +85,8 @@ fn crc(bytes: &[u8]) -> u16 {
     let head = crc16::State::<crc16::XMODEM>::calculate(head);
     blocks.chunks_exact(BLOCK).fold(head, |sum, block| {
         let [high, low] = sum.to_be_bytes();
-        let first = SHARES[7][usize::from(block[0] ^ high)] ^ SHARES[6][usize::from(block[1] ^ low)];
-        (2..BLOCK).fold(first, |sum, at| sum ^ SHARES[BLOCK - 1 - at][usize::from(block[at])])
+        let first = CRC_TABLES[7][usize::from(block[0] ^ high)] ^ CRC_TABLES[6][usize::from(block[1] ^ low)];
+        (2..BLOCK).fold(first, |sum, at| sum ^ CRC_TABLES[BLOCK - 1 - at][usize::from(block[at])])
     })
 }
 
@@ -126,11 +126,11 @@ impl SlotSet {
     }
 
     /// Whether some slot is in both.
-    pub fn meets(&self, other: &SlotSet) -> bool {
+    pub fn intersects(&self, other: &SlotSet) -> bool {
         self.0.iter().zip(other.0.iter()).any(|(a, b)| a & b != 0)
     }
 
-    pub fn take_away(&mut self, other: &SlotSet) {
+    pub fn subtract(&mut self, other: &SlotSet) {
         self.0.iter_mut().zip(other.0.iter()).for_each(|(a, b)| *a &= !b);
     }
 
@@ -162,7 +162,7 @@ impl SlotSet {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
-        places_of_ones(self.words()).map(Slot)
+        set_bit_positions(self.words()).map(Slot)
     }
 
     /// The slots in ranges: first and last of each.
@@ -172,24 +172,24 @@ impl SlotSet {
             .words()
             .chain([0])
             .scan(0, |before, word| Some(word ^ (word << 1 | std::mem::replace(before, word) >> 63)));
-        let places: Vec<u16> = places_of_ones(changes).collect();
-        places.as_chunks().0.iter().map(|[first, end]| (Slot(*first), Slot(end - 1))).collect()
+        let positions: Vec<u16> = set_bit_positions(changes).collect();
+        positions.as_chunks().0.iter().map(|[first, end]| (Slot(*first), Slot(end - 1))).collect()
     }
 
     /// All slots in pieces, of which each but the first begins at a slot of this set: first and last of each.
-    pub fn pieces(&self) -> impl Iterator<Item = (Slot, Slot)> {
-        let ends = places_of_ones(self.words()).filter(|place| *place > 0).chain([SLOTS as u16]);
+    pub fn split_ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
+        let ends = set_bit_positions(self.words()).filter(|position| *position > 0).chain([SLOTS as u16]);
         ends.scan(0, |first, end| Some((Slot(std::mem::replace(first, end)), Slot(end - 1))))
     }
 
     /// A number that differs, as good as always, where the sets do.
-    pub fn print(&self) -> u64 {
-        self.words().fold(0, |print: u64, word| (print.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    pub fn fingerprint(&self) -> u64 {
+        self.words().fold(0, |hash: u64, word| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 }
 
 /// The numbers of the bits that are set.
-fn places_of_ones(words: impl Iterator<Item = u64>) -> impl Iterator<Item = u16> {
+fn set_bit_positions(words: impl Iterator<Item = u64>) -> impl Iterator<Item = u16> {
     words.enumerate().filter(|(_, word)| *word != 0).flat_map(|(number, word)| {
         let rests = std::iter::successors(Some(word), |rest| Some(rest & (rest - 1)).filter(|rest| *rest != 0));
         rests.map(move |rest| 64 * number as u16 + rest.trailing_zeros() as u16)
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_fall_where_the_reference_has_them() {
+    fn key_slots_match_redis() {
         // CLUSTER KEYSLOT of 7.0.15.
         let keys =
             [("foo", 12_182), ("", 0), ("123456789", 12_739), ("{}foo", 9_500), ("foo{", 7_673), ("{{bar}}x", 4_015)];
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_give_the_same_sum_as_single_bytes() {
+    fn sliced_crc_matches_bytewise_crc() {
         let bytes: Vec<u8> = (0..100_u32).map(|at| (at * 167 + at * at) as u8).collect();
         for end in 0..bytes.len() {
             assert_eq!(crc(&bytes[..end]), crc16::State::<crc16::XMODEM>::calculate(&bytes[..end]), "{end} bytes");
@@ -252,21 +252,21 @@ mod tests {
     }
 
     #[test]
-    fn sets_count_and_tell_their_ranges() {
+    fn slot_set_reports_length_ranges_and_fingerprint() {
         let number = |n| Slot::new(n).unwrap();
         let set: SlotSet = [0, 1, 2, 7, 8, 16_383].map(number).into_iter().collect();
         assert_eq!((set.len(), set.has(number(7)), set.has(number(9))), (6, true, false));
         assert_eq!(set.ranges(), [(0, 2), (7, 8), (16_383, 16_383)].map(|(a, b)| (number(a), number(b))));
         let mut other = set.clone();
         other.remove(number(8));
-        assert_ne!(set.print(), other.print());
+        assert_ne!(set.fingerprint(), other.fingerprint());
         other.insert(number(8));
-        assert_eq!((set.print(), &set), (other.print(), &other));
+        assert_eq!((set.fingerprint(), &set), (other.fingerprint(), &other));
         assert_eq!(Slot::new(16_384), None);
     }
 
     #[test]
-    fn a_range_is_its_slots_wherever_it_ends() {
+    fn insert_range_handles_byte_and_word_boundaries() {
         let ends = [0, 1, 6, 7, 8, 9, 15, 16, 62, 63, 64, 65, 127, 128, 16_319, 16_320, 16_382, 16_383].map(Slot);
         for (first, last) in ends.iter().flat_map(|first| ends.map(|last| (*first, last))).filter(|(a, b)| a <= b) {
             let mut set = SlotSet::default();

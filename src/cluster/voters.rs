@@ -7,54 +7,54 @@
 //! the set needs a majority of the old and of the new one, except in `fallback`. *Counterpart in C Redis:* none.
 
 mod change;
+mod config;
 mod fallback;
 mod file;
 mod lease;
-mod list;
 mod rule;
+mod selection;
 mod vote;
-mod wanted;
 
 use super::NodeId;
 use super::core::{Cluster, Facts, To};
 use super::nodes::{MYSELF, Peer};
 use super::slots::SlotSet;
-use super::wire::{Body, Message, Stamp, Word};
+use super::wire::{Body, LeaseHeader, Message, ReconfigMsg};
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 
-pub use file::Lost;
-pub use list::{List, Number, Policy, Seat};
+pub use config::{ConfigVersion, Policy, VoterConfig, VoterId};
+pub use file::VoterFileError;
 pub use rule::Rule;
-pub use wanted::NoList;
+pub use selection::NoConfigReason;
 
 #[derive(Debug, Default)]
 pub struct Voters {
     /// Made with the file.
-    pub token: u32,
-    pub list: List,
-    voted: Vec<Voted>,
+    pub incarnation: u32,
+    pub config: VoterConfig,
+    voted: Vec<SlotVote>,
     /// This node was promoted by CLUSTER FAILOVER TAKEOVER and has not held a lease since.
-    unvoted: bool,
+    is_unconfirmed_takeover: bool,
     takeover_at: Option<Millis>,
     stored_at: Option<Millis>,
     /// What this node was granted until then counts no more.
     released_at: Option<Millis>,
     /// The newest list that others have.
-    heard: Number,
+    newest_seen: ConfigVersion,
     candidate: vote::Candidate,
     change: Option<change::Change>,
     /// To change the list, since it was last changed.
     attempts: u32,
     /// Since when the list does not fit.
-    misfits_since: Option<Millis>,
+    outdated_since: Option<Millis>,
     /// For tests.
-    without: Option<Rule>,
+    disabled_rule: Option<Rule>,
 }
 
 /// A vote about slots.
 #[derive(Clone, Debug)]
-struct Voted {
+struct SlotVote {
     epoch: u64,
     slots: SlotSet,
     /// Since the last start.
@@ -66,76 +66,82 @@ struct Voted {
 pub struct Grant {
     at: Millis,
     /// The master's own time of the question.
-    asked: u64,
+    request_time: u64,
     slots: SlotSet,
 }
 
 impl Voters {
     pub fn new(seed: u64) -> Voters {
-        Voters { token: Rng::new(seed ^ 2).next_u64() as u32 | 1, ..Voters::default() }
+        Voters { incarnation: Rng::new(seed ^ 2).next_u64() as u32 | 1, ..Voters::default() }
     }
 }
 
 impl Cluster {
     /// Whether a list decides.
-    pub fn has_list(&self) -> bool {
-        self.voters.list.is_on()
+    pub fn has_voter_config(&self) -> bool {
+        self.voters.config.is_active()
     }
 
-    pub fn voters_list(&self) -> &List {
-        &self.voters.list
+    pub fn voter_config(&self) -> &VoterConfig {
+        &self.voters.config
     }
 
     /// Whether this node takes part in decisions.
-    pub fn decides(&self, peer: Peer) -> bool {
-        if !self.has_list() {
-            return self.nodes[peer].is_voter();
+    pub fn is_voting_member(&self, peer: Peer) -> bool {
+        if !self.has_voter_config() {
+            return self.nodes[peer].owns_slots();
         }
-        self.voters.list.has(self.nodes[peer].id)
+        self.voters.config.has(self.nodes[peer].id)
     }
 
     /// The same, and it has not lost what it must remember for that.
-    pub fn has_say(&self, peer: Peer) -> bool {
-        self.decides(peer) && (!self.has_list() || self.voters.list.all().any(|seat| self.peer_of(seat) == Some(peer)))
+    pub fn is_valid_voter(&self, peer: Peer) -> bool {
+        self.is_voting_member(peer)
+            && (!self.has_voter_config() || self.voters.config.all().any(|voter| self.peer_of(voter) == Some(peer)))
     }
 
     /// Whether those nodes are a majority of those who decide.
     pub(super) fn is_majority(&self, holds: impl Fn(Peer) -> bool) -> bool {
-        if !self.has_list() {
-            return self.masters_agree(holds);
+        if !self.has_voter_config() {
+            return self.is_master_majority(holds);
         }
-        self.voters.list.agrees(|seat| self.nodes.find(seat.node).is_some_and(&holds))
+        self.voters.config.has_quorum(|voter| self.nodes.find(voter.node).is_some_and(&holds))
     }
 
     /// So long after an answer its receiver has stopped writing, even if the clocks of both run one in a hundred wrong.
-    fn grants_end(&self) -> i64 {
-        let reserve = if self.lacks(Rule::VoteWaitsLongerThanLease) { 0 } else { self.settings.node_timeout / 32 + 1 };
+    fn grant_expiry_ms(&self) -> i64 {
+        let reserve =
+            if self.rule_disabled(Rule::VoteWaitsLongerThanLease) { 0 } else { self.settings.node_timeout / 32 + 1 };
         self.settings.node_timeout + reserve
     }
 
     /// Others have a list and this node has none: until it is here this node neither renews its lease nor votes. With an
     /// older list it is of use to those who have an older one too.
-    pub fn is_behind(&self) -> bool {
-        !self.has_list() && self.voters.heard > self.voters.list.number
+    pub fn is_awaiting_voter_config(&self) -> bool {
+        !self.has_voter_config() && self.voters.newest_seen > self.voters.config.version
     }
 
     /// The epoch of the list, for a node that finds this in nodes.conf and has lost the list itself.
-    pub(super) fn newest_list(&self) -> Option<u64> {
-        let list = &self.voters.list;
-        if list.is_on() { Some(list.number.epoch) } else { self.is_behind().then_some(self.voters.heard.epoch) }
+    pub(super) fn voter_config_epoch(&self) -> Option<u64> {
+        let config = &self.voters.config;
+        if config.is_active() {
+            Some(config.version.epoch)
+        } else {
+            self.is_awaiting_voter_config().then_some(self.voters.newest_seen.epoch)
+        }
     }
 
     /// There is a list of at least this epoch. Until it is here this node neither writes nor votes.
-    pub(super) fn expect_list(&mut self, epoch: u64) {
-        self.voters.heard = Number { epoch, is_settled: false };
+    pub(super) fn expect_voter_config(&mut self, epoch: u64) {
+        self.voters.newest_seen = ConfigVersion { epoch, is_committed: false };
     }
 
     /// What each message of this node says of it.
-    pub(super) fn stamp(&self, facts: &Facts) -> Stamp {
-        Stamp {
-            list: self.voters.list.number,
-            time: facts.now.0 as u64,
-            token: self.voters.token,
+    pub(super) fn build_lease_header(&self, facts: &Facts) -> LeaseHeader {
+        LeaseHeader {
+            config_version: self.voters.config.version,
+            request_time: facts.now.0 as u64,
+            incarnation: self.voters.incarnation,
             is_granted: false,
             is_released: self.has_released_lease(),
             is_leased: self.may_write(facts.now),
@@ -148,38 +154,44 @@ impl Cluster {
     }
 
     /// What each message says of its sender.
-    pub(super) fn note_stamp(&mut self, facts: &Facts, sender: Peer, message: &Message) {
-        let Some(stamp) = message.stamp else { return };
+    pub(super) fn on_lease_header(&mut self, facts: &Facts, sender: Peer, message: &Message) {
+        let Some(header) = message.lease_header else { return };
         if matches!(message.body, Body::Ping(_) | Body::Meet(_)) {
-            self.nodes[sender].ping_token = Some(stamp.token);
+            self.nodes[sender].ping_incarnation = Some(header.incarnation);
         }
-        if stamp.list < self.voters.list.number {
-            if !matches!(message.body, Body::Voters(Word::Stored(_))) {
-                self.send_record(facts, vec![sender]);
+        if header.config_version < self.voters.config.version {
+            if !matches!(message.body, Body::Voters(ReconfigMsg::Accepted(_))) {
+                self.send_voter_config(facts, vec![sender]);
             }
-        } else if stamp.list > self.voters.heard {
-            self.voters.heard = stamp.list;
+        } else if header.config_version > self.voters.newest_seen {
+            self.voters.newest_seen = header.config_version;
         }
     }
 
-    pub(super) fn on_word(&mut self, facts: &Facts, sender: Peer, message: &Message, word: &Word) {
-        match word {
-            Word::Ask(silent) => self.on_ask(facts, sender, message, silent),
-            Word::Agree(knowledge) => self.on_agreement(facts, sender, message, knowledge),
-            Word::Record(list, knowledge) => self.on_record(facts, sender, list, knowledge),
-            Word::Stored(number) => self.on_stored(facts, sender, *number),
+    pub(super) fn on_reconfig_message(
+        &mut self,
+        facts: &Facts,
+        sender: Peer,
+        message: &Message,
+        reconfig: &ReconfigMsg,
+    ) {
+        match reconfig {
+            ReconfigMsg::Prepare(failing) => self.on_prepare(facts, sender, message, failing),
+            ReconfigMsg::Promise(state) => self.on_promise(facts, sender, message, state),
+            ReconfigMsg::Accept(config, state) => self.on_accept(facts, sender, config, state),
+            ReconfigMsg::Accepted(version) => self.on_accepted(facts, sender, *version),
         }
     }
 
-    pub(super) fn say(&mut self, facts: &Facts, peers: Vec<Peer>, word: Word) {
+    pub(super) fn send_reconfig(&mut self, facts: &Facts, peers: Vec<Peer>, reconfig: ReconfigMsg) {
         if !peers.is_empty() {
-            self.send(facts, To::Peers(peers), Body::Voters(word));
+            self.send(facts, To::Peers(peers), Body::Voters(reconfig));
         }
     }
 
     /// The newest epoch in which this node has voted about one of these slots.
-    fn voted_about(&self, slots: &SlotSet) -> u64 {
-        let voted = self.voters.voted.iter().filter(|voted| voted.slots.meets(slots));
+    fn last_vote_epoch_for(&self, slots: &SlotSet) -> u64 {
+        let voted = self.voters.voted.iter().filter(|voted| voted.slots.intersects(slots));
         voted.map(|voted| voted.epoch).max().unwrap_or(0)
     }
 
@@ -188,38 +200,43 @@ impl Cluster {
             return;
         }
         for voted in self.voters.voted.iter_mut().filter(|voted| voted.epoch <= epoch) {
-            voted.slots.take_away(slots);
+            voted.slots.subtract(slots);
         }
         self.voters.voted.retain(|voted| !voted.slots.is_empty());
-        self.voters.voted.push(Voted { epoch, slots: slots.clone(), last });
+        self.voters.voted.push(SlotVote { epoch, slots: slots.clone(), last });
     }
 
     /// Time has passed.
     pub(super) fn tick_voters(&mut self, facts: &Facts) {
         self.check_fallback(facts);
-        if self.has_list() {
-            self.stand_by_list(facts);
+        if self.has_voter_config() {
+            self.run_voter_election(facts);
         }
-        self.mind_the_list(facts);
+        self.tick_voter_config(facts);
     }
 
     /// Returns false for a master without a lease. It may have been replaced, and a new epoch would take its slots back.
     pub(super) fn may_take_epoch(&self, facts: &Facts) -> bool {
-        !self.has_list() || !self.nodes.me().is_voter() || self.may_write(facts.now)
+        !self.has_voter_config() || !self.nodes.me().owns_slots() || self.may_write(facts.now)
     }
 
     /// Of this node, with its token.
-    fn own_seat(&self) -> Option<Seat> {
-        let own = Seat { node: self.nodes.me().id, token: self.voters.token };
-        let is_own = |seat: &Seat| *seat == own || seat.node == own.node && self.lacks(Rule::SeatHasToken);
-        self.voters.list.all().any(is_own).then_some(own)
+    fn own_voter_id(&self) -> Option<VoterId> {
+        let own = VoterId { node: self.nodes.me().id, incarnation: self.voters.incarnation };
+        let is_own =
+            |voter: &VoterId| *voter == own || voter.node == own.node && self.rule_disabled(Rule::VoterHasIncarnation);
+        self.voters.config.all().any(is_own).then_some(own)
     }
 
-    fn peer_of(&self, seat: &Seat) -> Option<Peer> {
-        self.nodes.find(seat.node).filter(|peer| {
-            let token =
-                if *peer == MYSELF { Some(self.voters.token) } else { self.nodes[*peer].stamp.map(|s| s.token) };
-            token == Some(seat.token) || token.is_some() && self.lacks(Rule::SeatHasToken)
+    fn peer_of(&self, voter: &VoterId) -> Option<Peer> {
+        self.nodes.find(voter.node).filter(|peer| {
+            let incarnation = if *peer == MYSELF {
+                Some(self.voters.incarnation)
+            } else {
+                self.nodes[*peer].lease_header.map(|s| s.incarnation)
+            };
+            incarnation == Some(voter.incarnation)
+                || incarnation.is_some() && self.rule_disabled(Rule::VoterHasIncarnation)
         })
     }
 }

@@ -23,11 +23,11 @@ use super::NodeId;
 use super::addresses::ClientAddress;
 use super::nodes::{Address, Flags, Host};
 use super::slots::{Slot, SlotSet};
-use super::voters::Number;
+use super::voters::ConfigVersion;
 
 pub mod voters;
 
-pub use voters::Word;
+pub use voters::ReconfigMsg;
 
 /// Length of a message without anything behind its header, and the least of all.
 pub const HEADER: usize = 2256;
@@ -42,8 +42,8 @@ const HAS_EXTENSIONS: u8 = 4;
 /// Bytes of the header that others leave zero and do not read.
 const RESERVED: usize = 30;
 /// The slots of a ping say who speaks; who decides stands here: two letters, marks, three numbers, their sum.
-const KIN: &[u8; 2] = b"RS";
-const SETTLED: u8 = 1;
+const LEASE_MAGIC: &[u8; 2] = b"RS";
+const COMMITTED: u8 = 1;
 const GRANTED: u8 = 2;
 const RELEASED: u8 = 4;
 const LEASED: u8 = 8;
@@ -57,8 +57,8 @@ const CLIENT_IPV6: u16 = 5;
 const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 /// The extension with slots on the move; others would log that they do not know it.
-const MOVES: u16 = 0x5253;
-const MOVE: usize = 3 + RunId::LEN;
+const MIGRATIONS: u16 = 0x5253;
+const MIGRATION_BYTES: usize = 3 + RunId::LEN;
 const PAUSED: u8 = 1;
 const FORCED: u8 = 2;
 
@@ -84,19 +84,19 @@ pub struct Message {
     /// A vote is asked for although the master lives.
     pub is_forced: bool,
     /// The sender knows what only Redstart says.
-    pub stamp: Option<Stamp>,
+    pub lease_header: Option<LeaseHeader>,
     pub body: Body,
 }
 
 /// What nodes of Redstart say of those who decide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stamp {
+pub struct LeaseHeader {
     /// The number of the sender's list of voters.
-    pub list: Number,
+    pub config_version: ConfigVersion,
     /// When the question was asked, by the clock of who asks; an answer returns it.
-    pub time: u64,
+    pub request_time: u64,
     /// Made with the sender's file: who has lost that has lost his seat.
-    pub token: u32,
+    pub incarnation: u32,
     /// The sender lets whom he answers write for a while.
     pub is_granted: bool,
     /// The sender has stopped writing, and takes back what he was granted.
@@ -114,32 +114,32 @@ pub struct Stamp {
     pub needs_new_epoch: bool,
 }
 
-impl Stamp {
+impl LeaseHeader {
     const BYTES: usize = 25;
 
-    fn parse(bytes: &[u8]) -> Option<Stamp> {
-        let mut fields = Fields(bytes.get(..Stamp::BYTES)?.strip_prefix(KIN)?);
-        let [marks] = *fields.array().ok()?;
-        let (epoch, time, token) = (fields.u64().ok()?, fields.u64().ok()?, fields.u32().ok()?);
+    fn parse(bytes: &[u8]) -> Option<LeaseHeader> {
+        let mut fields = Fields(bytes.get(..LeaseHeader::BYTES)?.strip_prefix(LEASE_MAGIC)?);
+        let [bits] = *fields.array().ok()?;
+        let (epoch, request_time, incarnation) = (fields.u64().ok()?, fields.u64().ok()?, fields.u32().ok()?);
         let sum = fields.u16().ok()?;
-        (sum == sum_of(&bytes[..Stamp::BYTES - 2])).then_some(Stamp {
-            list: Number { epoch, is_settled: marks & SETTLED != 0 },
-            time,
-            token,
-            is_granted: marks & GRANTED != 0,
-            is_released: marks & RELEASED != 0,
-            is_leased: marks & LEASED != 0,
-            is_revision_2: marks & REVISION_2 != 0,
-            is_eligible: marks & ELIGIBLE != 0,
-            has_keys: marks & HAS_KEYS != 0,
-            needs_new_epoch: marks & NEEDS_NEW_EPOCH != 0,
+        (sum == checksum(&bytes[..LeaseHeader::BYTES - 2])).then_some(LeaseHeader {
+            config_version: ConfigVersion { epoch, is_committed: bits & COMMITTED != 0 },
+            request_time,
+            incarnation,
+            is_granted: bits & GRANTED != 0,
+            is_released: bits & RELEASED != 0,
+            is_leased: bits & LEASED != 0,
+            is_revision_2: bits & REVISION_2 != 0,
+            is_eligible: bits & ELIGIBLE != 0,
+            has_keys: bits & HAS_KEYS != 0,
+            needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
         })
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         let begin = out.len();
-        let marks = [
-            (self.list.is_settled, SETTLED),
+        let bits = [
+            (self.config_version.is_committed, COMMITTED),
             (self.is_granted, GRANTED),
             (self.is_released, RELEASED),
             (self.is_leased, LEASED),
@@ -148,29 +148,29 @@ impl Stamp {
             (self.has_keys, HAS_KEYS),
             (self.needs_new_epoch, NEEDS_NEW_EPOCH),
         ];
-        out.extend(KIN);
-        out.push(marks_of(&marks));
-        out.extend(self.list.epoch.to_be_bytes());
-        out.extend(self.time.to_be_bytes());
-        out.extend(self.token.to_be_bytes());
-        put16(out, [sum_of(&out[begin..])]);
+        out.extend(LEASE_MAGIC);
+        out.push(pack_flags(&bits));
+        out.extend(self.config_version.epoch.to_be_bytes());
+        out.extend(self.request_time.to_be_bytes());
+        out.extend(self.incarnation.to_be_bytes());
+        put16(out, [checksum(&out[begin..])]);
     }
 }
 
-fn sum_of(bytes: &[u8]) -> u16 {
+fn checksum(bytes: &[u8]) -> u16 {
     crc16::State::<crc16::XMODEM>::calculate(bytes)
 }
 
-fn marks_of(marks: &[(bool, u8)]) -> u8 {
-    marks.iter().filter(|(is_set, _)| *is_set).fold(0, |all, (_, mark)| all | mark)
+fn pack_flags(bits: &[(bool, u8)]) -> u8 {
+    bits.iter().filter(|(is_set, _)| *is_set).fold(0, |all, (_, mark)| all | mark)
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
-    Ping(Greeting),
-    Pong(Greeting),
+    Ping(PingPayload),
+    Pong(PingPayload),
     /// A ping that asks to become acquainted.
-    Meet(Greeting),
+    Meet(PingPayload),
     /// This node has failed: a majority says so.
     Fail(NodeId),
     Publish {
@@ -190,14 +190,14 @@ pub enum Body {
     /// restarted empty, it asks the replica to take over.
     ManualFailover,
     /// About those who decide, between nodes of Redstart. To others it is a message of a module that they do not have.
-    Voters(Word),
+    Voters(ReconfigMsg),
     /// Of a module, which we do not have.
     Module,
 }
 
 /// What pings and pongs tell of others, and of the sender beyond the header.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Greeting {
+pub struct PingPayload {
     pub gossip: Vec<Gossip>,
     pub hostname: Option<Vec<u8>>,
     pub human_name: Option<Vec<u8>>,
@@ -206,14 +206,14 @@ pub struct Greeting {
     /// Nodes to forget, and for how many seconds.
     pub forgotten: Vec<(NodeId, u64)>,
     /// Between nodes of Redstart, from a master to its replicas: slots on the move. `None`: nothing is said of them.
-    pub moves: Option<Vec<Move>>,
+    pub migrations: Option<Vec<SlotMigration>>,
 }
 
 /// A slot that goes to a node, or comes from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Move {
+pub struct SlotMigration {
     pub slot: Slot,
-    pub goes: bool,
+    pub is_migrating: bool,
     pub other: NodeId,
 }
 
@@ -283,9 +283,9 @@ impl Body {
         Kind(self.number())
     }
 
-    pub fn greeting(&self) -> Option<&Greeting> {
+    pub fn ping_payload(&self) -> Option<&PingPayload> {
         match self {
-            Body::Ping(greeting) | Body::Pong(greeting) | Body::Meet(greeting) => Some(greeting),
+            Body::Ping(payload) | Body::Pong(payload) | Body::Meet(payload) => Some(payload),
             _ => None,
         }
     }
@@ -352,7 +352,7 @@ impl<'a> Fields<'a> {
     }
 
     fn host(&mut self) -> Result<Host, WireError> {
-        Host::parse(text(self.array::<{ Host::MAX + 1 }>()?)).ok_or(WireError::Name)
+        Host::parse(until_nul(self.array::<{ Host::MAX + 1 }>()?)).ok_or(WireError::Name)
     }
 
     fn slots(&mut self) -> Result<SlotSet, WireError> {
@@ -361,7 +361,7 @@ impl<'a> Fields<'a> {
 }
 
 /// A text up to its first zero.
-fn text(bytes: &[u8]) -> &[u8] {
+fn until_nul(bytes: &[u8]) -> &[u8] {
     bytes.split(|b| *b == 0).next().unwrap_or_default()
 }
 
@@ -379,14 +379,14 @@ impl Message {
         let (port, kind, count) = (fields.u16()?, fields.u16()?, fields.u16()?);
         let (current_epoch, config_epoch, offset) = (fields.u64()?, fields.u64()?, fields.u64()?);
         let (sender, slots) = (fields.node()?, fields.slots()?);
-        let master = text(fields.array::<{ RunId::LEN }>()?);
+        let master = until_nul(fields.array::<{ RunId::LEN }>()?);
         // Most servers write zeros for nobody, some of them digits.
         let master = if master.is_empty() { None } else { Some(RunId::parse(master).ok_or(WireError::Name)?) };
         let (host, extensions) = (fields.host()?, fields.u16()?);
-        let stamp = Stamp::parse(fields.take(RESERVED)?);
+        let lease_header = LeaseHeader::parse(fields.take(RESERVED)?);
         let (secondary_port, bus_port, flags) = (fields.u16()?, fields.u16()?, Flags::from_bits(fields.u16()?));
-        let &[state, marks, _, _] = fields.array()?;
-        let extensions = if marks & HAS_EXTENSIONS == 0 { 0 } else { extensions };
+        let &[state, bits, _, _] = fields.array()?;
+        let extensions = if bits & HAS_EXTENSIONS == 0 { 0 } else { extensions };
         let body = parse_body(kind, count, extensions, &mut fields)?;
         if !fields.0.is_empty() {
             return Err(WireError::Length);
@@ -401,9 +401,9 @@ impl Message {
             address: Address { host, port, secondary_port, bus_port },
             flags,
             is_ok: state == 0,
-            is_paused: marks & PAUSED != 0,
-            is_forced: marks & FORCED != 0,
-            stamp,
+            is_paused: bits & PAUSED != 0,
+            is_forced: bits & FORCED != 0,
+            lease_header,
             body,
         })
     }
@@ -422,17 +422,17 @@ impl Message {
             Some(master) => out.extend(master.as_bytes()),
             None => out.extend([0; RunId::LEN]),
         }
-        put_text(&mut out, self.address.host.as_bytes(), Host::MAX + 1);
-        put16(&mut out, [self.body.greeting().map_or(0, Greeting::extensions)]);
+        put_padded(&mut out, self.address.host.as_bytes(), Host::MAX + 1);
+        put16(&mut out, [self.body.ping_payload().map_or(0, PingPayload::extensions)]);
         let reserved = out.len() + RESERVED;
-        if let Some(stamp) = &self.stamp {
-            stamp.put(&mut out);
+        if let Some(header) = &self.lease_header {
+            header.put(&mut out);
         }
         out.resize(reserved, 0);
         put16(&mut out, [self.address.secondary_port, self.address.bus_port, self.flags.bits()]);
-        let marks =
-            [(self.is_paused, PAUSED), (self.is_forced, FORCED), (self.body.greeting().is_some(), HAS_EXTENSIONS)];
-        out.extend([u8::from(!self.is_ok), marks_of(&marks), 0, 0]);
+        let bits =
+            [(self.is_paused, PAUSED), (self.is_forced, FORCED), (self.body.ping_payload().is_some(), HAS_EXTENSIONS)];
+        out.extend([u8::from(!self.is_ok), pack_flags(&bits), 0, 0]);
         debug_assert_eq!(out.len(), HEADER);
         self.body.put(&mut out);
         let length = out.len() as u32;
@@ -443,9 +443,9 @@ impl Message {
 
 fn parse_body(kind: u16, count: u16, extensions: u16, fields: &mut Fields<'_>) -> Result<Body, WireError> {
     Ok(match kind {
-        0 => Body::Ping(Greeting::parse(count, extensions, fields)?),
-        1 => Body::Pong(Greeting::parse(count, extensions, fields)?),
-        2 => Body::Meet(Greeting::parse(count, extensions, fields)?),
+        0 => Body::Ping(PingPayload::parse(count, extensions, fields)?),
+        1 => Body::Pong(PingPayload::parse(count, extensions, fields)?),
+        2 => Body::Meet(PingPayload::parse(count, extensions, fields)?),
         3 => Body::Fail(fields.node()?),
         4 | 10 => {
             let (channel, message) = (fields.u32()? as usize, fields.u32()? as usize);
@@ -464,41 +464,42 @@ fn parse_body(kind: u16, count: u16, extensions: u16, fields: &mut Fields<'_>) -
     })
 }
 
-impl Greeting {
-    fn parse(count: u16, extensions: u16, fields: &mut Fields<'_>) -> Result<Greeting, WireError> {
-        let mut greeting = Greeting::default();
+impl PingPayload {
+    fn parse(count: u16, extensions: u16, fields: &mut Fields<'_>) -> Result<PingPayload, WireError> {
+        let mut payload = PingPayload::default();
         for _ in 0..count {
-            greeting.gossip.push(Gossip::parse(fields)?);
+            payload.gossip.push(Gossip::parse(fields)?);
         }
         for _ in 0..extensions {
             let (length, kind) = (fields.u32()? as usize, fields.u16()?);
             fields.take(2)?;
             let body = fields.take(length.checked_sub(EXTENSION).ok_or(WireError::Length)?)?;
             let named = |bytes: &[u8]| RunId::parse(bytes.get(..RunId::LEN)?);
-            let host = |is_valid: fn(&str) -> bool| Host::parse(text(body)).filter(|host| is_valid(host.as_str()));
-            let (client, port) = (&mut greeting.client_address, Fields(body).u16().unwrap_or(0));
+            let host = |is_valid: fn(&str) -> bool| Host::parse(until_nul(body)).filter(|host| is_valid(host.as_str()));
+            let (client, port) = (&mut payload.client_address, Fields(body).u16().unwrap_or(0));
             match kind {
                 CLIENT_IPV4 => client.ipv4 = host(|ip| ip.parse::<Ipv4Addr>().is_ok()).unwrap_or_default(),
                 CLIENT_IPV6 => client.ipv6 = host(|ip| ip.parse::<Ipv6Addr>().is_ok()).unwrap_or_default(),
                 CLIENT_PORT => client.port = port,
                 CLIENT_TLS_PORT => client.tls_port = port,
-                0 => greeting.hostname = Some(text(body).to_vec()),
-                1 => greeting.human_name = Some(text(body).to_vec()),
+                0 => payload.hostname = Some(until_nul(body).to_vec()),
+                1 => payload.human_name = Some(until_nul(body).to_vec()),
                 2 => {
                     let seconds = body.get(RunId::LEN..RunId::LEN + 8).and_then(|b| b.try_into().ok());
                     let forgotten = named(body).zip(seconds.map(u64::from_be_bytes));
-                    greeting.forgotten.push(forgotten.ok_or(WireError::Name)?);
+                    payload.forgotten.push(forgotten.ok_or(WireError::Name)?);
                 }
-                3 => greeting.shard = Some(named(body).ok_or(WireError::Name)?),
-                MOVES => greeting.moves = Some(parse_moves(body)?),
+                3 => payload.shard = Some(named(body).ok_or(WireError::Name)?),
+                MIGRATIONS => payload.migrations = Some(parse_migrations(body)?),
                 _ => {}
             }
         }
-        Ok(greeting)
+        Ok(payload)
     }
 
     fn extensions(&self) -> u16 {
-        let single = [self.hostname.is_some(), self.human_name.is_some(), self.shard.is_some(), self.moves.is_some()];
+        let single =
+            [self.hostname.is_some(), self.human_name.is_some(), self.shard.is_some(), self.migrations.is_some()];
         let client = &self.client_address;
         let client = [!client.ipv4.is_empty(), !client.ipv6.is_empty(), client.port != 0, client.tls_port != 0];
         single.iter().chain(&client).filter(|is_there| **is_there).count() as u16 + self.forgotten.len() as u16
@@ -529,28 +530,28 @@ impl Greeting {
                 put_extension(out, kind, &[&port.to_be_bytes()]);
             }
         }
-        if let Some(moves) = &self.moves {
-            let mut body = (moves.len() as u16).to_be_bytes().to_vec();
-            for moved in moves {
-                body.extend((moved.slot.index() as u16).to_be_bytes());
-                body.push(u8::from(moved.goes));
-                body.extend(moved.other.as_bytes());
+        if let Some(migrations) = &self.migrations {
+            let mut body = (migrations.len() as u16).to_be_bytes().to_vec();
+            for migration in migrations {
+                body.extend((migration.slot.index() as u16).to_be_bytes());
+                body.push(u8::from(migration.is_migrating));
+                body.extend(migration.other.as_bytes());
             }
-            put_extension(out, MOVES, &[&body]);
+            put_extension(out, MIGRATIONS, &[&body]);
         }
     }
 }
 
-fn parse_moves(body: &[u8]) -> Result<Vec<Move>, WireError> {
+fn parse_migrations(body: &[u8]) -> Result<Vec<SlotMigration>, WireError> {
     let mut fields = Fields(body);
     let count = usize::from(fields.u16()?);
-    let mut moves = Vec::with_capacity(count.min(fields.0.len() / MOVE));
+    let mut migrations = Vec::with_capacity(count.min(fields.0.len() / MIGRATION_BYTES));
     for _ in 0..count {
         let slot = Slot::new(fields.u16()?.into()).ok_or(WireError::Name)?;
-        let &[goes] = fields.array()?;
-        moves.push(Move { slot, goes: goes != 0, other: fields.node()? });
+        let &[is_migrating] = fields.array()?;
+        migrations.push(SlotMigration { slot, is_migrating: is_migrating != 0, other: fields.node()? });
     }
-    Ok(moves)
+    Ok(migrations)
 }
 
 impl Gossip {
@@ -568,7 +569,7 @@ impl Gossip {
         out.extend(self.node.as_bytes());
         out.extend(self.ping_sent.to_be_bytes());
         out.extend(self.pong_received.to_be_bytes());
-        put_text(out, self.address.host.as_bytes(), Host::MAX + 1);
+        put_padded(out, self.address.host.as_bytes(), Host::MAX + 1);
         put16(out, [self.address.port, self.address.bus_port, self.flags.bits(), self.address.secondary_port, 0]);
         debug_assert_eq!(out.len() - begin, GOSSIP);
     }
@@ -576,12 +577,12 @@ impl Gossip {
 
 impl Body {
     fn count(&self) -> u16 {
-        self.greeting().map_or(0, |greeting| greeting.gossip.len() as u16)
+        self.ping_payload().map_or(0, |payload| payload.gossip.len() as u16)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Body::Ping(greeting) | Body::Pong(greeting) | Body::Meet(greeting) => greeting.put(out),
+            Body::Ping(payload) | Body::Pong(payload) | Body::Meet(payload) => payload.put(out),
             Body::Fail(node) => out.extend(node.as_bytes()),
             Body::Publish { channel, message, .. } => {
                 out.extend((channel.len() as u32).to_be_bytes());
@@ -594,7 +595,7 @@ impl Body {
                 out.extend(node.as_bytes());
                 out.extend(slots.as_bytes());
             }
-            Body::Voters(word) => word.put(out),
+            Body::Voters(reconfig) => reconfig.put(out),
             Body::VoteRequest | Body::Vote | Body::ManualFailover | Body::Module => {}
         }
     }
@@ -604,9 +605,9 @@ fn put16<const N: usize>(out: &mut Vec<u8>, numbers: [u16; N]) {
     numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8], room: usize) {
+fn put_padded(out: &mut Vec<u8>, text: &[u8], width: usize) {
     out.extend(text);
-    out.resize(out.len() + room - text.len(), 0);
+    out.resize(out.len() + width - text.len(), 0);
 }
 
 /// An extension is as long as it says, in steps of eight bytes.

@@ -169,7 +169,7 @@ fn master_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
 
 /// A node of a cluster serves its own slots.
 fn cluster_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    v.srv.is_elsewhere(v.slot, v.command_id, v.args)
+    v.srv.check_cluster_redirect(v.slot, v.command_id, v.args)
 }
 
 fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {

@@ -4,24 +4,24 @@
 //! keeps nodes.conf. *Does not know:* who fails, who votes, who owns what: that is decided in `cluster`.
 //! *Invariant:* a server has it exactly with `cluster-enabled yes`. *Counterpart in C Redis:* `clusterInit`.
 
-mod aside;
 pub mod atomic_migration;
 mod bus;
 mod bus_stats;
+mod bus_while_blocked;
 pub mod commands;
 mod file;
+mod info;
 mod keys;
 mod pubsub;
 mod route;
 mod slot_stats;
-mod tell;
 mod voters;
 
 use std::collections::BTreeMap;
 
-pub use bus::End;
-use bus::Need;
-pub use route::{Elsewhere, sends_away};
+pub use bus::BusLink;
+use bus::SaveMode;
+pub use route::{Redirect, is_redirect_error};
 
 use super::Server;
 use super::checks::SlowPathFlags;
@@ -59,12 +59,12 @@ pub struct ClusterNode {
     /// nodes.conf could not be brought to disk, and the core is asked nothing until it is there.
     waits_for_disk: bool,
     /// Something has changed that nodes.conf does not have yet; messages wait until it does.
-    owes_config: bool,
+    is_config_dirty: bool,
     held_back: Vec<(To, Box<Message>)>,
     /// Why the last write of nodes.conf failed.
-    unsaved: Option<String>,
+    save_error: Option<String>,
     /// Whose orders this turn has answered.
-    ordered_by: Vec<ClientRef>,
+    admin_clients: Vec<ClientRef>,
     dropping: Option<keys::Dropping>,
     /// With `cluster-slot-stats-enabled`.
     costs: Option<slot_stats::Costs>,
@@ -74,7 +74,7 @@ pub struct ClusterNode {
     loads_aof: bool,
     /// Whose replies tell of changes, and until when a majority had let this node make them.
     writers: Vec<ClientRef>,
-    owed_until: Option<Millis>,
+    writes_leased_until: Option<Millis>,
 }
 
 /// A connection that another node has opened.
@@ -98,13 +98,13 @@ struct DescribedLink {
 /// Between two looks of the core at the time.
 const TICK_US: u64 = 100_000;
 /// While replies wait for a majority.
-const ASKS_AGAIN_US: u64 = 10_000;
+const REVALIDATION_TICK_US: u64 = 10_000;
 
 /// What the core is told of the directives.
 pub fn settings(config: &Config) -> Settings {
     let announced = |own: u16, usual: u16| if own == 0 { usual } else { own };
     let base = base_port(config);
-    let bus_port = announced(config.cluster_port, base.saturating_add(crate::cluster::BUS_DISTANCE));
+    let bus_port = announced(config.cluster_port, base.saturating_add(crate::cluster::BUS_PORT_OFFSET));
     let plain_port = announced(config.cluster_announce_port, config.port);
     let tls_port = announced(config.cluster_announce_tls_port, config.tls_port);
     let (port, secondary_port) = if config.tls_cluster { (tls_port, plain_port) } else { (plain_port, tls_port) };
@@ -120,7 +120,7 @@ pub fn settings(config: &Config) -> Settings {
         voters: match &config.cluster_voters {
             ClusterVoters::Auto => Policy::Auto,
             ClusterVoters::Masters => Policy::Masters,
-            ClusterVoters::These(nodes) => Policy::These(nodes.clone()),
+            ClusterVoters::These(nodes) => Policy::Explicit(nodes.clone()),
         },
         is_tls: config.tls_cluster,
         address: Address {
@@ -148,7 +148,7 @@ fn base_port(config: &Config) -> u16 {
 /// Where this node listens for others.
 pub(super) fn bus_port(config: &Config) -> Result<u16, String> {
     let port = match config.cluster_port {
-        0 => base_port(config).checked_add(crate::cluster::BUS_DISTANCE),
+        0 => base_port(config).checked_add(crate::cluster::BUS_PORT_OFFSET),
         port => Some(port),
     };
     port.ok_or_else(|| {
@@ -169,12 +169,12 @@ impl Server {
     }
 
     /// What would keep this node from joining its cluster, as far as looking tells.
-    pub fn examine_cluster(&self) -> Result<(), String> {
+    pub fn check_cluster_config(&self) -> Result<(), String> {
         if !self.config.cluster_enabled {
             return Ok(());
         }
         bus_port(&self.config)?;
-        file::ConfigFile::examine(&self.data_folder(), &self.config)
+        file::ConfigFile::check(&self.data_folder(), &self.config)
     }
 
     /// At a start: reads nodes.conf, or makes it, and listens for other nodes.
@@ -187,7 +187,7 @@ impl Server {
         let (file, core) = file::ConfigFile::open(&self.data_folder(), &self.config, seed, now)?;
         let mut listeners = Vec::new();
         for mut listener in startup::open_tcp(&Config { port: bus_port, tls_port: 0, ..self.config.clone() })? {
-            let token = bus::watch(&mut self.net, &mut listener, listeners.len());
+            let token = bus::register_listener(&mut self.net, &mut listener, listeners.len());
             let token = token.map_err(|error| format!("Can't watch the cluster bus: {}", reason(&error)))?;
             listeners.push((listener, token));
         }
@@ -204,22 +204,22 @@ impl Server {
             over_limit: 0,
             next_tick_us: 0,
             waits_for_disk: false,
-            owes_config: false,
+            is_config_dirty: false,
             held_back: Vec::new(),
-            unsaved: None,
-            ordered_by: Vec::new(),
+            save_error: None,
+            admin_clients: Vec::new(),
             dropping: None,
             costs: None,
             dropped_kind: None,
             loads_aof: self.has_aof_to_load(),
             writers: Vec::new(),
-            owed_until: None,
+            writes_leased_until: None,
         }));
         self.reset_slot_costs();
-        self.restore_beside_bus();
+        self.install_cluster_restore();
         self.exec.set_flag(SlowPathFlags::CLUSTER, true);
         self.ks.settings.cluster = true;
-        self.carry_out_cluster();
+        self.run_cluster_actions();
         // Whom it follows, nodes.conf knows.
         if let Some(node) = &self.cluster
             && let Some(master) = node.core.nodes().me().master.map(|master| node.core.nodes()[master].address)
@@ -241,29 +241,29 @@ impl Server {
         facts.has_keys |= node.loads_aof || self.persistence.rdb_last_load_keys_expired > 0;
         let filled = keys::filled_slots(&self.ks);
         node.core.loaded(&facts, &filled);
-        self.carry_out_cluster();
+        self.run_cluster_actions();
         Ok(())
     }
 
     /// Before anybody hears of the first key, nodes.conf says that there are some.
     #[inline]
-    pub(super) fn note_first_key(&mut self) {
+    pub(super) fn record_first_cluster_key(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| !node.core.had_keys()) && !self.ks.dbs[0].is_empty() {
-            self.show_data_to_cluster();
+            self.update_cluster_data_state();
         }
     }
 
     /// What was just written or copied may decide who can take over, even if the master is gone before the next tick.
-    pub(super) fn show_data_to_cluster(&mut self) {
+    pub(super) fn update_cluster_data_state(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
-            node.core.look_at_data(&facts);
-            self.carry_out_cluster();
+            node.core.update_data_state(&facts);
+            self.run_cluster_actions();
         }
     }
 
     /// Why nobody may copy the data set of this node.
-    pub fn refuses_copies(&self) -> bool {
+    pub fn cluster_refuses_sync(&self) -> bool {
         self.cluster.as_ref().is_some_and(|node| node.core.has_restarted_empty())
     }
 
@@ -272,8 +272,8 @@ impl Server {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
             node.core.shut_down(&facts);
-            self.carry_out_cluster();
-            self.settle_cluster();
+            self.run_cluster_actions();
+            self.flush_cluster_config();
         }
     }
 
@@ -307,17 +307,17 @@ impl Server {
     pub(super) fn tick_cluster(&mut self) {
         let Some(node) = &self.cluster else { return };
         let (now_us, due_us) = (self.clock.mono_us(), node.next_tick_us);
-        let (waits, is_unsaved) = (node.waits_for_disk, node.unsaved.is_some());
+        let (waits, is_unsaved) = (node.waits_for_disk, node.save_error.is_some());
         if node.dropping.is_some() {
-            self.go_on_dropping();
+            self.continue_dropping_keys();
         }
         if now_us < due_us {
             return;
         }
         let facts = self.cluster_facts();
         let mut settings = settings(&self.config);
-        let need = if waits { Need::OnDisk } else { Need::Soon };
-        let is_stuck = is_unsaved && self.save_cluster_config(need).is_err() && waits;
+        let mode = if waits { SaveMode::Durable } else { SaveMode::BestEffort };
+        let is_stuck = is_unsaved && self.save_cluster_config(mode).is_err() && waits;
         if let Some(node) = &mut self.cluster {
             node.next_tick_us = now_us + TICK_US;
             if is_stuck {
@@ -329,15 +329,16 @@ impl Server {
             node.core.settings = settings;
             node.core.tick(&facts);
         }
-        self.carry_out_cluster();
-        self.end_doubts();
+        self.run_cluster_actions();
+        self.finish_revalidation();
     }
 
     /// While something kept this node busy for long, a majority may have replaced it. Writes wait until one has answered.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn revalidate_leadership(&mut self) {
         let now = self.mono_ms();
         let Some(node) = &mut self.cluster else { return };
-        if let Some(until) = node.core.asks_until(now).filter(|_| !self.pause.is_on_for(PausePurpose::Majority)) {
+        if let Some(until) = node.core.revalidating_until(now).filter(|_| !self.pause.is_on_for(PausePurpose::Majority))
+        {
             node.next_tick_us = 0;
             self.pause_clients(PausePurpose::Majority, PauseScope::Writes, self.clock.steady().plus(until.since(now)));
         }
@@ -345,28 +346,28 @@ impl Server {
 
     /// A turn begins, and what it does depends on what a majority has allowed until now.
     #[inline]
-    pub(super) fn note_lease(&mut self) {
+    pub(super) fn capture_lease_deadline(&mut self) {
         if self.replication.lease.is_on() {
             self.look_at_lease();
         }
         let now = self.mono_ms();
         if let Some(node) = &mut self.cluster
-            && node.core.nodes().me().is_voter()
+            && node.core.nodes().me().owns_slots()
             && node.core.may_write(now)
         {
-            node.owed_until = node.core.state().writable_until;
+            node.writes_leased_until = node.core.state().writable_until;
         }
     }
 
     /// Whether what was done as a master may be told. If that has taken longer than a majority had allowed, replies wait
     /// until it answers again; if it does not, or this node was replaced, their connections end without them.
     #[inline]
-    pub(super) fn replies_hold(&mut self) -> bool {
+    pub(super) fn check_lease_before_replies(&mut self) -> bool {
         let Some(node) = &mut self.cluster else {
             self.hold_writers();
             return true;
         };
-        let Some(until) = node.owed_until else { return true };
+        let Some(until) = node.writes_leased_until else { return true };
         if !node.writers.is_empty() {
             // The process may be stopped at any point. If that is before the look at the clock, the time is over; if it is
             // after it, replicas have what clients will hear of.
@@ -374,23 +375,23 @@ impl Server {
         }
         let Some(node) = &mut self.cluster else { return true };
         let now = Millis((monotonic_ns() / 1_000_000) as i64);
-        let is_master = || node.core.nodes().me().is_voter() && node.core.may_write(now);
+        let is_master = || node.core.nodes().me().owns_slots() && node.core.may_write(now);
         if node.writers.is_empty() || now < until || is_master() {
-            node.owed_until = None;
+            node.writes_leased_until = None;
             node.writers.clear();
             return true;
         }
-        self.settle_replies(now)
+        self.hold_or_drop_write_replies(now)
     }
 
     #[cold]
-    fn settle_replies(&mut self, now: Millis) -> bool {
+    fn hold_or_drop_write_replies(&mut self, now: Millis) -> bool {
         let Some(node) = &mut self.cluster else { return true };
-        if node.core.asks_until(now).is_some() {
-            node.next_tick_us = node.next_tick_us.min(self.clock.mono_us() + ASKS_AGAIN_US);
+        if node.core.revalidating_until(now).is_some() {
+            node.next_tick_us = node.next_tick_us.min(self.clock.mono_us() + REVALIDATION_TICK_US);
             return false;
         }
-        node.owed_until = None;
+        node.writes_leased_until = None;
         let writers = std::mem::take(&mut node.writers);
         for writer in &writers {
             if self.clients.find(*writer).is_some() {
@@ -406,7 +407,7 @@ impl Server {
     }
 
     /// This client will hear of a change.
-    pub(super) fn note_writer(&mut self, client: ClientRef) {
+    pub(super) fn record_writer(&mut self, client: ClientRef) {
         if self.replication.lease.is_on() {
             self.note_leased_writer(client);
         }
@@ -417,10 +418,10 @@ impl Server {
         }
     }
 
-    pub(super) fn end_doubts(&mut self) {
+    pub(super) fn finish_revalidation(&mut self) {
         let now = self.mono_ms();
         let Some(node) = &self.cluster else { return };
-        if self.pause.is_on_for(PausePurpose::Majority) && node.core.asks_until(now).is_none() {
+        if self.pause.is_on_for(PausePurpose::Majority) && node.core.revalidating_until(now).is_none() {
             self.unpause_clients(PausePurpose::Majority);
         }
     }
@@ -429,12 +430,12 @@ impl Server {
 impl ClusterNode {
     /// When the core looks at the time again, or there is more to do at once.
     pub fn due_us(&self) -> u64 {
-        if self.dropping.as_ref().is_some_and(|dropping| dropping.goes_on) { 0 } else { self.next_tick_us }
+        if self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue) { 0 } else { self.next_tick_us }
     }
 
     /// Whether replies may leave in the middle of a turn: none tells of a change that a majority or the disk must back.
     pub(super) fn holds_no_reply(&self) -> bool {
-        self.writers.is_empty() && self.ordered_by.is_empty() && !self.owes_config
+        self.writers.is_empty() && self.admin_clients.is_empty() && !self.is_config_dirty
     }
 
     /// The sockets on which it listens, for a child that must not keep them.
@@ -458,7 +459,7 @@ impl ClusterNode {
         described
     }
 
-    fn forget(&mut self, net: &mut Reactor, links: &mut super::links::Links, peer: Peer) {
+    fn close_outgoing(&mut self, net: &mut Reactor, links: &mut super::links::Links, peer: Peer) {
         if let Some(link) = self.outgoing.remove(&peer) {
             links.close(net, link);
         }

@@ -11,7 +11,7 @@ use crate::server::Server;
 use crate::server::acl::context_of;
 use crate::server::checks::{self, SlowPathFlags};
 use crate::server::client::{Flags, Transaction};
-use crate::server::cluster::sends_away;
+use crate::server::cluster::is_redirect_error;
 use crate::server::persistence::aof::Promise;
 use crate::server::prefetch::Prefetched;
 use crate::server::registry::{CommandId, Unknown};
@@ -34,7 +34,7 @@ pub fn dispatch(
     let server_allows_fast_path = srv.exec.slow_path_flags == 0
         || srv.memory_fast_path_ok()
         || srv.replica_fast_path_ok(command_id)
-        || srv.only_cluster_and_own(command_id, args);
+        || srv.is_cluster_fast_path(command_id, args);
     let client = &mut srv.clients[slot];
     client.last_command = Some(command_id);
     let use_fast_path = server_allows_fast_path
@@ -99,7 +99,7 @@ fn dispatch_slow_path(
         }
     }
     if srv.exec.has_flag(SlowPathFlags::CLUSTER) {
-        srv.doubt();
+        srv.revalidate_leadership();
     }
     let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
     let passed = checks::run_checks(srv, slot, command_id, args);
@@ -113,7 +113,7 @@ fn dispatch_slow_path(
         // An EXEC that is refused says so in these words whether there was a MULTI or not: clients look for them.
         let is_exec = srv.registry.entry(command_id).spec.name == "exec";
         let error = match is_exec {
-            true if sends_away(&error) || error.message().starts_with(b"REDIRECT ") => {
+            true if is_redirect_error(&error) || error.message().starts_with(b"REDIRECT ") => {
                 srv.discard_transaction(slot);
                 error
             }
@@ -322,7 +322,7 @@ impl Server {
         if self.replies_need_fsync() {
             self.persistence.aof.promise(pending_ack);
         }
-        self.note_writer(pending_ack.client);
+        self.record_writer(pending_ack.client);
     }
 
     /// One request on behalf of a client: the call, and what follows from it.

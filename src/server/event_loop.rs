@@ -138,7 +138,7 @@ impl Server {
         self.event_loop.awake_since = ticks();
         self.event_loop.iterations += 1;
         self.clock.refresh();
-        self.note_lease();
+        self.capture_lease_deadline();
         self.ks.access.tick(self.clock.steady());
         let poll_ms = self.clock.mono_us() / 1000;
         let saw_all = self.net.saw_all();
@@ -228,7 +228,7 @@ impl Server {
         }
         let waits = self.blocking.has_resumed() || self.pause.has_released() || self.tracking.keys.has_leavers();
         let expires = self.expiry.cut_short || self.expiry.sweeping;
-        if self.clients.busy() || expires || self.evict.running || waits || self.links.has_news() {
+        if self.clients.busy() || expires || self.evict.running || waits || self.links.has_pending_events() {
             return 0;
         }
         let now = self.clock.steady();
@@ -260,8 +260,8 @@ impl Server {
     /// What must be done before the process waits, in this order.
     fn before_sleep(&mut self) {
         self.run_deferred();
-        self.note_first_key();
-        self.settle_cluster();
+        self.record_first_cluster_key();
+        self.flush_cluster_config();
         // Before replies, so that what they show and what the events say belong together.
         self.expire_when_due();
         // Clients whose wait has ended: the commands behind the one that waited.
@@ -278,7 +278,7 @@ impl Server {
         // What replies promise is on disk before they leave.
         let replies_wait = self.flush_turn();
         self.serve_replicas();
-        if !replies_wait && self.replies_hold() {
+        if !replies_wait && self.check_lease_before_replies() {
             self.write_replies();
         }
         // Last: until here everybody could rely on a slot that is named somewhere.
@@ -293,7 +293,7 @@ impl Server {
 
     /// What clients are owed goes out. Whoever calls this has seen to it that it holds what it promises.
     pub fn write_replies(&mut self) {
-        self.settle_cluster();
+        self.flush_cluster_config();
         self.release_replies();
         let writers = self.clients.take_writers_in_order();
         writers.iter().for_each(|slot| self.write_client(*slot as usize));

@@ -7,8 +7,8 @@
 //! hears `Failed` or `Closed` has nothing to close. A link that has nothing to say owns no buffer. *Counterpart in C
 //! Redis:* `connectWithMaster`, `clusterLink`, `instanceLink`, each with its own reading and writing.
 
+pub mod blocking;
 mod input;
-pub mod waiting;
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,7 +30,7 @@ pub enum Owner {
     /// `replication::replica`, until the stream runs.
     Master,
     /// `cluster::bus`.
-    Bus(super::cluster::End),
+    Bus(super::cluster::BusLink),
     /// `sentinel::driver`: to an instance that this sentinel watches, or another sentinel.
     Watched(crate::sentinel::LinkId),
 }
@@ -61,7 +61,7 @@ pub enum Event {
     /// It is connected.
     Up,
     /// It never will be, and is gone. `begun`: an address was tried, and did not take us.
-    Failed { begun: bool, error: io::Error },
+    Failed { was_attempted: bool, error: io::Error },
     /// So many bytes more stand in [`Links::input`].
     Input(usize),
     /// The other side has closed it, or it broke. It is gone.
@@ -78,7 +78,7 @@ pub struct Released {
 }
 
 /// How long an address may take to answer while there is another one, in microseconds.
-const ADDRESS_PATIENCE_US: u64 = 3_000_000;
+const ADDRESS_TIMEOUT_US: u64 = 3_000_000;
 
 /// A buffer that one large message has made larger than this is not kept.
 const BUFFER_MAX: usize = 4 * READ_SIZE;
@@ -90,7 +90,7 @@ pub struct Links {
     links: Slab<Link>,
     opened: u64,
     /// Those that have something to say, each once, in the order of their turns.
-    speakers: VecDeque<LinkId>,
+    ready_queue: VecDeque<LinkId>,
     /// Those whose name is being looked up.
     lookups: Vec<LinkId>,
     /// Before this no time limit is over.
@@ -98,7 +98,7 @@ pub struct Links {
     /// Where bytes are read to, while no link needs it for longer.
     buffer: Vec<u8>,
     /// The link that was last shown its input.
-    shown: Option<LinkId>,
+    last_reader: Option<LinkId>,
 }
 
 struct Link {
@@ -114,15 +114,15 @@ struct Link {
     /// The kernel may take more: the last turn has ended before it refused.
     writable: bool,
     /// It is among the speakers.
-    listed: bool,
+    queued: bool,
     /// There may be something to read.
     readable: bool,
     held: bool,
 }
 
 enum State {
-    LookingUp(Lookup, Plan),
-    Connecting(Plan),
+    LookingUp(Lookup, ConnectPlan),
+    Connecting(ConnectPlan),
     /// The owner has not heard of it yet.
     Connected,
     Up,
@@ -131,7 +131,7 @@ enum State {
 }
 
 /// What is still to be tried.
-struct Plan {
+struct ConnectPlan {
     source: Option<IpAddr>,
     others: Vec<SocketAddr>,
     /// When the next address gets its turn, and when all is over.
@@ -145,11 +145,11 @@ impl Default for Links {
         Links {
             links: Slab::new(),
             opened: 0,
-            speakers: VecDeque::new(),
+            ready_queue: VecDeque::new(),
             lookups: Vec::new(),
             due_us: u64::MAX,
             buffer: Vec::new(),
-            shown: None,
+            last_reader: None,
         }
     }
 }
@@ -159,7 +159,8 @@ impl Links {
     /// Begins a connection. Whatever comes of it is an event.
     pub fn open(&mut self, net: &mut Reactor, owner: Owner, to: &Target<'_>, now_us: u64) -> LinkId {
         let end_us = to.limit_us.map_or(u64::MAX, |limit| now_us.saturating_add(limit));
-        let plan = Plan { source: to.source, others: Vec::new(), next_us: u64::MAX, end_us, tls: to.tls.cloned() };
+        let plan =
+            ConnectPlan { source: to.source, others: Vec::new(), next_us: u64::MAX, end_us, tls: to.tls.cloned() };
         if let Ok(ip) = to.host.parse::<IpAddr>() {
             let id = self.insert(owner, State::Up, Stream::nowhere());
             self.try_addresses(net, id, plan, &[SocketAddr::new(ip, to.port)], now_us);
@@ -174,7 +175,7 @@ impl Links {
             }
             Err(error) => {
                 let id = self.insert(owner, State::Failed(false, error), Stream::nowhere());
-                self.list(id);
+                self.enqueue(id);
                 id
             }
         }
@@ -224,7 +225,7 @@ impl Links {
         if let Some(link) = self.find(id) {
             link.stream.hang_up();
             link.readable = true;
-            self.list(id);
+            self.enqueue(id);
         }
     }
 
@@ -268,8 +269,8 @@ impl Links {
 impl Links {
     /// Somebody has something to say: there is no time to sleep.
     #[inline]
-    pub fn has_news(&self) -> bool {
-        !self.speakers.is_empty()
+    pub fn has_pending_events(&self) -> bool {
+        !self.ready_queue.is_empty()
     }
 
     /// When [`Links::tick`] has to look at the time.
@@ -305,34 +306,34 @@ impl Links {
             link.flush();
         }
         link.readable |= ready.readable || ready.drain;
-        self.list(id);
+        self.enqueue(id);
     }
 
     /// Part of each turn: names that have been looked up, and limits that are over.
     #[inline]
     pub fn tick(&mut self, net: &mut Reactor, now_us: u64) {
         if !self.lookups.is_empty() {
-            self.look_at_lookups(net, now_us);
+            self.poll_lookups(net, now_us);
         }
         if now_us >= self.due_us {
-            self.look_at_limits(net, now_us);
+            self.check_timeouts(net, now_us);
         }
     }
 
     /// The next event of somebody who may hear it now. Reading happens here, once for each event, so whoever is asked
     /// for more than its turn leaves the others theirs.
-    pub fn next(&mut self, net: &mut Reactor, may_hear: impl Fn(Owner) -> bool) -> Option<(LinkId, Owner, Event)> {
-        self.put_input_away();
-        for _ in 0..self.speakers.len() {
-            let id = self.speakers.pop_front()?;
+    pub fn next(&mut self, net: &mut Reactor, can_receive: impl Fn(Owner) -> bool) -> Option<(LinkId, Owner, Event)> {
+        self.reclaim_buffer();
+        for _ in 0..self.ready_queue.len() {
+            let id = self.ready_queue.pop_front()?;
             let Some(link) = self.find(id) else { continue };
             let owner = link.owner;
-            if !may_hear(owner) {
-                self.speakers.push_back(id);
+            if !can_receive(owner) {
+                self.ready_queue.push_back(id);
                 continue;
             }
-            link.listed = false;
-            if let Some(event) = self.speak(net, id) {
+            link.queued = false;
+            if let Some(event) = self.poll_link(net, id) {
                 return Some((id, owner, event));
             }
         }
@@ -354,7 +355,7 @@ impl Links {
             out: Vec::new(),
             sent: 0,
             writable: false,
-            listed: false,
+            queued: false,
             readable: false,
             held: false,
         };
@@ -370,41 +371,48 @@ impl Links {
     }
 
     /// Gives a link its turn to speak.
-    fn list(&mut self, id: LinkId) {
+    fn enqueue(&mut self, id: LinkId) {
         if let Some(link) = self.find(id)
-            && !std::mem::replace(&mut link.listed, true)
+            && !std::mem::replace(&mut link.queued, true)
         {
-            self.speakers.push_back(id);
+            self.ready_queue.push_back(id);
         }
     }
 
     /// Begins a connection to the first of these that allows it.
-    fn try_addresses(&mut self, net: &mut Reactor, id: LinkId, plan: Plan, addresses: &[SocketAddr], now_us: u64) {
+    fn try_addresses(
+        &mut self,
+        net: &mut Reactor,
+        id: LinkId,
+        plan: ConnectPlan,
+        addresses: &[SocketAddr],
+        now_us: u64,
+    ) {
         let Some(link) = self.find(id) else { return };
         link.disconnect(net);
-        let begun = connect::connect(addresses, plan.source).and_then(|(mut stream, others)| {
+        let attempt = connect::connect(addresses, plan.source).and_then(|(mut stream, others)| {
             if let Some(connector) = &plan.tls {
                 stream = stream.connect_tls(connector)?;
             }
             let token = net.add(&mut stream, Route::Link(id.slot))?;
             Ok((stream, token, others.to_vec()))
         });
-        match begun {
+        match attempt {
             Ok((stream, token, others)) => {
                 (link.stream, link.token) = (stream, Some(token));
-                let next_us = if others.is_empty() { u64::MAX } else { now_us + ADDRESS_PATIENCE_US };
+                let next_us = if others.is_empty() { u64::MAX } else { now_us + ADDRESS_TIMEOUT_US };
                 let due_us = next_us.min(plan.end_us);
-                link.state = State::Connecting(Plan { others, next_us, ..plan });
+                link.state = State::Connecting(ConnectPlan { others, next_us, ..plan });
                 self.due_us = self.due_us.min(due_us);
             }
             Err(error) => self.fail(id, false, error),
         }
     }
 
-    fn fail(&mut self, id: LinkId, begun: bool, error: io::Error) {
+    fn fail(&mut self, id: LinkId, was_attempted: bool, error: io::Error) {
         if let Some(link) = self.find(id) {
-            link.state = State::Failed(begun, error);
-            self.list(id);
+            link.state = State::Failed(was_attempted, error);
+            self.enqueue(id);
         }
     }
 
@@ -421,7 +429,7 @@ impl Links {
     }
 
     #[cold]
-    fn look_at_lookups(&mut self, net: &mut Reactor, now_us: u64) {
+    fn poll_lookups(&mut self, net: &mut Reactor, now_us: u64) {
         for id in std::mem::take(&mut self.lookups) {
             let Some(link) = self.find(id) else { continue };
             let State::LookingUp(lookup, _) = &link.state else { continue };
@@ -438,22 +446,22 @@ impl Links {
     }
 
     #[cold]
-    fn look_at_limits(&mut self, net: &mut Reactor, now_us: u64) {
+    fn check_timeouts(&mut self, net: &mut Reactor, now_us: u64) {
         let (mut over, mut due_us) = (Vec::new(), u64::MAX);
         for (slot, link) in &self.links {
             let (State::LookingUp(_, plan) | State::Connecting(plan)) = &link.state else { continue };
             if now_us >= plan.next_us.min(plan.end_us) {
-                let begun = matches!(link.state, State::Connecting(_));
-                over.push((LinkId { slot: slot as u32, number: link.number }, now_us >= plan.end_us, begun));
+                let was_attempted = matches!(link.state, State::Connecting(_));
+                over.push((LinkId { slot: slot as u32, number: link.number }, now_us >= plan.end_us, was_attempted));
             } else {
                 due_us = due_us.min(plan.next_us).min(plan.end_us);
             }
         }
         self.due_us = due_us;
-        for (id, at_all, begun) in over {
+        for (id, is_final, was_attempted) in over {
             let error = io::Error::from(io::ErrorKind::TimedOut);
-            match at_all {
-                true => self.fail(id, begun, error),
+            match is_final {
+                true => self.fail(id, was_attempted, error),
                 false => self.address_failed(net, id, error, now_us),
             }
         }
@@ -464,12 +472,12 @@ impl Links {
         if let Some(link) = self.find(id) {
             link.flush();
             if link.writable {
-                self.list(id);
+                self.enqueue(id);
             }
         }
     }
 
-    fn speak(&mut self, net: &mut Reactor, id: LinkId) -> Option<Event> {
+    fn poll_link(&mut self, net: &mut Reactor, id: LinkId) -> Option<Event> {
         if self.find(id)?.writable {
             self.flush(id);
         }
@@ -481,14 +489,14 @@ impl Links {
                 let readable = link.readable;
                 self.flush(id);
                 if readable {
-                    self.list(id);
+                    self.enqueue(id);
                 }
                 Some(Event::Up)
             }
             State::Failed(..) => {
                 link.disconnect(net);
                 match self.links.remove(id.slot as usize).state {
-                    State::Failed(begun, error) => Some(Event::Failed { begun, error }),
+                    State::Failed(was_attempted, error) => Some(Event::Failed { was_attempted, error }),
                     _ => None,
                 }
             }
@@ -498,22 +506,22 @@ impl Links {
 
     fn read(&mut self, net: &mut Reactor, id: LinkId) -> Option<Event> {
         let link = self.links.get_mut(id.slot as usize)?;
-        self.shown = Some(id);
-        let ended = match link.stream.read(link.input.room(&mut self.buffer)) {
+        self.last_reader = Some(id);
+        let ended = match link.stream.read(link.input.read_space(&mut self.buffer)) {
             Ok(Moved::Bytes(count)) => {
-                link.input.came(count);
+                link.input.commit_read(count);
                 link.readable = link.stream.may_have_more();
                 if link.readable {
-                    self.list(id);
+                    self.enqueue(id);
                 }
                 return Some(Event::Input(count));
             }
             Ok(Moved::WouldBlock) => {
                 link.readable = link.stream.may_have_more();
                 if link.readable {
-                    self.list(id);
+                    self.enqueue(id);
                 }
-                self.put_input_away();
+                self.reclaim_buffer();
                 return None;
             }
             Ok(Moved::Closed) => None,
@@ -524,10 +532,10 @@ impl Links {
     }
 
     /// A link keeps what its owner has left of its input; the buffer is for the next one.
-    fn put_input_away(&mut self) {
-        if let Some(id) = self.shown.take()
+    fn reclaim_buffer(&mut self) {
+        if let Some(id) = self.last_reader.take()
             && let Some(link) = self.find(id)
-            && let Some(buffer) = link.input.settle()
+            && let Some(buffer) = link.input.release_buffer()
         {
             self.buffer = buffer;
         }

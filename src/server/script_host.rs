@@ -11,7 +11,7 @@
 use super::Server;
 use super::checks::{self, SlowPathFlags};
 use super::client::{Client, Flags as ClientFlags};
-use super::cluster::Elsewhere;
+use super::cluster::Redirect;
 use super::registry::{CommandId, Unknown};
 use super::sentinel::lease::NO_LEASE;
 use crate::acl::Denied;
@@ -357,14 +357,17 @@ impl ScriptHost<'_> {
         let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
         let flags = client.map_or(ClientFlags::default(), |client| client.flags);
         let slot = self.srv.slot_for_script(flags, self.written, command_id, args).map_err(|why| match why {
-            Elsewhere::IsDown => "ERR Script attempted to execute a command while the cluster is down",
-            Elsewhere::ReadsOnly => {
+            Redirect::IsDown => "ERR Script attempted to execute a command while the cluster is down",
+            Redirect::ReadsOnly => {
                 "ERR Script attempted to execute a write command while the cluster is down and readonly"
             }
             _ => "ERR Script attempted to access a non local key in a cluster node",
         })?;
         // It may have run for long since its client was let in.
-        if !self.written && self.srv.registry.entry(command_id).spec.flags.has(WRITE) && !self.srv.is_master_still() {
+        if !self.written
+            && self.srv.registry.entry(command_id).spec.flags.has(WRITE)
+            && !self.srv.holds_cluster_lease_now()
+        {
             return Err("ERR Script attempted to execute a command while the cluster is down");
         }
         match slot.filter(|_| self.permissions.one_slot) {

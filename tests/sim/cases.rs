@@ -13,8 +13,8 @@ const NONE: Gap = Some(0);
 const FAILOVER: Gap = Some(TIMEOUT + 500);
 
 struct Case {
-    what: &'static str,
-    strike: fn(&mut World, [usize; 4]),
+    name: &'static str,
+    inject: fn(&mut World, [usize; 4]),
     gaps: [Gap; 2],
 }
 
@@ -27,54 +27,54 @@ fn cut(world: &mut World, from: usize, to: usize) {
 }
 
 const CASES: &[Case] = &[
-    Case { what: "M1 dies", strike: |w, [m1, ..]| kill(w, &[m1]), gaps: [FAILOVER, NONE] },
-    Case { what: "M2 dies", strike: |w, [_, m2, ..]| kill(w, &[m2]), gaps: [NONE, FAILOVER] },
-    Case { what: "S1 dies", strike: |w, [_, _, s1, _]| kill(w, &[s1]), gaps: [NONE, NONE] },
-    Case { what: "S2 dies", strike: |w, [.., s2]| kill(w, &[s2]), gaps: [NONE, NONE] },
-    Case { what: "M1 and S2 die", strike: |w, [m1, _, _, s2]| kill(w, &[m1, s2]), gaps: [FAILOVER, NONE] },
-    Case { what: "S1 and S2 die", strike: |w, [_, _, s1, s2]| kill(w, &[s1, s2]), gaps: [NONE, NONE] },
-    Case { what: "M2 and S2 die", strike: |w, [_, m2, _, s2]| kill(w, &[m2, s2]), gaps: [NONE, None] },
-    Case { what: "M1 and M2 die", strike: |w, [m1, m2, ..]| kill(w, &[m1, m2]), gaps: [None, None] },
-    Case { what: "M1 and S1 die", strike: |w, [m1, _, s1, _]| kill(w, &[m1, s1]), gaps: [None, None] },
-    Case { what: "M2 and S1 die", strike: |w, [_, m2, s1, _]| kill(w, &[m2, s1]), gaps: [None, None] },
+    Case { name: "M1 dies", inject: |w, [m1, ..]| kill(w, &[m1]), gaps: [FAILOVER, NONE] },
+    Case { name: "M2 dies", inject: |w, [_, m2, ..]| kill(w, &[m2]), gaps: [NONE, FAILOVER] },
+    Case { name: "S1 dies", inject: |w, [_, _, s1, _]| kill(w, &[s1]), gaps: [NONE, NONE] },
+    Case { name: "S2 dies", inject: |w, [.., s2]| kill(w, &[s2]), gaps: [NONE, NONE] },
+    Case { name: "M1 and S2 die", inject: |w, [m1, _, _, s2]| kill(w, &[m1, s2]), gaps: [FAILOVER, NONE] },
+    Case { name: "S1 and S2 die", inject: |w, [_, _, s1, s2]| kill(w, &[s1, s2]), gaps: [NONE, NONE] },
+    Case { name: "M2 and S2 die", inject: |w, [_, m2, _, s2]| kill(w, &[m2, s2]), gaps: [NONE, None] },
+    Case { name: "M1 and M2 die", inject: |w, [m1, m2, ..]| kill(w, &[m1, m2]), gaps: [None, None] },
+    Case { name: "M1 and S1 die", inject: |w, [m1, _, s1, _]| kill(w, &[m1, s1]), gaps: [None, None] },
+    Case { name: "M2 and S1 die", inject: |w, [_, m2, s1, _]| kill(w, &[m2, s1]), gaps: [None, None] },
     Case {
-        what: "M1 dies, M2 after 2.5 timeouts",
-        strike: |w, [m1, m2, ..]| {
+        name: "M1 dies, M2 after 2.5 timeouts",
+        inject: |w, [m1, m2, ..]| {
             w.kill(m1);
             w.run(5 * TIMEOUT / 2);
             w.kill(m2);
         },
         gaps: [FAILOVER, FAILOVER],
     },
-    Case { what: "M1 is cut off", strike: |w, [m1, ..]| w.split(&[m1]), gaps: [FAILOVER, NONE] },
-    Case { what: "M1 S1 | M2 S2", strike: |w, [m1, _, s1, _]| w.split(&[m1, s1]), gaps: [NONE, None] },
-    Case { what: "M1 M2 | S1 S2", strike: |w, [m1, m2, ..]| w.split(&[m1, m2]), gaps: [NONE, NONE] },
-    Case { what: "M1 S2 | M2 S1", strike: |w, [m1, _, _, s2]| w.split(&[m1, s2]), gaps: [FAILOVER, NONE] },
+    Case { name: "M1 is cut off", inject: |w, [m1, ..]| w.split(&[m1]), gaps: [FAILOVER, NONE] },
+    Case { name: "M1 S1 | M2 S2", inject: |w, [m1, _, s1, _]| w.split(&[m1, s1]), gaps: [NONE, None] },
+    Case { name: "M1 M2 | S1 S2", inject: |w, [m1, m2, ..]| w.split(&[m1, m2]), gaps: [NONE, NONE] },
+    Case { name: "M1 S2 | M2 S1", inject: |w, [m1, _, _, s2]| w.split(&[m1, s2]), gaps: [FAILOVER, NONE] },
     Case {
-        what: "M1 and M2 do not reach each other",
-        strike: |w, [m1, m2, ..]| {
+        name: "M1 and M2 do not reach each other",
+        inject: |w, [m1, m2, ..]| {
             cut(w, m1, m2);
             cut(w, m2, m1);
         },
         gaps: [NONE, NONE],
     },
-    Case { what: "M1 does not reach M2", strike: |w, [m1, m2, ..]| cut(w, m1, m2), gaps: [NONE, NONE] },
-    Case { what: "S1 does not reach M1", strike: |w, [m1, _, s1, _]| cut(w, s1, m1), gaps: [NONE, NONE] },
+    Case { name: "M1 does not reach M2", inject: |w, [m1, m2, ..]| cut(w, m1, m2), gaps: [NONE, NONE] },
+    Case { name: "S1 does not reach M1", inject: |w, [m1, _, s1, _]| cut(w, s1, m1), gaps: [NONE, NONE] },
     Case {
-        what: "M1 hears nobody",
-        strike: |w, [m1, a, b, c]| [a, b, c].into_iter().for_each(|other| cut(w, other, m1)),
+        name: "M1 hears nobody",
+        inject: |w, [m1, a, b, c]| [a, b, c].into_iter().for_each(|other| cut(w, other, m1)),
         gaps: [FAILOVER, NONE],
     },
     Case {
-        what: "nobody hears M1",
-        strike: |w, [m1, a, b, c]| [a, b, c].into_iter().for_each(|other| cut(w, m1, other)),
+        name: "nobody hears M1",
+        inject: |w, [m1, a, b, c]| [a, b, c].into_iter().for_each(|other| cut(w, m1, other)),
         gaps: [FAILOVER, NONE],
     },
-    Case { what: "M1 sleeps", strike: |w, [m1, ..]| w.pause(m1, 5 * TIMEOUT), gaps: [FAILOVER, NONE] },
+    Case { name: "M1 sleeps", inject: |w, [m1, ..]| w.pause(m1, 5 * TIMEOUT), gaps: [FAILOVER, NONE] },
 ];
 
 /// Runs on, and tells how long nobody wrote the slots of M1 and M2.
-fn watch(world: &mut World, [m1, m2, s1, s2]: [usize; 4]) -> [Gap; 2] {
+fn measure_gaps(world: &mut World, [m1, m2, s1, s2]: [usize; 4]) -> [Gap; 2] {
     let (mut last, mut gaps) = ([world.now; 2], [0; 2]);
     let end = world.now + 10 * TIMEOUT;
     while world.now < end {
@@ -90,7 +90,7 @@ fn watch(world: &mut World, [m1, m2, s1, s2]: [usize; 4]) -> [Gap; 2] {
 }
 
 #[test]
-fn each_loss_costs_what_it_must() {
+fn two_master_write_downtime_is_bounded_for_each_failure() {
     let mut wrong = 0;
     for case in CASES {
         let mut worst = [Some(0); 2];
@@ -103,11 +103,11 @@ fn each_loss_costs_what_it_must() {
             }
             let is_voter = |node: usize| {
                 let core = &world.nodes[node].core;
-                core.voters_list().has(core.nodes().me().id)
+                core.voter_config().has(core.nodes().me().id)
             };
             let names = if is_voter(2) { [0, 1, 2, 3] } else { [1, 0, 3, 2] };
-            (case.strike)(&mut world, names);
-            let gaps = watch(&mut world, names);
+            (case.inject)(&mut world, names);
+            let gaps = measure_gaps(&mut world, names);
             for shard in 0..2 {
                 is_right &= match (gaps[shard], case.gaps[shard]) {
                     (Some(gap), Some(limit)) => gap <= limit,
@@ -116,7 +116,7 @@ fn each_loss_costs_what_it_must() {
                 worst[shard] = worst[shard].and_then(|before| gaps[shard].map(|gap| gap.max(before)));
             }
         }
-        println!("{:<36} {worst:?} {}", case.what, if is_right { "" } else { "WRONG" });
+        println!("{:<36} {worst:?} {}", case.name, if is_right { "" } else { "WRONG" });
         wrong += u32::from(!is_right);
     }
     assert_eq!(wrong, 0, "cases that cost more or less than they must");

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redstart::base::ids::RunId;
-use redstart::cluster::voters::{List, Number, Seat};
-use redstart::cluster::wire::{Body, Word};
+use redstart::cluster::voters::{ConfigVersion, VoterConfig, VoterId};
+use redstart::cluster::wire::{Body, ReconfigMsg};
 use redstart::cluster::{MYSELF, Message, Slot, To};
 
 use super::{EPOCH, World};
@@ -18,7 +18,7 @@ pub struct Ledger {
     votes: BTreeMap<(usize, u64), (RunId, u32)>,
     /// What was won in an epoch: slots, or the right to change the list.
     won: BTreeMap<u64, usize>,
-    lists: BTreeMap<Number, List>,
+    configs: BTreeMap<ConfigVersion, VoterConfig>,
     /// Who wrote last to each shard, which its first slot tells, and when it was written to.
     written: BTreeMap<Slot, (usize, Vec<i64>)>,
 }
@@ -26,7 +26,7 @@ pub struct Ledger {
 impl World {
     pub fn fail(&self, what: &str) -> ! {
         // Without a rule that is what should come.
-        if self.without.is_none() {
+        if self.disabled_rule.is_none() {
             self.show();
         }
         panic!("{what} at {}", self.now - EPOCH);
@@ -40,29 +40,31 @@ impl World {
 
     /// A vote leaves. It is the only one in its epoch, and on disk.
     pub(super) fn check_vote(&mut self, from: usize, to: &To, message: &Message) {
-        let (Body::Vote | Body::Voters(Word::Agree(_)), To::Peers(peers)) = (&message.body, to) else { return };
+        let (Body::Vote | Body::Voters(ReconfigMsg::Promise(_)), To::Peers(peers)) = (&message.body, to) else {
+            return;
+        };
         let (node, epoch) = (&self.nodes[from], message.current_epoch);
-        let whom = node.core.nodes()[peers[0]].id;
-        let is_about_slots = message.body == Body::Vote && node.core.has_list();
+        let candidate = node.core.nodes()[peers[0]].id;
+        let is_about_slots = message.body == Body::Vote && node.core.has_voter_config();
         let is_kept = node.disk.contains(&format!("lastVoteEpoch {epoch}"))
             && (!is_about_slots || node.votes.contains(&format!("voted {epoch} ")));
         if !is_kept {
             self.fail(&format!("node {from} gives a vote that is not on disk"));
         }
-        self.count_vote(from, epoch, whom);
-        self.moment = Some(from);
+        self.count_vote(from, epoch, candidate);
+        self.last_transition = Some(from);
     }
 
-    fn count_vote(&mut self, from: usize, epoch: u64, whom: RunId) {
-        if self.ledger.votes.insert((from, epoch), (whom, self.nodes[from].token)).is_some() {
+    fn count_vote(&mut self, from: usize, epoch: u64, candidate: RunId) {
+        if self.ledger.votes.insert((from, epoch), (candidate, self.nodes[from].incarnation)).is_some() {
             self.fail(&format!("node {from} votes twice in epoch {epoch}"));
         }
     }
 
     /// A node has won an epoch: nobody else has, and a majority of the list on its disk has voted for it, itself if that is
     /// needed.
-    pub(super) fn check_winner(&mut self, number: usize, epoch: u64, list: &List) {
-        if self.has_unvoted {
+    pub(super) fn check_winner(&mut self, number: usize, epoch: u64, config: &VoterConfig) {
+        if self.has_unelected_epoch {
             return;
         }
         if let Some(other) = self.ledger.won.insert(epoch, number) {
@@ -70,54 +72,57 @@ impl World {
         }
         let own = self.nodes[number].core.nodes().me().id;
         // A node that has lost its votes has no say until it has another seat.
-        let voted = |seat: &Seat| {
-            let voter = self.nodes.iter().position(|node| node.core.nodes().me().id == seat.node);
-            voter.is_some_and(|voter| self.ledger.votes.get(&(voter, epoch)) == Some(&(own, seat.token)))
+        let voted = |voter_id: &VoterId| {
+            let voter = self.nodes.iter().position(|node| node.core.nodes().me().id == voter_id.node);
+            voter.is_some_and(|voter| self.ledger.votes.get(&(voter, epoch)) == Some(&(own, voter_id.incarnation)))
         };
-        if !list.is_on() || list.agrees(voted) {
+        if !config.is_active() || config.has_quorum(voted) {
             return;
         }
-        let has_seat = |seat: &Seat| seat.node == own && seat.token == self.nodes[number].token;
-        if !list.agrees(|seat| has_seat(seat) || voted(seat)) {
+        let is_own_id =
+            |voter_id: &VoterId| voter_id.node == own && voter_id.incarnation == self.nodes[number].incarnation;
+        if !config.has_quorum(|voter_id| is_own_id(voter_id) || voted(voter_id)) {
             self.fail(&format!("node {number} wins epoch {epoch} without a majority"));
         }
         self.count_vote(number, epoch, own);
     }
 
     /// A node has another list on disk than before.
-    pub(super) fn check_lists(&mut self, number: usize, before: &List) {
-        let list = self.nodes[number].list.clone();
-        if list.number.epoch == 0 {
+    pub(super) fn check_configs(&mut self, number: usize, before: &VoterConfig) {
+        let config = self.nodes[number].config.clone();
+        if config.version.epoch == 0 {
             return;
         }
-        if self.has_two_writers && self.has_unvoted {
+        if self.has_two_writers && self.has_unelected_epoch {
             return;
         }
-        match self.ledger.lists.insert(list.number, list.clone()) {
-            Some(known) if known != list => self.fail(&format!("two lists have the number {:?}", list.number)),
-            None if !list.number.is_settled => self.check_winner(number, list.number.epoch, before),
+        match self.ledger.configs.insert(config.version, config.clone()) {
+            Some(known) if known != config => self.fail(&format!("two lists have the number {:?}", config.version)),
+            None if !config.version.is_committed => self.check_winner(number, config.version.epoch, before),
             _ => {}
         }
-        let lists: Vec<List> = self.nodes.iter().map(|node| node.list.clone()).filter(List::is_on).collect();
-        for (at, one) in lists.iter().enumerate() {
-            let others = lists[at + 1..].iter().filter(|other| other.number != one.number);
-            if others.into_iter().any(|other| self.are_apart(one, other)) {
+        let configs: Vec<VoterConfig> =
+            self.nodes.iter().map(|node| node.config.clone()).filter(VoterConfig::is_active).collect();
+        for (at, one) in configs.iter().enumerate() {
+            let others = configs[at + 1..].iter().filter(|other| other.version != one.version);
+            if others.into_iter().any(|other| self.have_disjoint_quorums(one, other)) {
                 self.fail("two lists have majorities without a common node");
             }
         }
     }
 
     /// Whether each of both lists could decide something without the other. Who has a newer list helps none that is older.
-    fn are_apart(&self, one: &List, other: &List) -> bool {
-        let helps = |list: &List, number: usize| {
+    fn have_disjoint_quorums(&self, one: &VoterConfig, other: &VoterConfig) -> bool {
+        let helps = |config: &VoterConfig, number: usize| {
             let node = &self.nodes[number];
             let id = node.core.nodes().me().id;
-            node.list.number <= list.number && list.all().any(|seat| seat.node == id && seat.token == node.token)
+            node.config.version <= config.version
+                && config.all().any(|voter_id| voter_id.node == id && voter_id.incarnation == node.incarnation)
         };
-        let agrees = |list: &List, set: u32| {
-            let is_in = |number: usize| set >> number & 1 == 1 && helps(list, number);
+        let agrees = |config: &VoterConfig, set: u32| {
+            let is_in = |number: usize| set >> number & 1 == 1 && helps(config, number);
             let find = |id| (0..self.nodes.len()).find(|number| self.nodes[*number].core.nodes().me().id == id);
-            list.agrees(|seat| find(seat.node).is_some_and(is_in))
+            config.has_quorum(|voter_id| find(voter_id.node).is_some_and(is_in))
         };
         (0..1u32 << self.nodes.len()).any(|set| agrees(one, set) && agrees(other, !set))
     }
@@ -141,9 +146,10 @@ impl World {
             }
             let slot = self.first_slot(number);
             // Who takes over by order does not wait for the master where no list of voters is on, as in Redis.
-            let by_order =
-                |other: usize| self.has_unvoted && [other, number].iter().all(|at| !self.nodes[*at].list.is_on());
-            let is_excused = |other: usize| by_order(other) || self.count_different_masters(other, number);
+            let is_manual = |other: usize| {
+                self.has_unelected_epoch && [other, number].iter().all(|at| !self.nodes[*at].config.is_active())
+            };
+            let is_excused = |other: usize| is_manual(other) || self.count_different_masters(other, number);
             if let Some(other) = writers.insert(slot, number).filter(|other| !is_excused(*other)) {
                 self.fail(&format!("nodes {other} and {number} write the same slots"));
             }
@@ -154,23 +160,23 @@ impl World {
     /// partition hides an earlier failover from one of them. Their majorities need not intersect then.
     fn count_different_masters(&self, one: usize, other: usize) -> bool {
         let masters = |at: usize| {
-            let ids = self.nodes[at].core.nodes().voters().map(|(_, node)| node.id);
+            let ids = self.nodes[at].core.nodes().slot_owners().map(|(_, node)| node.id);
             ids.filter(|id| *id != self.id(one) && *id != self.id(other)).collect::<BTreeSet<_>>()
         };
-        !self.nodes[one].list.is_on() && !self.nodes[other].list.is_on() && masters(one) != masters(other)
+        !self.nodes[one].config.is_active() && !self.nodes[other].config.is_active() && masters(one) != masters(other)
     }
 
     /// A node writes. If somebody else did before, it has all but the last of that.
-    pub(super) fn note_write(&mut self, number: usize) {
+    pub(super) fn record_write(&mut self, number: usize) {
         let (now, Some(slot)) = (self.now, self.first_slot(number)) else { return };
-        let had_until = std::mem::replace(&mut self.nodes[number].has_until, now);
+        let had_until = std::mem::replace(&mut self.nodes[number].synced_until, now);
         let (writer, times) = self.ledger.written.entry(slot).or_insert_with(|| (number, Vec::new()));
         let is_other = std::mem::replace(writer, number) != number;
         let missing = &times[times.partition_point(|at| *at <= had_until)..];
-        let lacks = if let [first, .., last] = missing { last - first } else { 0 };
+        let lost_ms = if let [first, .., last] = missing { last - first } else { 0 };
         times.push(now);
-        if is_other && self.may_lack.is_some_and(|limit| lacks > limit) {
-            self.fail(&format!("node {number} takes over without the last {lacks} ms of writes"));
+        if is_other && self.max_lost_ms.is_some_and(|limit| lost_ms > limit) {
+            self.fail(&format!("node {number} takes over without the last {lost_ms} ms of writes"));
         }
     }
 }

@@ -3,8 +3,8 @@
 //! `scripts/operations` plays the same kinds of actions on real processes. Here each action states how long a shard may be
 //! without a writable master, and a thousand seeds take minutes.
 
-use redstart::cluster::manual_failover::Manner;
-use redstart::cluster::orders::SlotOrder;
+use redstart::cluster::admin::SetSlotAction;
+use redstart::cluster::manual_failover::FailoverMode;
 use redstart::cluster::{MYSELF, Slot};
 
 use crate::scenarios::seeds;
@@ -27,9 +27,9 @@ const ACTIONS: &[(&str, Action)] = &[
     ("lose the replicas one at a time", Operator::lose_replicas_in_turn),
     ("replace a replica", Operator::replace_replica),
     ("remove a replica and add it again", Operator::reset_replica),
-    ("planned failover", |op| op.fail_over(Manner::Agreed)),
-    ("forced failover", |op| op.fail_over(Manner::Forced)),
-    ("takeover", |op| op.fail_over(Manner::Alone)),
+    ("planned failover", |op| op.fail_over(FailoverMode::Default)),
+    ("forced failover", |op| op.fail_over(FailoverMode::Force)),
+    ("takeover", |op| op.fail_over(FailoverMode::Takeover)),
     ("lose a master", Operator::lose_master),
     ("freeze a master", Operator::freeze_master),
     ("restart a master", Operator::restart_master),
@@ -45,7 +45,7 @@ impl Operator {
     }
 
     fn masters(&self) -> Vec<usize> {
-        self.running(|me| me.is_voter())
+        self.running(|me| me.owns_slots())
     }
 
     fn replicas(&self) -> Vec<usize> {
@@ -92,11 +92,13 @@ impl Operator {
         let limit = 4 * self.world.timeout() + 3 * PROMPT_MS;
         self.world.wait("the cluster is healthy", limit, 50, |w| {
             let is_ready = |at: usize| w.nodes[at].core.failover_blocker(&w.facts(at)).is_none();
-            let is_seated = |at: usize| {
+            let masters_are_voters = |at: usize| {
                 let core = &w.nodes[at].core;
-                !core.has_list() || core.nodes().voters().all(|(_, master)| core.voters_list().has(master.id))
+                !core.has_voter_config()
+                    || core.nodes().slot_owners().all(|(_, master)| core.voter_config().has(master.id))
             };
-            (0..w.nodes.len()).filter(|at| w.nodes[*at].is_up).all(|at| is_ready(at) && is_seated(at)) && w.is_whole()
+            (0..w.nodes.len()).filter(|at| w.nodes[*at].is_up).all(|at| is_ready(at) && masters_are_voters(at))
+                && w.is_converged()
         });
     }
 
@@ -112,20 +114,20 @@ impl Operator {
         let id = self.world.id(node);
         for at in self.running(|me| me.id != id) {
             if self.world.nodes[at].knows(id) {
-                self.world.order(at, |core, facts| core.forget(facts, id)).unwrap();
+                self.world.apply(at, |core, facts| core.forget(facts, id)).unwrap();
             }
         }
     }
 
     fn join(&mut self, node: usize, master: Option<usize>) {
         let address = self.world.address(self.masters()[0]);
-        self.world.order(node, |core, facts| core.meet(facts, address));
+        self.world.apply(node, |core, facts| core.meet(facts, address));
         let (running, id) = (self.running(|_| true), self.world.id(node));
         self.world.until("all nodes know each other", 10 * self.world.timeout(), |w| {
             running.iter().all(|at| w.nodes[*at].knows(id) && w.nodes[node].knows(w.id(*at)))
         });
         if let Some(id) = master.map(|master| self.world.id(master)) {
-            self.world.order(node, |core, facts| core.replicate(facts, id, false)).unwrap();
+            self.world.apply(node, |core, facts| core.replicate(facts, id, false)).unwrap();
         }
     }
 
@@ -162,15 +164,15 @@ impl Operator {
     fn reset_replica(&mut self) {
         let (replica, master) = self.pick_shard();
         self.forget(replica);
-        self.world.order(replica, |core, facts| core.reset(facts, true));
+        self.world.apply(replica, |core, facts| core.reset(facts, true));
         self.stay_writable(2 * self.world.timeout());
         self.join(replica, Some(master));
     }
 
     /// Half of the time the old master is stopped as soon as it has been replaced.
-    fn fail_over(&mut self, manner: Manner) {
+    fn fail_over(&mut self, mode: FailoverMode) {
         let (replica, master) = self.pick_shard();
-        self.world.order(replica, |core, facts| core.fail_over(facts, manner)).unwrap();
+        self.world.apply(replica, |core, facts| core.fail_over(facts, mode)).unwrap();
         self.world.until("the replica takes over", PROMPT_MS, |w| {
             if w.nodes.iter().any(|node| node.is_up && !node.core.state().is_ok) {
                 w.fail("CLUSTERDOWN in a planned failover");
@@ -232,7 +234,7 @@ impl Operator {
         let masters: Vec<usize> = successors.iter().map(|replica| self.master_of(*replica)).collect();
         masters.iter().for_each(|master| self.world.kill(*master));
         for replica in successors {
-            self.world.order(replica, |core, facts| core.fail_over(facts, Manner::Alone)).unwrap();
+            self.world.apply(replica, |core, facts| core.fail_over(facts, FailoverMode::Takeover)).unwrap();
             self.world.run(50);
         }
         self.recover(PROMPT_MS);
@@ -282,10 +284,13 @@ impl Operator {
 
     fn move_slot(&mut self, slot: Slot, from: usize, to: usize) {
         let (source, target) = (self.world.id(from), self.world.id(to));
-        let steps =
-            [(to, SlotOrder::Importing(source)), (from, SlotOrder::Migrating(target)), (to, SlotOrder::Node(target))];
+        let steps = [
+            (to, SetSlotAction::Importing(source)),
+            (from, SetSlotAction::Migrating(target)),
+            (to, SetSlotAction::Node(target)),
+        ];
         for (node, step) in steps {
-            self.world.order(node, |core, facts| core.set_slot(facts, slot, step, false)).unwrap();
+            self.world.apply(node, |core, facts| core.set_slot(facts, slot, step, false)).unwrap();
         }
         self.world.run(10);
     }
@@ -302,7 +307,7 @@ fn routine_operations_keep_the_cluster_serving() {
         let mut world = World::new(masters + replicas, seed, if seed % 3 == 0 { 1_000 } else { 5_000 });
         world.form(masters);
         // `scenarios` checks the guarantees that explicit commands and moved slots suspend.
-        (world.has_unvoted, world.has_two_writers) = (true, true);
+        (world.has_unelected_epoch, world.has_two_writers) = (true, true);
         let mut operator = Operator { world, is_persistent: seed % 2 == 0 };
         for _ in 0..witnesses {
             let witness = operator.world.add_node(None);

@@ -1,36 +1,36 @@
 //! What a cluster promises as a whole, one situation each.
 
 use redstart::base::ids::RunId;
-use redstart::cluster::manual_failover::Manner;
-use redstart::cluster::orders::SlotOrder;
+use redstart::cluster::admin::SetSlotAction;
+use redstart::cluster::manual_failover::FailoverMode;
 use redstart::cluster::voters::Policy;
 use redstart::cluster::{MYSELF, Slot};
 
 use crate::world::{TIMEOUT, World};
 
 #[test]
-fn nodes_that_meet_one_know_all() {
+fn meet_with_one_node_spreads_to_all_nodes() {
     let world = World::formed(3, 1, 1);
-    assert!(world.is_whole());
+    assert!(world.is_converged());
 }
 
 /// The first of so many masters dies, again and again in another world, and comes back as a replica.
-fn replaces_a_dead_master(masters: usize) {
+fn check_failover_of_dead_master(masters: usize) {
     let mut longest = 0;
     for seed in 0..30 {
         let mut world = World::formed(masters, 1, seed);
         if masters < 3 {
-            world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_list()));
+            world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
             world.run(3 * TIMEOUT);
-            assert!(world.is_whole());
+            assert!(world.is_converged());
         }
         world.kill(0);
         let took = world.until("its replica takes over", 10 * TIMEOUT, |w| w.writes(masters));
         longest = longest.max(took);
-        world.until("all agree", 10 * TIMEOUT, World::is_whole);
+        world.until("all agree", 10 * TIMEOUT, World::is_converged);
         world.start(0);
         world.until("it comes back as a replica", 10 * TIMEOUT, |w| {
-            w.nodes[0].core.nodes().me().master.is_some() && w.is_whole()
+            w.nodes[0].core.nodes().me().master.is_some() && w.is_converged()
         });
     }
     println!("replaced after {longest} ms at most");
@@ -38,22 +38,22 @@ fn replaces_a_dead_master(masters: usize) {
 }
 
 #[test]
-fn a_dead_master_is_replaced_within_a_second_after_the_timeout() {
-    replaces_a_dead_master(3);
+fn failover_completes_within_a_second_after_node_timeout() {
+    check_failover_of_dead_master(3);
 }
 
 /// The one that is left could not replace the other alone.
 #[test]
-fn one_of_two_masters_is_replaced() {
-    replaces_a_dead_master(2);
+fn failover_works_with_two_masters() {
+    check_failover_of_dead_master(2);
 }
 
 /// A vote is on disk before it leaves. Where that takes longer than an epoch lasts at first, later ones must last longer.
 #[test]
-fn one_of_two_masters_is_replaced_on_slow_disks_too() {
+fn failover_works_with_two_masters_on_slow_disks() {
     for seed in 0..10 {
         let mut world = World::formed(2, 1, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_list()));
+        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         world.run(3 * TIMEOUT);
         world.disk_ms = 300;
         world.kill(0);
@@ -63,7 +63,7 @@ fn one_of_two_masters_is_replaced_on_slow_disks_too() {
 
 /// Its master has just gone, and who slept cannot know for how long.
 #[test]
-fn a_replica_that_slept_holds_nobody_for_silent_at_once() {
+fn stalled_replica_does_not_mark_master_failing_on_resume() {
     for seed in 0..30 {
         let mut world = World::formed(1, 1, seed);
         world.pause(1, 5 * TIMEOUT);
@@ -72,13 +72,13 @@ fn a_replica_that_slept_holds_nobody_for_silent_at_once() {
         for _ in 0..TIMEOUT / 2 {
             world.run(1);
             let state = world.nodes[1].core.state();
-            assert!(state.is_ok, "seed {seed}: {}", state.why);
+            assert!(state.is_ok, "seed {seed}: {}", state.reason);
         }
     }
 }
 
 #[test]
-fn a_minority_stops_writing_within_the_timeout() {
+fn minority_master_stops_writes_within_node_timeout() {
     for seed in 0..10 {
         let mut world = World::formed(3, 1, seed);
         world.split(&[0, 4]);
@@ -86,12 +86,12 @@ fn a_minority_stops_writing_within_the_timeout() {
         assert!(!world.writes(0), "seed {seed}: a master that reaches no majority writes on");
         world.until("the majority has a successor", 10 * TIMEOUT, |w| w.writes(3));
         world.cuts.clear();
-        world.until("all agree", 20 * TIMEOUT, World::is_whole);
+        world.until("all agree", 20 * TIMEOUT, World::is_converged);
     }
 }
 
 #[test]
-fn a_master_that_slept_writes_nothing_when_it_wakes() {
+fn replaced_master_accepts_no_writes_after_a_stall() {
     let mut world = World::formed(3, 1, 7);
     world.pause(1, 5 * TIMEOUT);
     world.until("its replica takes over", 5 * TIMEOUT, |w| w.writes(4));
@@ -100,13 +100,13 @@ fn a_master_that_slept_writes_nothing_when_it_wakes() {
         world.run(1);
         assert!(!(world.writes(1) && world.writes(4)), "both write");
     }
-    assert!(world.is_whole());
+    assert!(world.is_converged());
 }
 
 /// On a slow network the news of a successor arrives after the answers to the old master's questions. That no slot is
 /// written at two nodes is checked at each step.
 #[test]
-fn a_master_that_wakes_amid_the_election_does_not_write_beside_its_successor() {
+fn master_resuming_during_election_never_overlaps_with_successor() {
     for sleep in (TIMEOUT..2 * TIMEOUT).step_by(5) {
         let mut world = World::formed(3, 1, sleep as u64);
         world.delay = 50;
@@ -117,7 +117,7 @@ fn a_master_that_wakes_amid_the_election_does_not_write_beside_its_successor() {
 
 /// Each node reads its data set for up to two timeouts, and keeps silent as long. With its data or, as a cache, without.
 #[test]
-fn a_cluster_that_is_restarted_as_a_whole_goes_on() {
+fn cluster_recovers_after_all_nodes_restart() {
     for seed in 0..20 {
         let mut world = World::formed(3, 1, seed);
         (0..6).for_each(|node| world.kill(node));
@@ -128,7 +128,7 @@ fn a_cluster_that_is_restarted_as_a_whole_goes_on() {
             }
             world.start(node);
         }
-        let took = world.until("all agree", 10 * TIMEOUT, World::is_whole);
+        let took = world.until("all agree", 10 * TIMEOUT, World::is_converged);
         println!("whole again after {took} ms");
     }
 }
@@ -221,11 +221,11 @@ fn master_regains_a_voter_after_an_election_without_a_winner() {
 fn meet_is_repeated_until_the_other_node_connects_back() {
     let mut world = World::new(2, 1, TIMEOUT);
     let address = world.address(1);
-    world.order(0, |core, facts| core.meet(facts, address));
-    world.late.push((1, 0, |message| matches!(message.body, redstart::cluster::wire::Body::Meet(_))));
+    world.apply(0, |core, facts| core.meet(facts, address));
+    world.hold_rules.push((1, 0, |message| matches!(message.body, redstart::cluster::wire::Body::Meet(_))));
     world.run(3 * TIMEOUT);
     assert_eq!((world.nodes[0].known(), world.nodes[1].known()), (2, 1));
-    world.late.clear();
+    world.hold_rules.clear();
     world.until("both know each other", 5 * TIMEOUT, |w| w.nodes[1].known() == 2);
 }
 
@@ -237,20 +237,20 @@ fn nodes_with_new_addresses_find_each_other_by_name() {
         (0..6).for_each(|node| world.kill(node));
         (0..moved).for_each(|node| world.move_away(node));
         (0..6).for_each(|node| world.start(node));
-        world.until("all agree", 10 * TIMEOUT, World::is_whole);
+        world.until("all agree", 10 * TIMEOUT, World::is_converged);
     }
 }
 
 #[test]
-fn who_was_forgotten_can_be_met_again() {
+fn forgotten_node_can_rejoin_with_meet() {
     let mut world = World::formed(3, 1, 3);
     let id = world.nodes[5].core.nodes().me().id;
-    (0..5).for_each(|node| _ = world.order(node, |core, facts| core.forget(facts, id)));
-    world.order(5, |core, facts| core.reset(facts, false));
+    (0..5).for_each(|node| _ = world.apply(node, |core, facts| core.forget(facts, id)));
+    world.apply(5, |core, facts| core.reset(facts, false));
     world.run(5 * TIMEOUT);
     assert!((0..5).all(|node| world.nodes[node].known() == 5), "hearsay has brought it back");
     let address = world.nodes[0].core.nodes().me().address;
-    world.order(5, |core, facts| core.meet(facts, address));
+    world.apply(5, |core, facts| core.meet(facts, address));
     world.until("it is met", 2 * TIMEOUT, |w| w.nodes[0].known() == 6);
     // The others take nobody's word for it until they have forgotten that they forgot it.
     world.until("everybody knows it", 70_000, |w| w.nodes.iter().all(|node| node.known() == 6));
@@ -258,25 +258,25 @@ fn who_was_forgotten_can_be_met_again() {
 
 /// Somebody is cut off meanwhile, and the forgotten node itself goes on asking everybody.
 #[test]
-fn one_forget_reaches_all() {
+fn forget_propagates_to_all_nodes() {
     for seed in 0..10 {
         let mut world = World::formed(3, 1, seed);
         let id = world.nodes[5].core.nodes().me().id;
         let knows = |world: &World, node: usize| world.nodes[node].core.nodes().find(id).is_some();
         world.split(&[4]);
-        world.order(0, |core, facts| core.forget(facts, id).unwrap());
+        world.apply(0, |core, facts| core.forget(facts, id).unwrap());
         world.run(2 * TIMEOUT);
         assert!((0..4).all(|node| !knows(&world, node)) && knows(&world, 4));
         world.cuts.clear();
         world.until("who was away hears of it", 5 * TIMEOUT, |w| !knows(w, 4));
         // Another node has passed it on, and an unknown name is an error as ever.
-        world.order(1, |core, facts| core.forget(facts, id).unwrap());
-        assert!(world.order(1, |core, facts| core.forget(facts, RunId::ZERO)).is_err());
+        world.apply(1, |core, facts| core.forget(facts, id).unwrap());
+        assert!(world.apply(1, |core, facts| core.forget(facts, RunId::ZERO)).is_err());
         // Whom somebody meets again stays, although the others go on telling that he is forgotten.
         world.run(10 * TIMEOUT);
         assert!((0..5).all(|node| !knows(&world, node)));
         let address = world.nodes[5].core.nodes().me().address;
-        world.order(2, |core, facts| core.meet(facts, address));
+        world.apply(2, |core, facts| core.meet(facts, address));
         world.until("it is met", 2 * TIMEOUT, |w| knows(w, 2));
         for _ in 0..70 {
             world.run(TIMEOUT);
@@ -287,26 +287,26 @@ fn one_forget_reaches_all() {
 }
 
 #[test]
-fn a_replica_does_not_forget_its_master() {
+fn replica_ignores_gossiped_forget_of_its_master() {
     let mut world = World::formed(3, 1, 1);
     let id = world.nodes[2].core.nodes().me().id;
-    world.order(0, |core, facts| core.forget(facts, id).unwrap());
+    world.apply(0, |core, facts| core.forget(facts, id).unwrap());
     world.run(5 * TIMEOUT);
     let knows: Vec<bool> = world.nodes.iter().map(|node| node.core.nodes().find(id).is_some()).collect();
     assert_eq!(knows, [false, false, true, false, false, true]);
 }
 
 /// A number that a run is told by this variable.
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
 /// With the usual timeout of 15 s, as many nodes as `REDSTART_SIM_NODES` says: how long they take to know each other,
 /// what the bus costs each of them at rest, and how long a shard is without a master.
 #[test]
-fn a_large_cluster_forms_and_replaces_a_master() {
+fn large_cluster_forms_and_fails_over() {
     const USUAL_TIMEOUT: i64 = 15_000;
-    let count = number("REDSTART_SIM_NODES").unwrap_or(100) as usize;
+    let count = env_number("REDSTART_SIM_NODES").unwrap_or(100) as usize;
     let mut world = World::new(count, 1, USUAL_TIMEOUT);
     let formed = world.form(count / 2);
     world.run(USUAL_TIMEOUT);
@@ -325,41 +325,41 @@ fn a_large_cluster_forms_and_replaces_a_master() {
 
 /// Seeds of random runs: `REDSTART_SIM_SEEDS` of them, from `REDSTART_SIM_SEED` on.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
-    let first = number("REDSTART_SIM_SEED").unwrap_or(1);
-    first..first + number("REDSTART_SIM_SEEDS").unwrap_or(usual)
+    let first = env_number("REDSTART_SIM_SEED").unwrap_or(1);
+    first..first + env_number("REDSTART_SIM_SEEDS").unwrap_or(usual)
 }
 
 /// What an administrator does amid trouble.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum Orders {
+enum AdminCommands {
     None,
     /// Other voters.
-    Lists,
+    VoterChanges,
     Failovers,
     /// He moves slots too.
     All,
 }
 
 /// Everything at once for a while; then the network is whole, all nodes are up, and they must come to one view.
-fn trouble(name: &str, masters: usize, replicas: usize, orders: Orders) {
+fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: AdminCommands) {
     // Each of these has found a state that needed an administrator.
-    let regressions = [120, 149, 562].into_iter().filter(|_| number("REDSTART_SIM_SEED").is_none());
+    let regressions = [120, 149, 562].into_iter().filter(|_| env_number("REDSTART_SIM_SEED").is_none());
     for seed in seeds(40).chain(regressions) {
         println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
         let mut world = World::formed(masters, replicas, seed);
-        world.has_unvoted = orders > Orders::Lists;
+        world.has_unelected_epoch = commands > AdminCommands::VoterChanges;
         // FORCE and TAKEOVER do not wait for the old master's lease.
-        world.has_two_writers = orders > Orders::Lists;
+        world.has_two_writers = commands > AdminCommands::VoterChanges;
         world.loss = 200;
         for node in 0..world.nodes.len() {
-            let excess = world.rng.below(21) as i64 - 10;
-            world.set_clock(node, excess);
+            let drift = world.rng.below(21) as i64 - 10;
+            world.set_clock(node, drift);
         }
         // What a node does right after a decision matters most, so most runs strike there.
         let waits = !seed.is_multiple_of(3);
         for _ in 0..20 {
             let ms = world.rng.below(2 * TIMEOUT as u64) as i64;
-            let decided = if waits { world.run_to_moment(2 * ms) } else { None };
+            let decided = if waits { world.run_to_transition(2 * ms) } else { None };
             match decided {
                 Some(_) => {
                     let ms = world.rng.below(10) as i64;
@@ -368,7 +368,7 @@ fn trouble(name: &str, masters: usize, replicas: usize, orders: Orders) {
                 None if !waits => world.run(ms),
                 None => {}
             }
-            strike(&mut world, decided, orders);
+            inject_fault(&mut world, decided, commands);
         }
         world.cuts.clear();
         world.loss = 0;
@@ -381,20 +381,20 @@ fn trouble(name: &str, masters: usize, replicas: usize, orders: Orders) {
         world.run(10 * TIMEOUT);
         (0..world.nodes.len()).for_each(|node| close_open_slots(&mut world, node));
         cover_slots(&mut world);
-        world.until("all agree", 60 * TIMEOUT, World::is_whole);
+        world.until("all agree", 60 * TIMEOUT, World::is_converged);
         // Liveness: with all nodes up, every master becomes writable without an administrator.
         world.until("all masters are writable", 10 * TIMEOUT, |w| {
-            (0..w.nodes.len()).all(|at| w.writes(at) || !w.nodes[at].core.nodes().me().is_voter())
+            (0..w.nodes.len()).all(|at| w.writes(at) || !w.nodes[at].core.nodes().me().owns_slots())
         });
     }
 }
 
 /// Something happens, often to the node that has just decided something.
-fn strike(world: &mut World, decided: Option<usize>, orders: Orders) {
+fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminCommands) {
     let any = world.rng.index(world.nodes.len());
     let node = decided.filter(|_| world.rng.below(2) == 0).unwrap_or(any);
     let other = world.rng.index(world.nodes.len());
-    match world.rng.below([9, 11, 12, 13][orders as usize]) {
+    match world.rng.below([9, 11, 12, 13][commands as usize]) {
         0 if world.nodes[node].is_up => world.kill(node),
         0 | 1 if !world.nodes[node].is_up => world.start(node),
         1 => {
@@ -415,59 +415,59 @@ fn strike(world: &mut World, decided: Option<usize>, orders: Orders) {
         9 | 10 => choose_voters(world, node),
         12 => move_slot(world, node, other),
         11 if world.nodes[node].is_up => {
-            let manners = [Manner::Agreed, Manner::Forced, Manner::Alone];
-            let manner = manners[world.rng.index(manners.len())];
+            let modes = [FailoverMode::Default, FailoverMode::Force, FailoverMode::Takeover];
+            let mode = modes[world.rng.index(modes.len())];
             // A master refuses, and so does a replica whose master is away.
-            _ = world.order(node, |core, facts| core.fail_over(facts, manner));
+            _ = world.apply(node, |core, facts| core.fail_over(facts, mode));
         }
         _ => {}
     }
 }
 
 #[test]
-fn after_any_trouble_all_views_become_one() {
-    trouble("after_any_trouble", 3, 1, Orders::None);
+fn three_masters_converge_after_random_faults() {
+    run_random_faults("after_any_trouble", 3, 1, AdminCommands::None);
 }
 
 #[test]
-fn after_orders_amid_trouble_all_views_become_one() {
-    trouble("after_orders", 3, 1, Orders::All);
+fn three_masters_converge_after_faults_and_admin_commands() {
+    run_random_faults("after_orders", 3, 1, AdminCommands::All);
 }
 
 #[test]
-fn two_masters_get_over_any_trouble() {
-    trouble("two_masters_get_over", 2, 1, Orders::None);
+fn two_master_cluster_converges_after_random_faults() {
+    run_random_faults("two_masters_get_over", 2, 1, AdminCommands::None);
 }
 
 #[test]
-fn two_masters_get_over_orders_amid_trouble() {
-    trouble("two_masters_get_over_orders", 2, 1, Orders::All);
+fn two_master_cluster_converges_after_faults_and_admin_commands() {
+    run_random_faults("two_masters_get_over_orders", 2, 1, AdminCommands::All);
 }
 
 #[test]
-fn three_nodes_get_over_any_trouble() {
-    trouble("three_nodes_get_over", 1, 2, Orders::None);
+fn one_master_with_two_replicas_converges_after_faults() {
+    run_random_faults("three_nodes_get_over", 1, 2, AdminCommands::None);
 }
 
 #[test]
-fn one_master_gets_over_any_trouble() {
-    trouble("one_master_gets_over", 1, 3, Orders::None);
+fn one_master_with_three_replicas_converges_after_faults() {
+    run_random_faults("one_master_gets_over", 1, 3, AdminCommands::None);
 }
 
 #[test]
-fn two_masters_get_over_other_voters() {
-    trouble("two_masters_get_over_other", 2, 1, Orders::Lists);
+fn two_master_cluster_converges_after_faults_and_voter_changes() {
+    run_random_faults("two_masters_get_over_other", 2, 1, AdminCommands::VoterChanges);
 }
 
 /// A master that has lost its replicas gets one from the other.
 #[test]
-fn two_masters_with_two_replicas_get_over_any_trouble() {
-    trouble("two_masters_with_two", 2, 2, Orders::None);
+fn two_masters_with_two_replicas_converge_after_faults() {
+    run_random_faults("two_masters_with_two", 2, 2, AdminCommands::None);
 }
 
 #[test]
-fn two_masters_get_over_failovers_by_order() {
-    trouble("two_masters_get_over_failovers", 2, 1, Orders::Failovers);
+fn two_master_cluster_converges_after_faults_and_manual_failovers() {
+    run_random_faults("two_masters_get_over_failovers", 2, 1, AdminCommands::Failovers);
 }
 
 /// Somebody wants other nodes to decide.
@@ -477,7 +477,7 @@ fn choose_voters(world: &mut World, node: usize) {
     let ids: Vec<RunId> = (0..3).map(|at| world.nodes[(first + at) % count].core.nodes().me().id).collect();
     if world.nodes[node].is_up {
         // Who is no voter refuses, and so does one that misses a node.
-        _ = world.order(node, |core, facts| core.set_voters(facts, &ids, false));
+        _ = world.apply(node, |core, facts| core.set_voters(facts, &ids, false));
     }
 }
 
@@ -487,7 +487,7 @@ fn close_open_slots(world: &mut World, node: usize) {
     let open: Vec<Slot> = owners.importing.keys().chain(owners.migrating.keys()).copied().collect();
     for slot in open {
         // A replica refuses; its master tells it.
-        _ = world.order(node, |core, facts| core.set_slot(facts, slot, SlotOrder::Stable, false));
+        _ = world.apply(node, |core, facts| core.set_slot(facts, slot, SetSlotAction::Stable, false));
     }
 }
 
@@ -496,13 +496,13 @@ fn close_open_slots(world: &mut World, node: usize) {
 fn cover_slots(world: &mut World) {
     let is_claimed = |slot: &Slot| world.nodes.iter().any(|node| node.core.owners().of(*slot) == Some(MYSELF));
     let free: Vec<Slot> = Slot::all().filter(|slot| !is_claimed(slot)).collect();
-    let Some(heir) = world.nodes.iter().position(|node| node.core.nodes().me().is_voter()) else { return };
-    let id = world.nodes[heir].core.nodes().me().id;
+    let Some(target) = world.nodes.iter().position(|node| node.core.nodes().me().owns_slots()) else { return };
+    let id = world.nodes[target].core.nodes().me().id;
     for slot in &free {
-        world.order(heir, |core, facts| core.set_slot(facts, *slot, SlotOrder::Node(id), false)).unwrap();
+        world.apply(target, |core, facts| core.set_slot(facts, *slot, SetSlotAction::Node(id), false)).unwrap();
     }
     if !free.is_empty() {
-        world.order(heir, |core, _| core.bump_epoch());
+        world.apply(target, |core, _| core.bump_epoch());
     }
 }
 
@@ -517,16 +517,16 @@ fn move_slot(world: &mut World, from: usize, to: usize) {
     let id = |world: &World, number: usize| world.nodes[number].core.nodes().me().id;
     let (source, target) = (id(world, from), id(world, to));
     let steps = [
-        (to, SlotOrder::Importing(source)),
-        (from, SlotOrder::Migrating(target)),
-        (to, SlotOrder::Node(target)),
-        (from, SlotOrder::Node(target)),
+        (to, SetSlotAction::Importing(source)),
+        (from, SetSlotAction::Migrating(target)),
+        (to, SetSlotAction::Node(target)),
+        (from, SetSlotAction::Node(target)),
     ];
-    for (node, order) in steps {
+    for (node, action) in steps {
         let ms = world.rng.below(TIMEOUT as u64 / 10) as i64;
         world.run(ms);
         if !world.nodes[node].is_up
-            || world.order(node, |core, facts| core.set_slot(facts, slot, order, false)).is_err()
+            || world.apply(node, |core, facts| core.set_slot(facts, slot, action, false)).is_err()
         {
             return;
         }
@@ -535,56 +535,58 @@ fn move_slot(world: &mut World, from: usize, to: usize) {
 
 /// A master of Valkey has its replicas repeat its orders, so one of ours knows what moves when it takes over.
 #[test]
-fn a_replica_repeats_what_its_master_is_told_of_slots() {
+fn replica_applies_setslot_from_its_master() {
     const REPLICA: usize = 2;
     let mut world = World::formed(2, 1, 1);
     let slot = Slot::new(0).unwrap();
     let other = world.nodes[1].core.nodes().me().id;
-    let mut repeat = |order| {
-        world.order(REPLICA, |core, facts| core.repeat_slot(facts, slot, order));
+    let mut repeat = |action| {
+        world.apply(REPLICA, |core, facts| core.apply_replicated_setslot(facts, slot, action));
         let core = &world.nodes[REPLICA].core;
         let (owners, other) = (core.owners(), core.nodes().find(other));
-        let goes = owners.migrating.get(&slot).copied() == other;
-        (goes, owners.importing.get(&slot).copied() == other, owners.of(slot) == other)
+        let is_migrating = owners.migrating.get(&slot).copied() == other;
+        (is_migrating, owners.importing.get(&slot).copied() == other, owners.of(slot) == other)
     };
-    assert_eq!(repeat(SlotOrder::Migrating(other)), (true, false, false));
-    assert_eq!(repeat(SlotOrder::Stable), (false, false, false));
-    assert_eq!(repeat(SlotOrder::Importing(other)), (false, true, false));
-    assert_eq!(repeat(SlotOrder::Node(other)), (false, false, true));
+    assert_eq!(repeat(SetSlotAction::Migrating(other)), (true, false, false));
+    assert_eq!(repeat(SetSlotAction::Stable), (false, false, false));
+    assert_eq!(repeat(SetSlotAction::Importing(other)), (false, true, false));
+    assert_eq!(repeat(SetSlotAction::Node(other)), (false, false, true));
 }
 
 /// As after a restore from a backup, which leaves that file out.
 #[test]
-fn when_all_nodes_have_lost_the_list_they_make_another() {
+fn voter_config_is_recreated_after_all_nodes_lose_it() {
     for seed in 0..5 {
         let mut world = World::formed(2, 1, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_list()));
+        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         (0..4).for_each(|node| world.kill(node));
         (0..4).for_each(|node| world.lose_votes(node));
         (0..4).for_each(|node| world.start(node));
-        world.until("another list", 20 * TIMEOUT, |w| w.is_whole() && w.nodes.iter().all(|n| n.core.has_list()));
+        world.until("another list", 20 * TIMEOUT, |w| {
+            w.is_converged() && w.nodes.iter().all(|n| n.core.has_voter_config())
+        });
     }
 }
 
 fn voters_of(world: &World, node: usize) -> Vec<RunId> {
-    let list = world.nodes[node].core.voters_list();
-    let mut nodes: Vec<RunId> = list.seats.iter().map(|seat| seat.node).collect();
+    let config = world.nodes[node].core.voter_config();
+    let mut nodes: Vec<RunId> = config.members.iter().map(|voter| voter.node).collect();
     nodes.sort_unstable();
-    if list.number.is_settled { nodes } else { Vec::new() }
+    if config.version.is_committed { nodes } else { Vec::new() }
 }
 
 /// As `redis-cli --cluster del-node` does with one replica after the other.
 #[test]
-fn voters_that_are_forgotten_have_successors_at_once() {
+fn forgotten_voters_are_replaced_immediately() {
     for seed in 0..20 {
         let mut world = World::formed(1, 4, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_list()));
+        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         for gone in 1..5 {
             let id = world.nodes[gone].core.nodes().me().id;
             for node in (0..5).filter(|node| *node == 0 || *node > gone) {
-                world.order(node, |core, facts| core.forget(facts, id)).unwrap();
+                world.apply(node, |core, facts| core.forget(facts, id)).unwrap();
             }
-            world.order(gone, |core, facts| core.reset(facts, false));
+            world.apply(gone, |core, facts| core.reset(facts, false));
             for _ in 0..TIMEOUT / 10 {
                 world.run(1);
                 assert!(world.writes(0), "seed {seed}: without node {gone} nothing is written");
@@ -597,12 +599,12 @@ fn voters_that_are_forgotten_have_successors_at_once() {
 #[test]
 fn single_master_that_loses_both_tie_breakers_at_once_resumes_after_forget() {
     let mut world = World::formed(1, 2, 1);
-    world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_list()));
+    world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
     [1, 2].into_iter().for_each(|node| world.kill(node));
     world.run(5 * TIMEOUT);
     assert!(!world.writes(0));
     let id = world.id(1);
-    world.order(0, |core, facts| core.forget(facts, id)).unwrap();
+    world.apply(0, |core, facts| core.forget(facts, id)).unwrap();
     world.until("the master is writable", 200, |w| w.writes(0));
 }
 
@@ -639,7 +641,7 @@ fn cluster_voters_masters_makes_a_stopped_master_writable() {
     [1, 2].into_iter().for_each(|node| world.kill(node));
     world.run(3 * TIMEOUT);
     let own = [world.id(0)];
-    let refusal = world.order(0, |core, facts| core.set_voters(facts, &own, false)).unwrap_err();
+    let refusal = world.apply(0, |core, facts| core.set_voters(facts, &own, false)).unwrap_err();
     assert!(refusal.contains("FORCE"), "{refusal}");
     world.nodes[0].core.settings.voters = Policy::Masters;
     world.until("the master is writable", 200, |w| w.writes(0));
@@ -654,11 +656,11 @@ fn commands_that_cannot_take_effect_return_errors() {
     world.kill(0);
     world.start(1);
     world.run(TIMEOUT);
-    assert!(world.order(2, |core, facts| core.fail_over(facts, Manner::Forced)).is_err());
+    assert!(world.apply(2, |core, facts| core.fail_over(facts, FailoverMode::Force)).is_err());
 
     let mut world = World::formed(3, 1, 1);
     let replicas = [3, 4, 5].map(|node| world.id(node));
-    assert!(world.order(0, |core, facts| core.set_voters(facts, &replicas, true)).is_err());
+    assert!(world.apply(0, |core, facts| core.set_voters(facts, &replicas, true)).is_err());
 }
 
 #[test]
@@ -667,7 +669,7 @@ fn voters_chosen_by_command_stay_until_one_fails() {
     world.run(3 * TIMEOUT);
     let mut chosen = [1, 2, 3].map(|node| world.id(node));
     chosen.sort_unstable();
-    world.order(1, |core, facts| core.set_voters(facts, &chosen, false)).unwrap();
+    world.apply(1, |core, facts| core.set_voters(facts, &chosen, false)).unwrap();
     world.run(5 * TIMEOUT);
     world.restart(1);
     world.run(5 * TIMEOUT);
@@ -678,10 +680,10 @@ fn voters_chosen_by_command_stay_until_one_fails() {
 
 /// Who hears a voter does not agree that he is silent.
 #[test]
-fn a_voter_that_only_one_node_misses_keeps_his_seat() {
+fn voter_unreachable_from_one_node_stays_a_voter() {
     for seed in 0..10 {
         let mut world = World::formed(2, 1, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_list()));
+        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         let voters = voters_of(&world, 0);
         world.cuts.extend([(0, 1), (1, 0)]);
         for _ in 0..30 {
@@ -693,12 +695,13 @@ fn a_voter_that_only_one_node_misses_keeps_his_seat() {
 
 /// However many masters there are, and when one of them is lost nobody takes its place in the list.
 #[test]
-fn nodes_that_are_named_decide() {
-    for (masters, seats) in [(2, 3), (3, 1), (3, 5)] {
-        let mut world = World::formed(masters, 1, seats as u64);
-        let mut named: Vec<RunId> = world.nodes.iter().rev().take(seats).map(|n| n.core.nodes().me().id).collect();
+fn cluster_voters_with_node_ids_fixes_the_voters() {
+    for (masters, voter_count) in [(2, 3), (3, 1), (3, 5)] {
+        let mut world = World::formed(masters, 1, voter_count as u64);
+        let mut named: Vec<RunId> =
+            world.nodes.iter().rev().take(voter_count).map(|n| n.core.nodes().me().id).collect();
         for node in &mut world.nodes {
-            node.core.settings.voters = Policy::These(named.clone());
+            node.core.settings.voters = Policy::Explicit(named.clone());
         }
         named.sort_unstable();
         let all = |world: &World| (0..world.nodes.len()).all(|node| voters_of(world, node) == named);

@@ -25,20 +25,20 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
-fn a_dead_master_is_replaced_within_a_second_after_the_timeout_and_comes_back_as_a_replica() {
+fn dead_master_is_replaced_in_time_and_rejoins_as_replica() {
     let (mut longest, mut back) = (0, 0);
     for seed in 0..30 {
         // Without its lease file, a master with an old snapshot looks like a promoted replica for 8 seconds.
         let mut world = World::formed_with(3, 3, seed, seed % 3 == 1);
         (world.servers[0].is_persistent, world.servers[0].has_old_snapshot) = (seed % 3 != 0, seed % 3 == 1);
         world.kill(0);
-        let took = world.until("a replica takes over", 30_000, |w| w.told(0) != Some(0));
+        let took = world.until("a replica takes over", 30_000, |w| w.advertised_master(0) != Some(0));
         longest = longest.max(took);
-        world.until("all agree", 10_000, World::agrees);
+        world.until("all agree", 10_000, World::is_converged);
         world.run(seed as i64 * 500);
         world.start(0);
         back = back.max(world.until("it comes back as a replica", 20_000, |w| w.servers[0].master.is_some()));
-        world.until("all agree again", 10_000, World::agrees);
+        world.until("all agree again", 10_000, World::is_converged);
     }
     println!("replaced after {longest} ms at most, a replica again after {back} ms");
     assert!(longest <= FAILOVER, "{longest}");
@@ -46,14 +46,15 @@ fn a_dead_master_is_replaced_within_a_second_after_the_timeout_and_comes_back_as
 }
 
 #[test]
-fn an_ordered_failover_loses_no_write() {
+fn manual_failover_loses_no_write() {
     for seed in seeds(30) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = World::formed(2 + seed as usize % 2, 3, seed);
-        world.order(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
-        let took = world.until("all agree on another master", 10_000, |w| w.told(0) != Some(0) && w.agrees());
+        world.apply(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
+        let took = world
+            .until("all agree on another master", 10_000, |w| w.advertised_master(0) != Some(0) && w.is_converged());
         world.run(1_000);
-        let master = &world.servers[world.told(0).unwrap()];
+        let master = &world.servers[world.advertised_master(0).unwrap()];
         let lost = world.acknowledged.iter().filter(|(write, _)| !master.writes.contains(write)).count();
         assert_eq!(lost, 0, "seed {seed}, {took} ms");
         assert_eq!(master.disk, None, "seed {seed}: after a restart it would follow the old one");
@@ -61,18 +62,18 @@ fn an_ordered_failover_loses_no_write() {
 }
 
 #[test]
-fn a_master_that_cannot_hand_over_is_replaced_all_the_same() {
+fn manual_failover_works_if_master_lacks_failover_command() {
     for seed in 0..10 {
         let mut world = World::formed(3, 3, seed);
-        world.servers[0].can_hand_over = false;
-        world.order(2, |core, facts| core.failover(facts, world::NAME)).unwrap();
-        world.until("all agree on another master", 10_000, |w| w.told(0) != Some(0) && w.agrees());
+        world.servers[0].supports_failover = false;
+        world.apply(2, |core, facts| core.failover(facts, world::NAME)).unwrap();
+        world.until("all agree on another master", 10_000, |w| w.advertised_master(0) != Some(0) && w.is_converged());
     }
 }
 
 /// It knows only the old master, which is there again, and takes the new one for a replica on a way of its own.
 #[test]
-fn a_sentinel_that_missed_a_failover_sends_nobody_back() {
+fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
     for seed in seeds(20) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = World::formed(3, 3, seed);
@@ -80,31 +81,33 @@ fn a_sentinel_that_missed_a_failover_sends_nobody_back() {
             server.is_persistent = seed % 2 == 0;
         }
         for round in 0..2 {
-            let old = world.told(0).unwrap();
+            let old = world.advertised_master(0).unwrap();
             world.kill(3);
             world.kill(old);
-            world.until("the others have a master", 5_000, |w| w.told(1) != Some(old) && w.told(2) == w.told(1));
+            world.until("the others have a master", 5_000, |w| {
+                w.advertised_master(1) != Some(old) && w.advertised_master(2) == w.advertised_master(1)
+            });
             world.start(old);
             world.start(3);
-            let new = world.told(1).unwrap();
+            let new = world.advertised_master(1).unwrap();
             let end = world.now + 15_000;
             while world.now < end {
                 world.run(10);
                 assert_eq!(world.servers[new].master, None, "seed {seed}, round {round}");
             }
-            assert!(world.agrees());
+            assert!(world.is_converged());
         }
     }
 }
 
 /// Sentinels were cut off from both, and the one that was replaced answers first.
 #[test]
-fn an_old_master_that_is_back_first_does_not_take_over() {
+fn old_master_that_returns_first_does_not_take_over() {
     for seed in seeds(60) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(2, 3, seed);
         world.split(&[0]);
-        world.until("the other takes over", 5_000, |w| (0..3).all(|number| w.told(number) == Some(1)));
+        world.until("the other takes over", 5_000, |w| (0..3).all(|number| w.advertised_master(number) == Some(1)));
         let since = world.now;
         world.run(5_000);
         world.cuts.clear();
@@ -112,118 +115,119 @@ fn an_old_master_that_is_back_first_does_not_take_over() {
         world.cuts.extend([(0, 1), (1, 0)]);
         world.run(3_000 + seed as i64 * 10);
         world.cuts.clear();
-        world.until("all agree", 20_000, World::agrees);
+        world.until("all agree", 20_000, World::is_converged);
         world.run(1_000);
-        assert_eq!((world.told(0), lost(&world, since)), (Some(1), 0), "seed {seed}");
+        assert_eq!((world.advertised_master(0), lost_writes(&world, since)), (Some(1), 0), "seed {seed}");
     }
 }
 
 /// Others that have voted for it wait only until it is seen to be gone, in whatever state it left things.
 #[test]
-fn a_leader_that_dies_on_the_way_is_replaced() {
+fn failover_completes_after_its_leader_dies() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
         let failure = Simulated { crash_after_election: seed % 2 == 0, crash_after_promotion: seed % 2 != 0 };
         // Whoever leads first dies; the others must not.
-        (0..3).for_each(|number| world.order(number, |core, _| core.simulate_failure(failure)));
+        (0..3).for_each(|number| world.apply(number, |core, _| core.simulate_failure(failure)));
         world.kill(0);
-        world.until("a leader dies", 5_000, |w| w.watchers.iter().any(|watcher| !watcher.is_up));
-        (0..3).for_each(|number| world.order(number, |core, _| core.simulate_failure(Simulated::default())));
-        world.until("the others have a master", 3 * FAILOVER, |w| w.agrees() && w.ledger.failovers > 0);
+        world.until("a leader dies", 5_000, |w| w.sentinels.iter().any(|watcher| !watcher.is_up));
+        (0..3).for_each(|number| world.apply(number, |core, _| core.simulate_failure(Simulated::default())));
+        world.until("the others have a master", 3 * FAILOVER, |w| w.is_converged() && w.ledger.failovers > 0);
     }
 }
 
 #[test]
-fn a_minority_replaces_nobody_and_hears_of_the_new_master_later() {
+fn minority_does_not_fail_over_and_learns_new_master_later() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
         // The master with one sentinel, and both replicas with two.
         world.split(&[0, 3]);
-        world
-            .until("the majority has another master", FAILOVER + 500, |w| w.told(1) != Some(0) && w.told(2) != Some(0));
+        world.until("the majority has another master", FAILOVER + 500, |w| {
+            w.advertised_master(1) != Some(0) && w.advertised_master(2) != Some(0)
+        });
         world.run(10_000);
-        assert_eq!(world.told(0), Some(0), "seed {seed}: the minority has decided");
+        assert_eq!(world.advertised_master(0), Some(0), "seed {seed}: the minority has decided");
         world.cuts.clear();
-        world.until("all agree", 10_000, World::agrees);
-        assert_ne!(world.told(0), Some(0));
+        world.until("all agree", 10_000, World::is_converged);
+        assert_ne!(world.advertised_master(0), Some(0));
     }
 }
 
 #[test]
-fn priorities_decide_before_data_and_zero_never_leads() {
+fn replica_priority_outranks_offset_and_zero_is_never_promoted() {
     for seed in 0..20 {
         let mut world = World::formed(4, 3, seed);
         (world.servers[1].priority, world.servers[2].priority, world.servers[3].priority) = (0, 200, 50);
         world.run(11_000);
         world.kill(0);
-        world.until("a replica takes over", FAILOVER, |w| w.told(0) != Some(0));
-        assert_eq!(world.told(0), Some(3), "seed {seed}");
+        world.until("a replica takes over", FAILOVER, |w| w.advertised_master(0) != Some(0));
+        assert_eq!(world.advertised_master(0), Some(3), "seed {seed}");
         world.kill(3);
-        world.until("the next takes over", 2 * FAILOVER, |w| w.told(0) == Some(2));
+        world.until("the next takes over", 2 * FAILOVER, |w| w.advertised_master(0) == Some(2));
         world.kill(2);
         world.run(10_000);
-        assert_eq!(world.told(0), Some(2), "seed {seed}: one with priority 0 leads");
+        assert_eq!(world.advertised_master(0), Some(2), "seed {seed}: one with priority 0 leads");
     }
 }
 
 /// It came from elsewhere a moment ago, and its copy of the master is not through.
 #[test]
-fn a_server_with_more_data_of_its_own_is_the_last_choice() {
+fn replica_with_unrelated_data_is_the_last_choice() {
     for seed in 0..20 {
-        let (servers, is_ordered) = (2 + seed as usize % 2, seed % 4 == 1);
+        let (servers, is_manual) = (2 + seed as usize % 2, seed % 4 == 1);
         let (mut world, stray) = (World::formed(servers, 3, seed), servers - 1);
         world.kill(stray);
         world.servers[stray].writes = (0..5_000).map(|write| u64::MAX - write).collect();
-        world.servers[stray].history = RunId::random(&mut world.rng);
+        world.servers[stray].replid = RunId::random(&mut world.rng);
         world.cuts.extend([(0, stray), (stray, 0)]);
         world.start(stray);
         world.run(15_000);
-        if is_ordered {
-            world.order(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
+        if is_manual {
+            world.apply(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
         } else {
             world.kill(0);
         }
         world.run(10_000);
         // As in Redis, it replaces a dead master if it is the only replica.
-        assert_eq!(world.told(0), Some(1), "seed {seed}");
+        assert_eq!(world.advertised_master(0), Some(1), "seed {seed}");
     }
 }
 
 /// The master is well, and has answered writes that this replica has not heard of.
 #[test]
-fn an_order_does_not_promote_who_does_not_hear_the_master() {
+fn manual_failover_does_not_promote_disconnected_replica() {
     for seed in 0..20 {
         let mut world = World::formed(2, 3, seed);
-        world.servers[0].can_hand_over = seed % 2 == 0;
+        world.servers[0].supports_failover = seed % 2 == 0;
         world.cuts.extend([(0, 1), (1, 0)]);
         world.run(5_000);
-        world.order(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
+        world.apply(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
         world.run(11_000);
-        assert!(world.told(0) == Some(0) && world.watchers[1].says("is aborted"), "seed {seed}");
+        assert!(world.advertised_master(0) == Some(0) && world.sentinels[1].has_logged("is aborted"), "seed {seed}");
         world.cuts.clear();
         world.run(2_000);
-        world.order(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
-        world.until("it takes over", 10_000, |w| w.told(0) == Some(1) && w.agrees());
-        assert_eq!(lost(&world, 0), 0, "seed {seed}");
+        world.apply(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
+        world.until("it takes over", 10_000, |w| w.advertised_master(0) == Some(1) && w.is_converged());
+        assert_eq!(lost_writes(&world, 0), 0, "seed {seed}");
     }
 }
 
 /// Its link to a master that is no more would last for ever.
 #[test]
-fn a_replica_that_follows_somebody_else_is_sent_to_the_master() {
+fn replica_of_wrong_master_is_reconfigured() {
     for seed in 0..10 {
         let mut world = World::formed(4, 3, seed);
         world.kill(1);
         let now = world.now;
         world.servers[2].follow(1, now, now);
-        world.until("it follows the master again", 25_000, World::agrees);
+        world.until("it follows the master again", 25_000, World::is_converged);
     }
 }
 
 /// A server that has handed over was killed before its file said so, and its successor too. No sentinel may have been there
 /// for a while: then the data of all are too old to take over.
 #[test]
-fn servers_that_follow_each_other_get_a_master_again() {
+fn replication_cycle_gets_a_master_again() {
     for seed in seeds(10) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = World::formed(3, 3, seed);
@@ -234,20 +238,22 @@ fn servers_that_follow_each_other_get_a_master_again() {
         world.run(20_000 * (seed as i64 % 2));
         machines.for_each(|machine| world.start(machine));
         world.run(5_000);
-        assert!(!world.agrees());
-        world.until("one leads", 15_000, World::agrees);
-        assert_eq!((world.told(0), lost(&world, 0)), (Some(0), 0), "seed {seed}");
+        assert!(!world.is_converged());
+        world.until("one leads", 15_000, World::is_converged);
+        assert_eq!((world.advertised_master(0), lost_writes(&world, 0)), (Some(0), 0), "seed {seed}");
     }
 }
 
 /// It was a master all the time, but one that had been replaced: only the order makes it one again.
 #[test]
-fn an_old_master_that_is_chosen_again_is_told_so() {
+fn reselected_old_master_is_promoted_explicitly() {
     for seed in seeds(30) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(2, 3, seed);
         world.split(&[0]);
-        let writes = |w: &World, it: usize| w.told(0) == Some(it) && w.servers[it].lease.is_held(Millis(w.clock(it)));
+        let writes = |w: &World, it: usize| {
+            w.advertised_master(0) == Some(it) && w.servers[it].lease.is_held(Millis(w.clock(it)))
+        };
         world.until("the other takes writes", 5_000, |w| writes(w, 1));
         world.run(1_000);
         world.kill(1);
@@ -261,26 +267,26 @@ fn an_old_master_that_is_chosen_again_is_told_so() {
 
 /// No sentinel saw the master die, so none knows that nobody can have newer data. An administrator may.
 #[test]
-fn a_replica_with_old_data_takes_over_when_it_is_told_to() {
+fn stale_replica_takes_over_after_manual_promotion() {
     for seed in 0..10 {
         let mut world = World::formed(3, 3, seed);
         [0, 3, 4, 5].into_iter().for_each(|machine| world.kill(machine));
         world.run(20_000);
         [3, 4, 5].into_iter().for_each(|machine| world.start(machine));
         world.run(15_000);
-        let text = world.watchers[0].core.doctor(&world.facts(), world::NAME).unwrap().text;
-        assert!(!world.agrees() && text.contains("10.0.0.2:6379 has old data"), "seed {seed}: {text}");
+        let text = world.sentinels[0].core.doctor(&world.facts(), world::NAME).unwrap().text;
+        assert!(!world.is_converged() && text.contains("10.0.0.2:6379 has old data"), "seed {seed}: {text}");
         let clock = world.clock(1);
-        world.servers[1].lead(clock, &mut world.rng);
-        world.until("all follow it", 15_000, |w| w.agrees() && w.told(0) == Some(1));
+        world.servers[1].promote(clock, &mut world.rng);
+        world.until("all follow it", 15_000, |w| w.is_converged() && w.advertised_master(0) == Some(1));
     }
 }
 
 #[test]
-fn the_doctor_sees_what_is_missing_before_it_is_needed() {
+fn doctor_reports_why_a_failover_would_fail() {
     let mut world = World::formed(2, 3, 1);
     let ask = |world: &World| {
-        let diagnosis = world.watchers[0].core.doctor(&world.facts(), world::NAME).unwrap();
+        let diagnosis = world.sentinels[0].core.doctor(&world.facts(), world::NAME).unwrap();
         (diagnosis.would_succeed, diagnosis.text)
     };
     assert_eq!(ask(&world), (true, "A failover of 'm' would succeed: 10.0.0.2:6379 would take over.".to_string()));
@@ -288,7 +294,7 @@ fn the_doctor_sees_what_is_missing_before_it_is_needed() {
     world.run(10_000);
     let text = "A failover of 'm' would not succeed: no replica is fit: 10.0.0.2:6379 is down.";
     assert_eq!(ask(&world), (false, text.to_string()));
-    assert!(world.watchers[0].says(text), "the log does not have it");
+    assert!(world.sentinels[0].has_logged(text), "the log does not have it");
     world.start(1);
     [3, 4].into_iter().for_each(|sentinel| world.kill(sentinel));
     world.run(10_000);
@@ -297,40 +303,41 @@ fn the_doctor_sees_what_is_missing_before_it_is_needed() {
 }
 
 /// All masters hold leases, and clients cling to them.
-fn leased(servers: usize, watchers: usize, seed: u64) -> World {
-    let mut world = World::formed_with(servers, watchers, seed, true);
+fn leased(servers: usize, sentinels: usize, seed: u64) -> World {
+    let mut world = World::formed_with(servers, sentinels, seed, true);
     world.until("the master has a lease", 5_000, |w| w.servers[0].lease.is_held(Millis(w.clock(0))));
-    world.clings = true;
+    world.has_sticky_clients = true;
     world
 }
 
 /// How many changes were told to clients from `since` on that the master of today does not have.
-fn lost(world: &World, since: i64) -> usize {
-    let master = &world.servers[world.told(0).unwrap()];
+fn lost_writes(world: &World, since: i64) -> usize {
+    let master = &world.servers[world.advertised_master(0).unwrap()];
     world.acknowledged.iter().filter(|(write, at)| *at >= since && !master.writes.contains(write)).count()
 }
 
 #[test]
-fn a_master_that_slept_takes_no_write_after_it_was_replaced() {
+fn stalled_master_accepts_no_write_after_it_was_replaced() {
     let mut longest = 0;
     for seed in seeds(60) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let slept = world.now;
         world.pause(0, 3_000 + seed as i64 % 100 * 20);
-        let writes =
-            |w: &World| w.told(1).is_some_and(|it| it != 0 && w.servers[it].lease.is_held(Millis(w.clock(it))));
+        let writes = |w: &World| {
+            w.advertised_master(1).is_some_and(|it| it != 0 && w.servers[it].lease.is_held(Millis(w.clock(it))))
+        };
         longest = longest.max(world.until("another takes writes", 10_000, writes));
         world.run(10_000);
-        assert!(world.agrees(), "seed {seed}");
-        assert_eq!(lost(&world, slept), 0, "seed {seed}");
+        assert!(world.is_converged(), "seed {seed}");
+        assert_eq!(lost_writes(&world, slept), 0, "seed {seed}");
     }
     println!("another takes writes after {longest} ms at most");
     assert!(longest <= FAILOVER, "{longest}");
 }
 
 #[test]
-fn a_master_that_is_cut_off_stops_before_another_takes_writes() {
+fn partitioned_master_stops_before_successor_accepts_writes() {
     for seed in seeds(40) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
@@ -339,17 +346,17 @@ fn a_master_that_is_cut_off_stops_before_another_takes_writes() {
         let cut = world.now;
         world.run(8_000);
         world.cuts.clear();
-        world.until("all agree", 20_000, World::agrees);
+        world.until("all agree", 20_000, World::is_converged);
         world.run(1_000);
         // What it told before renewals were late, nobody else may have had.
-        println!("{} writes lost", lost(&world, 0));
-        assert_eq!(lost(&world, cut + DOWN_AFTER * 6 / 10), 0, "seed {seed}");
+        println!("{} writes lost", lost_writes(&world, 0));
+        assert_eq!(lost_writes(&world, cut + DOWN_AFTER * 6 / 10), 0, "seed {seed}");
     }
 }
 
 /// It knows nobody, or only one who is out of reach, so it takes itself for half of all sentinels or more.
 #[test]
-fn a_sentinel_that_has_lost_its_configuration_keeps_no_master_alone() {
+fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     for seed in seeds(20) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
@@ -358,90 +365,91 @@ fn a_sentinel_that_has_lost_its_configuration_keeps_no_master_alone() {
         let meets = seed % 2 == 0;
         if meets {
             world.cuts.extend([(3, 5), (5, 3), (0, 5), (5, 0), (1, 5), (5, 1), (2, 5), (5, 2)]);
-            world.start_anew(0);
-            world.until("they meet", 5_000, |w| w.watchers[0].core.peers(world::NAME).unwrap().count() == 1);
+            world.start_with_initial_config(0);
+            world.until("they meet", 5_000, |w| w.sentinels[0].core.peers(world::NAME).unwrap().count() == 1);
             world.cuts.clear();
         }
         world.split(&[0, 3]);
         let cut = world.now;
         if !meets {
-            world.start_anew(0);
+            world.start_with_initial_config(0);
         }
         world.run(25_000);
         world.cuts.clear();
-        world.until("all agree", 20_000, World::agrees);
-        assert_eq!(lost(&world, cut + DOWN_AFTER), 0, "seed {seed}");
+        world.until("all agree", 20_000, World::is_converged);
+        assert_eq!(lost_writes(&world, cut + DOWN_AFTER), 0, "seed {seed}");
     }
 }
 
 /// The new master has never heard of it, and one that has started again remembers nothing either.
 #[test]
-fn a_sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
+fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
     for seed in 0..10 {
         let mut world = leased(3, 3, seed);
         world.cuts.extend([(3, 1), (1, 3), (3, 2), (2, 3)]);
         world.kill(0);
-        world.until("another is told of", 5_000, |w| w.told(1).is_some_and(|it| it != 0));
+        world.until("another is told of", 5_000, |w| w.advertised_master(1).is_some_and(|it| it != 0));
         [4, 5].into_iter().for_each(|sentinel| world.kill(sentinel));
         [4, 5].into_iter().for_each(|sentinel| world.start(sentinel));
         world.run(25_000);
-        let master = world.told(1).unwrap();
+        let master = world.advertised_master(1).unwrap();
         assert!(world.servers[master].lease.is_held(Millis(world.clock(master))), "seed {seed}");
     }
 }
 
 /// Two of five miss it, and the others vote for them although they hear it. Its clients do, too.
 #[test]
-fn a_master_that_most_sentinels_hear_has_no_lease_when_it_is_replaced() {
+fn master_reachable_by_majority_has_no_lease_when_replaced() {
     for seed in seeds(20) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 5, seed);
         for sentinel in 0..5 {
             world
-                .order(sentinel, |core, facts| core.set(facts, world::NAME, &[b"quorum".to_vec(), b"2".to_vec()]))
+                .apply(sentinel, |core, facts| core.set(facts, world::NAME, &[b"quorum".to_vec(), b"2".to_vec()]))
                 .unwrap();
         }
         let cut = world.now;
         for sentinel in [3, 4] {
             world.cuts.extend([(0, sentinel), (sentinel, 0)]);
         }
-        world.until("it is replaced", 10_000, |w| w.told(4).is_some_and(|it| it != 0));
+        world.until("it is replaced", 10_000, |w| w.advertised_master(4).is_some_and(|it| it != 0));
         world.run(5_000);
-        assert_eq!(lost(&world, cut), 0, "seed {seed}");
+        assert_eq!(lost_writes(&world, cut), 0, "seed {seed}");
     }
 }
 
 /// Clients are there before any sentinel has told it.
 #[test]
-fn a_master_that_was_replaced_while_it_was_down_takes_no_write_when_it_is_back() {
+fn master_replaced_while_down_accepts_no_write_after_restart() {
     for seed in seeds(60) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let ended = world.now;
         world.kill(0);
-        world.until("another is told of", 5_000, |w| w.told(1).is_some_and(|it| it != 0));
+        world.until("another is told of", 5_000, |w| w.advertised_master(1).is_some_and(|it| it != 0));
         world.run(seed as i64 * 100);
         world.start(0);
         world.run(10_000);
-        assert!(world.agrees(), "seed {seed}");
-        assert_eq!(lost(&world, ended), 0, "seed {seed}");
+        assert!(world.is_converged(), "seed {seed}");
+        assert_eq!(lost_writes(&world, ended), 0, "seed {seed}");
     }
 }
 
 /// It has forgotten what it promised the old master, which it hears still.
 #[test]
-fn a_sentinel_that_starts_again_grants_the_new_master_nothing_too_early() {
+fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
     for seed in seeds(20) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.cuts.extend([(0, 3), (3, 0)]);
         world.run(2 * DOWN_AFTER);
-        world.order(0, |core, facts| core.failover(facts, world::NAME)).unwrap();
+        world.apply(0, |core, facts| core.failover(facts, world::NAME)).unwrap();
         world.run(seed as i64 % 10 * 20);
         world.kill(4);
         world.start(4);
         world.until("another takes writes", 5_000, |w| {
-            w.told(0).is_some_and(|it| w.servers[it].lease.is_held(Millis(w.clock(it)))) && w.told(0) != Some(0)
+            w.advertised_master(0).is_some_and(|it| w.servers[it].lease.is_held(Millis(w.clock(it))))
+                && w.advertised_master(0) != Some(0)
         });
         assert!(!world.servers[0].lease.is_held(Millis(world.clock(0))), "seed {seed}: two may write");
     }
@@ -449,13 +457,13 @@ fn a_sentinel_that_starts_again_grants_the_new_master_nothing_too_early() {
 
 /// They write from their promotion on: nothing but the sentinels keeps them from doing so too early.
 #[test]
-fn replicas_without_leases_are_promoted_when_that_of_the_master_is_over() {
+fn replica_without_lease_support_is_promoted_after_lease_expires() {
     let mut failovers = 0;
     for seed in seeds(40) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.ledger.counts_all = true;
-        world.servers[1..].iter_mut().for_each(|server| server.knows_leases = false);
+        world.servers[1..].iter_mut().for_each(|server| server.supports_leases = false);
         let end = world.now + 20_000;
         while world.now < end && world.ledger.failovers == 0 {
             let sentinel = 3 + world.rng.index(3);
@@ -476,36 +484,36 @@ fn replicas_without_leases_are_promoted_when_that_of_the_master_is_over() {
 
 /// It said that it misses the master, and grants it a lease again while another is elected without it.
 #[test]
-fn a_sentinel_that_has_not_voted_may_hear_the_master_again() {
+fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
     for seed in seeds(20) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.ledger.counts_all = true;
-        world.servers[1..].iter_mut().for_each(|server| server.knows_leases = false);
+        world.servers[1..].iter_mut().for_each(|server| server.supports_leases = false);
         // The first in the order of elections hears the master all the time, so the second leads, and not at once.
         let mut order = [0, 1, 2];
-        order.sort_by_key(|number| world.watchers[*number].core.id().to_string());
-        let [_, leads, doubts] = order;
-        let set_patience = |world: &mut World, ms: &str| {
+        order.sort_by_key(|number| world.sentinels[*number].core.id().to_string());
+        let [_, leader, non_voter] = order;
+        let set_down_after = |world: &mut World, ms: &str| {
             let words = ["down-after-milliseconds", ms].map(|word| word.as_bytes().to_vec());
-            world.order(doubts, |core, facts| core.set(facts, world::NAME, &words)).unwrap();
+            world.apply(non_voter, |core, facts| core.set(facts, world::NAME, &words)).unwrap();
         };
-        world.cuts.extend([(0, 3 + leads), (3 + leads, 0)]);
-        set_patience(&mut world, "100");
-        let says = |event| move |w: &World| w.watchers[leads].says(event);
+        world.cuts.extend([(0, 3 + leader), (3 + leader, 0)]);
+        set_down_after(&mut world, "100");
+        let says = |event| move |w: &World| w.sentinels[leader].has_logged(event);
         world.until("one to miss it", 2 * DOWN_AFTER, says("+sdown master"));
         world.pause(0, 500);
         world.until("two to miss it", 2 * DOWN_AFTER, says("+odown"));
-        world.cuts.extend([(3 + leads, 3 + doubts), (3 + doubts, 3 + leads)]);
-        set_patience(&mut world, "1000");
-        world.until("another is told of", 5_000, |w| w.told(leads) != Some(0));
+        world.cuts.extend([(3 + leader, 3 + non_voter), (3 + non_voter, 3 + leader)]);
+        set_down_after(&mut world, "1000");
+        world.until("another is told of", 5_000, |w| w.advertised_master(leader) != Some(0));
         world.run(2 * DOWN_AFTER);
     }
 }
 
 /// What it has is old, but it does not know that when it starts again, and is elected.
 #[test]
-fn a_replica_that_was_away_for_long_may_take_over() {
+fn long_absent_replica_can_take_over_safely() {
     for seed in seeds(10) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
@@ -514,96 +522,107 @@ fn a_replica_that_was_away_for_long_may_take_over() {
         world.split(&[0, 3]);
         let cut = world.now;
         [1, 2].into_iter().for_each(|replica| world.start(replica));
-        world.until("one takes over", 10_000, |w| w.told(1).is_some_and(|it| it != 0));
+        world.until("one takes over", 10_000, |w| w.advertised_master(1).is_some_and(|it| it != 0));
         world.run(5_000);
         world.cuts.clear();
-        world.until("all agree", 20_000, World::agrees);
-        assert_eq!(lost(&world, cut + DOWN_AFTER), 0, "seed {seed}");
+        world.until("all agree", 20_000, World::is_converged);
+        assert_eq!(lost_writes(&world, cut + DOWN_AFTER), 0, "seed {seed}");
     }
 }
 
 /// The master slept, wakes, and goes on with the others, who never hear of the one that was promoted.
 #[test]
-fn a_winner_that_was_cut_off_with_its_replica_undoes_nothing() {
+fn leader_partitioned_with_promoted_replica_loses_no_writes() {
     for seed in seeds(30) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.pause(0, DOWN_AFTER + 700);
-        let leader = |w: &World| (0..3).find(|number| w.watchers[*number].says("+failover-state-wait-promotion"));
+        let leader =
+            |w: &World| (0..3).find(|number| w.sentinels[*number].has_logged("+failover-state-wait-promotion"));
         world.until("an order to lead", 5_000, |w| leader(w).is_some());
         let leader = leader(&world).unwrap();
-        let promoted =
-            (1..3).find(|number| world.watchers[leader].says(&format!("+selected-slave slave 10.0.0.{}", number + 1)));
+        let promoted = (1..3)
+            .find(|number| world.sentinels[leader].has_logged(&format!("+selected-slave slave 10.0.0.{}", number + 1)));
         world.split(&[promoted.unwrap(), 3 + leader]);
         let cut = world.now;
         world.run(10_000);
-        assert!(took(&world) > 3, "seed {seed}: the old master does not go on");
+        assert!(recent_writes(&world) > 3, "seed {seed}: the old master does not go on");
         world.cuts.clear();
-        world.until("all agree", 20_000, World::agrees);
-        assert_eq!((world.told(0), lost(&world, cut)), (Some(0), 0), "seed {seed}");
+        world.until("all agree", 20_000, World::is_converged);
+        assert_eq!((world.advertised_master(0), lost_writes(&world, cut)), (Some(0), 0), "seed {seed}");
     }
 }
 
 /// Ordered on both sides of a partition: the side without a majority does without votes, in the same epoch.
 #[test]
-fn of_two_masters_in_one_epoch_that_of_the_majority_stays() {
+fn epoch_conflict_keeps_the_master_of_the_majority() {
     for seed in seeds(30) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(4, 3, seed);
         world.split(&[1, 4]);
         world.run(2 * DOWN_AFTER);
-        let order = |world: &mut World, number| world.order(number, |core, facts| core.failover(facts, world::NAME));
-        order(&mut world, 0).unwrap();
-        order(&mut world, 1).unwrap();
-        world.until("each side has another master", 10_000, |w| (0..3).all(|number| w.told(number) != Some(0)));
-        let epoch = |number: usize| world.watchers[number].core.master(world::NAME).unwrap().config_epoch();
-        assert_eq!((epoch(0), world.told(0) == world.told(1)), (epoch(1), false), "seed {seed}");
-        let master = world.told(1);
+        let fail_over =
+            |world: &mut World, number| world.apply(number, |core, facts| core.failover(facts, world::NAME));
+        fail_over(&mut world, 0).unwrap();
+        fail_over(&mut world, 1).unwrap();
+        world.until("each side has another master", 10_000, |w| {
+            (0..3).all(|number| w.advertised_master(number) != Some(0))
+        });
+        let epoch = |number: usize| world.sentinels[number].core.master(world::NAME).unwrap().config_epoch();
+        assert_eq!(
+            (epoch(0), world.advertised_master(0) == world.advertised_master(1)),
+            (epoch(1), false),
+            "seed {seed}"
+        );
+        let master = world.advertised_master(1);
         world.run(5_000);
         world.cuts.clear();
-        world.until("all agree", 20_000, World::agrees);
-        assert_eq!(world.told(0), master, "seed {seed}");
+        world.until("all agree", 20_000, World::is_converged);
+        assert_eq!(world.advertised_master(0), master, "seed {seed}");
     }
 }
 
 /// The master sleeps, no replica can take over, and it wakes again.
-fn elect_in_vain(world: &mut World) {
+fn cause_aborted_failover(world: &mut World) {
     [1, 2].into_iter().for_each(|replica| world.kill(replica));
     world.pause(0, 3 * DOWN_AFTER);
-    world.until("an election in vain", 5_000, |w| w.watchers.iter().any(|it| it.says("-failover-abort-no-good-slave")));
+    world.until("an election in vain", 5_000, |w| {
+        w.sentinels.iter().any(|it| it.has_logged("-failover-abort-no-good-slave"))
+    });
 }
 
 /// All must agree, and one is gone: no vote can keep the master, and none may take its lease again and again.
 #[test]
-fn a_lost_election_with_a_high_quorum_stops_no_master() {
+fn lost_election_with_high_quorum_does_not_stop_the_master() {
     for seed in seeds(10) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let words = ["quorum", "3"].map(|word| word.as_bytes().to_vec());
-        (0..3).for_each(|number| world.order(number, |core, facts| core.set(facts, world::NAME, &words)).unwrap());
-        elect_in_vain(&mut world);
+        (0..3).for_each(|number| world.apply(number, |core, facts| core.set(facts, world::NAME, &words)).unwrap());
+        cause_aborted_failover(&mut world);
         world.kill(5);
         world.run(15_000);
-        assert!(took(&world) > 3, "seed {seed}: it has stopped");
+        assert!(recent_writes(&world) > 3, "seed {seed}: it has stopped");
     }
 }
 
 /// One sentinel has it by an address of its own, and hears of the other with the newer epoch.
 #[test]
-fn a_master_with_two_addresses_does_not_follow_itself() {
+fn master_with_two_addresses_does_not_replicate_itself() {
     for seed in seeds(10) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let ip: std::net::IpAddr = "10.0.9.1".parse().unwrap();
         let address = redstart::sentinel::Address { host: ip.to_string(), ip, port: 6379 };
-        world.order(0, |core, facts| {
+        world.apply(0, |core, facts| {
             core.remove(world::NAME).unwrap();
             core.monitor(facts, world::NAME, address, 2).unwrap();
             core.set(facts, world::NAME, &[b"lease".to_vec(), b"yes".to_vec()]).unwrap();
         });
         world.run(5_000);
-        elect_in_vain(&mut world);
-        world.until("the master to be kept", 10_000, |w| w.watchers.iter().any(|it| it.says("stays the master")));
+        cause_aborted_failover(&mut world);
+        world
+            .until("the master to be kept", 10_000, |w| w.sentinels.iter().any(|it| it.has_logged("stays the master")));
         world.run(15_000);
         assert_eq!(world.servers[0].master, None, "seed {seed}");
     }
@@ -611,49 +630,52 @@ fn a_master_with_two_addresses_does_not_follow_itself() {
 
 /// Two sentinels, one on each side: neither is a majority.
 #[test]
-fn of_two_masters_without_a_majority_an_administrator_chooses() {
+fn epoch_conflict_without_majority_is_resolved_by_manual_failover() {
     for seed in 0..10 {
         let mut world = World::formed(4, 2, seed);
-        let order = |world: &mut World, number| world.order(number, |core, facts| core.failover(facts, world::NAME));
+        let fail_over =
+            |world: &mut World, number| world.apply(number, |core, facts| core.failover(facts, world::NAME));
         world.split(&[0, 1, 4]);
         world.run(2 * DOWN_AFTER);
-        (0..2).for_each(|number| order(&mut world, number).unwrap());
-        world.until("each has another master", 20_000, |w| w.told(0) == Some(1) && w.told(1) > Some(1));
+        (0..2).for_each(|number| fail_over(&mut world, number).unwrap());
+        world.until("each has another master", 20_000, |w| {
+            w.advertised_master(0) == Some(1) && w.advertised_master(1) > Some(1)
+        });
         world.cuts.clear();
         world.run(15_000);
-        let advice = |number: usize| world.watchers[number].core.doctor_in_words(&world.facts(), world::NAME).unwrap();
+        let advice = |number: usize| world.sentinels[number].core.doctor_in_words(&world.facts(), world::NAME).unwrap();
         assert!((0..2).all(|number| advice(number).contains("on one side settles it")), "seed {seed}: {}", advice(0));
         world.until("a replica to be fit", 20_000, |w| {
-            w.watchers[1].core.doctor(&w.facts(), world::NAME).unwrap().would_succeed
+            w.sentinels[1].core.doctor(&w.facts(), world::NAME).unwrap().would_succeed
         });
-        order(&mut world, 1).unwrap();
-        world.until("all agree", 20_000, World::agrees);
+        fail_over(&mut world, 1).unwrap();
+        world.until("all agree", 20_000, World::is_converged);
     }
 }
 
 /// How many changes were told to clients in the last second.
-fn took(world: &World) -> usize {
+fn recent_writes(world: &World) -> usize {
     world.acknowledged.iter().filter(|(_, at)| *at > world.now - 1_000).count()
 }
 
 #[test]
-fn all_that_start_again_at_once_need_no_help() {
+fn group_recovers_after_all_machines_restart() {
     let mut longest = 0;
     for seed in 0..20 {
         let mut world = leased(3, 3, seed);
         (0..6).for_each(|machine| world.kill(machine));
         world.run(3_000);
         (0..6).for_each(|machine| world.start(machine));
-        longest = longest.max(world.until("writes", 10_000, |w| took(w) > 0));
+        longest = longest.max(world.until("writes", 10_000, |w| recent_writes(w) > 0));
         world.run(10_000);
-        assert!(world.agrees() && world.told(0) == Some(0), "seed {seed}");
+        assert!(world.is_converged() && world.advertised_master(0) == Some(0), "seed {seed}");
     }
     println!("writes after {longest} ms at most");
     assert!(longest < 1_000, "{longest}");
 }
 
 #[test]
-fn a_master_whose_sentinels_are_gone_for_good_goes_on_after_a_restart() {
+fn restarted_master_resumes_writes_without_sentinels() {
     for seed in 0..5 {
         let mut world = leased(3, 3, seed);
         [3, 4, 5].into_iter().for_each(|sentinel| world.kill(sentinel));
@@ -679,30 +701,30 @@ fn a_master_whose_sentinels_are_gone_for_good_goes_on_after_a_restart() {
 
 /// Nobody can replace it without leaving it, and its replicas have each change before its client.
 #[test]
-fn a_master_without_sentinels_goes_on_with_all_its_replicas() {
+fn master_without_sentinel_majority_serves_while_all_replicas_follow() {
     for seed in 0..10 {
         let mut world = leased(3, 3, seed);
         [4, 5].into_iter().for_each(|sentinel| world.kill(sentinel));
         world.run(5_000);
-        assert!(took(&world) > 3, "seed {seed}: it has stopped");
+        assert!(recent_writes(&world) > 3, "seed {seed}: it has stopped");
         world.kill(2);
         world.run(5_000);
-        assert_eq!(took(&world), 0, "seed {seed}: the lost replica may be the master of others");
+        assert_eq!(recent_writes(&world), 0, "seed {seed}: the lost replica may be the master of others");
         world.start(4);
         world.run(5_000);
-        assert!(took(&world) > 3, "seed {seed}: it does not go on");
+        assert!(recent_writes(&world) > 3, "seed {seed}: it does not go on");
     }
 }
 
 /// Something breaks or comes back.
-fn strike(world: &mut World, is_ordered: bool) {
-    let (servers, watchers) = (world.servers.len(), world.watchers.len());
-    let machine = world.rng.index(servers + watchers);
-    let other = world.rng.index(servers + watchers);
-    match world.rng.below(if is_ordered { 12 } else { 11 }) {
+fn inject_fault(world: &mut World, with_manual_failovers: bool) {
+    let (servers, sentinels) = (world.servers.len(), world.sentinels.len());
+    let machine = world.rng.index(servers + sentinels);
+    let other = world.rng.index(servers + sentinels);
+    match world.rng.below(if with_manual_failovers { 12 } else { 11 }) {
         0 | 1 => world.kill(world.rng.clone().index(servers)),
         2 => world.kill(machine),
-        3 | 4 => (0..servers + watchers).for_each(|machine| world.start(machine)),
+        3 | 4 => (0..servers + sentinels).for_each(|machine| world.start(machine)),
         5 => world.split(&[machine, other]),
         6 => {
             world.cuts.insert((machine, other));
@@ -713,70 +735,77 @@ fn strike(world: &mut World, is_ordered: bool) {
             world.pause(machine, ms);
         }
         10 => {
-            let number = world.rng.index(watchers);
+            let number = world.rng.index(sentinels);
             world.kill(servers + number);
             world.start(servers + number);
         }
         _ => {
-            let number = world.rng.index(watchers);
-            if world.watchers[number].is_up {
+            let number = world.rng.index(sentinels);
+            if world.sentinels[number].is_up {
                 // It may have good reasons to refuse.
-                _ = world.order(number, |core, facts| core.failover(facts, world::NAME));
+                _ = world.apply(number, |core, facts| core.failover(facts, world::NAME));
             }
         }
     }
 }
 
 /// Whatever breaks: the ledger is checked all the time, and in the end all agree. `telling`: runs that once found a fault.
-fn gets_over_trouble(servers: usize, watchers: usize, is_ordered: bool, has_lease: bool, count: u64, telling: &[u64]) {
+fn run_random_faults(
+    servers: usize,
+    sentinels: usize,
+    with_manual_failovers: bool,
+    has_lease: bool,
+    count: u64,
+    regressions: &[u64],
+) {
     let mut failovers = 0;
-    for seed in seeds(count).chain(telling.iter().copied()) {
+    for seed in seeds(count).chain(regressions.iter().copied()) {
         println!("REDSTART_SIM_SEED={seed}");
-        let mut world = World::formed_with(servers, watchers, seed, has_lease);
+        let mut world = World::formed_with(servers, sentinels, seed, has_lease);
         world.loss = 500;
-        world.clings = true;
+        world.has_sticky_clients = true;
         world.disturb_clocks();
         // Who was promoted by an order without votes may write without a lease.
-        world.ledger.counts_all = has_lease && !is_ordered;
+        world.ledger.counts_all = has_lease && !with_manual_failovers;
         let mut renewed_at = 0;
         let end = world.now + 30_000;
         while world.now < end {
-            strike(&mut world, is_ordered);
+            inject_fault(&mut world, with_manual_failovers);
             // Two that lose their configuration at once can take back what a majority has said.
             if world.rng.below(12) == 0 && world.now - renewed_at > 15_000 {
                 renewed_at = world.now;
-                let number = world.rng.index(watchers);
+                let number = world.rng.index(sentinels);
                 world.kill(servers + number);
-                world.start_anew(number);
+                world.start_with_initial_config(number);
             }
             let ms = world.rng.below(3_000) as i64;
             world.run(ms);
         }
         world.cuts.clear();
         world.loss = 0;
-        (0..servers + watchers).for_each(|machine| world.start(machine));
-        world.until("all agree", 120_000, World::agrees);
+        (0..servers + sentinels).for_each(|machine| world.start(machine));
+        world.until("all agree", 120_000, World::is_converged);
         failovers += world.ledger.failovers;
     }
     println!("{failovers} failovers");
 }
 
 #[test]
-fn three_sentinels_get_over_trouble() {
-    gets_over_trouble(3, 3, false, true, 100, &[16, 498, 5_106, 200_122]);
+fn three_sentinels_converge_after_faults() {
+    run_random_faults(3, 3, false, true, 100, &[16, 498, 5_106, 200_122]);
 }
 
 #[test]
-fn five_sentinels_get_over_trouble() {
-    gets_over_trouble(3, 5, false, true, 40, &[281]);
+fn five_sentinels_converge_after_faults() {
+    run_random_faults(3, 5, false, true, 40, &[281]);
 }
 
 #[test]
-fn sentinels_get_over_trouble_and_orders() {
-    gets_over_trouble(4, 3, true, true, 60, &[596, 100_166, 100_586, 100_753, 100_776]);
+fn leased_group_converges_after_faults_and_manual_failovers() {
+    run_random_faults(4, 3, true, true, 60, &[596, 100_166, 100_586, 100_753, 100_776]);
 }
 
 #[test]
 fn sentinels_without_leases_converge_after_faults_and_manual_failovers() {
-    gets_over_trouble(3, 3, true, false, 60, &[]);
+    run_random_faults(3, 3, true, false, 60, &[]);
 }

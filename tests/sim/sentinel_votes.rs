@@ -29,7 +29,7 @@ fn start(disk: &[Vec<u8>]) -> Sentinel {
 }
 
 /// Whom it votes for when this candidate asks, and what is on disk before the answer leaves.
-fn ask(core: &mut Sentinel, candidate: &str) -> (String, Option<Vec<Vec<u8>>>) {
+fn request_vote(core: &mut Sentinel, candidate: &str) -> (String, Option<Vec<Vec<u8>>>) {
     let answer = core.is_master_down(&FACTS, "10.0.0.1", 6379, EPOCH, candidate);
     let mut disk = None;
     while let Some(action) = core.take_action() {
@@ -41,15 +41,15 @@ fn ask(core: &mut Sentinel, candidate: &str) -> (String, Option<Vec<Vec<u8>>>) {
 }
 
 #[test]
-fn a_sentinel_that_starts_again_knows_how_it_voted() {
+fn sentinel_remembers_its_vote_after_restart() {
     let mut rng = Rng::new(1);
     let [first, second] = [(); 2].map(|()| RunId::random(&mut rng).to_string());
     let mut core = Sentinel::new(RunId::random(&mut rng), 1);
     core.monitor(&FACTS, "m", address(), 2).unwrap();
     let before = core.lines();
-    let (leader, after) = ask(&mut start(&before), &first);
+    let (leader, after) = request_vote(&mut start(&before), &first);
     assert_eq!(leader, first);
-    assert_eq!(ask(&mut start(&after.expect("the vote is on disk")), &second).0, "*");
+    assert_eq!(request_vote(&mut start(&after.expect("the vote is on disk")), &second).0, "*");
     // Were it not, two would lead in one epoch.
-    assert_eq!(ask(&mut start(&before), &second).0, second);
+    assert_eq!(request_vote(&mut start(&before), &second).0, second);
 }

@@ -12,7 +12,7 @@ use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
 use redstart::cluster::core::Level;
-use redstart::cluster::voters::{List, Policy, Rule, Seat};
+use redstart::cluster::voters::{Policy, Rule, VoterConfig, VoterId};
 use redstart::cluster::{
     Action, Address, Cluster, Facts, Host, MYSELF, Message, Peer, SLOTS, Settings, Slot, SlotSet, To, Via,
 };
@@ -48,10 +48,10 @@ struct Conn {
     peer: Peer,
     to: usize,
     /// The lives of both ends: a restart breaks it.
-    lives: (u32, u32),
+    start_counts: (u32, u32),
     is_open: bool,
     /// Something that was sent on it is lost, so nothing more arrives.
-    is_torn: bool,
+    is_broken: bool,
     /// When the last message of each direction arrives.
     busy_until: [i64; 2],
 }
@@ -60,20 +60,20 @@ pub struct Node {
     pub core: Cluster,
     pub is_up: bool,
     /// How often it was started.
-    life: u32,
+    start_count: u32,
     /// What a restart finds. The text takes long: one that nothing waits for is made when the node ends.
     disk: String,
     votes: String,
     /// The list and the token that stand there.
-    list: List,
-    token: u32,
+    config: VoterConfig,
+    incarnation: u32,
     is_unwritten: bool,
     paused_until: i64,
     clock: Clock,
     /// Of its shard's stream.
     pub offset: u64,
     /// Since then it may lack writes.
-    has_until: i64,
+    synced_until: i64,
     /// Whom it copies, and when it last had all of it.
     source: Option<usize>,
     fresh_at: Option<i64>,
@@ -93,18 +93,18 @@ pub struct Node {
 #[derive(Clone, Copy)]
 struct Clock {
     since: i64,
-    shown: i64,
-    excess: i64,
+    reading: i64,
+    drift: i64,
 }
 
 impl Clock {
     fn at(&self, now: i64) -> Millis {
-        Millis(self.shown + (now - self.since) * (1_000 + self.excess) / 1_000)
+        Millis(self.reading + (now - self.since) * (1_000 + self.drift) / 1_000)
     }
 }
 
 /// Some of all messages.
-pub type Kind = fn(&Message) -> bool;
+pub type MessageFilter = fn(&Message) -> bool;
 
 pub struct World {
     pub now: i64,
@@ -122,15 +122,15 @@ pub struct World {
     /// How long a node stands still while it writes to disk.
     pub disk_ms: i64,
     /// Messages that are late, each with all that is sent behind it: from, to, which ones.
-    pub late: Vec<(usize, usize, Kind)>,
+    pub hold_rules: Vec<(usize, usize, MessageFilter)>,
     held: Vec<(usize, bool, Rc<Message>)>,
     ledger: checks::Ledger,
     /// Who has just voted, become a master or stored a list.
-    moment: Option<usize>,
+    last_transition: Option<usize>,
     /// Before that nodes with the same epoch take another without asking.
     is_formed: bool,
     /// The writes of so many ms a successor may lack, if that is known.
-    pub may_lack: Option<i64>,
+    pub max_lost_ms: Option<i64>,
     /// By the cores; one may go on several connections.
     sent: u64,
     pub messages: u64,
@@ -139,16 +139,16 @@ pub struct World {
     /// `cluster-node-timeout`.
     timeout: i64,
     /// Where each node is.
-    places: Vec<usize>,
+    host_indexes: Vec<usize>,
     /// Somebody has changed what he claims since the last check.
     is_unchecked: bool,
     /// Who held another view than the first node at the last look.
     differed: Cell<usize>,
     /// An administrator's order has given a node an epoch without a vote: two may have the same until they hear of it.
-    pub has_unvoted: bool,
+    pub has_unelected_epoch: bool,
     /// After some orders the master that was replaced may write for a moment.
     pub has_two_writers: bool,
-    without: Option<Rule>,
+    disabled_rule: Option<Rule>,
 }
 
 fn settings(number: usize, node_timeout: i64) -> Settings {
@@ -170,12 +170,12 @@ fn settings(number: usize, node_timeout: i64) -> Settings {
 }
 
 /// The first line of nodes.voters.
-fn token_of(votes: &str) -> u32 {
+fn incarnation_of(votes: &str) -> u32 {
     votes.lines().next().unwrap().strip_prefix("token ").unwrap().parse().unwrap()
 }
 
-fn host(place: usize) -> Host {
-    Host::parse(format!("10.0.{}.{}", place / 250, place % 250 + 1).as_bytes()).unwrap()
+fn host(index: usize) -> Host {
+    Host::parse(format!("10.0.{}.{}", index / 250, index % 250 + 1).as_bytes()).unwrap()
 }
 
 impl World {
@@ -192,22 +192,22 @@ impl World {
             loss: 0,
             delay: 2,
             disk_ms: 0,
-            late: Vec::new(),
+            hold_rules: Vec::new(),
             held: Vec::new(),
             ledger: checks::Ledger::default(),
-            moment: None,
+            last_transition: None,
             is_formed: false,
-            may_lack: None,
+            max_lost_ms: None,
             sent: 0,
             messages: 0,
             bytes: 0,
             timeout,
-            places: Vec::new(),
+            host_indexes: Vec::new(),
             is_unchecked: true,
             differed: Cell::new(0),
-            has_unvoted: false,
+            has_unelected_epoch: false,
             has_two_writers: false,
-            without: None,
+            disabled_rule: None,
         };
         (0..count).for_each(|_| _ = world.add_node(None));
         world
@@ -217,9 +217,9 @@ impl World {
     pub fn add_node(&mut self, at_address_of: Option<usize>) -> usize {
         let number = self.nodes.len();
         let mut settings = settings(number, self.timeout);
-        self.places.push(number);
+        self.host_indexes.push(number);
         if let Some(old) = at_address_of {
-            self.places[number] = self.places[old];
+            self.host_indexes[number] = self.host_indexes[old];
             self.move_away(old);
             settings.address = self.nodes[old].core.settings.address;
         }
@@ -228,16 +228,16 @@ impl World {
         self.nodes.push(Node {
             core,
             is_up: true,
-            life: 0,
+            start_count: 0,
             disk,
             votes,
-            list: List::default(),
-            token: 0,
+            config: VoterConfig::default(),
+            incarnation: 0,
             is_unwritten: false,
             paused_until: 0,
-            clock: Clock { since: self.now, shown: self.now, excess: 0 },
+            clock: Clock { since: self.now, reading: self.now, drift: 0 },
             offset: 0,
-            has_until: self.now,
+            synced_until: self.now,
             source: None,
             fresh_at: None,
             is_in_sync: false,
@@ -248,7 +248,7 @@ impl World {
             log: Vec::new(),
         });
         let delay = self.rng.below(TICK as u64) as i64;
-        self.at(delay, Event::Tick(number, 0));
+        self.schedule(delay, Event::Tick(number, 0));
         number
     }
 
@@ -257,7 +257,7 @@ impl World {
     }
 
     pub fn address(&self, node: usize) -> Address {
-        Address { host: host(self.places[node]), ..self.nodes[node].core.settings.address }
+        Address { host: host(self.host_indexes[node]), ..self.nodes[node].core.settings.address }
     }
 
     pub fn facts(&self, node: usize) -> Facts {
@@ -283,20 +283,20 @@ impl World {
         for master in 0..masters {
             let (first, end) = (master * SLOTS / masters, (master + 1) * SLOTS / masters);
             let slots: SlotSet = Slot::all().skip(first).take(end - first).collect();
-            self.order(master, |core, facts| core.add_slots(facts, &slots).unwrap());
-            self.order(master, |core, _| core.set_config_epoch(master as u64 + 1).unwrap());
+            self.apply(master, |core, facts| core.add_slots(facts, &slots).unwrap());
+            self.apply(master, |core, _| core.set_config_epoch(master as u64 + 1).unwrap());
         }
         for other in 1..self.nodes.len() {
             let address = Address { host: host(0), port: 0, secondary_port: 0, bus_port: 10_000 };
-            self.order(other, |core, facts| core.meet(facts, address));
+            self.apply(other, |core, facts| core.meet(facts, address));
         }
         let count = self.nodes.len();
         let took = self.until("everybody knows everybody", 120_000, |w| w.nodes.iter().all(|n| n.known() == count));
         for replica in masters..count {
             let id = self.nodes[replica % masters].core.nodes().me().id;
-            self.order(replica, |core, facts| core.replicate(facts, id, false).unwrap());
+            self.apply(replica, |core, facts| core.replicate(facts, id, false).unwrap());
         }
-        self.until("the cluster is ok", 120_000, World::is_whole);
+        self.until("the cluster is ok", 120_000, World::is_converged);
         self.is_formed = true;
         took
     }
@@ -311,7 +311,7 @@ impl World {
         Facts { now, wall, offset, data_age: age, is_loading, is_in_sync, has_keys: offset > 0 }
     }
 
-    fn at(&mut self, delay: i64, event: Event) {
+    fn schedule(&mut self, delay: i64, event: Event) {
         self.count += 1;
         let key = self.count as usize;
         self.payload.insert(key, event);
@@ -319,22 +319,22 @@ impl World {
     }
 
     /// Somebody types a command at this node.
-    pub fn order<T>(&mut self, number: usize, order: impl FnOnce(&mut Cluster, &Facts) -> T) -> T {
+    pub fn apply<T>(&mut self, number: usize, apply: impl FnOnce(&mut Cluster, &Facts) -> T) -> T {
         let facts = self.facts_of(Some(&self.nodes[number]));
         let claim = |core: &Cluster| (core.nodes().me().config_epoch, core.owners().version());
         let core = &mut self.nodes[number].core;
         let before = claim(core);
-        let result = order(core, &facts);
+        let result = apply(core, &facts);
         let after = claim(core);
         self.is_unchecked |= after != before;
         self.perform(number);
         if self.is_formed
             && after.0 != before.0
-            && self.nodes[number].list.is_on()
-            && self.nodes[number].core.nodes().me().is_voter()
+            && self.nodes[number].config.is_active()
+            && self.nodes[number].core.nodes().me().owns_slots()
         {
-            let list = self.nodes[number].list.clone();
-            self.check_winner(number, after.0, &list);
+            let config = self.nodes[number].config.clone();
+            self.check_winner(number, after.0, &config);
         }
         result
     }
@@ -344,7 +344,7 @@ impl World {
         while let Some(action) = self.nodes[number].core.take_action() {
             match action {
                 Action::Connect(peer, address) => self.connect(number, peer, self.find(address)),
-                Action::LookUp(peer) => {
+                Action::ConnectByName(peer) => {
                     let name = &self.nodes[number].core.nodes()[peer].hostname;
                     let to = std::str::from_utf8(name).unwrap().strip_prefix("node-").unwrap().parse().unwrap();
                     self.connect(number, peer, Some(to));
@@ -361,15 +361,15 @@ impl World {
                     node.paused_until = node.paused_until.max(self.now) + self.disk_ms;
                 }
                 Action::SaveConfig { sync: false } => self.nodes[number].is_unwritten = true,
-                Action::Follow(address) => {
+                Action::ReplicateFrom(address) => {
                     let source = self.find(address);
                     let node = &mut self.nodes[number];
                     (node.source, node.is_in_sync) = (source, false);
                 }
-                Action::Lead => {
+                Action::Promote => {
                     let node = &mut self.nodes[number];
                     (node.source, node.fresh_at, node.is_in_sync) = (None, None, false);
-                    self.moment = Some(number);
+                    self.last_transition = Some(number);
                 }
                 Action::PauseWrites { until } => self.nodes[number].writes_paused_until = until.0,
                 Action::ResumeWrites => self.nodes[number].writes_paused_until = 0,
@@ -378,7 +378,7 @@ impl World {
                 Action::Log(_, text) => {
                     // After a fallback only the guarantees of Redis hold.
                     if text.contains("The masters' rule applies until") {
-                        (self.has_unvoted, self.has_two_writers, self.may_lack) = (true, true, None);
+                        (self.has_unelected_epoch, self.has_two_writers, self.max_lost_ms) = (true, true, None);
                     }
                     let line = format!("{:>7} {text}", self.now - EPOCH);
                     self.nodes[number].log.push(line);
@@ -388,21 +388,21 @@ impl World {
     }
 
     fn find(&self, address: Address) -> Option<usize> {
-        (0..self.nodes.len()).find(|number| host(self.places[*number]) == address.host)
+        (0..self.nodes.len()).find(|number| host(self.host_indexes[*number]) == address.host)
     }
 
     fn connect(&mut self, from: usize, peer: Peer, to: Option<usize>) {
-        let Some(to) = to else { return self.at_once(from, peer) };
+        let Some(to) = to else { return self.fail_connect(from, peer) };
         let (is_up, is_cut) = (self.nodes[to].is_up, self.is_cut(from, to) || self.is_cut(to, from));
-        let lives = (self.nodes[from].life, self.nodes[to].life);
-        self.conns.push(Conn { from, peer, to, lives, is_open: true, is_torn: false, busy_until: [0; 2] });
+        let start_counts = (self.nodes[from].start_count, self.nodes[to].start_count);
+        self.conns.push(Conn { from, peer, to, start_counts, is_open: true, is_broken: false, busy_until: [0; 2] });
         let conn = self.conns.len() - 1;
         self.nodes[from].conns.insert(peer, conn);
         let delay = if is_cut { self.timeout } else { 2 * self.latency() };
-        self.at(delay, Event::Connected { conn, is_up: is_up && !is_cut });
+        self.schedule(delay, Event::Connected { conn, is_up: is_up && !is_cut });
     }
 
-    fn at_once(&mut self, from: usize, peer: Peer) {
+    fn fail_connect(&mut self, from: usize, peer: Peer) {
         let facts = self.facts_of(Some(&self.nodes[from]));
         self.nodes[from].core.on_link(&facts, peer, false);
     }
@@ -444,8 +444,8 @@ impl World {
             if self.is_cut(from, target) {
                 continue; // The kernel goes on trying; if the cut ends the connection has long been given up.
             }
-            let is_late = |late: &(usize, usize, Kind)| (late.0, late.1) == (from, target) && late.2(&message);
-            if self.late.iter().any(is_late) || self.held.iter().any(|held| (held.0, held.1) == (conn, back)) {
+            let is_late = |late: &(usize, usize, MessageFilter)| (late.0, late.1) == (from, target) && late.2(&message);
+            if self.hold_rules.iter().any(is_late) || self.held.iter().any(|held| (held.0, held.1) == (conn, back)) {
                 self.held.push((conn, back, message.clone()));
                 continue;
             }
@@ -453,14 +453,14 @@ impl World {
                 true => Event::Broken { conn },
                 false => Event::Deliver { conn, back, message: message.clone() },
             };
-            self.at(arrives - self.now, event);
+            self.schedule(arrives - self.now, event);
         }
     }
 
     /// A rule is taken away from all nodes.
-    pub fn lack(&mut self, rule: Option<Rule>) {
-        self.without = rule;
-        self.nodes.iter_mut().for_each(|node| node.core.take_away(rule));
+    pub fn disable_rule(&mut self, rule: Option<Rule>) {
+        self.disabled_rule = rule;
+        self.nodes.iter_mut().for_each(|node| node.core.disable_rule(rule));
     }
 
     pub fn timeout(&self) -> i64 {
@@ -468,12 +468,12 @@ impl World {
     }
 
     /// What was late for this node arrives.
-    pub fn let_go(&mut self, to: usize) {
-        self.late.retain(|late| late.1 != to);
+    pub fn release_held(&mut self, to: usize) {
+        self.hold_rules.retain(|late| late.1 != to);
         for (conn, back, message) in std::mem::take(&mut self.held) {
             let link = &self.conns[conn];
             if to == if back { link.from } else { link.to } {
-                self.at(0, Event::Deliver { conn, back, message });
+                self.schedule(0, Event::Deliver { conn, back, message });
             } else {
                 self.held.push((conn, back, message));
             }
@@ -481,11 +481,11 @@ impl World {
     }
 
     /// Of the late messages, only these will arrive.
-    pub fn keep_late(&mut self, kind: Kind) {
-        self.held.retain(|held| kind(&held.2));
+    pub fn retain_held(&mut self, filter: MessageFilter) {
+        self.held.retain(|held| filter(&held.2));
     }
 
-    pub fn are_late(&self) -> usize {
+    pub fn held_count(&self) -> usize {
         self.held.len()
     }
 
@@ -495,17 +495,17 @@ impl World {
         self.now = at;
         let event = self.payload.remove(&key).unwrap();
         match event {
-            Event::Tick(number, life) => {
-                if self.nodes[number].life != life || !self.nodes[number].is_up {
+            Event::Tick(number, start_count) => {
+                if self.nodes[number].start_count != start_count || !self.nodes[number].is_up {
                     return;
                 }
-                self.at(TICK, Event::Tick(number, life));
-                if !self.sleeps(number) {
+                self.schedule(TICK, Event::Tick(number, start_count));
+                if !self.is_paused(number) {
                     if self.nodes[number].loads_until.take_if(|until| self.now >= *until).is_some() {
-                        self.order(number, |core, facts| core.loaded(facts, &SlotSet::default()));
+                        self.apply(number, |core, facts| core.loaded(facts, &SlotSet::default()));
                     }
                     self.copy_data(number);
-                    self.order(number, |core, facts| core.tick(facts));
+                    self.apply(number, |core, facts| core.tick(facts));
                 }
             }
             Event::Connected { conn, is_up } => {
@@ -515,7 +515,7 @@ impl World {
                         self.conns[conn].is_open = false;
                         self.nodes[from].conns.remove(&peer);
                     }
-                    self.order(from, |core, facts| core.on_link(facts, peer, is_up));
+                    self.apply(from, |core, facts| core.on_link(facts, peer, is_up));
                 }
             }
             Event::Broken { conn } => self.break_off(conn),
@@ -526,24 +526,24 @@ impl World {
                 }
                 let (target, other, peer) =
                     if back { (link.from, link.to, link.peer) } else { (link.to, link.from, link.peer) };
-                if self.sleeps(target) {
+                if self.is_paused(target) {
                     let rest = self.nodes[target].paused_until - self.now;
-                    return self.at(rest, Event::Deliver { conn, back, message });
+                    return self.schedule(rest, Event::Deliver { conn, back, message });
                 }
                 let via = match back {
                     true => Via::Outgoing(peer),
                     false => Via::Incoming {
                         link: conn as u64,
-                        remote: host(self.places[other]),
-                        local: host(self.places[target]),
+                        remote: host(self.host_indexes[other]),
+                        local: host(self.host_indexes[target]),
                     },
                 };
-                self.order(target, |core, facts| core.on_message(facts, via, &message));
+                self.apply(target, |core, facts| core.on_message(facts, via, &message));
             }
         }
     }
 
-    fn sleeps(&self, number: usize) -> bool {
+    fn is_paused(&self, number: usize) -> bool {
         self.nodes[number].paused_until > self.now
     }
 
@@ -551,23 +551,23 @@ impl World {
     fn is_alive(&self, conn: usize) -> bool {
         let link = &self.conns[conn];
         let from = &self.nodes[link.from];
-        link.is_open && from.is_up && from.life == link.lives.0
+        link.is_open && from.is_up && from.start_count == link.start_counts.0
     }
 
     /// What a node has sent arrives although it has closed the connection since, or has ended.
     fn arrives(&self, conn: usize, back: bool) -> bool {
         let link = &self.conns[conn];
         let to = &self.nodes[link.to];
-        if back { self.is_alive(conn) } else { !link.is_torn && to.is_up && to.life == link.lives.1 }
+        if back { self.is_alive(conn) } else { !link.is_broken && to.is_up && to.start_count == link.start_counts.1 }
     }
 
     fn break_off(&mut self, conn: usize) {
-        self.conns[conn].is_torn = true;
+        self.conns[conn].is_broken = true;
         let (from, peer) = (self.conns[conn].from, self.conns[conn].peer);
         if self.is_alive(conn) && self.nodes[from].conns.get(&peer) == Some(&conn) {
             self.conns[conn].is_open = false;
             self.nodes[from].conns.remove(&peer);
-            self.order(from, |core, facts| core.on_link(facts, peer, false));
+            self.apply(from, |core, facts| core.on_link(facts, peer, false));
         }
     }
 
@@ -575,7 +575,7 @@ impl World {
     fn copy_data(&mut self, number: usize) {
         if self.writes(number) {
             self.nodes[number].offset += 10;
-            self.note_write(number);
+            self.record_write(number);
         }
         let Some(source) = self.nodes[number].source.filter(|_| self.nodes[number].loads_until.is_none()) else {
             return;
@@ -584,12 +584,12 @@ impl World {
         let (master, nodes) = (&self.nodes[source], self.nodes[number].core.nodes());
         let is_master = nodes.me().master.is_some_and(|peer| nodes[peer].id == master.core.nodes().me().id);
         let serves = master.is_up && master.loads_until.is_none() && !master.core.has_restarted_empty();
-        let (offset, has_until) = (master.offset, master.has_until);
-        let is_stalled = self.sleeps(source) || self.is_cut(source, number);
+        let (offset, synced_until) = (master.offset, master.synced_until);
+        let is_stalled = self.is_paused(source) || self.is_cut(source, number);
         let node = &mut self.nodes[number];
         node.is_in_sync = is_master && serves && (node.is_in_sync || !is_stalled);
         if node.is_in_sync && !is_stalled {
-            (node.offset, node.has_until, node.fresh_at) = (offset, has_until, Some(self.now));
+            (node.offset, node.synced_until, node.fresh_at) = (offset, synced_until, Some(self.now));
         }
     }
 
@@ -601,33 +601,33 @@ impl World {
         let may = state.is_ok && node.core.may_write(now);
         node.is_up
             && node.loads_until.is_none()
-            && !self.sleeps(number)
+            && !self.is_paused(number)
             && may
-            && node.core.nodes().me().is_voter()
+            && node.core.nodes().me().owns_slots()
             && now.0 >= node.writes_paused_until
     }
 
     /// Returns true if writes at this node wait for a lease instead of being refused.
     pub fn holds_writes(&self, number: usize) -> bool {
         let node = &self.nodes[number];
-        node.core.asks_until(node.clock.at(self.now)).is_some()
+        node.core.revalidating_until(node.clock.at(self.now)).is_some()
     }
 
     fn write_disk(&mut self, number: usize) {
         let facts = self.facts_of(Some(&self.nodes[number]));
         let node = &mut self.nodes[number];
         (node.disk, node.votes, node.is_unwritten) = (node.core.config_text(&facts), node.core.voters_text(), false);
-        if node.list.number != node.core.voters_list().number {
-            let before = std::mem::replace(&mut node.list, node.core.voters_list().clone());
-            node.token = token_of(&node.votes);
-            self.moment = Some(number);
-            self.check_lists(number, &before);
+        if node.config.version != node.core.voter_config().version {
+            let before = std::mem::replace(&mut node.config, node.core.voter_config().clone());
+            node.incarnation = incarnation_of(&node.votes);
+            self.last_transition = Some(number);
+            self.check_configs(number, &before);
         }
     }
 
     /// A clean shutdown.
     pub fn stop(&mut self, number: usize) {
-        self.order(number, |core, facts| core.shut_down(facts));
+        self.apply(number, |core, facts| core.shut_down(facts));
         self.kill(number);
     }
 
@@ -638,28 +638,30 @@ impl World {
         self.nodes[number].is_up = false;
         for conn in 0..self.conns.len() {
             if self.conns[conn].is_open && self.conns[conn].to == number {
-                self.at(1, Event::Broken { conn });
+                self.schedule(1, Event::Broken { conn });
             }
         }
     }
 
     /// The machine of a node that is down gets a new address.
     pub fn move_away(&mut self, number: usize) {
-        self.places[number] += 1_000;
+        self.host_indexes[number] += 1_000;
     }
 
     /// Whether those who decide would still be enough without what this node knows, by what is on the other disks.
     pub fn can_lose_votes(&self, number: usize) -> bool {
         let others = || self.nodes.iter().enumerate().filter(|(at, _)| *at != number).map(|(_, node)| node);
-        let holds = |node: &Node, seat: &Seat| node.core.nodes().me().id == seat.node && node.token == seat.token;
-        let newest = others().map(|node| &node.list).max_by_key(|list| list.number).unwrap();
-        newest.number.is_settled && newest.agrees(|seat| others().any(|node| holds(node, seat)))
+        let holds = |node: &Node, voter: &VoterId| {
+            node.core.nodes().me().id == voter.node && node.incarnation == voter.incarnation
+        };
+        let newest = others().map(|node| &node.config).max_by_key(|list| list.version).unwrap();
+        newest.version.is_committed && newest.has_quorum(|voter| others().any(|node| holds(node, voter)))
     }
 
     /// A node that is down loses what it knew as a voter.
     pub fn lose_votes(&mut self, number: usize) {
         let node = &mut self.nodes[number];
-        (node.list, node.token) = (List::default(), 0);
+        (node.config, node.incarnation) = (VoterConfig::default(), 0);
         node.votes.clear();
     }
 
@@ -669,29 +671,29 @@ impl World {
         let node = &mut self.nodes[number];
         let (settings, now) = (node.core.settings.clone(), node.clock.at(self.now));
         let mut disk = node.disk.clone();
-        if self.without == Some(Rule::NodesConfKnowsTheList) {
+        if self.disabled_rule == Some(Rule::NodesConfHasVotersEpoch) {
             disk = disk.replace(" votersEpoch ", " unknown ");
         }
         let mut core = Cluster::load(disk.as_bytes(), settings, seed, now).unwrap();
         if node.votes.is_empty() {
             node.votes = core.voters_text();
-            node.token = token_of(&node.votes);
+            node.incarnation = incarnation_of(&node.votes);
         } else {
-            core.recall_votes(node.votes.as_bytes()).unwrap();
+            core.load_voter_state(node.votes.as_bytes()).unwrap();
         }
-        core.take_away(self.without);
+        core.disable_rule(self.disabled_rule);
         node.is_in_sync = false;
         self.is_unchecked = true;
-        node.life += 1;
+        node.start_count += 1;
         node.first_slot = (u64::MAX, None);
         (node.is_up, node.core, node.source, node.fresh_at) = (true, core, None, None);
         node.conns.clear();
-        let life = node.life;
+        let start_count = node.start_count;
         let master = node.core.nodes().me().master.map(|master| node.core.nodes()[master].address);
         let source = master.and_then(|address| self.find(address));
         self.nodes[number].source = source;
         self.nodes[number].loads_until = Some(self.now + self.rng.below(2 * self.timeout as u64) as i64);
-        self.at(0, Event::Tick(number, life));
+        self.schedule(0, Event::Tick(number, start_count));
     }
 
     /// A node ends, and is back at once with all its data.
@@ -716,23 +718,23 @@ impl World {
             (node.core.settings.validity_factor, node.core.settings.replica_ping_ms) = (2, 500);
         }
         // The silence in which a failure is found comes on top, and so does the time between two looks at the time.
-        self.may_lack = Some(500 + 3 * self.timeout + 2 * TICK);
+        self.max_lost_ms = Some(500 + 3 * self.timeout + 2 * TICK);
     }
 
     /// From now on a clock is wrong by so many in a thousand.
-    pub fn set_clock(&mut self, number: usize, excess: i64) {
+    pub fn set_clock(&mut self, number: usize, drift: i64) {
         let clock = &mut self.nodes[number].clock;
-        *clock = Clock { since: self.now, shown: clock.at(self.now).0, excess };
+        *clock = Clock { since: self.now, reading: clock.at(self.now).0, drift };
     }
 
     /// Runs until a node has voted, become a master or stored a list. Which one?
-    pub fn run_to_moment(&mut self, limit: i64) -> Option<usize> {
+    pub fn run_to_transition(&mut self, limit: i64) -> Option<usize> {
         let end = self.now + limit;
-        self.moment = None;
-        while self.now < end && self.moment.is_none() {
+        self.last_transition = None;
+        while self.now < end && self.last_transition.is_none() {
             self.run(1);
         }
-        self.moment
+        self.last_transition
     }
 
     /// Cuts the nodes of one side off from all others.
@@ -752,7 +754,7 @@ impl World {
             self.step();
             // What happens within one millisecond happens at once.
             if self.events.peek().is_none_or(|next| next.0.0 > self.now) {
-                if !self.has_unvoted && std::mem::take(&mut self.is_unchecked) {
+                if !self.has_unelected_epoch && std::mem::take(&mut self.is_unchecked) {
                     self.check();
                 }
                 if !self.has_two_writers {
@@ -791,7 +793,7 @@ impl World {
         let mut epochs = BTreeMap::new();
         for (number, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.is_up) {
             let me = node.core.nodes().me();
-            if me.is_voter() && me.config_epoch > 0 {
+            if me.owns_slots() && me.config_epoch > 0 {
                 let owners = node.core.owners();
                 if let Some(before) = epochs.insert(me.config_epoch, number) {
                     let other = self.nodes[before].core.owners();
@@ -803,20 +805,20 @@ impl World {
     }
 
     /// All living nodes hold the cluster for usable, and agree on who owns what and on who follows whom.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_converged(&self) -> bool {
         let up = || self.nodes.iter().filter(|node| node.is_up);
         let Some(first) = up().next().filter(|_| up().all(|n| n.core.state().is_ok && n.follows_a_master())) else {
             return false;
         };
         let view = first.view();
         // Who differed the last time will mostly differ still, and a view takes long.
-        let asked = self.differed.get();
+        let suspect = self.differed.get();
         let differs = |node: &Node| node.is_up && node.view() != view;
-        if differs(&self.nodes[asked]) {
+        if differs(&self.nodes[suspect]) {
             return false;
         }
         let other = self.nodes.iter().position(differs);
-        self.differed.set(other.unwrap_or(asked));
+        self.differed.set(other.unwrap_or(suspect));
         other.is_none()
     }
 }

@@ -94,7 +94,7 @@ mod tests {
         ] {
             assert_eq!(lines("src/server/replication/replica.rs", code), [2], "{code}");
             assert_eq!(lines("src/server/links.rs", code), [0; 0]);
-            assert_eq!(lines("src/server/links/waiting.rs", code), [0; 0]);
+            assert_eq!(lines("src/server/links/blocking.rs", code), [0; 0]);
             assert_eq!(lines("src/server/replication/tests.rs", code), [0; 0]);
         }
         assert_eq!(lines("src/server/a.rs", "// net::connect\nfn f(links: &mut Links) { links.connect() }"), [0; 0]);

@@ -27,7 +27,7 @@ fn settings() -> Settings {
     }
 }
 
-fn load(text: &str) -> Result<Cluster, Fault> {
+fn load(text: &str) -> Result<Cluster, ParseError> {
     Cluster::load(text.as_bytes(), settings(), 1, Millis(1_000_000))
 }
 
@@ -48,7 +48,7 @@ fn file() -> String {
 }
 
 #[test]
-fn a_file_of_another_server_tells_all_that_counts() {
+fn loads_redis_nodes_conf_and_round_trips() {
     let cluster = load(&file()).unwrap();
     let (nodes, find) =
         (cluster.nodes(), |id: &str| cluster.nodes().find(RunId::parse(id.as_bytes()).unwrap()).unwrap());
@@ -71,7 +71,7 @@ fn a_file_of_another_server_tells_all_that_counts() {
 
 /// 7.0.15 leaves out who has not answered yet, and may name him as a master.
 #[test]
-fn a_master_without_a_line_is_entered() {
+fn master_without_a_line_is_created_without_address() {
     let master = "0123456789abcdef0123456789abcdef01234567";
     let cluster = load(&file().replace(&format!("fail? {}", ID[0]), &format!("fail? {master}"))).unwrap();
     let find = |id: &str| cluster.nodes().find(RunId::parse(id.as_bytes()).unwrap()).unwrap();
@@ -81,7 +81,7 @@ fn a_master_without_a_line_is_entered() {
 
 /// An administrator has given this node slots by hand, and forgot that another one has some of them.
 #[test]
-fn of_a_slot_that_stands_at_two_nodes_the_other_one_is_the_owner() {
+fn slot_listed_twice_goes_to_the_other_node() {
     let cluster = load(&file().replace("0-4999", "0-6000")).unwrap();
     let (other, slot) = (cluster.nodes().find(RunId::parse(ID[1].as_bytes()).unwrap()), |n| Slot::new(n).unwrap());
     let owners = [4_999, 5_000, 6_000].map(|number| cluster.owners().of(slot(number)));
@@ -89,7 +89,7 @@ fn of_a_slot_that_stands_at_two_nodes_the_other_one_is_the_owner() {
 }
 
 #[test]
-fn what_is_wrong_is_told_with_its_line() {
+fn parse_errors_report_line_number() {
     let file = file();
     for (from, to, line, what) in [
         ("vars currentEpoch 9 lastVoteEpoch 8\n", "", 0, "the line 'vars' at its end is missing: it is cut off"),
@@ -100,7 +100,7 @@ fn what_is_wrong_is_told_with_its_line() {
         ("lastVoteEpoch 8", "lastVoteEpoch x", 4, "'x' is no epoch"),
     ] {
         assert!(file.contains(from), "{from}");
-        let fault = load(&file.replacen(from, to, 1)).err().expect(from);
-        assert_eq!(fault, Fault { line, what: what.to_owned() });
+        let error = load(&file.replacen(from, to, 1)).err().expect(from);
+        assert_eq!(error, ParseError { line, message: what.to_owned() });
     }
 }

@@ -12,322 +12,329 @@
 use std::collections::BTreeSet;
 
 use super::fallback::STARTUP_GRACE_MS;
-use super::{List, Number, Policy, Rule, Seat};
+use super::{ConfigVersion, Policy, Rule, VoterConfig, VoterId};
 use crate::base::millis::Millis;
 use crate::cluster::NodeId;
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::nodes::{MYSELF, Node, Peer};
-use crate::cluster::wire::voters::Knowledge;
-use crate::cluster::wire::{Message, Word};
+use crate::cluster::wire::voters::VoterState;
+use crate::cluster::wire::{Message, ReconfigMsg};
 
 /// A cluster that is put together has one master first, then two, and so on.
-const SETTLES_MS: i64 = 1_000;
+const DEBOUNCE_MS: i64 = 1_000;
 /// Between two attempts of one node; the first failures double it.
-const PAUSE_MS: i64 = 500;
+const BACKOFF_MS: i64 = 500;
 const DOUBLINGS: u32 = 3;
-const PAUSE_RANDOM_MS: u64 = 500;
+const BACKOFF_JITTER_MS: u64 = 500;
 
 /// This node wants to change the list.
 #[derive(Debug)]
 pub(super) struct Change {
-    wanted: List,
+    wanted: VoterConfig,
     epoch: u64,
-    list: Number,
+    base_version: ConfigVersion,
     ends: Millis,
-    agreed: BTreeSet<Peer>,
-    known: Knowledge,
+    promised: BTreeSet<Peer>,
+    state: VoterState,
     /// The record with both lists, and who has it on disk.
-    record: Option<(List, BTreeSet<Peer>)>,
+    record: Option<(VoterConfig, BTreeSet<Peer>)>,
 }
 
 impl Cluster {
     /// Once in each look at the time.
-    pub(super) fn mind_the_list(&mut self, facts: &Facts) {
+    pub(super) fn tick_voter_config(&mut self, facts: &Facts) {
         if let Some(change) = &self.voters.change {
             if facts.now < change.ends {
-                return self.go_on_changing(facts);
+                return self.continue_change(facts);
             }
             self.voters.change = None;
         }
-        if self.is_mute(facts) || self.is_behind() || !self.is_proposer(facts) {
+        if self.is_bus_suspended(facts) || self.is_awaiting_voter_config() || !self.is_proposer(facts) {
             return;
         }
-        if !self.voters.list.number.is_settled && !self.lacks(Rule::ListBegunIsFinished) {
-            return self.begin_change(facts, self.voters.list.clone());
+        if !self.voters.config.version.is_committed && !self.rule_disabled(Rule::PendingChangeFinishesFirst) {
+            return self.begin_change(facts, self.voters.config.clone());
         }
-        let wanted = self.wanted_list(facts);
-        self.voters.misfits_since = wanted.as_ref().map(|_| self.voters.misfits_since.unwrap_or(facts.now));
-        if let (Some(wanted), Some(since)) = (wanted, self.voters.misfits_since)
-            && (wanted.is_urgent || facts.now.since(since) >= SETTLES_MS)
+        let wanted = self.propose_config(facts);
+        self.voters.outdated_since = wanted.as_ref().map(|_| self.voters.outdated_since.unwrap_or(facts.now));
+        if let (Some(wanted), Some(since)) = (wanted, self.voters.outdated_since)
+            && (wanted.is_urgent || facts.now.since(since) >= DEBOUNCE_MS)
         {
-            self.begin_change(facts, wanted.list);
+            self.begin_change(facts, wanted.config);
         }
     }
 
     /// Returns true if this node is the one voter that proposes changes, so that proposals do not compete. Masters go
     /// first, because their view of the other nodes decides whether they can write.
     fn is_proposer(&self, facts: &Facts) -> bool {
-        let is_up_to_date = |node: &Node| node.stamp.is_some_and(|stamp| stamp.list >= self.voters.list.number);
+        let is_up_to_date =
+            |node: &Node| node.lease_header.is_some_and(|header| header.config_version >= self.voters.config.version);
         let is_able = |(peer, node): &(Peer, &Node)| {
             let is_current = *peer == MYSELF || node.is_revision_2() && is_up_to_date(node);
-            is_current && self.has_say(*peer) && self.is_responsive(facts, *peer)
+            is_current && self.is_valid_voter(*peer) && self.is_responsive(facts, *peer)
         };
-        let first = self.nodes.iter().filter(is_able).min_by_key(|(_, node)| (!node.is_voter(), node.id));
-        first.is_some_and(|(peer, _)| peer == MYSELF) && facts.now.since(self.watch.started) > STARTUP_GRACE_MS
+        let first = self.nodes.iter().filter(is_able).min_by_key(|(_, node)| (!node.owns_slots(), node.id));
+        first.is_some_and(|(peer, _)| peer == MYSELF) && facts.now.since(self.stall_detector.started) > STARTUP_GRACE_MS
     }
 
     /// CLUSTER VOTERS: these nodes are to decide. `forced`: from now on, because most of those who do are gone for good.
     pub fn set_voters(&mut self, facts: &Facts, ids: &[NodeId], forced: bool) -> Result<(), String> {
-        if !forced && matches!(self.settings.voters, Policy::These(_)) {
+        if !forced && matches!(self.settings.voters, Policy::Explicit(_)) {
             return Err("'cluster-voters' says who decides: change it at all nodes".to_owned());
         }
         let mut next = Vec::new();
         for id in ids {
             let unknown = || format!("Unknown node {id}");
             let peer = self.nodes.find(*id).filter(|peer| !self.nodes[*peer].is_in_handshake()).ok_or_else(unknown)?;
-            let seat = self.seat_of(peer).filter(|_| self.is_responsive(facts, peer));
-            next.push(seat.ok_or_else(|| format!("Node {id} does not answer, or knows no voters"))?);
+            let voter = self.voter_id_of(peer).filter(|_| self.is_responsive(facts, peer));
+            next.push(voter.ok_or_else(|| format!("Node {id} does not answer, or knows no voters"))?);
         }
         next.sort_unstable();
         next.dedup();
         if next.len() != ids.len() || next.len().is_multiple_of(2) {
             return Err("Voters are an odd number of different nodes".to_owned());
         }
-        if forced && self.needs_no_list(facts) {
+        if forced && self.needs_no_voter_config(facts) {
             return Err("The masters vote in this cluster, and all of them respond. See 'cluster-voters'".to_owned());
         }
         if forced {
-            self.force_list(facts, next);
+            self.force_voter_config(facts, next);
             return Ok(());
         }
-        if !self.has_list() || !self.decides(MYSELF) {
+        if !self.has_voter_config() || !self.is_voting_member(MYSELF) {
             return Err("There is no list of voters, or this node is none of them".to_owned());
         }
         if !self.may_reach_quorum(facts) {
             return Err("Too few voters are reachable to agree on a change. Add FORCE if they are down".to_owned());
         }
         // What has been begun may be in force elsewhere.
-        if !self.voters.list.number.is_settled {
+        if !self.voters.config.version.is_committed {
             return Err("The voters are being changed: try again in a moment".to_owned());
         }
-        let seats = self.voters.list.seats.clone();
-        self.begin_change(facts, List { seats, next, is_pinned: true, ..List::default() });
+        let members = self.voters.config.members.clone();
+        self.begin_change(facts, VoterConfig { members, next, is_pinned: true, ..VoterConfig::default() });
         Ok(())
     }
 
     /// A node has been forgotten. If it was a voter it is replaced at once, because the next one may follow immediately.
     pub(in crate::cluster) fn on_forgotten(&mut self, facts: &Facts, id: NodeId) {
-        if self.voters.list.has(id) {
+        if self.voters.config.has(id) {
             self.check_fallback(facts);
-            self.mind_the_list(facts);
+            self.tick_voter_config(facts);
         }
     }
 
-    fn begin_change(&mut self, facts: &Facts, wanted: List) {
+    fn begin_change(&mut self, facts: &Facts, wanted: VoterConfig) {
         self.current_epoch += 1;
         let epoch = self.current_epoch;
-        let pause = PAUSE_MS << self.voters.attempts.min(DOUBLINGS);
-        let ends = facts.now.plus(pause + self.rng.below(PAUSE_RANDOM_MS) as i64);
+        let pause = BACKOFF_MS << self.voters.attempts.min(DOUBLINGS);
+        let ends = facts.now.plus(pause + self.rng.below(BACKOFF_JITTER_MS) as i64);
         self.voters.attempts += 1;
-        let list = self.voters.list.number;
-        let (agreed, known) = (BTreeSet::new(), Knowledge::default());
-        self.voters.change = Some(Change { wanted, epoch, list, ends, agreed, known, record: None });
+        let base_version = self.voters.config.version;
+        let (promised, state) = (BTreeSet::new(), VoterState::default());
+        self.voters.change = Some(Change { wanted, epoch, base_version, ends, promised, state, record: None });
         self.save_now();
-        self.go_on_changing(facts);
+        self.continue_change(facts);
     }
 
-    fn go_on_changing(&mut self, facts: &Facts) {
+    fn continue_change(&mut self, facts: &Facts) {
         let Some(change) = &self.voters.change else { return };
         if let Some((record, stored)) = &change.record {
-            let (record, missing) = (record.clone(), self.linked_but(stored));
-            let known = change.known.clone();
-            return self.say(facts, missing, Word::Record(record, known));
+            let (record, missing) = (record.clone(), self.linked_peers_except(stored));
+            let state = change.state.clone();
+            return self.send_reconfig(facts, missing, ReconfigMsg::Accept(record, state));
         }
-        let peers = self.linked_but(&change.agreed);
-        let peers = peers.into_iter().filter(|peer| self.decides(*peer)).collect();
-        self.say(facts, peers, Word::Ask(Vec::new()));
-        self.count_agreement(facts);
+        let peers = self.linked_peers_except(&change.promised);
+        let peers = peers.into_iter().filter(|peer| self.is_voting_member(*peer)).collect();
+        self.send_reconfig(facts, peers, ReconfigMsg::Prepare(Vec::new()));
+        self.check_promise_quorum(facts);
     }
 
-    fn linked_but(&self, done: &BTreeSet<Peer>) -> Vec<Peer> {
-        self.linked(|node| node.stamp.is_some()).into_iter().filter(|peer| !done.contains(peer)).collect()
+    fn linked_peers_except(&self, done: &BTreeSet<Peer>) -> Vec<Peer> {
+        self.linked_peers(|node| node.lease_header.is_some()).into_iter().filter(|peer| !done.contains(peer)).collect()
     }
 
     /// A voter proposes a change. One of revision 1 names the voters that it wants to remove for not responding.
-    pub(super) fn on_ask(&mut self, facts: &Facts, from: Peer, message: &Message, silent: &[Seat]) {
-        let is_older = message.stamp.is_none_or(|stamp| stamp.list < self.voters.list.number);
+    pub(super) fn on_prepare(&mut self, facts: &Facts, from: Peer, message: &Message, failing: &[VoterId]) {
+        let is_older = message.lease_header.is_none_or(|header| header.config_version < self.voters.config.version);
         // A node that lacks the newest record answers too: it may have refused that record, and only a new one ends its wait.
-        if self.is_mute(facts) || is_older || !self.has_say(MYSELF) {
+        if self.is_bus_suspended(facts) || is_older || !self.is_valid_voter(MYSELF) {
             return;
         }
         let answers = |peer: Peer| self.is_responsive(facts, peer);
-        let is_refused = self.refusal_of_epoch(message.current_epoch).is_some()
+        let is_refused = self.epoch_refusal(message.current_epoch).is_some()
             || self.no_vote_until.is_some_and(|until| facts.now < until)
-            || silent.iter().any(|seat| self.peer_of(seat).is_some_and(answers));
+            || failing.iter().any(|voter| self.peer_of(voter).is_some_and(answers));
         if !is_refused {
             self.last_vote_epoch = message.current_epoch;
             self.save_now();
-            let known = self.knowledge();
-            self.say(facts, vec![from], Word::Agree(known));
+            let state = self.voter_state();
+            self.send_reconfig(facts, vec![from], ReconfigMsg::Promise(state));
         }
     }
 
-    pub(super) fn on_agreement(&mut self, facts: &Facts, from: Peer, message: &Message, known: &Knowledge) {
+    pub(super) fn on_promise(&mut self, facts: &Facts, from: Peer, message: &Message, state: &VoterState) {
         let Some(change) = &mut self.voters.change else { return };
         if change.record.is_some() || message.current_epoch != change.epoch {
             return;
         }
-        change.agreed.insert(from);
-        change.known.add(known);
-        self.count_agreement(facts);
+        change.promised.insert(from);
+        change.state.merge(state);
+        self.check_promise_quorum(facts);
     }
 
-    fn count_agreement(&mut self, facts: &Facts) {
+    fn check_promise_quorum(&mut self, facts: &Facts) {
         let Some(change) = &self.voters.change else { return };
-        let (epoch, list) = (change.epoch, change.list);
-        let agreed = &change.agreed;
-        let has_majority = match self.has_list() {
-            true => self.have_said_so(facts, &self.voters.list, agreed),
-            false => self.is_majority(|peer| peer == MYSELF || agreed.contains(&peer) || self.is_foreign(facts, peer)),
+        let (epoch, base_version) = (change.epoch, change.base_version);
+        let promised = &change.promised;
+        let has_majority = match self.has_voter_config() {
+            true => self.has_ack_quorum(facts, &self.voters.config, promised),
+            false => {
+                self.is_majority(|peer| peer == MYSELF || promised.contains(&peer) || self.is_foreign(facts, peer))
+            }
         };
-        if list != self.voters.list.number || !(has_majority || self.lacks(Rule::ListByElection)) {
+        if base_version != self.voters.config.version
+            || !(has_majority || self.rule_disabled(Rule::ChangeNeedsElection))
+        {
             return;
         }
-        if self.has_say(MYSELF) {
-            if self.refusal_of_epoch(epoch).is_some() {
+        if self.is_valid_voter(MYSELF) {
+            if self.epoch_refusal(epoch).is_some() {
                 self.voters.change = None;
                 return;
             }
             self.last_vote_epoch = epoch;
         }
-        let (own, lacks_both) = (self.knowledge(), self.lacks(Rule::ListByBothMajorities));
+        let (own, skips_joint_consensus) = (self.voter_state(), self.rule_disabled(Rule::ChangeNeedsBothMajorities));
         let Some(change) = &mut self.voters.change else { return };
-        change.known.add(&own);
-        let mut record = List { number: Number { epoch, is_settled: false }, ..change.wanted.clone() };
-        if lacks_both {
-            record.seats.clone_from(&record.next);
+        change.state.merge(&own);
+        let mut record = VoterConfig { version: ConfigVersion { epoch, is_committed: false }, ..change.wanted.clone() };
+        if skips_joint_consensus {
+            record.members.clone_from(&record.next);
         }
         change.record = Some((record.clone(), BTreeSet::new()));
-        let known = change.known.clone();
-        self.store(facts, &record, &known);
-        self.count_stored(facts);
-        self.go_on_changing(facts);
+        let state = change.state.clone();
+        self.store_voter_config(facts, &record, &state);
+        self.commit_if_accepted(facts);
+        self.continue_change(facts);
     }
 
     /// The list is this, says somebody who was elected to change it, or who has it from him.
-    pub(super) fn on_record(&mut self, facts: &Facts, from: Peer, list: &List, known: &Knowledge) {
-        let is_late = !list.number.is_settled && list.number.epoch < self.last_vote_epoch;
-        if list.number > self.voters.list.number && (!is_late || self.lacks(Rule::ListNotByLateWinner)) {
-            self.store(facts, list, known);
+    pub(super) fn on_accept(&mut self, facts: &Facts, from: Peer, config: &VoterConfig, state: &VoterState) {
+        let is_late = !config.version.is_committed && config.version.epoch < self.last_vote_epoch;
+        if config.version > self.voters.config.version
+            && (!is_late || self.rule_disabled(Rule::ChangeRejectsStaleProposer))
+        {
+            self.store_voter_config(facts, config, state);
         }
         // Who has gone on to a later change does not speak for this one.
-        let own = self.voters.list.number;
-        let is_its_own = own.epoch == list.number.epoch || self.lacks(Rule::ListConfirmedByItsOwn);
-        if is_its_own && own >= list.number {
-            self.say(facts, vec![from], Word::Stored(list.number));
+        let own = self.voters.config.version;
+        let is_same_epoch = own.epoch == config.version.epoch || self.rule_disabled(Rule::AcceptedMatchesEpoch);
+        if is_same_epoch && own >= config.version {
+            self.send_reconfig(facts, vec![from], ReconfigMsg::Accepted(config.version));
         }
     }
 
-    pub(super) fn on_stored(&mut self, facts: &Facts, from: Peer, number: Number) {
+    pub(super) fn on_accepted(&mut self, facts: &Facts, from: Peer, version: ConfigVersion) {
         let Some(Change { record: Some((record, stored)), .. }) = &mut self.voters.change else { return };
-        if record.number == number {
+        if record.version == version {
             stored.insert(from);
-            self.count_stored(facts);
+            self.commit_if_accepted(facts);
         }
     }
 
-    fn count_stored(&mut self, facts: &Facts) {
-        let Some(Change { record: Some((record, stored)), known, .. }) = &self.voters.change else { return };
-        if self.voters.list.number != record.number || !self.have_said_so(facts, record, stored) {
+    fn commit_if_accepted(&mut self, facts: &Facts) {
+        let Some(Change { record: Some((record, stored)), state, .. }) = &self.voters.change else { return };
+        if self.voters.config.version != record.version || !self.has_ack_quorum(facts, record, stored) {
             return;
         }
-        let (settled, known) = (record.settled(), known.clone());
+        let (committed, state) = (record.committed(), state.clone());
         self.voters.change = None;
-        self.store(facts, &settled, &known);
-        let all = self.linked(|node| node.stamp.is_some());
-        self.say(facts, all, Word::Record(settled, known));
+        self.store_voter_config(facts, &committed, &state);
+        let all = self.linked_peers(|node| node.lease_header.is_some());
+        self.send_reconfig(facts, all, ReconfigMsg::Accept(committed, state));
     }
 
     /// Whether those and this node are a majority of a list. Other kinds of nodes cannot say anything.
-    fn have_said_so(&self, facts: &Facts, list: &List, peers: &BTreeSet<Peer>) -> bool {
-        list.agrees(|seat| match self.peer_of(seat) {
+    fn has_ack_quorum(&self, facts: &Facts, config: &VoterConfig, peers: &BTreeSet<Peer>) -> bool {
+        config.has_quorum(|voter| match self.peer_of(voter) {
             Some(peer) => peer == MYSELF || peers.contains(&peer),
-            None => self.nodes.find(seat.node).is_some_and(|peer| self.is_foreign(facts, peer)),
+            None => self.nodes.find(voter.node).is_some_and(|peer| self.is_foreign(facts, peer)),
         })
     }
 
     /// Returns true for a Redis or Valkey node that responds. It cannot confirm a change, and follows the masters' rule.
     fn is_foreign(&self, facts: &Facts, peer: Peer) -> bool {
-        peer != MYSELF && !self.nodes[peer].is_kin() && self.is_responsive(facts, peer)
+        peer != MYSELF && !self.nodes[peer].supports_extensions() && self.is_responsive(facts, peer)
     }
 
-    pub(super) fn store(&mut self, facts: &Facts, list: &List, known: &Knowledge) {
-        for (node, epoch, slots) in &known.owners {
+    pub(super) fn store_voter_config(&mut self, facts: &Facts, config: &VoterConfig, state: &VoterState) {
+        for (node, epoch, slots) in &state.owners {
             self.on_update(facts, *node, *epoch, slots);
         }
-        for (epoch, slots) in &known.voted {
+        for (epoch, slots) in &state.voted {
             let mut slots = slots.clone();
             let newer = self.voters.voted.iter().filter(|voted| voted.epoch >= *epoch);
-            newer.for_each(|voted| slots.take_away(&voted.slots));
+            newer.for_each(|voted| slots.subtract(&voted.slots));
             self.remember_vote(*epoch, &slots, None);
         }
-        self.current_epoch = self.current_epoch.max(list.number.epoch);
-        let had_list = self.has_list();
-        self.voters.list = list.clone();
-        self.voters.heard = self.voters.heard.max(list.number);
+        self.current_epoch = self.current_epoch.max(config.version.epoch);
+        let had_config = self.has_voter_config();
+        self.voters.config = config.clone();
+        self.voters.newest_seen = self.voters.newest_seen.max(config.version);
         self.voters.stored_at = Some(facts.now);
         // Where the disk is slow, a record that was only begun needs more time at the next attempt.
-        if list.number.is_settled {
+        if config.version.is_committed {
             self.voters.attempts = 0;
         }
         // What was granted by others counts for the list for which it was.
-        if !self.lacks(Rule::ListEmptiesGrants) {
-            self.nodes.iter_mut().for_each(|(_, node)| node.grant = None);
+        if !self.rule_disabled(Rule::ChangeClearsGrants) {
+            self.nodes.iter_mut().for_each(|(_, node)| node.grant_received = None);
         }
         self.save_now();
-        if list.number.is_settled && (had_list || list.is_on()) {
-            let name = |seat: &Seat| match self.nodes.find(seat.node).map(|peer| self.nodes[peer].address) {
-                Some(address) => format!("{} ({}:{})", seat.node, address.host, address.port),
-                None => seat.node.to_string(),
+        if config.version.is_committed && (had_config || config.is_active()) {
+            let name = |voter: &VoterId| match self.nodes.find(voter.node).map(|peer| self.nodes[peer].address) {
+                Some(address) => format!("{} ({}:{})", voter.node, address.host, address.port),
+                None => voter.node.to_string(),
             };
-            let names: Vec<String> = list.seats.iter().map(name).collect();
-            let text = match list.is_on() {
-                true => format!("Voter set changed in epoch {}: {}", list.number.epoch, names.join(", ")),
-                false => format!("Voter set ended in epoch {}: only masters with slots vote.", list.number.epoch),
+            let names: Vec<String> = config.members.iter().map(name).collect();
+            let text = match config.is_active() {
+                true => format!("Voter set changed in epoch {}: {}", config.version.epoch, names.join(", ")),
+                false => format!("Voter set ended in epoch {}: only masters with slots vote.", config.version.epoch),
             };
             self.log(Level::Notice, text);
         }
         self.update_state(facts);
         // The new voters are asked at once.
-        for peer in self.linked(|node| node.stamp.is_some()) {
+        for peer in self.linked_peers(|node| node.lease_header.is_some()) {
             self.ping(facts, peer);
         }
     }
 
-    pub(super) fn send_record(&mut self, facts: &Facts, to: Vec<Peer>) {
-        let (list, known) = (self.voters.list.clone(), self.knowledge());
-        self.say(facts, to, Word::Record(list, known));
+    pub(super) fn send_voter_config(&mut self, facts: &Facts, to: Vec<Peer>) {
+        let (config, state) = (self.voters.config.clone(), self.voter_state());
+        self.send_reconfig(facts, to, ReconfigMsg::Accept(config, state));
     }
 
     /// What this node knows of slots.
-    pub(super) fn knowledge(&mut self) -> Knowledge {
-        let owners: Vec<(Peer, u64)> = self.nodes.voters().map(|(peer, node)| (peer, node.config_epoch)).collect();
+    pub(super) fn voter_state(&mut self) -> VoterState {
+        let owners: Vec<(Peer, u64)> = self.nodes.slot_owners().map(|(peer, node)| (peer, node.config_epoch)).collect();
         let owners = owners.into_iter().map(|(peer, epoch)| (self.nodes[peer].id, epoch, self.owners.slots_of(peer)));
         let voted = self.voters.voted.iter().map(|voted| (voted.epoch, voted.slots.clone()));
-        let mut known = Knowledge { owners: owners.collect(), voted: voted.collect() };
-        if self.lacks(Rule::ListHandsOnOwners) {
-            known.owners.clear();
+        let mut state = VoterState { owners: owners.collect(), voted: voted.collect() };
+        if self.rule_disabled(Rule::ChangeTransfersOwners) {
+            state.owners.clear();
         }
-        if self.lacks(Rule::ListHandsOnVotes) {
-            known.voted.clear();
+        if self.rule_disabled(Rule::ChangeTransfersVotes) {
+            state.voted.clear();
         }
-        known
+        state
     }
 }
 
-impl Knowledge {
+impl VoterState {
     /// The newest of each.
-    fn add(&mut self, other: &Knowledge) {
+    fn merge(&mut self, other: &VoterState) {
         for (node, epoch, slots) in &other.owners {
             match self.owners.iter_mut().find(|known| known.0 == *node) {
                 Some(known) if known.1 < *epoch => *known = (*node, *epoch, slots.clone()),

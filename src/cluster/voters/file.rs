@@ -12,7 +12,7 @@
 
 use std::fmt::Write;
 
-use super::{List, Number, Seat, Voted, Voters};
+use super::{ConfigVersion, SlotVote, VoterConfig, VoterId, Voters};
 use crate::base::ids::RunId;
 use crate::base::num;
 use crate::cluster::core::Cluster;
@@ -20,33 +20,33 @@ use crate::cluster::slots::SlotSet;
 
 /// The line that is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lost(pub usize);
+pub struct VoterFileError(pub usize);
 
 impl Cluster {
     pub fn voters_text(&self) -> String {
-        let (voters, list) = (&self.voters, &self.voters.list);
-        let mut text = format!("token {}\n", voters.token);
-        if list.number.epoch > 0 {
-            let state = match (list.number.is_settled, list.ends) {
+        let (voters, config) = (&self.voters, &self.voters.config);
+        let mut text = format!("token {}\n", voters.incarnation);
+        if config.version.epoch > 0 {
+            let state = match (config.version.is_committed, config.ends) {
                 (true, _) => "settled",
                 (false, false) => "changing",
                 (false, true) => "ending",
             };
-            let _ = write!(text, "list {} {state}", list.number.epoch);
-            let mut seats = |seats: &[Seat]| {
-                seats.iter().for_each(|seat| _ = write!(text, " {}:{}", seat.node, seat.token));
+            let _ = write!(text, "list {} {state}", config.version.epoch);
+            let mut members = |members: &[VoterId]| {
+                members.iter().for_each(|voter| _ = write!(text, " {}:{}", voter.node, voter.incarnation));
             };
-            seats(&list.seats);
-            if !list.next.is_empty() {
+            members(&config.members);
+            if !config.next.is_empty() {
                 text.push_str(" >");
-                list.next.iter().for_each(|seat| _ = write!(text, " {}:{}", seat.node, seat.token));
+                config.next.iter().for_each(|voter| _ = write!(text, " {}:{}", voter.node, voter.incarnation));
             }
             text.push('\n');
         }
         for voted in &voters.voted {
             let _ = writeln!(text, "voted {} {}", voted.epoch, voted.slots);
         }
-        if voters.unvoted {
+        if voters.is_unconfirmed_takeover {
             text.push_str("unvoted\n");
         }
         text.push_str("end\n");
@@ -54,51 +54,55 @@ impl Cluster {
     }
 
     /// What the file says. Refused as a whole if it is not.
-    pub fn recall_votes(&mut self, text: &[u8]) -> Result<(), Lost> {
+    pub fn load_voter_state(&mut self, text: &[u8]) -> Result<(), VoterFileError> {
         let mut voters = Voters::default();
-        let mut is_whole = false;
+        let mut is_complete = false;
         for (at, line) in text.split(|b| *b == b'\n').enumerate() {
             let words: Vec<&[u8]> = line.split(|b| *b == b' ').filter(|word| !word.is_empty()).collect();
-            let lost = || Lost(at + 1);
+            let error = || VoterFileError(at + 1);
             match words.as_slice() {
                 [] => {}
-                [b"token", token] => voters.token = number(token).ok_or_else(lost)? as u32,
+                [b"token", token] => voters.incarnation = parse_number(token).ok_or_else(error)? as u32,
                 [b"list", epoch, state, rest @ ..] => {
-                    let is_settled = *state == b"settled";
+                    let is_committed = *state == b"settled";
                     let mut sets = rest.split(|word| *word == b">");
-                    let mut set =
-                        || sets.next().unwrap_or_default().iter().map(|word| seat(word)).collect::<Option<_>>();
-                    voters.list = List {
-                        number: Number { epoch: number(epoch).ok_or_else(lost)?, is_settled },
-                        seats: set().ok_or_else(lost)?,
-                        next: set().ok_or_else(lost)?,
+                    let mut set = || {
+                        sets.next().unwrap_or_default().iter().map(|word| parse_voter_id(word)).collect::<Option<_>>()
+                    };
+                    voters.config = VoterConfig {
+                        version: ConfigVersion { epoch: parse_number(epoch).ok_or_else(error)?, is_committed },
+                        members: set().ok_or_else(error)?,
+                        next: set().ok_or_else(error)?,
                         ends: *state == b"ending",
                         // This comes from nodes.conf: a new word here would make the file unreadable after a downgrade.
-                        is_pinned: self.voters.list.is_pinned,
+                        is_pinned: self.voters.config.is_pinned,
                     };
                 }
                 [b"voted", epoch, ranges @ ..] => {
-                    let slots = SlotSet::parse(ranges).ok_or_else(lost)?;
-                    voters.voted.push(Voted { epoch: number(epoch).ok_or_else(lost)?, slots, last: None });
+                    let slots = SlotSet::parse(ranges).ok_or_else(error)?;
+                    voters.voted.push(SlotVote { epoch: parse_number(epoch).ok_or_else(error)?, slots, last: None });
                 }
-                [b"unvoted"] => voters.unvoted = true,
-                [b"end"] => is_whole = true,
-                _ => return Err(lost()),
+                [b"unvoted"] => voters.is_unconfirmed_takeover = true,
+                [b"end"] => is_complete = true,
+                _ => return Err(error()),
             }
         }
-        if !is_whole || voters.token == 0 {
-            return Err(Lost(0));
+        if !is_complete || voters.incarnation == 0 {
+            return Err(VoterFileError(0));
         }
         self.voters = voters;
         Ok(())
     }
 }
 
-fn number(word: &[u8]) -> Option<u64> {
+fn parse_number(word: &[u8]) -> Option<u64> {
     num::parse_u64(word)
 }
 
-fn seat(word: &[u8]) -> Option<Seat> {
-    let (node, token) = word.split_at_checked(RunId::LEN)?;
-    Some(Seat { node: RunId::parse(node)?, token: u32::try_from(number(token.strip_prefix(b":")?)?).ok()? })
+fn parse_voter_id(word: &[u8]) -> Option<VoterId> {
+    let (node, incarnation) = word.split_at_checked(RunId::LEN)?;
+    Some(VoterId {
+        node: RunId::parse(node)?,
+        incarnation: u32::try_from(parse_number(incarnation.strip_prefix(b":")?)?).ok()?,
+    })
 }

@@ -6,44 +6,44 @@
 
 use crate::cluster::core::Cluster;
 
-/// `tests/sim/stories.rs` tells what goes wrong without each.
+/// `tests/sim/rule_mutations.rs` tells what goes wrong without each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     VoteWaitsForGrants,
     VoteWaitsForOwnLease,
     VoteWaitsAfterStart,
-    VoteWaitsAfterList,
+    VoteWaitsAfterConfigChange,
     VoteWaitsLongerThanLease,
     OneVoteInAnEpoch,
     VoteOnDiskFirst,
-    VoteForSameList,
+    VoteForSameConfig,
     VoteForNewestOwner,
-    VotesCountForOneList,
-    GrantKnowsVotes,
-    GrantForSameList,
-    LeaseFromQuestion,
-    AnswerTellsQuestion,
-    ReleaseVoidsAnswers,
+    VotesCountForOneConfig,
+    GrantChecksVotes,
+    GrantForSameConfig,
+    LeaseFromRequestTime,
+    GrantEchoesRequestTime,
+    ReleaseVoidsGrants,
     ReleaseIsNewer,
-    ListByElection,
-    ListByBothMajorities,
-    ListBegunIsFinished,
-    ListNotByLateWinner,
-    ListConfirmedByItsOwn,
-    ListEmptiesGrants,
-    ListHandsOnVotes,
-    ListHandsOnOwners,
-    SeatHasToken,
-    NodesConfKnowsTheList,
+    ChangeNeedsElection,
+    ChangeNeedsBothMajorities,
+    PendingChangeFinishesFirst,
+    ChangeRejectsStaleProposer,
+    AcceptedMatchesEpoch,
+    ChangeClearsGrants,
+    ChangeTransfersVotes,
+    ChangeTransfersOwners,
+    VoterHasIncarnation,
+    NodesConfHasVotersEpoch,
 }
 
 impl Cluster {
     /// For tests.
-    pub fn take_away(&mut self, rule: Option<Rule>) {
-        self.voters.without = rule;
+    pub fn disable_rule(&mut self, rule: Option<Rule>) {
+        self.voters.disabled_rule = rule;
     }
 
-    pub(in crate::cluster) fn lacks(&self, rule: Rule) -> bool {
-        cfg!(debug_assertions) && self.voters.without == Some(rule)
+    pub(in crate::cluster) fn rule_disabled(&self, rule: Rule) -> bool {
+        cfg!(debug_assertions) && self.voters.disabled_rule == Some(rule)
     }
 }

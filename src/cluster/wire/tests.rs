@@ -1,9 +1,9 @@
 //! Messages there and back, as 7.0.15 measures them, and bytes that are none.
 
-use super::voters::Knowledge;
+use super::voters::VoterState;
 use super::*;
 use crate::base::rng::Rng;
-use crate::cluster::voters::{List, Seat};
+use crate::cluster::voters::{VoterConfig, VoterId};
 
 fn address(rng: &mut Rng) -> Address {
     let host = format!("10.{}.0.1", rng.below(250));
@@ -15,7 +15,7 @@ fn slots(rng: &mut Rng) -> SlotSet {
     (0..rng.below(50)).filter_map(|_| Slot::new(rng.below(16_384))).collect()
 }
 
-fn greeting(rng: &mut Rng) -> Greeting {
+fn ping_payload(rng: &mut Rng) -> PingPayload {
     let gossip = (0..rng.below(4)).map(|_| Gossip {
         node: RunId::random(rng),
         ping_sent: rng.next_u64() as u32,
@@ -26,31 +26,31 @@ fn greeting(rng: &mut Rng) -> Greeting {
     let gossip = gossip.collect();
     let mut perhaps = |text: &str| (rng.below(2) == 0).then(|| text.as_bytes().to_vec());
     let (hostname, human_name) = (perhaps("node-1.example.org"), perhaps("first"));
-    let moves = (rng.below(2) == 0).then(|| {
+    let migrations = (rng.below(2) == 0).then(|| {
         let slot = Slot::new(rng.below(16_384)).unwrap();
-        vec![Move { slot, goes: rng.below(2) == 0, other: RunId::random(rng) }]
+        vec![SlotMigration { slot, is_migrating: rng.below(2) == 0, other: RunId::random(rng) }]
     });
     let shard = (rng.below(2) == 0).then(|| RunId::random(rng));
     let forgotten = (0..rng.below(3)).map(|_| (RunId::random(rng), rng.next_u64())).collect();
     let mut host = |text: &[u8]| Host::parse(text).filter(|_| rng.below(2) == 0).unwrap_or_default();
     let (ipv4, ipv6) = (host(b"192.0.2.1"), host(b"2001:db8::1"));
     let client_address = ClientAddress { ipv4, ipv6, port: rng.below(2) as u16, tls_port: 6_380 * rng.below(2) as u16 };
-    Greeting { gossip, hostname, human_name, shard, client_address, forgotten, moves }
+    PingPayload { gossip, hostname, human_name, shard, client_address, forgotten, migrations }
 }
 
-fn number(rng: &mut Rng) -> Number {
-    Number { epoch: rng.next_u64(), is_settled: rng.below(2) == 0 }
+fn version(rng: &mut Rng) -> ConfigVersion {
+    ConfigVersion { epoch: rng.next_u64(), is_committed: rng.below(2) == 0 }
 }
 
-fn stamp(rng: &mut Rng) -> Stamp {
+fn lease_header(rng: &mut Rng) -> LeaseHeader {
     let mut coin = || rng.below(2) == 0;
     let (is_granted, is_released, is_leased) = (coin(), coin(), coin());
     let (is_revision_2, is_eligible, has_keys, needs_new_epoch) = (coin(), coin(), coin(), coin());
-    let (list, time, token) = (number(rng), rng.next_u64(), rng.next_u64() as u32);
-    Stamp {
-        list,
-        time,
-        token,
+    let (config_version, request_time, incarnation) = (version(rng), rng.next_u64(), rng.next_u64() as u32);
+    LeaseHeader {
+        config_version,
+        request_time,
+        incarnation,
         is_granted,
         is_released,
         is_leased,
@@ -61,37 +61,44 @@ fn stamp(rng: &mut Rng) -> Stamp {
     }
 }
 
-fn word(rng: &mut Rng) -> Word {
-    let known = Knowledge {
+fn reconfig_message(rng: &mut Rng) -> ReconfigMsg {
+    let state = VoterState {
         owners: (0..rng.below(3)).map(|_| (RunId::random(rng), rng.next_u64(), slots(rng))).collect(),
         voted: (0..rng.below(3)).map(|_| (rng.next_u64(), slots(rng))).collect(),
     };
-    let mut seats =
-        |most| (0..rng.below(most)).map(|_| Seat { node: RunId::random(rng), token: rng.next_u64() as u32 }).collect();
-    let (now, next) = (seats(6), seats(4));
+    let mut voters = |most| {
+        (0..rng.below(most)).map(|_| VoterId { node: RunId::random(rng), incarnation: rng.next_u64() as u32 }).collect()
+    };
+    let (now, next) = (voters(6), voters(4));
     match rng.below(4) {
-        0 => Word::Ask(now),
-        1 => Word::Agree(known),
-        2 => Word::Record(
-            List { number: number(rng), seats: now, next, ends: rng.below(2) == 0, is_pinned: rng.below(2) == 0 },
-            known,
+        0 => ReconfigMsg::Prepare(now),
+        1 => ReconfigMsg::Promise(state),
+        2 => ReconfigMsg::Accept(
+            VoterConfig {
+                version: version(rng),
+                members: now,
+                next,
+                ends: rng.below(2) == 0,
+                is_pinned: rng.below(2) == 0,
+            },
+            state,
         ),
-        _ => Word::Stored(number(rng)),
+        _ => ReconfigMsg::Accepted(version(rng)),
     }
 }
 
 fn message(rng: &mut Rng) -> Message {
     let body = match rng.below(11) {
-        0 => Body::Ping(greeting(rng)),
-        1 => Body::Pong(greeting(rng)),
-        2 => Body::Meet(greeting(rng)),
+        0 => Body::Ping(ping_payload(rng)),
+        1 => Body::Pong(ping_payload(rng)),
+        2 => Body::Meet(ping_payload(rng)),
         3 => Body::Fail(RunId::random(rng)),
         4 => Body::Publish { is_sharded: rng.below(2) == 0, channel: b"news".to_vec(), message: vec![7; 300] },
         5 => Body::VoteRequest,
         6 => Body::Vote,
         7 => Body::Update { node: RunId::random(rng), config_epoch: rng.next_u64(), slots: slots(rng) },
         8 => Body::ManualFailover,
-        9 => Body::Voters(word(rng)),
+        9 => Body::Voters(reconfig_message(rng)),
         _ => Body::Module,
     };
     Message {
@@ -106,13 +113,13 @@ fn message(rng: &mut Rng) -> Message {
         is_ok: rng.below(2) == 0,
         is_paused: rng.below(2) == 0,
         is_forced: rng.below(2) == 0,
-        stamp: (rng.below(2) == 0).then(|| stamp(rng)),
+        lease_header: (rng.below(2) == 0).then(|| lease_header(rng)),
         body,
     }
 }
 
 #[test]
-fn every_message_comes_back() {
+fn random_messages_round_trip() {
     let mut rng = Rng::new(1);
     for _ in 0..2_000 {
         let message = message(&mut rng);
@@ -124,21 +131,21 @@ fn every_message_comes_back() {
 
 /// The sizes of the reference's structs, which it compares with the length that a message claims.
 #[test]
-fn messages_have_the_lengths_that_others_expect() {
+fn message_lengths_match_redis() {
     let mut rng = Rng::new(2);
     let mut length = |body: Body| Message { body, ..message(&mut rng) }.to_bytes().len();
-    let bare = Greeting::default();
+    let bare = PingPayload::default();
     assert_eq!([length(Body::Vote), length(Body::Ping(bare.clone()))], [2256, 2256]);
     assert_eq!(length(Body::Fail(RunId::ZERO)), 2256 + 40);
     assert_eq!(length(Body::Update { node: RunId::ZERO, config_epoch: 1, slots: SlotSet::default() }), 2256 + 2096);
     assert_eq!(length(Body::Publish { is_sharded: false, channel: vec![0; 3], message: vec![0; 5] }), 2256 + 16);
     // An extension is padded to eight bytes, its own eight in front.
-    assert_eq!(length(Body::Ping(Greeting { hostname: Some(vec![b'a'; 7]), ..bare.clone() })), 2256 + 16);
-    assert_eq!(length(Body::Ping(Greeting { hostname: Some(vec![b'a'; 8]), ..bare })), 2256 + 24);
+    assert_eq!(length(Body::Ping(PingPayload { hostname: Some(vec![b'a'; 7]), ..bare.clone() })), 2256 + 16);
+    assert_eq!(length(Body::Ping(PingPayload { hostname: Some(vec![b'a'; 8]), ..bare })), 2256 + 24);
 }
 
 #[test]
-fn what_is_no_message_is_refused_and_never_a_panic() {
+fn malformed_messages_are_rejected_without_panic() {
     let mut rng = Rng::new(3);
     assert_eq!(length(b"GET / HT"), Err(WireError::NoSignature));
     assert_eq!(length(b"RCmb\0\0\0\x10"), Err(WireError::Length));

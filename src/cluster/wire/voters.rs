@@ -10,35 +10,35 @@ use super::{Fields, WireError};
 use crate::base::ids::RunId;
 use crate::cluster::NodeId;
 use crate::cluster::slots::SlotSet;
-use crate::cluster::voters::{List, Number, Seat};
+use crate::cluster::voters::{ConfigVersion, VoterConfig, VoterId};
 
 const MODULE: &[u8; 8] = b"RSvoters";
-const SETTLED: u8 = 1;
+const COMMITTED: u8 = 1;
 const ENDS: u8 = 2;
 const PINNED: u8 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Word {
+pub enum ReconfigMsg {
     /// The sender wants to change the list, in his epoch. Who sits there is silent, he says, and must go.
-    Ask(Vec<Seat>),
+    Prepare(Vec<VoterId>),
     /// He may, and must hand on what the voter knows.
-    Agree(Knowledge),
+    Promise(VoterState),
     /// The list is this.
-    Record(List, Knowledge),
+    Accept(VoterConfig, VoterState),
     /// The sender has it on disk.
-    Stored(Number),
+    Accepted(ConfigVersion),
 }
 
 /// What a new voter has to know before he decides.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Knowledge {
+pub struct VoterState {
     /// Who owns which slots, since which epoch.
     pub owners: Vec<(NodeId, u64, SlotSet)>,
     /// The newest votes about slots.
     pub voted: Vec<(u64, SlotSet)>,
 }
 
-pub(super) fn parse(fields: &mut Fields<'_>) -> Result<Option<Word>, WireError> {
+pub(super) fn parse(fields: &mut Fields<'_>) -> Result<Option<ReconfigMsg>, WireError> {
     let rest = fields.take(fields.0.len())?;
     let Some(rest) = rest.strip_prefix(MODULE) else { return Ok(None) };
     let mut fields = Fields(rest);
@@ -46,39 +46,39 @@ pub(super) fn parse(fields: &mut Fields<'_>) -> Result<Option<Word>, WireError> 
     if fields.0.len() != length {
         return Err(WireError::Length);
     }
-    let word = match kind {
-        0 => Word::Ask(parse_seats(&mut fields)?),
-        1 => Word::Agree(Knowledge::parse(&mut fields)?),
-        2 => Word::Record(List::parse(&mut fields)?, Knowledge::parse(&mut fields)?),
-        3 => Word::Stored(Number { epoch: fields.u64()?, is_settled: fields.array()? == &[1] }),
+    let message = match kind {
+        0 => ReconfigMsg::Prepare(parse_voters(&mut fields)?),
+        1 => ReconfigMsg::Promise(VoterState::parse(&mut fields)?),
+        2 => ReconfigMsg::Accept(VoterConfig::parse(&mut fields)?, VoterState::parse(&mut fields)?),
+        3 => ReconfigMsg::Accepted(ConfigVersion { epoch: fields.u64()?, is_committed: fields.array()? == &[1] }),
         _ => return Ok(None),
     };
-    if fields.0.is_empty() { Ok(Some(word)) } else { Err(WireError::Length) }
+    if fields.0.is_empty() { Ok(Some(message)) } else { Err(WireError::Length) }
 }
 
-impl Word {
+impl ReconfigMsg {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         out.extend(MODULE);
         let begin = out.len();
         out.extend([0; 4]);
         match self {
-            Word::Ask(silent) => {
+            ReconfigMsg::Prepare(failing) => {
                 out.push(0);
-                put_seats(silent, out);
+                put_voters(failing, out);
             }
-            Word::Agree(knowledge) => {
+            ReconfigMsg::Promise(state) => {
                 out.push(1);
-                knowledge.put(out);
+                state.put(out);
             }
-            Word::Record(list, knowledge) => {
+            ReconfigMsg::Accept(config, state) => {
                 out.push(2);
-                list.put(out);
-                knowledge.put(out);
+                config.put(out);
+                state.put(out);
             }
-            Word::Stored(number) => {
+            ReconfigMsg::Accepted(version) => {
                 out.push(3);
-                out.extend(number.epoch.to_be_bytes());
-                out.push(u8::from(number.is_settled));
+                out.extend(version.epoch.to_be_bytes());
+                out.push(u8::from(version.is_committed));
             }
         }
         let length = (out.len() - begin - 5) as u32;
@@ -86,50 +86,54 @@ impl Word {
     }
 }
 
-impl List {
-    fn parse(fields: &mut Fields<'_>) -> Result<List, WireError> {
-        let (epoch, &[marks]) = (fields.u64()?, fields.array()?);
-        let (seats, next) = (parse_seats(fields)?, parse_seats(fields)?);
-        let number = Number { epoch, is_settled: marks & SETTLED != 0 };
-        Ok(List { number, seats, next, ends: marks & ENDS != 0, is_pinned: marks & PINNED != 0 })
+impl VoterConfig {
+    fn parse(fields: &mut Fields<'_>) -> Result<VoterConfig, WireError> {
+        let (epoch, &[bits]) = (fields.u64()?, fields.array()?);
+        let (members, next) = (parse_voters(fields)?, parse_voters(fields)?);
+        let version = ConfigVersion { epoch, is_committed: bits & COMMITTED != 0 };
+        Ok(VoterConfig { version, members, next, ends: bits & ENDS != 0, is_pinned: bits & PINNED != 0 })
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        out.extend(self.number.epoch.to_be_bytes());
-        out.push(super::marks_of(&[(self.number.is_settled, SETTLED), (self.ends, ENDS), (self.is_pinned, PINNED)]));
-        for seats in [&self.seats, &self.next] {
-            put_seats(seats, out);
+        out.extend(self.version.epoch.to_be_bytes());
+        out.push(super::pack_flags(&[
+            (self.version.is_committed, COMMITTED),
+            (self.ends, ENDS),
+            (self.is_pinned, PINNED),
+        ]));
+        for members in [&self.members, &self.next] {
+            put_voters(members, out);
         }
     }
 }
 
-fn put_seats(seats: &[Seat], out: &mut Vec<u8>) {
-    out.extend((seats.len() as u16).to_be_bytes());
-    for seat in seats {
-        out.extend(seat.node.as_bytes());
-        out.extend(seat.token.to_be_bytes());
+fn put_voters(members: &[VoterId], out: &mut Vec<u8>) {
+    out.extend((members.len() as u16).to_be_bytes());
+    for voter in members {
+        out.extend(voter.node.as_bytes());
+        out.extend(voter.incarnation.to_be_bytes());
     }
 }
 
-fn parse_seats(fields: &mut Fields<'_>) -> Result<Vec<Seat>, WireError> {
+fn parse_voters(fields: &mut Fields<'_>) -> Result<Vec<VoterId>, WireError> {
     let count = usize::from(fields.u16()?);
-    let mut seats = Vec::with_capacity(count.min(fields.0.len() / RunId::LEN));
+    let mut members = Vec::with_capacity(count.min(fields.0.len() / RunId::LEN));
     for _ in 0..count {
-        seats.push(Seat { node: fields.node()?, token: fields.u32()? });
+        members.push(VoterId { node: fields.node()?, incarnation: fields.u32()? });
     }
-    Ok(seats)
+    Ok(members)
 }
 
-impl Knowledge {
-    fn parse(fields: &mut Fields<'_>) -> Result<Knowledge, WireError> {
-        let mut knowledge = Knowledge::default();
+impl VoterState {
+    fn parse(fields: &mut Fields<'_>) -> Result<VoterState, WireError> {
+        let mut state = VoterState::default();
         for _ in 0..fields.u16()? {
-            knowledge.owners.push((fields.node()?, fields.u64()?, fields.slots()?));
+            state.owners.push((fields.node()?, fields.u64()?, fields.slots()?));
         }
         for _ in 0..fields.u16()? {
-            knowledge.voted.push((fields.u64()?, fields.slots()?));
+            state.voted.push((fields.u64()?, fields.slots()?));
         }
-        Ok(knowledge)
+        Ok(state)
     }
 
     fn put(&self, out: &mut Vec<u8>) {

@@ -20,7 +20,7 @@ use super::commands::{core, slot_of};
 use super::keys::filled_slots;
 use crate::call::effects::Replicate;
 use crate::call::{Args, Call, CmdError, CmdResult, DbId};
-use crate::cluster::orders::SlotOrder;
+use crate::cluster::admin::SetSlotAction;
 use crate::cluster::{MYSELF, Slot, SlotSet};
 use crate::keyspace::{discard, event};
 use crate::rdb::SLOT_IMPORT_FIELD;
@@ -79,7 +79,7 @@ impl AtomicMigrations {
     fn on_trim(&mut self, trimmed: &SlotSet) {
         self.0.retain(|_, migration| {
             if migration.awaits_trim {
-                migration.slots.take_away(trimmed);
+                migration.slots.subtract(trimmed);
             }
             !migration.slots.is_empty()
         });
@@ -206,7 +206,7 @@ impl Server {
         // A new master marks foreign slots with keys as importing, because it may hold their only copy. Here it does not.
         for slot in foreign.iter() {
             if node.core.owners().importing.contains_key(&slot) {
-                node.core.repeat_slot(&facts, slot, SlotOrder::Stable);
+                node.core.apply_replicated_setslot(&facts, slot, SetSlotAction::Stable);
             }
         }
         if !foreign.is_empty() {

@@ -26,7 +26,7 @@ use crate::server::pause::{PausePurpose, PauseScope};
 
 /// Which end of the bus a link is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum BusLink {
     /// To this node.
     Outgoing(Peer),
     /// The connection of this number.
@@ -35,19 +35,19 @@ pub enum End {
 
 /// How much depends on a write of nodes.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum SaveMode {
     /// If it fails, the next tick tries again.
-    Soon,
+    BestEffort,
     /// Somebody is told that his order is done.
-    Ordered,
+    Required,
     /// It outlives the machine's end, or the node says nothing.
-    OnDisk,
+    Durable,
 }
 
 /// The largest message that is believed; a published one may be as large as a value.
 const MESSAGE_MAX: usize = 1 << 30;
 
-pub(super) fn watch(net: &mut Reactor, listener: &mut Listener, index: usize) -> io::Result<mio::Token> {
+pub(super) fn register_listener(net: &mut Reactor, listener: &mut Listener, index: usize) -> io::Result<mio::Token> {
     net.add(listener, Route::BusListener(index as u32))
 }
 
@@ -59,9 +59,9 @@ fn host_of(address: Option<SocketAddr>) -> Host {
 impl ClusterNode {
     /// Keeps a message until nodes.conf is written. What a node tells all of itself replaces what it would have told before.
     fn hold_back(&mut self, to: To, message: Box<Message>) {
-        let is_news = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
-        if is_news(&to, &message) {
-            self.held_back.retain(|(before, said)| *before != to || !is_news(before, said));
+        let is_broadcast = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
+        if is_broadcast(&to, &message) {
+            self.held_back.retain(|(before, queued)| *before != to || !is_broadcast(before, queued));
         }
         self.held_back.push((to, message));
     }
@@ -85,7 +85,7 @@ impl Server {
                     };
                     let (remote, local) = (host_of(stream.peer()), host_of(stream.local()));
                     node.accepted += 1;
-                    let owner = Owner::Bus(End::Incoming(node.accepted));
+                    let owner = Owner::Bus(BusLink::Incoming(node.accepted));
                     match self.links.adopt(&mut self.net, owner, stream) {
                         Ok(link) => {
                             _ = node.incoming.insert(node.accepted, Incoming { link, since, node: None, remote, local })
@@ -99,20 +99,20 @@ impl Server {
         }
     }
 
-    pub(in crate::server) fn on_bus_link(&mut self, link: LinkId, end: End, event: Event) {
+    pub(in crate::server) fn on_bus_link(&mut self, link: LinkId, end: BusLink, event: Event) {
         match event {
             Event::Input(_) => self.read_bus(link, end),
-            Event::Up => self.bus_link_is(link, end, true),
+            Event::Up => self.on_bus_link_change(link, end, true),
             Event::Failed { error, .. } => {
-                self.tell_unreachable(end, &reason(&error));
-                self.bus_link_is(link, end, false);
+                self.log_bus_connect_failure(end, &reason(&error));
+                self.on_bus_link_change(link, end, false);
             }
-            Event::Closed(_) => self.bus_link_is(link, end, false),
+            Event::Closed(_) => self.on_bus_link_change(link, end, false),
         }
     }
 
-    fn tell_unreachable(&self, end: End, why: &str) {
-        let (Some(node), End::Outgoing(peer)) = (&self.cluster, end) else { return };
+    fn log_bus_connect_failure(&self, end: BusLink, why: &str) {
+        let (Some(node), BusLink::Outgoing(peer)) = (&self.cluster, end) else { return };
         let Some(other) = node.core.nodes().get(peer) else { return };
         let address = &other.address;
         // Whoever has just typed MEET looks for this; of all others the state of the cluster tells.
@@ -123,27 +123,27 @@ impl Server {
         }
     }
 
-    fn bus_link_is(&mut self, link: LinkId, end: End, is_up: bool) {
+    fn on_bus_link_change(&mut self, link: LinkId, end: BusLink, is_up: bool) {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return };
         match end {
-            End::Incoming(number) if !is_up => drop(node.incoming.remove(&number)),
-            End::Incoming(_) => {}
-            End::Outgoing(peer) if node.outgoing.get(&peer) == Some(&link) => {
+            BusLink::Incoming(number) if !is_up => drop(node.incoming.remove(&number)),
+            BusLink::Incoming(_) => {}
+            BusLink::Outgoing(peer) if node.outgoing.get(&peer) == Some(&link) => {
                 if !is_up {
                     node.outgoing.remove(&peer);
                 } else if let Some((remote, _)) = self.links.ends(link) {
                     node.core.on_resolved(peer, host_of(Some(SocketAddr::new(remote, 0))));
                 }
                 node.core.on_link(&facts, peer, is_up);
-                self.carry_out_cluster();
+                self.run_cluster_actions();
             }
-            End::Outgoing(_) => {}
+            BusLink::Outgoing(_) => {}
         }
     }
 
     /// Deals with all whole messages that have come.
-    fn read_bus(&mut self, link: LinkId, end: End) {
+    fn read_bus(&mut self, link: LinkId, end: BusLink) {
         loop {
             let input = self.links.input(link);
             let message = match wire::length(input) {
@@ -157,7 +157,7 @@ impl Server {
             match message {
                 Ok((message, length)) => {
                     self.links.take(link, length);
-                    if !self.show_message(link, end, &message) {
+                    if !self.handle_bus_message(link, end, &message) {
                         return;
                     }
                 }
@@ -174,28 +174,28 @@ impl Server {
                     }
                     log::warn!("Bad message on the cluster bus: {error}. The connection is closed.");
                     self.links.close(&mut self.net, link);
-                    return self.bus_link_is(link, end, false);
+                    return self.on_bus_link_change(link, end, false);
                 }
             }
         }
     }
 
     /// Shows the core a message. `false`: its connection is gone.
-    fn show_message(&mut self, link: LinkId, end: End, message: &Message) -> bool {
-        let (facts, between) = (self.cluster_facts(), self.between_units().is_some());
+    fn handle_bus_message(&mut self, link: LinkId, end: BusLink, message: &Message) -> bool {
+        let (facts, is_outside_unit) = (self.cluster_facts(), self.between_units().is_some());
         let Some(node) = &mut self.cluster else { return false };
         if node.waits_for_disk || node.dropped_kind == Some(message.body.kind().index()) {
             return true;
         }
-        if !between && matches!(message.body, Body::ManualFailover) {
+        if !is_outside_unit && matches!(message.body, Body::ManualFailover) {
             // The offset that the replica would wait for is older than what the unit has written.
             log::warn!("A manual failover was requested while a script runs: it is not granted.");
             return true;
         }
         node.received[message.body.kind().index()] += 1;
         let via = match end {
-            End::Outgoing(peer) => Via::Outgoing(peer),
-            End::Incoming(number) => match node.incoming.get_mut(&number) {
+            BusLink::Outgoing(peer) => Via::Outgoing(peer),
+            BusLink::Incoming(number) => match node.incoming.get_mut(&number) {
                 Some(from) => {
                     from.node = Some(message.sender);
                     Via::Incoming { link: number, remote: from.remote, local: from.local }
@@ -204,17 +204,17 @@ impl Server {
             },
         };
         node.core.on_message(&facts, via, message);
-        self.carry_out_cluster();
-        self.end_doubts();
+        self.run_cluster_actions();
+        self.finish_revalidation();
         let Some(node) = &self.cluster else { return false };
         match end {
-            End::Outgoing(peer) => node.outgoing.get(&peer) == Some(&link),
-            End::Incoming(number) => node.incoming.contains_key(&number),
+            BusLink::Outgoing(peer) => node.outgoing.get(&peer) == Some(&link),
+            BusLink::Incoming(number) => node.incoming.contains_key(&number),
         }
     }
 
     /// Does what the core wants.
-    pub fn carry_out_cluster(&mut self) {
+    pub fn run_cluster_actions(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| node.waits_for_disk) {
             return;
         }
@@ -222,31 +222,31 @@ impl Server {
             let Some(node) = &mut self.cluster else { return };
             let Some(action) = node.core.take_action() else { return };
             // What was said before still goes to whom it was meant for.
-            if matches!(action, Action::Connect(..) | Action::LookUp(_) | Action::Disconnect(_)) {
-                self.settle_cluster();
+            if matches!(action, Action::Connect(..) | Action::ConnectByName(_) | Action::Disconnect(_)) {
+                self.flush_cluster_config();
             }
             let Some(node) = &mut self.cluster else { return };
             match action {
                 Action::Connect(peer, address) => self.connect_node(peer, address.host.as_str(), address.bus_port),
-                Action::LookUp(peer) => {
+                Action::ConnectByName(peer) => {
                     let Some(other) = node.core.nodes().get(peer) else { continue };
                     let (name, port) = (String::from_utf8_lossy(&other.hostname).into_owned(), other.address.bus_port);
                     self.connect_node(peer, &name, port);
                 }
-                Action::Disconnect(peer) => node.forget(&mut self.net, &mut self.links, peer),
-                Action::Send(to, message) if node.owes_config => node.hold_back(to, message),
+                Action::Disconnect(peer) => node.close_outgoing(&mut self.net, &mut self.links, peer),
+                Action::Send(to, message) if node.is_config_dirty => node.hold_back(to, message),
                 Action::Send(to, message) => self.send_message(&to, &message),
-                Action::SaveConfig { sync: false } => node.owes_config = true,
+                Action::SaveConfig { sync: false } => node.is_config_dirty = true,
                 Action::SaveConfig { sync: true } => {
-                    if self.save_cluster_config(Need::OnDisk).is_err() {
+                    if self.save_cluster_config(SaveMode::Durable).is_err() {
                         return;
                     }
                 }
-                Action::Follow(address) => self.follow_node(&address),
-                Action::Lead => {
+                Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
+                Action::Promote => {
                     // Of a master that was still dropping keys its replica has some left.
-                    node.core.claim_what_is_here(&filled_slots(&self.ks));
-                    self.now_or_later(Deferred::Promote);
+                    node.core.claim_slots_with_keys(&filled_slots(&self.ks));
+                    self.run_or_defer_cluster_action(Deferred::Promote);
                 }
                 Action::PauseWrites { until } => {
                     let rest = until.since(self.cluster_facts().now);
@@ -254,7 +254,7 @@ impl Server {
                 }
                 Action::ResumeWrites => self.unpause_clients(PausePurpose::Failover),
                 Action::DropKeys(slots) => self.drop_keys_of(&slots),
-                Action::OwnersChanged => self.now_or_later(Deferred::OwnersChanged),
+                Action::OwnersChanged => self.run_or_defer_cluster_action(Deferred::OwnersChanged),
                 Action::Deliver { is_sharded, channel, message } => {
                     let deliver = if is_sharded { Server::publish_to_shard } else { Server::publish };
                     deliver(self, &channel, &message);
@@ -273,9 +273,9 @@ impl Server {
         let limit_us = Some(self.config.cluster_node_timeout.saturating_mul(1000));
         let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_cluster);
         let to = Target { host, port, source, limit_us, tls };
-        let link = self.links.open(&mut self.net, Owner::Bus(End::Outgoing(peer)), &to, self.clock.mono_us());
+        let link = self.links.open(&mut self.net, Owner::Bus(BusLink::Outgoing(peer)), &to, self.clock.mono_us());
         if let Some(node) = &mut self.cluster {
-            node.forget(&mut self.net, &mut self.links, peer);
+            node.close_outgoing(&mut self.net, &mut self.links, peer);
             node.outgoing.insert(peer, link);
         }
     }
@@ -301,52 +301,56 @@ impl Server {
     /// Before anybody is told of a change, nodes.conf has it. What a turn has changed shares one write: whoever moves slots
     /// sends many orders at once.
     #[inline]
-    pub(in crate::server) fn settle_cluster(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| node.owes_config || !node.ordered_by.is_empty()) {
-            self.settle_orders();
+    pub(in crate::server) fn flush_cluster_config(&mut self) {
+        if self.cluster.as_ref().is_some_and(|node| node.is_config_dirty || !node.admin_clients.is_empty()) {
+            self.write_pending_cluster_config();
         }
     }
 
-    fn settle_orders(&mut self) {
+    fn write_pending_cluster_config(&mut self) {
         let Some(node) = &mut self.cluster else { return };
-        let ordered_by = std::mem::take(&mut node.ordered_by);
-        if !node.owes_config || node.waits_for_disk {
+        let admin_clients = std::mem::take(&mut node.admin_clients);
+        if !node.is_config_dirty || node.waits_for_disk {
             return;
         }
-        let need = if ordered_by.is_empty() { Need::Soon } else { Need::Ordered };
-        if self.save_cluster_config(need).is_err() {
+        let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
+        if self.save_cluster_config(mode).is_err() {
             // They would hear OK. The disk took the first order of this turn, so that this is rare.
-            for who in ordered_by.iter().filter(|who| self.clients.find(**who).is_some()).collect::<Vec<_>>() {
-                self.clients.close_asap(who.slot as usize);
+            for client in
+                admin_clients.iter().filter(|client| self.clients.find(**client).is_some()).collect::<Vec<_>>()
+            {
+                self.clients.close_asap(client.slot as usize);
             }
         }
     }
 
     /// The first order of a turn finds out whether the disk takes nodes.conf. Those behind it share one write.
-    pub(super) fn save_order(&mut self, who: ClientRef) {
+    pub(super) fn persist_cluster_command(&mut self, client: ClientRef) {
         let Some(node) = &self.cluster else { return };
-        if !node.owes_config && node.unsaved.is_none() || node.waits_for_disk {
+        if !node.is_config_dirty && node.save_error.is_none() || node.waits_for_disk {
             return;
         }
-        if (!node.ordered_by.is_empty() || self.save_cluster_config(Need::Ordered).is_ok())
+        if (!node.admin_clients.is_empty() || self.save_cluster_config(SaveMode::Required).is_ok())
             && let Some(node) = &mut self.cluster
         {
-            node.ordered_by.push(who);
+            node.admin_clients.push(client);
         }
     }
 
     /// Writes nodes.conf. If that fails and more than the next tick depends on it, the core is not asked again before it is
     /// written: what the node would say would be forgotten by a restart, two votes in one epoch for instance.
-    pub(super) fn save_cluster_config(&mut self, need: Need) -> Result<(), String> {
+    pub(super) fn save_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
         let text = node.core.config_text(&facts);
-        let saved =
-            node.file.save_votes(node.core.voters_text()).and_then(|()| node.file.save(&text, need == Need::OnDisk));
+        let saved = node
+            .file
+            .save_votes(node.core.voters_text())
+            .and_then(|()| node.file.save(&text, mode == SaveMode::Durable));
         let saved = saved.map_err(|error| reason(&error));
-        let waits = need != Need::Soon && saved.is_err();
+        let waits = mode != SaveMode::BestEffort && saved.is_err();
         let waited = std::mem::replace(&mut node.waits_for_disk, waits);
-        let before = std::mem::replace(&mut node.unsaved, saved.clone().err());
+        let before = std::mem::replace(&mut node.save_error, saved.clone().err());
         let name = &self.config.cluster_config_file;
         match &saved {
             // Each tick tries, and the log has it already.
@@ -359,16 +363,16 @@ impl Server {
             Ok(()) => {}
         }
         if !waits {
-            node.owes_config = false;
+            node.is_config_dirty = false;
             let held_back = std::mem::take(&mut node.held_back);
             held_back.iter().for_each(|(to, message)| self.send_message(to, message));
         }
         saved
     }
 
-    fn follow_node(&mut self, address: &Address) {
+    fn replicate_cluster_node(&mut self, address: &Address) {
         if let Some(node) = &self.cluster {
-            self.now_or_later(Deferred::ReplicateFrom(self.master_address(&node.core, address)));
+            self.run_or_defer_cluster_action(Deferred::ReplicateFrom(self.master_address(&node.core, address)));
         }
     }
 
@@ -378,8 +382,8 @@ impl Server {
     }
 
     /// What must not happen in the middle of a unit happens at its end.
-    fn now_or_later(&mut self, what: Deferred) {
-        self.defer(what);
+    fn run_or_defer_cluster_action(&mut self, action: Deferred) {
+        self.defer(action);
         self.run_deferred();
     }
 }

@@ -5,15 +5,15 @@
 
 use std::net::IpAddr;
 
-use super::bus::Need;
-use super::{slot_stats, tell, voters};
+use super::bus::SaveMode;
+use super::{info, slot_stats, voters};
 use crate::base::ids::RunId;
 use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult, Origin};
+use crate::cluster::admin::SetSlotAction;
 use crate::cluster::gossip::is_hostname;
-use crate::cluster::manual_failover::Manner;
-use crate::cluster::orders::SlotOrder;
-use crate::cluster::{Address, BUS_DISTANCE, Cluster, Facts, Host, NodeId, Slot, SlotSet};
+use crate::cluster::manual_failover::FailoverMode;
+use crate::cluster::{Address, BUS_PORT_OFFSET, Cluster, Facts, Host, NodeId, Slot, SlotSet};
 use crate::command::help;
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -23,29 +23,29 @@ const DISABLED: CmdError = CmdError::Fixed("ERR This instance has cluster suppor
 type Subcommand = fn(&mut Server, &mut Call<'_>) -> CmdResult;
 
 const SUBCOMMANDS: &[(&str, Subcommand)] = &[
-    ("addslots", |srv, call| give(srv, call, false, Cluster::add_slots)),
-    ("addslotsrange", |srv, call| give(srv, call, true, Cluster::add_slots)),
+    ("addslots", |srv, call| run_slots_command(srv, call, false, Cluster::add_slots)),
+    ("addslotsrange", |srv, call| run_slots_command(srv, call, true, Cluster::add_slots)),
     ("bumpepoch", bump_epoch),
-    ("count-failure-reports", tell::failure_reports),
+    ("count-failure-reports", info::failure_reports),
     ("countkeysinslot", |srv, call| {
         let slot = u64::try_from(call.args.int(2)?).ok().and_then(Slot::new);
         let slot = slot.ok_or(CmdError::Fixed("ERR Invalid slot"))?;
         call.reply.len_of(srv.keys_in_slot(slot));
         Ok(())
     }),
-    ("delslots", |srv, call| give(srv, call, false, Cluster::delete_slots)),
-    ("delslotsrange", |srv, call| give(srv, call, true, Cluster::delete_slots)),
+    ("delslots", |srv, call| run_slots_command(srv, call, false, Cluster::delete_slots)),
+    ("delslotsrange", |srv, call| run_slots_command(srv, call, true, Cluster::delete_slots)),
     ("failover", failover),
     ("flushslots", flush_slots),
-    ("forget", |srv, call| about_node(srv, call, |core, facts, id| core.forget(facts, id))),
+    ("forget", |srv, call| run_node_command(srv, call, |core, facts, id| core.forget(facts, id))),
     ("getkeysinslot", keys_in_slot),
     ("help", help_text),
-    ("info", tell::info),
+    ("info", info::info),
     ("keyslot", |_, call| {
         call.reply.len_of(Slot::of(call.arg(2)).index());
         Ok(())
     }),
-    ("links", tell::links),
+    ("links", info::links),
     ("meet", meet),
     ("myshardid", |srv, call| {
         let id = core(srv)?.nodes().me().shard.unwrap_or(NodeId::ZERO);
@@ -57,22 +57,22 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
         call.reply.bulk(id.as_bytes());
         Ok(())
     }),
-    ("nodes", tell::nodes),
-    ("replicas", tell::replicas),
+    ("nodes", info::nodes),
+    ("replicas", info::replicas),
     ("replicate", replicate),
     ("reset", reset),
     ("saveconfig", |srv, call| {
-        let saved = srv.save_cluster_config(Need::OnDisk);
+        let saved = srv.save_cluster_config(SaveMode::Durable);
         saved.map_err(|why| CmdError::text(format!("ERR error saving the cluster node config: {why}")))?;
         call.reply.ok();
         Ok(())
     }),
     ("set-config-epoch", set_config_epoch),
     ("setslot", set_slot),
-    ("shards", tell::shards),
-    ("slaves", tell::replicas),
+    ("shards", info::shards),
+    ("slaves", info::replicas),
     ("slot-stats", slot_stats::slot_stats),
-    ("slots", tell::slots),
+    ("slots", info::slots),
     ("voters", voters::voters),
 ];
 
@@ -88,15 +88,15 @@ pub fn cluster(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// ASKING: the next command may be about a slot that comes here.
 pub fn asking(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    mark(srv, call, Flags::ASKING, true)
+    set_client_flag(srv, call, Flags::ASKING, true)
 }
 
 /// READONLY and READWRITE.
-pub fn reads_replica(srv: &mut Server, call: &mut Call<'_>, on: bool) -> CmdResult {
-    mark(srv, call, Flags::READONLY, on)
+pub fn set_readonly(srv: &mut Server, call: &mut Call<'_>, on: bool) -> CmdResult {
+    set_client_flag(srv, call, Flags::READONLY, on)
 }
 
-fn mark(srv: &mut Server, call: &mut Call<'_>, flag: Flags, on: bool) -> CmdResult {
+fn set_client_flag(srv: &mut Server, call: &mut Call<'_>, flag: Flags, on: bool) -> CmdResult {
     if srv.cluster.is_none() {
         return Err(DISABLED);
     }
@@ -118,29 +118,29 @@ pub(super) fn slot_of(text: &[u8]) -> Result<Slot, CmdError> {
     num::parse_u64(text).and_then(Slot::new).ok_or(CmdError::Fixed("ERR Invalid or out of range slot"))
 }
 
-pub(super) fn node_of(text: &[u8], refusal: &str) -> Result<NodeId, CmdError> {
-    let unknown = || CmdError::text(format!("ERR {refusal} {}", String::from_utf8_lossy(text)));
+pub(super) fn node_of(text: &[u8], error_prefix: &str) -> Result<NodeId, CmdError> {
+    let unknown = || CmdError::text(format!("ERR {error_prefix} {}", String::from_utf8_lossy(text)));
     RunId::parse(text).ok_or_else(unknown)
 }
 
 /// Has the core carry out an order, and everything that follows from it, before the answer.
-pub(super) fn order(
+pub(super) fn run_admin_command(
     srv: &mut Server,
     call: &mut Call<'_>,
     run: impl FnOnce(&mut Cluster, &Facts) -> Result<(), String>,
 ) -> CmdResult {
     let facts = srv.cluster_facts();
     let node = srv.cluster.as_mut().ok_or(DISABLED)?;
-    run(&mut node.core, &facts).map_err(|refusal| CmdError::text(format!("ERR {refusal}")))?;
-    srv.carry_out_cluster();
-    is_on_disk(srv, call)?;
+    run(&mut node.core, &facts).map_err(|error| CmdError::text(format!("ERR {error}")))?;
+    srv.run_cluster_actions();
+    ensure_persisted(srv, call)?;
     call.reply.ok();
     Ok(())
 }
 
 /// An order that a restart would forget is not done.
-fn is_on_disk(srv: &mut Server, call: &Call<'_>) -> CmdResult {
-    srv.save_order(call.caller.client);
+fn ensure_persisted(srv: &mut Server, call: &Call<'_>) -> CmdResult {
+    srv.persist_cluster_command(call.caller.client);
     match &srv.cluster {
         Some(node) if node.waits_for_disk => Err(CmdError::text(format!(
             "ERR {} can't be written. This node keeps silent until it is; see its log for the reason.",
@@ -173,7 +173,7 @@ fn slots_of(args: Args<'_>, are_ranges: bool) -> Result<SlotSet, CmdError> {
     Ok(slots)
 }
 
-fn give(
+fn run_slots_command(
     srv: &mut Server,
     call: &mut Call<'_>,
     are_ranges: bool,
@@ -184,43 +184,43 @@ fn give(
         return Err(CmdError::Arity(name.into()));
     }
     let slots = slots_of(call.args, are_ranges)?;
-    order(srv, call, |core, facts| run(core, facts, &slots))
+    run_admin_command(srv, call, |core, facts| run(core, facts, &slots))
 }
 
-fn about_node(
+fn run_node_command(
     srv: &mut Server,
     call: &mut Call<'_>,
     run: impl FnOnce(&mut Cluster, &Facts, NodeId) -> Result<(), String>,
 ) -> CmdResult {
     let id = node_of(call.arg(2), "Unknown node")?;
-    order(srv, call, |core, facts| run(core, facts, id))
+    run_admin_command(srv, call, |core, facts| run(core, facts, id))
 }
 
 fn bump_epoch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let node = srv.cluster.as_mut().ok_or(DISABLED)?;
     let (bumped, epoch) = (node.core.bump_epoch().is_some(), node.core.nodes().me().config_epoch);
-    srv.carry_out_cluster();
-    is_on_disk(srv, call)?;
+    srv.run_cluster_actions();
+    ensure_persisted(srv, call)?;
     call.reply.status(&format!("{} {epoch}", if bumped { "BUMPED" } else { "STILL" }));
     Ok(())
 }
 
 fn failover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let manner = match call.args.len() {
-        2 => Manner::Agreed,
-        3 if call.args.is(2, "force") => Manner::Forced,
-        3 if call.args.is(2, "takeover") => Manner::Alone,
+    let mode = match call.args.len() {
+        2 => FailoverMode::Default,
+        3 if call.args.is(2, "force") => FailoverMode::Force,
+        3 if call.args.is(2, "takeover") => FailoverMode::Takeover,
         4.. => return Err(help::unknown_or_misused(call)),
         _ => return Err(CmdError::Syntax),
     };
-    order(srv, call, |core, facts| core.fail_over(facts, manner).map_err(str::to_owned))
+    run_admin_command(srv, call, |core, facts| core.fail_over(facts, mode).map_err(str::to_owned))
 }
 
 fn flush_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.has_keys() {
         return Err(CmdError::Fixed("ERR DB must be empty to perform CLUSTER FLUSHSLOTS."));
     }
-    order(srv, call, |core, facts| {
+    run_admin_command(srv, call, |core, facts| {
         core.flush_slots(facts);
         Ok(())
     })
@@ -249,7 +249,7 @@ fn meet(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let port = number(3, "base port")?;
     let bus_port = match call.args.len() {
         5 => number(4, "bus port")?,
-        _ => port.saturating_add(BUS_DISTANCE.into()),
+        _ => port.saturating_add(BUS_PORT_OFFSET.into()),
     };
     let invalid = || {
         let (host, port) = (String::from_utf8_lossy(call.arg(2)), String::from_utf8_lossy(call.arg(3)));
@@ -266,7 +266,7 @@ fn meet(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (port, bus_port) = (port_of(port)?, port_of(bus_port)?);
     let (address, name) =
         (Address { host: host.unwrap_or_default(), port, secondary_port: 0, bus_port }, target.to_vec());
-    order(srv, call, |core, facts| {
+    run_admin_command(srv, call, |core, facts| {
         match host {
             Some(_) => core.meet(facts, address),
             None => core.meet_by_name(facts, &name, address),
@@ -277,7 +277,7 @@ fn meet(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 fn replicate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let has_keys = srv.has_keys();
-    about_node(srv, call, |core, facts, id| core.replicate(facts, id, has_keys))
+    run_node_command(srv, call, |core, facts, id| core.replicate(facts, id, has_keys))
 }
 
 fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -297,9 +297,9 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR CLUSTER RESET can't be called with master nodes containing keys"));
     }
     if !is_master {
-        drop_copy(srv, call);
+        flush_replica_data(srv, call);
     }
-    order(srv, call, |core, facts| {
+    run_admin_command(srv, call, |core, facts| {
         core.reset(facts, hard);
         Ok(())
     })
@@ -307,7 +307,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// What a replica has belongs to its master. Neither its files nor its history may bring that back: a replica that has the
 /// same would be told to continue, and keep it.
-fn drop_copy(srv: &mut Server, call: &mut Call<'_>) {
+fn flush_replica_data(srv: &mut Server, call: &mut Call<'_>) {
     let id = RunId::random(&mut srv.ks.rng);
     srv.replication.ids.change(id);
     let all = 0..srv.ks.dbs.len();
@@ -320,44 +320,44 @@ fn set_config_epoch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let epoch = call.args.int(2)?;
     let invalid = || CmdError::text(format!("ERR Invalid config epoch specified: {epoch}"));
     let epoch = u64::try_from(epoch).map_err(|_| invalid())?;
-    order(srv, call, |core, _| core.set_config_epoch(epoch).map_err(str::to_owned))
+    run_admin_command(srv, call, |core, _| core.set_config_epoch(epoch).map_err(str::to_owned))
 }
 
 fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let is_repeated = call.caller.origin == Origin::Master;
-    if !core(srv)?.nodes().me().is_master() && !is_repeated {
+    let is_from_master = call.caller.origin == Origin::Master;
+    if !core(srv)?.nodes().me().is_master() && !is_from_master {
         return Err(CmdError::Fixed("ERR Please use SETSLOT only with masters."));
     }
     let slot = slot_of(call.arg(2))?;
     // Valkey takes a TIMEOUT too, and passes it on.
-    let has_node = call.args.len() == 5 || is_repeated && call.args.len() == 7;
-    let order_of = |word: &str| has_node && call.args.is(3, word);
+    let has_node = call.args.len() == 5 || is_from_master && call.args.len() == 7;
+    let is_action = |word: &str| has_node && call.args.is(3, word);
     // What is no name is nobody's. The order is refused then, for this reason or for one that comes first.
     let named = call.args.opt(4).map(|text| (RunId::parse(text).unwrap_or(RunId::ZERO), String::from_utf8_lossy(text)));
     let id = named.as_ref().map_or(RunId::ZERO, |(id, _)| *id);
-    let wanted = match () {
-        () if order_of("migrating") => SlotOrder::Migrating(id),
-        () if order_of("importing") => SlotOrder::Importing(id),
-        () if order_of("node") => SlotOrder::Node(id),
-        () if call.args.len() == 4 && call.args.is(3, "stable") => SlotOrder::Stable,
+    let action = match () {
+        () if is_action("migrating") => SetSlotAction::Migrating(id),
+        () if is_action("importing") => SetSlotAction::Importing(id),
+        () if is_action("node") => SetSlotAction::Node(id),
+        () if call.args.len() == 4 && call.args.is(3, "stable") => SetSlotAction::Stable,
         () => {
             return Err(CmdError::Fixed("ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"));
         }
     };
-    if is_repeated {
+    if is_from_master {
         let facts = srv.cluster_facts();
-        srv.cluster.as_mut().ok_or(DISABLED)?.core.repeat_slot(&facts, slot, wanted);
-        srv.carry_out_cluster();
+        srv.cluster.as_mut().ok_or(DISABLED)?.core.apply_replicated_setslot(&facts, slot, action);
+        srv.run_cluster_actions();
         call.reply.ok();
         return Ok(());
     }
-    let has_keys = matches!(wanted, SlotOrder::Node(_)) && srv.keys_in_slot(slot) > 0;
-    order(srv, call, |core, facts| {
-        let refusal = |text: String| match &named {
+    let has_keys = matches!(action, SetSlotAction::Node(_)) && srv.keys_in_slot(slot) > 0;
+    run_admin_command(srv, call, |core, facts| {
+        let with_given_id = |text: String| match &named {
             Some((id, given)) => text.replace(&id.to_string(), given),
             None => text,
         };
-        core.set_slot(facts, slot, wanted, has_keys).map_err(refusal)
+        core.set_slot(facts, slot, action, has_keys).map_err(with_given_id)
     })
 }
 
@@ -393,9 +393,9 @@ pub fn kill_link(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         links.for_each(|link| srv.links.cut(link.link));
     }
     if to && node.outgoing.contains_key(&peer) {
-        node.forget(&mut srv.net, &mut srv.links, peer);
+        node.close_outgoing(&mut srv.net, &mut srv.links, peer);
         node.core.on_link(&facts, peer, false);
-        srv.carry_out_cluster();
+        srv.run_cluster_actions();
     }
     call.reply.ok();
     Ok(())

@@ -15,7 +15,7 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::cluster::Cluster;
-use crate::cluster::voters::Lost;
+use crate::cluster::voters::VoterFileError;
 use crate::config::Config;
 use crate::sys::file_lock::{Grip, Hold};
 use crate::sys::files;
@@ -23,7 +23,7 @@ use crate::sys::files;
 pub struct ConfigFile {
     path: PathBuf,
     /// Missing where the file system has no locks.
-    grip: Option<Grip>,
+    lock: Option<Grip>,
     /// What is in the file is whole. Else the copy beside it is worth more.
     is_good: bool,
     /// What the file of votes has.
@@ -35,44 +35,50 @@ pub struct ConfigFile {
 const MODE: u32 = 0o644;
 
 /// The node that this text tells of; or the text before it, if this one was cut off: then `false` comes with it.
-fn recall(path: &Path, text: &[u8], config: &Config, seed: u64, now: Millis) -> Result<(Cluster, bool), String> {
+fn load_or_recover(
+    path: &Path,
+    text: &[u8],
+    config: &Config,
+    seed: u64,
+    now: Millis,
+) -> Result<(Cluster, bool), String> {
     let (shown, settings) = (path.display(), settings(config));
-    let known = Cluster::load(text, settings.clone(), seed, now).map(|core| (core, true));
-    known.or_else(|fault| {
-        let damage = format!("Unrecoverable error: corrupted cluster config file {shown}: {fault}");
+    let loaded = Cluster::load(text, settings.clone(), seed, now).map(|core| (core, true));
+    loaded.or_else(|error| {
+        let damage = format!("Unrecoverable error: corrupted cluster config file {shown}: {error}");
         // A wrong word is for whoever wrote it; what a power failure or a full disk has cut off is not.
-        if fault.line > 0 && text.ends_with(b"\n") {
+        if error.line > 0 && text.ends_with(b"\n") {
             return Err(damage);
         }
-        let copy = copy_of(path);
+        let copy = backup_path(path);
         let before = std::fs::read(&copy).map_err(|_| damage.clone())?;
         let mut core = Cluster::load(&before, settings, seed, now).map_err(|_| damage)?;
-        log::warn!("{shown} is damaged ({fault}). The node goes on from {}.", copy.display());
+        log::warn!("{shown} is damaged ({error}). The node goes on from {}.", copy.display());
         // What the copy does not know may be a vote.
-        core.votes_again_later(now);
+        core.suspend_voting(now);
         Ok((core, false))
     })
 }
 
 /// Where the text before the last one is kept.
-fn copy_of(path: &Path) -> PathBuf {
-    beside(path, ".before")
+fn backup_path(path: &Path) -> PathBuf {
+    with_suffix(path, ".before")
 }
 
 /// Where the votes are kept. In nodes.conf they would keep other servers from starting with it.
-fn votes_of(path: &Path) -> PathBuf {
-    beside(path, ".voters")
+fn voters_path(path: &Path) -> PathBuf {
+    with_suffix(path, ".voters")
 }
 
-fn beside(path: &Path, end: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(end);
+    name.push(suffix);
     PathBuf::from(name)
 }
 
 /// Saves a version of the file that is about to be overwritten. Returns a sentence for the log that says where.
 fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
-    let copy = beside(path, suffix);
+    let copy = with_suffix(path, suffix);
     match files::replace_file(&copy, text, MODE) {
         Ok(()) => format!("That version is kept as {}.", copy.display()),
         Err(error) => format!("That version could not be kept as {}: {}.", copy.display(), reason(&error)),
@@ -80,8 +86,8 @@ fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
 }
 
 /// What this node has decided until now. Without it the node has no say in what was agreed before.
-fn recall_votes(path: &Path, core: &mut Cluster) -> Option<String> {
-    let path = votes_of(path);
+fn load_voter_file(path: &Path, core: &mut Cluster) -> Option<String> {
+    let path = voters_path(path);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
@@ -90,9 +96,9 @@ fn recall_votes(path: &Path, core: &mut Cluster) -> Option<String> {
             return None;
         }
     };
-    match core.recall_votes(&text) {
+    match core.load_voter_state(&text) {
         Ok(()) => String::from_utf8(text).ok(),
-        Err(Lost(line)) => {
+        Err(VoterFileError(line)) => {
             log::warn!("{} is damaged in line {line}. This node is a new voter.", path.display());
             None
         }
@@ -104,8 +110,8 @@ impl ConfigFile {
     pub fn open(dir: &Path, config: &Config, seed: u64, now: Millis) -> Result<(ConfigFile, Cluster), String> {
         let path = dir.join(&config.cluster_config_file);
         let (shown, was_there) = (path.display(), path.exists());
-        let grip = match Grip::take(&path, Hold::Alone) {
-            Ok(grip) => Some(grip),
+        let lock = match Grip::take(&path, Hold::Alone) {
+            Ok(lock) => Some(lock),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 return Err(format!(
                     "Sorry, the cluster configuration file {shown} is already used by a different Redis Cluster node. \
@@ -121,15 +127,15 @@ impl ConfigFile {
         };
         let text = std::fs::read(&path).map_err(|error| format!("Can't read {shown}: {}", reason(&error)))?;
         // Who removes the file wants a new node; one that has lost all its bytes has lost them.
-        let is_new = text.is_empty() && !(was_there && copy_of(&path).exists());
+        let is_new = text.is_empty() && !(was_there && backup_path(&path).exists());
         let (mut core, is_good) = if is_new {
-            let _ = std::fs::remove_file(copy_of(&path));
-            let _ = std::fs::remove_file(votes_of(&path));
+            let _ = std::fs::remove_file(backup_path(&path));
+            let _ = std::fs::remove_file(voters_path(&path));
             let id = RunId::random(&mut Rng::new(seed));
             log::info!("No cluster configuration found, I'm {id}");
             (Cluster::new(id, settings(config), seed.rotate_left(17), now), false)
         } else {
-            let (core, is_good) = recall(&path, &text, config, seed, now)?;
+            let (core, is_good) = load_or_recover(&path, &text, config, seed, now)?;
             if !is_good && !text.is_empty() {
                 // The damage may be a manual edit with a mistake in it.
                 log::warn!("The damaged {shown} will be overwritten. {}", keep_copy(&path, ".damaged", &text));
@@ -137,21 +143,21 @@ impl ConfigFile {
             log::info!("Node configuration loaded, I'm {}", core.nodes().me().id);
             (core, is_good)
         };
-        let votes = recall_votes(&path, &mut core);
+        let votes = load_voter_file(&path, &mut core);
         let is_new_voter = votes.is_none();
-        let mut file = ConfigFile { path, grip, is_good, votes, contents: Some(text) };
+        let mut file = ConfigFile { path, lock, is_good, votes, contents: Some(text) };
         // A seat belongs to a token. With another one after the next start this node would have lost its own.
         if is_new_voter && let Err(error) = file.save_votes(core.voters_text()) {
-            log::warn!("Can't write {}: {}", votes_of(&file.path).display(), reason(&error));
+            log::warn!("Can't write {}: {}", voters_path(&file.path).display(), reason(&error));
         }
         Ok((file, core))
     }
 
     /// Whether a start could go on from the file. None is as good as any.
-    pub fn examine(dir: &Path, config: &Config) -> Result<(), String> {
+    pub fn check(dir: &Path, config: &Config) -> Result<(), String> {
         let path = dir.join(&config.cluster_config_file);
         match std::fs::read(&path) {
-            Ok(text) if !text.is_empty() => recall(&path, &text, config, 1, Millis(0)).map(drop),
+            Ok(text) if !text.is_empty() => load_or_recover(&path, &text, config, 1, Millis(0)).map(drop),
             _ => Ok(()),
         }
     }
@@ -159,7 +165,7 @@ impl ConfigFile {
     /// Writes how this node has voted, if that has changed, and is back when it is on disk.
     pub fn save_votes(&mut self, votes: String) -> io::Result<()> {
         if self.votes.as_ref() != Some(&votes) {
-            files::replace_file(&votes_of(&self.path), votes.as_bytes(), MODE)?;
+            files::replace_file(&voters_path(&self.path), votes.as_bytes(), MODE)?;
             self.votes = Some(votes);
         }
         Ok(())
@@ -167,11 +173,11 @@ impl ConfigFile {
 
     /// Puts a new text in the place of the old one. With `sync` it is on disk afterwards.
     pub fn save(&mut self, text: &str, sync: bool) -> io::Result<()> {
-        let beside = beside(&self.path, &format!(".tmp-{}", std::process::id()));
-        let written = self.put(&beside, text, sync);
+        let temp_path = with_suffix(&self.path, &format!(".tmp-{}", std::process::id()));
+        let written = self.write_and_rename(&temp_path, text, sync);
         if written.is_err() {
             // It is worth nothing.
-            let _ = std::fs::remove_file(&beside);
+            let _ = std::fs::remove_file(&temp_path);
         }
         written
     }
@@ -205,25 +211,25 @@ impl ConfigFile {
         self.contents = found;
     }
 
-    fn put(&mut self, beside: &Path, text: &str, sync: bool) -> io::Result<()> {
-        let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(beside)?;
+    fn write_and_rename(&mut self, temp_path: &Path, text: &str, sync: bool) -> io::Result<()> {
+        let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(temp_path)?;
         file.write_all(text.as_bytes())?;
         if sync {
             file.sync_all()?;
         }
         // Who finds it under its name finds it locked.
-        let grip = Grip::take(beside, Hold::Alone).ok();
+        let lock = Grip::take(temp_path, Hold::Alone).ok();
         self.keep_manual_edit();
         // The last one stays, for the case that this one is damaged one day.
         if self.is_good {
-            let copy = copy_of(&self.path);
+            let copy = backup_path(&self.path);
             let _ = std::fs::remove_file(&copy);
             let _ = std::fs::hard_link(&self.path, &copy);
         }
-        std::fs::rename(beside, &self.path)?;
+        std::fs::rename(temp_path, &self.path)?;
         self.is_good = true;
         self.contents = Some(text.into());
-        self.grip = grip;
+        self.lock = lock;
         if sync { files::fsync_dir(files::folder_of(&self.path)) } else { Ok(()) }
     }
 }

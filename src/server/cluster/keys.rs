@@ -5,7 +5,7 @@
 //! before their slot comes back. *Counterpart in C Redis:* `countKeysInSlot`, `getKeysInSlot`, `delKeysInSlot`,
 //! `clusterRedirectBlockedClientIfNeeded`.
 
-use super::route::Elsewhere;
+use super::route::Redirect;
 use crate::call::{ClientRef, CmdError, DbId, Effects};
 use crate::cluster::{MYSELF, Slot, SlotSet};
 use crate::command::spec::WRITE;
@@ -19,7 +19,7 @@ use crate::sys::clock::{ns_since, ticks};
 const DB: DbId = DbId(0);
 /// How long one turn drops keys, at most, and how many of them between two looks at the time.
 const SLICE_NS: u64 = 200_000;
-const KEYS_PER_LOOK: usize = 16;
+const KEYS_PER_BATCH: usize = 16;
 
 /// The slots that have keys.
 pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
@@ -31,7 +31,7 @@ pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
 pub(super) struct Dropping {
     slots: SlotSet,
     /// Nothing is in the way: the next slice follows at once.
-    pub(super) goes_on: bool,
+    pub(super) can_continue: bool,
 }
 
 impl Server {
@@ -41,16 +41,16 @@ impl Server {
 
     /// Some keys of a slot.
     pub fn some_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        if self.is_dropped(slot) { Vec::new() } else { self.keys_there(slot, count) }
+        if self.is_dropped(slot) { Vec::new() } else { self.stored_keys_in_slot(slot, count) }
     }
 
     /// Whether this node has keys, other than those that it drops.
     pub fn has_keys(&self) -> bool {
         let entries = &self.ks.db(DB).entries;
         let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());
-        let going: usize =
+        let being_dropped: usize =
             dropping.map_or(0, |dropping| dropping.slots.iter().map(|slot| entries.count_in_slot(slot.index())).sum());
-        self.ks.total_keys() > going
+        self.ks.total_keys() > being_dropped
     }
 
     fn is_dropped(&self, slot: Slot) -> bool {
@@ -58,7 +58,7 @@ impl Server {
         dropping.is_some_and(|dropping| dropping.slots.has(slot))
     }
 
-    fn keys_there(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
+    fn stored_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
         let entries = self.ks.db(DB).entries.some_in_slot(slot.index(), count);
         entries.into_iter().map(|entry| entry.key().into()).collect()
     }
@@ -72,13 +72,13 @@ impl Server {
         let keys: usize = filled.iter().map(count).sum();
         log::warn!("Deleting {keys} keys of slots that another node now owns: {filled}");
         for slot in filled.iter() {
-            let nothing = || Dropping { slots: SlotSet::default(), goes_on: true };
+            let nothing = || Dropping { slots: SlotSet::default(), can_continue: true };
             node.dropping.get_or_insert_with(nothing).slots.insert(slot);
         }
     }
 
     /// Drops keys for a bounded time.
-    pub(super) fn go_on_dropping(&mut self) {
+    pub(super) fn continue_dropping_keys(&mut self) {
         // A replica is told by its master what goes. While writes are paused the stream must stand still.
         let may_change = self.between_units().is_some() && !self.pause.is_on();
         let Some(node) = &mut self.cluster else { return };
@@ -86,19 +86,19 @@ impl Server {
             node.dropping = None;
         }
         let Some(dropping) = &mut node.dropping else { return };
-        dropping.goes_on = may_change;
+        dropping.can_continue = may_change;
         let start = ticks();
         while may_change && ns_since(start) < SLICE_NS {
             let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());
             let Some(slot) = dropping.and_then(|dropping| dropping.slots.iter().next()) else { return };
-            if self.drop_some(slot, KEYS_PER_LOOK) == 0 {
-                self.forget_dropped(slot);
+            if self.drop_keys_in_slot(slot, KEYS_PER_BATCH) == 0 {
+                self.finish_dropping_slot(slot);
             }
         }
     }
 
     /// All keys of a slot that was being dropped are gone.
-    fn forget_dropped(&mut self, slot: Slot) {
+    fn finish_dropping_slot(&mut self, slot: Slot) {
         let Some(node) = &mut self.cluster else { return };
         if let Some(dropping) = &mut node.dropping {
             dropping.slots.remove(slot);
@@ -107,12 +107,12 @@ impl Server {
     }
 
     /// Takes up to `count` keys of a slot out; returns how many there were.
-    fn drop_some(&mut self, slot: Slot, count: usize) -> usize {
-        let keys = self.keys_there(slot, count);
+    fn drop_keys_in_slot(&mut self, slot: Slot, count: usize) -> usize {
+        let keys = self.stored_keys_in_slot(slot, count);
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         for key in &keys {
-            let Some(taken) = self.ks.db_mut(DB).remove(key) else { continue };
-            discard(taken, true, &mut fx);
+            let Some(removed) = self.ks.db_mut(DB).remove(key) else { continue };
+            discard(removed, true, &mut fx);
             fx.dirty += 1;
             fx.also_propagate(DB, &[b"DEL", key]);
             fx.touch(DB, key);
@@ -125,49 +125,49 @@ impl Server {
     pub(in crate::server) fn owners_changed(&mut self) {
         self.leave_lost_channels();
         self.abort_atomic_migrations();
-        self.finish_what_comes_back();
-        self.forget_costs_elsewhere();
+        self.purge_reacquired_slots();
+        self.reset_costs_of_lost_slots();
         let waiting = self.blocking.clients();
-        for who in waiting {
-            if let Some(refusal) = self.waits_in_vain(who) {
-                self.reject_blocked(who, &refusal);
+        for client_ref in waiting {
+            if let Some(error) = self.blocked_client_redirect(client_ref) {
+                self.reject_blocked(client_ref, &error);
             }
         }
     }
 
     /// What is left of slots that this node has again, or is about to have, goes before anybody looks.
-    fn finish_what_comes_back(&mut self) {
+    fn purge_reacquired_slots(&mut self) {
         let Some(node) = &self.cluster else { return };
         let Some(dropping) = &node.dropping else { return };
         let owners = node.core.owners();
         let comes_back = |slot: &Slot| owners.of(*slot) == Some(MYSELF) || owners.importing.contains_key(slot);
         let back: Vec<Slot> = dropping.slots.iter().filter(comes_back).collect();
         for slot in back {
-            while self.drop_some(slot, KEYS_PER_LOOK) > 0 {}
-            self.forget_dropped(slot);
+            while self.drop_keys_in_slot(slot, KEYS_PER_BATCH) > 0 {}
+            self.finish_dropping_slot(slot);
         }
     }
 
     /// The answer for a client that waits for a key which will not come to this node.
-    fn waits_in_vain(&self, who: ClientRef) -> Option<CmdError> {
+    fn blocked_client_redirect(&self, client_ref: ClientRef) -> Option<CmdError> {
         let core = &self.cluster.as_ref()?.core;
-        let client = self.clients.get(who.slot as usize)?;
+        let client = self.clients.get(client_ref.slot as usize)?;
         let blocked = client.blocked.as_ref()?;
         let reads =
             client.flags.has(Flags::READONLY) && !self.registry.entry(blocked.command_id()).spec.flags.has(WRITE);
         let (owners, me) = (core.owners(), core.nodes().me());
-        let elsewhere = blocked.keys().map(Slot::of).find_map(|slot| match owners.of(slot) {
+        let redirect = blocked.keys().map(Slot::of).find_map(|slot| match owners.of(slot) {
             _ if owners.importing.contains_key(&slot) && (me.is_master() || reads) => None,
-            None => Some(Elsewhere::NotServed),
+            None => Some(Redirect::NotServed),
             Some(owner) if owner == MYSELF || reads && me.master == Some(owner) => None,
-            Some(owner) => Some(Elsewhere::Moved(slot, owner)),
+            Some(owner) => Some(Redirect::Moved(slot, owner)),
         });
         // A manual failover is no outage: its end decides where the client goes.
         let is_down = !core.state().is_ok && !self.pause.is_on_for(PausePurpose::Failover);
-        let why = match elsewhere {
-            Some(moved @ Elsewhere::Moved(..)) => moved,
+        let why = match redirect {
+            Some(moved @ Redirect::Moved(..)) => moved,
             // Also where reads are allowed: it takes a write to end the wait.
-            _ if is_down => Elsewhere::IsDown,
+            _ if is_down => Redirect::IsDown,
             other => other?,
         };
         Some(self.redirection(why, self.transport_of(client)))

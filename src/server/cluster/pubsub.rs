@@ -15,7 +15,7 @@ impl Server {
         // What a node cannot say now nobody waits for later.
         let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk) else { return };
         node.core.publish(&facts, is_sharded, channel, message);
-        self.carry_out_cluster();
+        self.run_cluster_actions();
     }
 
     /// Who listens to a shard channel of another shard is told that he does not any more.
@@ -25,10 +25,10 @@ impl Server {
         let is_lost = |name: &&[u8]| node.core.owners().of(Slot::of(name)) != own;
         let lost: Vec<Box<[u8]>> = self.pubsub.channels(Kind::Shard, None).filter(is_lost).map(Box::from).collect();
         for channel in lost {
-            for who in self.pubsub.shard_receivers(&channel).to_vec() {
-                let Some(client) = self.clients.find_any(who) else { continue };
+            for subscriber in self.pubsub.shard_receivers(&channel).to_vec() {
+                let Some(client) = self.clients.find_any(subscriber) else { continue };
                 let Some(mut subscriptions) = client.subscriptions.take() else { continue };
-                self.pubsub.unsubscribe(Kind::Shard, who, &mut subscriptions, &channel);
+                self.pubsub.unsubscribe(Kind::Shard, subscriber, &mut subscriptions, &channel);
                 if let Some(out) = client.push_buffer() {
                     out.push(3);
                     out.bulk(b"sunsubscribe");
@@ -40,7 +40,7 @@ impl Server {
                 } else {
                     client.subscriptions = Some(subscriptions);
                 }
-                self.after_output(who.slot as usize);
+                self.after_output(subscriber.slot as usize);
             }
         }
     }

@@ -61,7 +61,7 @@ impl Server {
         }
     }
 
-    fn costs(&mut self) -> Option<&mut Costs> {
+    fn slot_costs(&mut self) -> Option<&mut Costs> {
         self.cluster.as_mut()?.costs.as_mut()
     }
 
@@ -70,11 +70,11 @@ impl Server {
         let origin = done.caller.origin;
         let is_counted = matches!(origin, Origin::Client | Origin::Exec | Origin::Master);
         // EXEC comes behind the calls of its transaction, whose slot is that of the whole.
-        if !is_counted || self.costs().is_none() || self.registry.entry(done.command_id).spec.name == "exec" {
+        if !is_counted || self.slot_costs().is_none() || self.registry.entry(done.command_id).spec.name == "exec" {
             return;
         }
         let slot = self.slot_of_request(done.command_id, done.args);
-        let Some(costs) = self.costs() else { return };
+        let Some(costs) = self.slot_costs() else { return };
         costs.last = slot;
         let Some(slot) = slot else { return };
         let cost = &mut costs.slots[slot.index()];
@@ -87,12 +87,12 @@ impl Server {
         }
     }
 
-    fn slot_of_request(&self, row: CommandId, args: Args<'_>) -> Option<Slot> {
-        let found = self.registry.entry(row);
-        match found.key_range.0 {
-            _ if found.spec.keys.is_empty() => None,
-            first if first > 0 && !found.spec.flags.has(MOVABLEKEYS) => args.opt(first as usize).map(Slot::of),
-            _ => self.keys_of(row, args).first().map(|key| Slot::of(key)),
+    fn slot_of_request(&self, command_id: CommandId, args: Args<'_>) -> Option<Slot> {
+        let command = self.registry.entry(command_id);
+        match command.key_range.0 {
+            _ if command.spec.keys.is_empty() => None,
+            first if first > 0 && !command.spec.flags.has(MOVABLEKEYS) => args.opt(first as usize).map(Slot::of),
+            _ => self.keys_of(command_id, args).first().map(|key| Slot::of(key)),
         }
     }
 
@@ -101,7 +101,7 @@ impl Server {
     pub fn charge_stream(&mut self, bytes: usize) {
         if self.cluster.as_ref().is_some_and(|node| node.costs.is_some()) && self.exec.current.is_some() {
             let replicas = self.replication.replicas.len();
-            if let Some(costs) = self.costs()
+            if let Some(costs) = self.slot_costs()
                 && let Some(slot) = costs.last
             {
                 costs.slots[slot.index()].sent += (bytes * replicas) as u64;
@@ -111,14 +111,14 @@ impl Server {
 
     /// A message went to so many subscribers of a shard channel.
     pub fn charge_message(&mut self, channel: &[u8], message: &[u8], receivers: usize) {
-        if let Some(costs) = self.costs() {
+        if let Some(costs) = self.slot_costs() {
             let each = encode::request_len([b"smessage", channel, message].into_iter());
             costs.slots[Slot::of(channel).index()].sent += (each * receivers) as u64;
         }
     }
 
     /// Slots have other owners.
-    pub(super) fn forget_costs_elsewhere(&mut self) {
+    pub(super) fn reset_costs_of_lost_slots(&mut self) {
         let Some(node) = &mut self.cluster else { return };
         let Some(costs) = &mut node.costs else { return };
         let own = Some(node.core.shard_master());
@@ -127,7 +127,7 @@ impl Server {
         }
     }
 
-    fn figure(&self, metric: Metric, slot: Slot) -> u64 {
+    fn slot_metric(&self, metric: Metric, slot: Slot) -> u64 {
         let costs = self.cluster.as_ref().and_then(|node| node.costs.as_ref());
         let cost = costs.map(|costs| costs.slots[slot.index()]).unwrap_or_default();
         match metric {
@@ -152,14 +152,14 @@ pub(super) fn slot_stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
         own.iter().filter(|slot| (first..=last).contains(slot)).collect()
     } else if call.args.is(2, "orderby") {
-        let order = Order::of(call, metrics)?;
-        let mut figures: Vec<_> = own.iter().map(|slot| (slot, srv.figure(order.metric, slot))).collect();
+        let order = OrderBy::of(call, metrics)?;
+        let mut values: Vec<_> = own.iter().map(|slot| (slot, srv.slot_metric(order.metric, slot))).collect();
         // Equal ones stay in the order of their numbers.
-        match order.rises {
-            true => figures.sort_by_key(|(_, figure)| *figure),
-            false => figures.sort_by_key(|(_, figure)| std::cmp::Reverse(*figure)),
+        match order.is_ascending {
+            true => values.sort_by_key(|(_, value)| *value),
+            false => values.sort_by_key(|(_, value)| std::cmp::Reverse(*value)),
         }
-        figures.into_iter().take(order.limit).map(|(slot, _)| slot).collect()
+        values.into_iter().take(order.limit).map(|(slot, _)| slot).collect()
     } else {
         return Err(help::unknown_or_misused(call));
     };
@@ -170,24 +170,24 @@ pub(super) fn slot_stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call.reply.map(metrics.len());
         for (metric, name) in metrics {
             call.reply.bulk(name.as_bytes());
-            call.reply.len_of(srv.figure(*metric, slot) as usize);
+            call.reply.len_of(srv.slot_metric(*metric, slot) as usize);
         }
     }
     Ok(())
 }
 
 /// What follows ORDERBY.
-struct Order {
+struct OrderBy {
     metric: Metric,
     limit: usize,
-    rises: bool,
+    is_ascending: bool,
 }
 
-impl Order {
-    fn of(call: &Call<'_>, metrics: &[(Metric, &str)]) -> Result<Order, CmdError> {
+impl OrderBy {
+    fn of(call: &Call<'_>, metrics: &[(Metric, &str)]) -> Result<OrderBy, CmdError> {
         let unknown = CmdError::Fixed("ERR Unrecognized sort metric for ORDERBY.");
         let metric = metrics.iter().find(|(_, name)| call.args.is(3, name)).ok_or(unknown)?.0;
-        let (mut limit, mut rises, mut at) = (None, None, 4);
+        let (mut limit, mut is_ascending, mut at) = (None, None, 4);
         while at < call.args.len() {
             let is_repeated = if call.args.is(at, "limit") && at + 1 < call.args.len() {
                 at += 1;
@@ -195,7 +195,7 @@ impl Order {
                 let wanted = usize::try_from(call.args.int(at)?).ok().filter(|wanted| (1..=SLOTS).contains(wanted));
                 limit.replace(wanted.ok_or(CmdError::Fixed(out_of_range))?).is_some()
             } else if call.args.is(at, "asc") || call.args.is(at, "desc") {
-                rises.replace(call.args.is(at, "asc")).is_some()
+                is_ascending.replace(call.args.is(at, "asc")).is_some()
             } else {
                 return Err(CmdError::Syntax);
             };
@@ -204,6 +204,6 @@ impl Order {
             }
             at += 1;
         }
-        Ok(Order { metric, limit: limit.unwrap_or(SLOTS), rises: rises.unwrap_or(false) })
+        Ok(OrderBy { metric, limit: limit.unwrap_or(SLOTS), is_ascending: is_ascending.unwrap_or(false) })
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! *Duty:* show who decides, and hand on who shall. *Does not know:* how a list is changed. *Counterpart in C Redis:* none.
 
-use super::commands::{core, node_of, order};
+use super::commands::{core, node_of, run_admin_command};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::cluster::quorum::FailoverBlocker;
-use crate::cluster::voters::{NoList, Seat};
+use crate::cluster::voters::{NoConfigReason, VoterId};
 use crate::cluster::{Cluster, Facts, NodeId};
 use crate::server::Server;
 
@@ -21,21 +21,21 @@ pub(super) fn voters(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if ids.is_empty() {
         return Err(CmdError::Syntax);
     }
-    order(srv, call, |core, facts| core.set_voters(facts, &ids, forced))
+    run_admin_command(srv, call, |core, facts| core.set_voters(facts, &ids, forced))
 }
 
 fn show(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let core = core(srv)?;
-    let list = core.voters_list();
-    let masters: Vec<NodeId> = core.nodes().voters().map(|(_, node)| node.id).collect();
-    let named = |seats: &[Seat]| seats.iter().map(|seat| seat.node).collect::<Vec<_>>();
-    let (rule, voters) = if list.is_on() { ("list", named(&list.seats)) } else { ("masters", masters) };
+    let config = core.voter_config();
+    let masters: Vec<NodeId> = core.nodes().slot_owners().map(|(_, node)| node.id).collect();
+    let named = |members: &[VoterId]| members.iter().map(|voter| voter.node).collect::<Vec<_>>();
+    let (rule, voters) = if config.is_active() { ("list", named(&config.members)) } else { ("masters", masters) };
     call.reply.map(4);
     call.reply.bulk(b"rule");
     call.reply.bulk(rule.as_bytes());
     call.reply.bulk(b"epoch");
-    call.reply.int(list.number.epoch as i64);
-    for (name, nodes) in [("voters", voters), ("next", named(&list.next))] {
+    call.reply.int(config.version.epoch as i64);
+    for (name, nodes) in [("voters", voters), ("next", named(&config.next))] {
         call.reply.bulk(name.as_bytes());
         call.reply.array(nodes.len());
         nodes.iter().for_each(|node| call.reply.bulk(node.as_bytes()));
@@ -45,33 +45,34 @@ fn show(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 /// Returns the number of voters, the quorum, and the number of voters that respond.
 pub(super) fn count_voters(core: &Cluster, facts: &Facts) -> (usize, usize, usize) {
-    let list = core.voters_list();
-    let live = core.nodes().iter().filter(|(peer, _)| core.has_say(*peer) && core.is_responsive(facts, *peer)).count();
-    match list.is_on() {
-        true => (list.seats.len(), list.quorum(), live.min(list.seats.len())),
-        false => (core.nodes().voters().count(), core.nodes().quorum(), live),
+    let config = core.voter_config();
+    let live =
+        core.nodes().iter().filter(|(peer, _)| core.is_valid_voter(*peer) && core.is_responsive(facts, *peer)).count();
+    match config.is_active() {
+        true => (config.members.len(), config.quorum(), live.min(config.members.len())),
+        false => (core.nodes().slot_owners().count(), core.nodes().quorum(), live),
     }
 }
 
 impl Server {
     /// Returns the texts of `cluster_fault` and `cluster_failover` in INFO. No text has both a comma and `=`, which some
     /// clients would parse as a list.
-    pub fn cluster_in_words(&self) -> Option<(String, String)> {
+    pub fn cluster_status_texts(&self) -> Option<(String, String)> {
         let (core, facts) = (&self.cluster.as_ref()?.core, self.cluster_facts());
-        let masters = core.nodes().voters().count();
+        let masters = core.nodes().slot_owners().count();
         let failover = match core.failover_blocker(&facts) {
             None => "possible for masters that have a replica".to_owned(),
             Some(FailoverBlocker::NoMasters) => "no master has slots: no failover is possible; add slots".to_owned(),
-            Some(FailoverBlocker::NoQuorum) if masters < 3 && !core.has_list() => {
-                let who = if masters == 1 { "1 master" } else { "2 masters, and both must agree" };
-                let advice = match core.lacks_list(&facts) {
-                    NoList::Policy => "set 'cluster-voters auto', or add masters until there are three",
-                    NoList::Foreign => "add masters until there are three, or let all nodes be Redstart",
-                    NoList::TooFew => "add replicas until there are three nodes",
-                    NoList::Unknown => "let this node meet those that 'cluster-voters' names",
-                    NoList::Soon => "the nodes are about to agree on the voters",
+            Some(FailoverBlocker::NoQuorum) if masters < 3 && !core.has_voter_config() => {
+                let topology = if masters == 1 { "1 master" } else { "2 masters, and both must agree" };
+                let advice = match core.no_config_reason(&facts) {
+                    NoConfigReason::Policy => "set 'cluster-voters auto', or add masters until there are three",
+                    NoConfigReason::Foreign => "add masters until there are three, or let all nodes be Redstart",
+                    NoConfigReason::TooFew => "add replicas until there are three nodes",
+                    NoConfigReason::Unknown => "let this node meet those that 'cluster-voters' names",
+                    NoConfigReason::Soon => "the nodes are about to agree on the voters",
                 };
-                format!("{who}: no failover is possible; {advice}")
+                format!("{topology}: no failover is possible; {advice}")
             }
             Some(FailoverBlocker::NoQuorum) => {
                 let (all, quorum, live) = count_voters(core, &facts);
@@ -89,6 +90,6 @@ impl Server {
                 )
             }
         };
-        Some((core.state().why.to_string(), failover))
+        Some((core.state().reason.to_string(), failover))
     }
 }

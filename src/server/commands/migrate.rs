@@ -20,7 +20,7 @@ use crate::rdb::{View, dump_for_valkey, dump_payload};
 use crate::resp::reader::{self, Element};
 use crate::resp::{Argv, encode};
 use crate::server::Server;
-use crate::server::links::waiting::{Meanwhile, Talk, Waiting};
+use crate::server::links::blocking::{BlockingConnection, BlockingIo, IdleCallback};
 
 pub const COMMANDS: &[ServerCommand] = &[MIGRATE];
 
@@ -70,7 +70,7 @@ const REPLY_MAX: usize = 16 * 1024;
 
 /// A connection to another server.
 struct Peer {
-    stream: Waiting,
+    stream: BlockingConnection,
     /// The database selected there, if that is known.
     db: Option<i64>,
     used_us: u64,
@@ -110,16 +110,16 @@ fn connect(
     (host, port): &(Vec<u8>, Vec<u8>),
     tls: Option<&Connector>,
     timeout: Duration,
-    while_waiting: Meanwhile<'_>,
+    while_waiting: IdleCallback<'_>,
 ) -> io::Result<Peer> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let port: u16 = text(port).trim().parse().map_err(|_| io::Error::from(ErrorKind::InvalidInput))?;
-    let stream = Waiting::open((&text(host), port), tls, timeout, while_waiting)?;
+    let stream = BlockingConnection::open((&text(host), port), tls, timeout, while_waiting)?;
     Ok(Peer { stream, db: None, used_us: 0 })
 }
 
 /// One answer: the text of an error, or none.
-fn read_error_reply(stream: &mut BufReader<Talk<'_>>) -> io::Result<Option<Vec<u8>>> {
+fn read_error_reply(stream: &mut BufReader<BlockingIo<'_>>) -> io::Result<Option<Vec<u8>>> {
     let reply = reader::read(stream, REPLY_MAX)?;
     match reader::next(&reply) {
         Ok(Some((Element::Error(text), _))) => Ok(Some(text.to_vec())),
@@ -326,7 +326,7 @@ fn exchange(
     options: &MigrateArgs<'_>,
     restores: &[u8],
     count: usize,
-    while_waiting: Meanwhile<'_>,
+    while_waiting: IdleCallback<'_>,
 ) -> Attempt {
     let mut attempt = Attempt::default();
     let mut head = Vec::new();
@@ -337,7 +337,7 @@ fn exchange(
     if selects {
         encode::request(&mut head, [b"SELECT".as_slice(), options.db.to_string().as_bytes()].into_iter());
     }
-    let mut stream = peer.stream.talk(options.timeout, while_waiting);
+    let mut stream = peer.stream.io(options.timeout, while_waiting);
     let sent = stream.write_all(&head).and_then(|()| stream.write_all(restores));
     if let Err(error) = sent {
         attempt.failed = Some(Failure { error, operation: "writing" });

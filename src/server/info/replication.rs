@@ -45,7 +45,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
 
 pub fn cluster(srv: &Server, out: &mut InfoWriter) {
     out.flag("cluster_enabled", srv.config.cluster_enabled);
-    if let Some((fault, failover)) = srv.cluster_in_words() {
+    if let Some((fault, failover)) = srv.cluster_status_texts() {
         out.line("cluster_fault", fault);
         out.line("cluster_failover", failover);
     }

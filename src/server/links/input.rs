@@ -13,13 +13,13 @@ const SHORT: usize = 16 * 1024;
 #[derive(Default)]
 pub struct Input {
     bytes: Vec<u8>,
-    from: usize,
-    held: usize,
+    start: usize,
+    end: usize,
 }
 
 impl Input {
     pub fn rest(&self) -> &[u8] {
-        &self.bytes[self.from..self.held]
+        &self.bytes[self.start..self.end]
     }
 
     pub fn capacity(&self) -> usize {
@@ -27,37 +27,37 @@ impl Input {
     }
 
     pub fn take(&mut self, count: usize) {
-        self.from = self.held.min(self.from + count);
+        self.start = self.end.min(self.start + count);
     }
 
     /// So many bytes were read to the room.
-    pub fn came(&mut self, count: usize) {
-        self.held += count;
+    pub fn commit_read(&mut self, count: usize) {
+        self.end += count;
     }
 
     /// Room for one more reading, behind what is held: in `spare`, which is taken, unless there is a lot here.
-    pub fn room(&mut self, spare: &mut Vec<u8>) -> &mut [u8] {
-        let rest = self.held - self.from;
+    pub fn read_space(&mut self, spare: &mut Vec<u8>) -> &mut [u8] {
+        let rest = self.end - self.start;
         if self.bytes.len() <= SHORT {
             spare.resize(spare.len().max(rest + READ_SIZE), 0);
             spare[..rest].copy_from_slice(self.rest());
             self.bytes = std::mem::take(spare);
         } else {
-            self.bytes.copy_within(self.from..self.held, 0);
+            self.bytes.copy_within(self.start..self.end, 0);
             self.bytes.resize(self.bytes.len().max(rest + READ_SIZE), 0);
         }
-        (self.from, self.held) = (0, rest);
+        (self.start, self.end) = (0, rest);
         &mut self.bytes[rest..]
     }
 
     /// Gives the buffer back, unless the rest is long.
-    pub fn settle(&mut self) -> Option<Vec<u8>> {
-        let rest = self.held - self.from;
+    pub fn release_buffer(&mut self) -> Option<Vec<u8>> {
+        let rest = self.end - self.start;
         if rest > SHORT || self.bytes.len() <= SHORT {
             return None;
         }
         let own = self.rest().to_vec();
-        (self.from, self.held) = (0, rest);
+        (self.start, self.end) = (0, rest);
         Some(std::mem::replace(&mut self.bytes, own))
     }
 }
@@ -67,26 +67,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_rest_moves_and_a_long_one_stays() {
+    fn short_remainder_releases_buffer_and_long_one_keeps_it() {
         let (mut input, mut spare) = (Input::default(), Vec::new());
         let put = |input: &mut Input, spare: &mut Vec<u8>, bytes: &[u8]| {
-            input.room(spare)[..bytes.len()].copy_from_slice(bytes);
-            input.came(bytes.len());
+            input.read_space(spare)[..bytes.len()].copy_from_slice(bytes);
+            input.commit_read(bytes.len());
         };
         put(&mut input, &mut spare, b"hello, you");
         assert!(spare.is_empty(), "it is in use");
         input.take(7);
-        spare = input.settle().expect("the buffer comes back");
+        spare = input.release_buffer().expect("the buffer comes back");
         assert_eq!((input.rest(), input.bytes.capacity()), (b"you".as_slice(), 3));
         put(&mut input, &mut spare, b" there");
         assert_eq!(input.rest(), b"you there");
         input.take(100);
         assert!(input.rest().is_empty());
         put(&mut input, &mut spare, &[1; 2 * SHORT]);
-        assert!(input.settle().is_none());
+        assert!(input.release_buffer().is_none());
         put(&mut input, &mut spare, &[2; SHORT]);
         assert_eq!(input.rest(), [vec![1; 2 * SHORT], vec![2; SHORT]].concat());
         input.take(3 * SHORT);
-        assert!(input.settle().is_some() && input.bytes.capacity() == 0);
+        assert!(input.release_buffer().is_some() && input.bytes.capacity() == 0);
     }
 }

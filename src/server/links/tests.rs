@@ -4,18 +4,18 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::waiting::Waiting;
+use super::blocking::BlockingConnection;
 use super::*;
 
-struct Room {
+struct Harness {
     links: Links,
     net: Reactor,
     now_us: u64,
 }
 
-impl Room {
-    fn new() -> Room {
-        Room { links: Links::default(), net: Reactor::new().unwrap(), now_us: 0 }
+impl Harness {
+    fn new() -> Harness {
+        Harness { links: Links::default(), net: Reactor::new().unwrap(), now_us: 0 }
     }
 
     fn open(&mut self, host: &str, port: u16) -> LinkId {
@@ -26,14 +26,19 @@ impl Room {
     /// A link to a name that has several addresses.
     fn open_one_of(&mut self, addresses: &[SocketAddr]) -> LinkId {
         let id = self.links.insert(Owner::Master, State::Up, Stream::nowhere());
-        let plan =
-            Plan { source: None, others: Vec::new(), next_us: u64::MAX, end_us: self.now_us + 10_000_000, tls: None };
+        let plan = ConnectPlan {
+            source: None,
+            others: Vec::new(),
+            next_us: u64::MAX,
+            end_us: self.now_us + 10_000_000,
+            tls: None,
+        };
         self.links.try_addresses(&mut self.net, id, plan, addresses, self.now_us);
         id
     }
 
     /// One turn of a loop.
-    fn turn(&mut self) -> Option<(LinkId, Event)> {
+    fn poll_once(&mut self) -> Option<(LinkId, Event)> {
         let mut ready = VecDeque::new();
         self.net.wait(Duration::from_millis(5), &mut ready).unwrap();
         ready.iter().for_each(|ready| self.links.on_ready(&mut self.net, ready, self.now_us));
@@ -44,7 +49,7 @@ impl Room {
     fn event(&mut self) -> (LinkId, Event) {
         let end = Instant::now() + Duration::from_secs(30);
         loop {
-            if let Some(event) = self.turn() {
+            if let Some(event) = self.poll_once() {
                 return event;
             }
             assert!(Instant::now() < end, "nothing happens");
@@ -76,250 +81,250 @@ fn listener() -> (TcpListener, SocketAddr) {
 }
 
 /// An address where nobody listens: what a listener had that is gone.
-fn nobody() -> SocketAddr {
+fn closed_address() -> SocketAddr {
     listener().1
 }
 
 /// An address that does not answer, as its queue is full. It stays so for as long as the sockets live.
-fn silence() -> (SocketAddr, crate::net::Listener, Vec<mio::net::TcpStream>) {
+fn unresponsive_address() -> (SocketAddr, crate::net::Listener, Vec<mio::net::TcpStream>) {
     let listener = crate::net::Listener::tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 0).unwrap();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_port().unwrap()));
-    let crowd = (0..4).map(|_| mio::net::TcpStream::connect(address).unwrap()).collect();
+    let backlog = (0..4).map(|_| mio::net::TcpStream::connect(address).unwrap()).collect();
     std::thread::sleep(Duration::from_millis(20));
-    (address, listener, crowd)
+    (address, listener, backlog)
 }
 
 #[test]
-fn the_next_address_is_tried_when_one_refuses() {
+fn connect_tries_next_address_after_refusal() {
     let (listener, address) = listener();
-    let mut room = Room::new();
-    let id = room.open_one_of(&[nobody(), nobody(), address]);
-    assert!(matches!(room.event(), (up, Event::Up) if up == id));
-    room.links.send(id, b"hello");
+    let mut harness = Harness::new();
+    let id = harness.open_one_of(&[closed_address(), closed_address(), address]);
+    assert!(matches!(harness.event(), (up, Event::Up) if up == id));
+    harness.links.send(id, b"hello");
     let mut got = [0; 5];
     listener.accept().unwrap().0.read_exact(&mut got).unwrap();
     assert_eq!(&got, b"hello");
-    assert!(!room.links.has_news());
+    assert!(!harness.links.has_pending_events());
 }
 
 #[test]
-fn an_address_that_keeps_silent_loses_its_turn() {
-    let ((silent, _queue, _crowd), (_listener, address)) = (silence(), listener());
-    let mut room = Room::new();
-    let id = room.open_one_of(&[silent, address]);
-    assert!(room.turn().is_none());
-    assert_eq!(room.links.due_us(), ADDRESS_PATIENCE_US);
-    room.now_us = ADDRESS_PATIENCE_US;
-    assert!(matches!(room.event(), (up, Event::Up) if up == id));
-    room.now_us = 60_000_000;
-    assert!(room.turn().is_none(), "what is up has no limit");
-    assert_eq!(room.links.due_us(), u64::MAX);
+fn connect_tries_next_address_after_timeout() {
+    let ((unresponsive, _queue, _backlog), (_listener, address)) = (unresponsive_address(), listener());
+    let mut harness = Harness::new();
+    let id = harness.open_one_of(&[unresponsive, address]);
+    assert!(harness.poll_once().is_none());
+    assert_eq!(harness.links.due_us(), ADDRESS_TIMEOUT_US);
+    harness.now_us = ADDRESS_TIMEOUT_US;
+    assert!(matches!(harness.event(), (up, Event::Up) if up == id));
+    harness.now_us = 60_000_000;
+    assert!(harness.poll_once().is_none(), "what is up has no limit");
+    assert_eq!(harness.links.due_us(), u64::MAX);
 }
 
 #[test]
-fn who_does_not_answer_in_time_has_failed() {
-    let (silent, _queue, _crowd) = silence();
-    let mut room = Room::new();
-    let id = room.open("127.0.0.1", silent.port());
-    room.now_us = 9_999_999;
-    assert!(room.turn().is_none());
-    room.now_us = 10_000_000;
-    let (failed, event) = room.event();
-    let Event::Failed { begun: true, error } = event else { panic!("{event:?}") };
+fn connect_fails_at_timeout() {
+    let (unresponsive, _queue, _backlog) = unresponsive_address();
+    let mut harness = Harness::new();
+    let id = harness.open("127.0.0.1", unresponsive.port());
+    harness.now_us = 9_999_999;
+    assert!(harness.poll_once().is_none());
+    harness.now_us = 10_000_000;
+    let (failed, event) = harness.event();
+    let Event::Failed { was_attempted: true, error } = event else { panic!("{event:?}") };
     assert_eq!((failed, error.kind()), (id, io::ErrorKind::TimedOut));
-    assert!(room.links.links.is_empty());
+    assert!(harness.links.links.is_empty());
 }
 
 #[test]
-fn a_failure_says_whether_anybody_was_asked() {
-    let mut room = Room::new();
-    room.open("127.0.0.1", nobody().port());
-    let (_, event) = room.event();
-    let Event::Failed { begun: true, error } = event else { panic!("{event:?}") };
+fn connect_failure_reports_whether_it_was_attempted() {
+    let mut harness = Harness::new();
+    harness.open("127.0.0.1", closed_address().port());
+    let (_, event) = harness.event();
+    let Event::Failed { was_attempted: true, error } = event else { panic!("{event:?}") };
     assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
-    room.open("no such name", 1);
-    assert!(matches!(room.event().1, Event::Failed { begun: false, .. }));
-    room.open_one_of(&[]);
-    assert!(matches!(room.event().1, Event::Failed { begun: false, .. }));
-    assert!(room.links.links.is_empty() && room.links.lookups.is_empty());
+    harness.open("no such name", 1);
+    assert!(matches!(harness.event().1, Event::Failed { was_attempted: false, .. }));
+    harness.open_one_of(&[]);
+    assert!(matches!(harness.event().1, Event::Failed { was_attempted: false, .. }));
+    assert!(harness.links.links.is_empty() && harness.links.lookups.is_empty());
 }
 
 #[test]
-fn a_name_is_looked_up() {
+fn connect_resolves_host_name() {
     let (_listener, address) = listener();
-    let mut room = Room::new();
-    let id = room.open("localhost", address.port());
-    room.links.send(id, b"before anybody is there");
-    assert!(matches!(room.event(), (up, Event::Up) if up == id));
-    assert_eq!(room.links.unsent(id), 0);
+    let mut harness = Harness::new();
+    let id = harness.open("localhost", address.port());
+    harness.links.send(id, b"before anybody is there");
+    assert!(matches!(harness.event(), (up, Event::Up) if up == id));
+    assert_eq!(harness.links.unsent(id), 0);
     // One that is closed before the answer comes is heard of no more.
-    let id = room.open("localhost", address.port());
-    room.links.close(&mut room.net, id);
-    assert!(room.turn().is_none() && room.links.lookups.is_empty());
+    let id = harness.open("localhost", address.port());
+    harness.links.close(&mut harness.net, id);
+    assert!(harness.poll_once().is_none() && harness.links.lookups.is_empty());
 }
 
 #[test]
-fn input_stays_until_it_is_taken_and_the_end_comes_last() {
-    let mut room = Room::new();
-    let (id, mut peer) = room.pair();
+fn input_is_kept_until_consumed_and_closed_event_comes_last() {
+    let mut harness = Harness::new();
+    let (id, mut peer) = harness.pair();
     peer.write_all(b"one two").unwrap();
-    assert_eq!(room.input(id, 7), b"one two");
-    room.links.take(id, 4);
-    assert!(room.turn().is_none());
-    assert_eq!(room.links.input(id), b"two");
+    assert_eq!(harness.input(id, 7), b"one two");
+    harness.links.take(id, 4);
+    assert!(harness.poll_once().is_none());
+    assert_eq!(harness.links.input(id), b"two");
     peer.write_all(b" three").unwrap();
     drop(peer);
-    assert_eq!(room.input(id, 9), b"two three");
-    assert!(matches!(room.event(), (ours, Event::Closed(None)) if ours == id));
-    assert!(room.links.links.is_empty());
+    assert_eq!(harness.input(id, 9), b"two three");
+    assert!(matches!(harness.event(), (ours, Event::Closed(None)) if ours == id));
+    assert!(harness.links.links.is_empty());
     // Its place belongs to another one by now.
-    let (next, _peer) = room.pair();
+    let (next, _peer) = harness.pair();
     assert_eq!(next.slot, id.slot);
-    room.links.send(id, b"lost");
-    room.links.close(&mut room.net, id);
-    assert_eq!((room.links.input(id), room.links.unsent(id)), (b"".as_slice(), 0));
-    assert!(room.links.get(next).is_some());
+    harness.links.send(id, b"lost");
+    harness.links.close(&mut harness.net, id);
+    assert_eq!((harness.links.input(id), harness.links.unsent(id)), (b"".as_slice(), 0));
+    assert!(harness.links.get(next).is_some());
 }
 
 #[test]
-fn a_connection_that_breaks_says_so() {
-    let mut room = Room::new();
-    let (id, peer) = room.pair();
-    room.links.send(id, b"nobody reads this");
+fn connection_reset_is_reported_with_error() {
+    let mut harness = Harness::new();
+    let (id, peer) = harness.pair();
+    harness.links.send(id, b"nobody reads this");
     std::thread::sleep(Duration::from_millis(20));
     // What was not read makes the end a reset.
     drop(peer);
-    assert!(matches!(room.event(), (ours, Event::Closed(Some(_))) if ours == id));
+    assert!(matches!(harness.event(), (ours, Event::Closed(Some(_))) if ours == id));
 }
 
 #[test]
-fn what_the_kernel_does_not_take_at_once_follows() {
-    let mut room = Room::new();
-    let (id, mut peer) = room.pair();
+fn buffered_output_is_sent_when_socket_becomes_writable() {
+    let mut harness = Harness::new();
+    let (id, mut peer) = harness.pair();
     let sent: Vec<u8> = (0..12u32 << 20).map(|n| (n / 7) as u8).collect();
     let (head, tail) = sent.split_at(sent.len() / 2);
-    room.links.send(id, head);
-    room.links.send(id, tail);
-    assert!(room.links.unsent(id) > 0, "a peer that reads nothing takes no 12 MB");
+    harness.links.send(id, head);
+    harness.links.send(id, tail);
+    assert!(harness.links.unsent(id) > 0, "a peer that reads nothing takes no 12 MB");
     let reader = std::thread::spawn(move || {
         let mut got = vec![0; 12 << 20];
         peer.read_exact(&mut got).unwrap();
         (peer, got)
     });
     let end = Instant::now() + Duration::from_secs(30);
-    while room.links.unsent(id) > 0 {
-        assert!(room.turn().is_none() && Instant::now() < end);
+    while harness.links.unsent(id) > 0 {
+        assert!(harness.poll_once().is_none() && Instant::now() < end);
     }
     assert!(reader.join().unwrap().1 == sent);
 }
 
 /// Who stood still for long has much to read, and reads it in small pieces.
 #[test]
-fn much_output_leaves_in_turns_and_is_not_moved_with_each_write() {
+fn large_output_is_sent_in_slices_and_rarely_compacted() {
     const SIZE: usize = 96 << 20;
-    let mut room = Room::new();
-    let ((big, mut slow), (small, mut peer)) = (room.pair(), room.pair());
+    let mut harness = Harness::new();
+    let ((big, mut slow), (small, mut peer)) = (harness.pair(), harness.pair());
     // Of room that was there all the time the kernel does not tell.
     slow.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    room.links.send(big, &vec![7; SIZE]);
-    assert!(room.links.unsent(big) >= SIZE - WRITE_SIZE, "one turn has its part");
-    room.links.send(small, b"me too");
+    harness.links.send(big, &vec![7; SIZE]);
+    assert!(harness.links.unsent(big) >= SIZE - WRITE_SIZE, "one turn has its part");
+    harness.links.send(small, b"me too");
     let mut got = [0; 6];
     peer.read_exact(&mut got).unwrap();
     assert_eq!(&got, b"me too");
     let (mut buf, mut moves, mut left) = (vec![0; 256 << 10], 0, SIZE);
     while left > 0 {
-        let before = room.links.get(big).unwrap().out.len();
-        assert!(room.turn().is_none());
-        moves += usize::from(room.links.get(big).unwrap().out.len() != before);
+        let before = harness.links.get(big).unwrap().out.len();
+        assert!(harness.poll_once().is_none());
+        moves += usize::from(harness.links.get(big).unwrap().out.len() != before);
         left -= slow.read(&mut buf).unwrap();
     }
     assert!(moves <= 30, "each move halves what waits, and there were {moves}");
-    assert_eq!((room.links.unsent(big), room.links.get(big).unwrap().out.capacity()), (0, 0));
-    assert!(!room.links.has_news());
+    assert_eq!((harness.links.unsent(big), harness.links.get(big).unwrap().out.capacity()), (0, 0));
+    assert!(!harness.links.has_pending_events());
 }
 
 #[test]
-fn large_input_comes_in_turns() {
-    let mut room = Room::new();
-    let ((big, mut flood), (small, mut peer)) = (room.pair(), room.pair());
+fn large_input_does_not_starve_other_links() {
+    let mut harness = Harness::new();
+    let ((big, mut flood), (small, mut peer)) = (harness.pair(), harness.pair());
     let sent: Vec<u8> = (0..4u32 << 20).map(|n| (n / 7) as u8).collect();
     let copy = sent.clone();
     let writer = std::thread::spawn(move || {
         flood.write_all(&copy).unwrap();
         flood
     });
-    while room.links.input(big).len() < 1 << 20 {
-        assert!(matches!(room.event(), (id, Event::Input(_)) if id == big));
+    while harness.links.input(big).len() < 1 << 20 {
+        assert!(matches!(harness.event(), (id, Event::Input(_)) if id == big));
     }
     peer.write_all(b"me too").unwrap();
-    while room.links.input(small).is_empty() {
-        room.event();
+    while harness.links.input(small).is_empty() {
+        harness.event();
     }
-    assert!(room.links.input(big).len() < sent.len(), "nobody waits for the end of another one's message");
-    assert!(room.input(big, sent.len()) == sent);
+    assert!(harness.links.input(big).len() < sent.len(), "nobody waits for the end of another one's message");
+    assert!(harness.input(big, sent.len()) == sent);
     writer.join().unwrap();
 }
 
 #[test]
-fn who_may_not_hear_yet_hears_later() {
-    let mut room = Room::new();
-    let (id, mut peer) = room.pair();
+fn filtered_event_is_delivered_later() {
+    let mut harness = Harness::new();
+    let (id, mut peer) = harness.pair();
     peer.write_all(b"x").unwrap();
     let end = Instant::now() + Duration::from_secs(30);
-    while !room.links.has_news() {
+    while !harness.links.has_pending_events() {
         assert!(Instant::now() < end);
         let mut ready = VecDeque::new();
-        room.net.wait(Duration::from_millis(5), &mut ready).unwrap();
-        ready.iter().for_each(|ready| room.links.on_ready(&mut room.net, ready, 0));
+        harness.net.wait(Duration::from_millis(5), &mut ready).unwrap();
+        ready.iter().for_each(|ready| harness.links.on_ready(&mut harness.net, ready, 0));
     }
-    assert!(room.links.next(&mut room.net, |_| false).is_none());
-    assert!(room.links.has_news() && room.links.input(id).is_empty());
-    assert!(matches!(room.event(), (ours, Event::Input(1)) if ours == id));
+    assert!(harness.links.next(&mut harness.net, |_| false).is_none());
+    assert!(harness.links.has_pending_events() && harness.links.input(id).is_empty());
+    assert!(matches!(harness.event(), (ours, Event::Input(1)) if ours == id));
 }
 
 #[test]
-fn a_connection_leaves_with_all_that_belongs_to_it() {
-    let mut room = Room::new();
-    let (id, mut peer) = room.pair();
+fn release_returns_stream_with_unread_and_unsent_bytes() {
+    let mut harness = Harness::new();
+    let (id, mut peer) = harness.pair();
     peer.write_all(b"head").unwrap();
-    room.input(id, 4);
-    room.links.take(id, 1);
-    room.links.hold(id);
+    harness.input(id, 4);
+    harness.links.take(id, 1);
+    harness.links.hold(id);
     peer.write_all(b"tail").unwrap();
     std::thread::sleep(Duration::from_millis(20));
-    assert!(room.turn().is_none() && !room.links.has_news(), "nothing more is read here");
-    room.links.send(id, &vec![7; 12 << 20]);
-    let unsent = room.links.unsent(id);
-    assert_eq!(room.links.descriptors().count(), 1);
-    let Released { mut stream, unread, unsent: rest } = room.links.release(&mut room.net, id).unwrap();
+    assert!(harness.poll_once().is_none() && !harness.links.has_pending_events(), "nothing more is read here");
+    harness.links.send(id, &vec![7; 12 << 20]);
+    let unsent = harness.links.unsent(id);
+    assert_eq!(harness.links.descriptors().count(), 1);
+    let Released { mut stream, unread, unsent: rest } = harness.links.release(&mut harness.net, id).unwrap();
     assert_eq!((unread.as_slice(), rest.len()), (b"ead".as_slice(), unsent));
     let mut buf = [0; 8];
     assert_eq!((stream.read(&mut buf).unwrap(), &buf[..4]), (Moved::Bytes(4), b"tail".as_slice()));
     // And comes back.
-    let id = room.links.adopt(&mut room.net, Owner::Master, stream).unwrap();
+    let id = harness.links.adopt(&mut harness.net, Owner::Master, stream).unwrap();
     peer.write_all(b"again").unwrap();
-    assert_eq!(room.input(id, 5), b"again");
+    assert_eq!(harness.input(id, 5), b"again");
 }
 
 #[test]
-fn who_waits_waits_no_longer_than_the_limit() {
+fn blocking_connection_times_out_on_connect_read_and_write() {
     let limit = Duration::from_millis(50);
     let (listener, address) = listener();
-    let mut moments = 0;
-    let open = |port: u16| Waiting::open(("127.0.0.1", port), None, limit, &mut || ());
+    let mut idle_calls = 0;
+    let open = |port: u16| BlockingConnection::open(("127.0.0.1", port), None, limit, &mut || ());
     let mut ours = open(address.port()).unwrap();
-    let mut meanwhile = || moments += 1;
-    let mut ours = ours.talk(limit, &mut meanwhile);
+    let mut on_idle = || idle_calls += 1;
+    let mut ours = ours.io(limit, &mut on_idle);
     let mut peer = listener.accept().unwrap().0;
     let mut buf = [0; 8];
     assert_eq!(ours.read(&mut buf).unwrap_err().kind(), io::ErrorKind::TimedOut);
     peer.write_all(b"late").unwrap();
     assert_eq!((ours.read(&mut buf).unwrap(), &buf[..4]), (4, b"late".as_slice()));
     assert_eq!(ours.write_all(&vec![0; 12 << 20]).unwrap_err().kind(), io::ErrorKind::TimedOut);
-    assert_eq!(open(nobody().port()).err().unwrap().kind(), io::ErrorKind::ConnectionRefused);
-    let (silent, _queue, _crowd) = silence();
+    assert_eq!(open(closed_address().port()).err().unwrap().kind(), io::ErrorKind::ConnectionRefused);
+    let (unresponsive, _queue, _backlog) = unresponsive_address();
     let began = Instant::now();
-    assert_eq!(open(silent.port()).err().unwrap().kind(), io::ErrorKind::TimedOut);
-    assert!(began.elapsed() >= limit && moments > 1);
+    assert_eq!(open(unresponsive.port()).err().unwrap().kind(), io::ErrorKind::TimedOut);
+    assert!(began.elapsed() >= limit && idle_calls > 1);
 }

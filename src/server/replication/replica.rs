@@ -361,7 +361,7 @@ impl Server {
         let (Start::Continued { db, .. } | Start::Loaded { db, .. }) = start;
         self.begin_stream(db);
         self.note_applied();
-        self.show_data_to_cluster();
+        self.update_cluster_data_state();
         tell_manager("STATUS=MASTER <-> REPLICA sync: Finished with success. Ready to accept connections\n");
     }
 

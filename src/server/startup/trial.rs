@@ -76,7 +76,7 @@ fn obstacle(argv: &[OsString], source: &Source, file: &str) -> Option<Finding> {
         prepare(argv, source, |_| Ok(Clock::new()))
     });
     // Only the addresses are tried here. `conflicts` reports ports that are in use.
-    let prepared = prepared.and_then(|srv| srv.examine_cluster().map(|()| srv));
+    let prepared = prepared.and_then(|srv| srv.check_cluster_config().map(|()| srv));
     let tried = prepared.and_then(|srv| {
         open::find_entrance(&srv.config)?;
         open::at_each_address(&srv.config, srv.config.port, listener::try_address)?;

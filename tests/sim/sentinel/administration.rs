@@ -3,18 +3,18 @@
 use redstart::base::millis::Millis;
 
 use super::world::{DOWN_AFTER, NAME, World};
-use super::{FAILOVER, leased, lost, seeds, took};
+use super::{FAILOVER, leased, lost_writes, recent_writes, seeds};
 
 /// The default of `down-after-milliseconds`. Every wait for the end of a grant is conspicuous with it.
 const LONG: &str = "30000";
 
 fn set(world: &mut World, sentinel: usize, option: &str, value: &str) {
     let args = [option, value].map(|arg| arg.as_bytes().to_vec());
-    world.order(sentinel, |core, facts| core.set(facts, NAME, &args)).unwrap();
+    world.apply(sentinel, |core, facts| core.set(facts, NAME, &args)).unwrap();
 }
 
 fn failover(world: &mut World, sentinel: usize) {
-    world.order(sentinel, |core, facts| core.failover(facts, NAME)).unwrap();
+    world.apply(sentinel, |core, facts| core.failover(facts, NAME)).unwrap();
 }
 
 /// Returns a group of three servers and three sentinels that uses the lease for odd seeds.
@@ -66,27 +66,27 @@ fn lease_file_does_not_block_writes_under_default_sentinels() {
         (0..6).for_each(|machine| world.kill(machine));
         world.has_lease = false;
         world.start(0);
-        world.start_anew(0);
+        world.start_with_initial_config(0);
         world.until("a write", 500, |world| !world.servers[0].lease.is_on());
     }
 }
 
 #[test]
-fn promoted_master_that_restarts_with_its_first_replicaof_keeps_the_role_only_with_the_newest_data() {
+fn promoted_master_that_restarts_as_replica_keeps_role_only_with_newest_data() {
     for seed in seeds(30) {
         let mut world = group(seed, "1000");
         failover(&mut world, 0);
-        world.until("a new master", 10_000, |world| world.told(0) != Some(0) && world.agrees());
+        world.until("a new master", 10_000, |world| world.advertised_master(0) != Some(0) && world.is_converged());
         world.run(3_000);
-        let promoted = world.told(0).unwrap();
+        let promoted = world.advertised_master(0).unwrap();
         world.kill(promoted);
         let server = &mut world.servers[promoted];
         // It restarts with no data, with an old snapshot, or with everything.
         server.writes.truncate([0, 10, usize::MAX][seed as usize % 3]);
         server.disk = Some(0);
         world.start(promoted);
-        world.until("a master", 25_000, World::agrees);
-        assert_eq!((lost(&world, 0), world.told(0) == Some(promoted)), (0, seed % 3 == 2));
+        world.until("a master", 25_000, World::is_converged);
+        assert_eq!((lost_writes(&world, 0), world.advertised_master(0) == Some(promoted)), (0, seed % 3 == 2));
     }
 }
 
@@ -100,8 +100,8 @@ fn replicas_that_restart_from_an_aof_replace_a_dead_master() {
         let sentinels = if seed % 4 < 2 { 3..6 } else { 0..0 };
         (0..3).chain(sentinels).for_each(|machine| world.kill(machine));
         (1..5).for_each(|machine| world.start(machine));
-        world.until("a new master", FAILOVER + 1_500, |world| world.told(1) != Some(0));
-        assert_eq!((world.told(1), lost(&world, 0)), (Some(2), 0));
+        world.until("a new master", FAILOVER + 1_500, |world| world.advertised_master(1) != Some(0));
+        assert_eq!((world.advertised_master(1), lost_writes(&world, 0)), (Some(2), 0));
     }
 }
 
@@ -111,7 +111,7 @@ fn empty_replica_replaces_a_dead_master_if_there_is_no_other() {
     world.servers[1].is_persistent = false;
     [0, 1].into_iter().for_each(|server| world.kill(server));
     world.start(1);
-    world.until("a new master", FAILOVER + 1_000, |world| world.told(0) == Some(1));
+    world.until("a new master", FAILOVER + 1_000, |world| world.advertised_master(0) == Some(1));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn sentinels_with_new_files_vote_at_once() {
         let mut world = group(seed, "1000");
         for sentinel in 0..3 {
             world.kill(3 + sentinel);
-            world.start_anew(sentinel);
+            world.start_with_initial_config(sentinel);
         }
         world.run(2_500);
         world.kill(0);
@@ -143,8 +143,8 @@ fn manual_failover_does_not_wait_for_a_master_that_stops() {
         world.run(seed as i64 % 30 * 5);
         [0, 3].into_iter().for_each(|machine| world.kill(machine));
         world.run(40_000);
-        assert!(longest_outage(&world, since) < 1_000 && world.agrees());
-        assert_eq!(world.servers[world.told(1).unwrap()].lease.is_on(), world.has_lease);
+        assert!(longest_outage(&world, since) < 1_000 && world.is_converged());
+        assert_eq!(world.servers[world.advertised_master(1).unwrap()].lease.is_on(), world.has_lease);
     }
 }
 
@@ -160,7 +160,7 @@ fn manual_failover_works_without_a_majority() {
         assert!(longest_outage(&world, since) < 1_000);
         // Redis demotes the old master after 8 seconds, however many sentinels it misses.
         world.start(0);
-        world.until("the old master to be demoted", 10_000, World::agrees);
+        world.until("the old master to be demoted", 10_000, World::is_converged);
     }
 }
 
@@ -173,7 +173,7 @@ fn aborted_manual_failover_does_not_pause_writes() {
         world.run(100);
         failover(&mut world, 0);
         world.run(40_000);
-        assert!(longest_outage(&world, since) < 200 && world.told(0) == Some(0));
+        assert!(longest_outage(&world, since) < 200 && world.advertised_master(0) == Some(0));
     }
 }
 
@@ -184,13 +184,13 @@ fn sentinels_that_restart_in_turn_do_not_pause_writes() {
         world.kill(2);
         let since = world.now;
         for sentinel in 0..3 {
-            world.order(sentinel, |core, _| core.stop());
+            world.apply(sentinel, |core, _| core.stop());
             world.run(10);
             world.kill(3 + sentinel);
             if seed % 4 < 2 {
                 world.start(3 + sentinel)
             } else {
-                world.start_anew(sentinel)
+                world.start_with_initial_config(sentinel)
             }
             world.run(1_000);
         }
@@ -207,11 +207,11 @@ fn different_timeouts_do_not_pause_writes() {
     world.kill(2);
     let since = world.now;
     world.run(40_000);
-    assert!(longest_outage(&world, since) < 200 && took(&world) > 3);
+    assert!(longest_outage(&world, since) < 200 && recent_writes(&world) > 3);
 }
 
 #[test]
-fn manual_failover_rescues_the_data_from_a_master_that_restarted_with_less_or_is_loading() {
+fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
     for seed in seeds(12) {
         let mut world = group(seed, LONG);
         let kept = world.servers[1].writes.clone();
@@ -223,8 +223,8 @@ fn manual_failover_rescues_the_data_from_a_master_that_restarted_with_less_or_is
         world.start(0);
         world.run(1_500);
         failover(&mut world, 0);
-        world.until("a new master", 1_000, |world| world.told(0) != Some(0));
-        assert!(world.servers[world.told(0).unwrap()].writes.starts_with(&kept));
+        world.until("a new master", 1_000, |world| world.advertised_master(0) != Some(0));
+        assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
     }
 }
 
@@ -238,16 +238,16 @@ fn handover_is_completed_when_its_sentinel_stops_or_is_reset() {
         let successor = world.servers[0].master;
         match seed % 4 < 2 {
             true => world.kill(5),
-            false => _ = world.order(2, |core, facts| core.reset(facts, b"*")),
+            false => _ = world.apply(2, |core, facts| core.reset(facts, b"*")),
         }
         world.run(10_000);
         assert!(longest_outage(&world, since) < 4_000, "{}", longest_outage(&world, since));
-        assert_eq!((world.told(0), lost(&world, 0)), (successor, 0));
+        assert_eq!((world.advertised_master(0), lost_writes(&world, 0)), (successor, 0));
     }
 }
 
 #[test]
-fn manual_failover_passes_over_a_frozen_replica() {
+fn manual_failover_skips_a_frozen_replica() {
     let mut world = group(0, LONG);
     world.servers[1].priority = 1;
     world.run(11_000);
@@ -255,7 +255,7 @@ fn manual_failover_passes_over_a_frozen_replica() {
     let since = world.now;
     failover(&mut world, 0);
     world.run(5_000);
-    assert!(world.told(0) == Some(2) && longest_outage(&world, since) < 500);
+    assert!(world.advertised_master(0) == Some(2) && longest_outage(&world, since) < 500);
 }
 
 #[test]
@@ -266,5 +266,5 @@ fn replica_that_replicated_a_flush_precedes_a_stale_one() {
     world.kill(0);
     world.servers[2].writes.clear();
     world.start(1);
-    world.until("a new master", FAILOVER, |world| world.told(0) == Some(2));
+    world.until("a new master", FAILOVER, |world| world.advertised_master(0) == Some(2));
 }

@@ -20,24 +20,24 @@ pub struct Ledger {
     is_command: bool,
     /// By epoch.
     winners: BTreeMap<u64, usize>,
-    told: BTreeMap<u64, String>,
+    advertised: BTreeMap<u64, String>,
     /// Epochs that may be used twice: those of SENTINEL FAILOVER, and those in which a lost file held a vote.
     shared: BTreeSet<u64>,
     pub failovers: usize,
     /// By server and how often it had become a master: who has taken the last write under a lease, and who before.
-    pub writer: Option<Reign>,
-    past: BTreeSet<Reign>,
+    pub writer: Option<MasterTerm>,
+    past: BTreeSet<MasterTerm>,
     /// Whether masters count that write without a lease.
     pub counts_all: bool,
     /// A sentinel has lost its configuration while another did not know the last one. Together they can take it back.
     pub is_forgotten: bool,
 }
 
-type Reign = (usize, u32);
+type MasterTerm = (usize, u32);
 
 impl Ledger {
     /// `id`: as votes name this sentinel.
-    pub fn note_event(&mut self, number: usize, id: &str, event: &Event) {
+    pub fn record_event(&mut self, number: usize, id: &str, event: &Event) {
         match event.name {
             "+new-epoch" => {
                 self.epochs.insert(number, event.text.parse().unwrap());
@@ -75,32 +75,32 @@ impl Ledger {
     }
 
     /// A master with a lease has told a client of a change.
-    pub fn note_write(&mut self, reign: Reign) {
-        if self.writer == Some(reign) || self.is_forgotten {
+    pub fn record_write(&mut self, term: MasterTerm) {
+        if self.writer == Some(term) || self.is_forgotten {
             return;
         }
-        assert!(!self.past.contains(&reign), "{reign:?} takes a write after {:?} has taken over", self.writer);
-        self.past.extend(self.writer.replace(reign));
+        assert!(!self.past.contains(&term), "{term:?} takes a write after {:?} has taken over", self.writer);
+        self.past.extend(self.writer.replace(term));
     }
 
     /// One whose lease was over has done so when all who could take over had the change.
-    pub fn note_shared_write(&mut self, reign: Reign, has_it: impl Fn(usize) -> bool) {
-        if let Some((writer, _)) = self.writer.filter(|writer| *writer != reign && !self.is_forgotten) {
-            assert!(has_it(writer), "{writer} has taken over and lacks a write of {reign:?}");
+    pub fn check_replicated_write(&mut self, term: MasterTerm, has_it: impl Fn(usize) -> bool) {
+        if let Some((writer, _)) = self.writer.filter(|writer| *writer != term && !self.is_forgotten) {
+            assert!(has_it(writer), "{writer} has taken over and lacks a write of {term:?}");
         }
     }
 
-    pub fn note_log(&mut self, text: &str) {
+    pub fn record_log(&mut self, text: &str) {
         self.is_command |= text.starts_with("Executing user requested FAILOVER");
     }
 
     /// Clients are told of one master for each epoch of the configuration.
-    pub fn check_told(&mut self, number: usize, core: &Sentinel) {
+    pub fn check_advertised_master(&mut self, number: usize, core: &Sentinel) {
         let Some(master) = core.master(NAME) else { return };
         // The last part of an address names the machine.
         let host = core.master_address(NAME).unwrap().0;
         let (epoch, address) = (master.config_epoch(), host.rsplit('.').next().unwrap().to_string());
-        let first = self.told.entry(epoch).or_insert_with(|| address.clone());
+        let first = self.advertised.entry(epoch).or_insert_with(|| address.clone());
         assert!(
             *first == address || self.shared.contains(&epoch),
             "sentinel {number} tells of {address:?} in epoch {epoch}, others of {first:?}"

@@ -19,7 +19,7 @@ pub struct Server {
     pub disk: Option<usize>,
     pub priority: i64,
     /// One of before 6.2 does not know FAILOVER.
-    pub can_hand_over: bool,
+    pub supports_failover: bool,
     /// A restart brings back the data and their history.
     pub is_persistent: bool,
     /// But from before the last failover.
@@ -28,25 +28,25 @@ pub struct Server {
     pub restores_offset: bool,
     pub writes: Vec<u64>,
     run_id: RunId,
-    pub history: RunId,
-    past: RunId,
+    pub replid: RunId,
+    replid2: RunId,
     /// Since when it does not hear its master. `None`: it does.
-    pub cut_since: Option<i64>,
+    pub link_down_since: Option<i64>,
     has_synced: bool,
     /// To whom it gives its place, and until when it waits for that.
-    pub handover: Option<(usize, i64)>,
+    pub failover: Option<(usize, i64)>,
     pub loads_until: i64,
     /// The end of a CLIENT PAUSE WRITE.
     pub paused_until: i64,
     /// One of another make knows none.
-    pub knows_leases: bool,
+    pub supports_leases: bool,
     pub lease: Lease,
     /// What it has on disk of that.
-    legacy: Option<String>,
+    lease_file: Option<String>,
     /// How often it has become a master.
-    pub reign: u32,
+    pub term: u32,
     /// A change whose client waits until all who could take over have it.
-    pub owed: Option<u64>,
+    pub pending_write: Option<u64>,
 }
 
 /// Those that matter for INFO: replicas by number.
@@ -64,90 +64,91 @@ impl Server {
             master,
             disk: master,
             priority: 100,
-            can_hand_over: true,
+            supports_failover: true,
             is_persistent: true,
             has_old_snapshot: false,
             restores_offset: true,
             writes: Vec::new(),
             run_id: RunId::random(rng),
-            history: RunId::random(rng),
-            past: RunId::ZERO,
-            cut_since: Some(0),
+            replid: RunId::random(rng),
+            replid2: RunId::ZERO,
+            link_down_since: Some(0),
             has_synced: false,
-            handover: None,
+            failover: None,
             loads_until: 0,
             paused_until: 0,
-            knows_leases: true,
+            supports_leases: true,
             lease: Lease::default(),
-            legacy: None,
-            reign: 0,
-            owed: None,
+            lease_file: None,
+            term: 0,
+            pending_write: None,
         }
     }
 
     /// Starts again with what was on disk. `clock`: what its own says.
     pub fn restart(&mut self, now: i64, clock: i64, rng: &mut Rng) {
-        (self.is_up, self.master, self.handover) = (true, self.disk, None);
-        (self.run_id, self.cut_since, self.has_synced) = (RunId::random(rng), Some(now), false);
-        self.past = match self.is_persistent && self.restores_offset {
+        (self.is_up, self.master, self.failover) = (true, self.disk, None);
+        (self.run_id, self.link_down_since, self.has_synced) = (RunId::random(rng), Some(now), false);
+        self.replid2 = match self.is_persistent && self.restores_offset {
             true if self.has_old_snapshot => RunId::random(rng),
-            true => self.history,
+            true => self.replid,
             false => RunId::ZERO,
         };
-        self.history = RunId::random(rng);
-        let legacy = self.legacy.as_ref().filter(|_| self.master.is_none());
-        self.lease = legacy.map_or_else(Lease::default, |legacy| Lease::resume(Millis(clock), legacy, true));
-        (self.owed, self.reign) = (None, self.reign + 1);
+        self.replid = RunId::random(rng);
+        let lease_file = self.lease_file.as_ref().filter(|_| self.master.is_none());
+        self.lease =
+            lease_file.map_or_else(Lease::default, |lease_file| Lease::resume(Millis(clock), lease_file, true));
+        (self.pending_write, self.term) = (None, self.term + 1);
         if !self.is_persistent {
             self.writes.clear();
         }
     }
 
     /// `clock`: what its own says.
-    pub fn lead(&mut self, clock: i64, rng: &mut Rng) {
+    pub fn promote(&mut self, clock: i64, rng: &mut Rng) {
         let was_master = self.master.is_none();
         // It may have been replaced meanwhile, and is chosen again.
-        self.reign += u32::from(!was_master || !self.lease.is_held(Millis(clock)));
+        self.term += u32::from(!was_master || !self.lease.is_held(Millis(clock)));
         self.lease.on_promotion(Millis(clock), was_master);
         if self.master.take().is_some() {
-            self.past = self.history;
-            self.history = RunId::random(rng);
+            self.replid2 = self.replid;
+            self.replid = RunId::random(rng);
         }
-        self.cut_since = None;
-        self.leave_legacy();
+        self.link_down_since = None;
+        self.save_lease_file();
     }
 
     pub fn follow(&mut self, master: usize, now: i64, clock: i64) {
         if self.master.is_none() {
             self.lease.on_demotion(Millis(clock));
-            self.owed = None;
+            self.pending_write = None;
         }
         if self.master != Some(master) {
-            (self.master, self.cut_since, self.has_synced) = (Some(master), Some(now), false);
+            (self.master, self.link_down_since, self.has_synced) = (Some(master), Some(now), false);
         }
     }
 
     /// Something was said of its lease.
-    pub fn leave_legacy(&mut self) {
+    pub fn save_lease_file(&mut self) {
         if self.master.is_none() {
-            self.legacy = self.lease.to_file();
+            self.lease_file = self.lease.to_file();
         }
     }
 
     /// Gets what its master has.
-    pub fn copy(&mut self, history: RunId, writes: &[u64]) {
+    pub fn copy(&mut self, replid: RunId, writes: &[u64]) {
         let known = self.writes.len();
         if known <= writes.len() && self.writes.last() == known.checked_sub(1).map(|last| &writes[last]) {
             self.writes.extend_from_slice(&writes[known..]);
         } else {
             self.writes = writes.to_vec();
         }
-        (self.history, self.cut_since, self.has_synced) = (history, None, true);
+        (self.replid, self.link_down_since, self.has_synced) = (replid, None, true);
     }
 
     /// Whether a client may write here.
-    pub fn takes_writes(&self, now: i64) -> bool {
-        self.is_up && self.master.is_none() && self.handover.is_none() && now >= self.loads_until.max(self.paused_until)
+    pub fn accepts_writes(&self, now: i64) -> bool {
+        self.is_up && self.master.is_none() && self.failover.is_none() && now >= self.loads_until.max(self.paused_until)
     }
 
     pub fn info(&self, view: &View<'_>) -> String {
@@ -164,11 +165,11 @@ impl Server {
         match self.master {
             None => text += &format!("role:master\r\nmaster_repl_offset:{offset}\r\n"),
             Some(master) => {
-                let status = if self.cut_since.is_none() { "up" } else { "down" };
+                let status = if self.link_down_since.is_none() { "up" } else { "down" };
                 let host = (view.host)(master);
                 text += &format!("role:slave\r\nmaster_host:{host}\r\nmaster_port:{PORT}\r\n");
                 text += &format!("master_link_status:{status}\r\nslave_repl_offset:{offset}\r\n");
-                if let Some(since) = self.cut_since {
+                if let Some(since) = self.link_down_since {
                     let seconds = if self.has_synced { (view.now - since) / 1_000 } else { -1 };
                     text += &format!("master_link_down_since_seconds:{seconds}\r\n");
                 }
@@ -179,6 +180,6 @@ impl Server {
             let host = (view.host)(*replica);
             text += &format!("slave{number}:ip={host},port={PORT},state=online,offset={offset},lag=0\r\n");
         }
-        text + &format!("master_replid:{}\r\nmaster_replid2:{}\r\n", self.history, self.past)
+        text + &format!("master_replid:{}\r\nmaster_replid2:{}\r\n", self.replid, self.replid2)
     }
 }

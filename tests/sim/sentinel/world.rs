@@ -49,17 +49,17 @@ struct Conn {
     from: usize,
     to: usize,
     link: LinkId,
-    lives: (u32, u32),
+    start_counts: (u32, u32),
     is_open: bool,
     /// Something was lost between machines that did not reach each other: nothing more arrives.
-    is_mute: bool,
+    is_stalled: bool,
     is_subscribed: bool,
     /// Since MULTI.
     queue: Option<Vec<Vec<Vec<u8>>>>,
     busy_until: [i64; 2],
 }
 
-pub struct Watcher {
+pub struct SimSentinel {
     pub core: Sentinel,
     pub is_up: bool,
     disk: Vec<Vec<u8>>,
@@ -67,9 +67,9 @@ pub struct Watcher {
     log: Vec<String>,
 }
 
-impl Watcher {
+impl SimSentinel {
     /// Whether the log has a line with this text.
-    pub fn says(&self, text: &str) -> bool {
+    pub fn has_logged(&self, text: &str) -> bool {
         self.log.iter().any(|line| line.contains(text))
     }
 }
@@ -77,8 +77,8 @@ impl Watcher {
 pub struct World {
     pub now: i64,
     pub servers: Vec<Server>,
-    pub watchers: Vec<Watcher>,
-    lives: Vec<u32>,
+    pub sentinels: Vec<SimSentinel>,
+    start_counts: Vec<u32>,
     paused_until: Vec<i64>,
     conns: Vec<Conn>,
     events: BinaryHeap<std::cmp::Reverse<(i64, u64)>>,
@@ -97,7 +97,7 @@ pub struct World {
     /// Writes that a client was told of, and when.
     pub acknowledged: Vec<(u64, i64)>,
     /// Clients stay with a master that they once had, whatever sentinels say.
-    pub clings: bool,
+    pub has_sticky_clients: bool,
     /// By how many millionths the clock of each machine is too fast, and since when.
     drifts: Vec<i64>,
     drifts_since: i64,
@@ -134,15 +134,15 @@ fn words(texts: &[&str]) -> Vec<Vec<u8>> {
 
 impl World {
     /// A master with its replicas, and sentinels that know the master only.
-    fn new(servers: usize, watchers: usize, seed: u64, has_lease: bool) -> World {
+    fn new(servers: usize, sentinels: usize, seed: u64, has_lease: bool) -> World {
         let mut rng = Rng::new(seed);
         let models = (0..servers).map(|number| Server::new((number > 0).then_some(0), &mut rng)).collect();
         let mut world = World {
             now: BEGIN,
             servers: models,
-            watchers: Vec::new(),
-            lives: vec![0; servers + watchers],
-            paused_until: vec![0; servers + watchers],
+            sentinels: Vec::new(),
+            start_counts: vec![0; servers + sentinels],
+            paused_until: vec![0; servers + sentinels],
             conns: Vec::new(),
             events: BinaryHeap::new(),
             payload: BTreeMap::new(),
@@ -152,38 +152,38 @@ impl World {
             loss: 0,
             delay: 2,
             ledger: Ledger::default(),
-            quorum: watchers as i64 / 2 + 1,
+            quorum: sentinels as i64 / 2 + 1,
             has_lease,
             acknowledged: Vec::new(),
-            clings: false,
-            drifts: vec![0; servers + watchers],
+            has_sticky_clients: false,
+            drifts: vec![0; servers + sentinels],
             drifts_since: 0,
-            booted_at: vec![0; servers + watchers],
+            booted_at: vec![0; servers + sentinels],
             trace: Vec::new(),
             traced_cuts: BTreeSet::new(),
         };
-        for number in 0..watchers {
-            let core = world.fresh(servers + number);
+        for number in 0..sentinels {
+            let core = world.new_sentinel(servers + number);
             let disk = core.lines();
-            world.watchers.push(Watcher { core, is_up: true, disk, links: BTreeMap::new(), log: Vec::new() });
+            world.sentinels.push(SimSentinel { core, is_up: true, disk, links: BTreeMap::new(), log: Vec::new() });
             let delay = world.rng.below(TICK as u64) as i64;
-            world.at(delay, Event::Tick(number, 0));
+            world.schedule(delay, Event::Tick(number, 0));
         }
-        world.at(0, Event::Copy);
+        world.schedule(0, Event::Copy);
         world
     }
 
     /// Returns a group with the default configuration in which discovery is complete.
-    pub fn formed(servers: usize, watchers: usize, seed: u64) -> World {
-        World::formed_with(servers, watchers, seed, false)
+    pub fn formed(servers: usize, sentinels: usize, seed: u64) -> World {
+        World::formed_with(servers, sentinels, seed, false)
     }
 
-    pub fn formed_with(servers: usize, watchers: usize, seed: u64, has_lease: bool) -> World {
-        let mut world = World::new(servers, watchers, seed, has_lease);
+    pub fn formed_with(servers: usize, sentinels: usize, seed: u64, has_lease: bool) -> World {
+        let mut world = World::new(servers, sentinels, seed, has_lease);
         world.until("all know each other", 15_000, |w| {
-            w.watchers.iter().all(|it| {
+            w.sentinels.iter().all(|it| {
                 it.core.replicas(NAME).unwrap().count() == servers - 1
-                    && it.core.peers(NAME).unwrap().count() == watchers - 1
+                    && it.core.peers(NAME).unwrap().count() == sentinels - 1
             })
         });
         world.run(10_000);
@@ -197,7 +197,7 @@ impl World {
     /// From now on no clock is right, by 1.5 % at most.
     pub fn disturb_clocks(&mut self) {
         self.drifts_since = self.now;
-        self.drifts = self.lives.iter().map(|_| self.rng.below(30_000) as i64 - 15_000).collect();
+        self.drifts = self.start_counts.iter().map(|_| self.rng.below(30_000) as i64 - 15_000).collect();
     }
 
     /// What the clock of a machine says.
@@ -211,7 +211,7 @@ impl World {
     }
 
     /// A sentinel as an administrator sets it up.
-    fn fresh(&mut self, machine: usize) -> Sentinel {
+    fn new_sentinel(&mut self, machine: usize) -> Sentinel {
         let mut core = Sentinel::new(RunId::random(&mut self.rng), self.rng.next_u64());
         let address = Address { host: ip(0).to_string(), ip: ip(0), port: PORT };
         let facts = self.facts_of(machine);
@@ -227,18 +227,18 @@ impl World {
         core
     }
 
-    fn machine(&self, watcher: usize) -> usize {
-        self.servers.len() + watcher
+    fn machine(&self, sentinel: usize) -> usize {
+        self.servers.len() + sentinel
     }
 
     fn is_up(&self, machine: usize) -> bool {
         match machine.checked_sub(self.servers.len()) {
             None => self.servers[machine].is_up,
-            Some(watcher) => self.watchers[watcher].is_up,
+            Some(sentinel) => self.sentinels[sentinel].is_up,
         }
     }
 
-    fn at(&mut self, delay: i64, event: Event) {
+    fn schedule(&mut self, delay: i64, event: Event) {
         self.count += 1;
         self.payload.insert(self.count, event);
         self.events.push(std::cmp::Reverse((self.now + delay.max(0), self.count)));
@@ -249,41 +249,41 @@ impl World {
     }
 
     /// Something happens at a sentinel, and what it wants is done.
-    pub fn order<T>(&mut self, number: usize, order: impl FnOnce(&mut Sentinel, &Facts) -> T) -> T {
+    pub fn apply<T>(&mut self, number: usize, apply: impl FnOnce(&mut Sentinel, &Facts) -> T) -> T {
         let facts = self.facts_of(self.machine(number));
-        let result = order(&mut self.watchers[number].core, &facts);
+        let result = apply(&mut self.sentinels[number].core, &facts);
         self.perform(number);
-        let core = &self.watchers[number].core;
-        if self.watchers[number].is_up {
-            self.ledger.check_told(number, core);
+        let core = &self.sentinels[number].core;
+        if self.sentinels[number].is_up {
+            self.ledger.check_advertised_master(number, core);
         }
         result
     }
 
     fn perform(&mut self, number: usize) {
-        while let Some(action) = self.watchers[number].core.take_action() {
+        while let Some(action) = self.sentinels[number].core.take_action() {
             match action {
                 Action::Connect { link, to, .. } => self.connect(number, link, &to),
                 Action::Disconnect(link) => {
-                    if let Some(conn) = self.watchers[number].links.remove(&link) {
+                    if let Some(conn) = self.sentinels[number].links.remove(&link) {
                         self.conns[conn].is_open = false;
                     }
                 }
                 Action::Send(link, words) => {
-                    let conn = self.watchers[number].links[&link];
+                    let conn = self.sentinels[number].links[&link];
                     self.transmit(conn, false, |conn| Event::Request { conn, words });
                 }
                 Action::LookUp(host) => panic!("no name is used here: {host}"),
-                Action::Save { .. } => self.watchers[number].disk = self.watchers[number].core.lines(),
+                Action::Save { .. } => self.sentinels[number].disk = self.sentinels[number].core.lines(),
                 Action::Tell(event) => {
                     if event.level > Level::Debug {
-                        self.note(number, format!("{} {}", event.name, event.text));
+                        self.log_sentinel(number, format!("{} {}", event.name, event.text));
                     }
-                    self.ledger.note_event(number, self.watchers[number].core.id(), &event);
+                    self.ledger.record_event(number, self.sentinels[number].core.id(), &event);
                 }
                 Action::Log(_, text) => {
-                    self.ledger.note_log(&text);
-                    self.note(number, text);
+                    self.ledger.record_log(&text);
+                    self.log_sentinel(number, text);
                 }
                 Action::Run(_) => {}
                 Action::Crash => return self.kill(self.machine(number)),
@@ -291,13 +291,13 @@ impl World {
         }
     }
 
-    fn note(&mut self, number: usize, text: String) {
-        self.note_down(self.machine(number), &text);
-        self.watchers[number].log.push(text);
+    fn log_sentinel(&mut self, number: usize, text: String) {
+        self.add_trace(self.machine(number), &text);
+        self.sentinels[number].log.push(text);
     }
 
     /// Servers and sentinels are numbered as in `cuts`.
-    fn note_down(&mut self, machine: usize, text: &str) {
+    fn add_trace(&mut self, machine: usize, text: &str) {
         let kind = if machine < self.servers.len() { "server" } else { "sentinel" };
         self.trace.push(format!("{:>7} {kind} {machine}: {text}", self.now - BEGIN));
     }
@@ -305,25 +305,25 @@ impl World {
     fn connect(&mut self, number: usize, link: LinkId, to: &Address) {
         let from = self.machine(number);
         let to = machine(&to.ip.to_string()).expect("an address in this world");
-        let lives = (self.lives[from], self.lives[to]);
+        let start_counts = (self.start_counts[from], self.start_counts[to]);
         let conn = Conn {
             from,
             to,
             link,
-            lives,
+            start_counts,
             is_open: true,
-            is_mute: false,
+            is_stalled: false,
             is_subscribed: false,
             queue: None,
             busy_until: [0; 2],
         };
         self.conns.push(conn);
         let conn = self.conns.len() - 1;
-        self.watchers[number].links.insert(link, conn);
+        self.sentinels[number].links.insert(link, conn);
         if !self.is_cut(from, to) && !self.is_cut(to, from) {
             let delay = 2 * self.latency();
             let event = if self.is_up(to) { Event::Connected { conn } } else { Event::Broken { conn } };
-            self.at(delay, event);
+            self.schedule(delay, event);
         }
     }
 
@@ -337,19 +337,19 @@ impl World {
         let (from, to) = if back { (link.to, link.from) } else { (link.from, link.to) };
         let is_cut = self.is_cut(from, to);
         let link = &mut self.conns[conn];
-        link.is_mute |= is_cut;
-        if link.is_mute {
+        link.is_stalled |= is_cut;
+        if link.is_stalled {
             return;
         }
         let arrives = (self.now + latency).max(link.busy_until[usize::from(back)]);
         link.busy_until[usize::from(back)] = arrives;
         let is_lost = self.loss > 0 && self.rng.below(self.loss) == 0;
         let event = if is_lost { Event::Broken { conn } } else { event(conn) };
-        self.at(arrives - self.now, event);
+        self.schedule(arrives - self.now, event);
     }
 
-    fn is_alive(&self, conn: usize, end: usize, life: u32) -> bool {
-        self.conns[conn].is_open && self.is_up(end) && self.lives[end] == life
+    fn is_alive(&self, conn: usize, end: usize, start_count: u32) -> bool {
+        self.conns[conn].is_open && self.is_up(end) && self.start_counts[end] == start_count
     }
 
     fn step(&mut self) {
@@ -364,48 +364,48 @@ impl World {
         };
         if self.paused_until[machine] > self.now {
             let rest = self.paused_until[machine] - self.now;
-            return self.at(rest, event);
+            return self.schedule(rest, event);
         }
         match event {
             Event::Copy => {}
-            Event::Tick(number, life) => {
-                if self.lives[machine] == life && self.watchers[number].is_up {
-                    self.at(TICK, Event::Tick(number, life));
-                    self.order(number, |core, facts| core.tick(facts));
+            Event::Tick(number, start_count) => {
+                if self.start_counts[machine] == start_count && self.sentinels[number].is_up {
+                    self.schedule(TICK, Event::Tick(number, start_count));
+                    self.apply(number, |core, facts| core.tick(facts));
                 }
             }
             Event::Connected { conn } => {
                 let (link, to) = (self.conns[conn].link, self.conns[conn].to);
-                let fate = Fate::Up { remote: ip(to), local: ip(machine) };
-                self.tell_sentinel(conn, |core, facts| core.on_link(facts, link, fate));
+                let link_event = Fate::Up { remote: ip(to), local: ip(machine) };
+                self.notify_sentinel(conn, |core, facts| core.on_link(facts, link, link_event));
             }
             Event::Broken { conn } => self.break_off(conn),
             Event::Reply { conn, bytes } => {
                 let link = self.conns[conn].link;
-                self.tell_sentinel(conn, |core, facts| core.on_reply(facts, link, &bytes));
+                self.notify_sentinel(conn, |core, facts| core.on_reply(facts, link, &bytes));
             }
             Event::Request { conn, words } => {
-                if self.is_alive(conn, machine, self.conns[conn].lives.1) {
+                if self.is_alive(conn, machine, self.conns[conn].start_counts.1) {
                     self.answer(conn, words);
                 }
             }
         }
     }
 
-    fn tell_sentinel(&mut self, conn: usize, tell: impl FnOnce(&mut Sentinel, &Facts)) {
-        let (from, life) = (self.conns[conn].from, self.conns[conn].lives.0);
-        if self.is_alive(conn, from, life) {
-            self.order(from - self.servers.len(), tell);
+    fn notify_sentinel(&mut self, conn: usize, notify: impl FnOnce(&mut Sentinel, &Facts)) {
+        let (from, start_count) = (self.conns[conn].from, self.conns[conn].start_counts.0);
+        if self.is_alive(conn, from, start_count) {
+            self.apply(from - self.servers.len(), notify);
         }
     }
 
     fn break_off(&mut self, conn: usize) {
         let (from, link) = (self.conns[conn].from, self.conns[conn].link);
-        if self.is_alive(conn, from, self.conns[conn].lives.0) {
+        if self.is_alive(conn, from, self.conns[conn].start_counts.0) {
             self.conns[conn].is_open = false;
             let number = from - self.servers.len();
-            self.watchers[number].links.remove(&link);
-            self.order(number, |core, facts| core.on_link(facts, link, Fate::Down("broken".to_string())));
+            self.sentinels[number].links.remove(&link);
+            self.apply(number, |core, facts| core.on_link(facts, link, Fate::Down("broken".to_string())));
         }
     }
 
@@ -446,7 +446,7 @@ impl World {
             b"INFO" => {
                 let follows = |other: &&usize| {
                     let it = &self.servers[**other];
-                    it.is_up && it.master == Some(number) && it.cut_since.is_none()
+                    it.is_up && it.master == Some(number) && it.link_down_since.is_none()
                 };
                 let all: Vec<usize> = (0..self.servers.len()).collect();
                 let replicas = all.iter().filter(follows).copied().collect();
@@ -464,7 +464,7 @@ impl World {
                 let server = &mut self.servers[number];
                 if let Some(id) = hello_sender(&words[1], &words[2]).filter(|_| server.master.is_none()) {
                     server.lease.on_hello(Millis(clock), id);
-                    server.leave_legacy();
+                    server.save_lease_file();
                 }
                 let is_there = |conn: &Conn| conn.is_open && conn.is_subscribed && conn.to == number;
                 let there: Vec<usize> = (0..self.conns.len()).filter(|at| is_there(&self.conns[*at])).collect();
@@ -480,10 +480,10 @@ impl World {
             }
             b"SLAVEOF" if is_loading => reply.error(b"LOADING Redis is loading the dataset in memory"),
             b"SLAVEOF" => {
-                self.note_down(number, &format!("is told by {} to follow {}", self.conns[conn].from, text(1)));
+                self.add_trace(number, &format!("is told by {} to follow {}", self.conns[conn].from, text(1)));
                 match machine(&text(1)) {
                     Some(master) => self.servers[number].follow(master, now, clock),
-                    None => self.servers[number].lead(clock, &mut self.rng),
+                    None => self.servers[number].promote(clock, &mut self.rng),
                 }
                 reply.ok();
             }
@@ -495,17 +495,17 @@ impl World {
                 self.servers[number].disk = self.servers[number].master;
                 reply.ok();
             }
-            b"FAILOVER" if words[1] == b"LEASE" => self.hear_of_lease(number, &words[2..], reply),
-            b"FAILOVER" if !self.servers[number].can_hand_over => reply.error(b"ERR unknown command 'FAILOVER'"),
+            b"FAILOVER" if words[1] == b"LEASE" => self.execute_lease_command(number, &words[2..], reply),
+            b"FAILOVER" if !self.servers[number].supports_failover => reply.error(b"ERR unknown command 'FAILOVER'"),
             b"FAILOVER" if words.len() == 2 => {
-                self.servers[number].handover = None;
+                self.servers[number].failover = None;
                 reply.ok();
             }
             b"FAILOVER" => {
                 let pause: i64 = text(5).parse().unwrap();
                 match machine(&text(2)).filter(|to| self.servers[*to].master == Some(number)) {
                     Some(to) if self.servers[number].master.is_none() => {
-                        self.servers[number].handover = Some((to, now + pause));
+                        self.servers[number].failover = Some((to, now + pause));
                         reply.ok();
                     }
                     _ => reply.error(b"ERR FAILOVER target HOST and PORT is not a replica."),
@@ -515,9 +515,9 @@ impl World {
         }
     }
 
-    fn hear_of_lease(&mut self, number: usize, words: &[Vec<u8>], reply: &mut ReplyBuf) {
+    fn execute_lease_command(&mut self, number: usize, words: &[Vec<u8>], reply: &mut ReplyBuf) {
         let (clock, server) = (Millis(self.clock(number)), &mut self.servers[number]);
-        if !server.knows_leases {
+        if !server.supports_leases {
             return reply.error(b"ERR syntax error");
         }
         if self.now < server.loads_until {
@@ -526,7 +526,7 @@ impl World {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let command = LeaseCommand::parse(&words).expect("a sentinel has said it");
         server.lease.on_command(clock, &command, server.master.is_none());
-        server.leave_legacy();
+        server.save_lease_file();
         let (state, known) = server.lease.status(clock).encode();
         reply.array(3);
         reply.int(clock.0);
@@ -539,14 +539,14 @@ impl World {
         match words[0].to_ascii_uppercase().as_slice() {
             b"PING" => reply.status("PONG"),
             b"PUBLISH" => {
-                self.order(number, |core, facts| core.on_greeting(facts, &words[2]));
+                self.apply(number, |core, facts| core.on_greeting(facts, &words[2]));
                 reply.int(1);
             }
             b"SENTINEL" if words[1] == b"DOCTOR" => reply.bulk(b"A failover would succeed."),
             b"SENTINEL" => {
                 let (port, epoch) = (text(3).parse().unwrap(), text(4).parse().unwrap());
                 let answer =
-                    self.order(number, |core, facts| core.is_master_down(facts, text(2), port, epoch, text(5)));
+                    self.apply(number, |core, facts| core.is_master_down(facts, text(2), port, epoch, text(5)));
                 reply.array(3);
                 reply.int(answer.is_down as i64);
                 reply.bulk(answer.leader.as_bytes());
@@ -558,44 +558,44 @@ impl World {
 
     /// Replicas get what their masters have, a master hands over, and a client writes where a sentinel sends it.
     fn copy_all(&mut self) {
-        self.at(TICK / 5, Event::Copy);
+        self.schedule(TICK / 5, Event::Copy);
         self.write();
         for number in 0..self.servers.len() {
-            let sleeps = |machine: usize| self.paused_until[machine] > self.now;
+            let is_paused = |machine: usize| self.paused_until[machine] > self.now;
             let Some(master) = self.servers[number].master.filter(|_| self.servers[number].is_up) else { continue };
             let source = &self.servers[master];
-            let is_there = source.is_up && self.now >= source.loads_until && !sleeps(master) && !sleeps(number);
+            let is_there = source.is_up && self.now >= source.loads_until && !is_paused(master) && !is_paused(number);
             let is_reached = !self.is_cut(master, number) && !self.is_cut(number, master);
-            if is_there && is_reached && source.cut_since.is_none() | source.master.is_none() {
-                let history = source.history;
+            if is_there && is_reached && source.link_down_since.is_none() | source.master.is_none() {
+                let replid = source.replid;
                 let writes = std::mem::take(&mut self.servers[master].writes);
-                self.servers[number].copy(history, &writes);
+                self.servers[number].copy(replid, &writes);
                 self.servers[master].writes = writes;
-            } else if self.servers[number].cut_since.is_none() {
-                self.servers[number].cut_since = Some(self.now);
+            } else if self.servers[number].link_down_since.is_none() {
+                self.servers[number].link_down_since = Some(self.now);
             }
         }
-        self.pay_debts();
+        self.acknowledge_pending_writes();
         for number in 0..self.servers.len() {
-            let Some((to, until)) = self.servers[number].handover else { continue };
-            if self.servers[to].writes == self.servers[number].writes && self.servers[to].cut_since.is_none() {
+            let Some((to, until)) = self.servers[number].failover else { continue };
+            if self.servers[to].writes == self.servers[number].writes && self.servers[to].link_down_since.is_none() {
                 let clocks = (self.clock(to), self.clock(number));
-                self.note_down(number, &format!("hands over to {to}"));
-                self.servers[to].lead(clocks.0, &mut self.rng);
-                self.servers[number].handover = None;
+                self.add_trace(number, &format!("hands over to {to}"));
+                self.servers[to].promote(clocks.0, &mut self.rng);
+                self.servers[number].failover = None;
                 self.servers[number].follow(to, self.now, clocks.1);
             } else if self.now > until {
-                self.servers[number].handover = None;
+                self.servers[number].failover = None;
             }
         }
     }
 
     fn write(&mut self) {
-        let number = self.rng.index(self.watchers.len());
-        let Some(master) = self.told(number) else { return };
-        let masters = if self.clings { 0..self.servers.len() } else { master..master + 1 };
+        let number = self.rng.index(self.sentinels.len());
+        let Some(master) = self.advertised_master(number) else { return };
+        let masters = if self.has_sticky_clients { 0..self.servers.len() } else { master..master + 1 };
         for master in masters {
-            if self.servers[master].takes_writes(self.now) && self.paused_until[master] <= self.now {
+            if self.servers[master].accepts_writes(self.now) && self.paused_until[master] <= self.now {
                 self.write_to(master);
             }
         }
@@ -606,68 +606,71 @@ impl World {
         let clock = Millis(self.clock(number));
         let server = &mut self.servers[number];
         if server.lease.is_on() && !server.lease.is_on_time(clock) && !server.lease.stop_waiting_if_due(clock) {
-            if self.has_heirs(number) && self.servers[number].owed.is_none() {
+            if self.all_candidates_follow(number) && self.servers[number].pending_write.is_none() {
                 self.count += 1;
                 self.servers[number].writes.push(self.count);
-                self.servers[number].owed = Some(self.count);
+                self.servers[number].pending_write = Some(self.count);
             }
             return;
         }
-        server.leave_legacy();
+        server.save_lease_file();
         self.count += 1;
         server.writes.push(self.count);
         self.acknowledged.push((self.count, self.now));
         if server.lease.is_on() || self.ledger.counts_all {
-            let reign = (number, server.reign);
-            if self.ledger.writer != Some(reign) {
-                self.note_down(number, "takes a write");
+            let term = (number, server.term);
+            if self.ledger.writer != Some(term) {
+                self.add_trace(number, "takes a write");
             }
-            self.ledger.note_write(reign);
+            self.ledger.record_write(term);
         }
     }
 
     /// Whether all who could take over follow it.
-    fn has_heirs(&self, number: usize) -> bool {
-        let follows = |heir: &String| {
-            let heir = machine(heir.split(':').next().unwrap()).unwrap();
-            let it = &self.servers[heir];
-            it.is_up && it.master == Some(number) && it.cut_since.is_none() && self.paused_until[heir] <= self.now
+    fn all_candidates_follow(&self, number: usize) -> bool {
+        let follows = |candidate: &String| {
+            let candidate = machine(candidate.split(':').next().unwrap()).unwrap();
+            let it = &self.servers[candidate];
+            it.is_up
+                && it.master == Some(number)
+                && it.link_down_since.is_none()
+                && self.paused_until[candidate] <= self.now
         };
-        self.servers[number].lease.candidates().is_some_and(|heirs| heirs.iter().all(follows))
+        self.servers[number].lease.candidates().is_some_and(|candidates| candidates.iter().all(follows))
     }
 
     /// Tells clients what replicas have by now.
-    fn pay_debts(&mut self) {
+    fn acknowledge_pending_writes(&mut self) {
         for number in 0..self.servers.len() {
-            let Some(owed) = self.servers[number].owed else { continue };
+            let Some(pending_write) = self.servers[number].pending_write else { continue };
             let is_awake = self.servers[number].is_up && self.paused_until[number] <= self.now;
             let is_sure = self.servers[number].lease.is_on_time(Millis(self.clock(number)));
-            if is_awake && (is_sure || self.has_heirs(number)) {
-                self.servers[number].owed = None;
-                self.acknowledged.push((owed, self.now));
-                let reign = (number, self.servers[number].reign);
-                let has_it = |other: usize| self.servers[other].writes.contains(&owed);
-                self.ledger.note_shared_write(reign, has_it);
+            if is_awake && (is_sure || self.all_candidates_follow(number)) {
+                self.servers[number].pending_write = None;
+                self.acknowledged.push((pending_write, self.now));
+                let term = (number, self.servers[number].term);
+                let has_it = |other: usize| self.servers[other].writes.contains(&pending_write);
+                self.ledger.check_replicated_write(term, has_it);
             }
         }
     }
 
     /// Where a sentinel sends clients.
-    pub fn told(&self, watcher: usize) -> Option<usize> {
-        let core = self.watchers[watcher].is_up.then_some(&self.watchers[watcher].core)?;
+    pub fn advertised_master(&self, sentinel: usize) -> Option<usize> {
+        let core = self.sentinels[sentinel].is_up.then_some(&self.sentinels[sentinel].core)?;
         machine(&core.master_address(NAME)?.0)
     }
 
     /// A server or, behind them, a sentinel ends.
     pub fn kill(&mut self, machine: usize) {
-        self.note_down(machine, "is killed");
+        self.add_trace(machine, "is killed");
         match machine.checked_sub(self.servers.len()) {
             None => self.servers[machine].is_up = false,
-            Some(watcher) => self.watchers[watcher].is_up = false,
+            Some(sentinel) => self.sentinels[sentinel].is_up = false,
         }
         for conn in 0..self.conns.len() {
             if self.conns[conn].is_open && self.conns[conn].to == machine {
-                self.at(1, Event::Broken { conn });
+                self.schedule(1, Event::Broken { conn });
             }
             self.conns[conn].is_open &= self.conns[conn].from != machine;
         }
@@ -678,8 +681,8 @@ impl World {
         if self.is_up(machine) {
             return;
         }
-        self.lives[machine] += 1;
-        self.note_down(machine, "starts");
+        self.start_counts[machine] += 1;
+        self.add_trace(machine, "starts");
         let Some(number) = machine.checked_sub(self.servers.len()) else {
             // The machine itself may have started anew, and with it its clock.
             if self.rng.below(2) == 0 {
@@ -690,47 +693,47 @@ impl World {
         };
         let mut core = Sentinel::new(RunId::random(&mut self.rng), self.rng.next_u64());
         let mut lines: Vec<Vec<Vec<u8>>> =
-            self.watchers[number].disk.iter().map(|line| quote::split_args(line).unwrap().split_off(1)).collect();
+            self.sentinels[number].disk.iter().map(|line| quote::split_args(line).unwrap().split_off(1)).collect();
         lines.sort_by_key(|words| config_file::turn(words));
         let facts = self.facts_of(machine);
         for words in lines {
             core.read_line(&facts, &words).unwrap();
         }
-        assert_eq!(sorted(core.lines()), sorted(self.watchers[number].disk.clone()));
+        assert_eq!(sorted(core.lines()), sorted(self.sentinels[number].disk.clone()));
         self.begin(number, core);
     }
 
     /// Starts a sentinel that was killed with the file that the administrator once wrote.
-    pub fn start_anew(&mut self, number: usize) {
-        self.lives[self.servers.len() + number] += 1;
-        self.note_down(self.servers.len() + number, "starts without its configuration");
-        let epoch = |watcher: &Watcher| watcher.core.master(NAME).map_or(0, |master| master.config_epoch());
-        let last = self.watchers.iter().map(epoch).max();
-        let others = self.watchers.iter().enumerate().filter(|(other, _)| *other != number);
+    pub fn start_with_initial_config(&mut self, number: usize) {
+        self.start_counts[self.servers.len() + number] += 1;
+        self.add_trace(self.servers.len() + number, "starts without its configuration");
+        let epoch = |sentinel: &SimSentinel| sentinel.core.master(NAME).map_or(0, |master| master.config_epoch());
+        let last = self.sentinels.iter().map(epoch).max();
+        let others = self.sentinels.iter().enumerate().filter(|(other, _)| *other != number);
         self.ledger.is_forgotten |= others.into_iter().any(|(_, other)| Some(epoch(other)) != last);
         self.ledger.forget_votes(number);
-        let core = self.fresh(self.machine(number));
-        self.watchers[number].disk = core.lines();
+        let core = self.new_sentinel(self.machine(number));
+        self.sentinels[number].disk = core.lines();
         self.begin(number, core);
     }
 
     fn begin(&mut self, number: usize, core: Sentinel) {
-        let life = self.lives[self.machine(number)];
-        let watcher = &mut self.watchers[number];
-        (watcher.core, watcher.is_up) = (core, true);
-        watcher.links.clear();
-        self.at(0, Event::Tick(number, life));
+        let start_count = self.start_counts[self.machine(number)];
+        let sentinel = &mut self.sentinels[number];
+        (sentinel.core, sentinel.is_up) = (core, true);
+        sentinel.links.clear();
+        self.schedule(0, Event::Tick(number, start_count));
     }
 
     pub fn pause(&mut self, machine: usize, ms: i64) {
-        self.note_down(machine, &format!("sleeps for {ms} ms"));
+        self.add_trace(machine, &format!("sleeps for {ms} ms"));
         self.paused_until[machine] = self.now + ms;
     }
 
     /// Cuts the machines of one side off from all others.
     pub fn split(&mut self, side: &[usize]) {
-        for a in 0..self.lives.len() {
-            for b in 0..self.lives.len() {
+        for a in 0..self.start_counts.len() {
+            for b in 0..self.start_counts.len() {
                 if side.contains(&a) != side.contains(&b) {
                     self.cuts.insert((a, b));
                 }
@@ -762,16 +765,17 @@ impl World {
     }
 
     /// All that live send clients to the same master, and all servers that live follow it.
-    pub fn agrees(&self) -> bool {
-        let up = || (0..self.watchers.len()).filter(|number| self.watchers[*number].is_up);
-        let Some(master) = up().next().and_then(|first| self.told(first)) else { return false };
-        let epoch = |number: usize| self.watchers[number].core.master(NAME).unwrap().config_epoch();
+    pub fn is_converged(&self) -> bool {
+        let up = || (0..self.sentinels.len()).filter(|number| self.sentinels[*number].is_up);
+        let Some(master) = up().next().and_then(|first| self.advertised_master(first)) else { return false };
+        let epoch = |number: usize| self.sentinels[number].core.master(NAME).unwrap().config_epoch();
         let is_right = |(number, server): (usize, &Server)| match number == master {
             true => server.is_up && server.master.is_none(),
-            false => !server.is_up || (server.master == Some(master) && server.cut_since.is_none()),
+            false => !server.is_up || (server.master == Some(master) && server.link_down_since.is_none()),
         };
-        up().all(|number| self.told(number) == Some(master) && epoch(number) == epoch(up().next().unwrap()))
-            && self.servers.iter().enumerate().all(is_right)
+        up().all(|number| {
+            self.advertised_master(number) == Some(master) && epoch(number) == epoch(up().next().unwrap())
+        }) && self.servers.iter().enumerate().all(is_right)
     }
 }
 

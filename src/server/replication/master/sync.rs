@@ -32,7 +32,7 @@ impl Server {
         if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
             return Ok(());
         }
-        if self.refuses_copies() {
+        if self.cluster_refuses_sync() {
             return Err(CmdError::Fixed(
                 "NOMASTERLINK Can't SYNC: this master came back without its data and waits for a replica to take over",
             ));

@@ -70,10 +70,10 @@ impl Server {
                 self.stats.net_repl_input_bytes += count as u64;
                 return self.show_input();
             }
-            Event::Failed { begun, error } => {
+            Event::Failed { was_attempted, error } => {
                 follow.way = Way::None;
                 let kind = match error.kind() {
-                    _ if !begun => ConnectError::AtOnce,
+                    _ if !was_attempted => ConnectError::AtOnce,
                     io::ErrorKind::ConnectionRefused => ConnectError::Refused,
                     _ => ConnectError::Other,
                 };

@@ -13,24 +13,24 @@ use crate::net::tls::Connector;
 use crate::net::{Stream, connect};
 use crate::sys::clock::monotonic_ns;
 
-pub struct Waiting {
+pub struct BlockingConnection {
     stream: Stream,
 }
 
 /// What is done while nothing comes: for a moment, again and again.
-pub type Meanwhile<'a> = &'a mut dyn FnMut();
+pub type IdleCallback<'a> = &'a mut dyn FnMut();
 
 /// Between two of these moments.
-const MOMENT: Duration = Duration::from_millis(50);
+const IDLE_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Waiting {
+impl BlockingConnection {
     /// Each address has the whole time.
     pub fn open(
         (host, port): (&str, u16),
         tls: Option<&Connector>,
         limit: Duration,
-        meanwhile: Meanwhile<'_>,
-    ) -> io::Result<Waiting> {
+        on_idle: IdleCallback<'_>,
+    ) -> io::Result<BlockingConnection> {
         let found: Vec<_> = (host, port).to_socket_addrs()?.collect();
         let mut addresses = found.as_slice();
         loop {
@@ -38,10 +38,10 @@ impl Waiting {
             if let Some(connector) = tls {
                 stream = stream.connect_tls(connector)?;
             }
-            match arrive(&mut stream, limit, meanwhile) {
+            match wait_until_connected(&mut stream, limit, on_idle) {
                 Ok(()) => {
                     stream.set_client_options(0)?;
-                    return Ok(Waiting { stream });
+                    return Ok(BlockingConnection { stream });
                 }
                 Err(error) if others.is_empty() => return Err(error),
                 Err(_) => addresses = others,
@@ -50,48 +50,48 @@ impl Waiting {
     }
 
     /// To talk on it, with a limit for each step.
-    pub fn talk<'a>(&'a mut self, limit: Duration, meanwhile: Meanwhile<'a>) -> Talk<'a> {
-        Talk { stream: &mut self.stream, limit, meanwhile }
+    pub fn io<'a>(&'a mut self, limit: Duration, on_idle: IdleCallback<'a>) -> BlockingIo<'a> {
+        BlockingIo { stream: &mut self.stream, limit, on_idle }
     }
 }
 
 /// Waits until a connection that was begun is there.
-fn arrive(stream: &mut Stream, limit: Duration, meanwhile: Meanwhile<'_>) -> io::Result<()> {
-    let patience = Patience::new(limit);
+fn wait_until_connected(stream: &mut Stream, limit: Duration, on_idle: IdleCallback<'_>) -> io::Result<()> {
+    let timeout = Timeout::new(limit);
     while !stream.is_connected()? {
         // Once it is there it waits for words of the other side, if anything.
-        patience.wait(stream, stream.peer().is_none(), meanwhile)?;
+        timeout.wait(stream, stream.peer().is_none(), on_idle)?;
     }
     Ok(())
 }
 
-pub struct Talk<'a> {
+pub struct BlockingIo<'a> {
     stream: &'a mut Stream,
     limit: Duration,
-    meanwhile: Meanwhile<'a>,
+    on_idle: IdleCallback<'a>,
 }
 
-impl Read for Talk<'_> {
+impl Read for BlockingIo<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let patience = Patience::new(self.limit);
+        let timeout = Timeout::new(self.limit);
         loop {
             match self.stream.read(buf)? {
                 Moved::Bytes(count) => return Ok(count),
                 Moved::Closed => return Ok(0),
-                Moved::WouldBlock => patience.wait(self.stream, false, self.meanwhile)?,
+                Moved::WouldBlock => timeout.wait(self.stream, false, self.on_idle)?,
             }
         }
     }
 }
 
-impl Write for Talk<'_> {
+impl Write for BlockingIo<'_> {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        let patience = Patience::new(self.limit);
+        let timeout = Timeout::new(self.limit);
         loop {
             match self.stream.write(buf)? {
                 Moved::Bytes(count) => return Ok(count),
                 Moved::Closed => return Ok(0),
-                Moved::WouldBlock => patience.wait(self.stream, true, self.meanwhile)?,
+                Moved::WouldBlock => timeout.wait(self.stream, true, self.on_idle)?,
             }
         }
     }
@@ -102,24 +102,24 @@ impl Write for Talk<'_> {
 }
 
 /// The time that one step may take.
-struct Patience {
+struct Timeout {
     began_ns: u64,
     limit: Duration,
 }
 
-impl Patience {
-    fn new(limit: Duration) -> Patience {
-        Patience { began_ns: monotonic_ns(), limit }
+impl Timeout {
+    fn new(limit: Duration) -> Timeout {
+        Timeout { began_ns: monotonic_ns(), limit }
     }
 
     /// Waits until the stream is ready, for a moment at most; an error if the time is up already.
-    fn wait(&self, stream: &Stream, write: bool, meanwhile: &mut dyn FnMut()) -> io::Result<()> {
-        let gone = Duration::from_nanos(monotonic_ns() - self.began_ns);
-        if gone >= self.limit {
+    fn wait(&self, stream: &Stream, write: bool, on_idle: &mut dyn FnMut()) -> io::Result<()> {
+        let elapsed = Duration::from_nanos(monotonic_ns() - self.began_ns);
+        if elapsed >= self.limit {
             return Err(ErrorKind::TimedOut.into());
         }
-        stream.wait(write, (self.limit - gone).min(MOMENT));
-        meanwhile();
+        stream.wait(write, (self.limit - elapsed).min(IDLE_INTERVAL));
+        on_idle();
         Ok(())
     }
 }

@@ -16,9 +16,9 @@ use crate::server::registry::Handler;
 use crate::sys::lookup::Question;
 
 /// Between two looks at the bus.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A shorter payload is read in a few dozen milliseconds.
-const LONG: usize = 1 << 20;
+const LARGE_PAYLOAD: usize = 1 << 20;
 
 impl Server {
     /// Whether a command can let the bus have a turn: not while it is part of something larger.
@@ -32,18 +32,18 @@ impl Server {
             return;
         }
         self.open_unit();
-        let aside = self.exec.save_state();
+        let saved = self.exec.save_state();
         self.serve_link_events(at_most);
         self.tick_cluster();
-        self.exec.restore_state(aside);
+        self.exec.restore_state(saved);
         self.close_unit();
     }
 
     /// On a node of a cluster RESTORE is run by [`restore`].
-    pub(super) fn restore_beside_bus(&mut self) {
+    pub(super) fn install_cluster_restore(&mut self) {
         for name in [b"restore".as_slice(), b"restore-asking"] {
-            if let Some(row) = self.registry.by_full_name(name) {
-                self.registry.entry_mut(row).run = Handler::Server(restore);
+            if let Some(command_id) = self.registry.by_full_name(name) {
+                self.registry.entry_mut(command_id).run = Handler::Server(restore);
             }
         }
     }
@@ -52,14 +52,14 @@ impl Server {
     fn read_payload(&mut self, call: &Call<'_>) -> Result<ValueOwned, PayloadError> {
         let (payload, limits, checksums) =
             (call.arg(3), self.ks.settings.limits, dump::verifies_checksum(&self.ks, call));
-        if payload.len() >= LONG && call.caller.origin == Origin::Client && self.may_serve_bus() {
+        if payload.len() >= LARGE_PAYLOAD && call.caller.origin == Origin::Client && self.may_serve_bus() {
             let copy = payload.to_vec();
-            let question = Question::ask("restore", move || rdb::parse_payload(&copy, &limits, checksums));
-            while let Ok(question) = &question {
-                match question.answer() {
+            let task = Question::ask("restore", move || rdb::parse_payload(&copy, &limits, checksums));
+            while let Ok(task) = &task {
+                match task.answer() {
                     Some(Some(value)) => return value,
                     Some(None) => break,
-                    None => self.serve_bus(LOOK),
+                    None => self.serve_bus(POLL_INTERVAL),
                 }
             }
         }
@@ -73,9 +73,9 @@ fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // The slot may have gone meanwhile.
     let client = call.caller.client.slot as usize;
     if call.caller.origin == Origin::Client
-        && let Some(row) = srv.clients[client].last_command
+        && let Some(command_id) = srv.clients[client].last_command
     {
-        srv.is_elsewhere(client, row, call.args)?;
+        srv.check_cluster_redirect(client, command_id, call.args)?;
     }
     dump::store(&mut srv.ks, call, &options, value)
 }

@@ -35,22 +35,22 @@ impl Server {
     pub fn cluster_info(&self) -> String {
         let Some(node) = &self.cluster else { return String::new() };
         let (core, nodes) = (&node.core, node.core.nodes());
-        let sum = |is_meant: &dyn Fn(&Node) -> bool| -> u32 {
-            nodes.voters().filter(|(_, node)| is_meant(node)).map(|(_, node)| node.slots).sum()
+        let sum = |filter: &dyn Fn(&Node) -> bool| -> u32 {
+            nodes.slot_owners().filter(|(_, node)| filter(node)).map(|(_, node)| node.slots).sum()
         };
         let assigned = SLOTS - core.owners().unowned();
-        let (failed, silent) = (sum(&Node::has_failed), sum(&|node| node.is_silent() && !node.has_failed()));
+        let (failed, pfail) = (sum(&Node::has_failed), sum(&|node| node.is_failing() && !node.has_failed()));
         let own = nodes[core.shard_master()].config_epoch;
         let mut text = String::new();
         let mut line = |name: &str, value: u64| {
             let _ = write!(text, "{name}:{value}\r\n");
         };
         line("cluster_slots_assigned", assigned as u64);
-        line("cluster_slots_ok", assigned as u64 - u64::from(failed) - u64::from(silent));
-        line("cluster_slots_pfail", silent.into());
+        line("cluster_slots_ok", assigned as u64 - u64::from(failed) - u64::from(pfail));
+        line("cluster_slots_pfail", pfail.into());
         line("cluster_slots_fail", failed.into());
         line("cluster_known_nodes", nodes.len() as u64);
-        line("cluster_size", nodes.voters().count() as u64);
+        line("cluster_size", nodes.slot_owners().count() as u64);
         line("cluster_current_epoch", core.current_epoch());
         line("cluster_my_epoch", own);
         for (counts, direction) in [(&node.sent, "sent"), (&node.received, "received")] {
@@ -76,7 +76,7 @@ pub(super) fn failure_reports(srv: &mut Server, call: &mut Call<'_>) -> CmdResul
     let (facts, id) = (srv.cluster_facts(), node_of(call.arg(2), "Unknown node")?);
     let core = core(srv)?;
     let peer = core.nodes().find(id).ok_or_else(|| CmdError::text(format!("ERR Unknown node {id}")))?;
-    call.reply.len_of(core.reports_about(&core.nodes()[peer], facts.now));
+    call.reply.len_of(core.count_failure_reports(&core.nodes()[peer], facts.now));
     Ok(())
 }
 
@@ -125,7 +125,7 @@ fn shard_of(nodes: &Nodes, master: Peer, own_offset: u64) -> Vec<Peer> {
 pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let facts = srv.cluster_facts();
     let core = core(srv)?;
-    let offset = core.told_offset(&facts);
+    let offset = core.advertised_offset(&facts);
     let client = &srv.clients[call.caller.client.slot as usize];
     let transport = srv.transport_of(client);
     let ranges: Vec<_> = core.owners().ranges().collect();
@@ -146,7 +146,7 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             }
             call.reply.int(port.into());
             call.reply.bulk(node.id.as_bytes());
-            other_names(call.reply, node, &host, srv.config.cluster_preferred_endpoint_type);
+            write_network_metadata(call.reply, node, &host, srv.config.cluster_preferred_endpoint_type);
         }
     }
     Ok(())
@@ -160,12 +160,12 @@ fn address_for(core: &Cluster, node: &Node, client: &Client, transport: ClientTr
 }
 
 /// What a node is called beside the endpoint that was told.
-fn other_names(reply: &mut ReplyBuf, node: &Node, host: &str, told: ClusterEndpointType) {
+fn write_network_metadata(reply: &mut ReplyBuf, node: &Node, host: &str, preferred: ClusterEndpointType) {
     let names = [
-        ("ip", host.as_bytes(), told != ClusterEndpointType::Ip),
-        ("hostname", &node.hostname, told != ClusterEndpointType::Hostname && !node.hostname.is_empty()),
+        ("ip", host.as_bytes(), preferred != ClusterEndpointType::Ip),
+        ("hostname", &node.hostname, preferred != ClusterEndpointType::Hostname && !node.hostname.is_empty()),
     ];
-    let others: Vec<_> = names.iter().filter(|(_, _, is_told)| *is_told).collect();
+    let others: Vec<_> = names.iter().filter(|(_, _, is_included)| *is_included).collect();
     reply.map(others.len());
     for (what, name, _) in others {
         reply.bulk(what.as_bytes());
@@ -182,8 +182,8 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let masters = nodes.iter().filter(|(_, node)| !node.flags.has(Flags::REPLICA));
     // A failed master that has been replaced stays in its shard.
     let successor = |node: &Node| {
-        let is_replaced = node.slots == 0 && node.is_silent() && node.shard.is_some();
-        Some(is_replaced.then(|| nodes.voters().find(|(_, other)| other.shard == node.shard))??.0)
+        let is_replaced = node.slots == 0 && node.is_failing() && node.shard.is_some();
+        Some(is_replaced.then(|| nodes.slot_owners().find(|(_, other)| other.shard == node.shard))??.0)
     };
     let (replaced, masters): (Vec<_>, Vec<_>) =
         masters.map(|(peer, node)| (peer, successor(node))).partition(|(_, successor)| successor.is_some());
@@ -206,7 +206,7 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
         call.reply.array(members.len());
         for (peer, node) in members {
-            let offset = if peer == MYSELF { core.told_offset(&facts) } else { node.offset };
+            let offset = if peer == MYSELF { core.advertised_offset(&facts) } else { node.offset };
             let (host, port) = address_for(core, node, client, transport);
             describe_member(call.reply, node, (&host, &srv.endpoint(node, &host), port), offset);
         }
@@ -216,7 +216,7 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 fn describe_member(reply: &mut ReplyBuf, node: &Node, (host, endpoint, port): (&str, &str, u16), offset: u64) {
     let health = match () {
-        () if node.is_silent() => "fail",
+        () if node.is_failing() => "fail",
         () if node.master.is_some() && offset == 0 => "loading",
         () => "online",
     };

@@ -17,7 +17,7 @@ const FORGOTTEN_MS: i64 = 60_000;
 
 /// CLUSTER SETSLOT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SlotOrder {
+pub enum SetSlotAction {
     Migrating(NodeId),
     Importing(NodeId),
     Stable,
@@ -26,13 +26,16 @@ pub enum SlotOrder {
 
 impl Cluster {
     pub fn meet(&mut self, facts: &Facts, address: Address) {
-        self.greet(facts, address, None);
+        self.start_handshake(facts, address, None);
         // Whoever answers has to be remembered: a disk that refuses shows now.
         self.save_later();
     }
 
-    fn named(&self, id: NodeId, refusal: &str) -> Result<Peer, String> {
-        self.nodes.find(id).filter(|peer| !self.nodes[*peer].is_in_handshake()).ok_or_else(|| format!("{refusal} {id}"))
+    fn find_member(&self, id: NodeId, error_prefix: &str) -> Result<Peer, String> {
+        self.nodes
+            .find(id)
+            .filter(|peer| !self.nodes[*peer].is_in_handshake())
+            .ok_or_else(|| format!("{error_prefix} {id}"))
     }
 
     pub fn forget(&mut self, facts: &Facts, id: NodeId) -> Result<(), String> {
@@ -50,7 +53,7 @@ impl Cluster {
         self.nodes.forget(id, facts.now.plus(FORGOTTEN_MS));
         self.drop_node(peer);
         // At once, before somebody who still knows it brings it back elsewhere.
-        for other in self.linked(Node::is_newer) {
+        for other in self.linked_peers(Node::supports_7_2_extensions) {
             self.ping(facts, other);
         }
         self.on_forgotten(facts, id);
@@ -65,11 +68,11 @@ impl Cluster {
         }
         for slot in slots.iter() {
             self.owners.importing.remove(&slot);
-            self.owners.give(&mut self.nodes, slot, Some(MYSELF));
+            self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
         }
         self.request_lease(facts);
         self.owners_changed(facts);
-        self.tell(facts, |_| true);
+        self.broadcast_pong(facts, |_| true);
         Ok(())
     }
 
@@ -79,7 +82,7 @@ impl Cluster {
             return Err(format!("Slot {free} is already unassigned"));
         }
         for slot in slots.iter() {
-            self.owners.give(&mut self.nodes, slot, None);
+            self.owners.assign(&mut self.nodes, slot, None);
         }
         self.owners_changed(facts);
         Ok(())
@@ -87,29 +90,29 @@ impl Cluster {
 
     pub fn flush_slots(&mut self, facts: &Facts) {
         for slot in self.owners.slots_of(MYSELF).iter() {
-            self.owners.give(&mut self.nodes, slot, None);
+            self.owners.assign(&mut self.nodes, slot, None);
         }
         self.owners_changed(facts);
     }
 
     fn owners_changed(&mut self, facts: &Facts) {
-        self.owners.moves_changed();
+        self.owners.bump_version();
         self.save_later();
-        self.act(Action::OwnersChanged);
+        self.push_action(Action::OwnersChanged);
         self.update_state(facts);
     }
 
-    pub fn set_slot(&mut self, facts: &Facts, slot: Slot, order: SlotOrder, has_keys: bool) -> Result<(), String> {
+    pub fn set_slot(&mut self, facts: &Facts, slot: Slot, action: SetSlotAction, has_keys: bool) -> Result<(), String> {
         if !self.nodes.me().is_master() {
             return Err("Please use SETSLOT only with masters.".to_owned());
         }
         let owner = self.owners.of(slot);
-        let master = |cluster: &Cluster, id, refusal| match cluster.named(id, refusal)? {
+        let master = |cluster: &Cluster, id, error_prefix| match cluster.find_member(id, error_prefix)? {
             peer if cluster.nodes[peer].is_master() => Ok(peer),
             _ => Err("Target node is not a master".to_owned()),
         };
-        match order {
-            SlotOrder::Migrating(id) => {
+        match action {
+            SetSlotAction::Migrating(id) => {
                 if owner != Some(MYSELF) {
                     return Err(format!("I'm not the owner of hash slot {slot}"));
                 }
@@ -119,7 +122,7 @@ impl Cluster {
                 }
                 self.owners.migrating.insert(slot, to);
             }
-            SlotOrder::Importing(id) => {
+            SetSlotAction::Importing(id) => {
                 if owner == Some(MYSELF) {
                     return Err(format!("I'm already the owner of hash slot {slot}"));
                 }
@@ -129,11 +132,11 @@ impl Cluster {
                 }
                 self.owners.importing.insert(slot, from);
             }
-            SlotOrder::Stable => {
+            SetSlotAction::Stable => {
                 self.owners.importing.remove(&slot);
                 self.owners.migrating.remove(&slot);
             }
-            SlotOrder::Node(id) => {
+            SetSlotAction::Node(id) => {
                 let to = master(self, id, "Unknown node")?;
                 if owner == Some(MYSELF) && to != MYSELF && has_keys {
                     return Err(format!(
@@ -143,26 +146,28 @@ impl Cluster {
                 self.assign(facts, slot, to);
             }
         }
-        self.tell_replicas(facts);
+        self.ping_replicas(facts);
         self.owners_changed(facts);
         Ok(())
     }
 
     /// An order that a master of Valkey has carried out, or is about to: its replicas hear of each, so that one that
     /// takes over goes on with the move.
-    pub fn repeat_slot(&mut self, facts: &Facts, slot: Slot, order: SlotOrder) {
-        let other = match order {
-            SlotOrder::Migrating(id) | SlotOrder::Importing(id) | SlotOrder::Node(id) => self.nodes.find(id),
-            SlotOrder::Stable => None,
+    pub fn apply_replicated_setslot(&mut self, facts: &Facts, slot: Slot, action: SetSlotAction) {
+        let other = match action {
+            SetSlotAction::Migrating(id) | SetSlotAction::Importing(id) | SetSlotAction::Node(id) => {
+                self.nodes.find(id)
+            }
+            SetSlotAction::Stable => None,
         };
-        match (order, other) {
-            (SlotOrder::Migrating(_), Some(to)) => _ = self.owners.migrating.insert(slot, to),
-            (SlotOrder::Importing(_), Some(from)) => _ = self.owners.importing.insert(slot, from),
-            (SlotOrder::Stable | SlotOrder::Node(_), _) => {
+        match (action, other) {
+            (SetSlotAction::Migrating(_), Some(to)) => _ = self.owners.migrating.insert(slot, to),
+            (SetSlotAction::Importing(_), Some(from)) => _ = self.owners.importing.insert(slot, from),
+            (SetSlotAction::Stable | SetSlotAction::Node(_), _) => {
                 self.owners.importing.remove(&slot);
                 self.owners.migrating.remove(&slot);
                 if other.is_some() {
-                    self.owners.give(&mut self.nodes, slot, other);
+                    self.owners.assign(&mut self.nodes, slot, other);
                 }
             }
             // A node that is not known here yet: gossip will tell of it.
@@ -177,7 +182,7 @@ impl Cluster {
         for slot in slots.iter() {
             if self.nodes.me().is_master() && self.owners.importing.get(&slot) == Some(&from) {
                 self.assign(facts, slot, MYSELF);
-                self.tell_replicas(facts);
+                self.ping_replicas(facts);
                 self.owners_changed(facts);
             }
         }
@@ -190,15 +195,15 @@ impl Cluster {
         if to == MYSELF {
             self.owners.importing.remove(&slot);
         }
-        self.owners.give(&mut self.nodes, slot, Some(to));
+        self.owners.assign(&mut self.nodes, slot, Some(to));
         if is_new {
             // The claim has to be newer than that of the node that had the slot.
             if let Some(epoch) = self.bump_epoch() {
                 self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
             }
             // A killed node must not forget what it has told. The epoch alone is worth waiting for the disk.
-            self.act(Action::SaveConfig { sync: false });
-            self.tell(facts, |_| true);
+            self.push_action(Action::SaveConfig { sync: false });
+            self.broadcast_pong(facts, |_| true);
             if self.nodes.me().slots == 1 {
                 self.request_lease(facts);
             }
@@ -211,10 +216,10 @@ impl Cluster {
         if was_mine && self.nodes.me().slots == 0 && self.settings.allow_migration {
             let text = format!(
                 "Configuration change detected. Reconfiguring myself as a replica of {}",
-                self.nodes[to].shown()
+                self.nodes[to].display_name()
             );
             self.log(Level::Notice, text);
-            self.follow(facts, to, false);
+            self.become_replica_of(facts, to, false);
         }
     }
 
@@ -245,7 +250,7 @@ impl Cluster {
     }
 
     pub fn replicate(&mut self, facts: &Facts, id: NodeId, has_keys: bool) -> Result<(), String> {
-        let master = self.named(id, "Unknown node")?;
+        let master = self.find_member(id, "Unknown node")?;
         if master == MYSELF {
             return Err("Can't replicate myself".to_owned());
         }
@@ -258,9 +263,9 @@ impl Cluster {
         }
         // A replica that has missed a failover is pointed to the new master of its own shard.
         let is_same_shard = me.master.is_some() && me.shard.is_some() && me.shard == self.nodes[master].shard;
-        self.follow(facts, master, is_same_shard);
+        self.become_replica_of(facts, master, is_same_shard);
         // All want to know, and would be told in pings, of which there are few.
-        self.tell(facts, |_| true);
+        self.broadcast_pong(facts, |_| true);
         Ok(())
     }
 
@@ -269,19 +274,19 @@ impl Cluster {
         let was_replica = self.nodes.me().master.is_some();
         if was_replica {
             self.set_master_role(MYSELF);
-            self.act(Action::Lead);
+            self.push_action(Action::Promote);
         }
         if was_replica || hard {
             self.nodes.me_mut().shard = Some(RunId::random(&mut self.rng));
         }
         self.end_election();
         self.voters = Voters::new(self.rng.next_u64());
-        self.forget_handover(facts);
+        self.reset_manual_failover(facts);
         self.empty_restart = None;
         self.data.is_foreign = false;
         let all: Vec<Peer> = self.nodes.iter().map(|(peer, _)| peer).filter(|peer| *peer != MYSELF).collect();
         all.into_iter().for_each(|peer| self.drop_node(peer));
-        self.nodes.forgive_all();
+        self.nodes.clear_blacklist();
         self.flush_slots(facts);
         (self.owners.migrating, self.owners.importing) = Default::default();
         if hard {

@@ -1,0 +1,196 @@
+//! Chooses the voter set that fits the current topology.
+//!
+//! With one or two masters the set is the masters plus tie-breakers, three nodes in all, so a majority of the masters is
+//! also a majority of a two-master set. If there are too few tie-breakers the masters' rule applies. `change` puts the
+//! choice into force.
+
+use super::{Policy, VoterConfig, VoterId};
+use crate::cluster::NodeId;
+use crate::cluster::core::{Cluster, Facts};
+use crate::cluster::nodes::{Flags, MYSELF, Peer};
+
+/// Three voters tolerate the loss of one.
+const VOTER_COUNT: usize = 3;
+/// For this many node timeouts after a master stops responding the set stays as it is: a new set would delay the election.
+const FAILOVER_TIMEOUTS: i64 = 3;
+
+/// A change of the voter set that should be made.
+#[derive(Clone, Debug)]
+pub(super) struct Proposal {
+    pub config: VoterConfig,
+    /// The current set tolerates fewer failures than it should, so the change does not wait for the topology to settle.
+    pub is_urgent: bool,
+}
+
+/// Why a cluster of one or two masters has no voter set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoConfigReason {
+    /// `cluster-voters masters`.
+    Policy,
+    /// Some node is not Redstart.
+    Foreign,
+    /// Fewer than three nodes respond, or a single master has no replica that may replace it.
+    TooFew,
+    /// `cluster-voters` names a node that this node does not know.
+    Unknown,
+    /// The set is about to be created.
+    Soon,
+}
+
+impl Cluster {
+    pub fn no_config_reason(&self, facts: &Facts) -> NoConfigReason {
+        let responsive = self.nodes.iter().filter(|(peer, _)| self.is_responsive(facts, *peer)).count();
+        match &self.settings.voters {
+            Policy::Masters => NoConfigReason::Policy,
+            _ if self.has_foreign_node() => NoConfigReason::Foreign,
+            Policy::Explicit(nodes) if nodes.iter().any(|id| self.nodes.find(*id).is_none()) => NoConfigReason::Unknown,
+            Policy::Auto
+                if responsive < VOTER_COUNT
+                    || self.nodes.slot_owners().count() == 1 && !self.has_replica_for_failover() =>
+            {
+                NoConfigReason::TooFew
+            }
+            _ => NoConfigReason::Soon,
+        }
+    }
+
+    fn has_foreign_node(&self) -> bool {
+        self.nodes
+            .iter()
+            .any(|(peer, node)| peer != MYSELF && node.data_received.is_some() && !node.supports_extensions())
+    }
+
+    /// Returns the change to propose, or `None` if the current set fits or cannot be improved now.
+    pub(super) fn propose_config(&self, facts: &Facts) -> Option<Proposal> {
+        let masters: Vec<Peer> = self.nodes.slot_owners().map(|(peer, _)| peer).collect();
+        match &self.settings.voters {
+            _ if masters.is_empty() => None,
+            _ if self.has_foreign_node() => self.propose_masters_rule(facts, &masters),
+            Policy::Masters => self.propose_masters_rule(facts, &masters),
+            Policy::Explicit(ids) => self.propose_explicit_voters(facts, &masters, ids),
+            Policy::Auto if masters.len() >= VOTER_COUNT => self.propose_masters_rule(facts, &masters),
+            Policy::Auto if masters.len() == 1 && !self.has_replica_for_failover() => {
+                self.propose_masters_rule(facts, &masters)
+            }
+            Policy::Auto if self.keeps_config() || self.awaits_failover(facts, &masters) => None,
+            Policy::Auto => match self.with_tie_breakers(facts, &masters) {
+                Some(voters) => self.change_to(facts, &masters, &voters),
+                None => self.propose_masters_rule(facts, &masters),
+            },
+        }
+    }
+
+    /// A single master depends on its tie-breakers, which is only worthwhile if it can be replaced.
+    fn has_replica_for_failover(&self) -> bool {
+        self.nodes.iter().any(|(_, node)| node.master.is_some() && !node.flags.has(Flags::NO_FAILOVER))
+    }
+
+    /// A set chosen with CLUSTER VOTERS stays until one of its members fails or leaves. So does one with voters of revision
+    /// 1, which would refuse the planned failovers of an upgrade after each change.
+    fn keeps_config(&self) -> bool {
+        let is_present = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| !self.nodes[peer].is_failing());
+        let is_not_seen_yet = |voter: &VoterId| {
+            let node = self.nodes.find(voter.node).filter(|peer| *peer != MYSELF).map(|peer| &self.nodes[peer]);
+            node.is_some_and(|node| node.data_received.is_none() && !node.is_failing())
+        };
+        let is_older = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| self.nodes[peer].is_revision_1());
+        (self.voters.config.is_pinned || self.voters.config.all().any(is_older))
+            && self.voters.config.all().all(|voter| is_present(voter) || is_not_seen_yet(voter))
+    }
+
+    fn awaits_failover(&self, facts: &Facts, masters: &[Peer]) -> bool {
+        masters.iter().any(|peer| {
+            let last_seen = self.nodes[*peer].data_received.unwrap_or(self.stall_detector.started);
+            let is_recent = facts.now.since(last_seen) <= FAILOVER_TIMEOUTS * self.settings.node_timeout;
+            is_recent && !self.is_responsive(facts, *peer)
+        })
+    }
+
+    /// Returns true if any voter set would be ended at once, because all masters respond and their rule is to apply.
+    pub(super) fn needs_no_voter_config(&self, facts: &Facts) -> bool {
+        let has_enough_masters =
+            self.settings.voters == Policy::Auto && self.nodes.slot_owners().count() >= VOTER_COUNT;
+        (has_enough_masters || self.settings.voters == Policy::Masters || self.has_foreign_node())
+            && self.nodes.slot_owners().all(|(peer, _)| self.is_responsive(facts, peer))
+    }
+
+    /// The change back to the masters' rule.
+    fn propose_masters_rule(&self, facts: &Facts, masters: &[Peer]) -> Option<Proposal> {
+        if !self.has_voter_config() || !masters.iter().all(|peer| self.is_responsive(facts, *peer)) {
+            return None;
+        }
+        // A Redis or Valkey master has no token.
+        let voter =
+            |peer: &Peer| self.voter_id_of(*peer).unwrap_or(VoterId { node: self.nodes[*peer].id, incarnation: 0 });
+        let (members, next) = (self.voters.config.members.clone(), masters.iter().map(voter).collect());
+        Some(Proposal { config: VoterConfig { members, next, ends: true, ..VoterConfig::default() }, is_urgent: true })
+    }
+
+    /// The nodes that `cluster-voters` names. They stay voters while they are down.
+    fn propose_explicit_voters(&self, facts: &Facts, masters: &[Peer], ids: &[NodeId]) -> Option<Proposal> {
+        let voters: Vec<Peer> = ids.iter().map(|id| self.nodes.find(*id)).collect::<Option<_>>()?;
+        let is_ready = |peer: &Peer| self.is_current_voter(*peer) || self.can_vote(facts, *peer);
+        voters.iter().all(is_ready).then(|| self.change_to(facts, masters, &voters))?
+    }
+
+    fn change_to(&self, facts: &Facts, masters: &[Peer], voters: &[Peer]) -> Option<Proposal> {
+        let voter_ids_of =
+            |peers: &[Peer]| peers.iter().map(|peer| self.voter_id_of(*peer)).collect::<Option<Vec<_>>>();
+        let (current, next) = (&self.voters.config.members, voter_ids_of(voters)?);
+        let is_same = next.len() == current.len() && next.iter().all(|voter| current.contains(voter));
+        // A change that the new set cannot confirm would block the old set too.
+        let can_finish = voters.iter().filter(|peer| self.is_responsive(facts, **peer)).count() > voters.len() / 2;
+        if is_same || !can_finish {
+            return None;
+        }
+        let is_healthy = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| self.is_responsive(facts, peer));
+        let is_urgent = match self.has_voter_config() {
+            true => !(current.iter().all(is_healthy) && masters.iter().all(|peer| self.is_current_voter(*peer))),
+            // Only a cluster that has never had a set may still be under construction.
+            false => self.voters.config.version.epoch > 0,
+        };
+        let members = if self.has_voter_config() { current.clone() } else { voter_ids_of(masters)? };
+        Some(Proposal { config: VoterConfig { members, next, ..VoterConfig::default() }, is_urgent })
+    }
+
+    /// Returns the masters and enough tie-breakers, or `None` if there are too few. The order of preference is a master
+    /// without slots, a node on a host without another voter, and a node that votes already.
+    fn with_tie_breakers(&self, facts: &Facts, masters: &[Peer]) -> Option<Vec<Peer>> {
+        let mut chosen = masters.to_vec();
+        while chosen.len() < VOTER_COUNT {
+            let candidates =
+                self.nodes.iter().filter(|(peer, _)| !chosen.contains(peer) && self.can_vote(facts, *peer));
+            let (best, _) = candidates.min_by_key(|(peer, node)| {
+                let shares_host = chosen.iter().any(|other| self.nodes[*other].address.host == node.address.host);
+                (!node.is_master(), shares_host, !self.is_current_voter(*peer), node.id)
+            })?;
+            chosen.push(best);
+        }
+        Some(chosen)
+    }
+
+    /// Returns true if the node responds and takes part in this cluster. A node that was reset still answers pings, but
+    /// sends none.
+    pub(super) fn can_vote(&self, facts: &Facts, peer: Peer) -> bool {
+        let node = &self.nodes[peer];
+        let knows_this_node = node.lease_header.is_some_and(|header| node.ping_incarnation == Some(header.incarnation));
+        self.is_responsive(facts, peer) && (peer == MYSELF || knows_this_node || self.is_current_voter(peer))
+    }
+
+    fn is_current_voter(&self, peer: Peer) -> bool {
+        self.voters.config.members.iter().any(|voter| self.peer_of(voter) == Some(peer))
+    }
+
+    pub(super) fn voter_id_of(&self, peer: Peer) -> Option<VoterId> {
+        let node = &self.nodes[peer];
+        let incarnation = if peer == MYSELF {
+            Some(self.voters.incarnation)
+        } else {
+            node.lease_header.map(|header| header.incarnation)
+        };
+        // A voter that has been down since this node started keeps the token that the set has for it.
+        let recorded =
+            || self.voters.config.members.iter().find(|voter| voter.node == node.id && node.data_received.is_none());
+        incarnation.map(|incarnation| VoterId { node: node.id, incarnation }).or_else(|| recorded().copied())
+    }
+}
