@@ -24,7 +24,7 @@ const SIZE_MIN: u64 = 16 << 10;
 /// freed in the calls that follow.
 const TRIM_BLOCKS: usize = 256;
 /// Places for blocks that are kept although nothing stands in them.
-const SPARE_PLACES: usize = 64;
+const SPARE_CAPACITY: usize = 64;
 const BLOCK_OVERHEAD: u64 = size_of::<Block>() as u64;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Block {
         self.start + self.bytes.len() as u64
     }
 
-    fn held(&self) -> u64 {
+    fn capacity(&self) -> u64 {
         self.bytes.capacity() as u64
     }
 }
@@ -73,7 +73,7 @@ pub struct Backlog {
     end: u64,
     blocks: VecDeque<Block>,
     /// Capacity of all blocks.
-    held: u64,
+    allocated: u64,
     /// The offset of each cursor; a freed place is used again.
     cursors: Vec<Option<u64>>,
 }
@@ -87,7 +87,7 @@ impl Backlog {
             first: 0,
             end: 0,
             blocks: VecDeque::new(),
-            held: 0,
+            allocated: 0,
             cursors: Vec::new(),
         }
     }
@@ -116,7 +116,7 @@ impl Backlog {
     pub fn restart_at(&mut self, offset: u64) {
         assert!(self.cursors.iter().all(Option::is_none), "a replica still reads the stream that is given up");
         self.blocks.clear();
-        self.held = 0;
+        self.allocated = 0;
         self.first = offset;
         self.end = offset;
     }
@@ -192,7 +192,7 @@ impl Backlog {
         let limit = (self.size / 16).clamp(BLOCK_MIN, BLOCK_MAX);
         let capacity = wanted.clamp(BLOCK_MIN, limit);
         let block = Block { start: self.end, bytes: Vec::with_capacity(capacity as usize) };
-        self.held += block.held();
+        self.allocated += block.capacity();
         self.blocks.push_back(block);
     }
 
@@ -202,24 +202,24 @@ impl Backlog {
         if self.len() <= self.size {
             return false;
         }
-        let wanted = self.cursors.iter().flatten().min().copied().unwrap_or(u64::MAX);
+        let min_cursor = self.cursors.iter().flatten().min().copied().unwrap_or(u64::MAX);
         for _ in 0..max_blocks {
-            if !self.front_may_go(wanted) {
+            if !self.can_free_front(min_cursor) {
                 break;
             }
             let block = self.blocks.pop_front().expect("the front was just looked at");
-            self.held -= block.held();
+            self.allocated -= block.capacity();
             self.first = block.end();
         }
-        if self.blocks.capacity() > 4 * self.blocks.len() + SPARE_PLACES {
+        if self.blocks.capacity() > 4 * self.blocks.len() + SPARE_CAPACITY {
             self.blocks.shrink_to(2 * self.blocks.len());
         }
-        self.front_may_go(wanted)
+        self.can_free_front(min_cursor)
     }
 
-    fn front_may_go(&self, wanted: u64) -> bool {
+    fn can_free_front(&self, min_cursor: u64) -> bool {
         let Some(front) = self.blocks.front() else { return false };
-        self.blocks.len() > 1 && front.end() <= wanted && self.end - front.end() >= self.size
+        self.blocks.len() > 1 && front.end() <= min_cursor && self.end - front.end() >= self.size
     }
 
     /// A reader that has everything up to `offset`, which [`Backlog::can_continue_from`] must have allowed.
@@ -261,7 +261,7 @@ impl Backlog {
     /// Memory from the reader's block to the end: what its output buffer counts as, although it shares it.
     pub fn output_memory(&self, cursor: Cursor) -> u64 {
         let at = self.position(cursor);
-        self.blocks.range(self.block_of(at)..).map(|block| block.held() + BLOCK_OVERHEAD).sum()
+        self.blocks.range(self.block_of(at)..).map(|block| block.capacity() + BLOCK_OVERHEAD).sum()
     }
 
     /// Everything after `offset`, piece by piece, for a gathered write. None if it is not all held.
@@ -287,7 +287,7 @@ impl Backlog {
 
     pub fn memory(&self) -> Memory {
         let readers = self.cursors.iter().any(Option::is_some);
-        let total = self.held + self.blocks.capacity() as u64 * BLOCK_OVERHEAD;
+        let total = self.allocated + self.blocks.capacity() as u64 * BLOCK_OVERHEAD;
         let replicas = if readers { total.saturating_sub(self.size) } else { 0 };
         let bookkeeping = (self.size / BLOCK_MIN + 1) * BLOCK_OVERHEAD;
         Memory {

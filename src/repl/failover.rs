@@ -21,7 +21,7 @@ pub enum FailoverAction {
     PauseWrites,
     ResumeWrites,
     /// REPLICAOF this address, with `MasterLink::failover` set.
-    Follow(Address),
+    ReplicateFrom(Address),
     /// REPLICAOF NO ONE: the target did not take over.
     StayMaster,
     Log(LogLine),
@@ -29,16 +29,16 @@ pub enum FailoverAction {
 
 /// The arguments of FAILOVER.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct FailoverArgs {
     /// The port as it was given, whatever it is: only a replica's can match.
     pub target: Option<(String, i64)>,
     pub timeout_ms: i64,
     pub force: bool,
 }
 
-impl Wish {
+impl FailoverArgs {
     /// Whether this replica may take over.
-    pub fn names(&self, replica: &Candidate) -> bool {
+    pub fn allows_target(&self, replica: &Candidate) -> bool {
         self.target.as_ref().is_none_or(|(host, port)| replica.host.eq_ignore_ascii_case(host) && replica.port == *port)
     }
 }
@@ -46,7 +46,7 @@ impl Wish {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Abort,
-    Start(Wish),
+    Start(FailoverArgs),
 }
 
 impl Command {
@@ -57,29 +57,29 @@ impl Command {
         {
             return Ok(Command::Abort);
         }
-        let (mut wish, mut rest) = (Wish::default(), args);
-        while let [word, after @ ..] = rest {
-            rest = match (word.to_ascii_lowercase().as_slice(), after) {
-                (b"timeout", [ms, rest @ ..]) if wish.timeout_ms == 0 => {
-                    wish.timeout_ms = integer(ms)?;
-                    if wish.timeout_ms <= 0 {
+        let (mut options, mut rest) = (FailoverArgs::default(), args);
+        while let [arg, after @ ..] = rest {
+            rest = match (arg.to_ascii_lowercase().as_slice(), after) {
+                (b"timeout", [ms, rest @ ..]) if options.timeout_ms == 0 => {
+                    options.timeout_ms = integer(ms)?;
+                    if options.timeout_ms <= 0 {
                         return Err("FAILOVER timeout must be greater than 0");
                     }
                     rest
                 }
-                (b"to", [host, port, rest @ ..]) if wish.target.is_none() => {
+                (b"to", [host, port, rest @ ..]) if options.target.is_none() => {
                     let port = integer(port)?;
-                    wish.target = Some((String::from_utf8_lossy(host).into_owned(), port));
+                    options.target = Some((String::from_utf8_lossy(host).into_owned(), port));
                     rest
                 }
-                (b"force", rest) if !wish.force => {
-                    wish.force = true;
+                (b"force", rest) if !options.force => {
+                    options.force = true;
                     rest
                 }
                 _ => return Err("syntax error"),
             };
         }
-        Ok(Command::Start(wish))
+        Ok(Command::Start(options))
     }
 }
 
@@ -149,7 +149,7 @@ impl Failover {
     }
 
     /// FAILOVER. The error is without its `ERR `.
-    pub fn start(&mut self, wish: Wish, facts: &FailoverFacts<'_>) -> Result<(), &'static str> {
+    pub fn start(&mut self, options: FailoverArgs, facts: &FailoverFacts<'_>) -> Result<(), &'static str> {
         if self.is_active() {
             return Err("FAILOVER already in progress.");
         }
@@ -159,10 +159,10 @@ impl Failover {
         if facts.replicas.is_empty() {
             return Err("FAILOVER requires connected replicas.");
         }
-        if wish.force && (wish.timeout_ms == 0 || wish.target.is_none()) {
+        if options.force && (options.timeout_ms == 0 || options.target.is_none()) {
             return Err("FAILOVER with force option requires both a timeout and target HOST and IP.");
         }
-        match &wish.target {
+        match &options.target {
             Some(target) => {
                 let replica = find(facts.replicas, target).ok_or("FAILOVER target HOST and PORT is not a replica.")?;
                 if !replica.online {
@@ -172,8 +172,8 @@ impl Failover {
             }
             None => self.notice("FAILOVER requested to any replica."),
         }
-        let deadline = (wish.timeout_ms > 0).then(|| facts.now.plus(wish.timeout_ms));
-        self.phase = Phase::WaitForSync { target: wish.target, deadline, force: wish.force };
+        let deadline = (options.timeout_ms > 0).then(|| facts.now.plus(options.timeout_ms));
+        self.phase = Phase::WaitForSync { target: options.target, deadline, force: options.force };
         self.actions.push_back(FailoverAction::PauseWrites);
         Ok(())
     }
@@ -183,15 +183,15 @@ impl Failover {
         if !self.is_active() {
             return Err("No failover in progress.");
         }
-        self.give_up("Failover manually aborted");
+        self.abort_with_reason("Failover manually aborted");
         Ok(())
     }
 
     /// The target answered PSYNC (`Action::FailoverAccepted`, `Action::FailoverRejected`).
-    pub fn on_answer(&mut self, accepted: bool) {
+    pub fn on_psync_reply(&mut self, accepted: bool) {
         match self.phase {
             Phase::InProgress { .. } if accepted => self.end(),
-            Phase::InProgress { .. } => self.give_up("Failover target rejected psync request"),
+            Phase::InProgress { .. } => self.abort_with_reason("Failover target rejected psync request"),
             _ => {}
         }
     }
@@ -199,7 +199,7 @@ impl Failover {
     /// PSYNC could not even be written to the target.
     pub fn on_write_error(&mut self) {
         if matches!(self.phase, Phase::InProgress { .. }) {
-            self.give_up("Write error to failover target");
+            self.abort_with_reason("Write error to failover target");
         }
     }
 
@@ -210,28 +210,28 @@ impl Failover {
             return match target.and_then(address) {
                 Some(target) if force => {
                     self.notice(format!("FAILOVER to {target} time out exceeded, failing over."));
-                    self.go(target);
+                    self.start_handover(target);
                 }
-                _ => self.give_up("Replica never caught up before timeout"),
+                _ => self.abort_with_reason("Replica never caught up before timeout"),
             };
         }
-        let has_all = |replica: &&Candidate| replica.online && replica.ack_offset >= facts.offset;
+        let is_caught_up = |replica: &&Candidate| replica.online && replica.ack_offset >= facts.offset;
         let chosen = match &target {
-            Some(target) => find(facts.replicas, target).filter(has_all),
-            None => facts.replicas.iter().find(has_all),
+            Some(target) => find(facts.replicas, target).filter(is_caught_up),
+            None => facts.replicas.iter().find(is_caught_up),
         };
         if let Some(target) = chosen.and_then(|replica| address((replica.host.clone(), replica.port))) {
             self.notice(format!("Failover target {target} is synced, failing over."));
-            self.go(target);
+            self.start_handover(target);
         }
     }
 
-    fn go(&mut self, target: Address) {
+    fn start_handover(&mut self, target: Address) {
         self.phase = Phase::InProgress { target: target.clone() };
-        self.actions.push_back(FailoverAction::Follow(target));
+        self.actions.push_back(FailoverAction::ReplicateFrom(target));
     }
 
-    fn give_up(&mut self, why: &str) {
+    fn abort_with_reason(&mut self, why: &str) {
         let target = match &self.phase {
             Phase::WaitForSync { target: Some((host, port)), .. } => format!("{host}:{port}"),
             Phase::InProgress { target } => target.to_string(),

@@ -1,7 +1,7 @@
 //! [`Ids`]: the names of the stream's history, and the decision who may continue it.
 //!
 //! *Duty:* the two replication ids and how far the second is good for; when they change; PSYNC's decision on a
-//! master; what a snapshot tells about the stream ([`Saved`]) and what a start makes of it.
+//! master; what a snapshot tells about the stream ([`RdbReplInfo`]) and what a start makes of it.
 //! *Does not know:* the bytes (`backlog.rs`), who asks, where random ids come from.
 //! *Invariants:* two servers that have the same id and the same offset have the same data set. Whoever writes on its
 //! own takes a new id first. The second id names the history before that, up to `second_offset` bytes.
@@ -26,12 +26,12 @@ use crate::base::num;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ids {
     pub id: RunId,
-    second: Option<Second>,
+    second: Option<SecondId>,
 }
 
 /// The history before the id changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Second {
+struct SecondId {
     id: RunId,
     /// How many bytes of it this server has.
     offset: u64,
@@ -60,7 +60,7 @@ impl Ids {
 
     /// Promotion: the history up to `offset` stays known under the second id.
     pub fn shift(&mut self, new: RunId, offset: u64) -> LogLine {
-        self.follow(new, offset);
+        self.rotate(new, offset);
         LogLine::warning(format!(
             "Setting secondary replication ID to {}, valid up to offset: {}. New replication ID is {}",
             self.second_id(),
@@ -70,8 +70,8 @@ impl Ids {
     }
 
     /// `+CONTINUE` under another id: the master was promoted, and so was the history here.
-    pub fn follow(&mut self, new: RunId, offset: u64) {
-        self.second = Some(Second { id: self.id, offset });
+    pub fn rotate(&mut self, new: RunId, offset: u64) {
+        self.second = Some(SecondId { id: self.id, offset });
         self.id = new;
     }
 
@@ -82,8 +82,8 @@ impl Ids {
 
     /// A master starts from its own snapshot. Writes of its previous life after the snapshot are lost, so the id must
     /// be new, but replicas that were not ahead of the snapshot may continue.
-    pub fn resume_as_master(&mut self, saved: &Saved) {
-        self.second = Some(Second { id: saved.id, offset: saved.offset });
+    pub fn resume_as_master(&mut self, saved: &RdbReplInfo) {
+        self.second = Some(SecondId { id: saved.id, offset: saved.offset });
     }
 }
 
@@ -109,7 +109,7 @@ pub enum Decision {
         bytes: u64,
         by: Match,
     },
-    FullResync(Refusal),
+    FullResync(FullResyncReason),
 }
 
 /// Which of the two ids the replica knows us by. If it is the second, `+CONTINUE id` tells it the new one.
@@ -121,35 +121,35 @@ pub enum Match {
 
 /// Why a replica must load everything.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum FullResyncReason {
     /// It asked for it: `PSYNC ? -1`.
-    Asked,
+    Requested,
     /// Another history.
-    UnknownId { asked: Vec<u8>, ids: Ids },
+    UnknownId { requested: Vec<u8>, ids: Ids },
     /// It has bytes of the old history that we do not have.
     BeyondSecond { byte: i64, limit: i64 },
     /// Ours, but the bytes are gone, or not there yet.
-    NotHeld { byte: i64, ahead: bool },
+    NotInBacklog { byte: i64, ahead: bool },
 }
 
 /// Decides as 7.0 does: first the history, then whether the bytes are still there.
 pub fn decide(request: &Request<'_>, ids: &Ids, backlog: &Backlog) -> Decision {
-    let by = match known_by(request, ids) {
+    let by = match match_id(request, ids) {
         Ok(by) => by,
-        Err(refusal) => return Decision::FullResync(refusal),
+        Err(reason) => return Decision::FullResync(reason),
     };
     // A request for byte N has the first N-1.
-    let held = |from: &u64| backlog.can_continue_from(*from);
-    match u64::try_from(request.byte.saturating_sub(1)).ok().filter(held) {
+    let is_in_backlog = |from: &u64| backlog.can_continue_from(*from);
+    match u64::try_from(request.byte.saturating_sub(1)).ok().filter(is_in_backlog) {
         Some(from) => Decision::Continue { from, bytes: backlog.offset() - from, by },
-        None => Decision::FullResync(Refusal::NotHeld {
+        None => Decision::FullResync(FullResyncReason::NotInBacklog {
             byte: request.byte,
             ahead: request.byte > i64::try_from(backlog.offset()).unwrap_or(i64::MAX),
         }),
     }
 }
 
-fn known_by(request: &Request<'_>, ids: &Ids) -> Result<Match, Refusal> {
+fn match_id(request: &Request<'_>, ids: &Ids) -> Result<Match, FullResyncReason> {
     if request.id.eq_ignore_ascii_case(ids.id.as_bytes()) {
         return Ok(Match::Current);
     }
@@ -158,11 +158,11 @@ fn known_by(request: &Request<'_>, ids: &Ids) -> Result<Match, Refusal> {
         return Ok(Match::Second);
     }
     Err(if request.id.first() == Some(&b'?') {
-        Refusal::Asked
+        FullResyncReason::Requested
     } else if second {
-        Refusal::BeyondSecond { byte: request.byte, limit: ids.second_offset() }
+        FullResyncReason::BeyondSecond { byte: request.byte, limit: ids.second_offset() }
     } else {
-        Refusal::UnknownId { asked: request.id.to_vec(), ids: *ids }
+        FullResyncReason::UnknownId { requested: request.id.to_vec(), ids: *ids }
     })
 }
 
@@ -175,31 +175,31 @@ impl Decision {
                  from offset {}.",
                 request.byte
             ))],
-            Decision::FullResync(refusal) => refusal.log(replica),
+            Decision::FullResync(reason) => reason.log(replica),
         }
     }
 
     /// Whether `sync_partial_err` counts it: only what was not asked for.
     pub fn is_failed_partial(&self) -> bool {
-        matches!(self, Decision::FullResync(refusal) if *refusal != Refusal::Asked)
+        matches!(self, Decision::FullResync(reason) if *reason != FullResyncReason::Requested)
     }
 }
 
-impl Refusal {
+impl FullResyncReason {
     pub fn log(&self, replica: &str) -> Vec<LogLine> {
         const NOT_ACCEPTED: &str = "Partial resynchronization not accepted:";
         match self {
-            Refusal::Asked => vec![LogLine::notice(format!("Full resync requested by replica {replica}"))],
-            Refusal::UnknownId { asked, ids } => vec![LogLine::notice(format!(
+            FullResyncReason::Requested => vec![LogLine::notice(format!("Full resync requested by replica {replica}"))],
+            FullResyncReason::UnknownId { requested, ids } => vec![LogLine::notice(format!(
                 "{NOT_ACCEPTED} Replication ID mismatch (Replica asked for '{}', my replication IDs are '{}' and '{}')",
-                asked.escape_ascii(),
+                requested.escape_ascii(),
                 ids.id,
                 ids.second_id()
             ))],
-            Refusal::BeyondSecond { byte, limit } => vec![LogLine::notice(format!(
+            FullResyncReason::BeyondSecond { byte, limit } => vec![LogLine::notice(format!(
                 "{NOT_ACCEPTED} Requested offset for second ID was {byte}, but I can reply up to {limit}"
             ))],
-            Refusal::NotHeld { byte, ahead } => {
+            FullResyncReason::NotInBacklog { byte, ahead } => {
                 let mut lines = vec![LogLine::notice(format!(
                     "Unable to partial resync with replica {replica} for lack of backlog (Replica request was: {byte})."
                 ))];
@@ -227,7 +227,7 @@ pub fn full_resync_line(id: RunId, offset: u64) -> String {
 
 /// What a snapshot tells of the stream: its fields `repl-id`, `repl-offset`, `repl-stream-db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Saved {
+pub struct RdbReplInfo {
     pub id: RunId,
     pub offset: u64,
     /// The database that the stream has selected at this point.
@@ -236,29 +236,29 @@ pub struct Saved {
 
 /// The part of a server that decides whether a snapshot names the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum ReplRole {
     /// `selected`: the database of the last SELECT in the stream; None if the next write must select one.
     Master { selected: Option<u32> },
     /// `stream_db`: that of the link, or of the lost link that may still be continued; None without either.
     Replica { stream_db: Option<u32> },
 }
 
-impl Saved {
+impl RdbReplInfo {
     /// What a snapshot taken now says; None if it must say nothing, because nobody could continue from it.
-    pub fn of(ids: &Ids, backlog: &Backlog, standing: Standing) -> Option<Saved> {
-        let stream_db = match standing {
-            Standing::Master { .. } if !backlog.is_active() => return None,
+    pub fn current(ids: &Ids, backlog: &Backlog, role: ReplRole) -> Option<RdbReplInfo> {
+        let stream_db = match role {
+            ReplRole::Master { .. } if !backlog.is_active() => return None,
             // The next write selects a database anyway, so any is right.
-            Standing::Master { selected } => selected.unwrap_or(0),
-            Standing::Replica { stream_db } => stream_db?,
+            ReplRole::Master { selected } => selected.unwrap_or(0),
+            ReplRole::Replica { stream_db } => stream_db?,
         };
-        Some(Saved { id: ids.id, offset: backlog.offset(), stream_db })
+        Some(RdbReplInfo { id: ids.id, offset: backlog.offset(), stream_db })
     }
 
     /// From the fields of a snapshot; None unless all three are there and make sense. Old servers wrote -1 as the
     /// database, and a snapshot like that cannot be continued.
-    pub fn parse(id: Option<&[u8]>, offset: Option<&[u8]>, stream_db: Option<&[u8]>) -> Option<Saved> {
-        Some(Saved {
+    pub fn parse(id: Option<&[u8]>, offset: Option<&[u8]>, stream_db: Option<&[u8]>) -> Option<RdbReplInfo> {
+        Some(RdbReplInfo {
             id: RunId::parse(&id?.to_ascii_lowercase())?,
             offset: num::parse_u64(offset?).filter(|offset| i64::try_from(*offset).is_ok())?,
             stream_db: num::parse_u64(stream_db?).and_then(|db| u32::try_from(db).ok())?,

@@ -70,7 +70,7 @@ pub struct Config {
     pub delay_secs: i64,
     pub max_replicas: usize,
     /// There are hashes whose fields have deadlines, for which Redis and Valkey have a form each.
-    pub has_deadlines: bool,
+    pub has_field_ttls: bool,
 }
 
 /// A child to be started, and for whom.
@@ -90,7 +90,7 @@ impl Job {
 
 /// What becomes of a replica that asked for everything.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Placement {
+pub enum FullSyncPlan {
     /// It shares the running child; answer with the line, if there is one (SYNC has no answer).
     Joined { offset: u64, line: Option<String> },
     /// It waits: for the running child to end, or for others to arrive. [`Replicas::due`] tells when.
@@ -115,12 +115,12 @@ pub enum AfterChild {
 /// What an ACK changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ack {
-    Noted,
+    Recorded,
     /// It is ready for the stream: begin to write.
     StartStream,
     /// It says it has loaded what its child sent, but the end of that child was not seen yet: look, then call again. If
     /// the child still lives, this ACK counts when it has ended.
-    LookAfterChild,
+    CheckChild,
     /// No replica has this number.
     Unknown,
 }
@@ -140,7 +140,7 @@ pub struct Peer {
     /// What it has said is on its disk; None if it never did.
     pub disk_offset: Option<u64>,
     pub ack_time: Millis,
-    arrived: Millis,
+    requested_at: Millis,
     /// Where its data set ends and the stream begins.
     initial_offset: u64,
     cursor: Option<Cursor>,
@@ -165,8 +165,8 @@ impl Peer {
 
     /// What is to be in the data set that it gets. Valkey's form goes to its replicas alone, and never to a file: that is
     /// this server's own.
-    fn wants(&self, config: &Config) -> Filter {
-        let for_valkey = config.has_deadlines && self.options.valkey && self.options.eof;
+    fn rdb_filter(&self, config: &Config) -> Filter {
+        let for_valkey = config.has_field_ttls && self.options.valkey && self.options.eof;
         Filter { for_valkey, ..self.options.filter }
     }
 
@@ -181,7 +181,7 @@ impl Peer {
 pub struct SyncFacts {
     pub failing_over: bool,
     /// This server is a replica whose own link is down.
-    pub cut_off: bool,
+    pub master_link_down: bool,
     pub pending_output: bool,
 }
 
@@ -190,7 +190,7 @@ impl SyncFacts {
     pub fn refusal(&self, options: &Options) -> Option<&'static str> {
         if self.failing_over {
             Some("NOMASTERLINK Can't SYNC while failing over")
-        } else if self.cut_off {
+        } else if self.master_link_down {
             Some("NOMASTERLINK Can't SYNC while not connected with my master")
         } else if self.pending_output {
             Some("ERR SYNC and PSYNC are invalid with pending output")
@@ -203,7 +203,7 @@ impl SyncFacts {
 }
 
 /// Before the first full sync: a stream that nobody kept gets a new name, and is kept from now on.
-pub fn begin_history(ids: &mut Ids, backlog: &mut Backlog, new: RunId) -> Option<LogLine> {
+pub fn create_backlog(ids: &mut Ids, backlog: &mut Backlog, new: RunId) -> Option<LogLine> {
     if backlog.is_active() {
         return None;
     }
@@ -221,12 +221,12 @@ pub struct Replicas {
     peers: Vec<Peer>,
     last_ping: Millis,
     /// Since when there has been no replica.
-    none_since: Millis,
+    no_replicas_since: Millis,
 }
 
 impl Replicas {
     pub fn new(now: Millis) -> Replicas {
-        Replicas { peers: Vec::new(), last_ping: now, none_since: now }
+        Replicas { peers: Vec::new(), last_ping: now, no_replicas_since: now }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Peer> {
@@ -262,7 +262,7 @@ impl Replicas {
             has_acked: false,
             disk_offset: None,
             ack_time: now,
-            arrived: now,
+            requested_at: now,
             initial_offset: 0,
             cursor: None,
             waits_for_ack: false,
@@ -294,15 +294,15 @@ impl Replicas {
     }
 
     /// Where a replica that was just added gets its data set from.
-    pub fn place(
+    pub fn plan_full_sync(
         &mut self,
         id: PeerId,
         child: Child,
         config: &Config,
         ids: &Ids,
         backlog: &mut Backlog,
-    ) -> (Placement, Vec<LogLine>) {
-        let waits = |text: &str| (Placement::Waits, vec![LogLine::notice(text)]);
+    ) -> (FullSyncPlan, Vec<LogLine>) {
+        let waits = |text: &str| (FullSyncPlan::Waits, vec![LogLine::notice(text)]);
         match child {
             Child::Disk => match self.join(id, ids, backlog) {
                 Some(joined) => (joined, vec![LogLine::notice("Waiting for end of BGSAVE for SYNC")]),
@@ -310,7 +310,7 @@ impl Replicas {
             },
             Child::Sockets => waits("Current BGSAVE has socket target. Waiting for next BGSAVE for SYNC"),
             Child::None | Child::Other => {
-                let Some(peer) = self.get(id) else { return (Placement::Waits, Vec::new()) };
+                let Some(peer) = self.get(id) else { return (FullSyncPlan::Waits, Vec::new()) };
                 if config.diskless && peer.options.eof && config.delay_secs > 0 {
                     return waits("Delay next BGSAVE for diskless SYNC");
                 }
@@ -319,16 +319,16 @@ impl Replicas {
                         "No BGSAVE in progress, but another BG operation is active. BGSAVE for replication delayed",
                     );
                 }
-                let job = self.job(peer.wants(config), config);
+                let job = self.job(peer.rdb_filter(config), config);
                 let line = job.log();
-                (Placement::Start(job), vec![line])
+                (FullSyncPlan::Start(job), vec![line])
             }
         }
     }
 
     /// Shares the running child of another replica, if that one takes the same and its stream is kept from the same
     /// offset on, in a form that this one understands.
-    fn join(&mut self, id: PeerId, ids: &Ids, backlog: &mut Backlog) -> Option<Placement> {
+    fn join(&mut self, id: PeerId, ids: &Ids, backlog: &mut Backlog) -> Option<FullSyncPlan> {
         let wanted = self.get(id)?.options.clone();
         let fits = |peer: &&Peer| {
             peer.state == PeerState::WaitBgsaveEnd
@@ -340,13 +340,14 @@ impl Replicas {
                 && (peer.options.valkey || !wanted.valkey)
         };
         let offset = self.peers.iter().find(fits)?.initial_offset;
-        let line = self.get_mut(id)?.freeze(offset, ids, backlog);
-        Some(Placement::Joined { offset, line })
+        let line = self.get_mut(id)?.setup_full_resync(offset, ids, backlog);
+        Some(FullSyncPlan::Joined { offset, line })
     }
 
     /// The child that all who wait with this filter share.
     fn job(&self, filter: Filter, config: &Config) -> Job {
-        let waiting = self.peers.iter().filter(|p| p.state == PeerState::WaitBgsaveStart && p.wants(config) == filter);
+        let waiting =
+            self.peers.iter().filter(|p| p.state == PeerState::WaitBgsaveStart && p.rdb_filter(config) == filter);
         let all_eof = waiting.clone().all(|peer| peer.options.eof);
         let sockets = (config.diskless || filter.is_any()) && all_eof;
         let target = if sockets { Target::Sockets } else { Target::Disk };
@@ -354,13 +355,13 @@ impl Replicas {
     }
 
     /// Asked each second, and when a child has ended: the child that should be started now.
-    pub fn due(&self, now: Millis, child: Child, config: &Config) -> Option<Job> {
+    pub fn due_job(&self, now: Millis, child: Child, config: &Config) -> Option<Job> {
         if child != Child::None {
             return None;
         }
         let first = self.peers.iter().find(|peer| peer.state == PeerState::WaitBgsaveStart)?;
-        let job = self.job(first.wants(config), config);
-        let waited = job.peers.iter().filter_map(|id| self.get(*id)).map(|peer| now.since(peer.arrived)).max();
+        let job = self.job(first.rdb_filter(config), config);
+        let waited = job.peers.iter().filter_map(|id| self.get(*id)).map(|peer| now.since(peer.requested_at)).max();
         let enough = config.max_replicas > 0 && job.peers.len() >= config.max_replicas;
         (!config.diskless || enough || waited >= Some(config.delay_secs * 1_000)).then_some(job)
     }
@@ -371,7 +372,7 @@ impl Replicas {
         let offset = backlog.offset();
         let mut lines = Vec::new();
         for peer in self.peers.iter_mut().filter(|peer| job.peers.contains(&peer.id)) {
-            if let Some(line) = peer.freeze(offset, ids, backlog) {
+            if let Some(line) = peer.setup_full_resync(offset, ids, backlog) {
                 lines.push((peer.id, line));
             }
         }
@@ -406,18 +407,18 @@ impl Replicas {
         match peer.state {
             PeerState::WaitBgsaveEnd => {
                 peer.loaded |= peer.ack_offset >= peer.initial_offset;
-                Ack::LookAfterChild
+                Ack::CheckChild
             }
             PeerState::Online if peer.waits_for_ack => {
                 peer.waits_for_ack = false;
                 Ack::StartStream
             }
-            _ => Ack::Noted,
+            _ => Ack::Recorded,
         }
     }
 
     /// An empty line from the replica: it is busy, not dead.
-    pub fn heard(&mut self, id: PeerId, now: Millis) {
+    pub fn on_keepalive(&mut self, id: PeerId, now: Millis) {
         if let Some(peer) = self.get_mut(id) {
             peer.ack_time = now;
         }
@@ -445,7 +446,7 @@ impl Replicas {
             backlog.detach(cursor);
         }
         if self.peers.is_empty() {
-            self.none_since = now;
+            self.no_replicas_since = now;
         }
         Some(peer)
     }
@@ -498,7 +499,7 @@ impl Replicas {
     }
 
     /// Those that get a newline each second, so that they do not take the wait for a snapshot as silence.
-    pub fn kept_waiting(&self, child: Child) -> impl Iterator<Item = PeerId> {
+    pub fn needing_keepalive(&self, child: Child) -> impl Iterator<Item = PeerId> {
         let waits = move |peer: &&Peer| match peer.state {
             PeerState::WaitBgsaveStart => true,
             PeerState::WaitBgsaveEnd => child != Child::Sockets,
@@ -518,7 +519,7 @@ impl Replicas {
         new: RunId,
     ) -> Option<LogLine> {
         let ttl = i64::try_from(ttl_secs).unwrap_or(i64::MAX).saturating_mul(1_000);
-        if ttl == 0 || !self.peers.is_empty() || !backlog.is_active() || now.since(self.none_since) <= ttl {
+        if ttl == 0 || !self.peers.is_empty() || !backlog.is_active() || now.since(self.no_replicas_since) <= ttl {
             return None;
         }
         ids.change(new);
@@ -528,7 +529,7 @@ impl Replicas {
 
     /// The time without replicas starts over: this server has just become a master, or loaded its data set.
     pub fn restart_ttl(&mut self, now: Millis) {
-        self.none_since = now;
+        self.no_replicas_since = now;
     }
 }
 
@@ -549,12 +550,12 @@ impl Replicas {
     }
 
     /// `min_slaves_good_slaves`: how many were heard within `max_lag_secs`.
-    pub fn good(&self, now: Millis, max_lag_secs: i64) -> usize {
+    pub fn count_good(&self, now: Millis, max_lag_secs: i64) -> usize {
         self.peers.iter().filter(|peer| peer.state == PeerState::Online && peer.lag_secs(now) <= max_lag_secs).count()
     }
 
     /// Whether every replica has applied everything (SHUTDOWN waits for this).
-    pub fn all_have(&self, offset: u64) -> bool {
+    pub fn all_acked(&self, offset: u64) -> bool {
         self.peers.iter().all(|peer| peer.ack_offset == offset)
     }
 
@@ -585,7 +586,7 @@ impl Replicas {
 
 impl Peer {
     /// Its data set is that of `offset`; the stream is kept for it from there. The answer to its PSYNC.
-    fn freeze(&mut self, offset: u64, ids: &Ids, backlog: &mut Backlog) -> Option<String> {
+    fn setup_full_resync(&mut self, offset: u64, ids: &Ids, backlog: &mut Backlog) -> Option<String> {
         self.state = PeerState::WaitBgsaveEnd;
         self.initial_offset = offset;
         if !self.options.rdb_only {

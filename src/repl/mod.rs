@@ -20,9 +20,9 @@ use crate::resp::encode;
 
 pub use backlog::{Backlog, Cursor, Memory};
 pub use failover::{Failover, FailoverAction, FailoverFacts};
-pub use ids::{Decision, Ids, Refusal, Request, Saved};
+pub use ids::{Decision, FullResyncReason, Ids, RdbReplInfo, Request};
 pub use master::{PeerId, PeerState, Replicas};
-pub use replica::{Action, MasterLink, Resume, Start, Took};
+pub use replica::{Action, Consumed, MasterLink, Resume, StreamStart};
 
 /// How loud a line of the log is; the driver has the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,7 +3,7 @@
 //! *Duty:* what to send, what each byte from the master belongs to, when to give up, when to try again, and why the
 //! link is down. The driver opens the connection, writes what it is told, shows what it reads.
 //! *Does not know:* sockets, files, RDB, commands. The payload of a transfer and the stream are never copied: for
-//! each piece of input [`MasterLink::on_bytes`] says to whom it belongs ([`Took`]).
+//! each piece of input [`MasterLink::on_bytes`] says to whom it belongs ([`Consumed`]).
 //! *Invariants:* at most one connection: `Connect` is only queued when the one before is closed. [`Resume`] is the
 //! truth about the data set: it is given up as soon as the data set is no longer that of this id and offset, so a
 //! wrong continuation cannot be asked for. Actions are carried out in their order, all of them, before the next input.
@@ -17,8 +17,8 @@
 //! replica's half of `replicationCron`, `replicationCacheMaster`.
 
 mod handshake;
+pub mod link_failure;
 pub mod transfer;
-pub mod trouble;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,19 +26,19 @@ use std::fmt;
 use super::{LogLine, command};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
-pub(super) use handshake::READS_AS_VALKEY;
+pub(super) use handshake::ANNOUNCED_VALKEY_VERSION;
 use handshake::Step;
+use link_failure::{Cause, LinkFailure, Phase};
 use transfer::{Kind, Piece, Transfer};
-use trouble::{Cause, Phase, Trouble};
 
 /// How long a failed attempt is followed by nothing, where trying again at once would not help.
 const RETRY_MS: i64 = 500;
 /// The longest pause after damage, which doubles from a second.
 const BACK_OFF_MAX_MS: i64 = 16_000;
 /// Reconnections without a pause while nothing useful comes.
-const QUICK_MAX: u32 = 3;
+const MAX_IMMEDIATE_RETRIES: u32 = 3;
 /// A stream that has run so long is a sound one.
-const SOUND_MS: i64 = 10_000;
+const STABLE_MS: i64 = 10_000;
 const ACK_MS: i64 = 1_000;
 /// The pause after the first ACK for a streamed data set, which doubles up to `ACK_MS`: 7.0.15 takes no notice of one
 /// that comes before its child has ended, and sends nothing until the next.
@@ -114,7 +114,7 @@ pub enum Action {
     /// The payload is whole: load it, and answer with `on_load_result`.
     Load,
     /// What follows is the stream.
-    Online(Start),
+    Online(StreamStart),
     /// The stream has ended: forget a command or transaction that was not whole.
     Offline,
     /// The replica that was asked to take over has done so, or has not (`failover.rs`); then this link is dropped.
@@ -125,7 +125,7 @@ pub enum Action {
 
 /// How the stream begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum StreamStart {
     /// The data set stays. With a `new_id` the history goes on under it (`Ids::follow`), and replicas of this server
     /// are disconnected, so that they learn it.
     Continued { new_id: Option<RunId>, offset: u64, db: Option<u32> },
@@ -136,11 +136,11 @@ pub enum Start {
 
 /// To whom the head of the input belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Took {
+pub enum Consumed {
     /// Not enough to say: show it again with what comes next.
-    Nothing,
+    NeedMore,
     /// So many bytes were for the link.
-    Own(usize),
+    Protocol(usize),
     /// So many bytes are payload: to the file or parser.
     Payload(usize),
     /// Wait for `on_load_result` before this is looked at.
@@ -155,19 +155,19 @@ pub enum Took {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectError {
     /// Before anything was sent: the name is unknown, there is no route or no socket.
-    AtOnce,
+    Immediate,
     Refused,
     Other,
 }
 
 /// Why a connection is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub enum CloseReason {
     Eof,
     Io(String),
     /// This server closed it because it could not make sense of a command: the data set may differ from the master's,
     /// so it is loaded anew.
-    Nonsense(String),
+    InvalidStream(String),
     /// CLIENT KILL and the like.
     Killed,
 }
@@ -185,11 +185,11 @@ pub struct LoadError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadFailure {
     /// The connection broke in the middle (diskless load).
-    Cut,
+    ConnectionLost,
     /// What came is not a data set.
-    Damaged,
+    Corrupt,
     /// The file could not be written or read here.
-    Store,
+    Storage,
 }
 
 #[derive(Clone, Debug)]
@@ -219,7 +219,7 @@ enum State {
     },
     Online(Online),
     /// Given up for good: `stop`, or a rejected failover.
-    Over,
+    Stopped,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -233,7 +233,7 @@ struct Online {
     since: Millis,
     acked: Millis,
     /// How long after the last ACK the next one is due.
-    ack_pause: i64,
+    ack_interval: i64,
 }
 
 /// INFO's `master_sync_…`.
@@ -263,8 +263,8 @@ pub struct MasterLink {
     last_newline: Millis,
     down_since: Option<Millis>,
     /// The last word of the stream that has ended then.
-    heard_until: Option<Millis>,
-    trouble: Option<Trouble>,
+    last_stream_io: Option<Millis>,
+    failure: Option<LinkFailure>,
     /// Of the commands that not every handshake has, whether this one has sent them.
     sent_auth: bool,
     sent_ip: bool,
@@ -272,16 +272,16 @@ pub struct MasterLink {
     /// The use of `fallback_password` is logged only once.
     logged_fallback: bool,
     /// Reconnections without a pause since something useful came, and failures by damage in a row.
-    quick: u32,
-    damage: u32,
+    immediate_retries: u32,
+    data_errors: u32,
     actions: VecDeque<Action>,
 }
 
 /// When the next attempt is made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retry {
-    AtOnce,
-    Soon,
+    Immediately,
+    Delayed,
 }
 
 impl MasterLink {
@@ -295,19 +295,19 @@ impl MasterLink {
             on_disk: None,
             skipped_at: None,
             node: None,
-            state: State::Over,
+            state: State::Stopped,
             resume,
             last_io: now,
             last_newline: now,
             down_since: None,
-            heard_until: None,
-            trouble: None,
+            last_stream_io: None,
+            failure: None,
             sent_auth: false,
             sent_ip: false,
             sent_myid: false,
             logged_fallback: false,
-            quick: 0,
-            damage: 0,
+            immediate_retries: 0,
+            data_errors: 0,
             actions: VecDeque::new(),
         };
         link.connect(now, "Connecting to MASTER", "");
@@ -320,11 +320,11 @@ impl MasterLink {
 
     /// REPLICAOF another master: what is here may be continued there.
     pub fn retarget(&mut self, address: Address, now: Millis) {
-        self.leave(now, true);
+        self.disconnect(now, true);
         self.address = address;
-        self.trouble = None;
-        self.quick = 0;
-        self.damage = 0;
+        self.failure = None;
+        self.immediate_retries = 0;
+        self.data_errors = 0;
         self.connect(now, "Connecting to MASTER", "");
     }
 
@@ -332,18 +332,18 @@ impl MasterLink {
     /// when the id changes or the bus finds a different node there.
     pub fn expect_node(&mut self, node: MasterNode, now: Millis) {
         let Some(before) = self.node.replace(node) else { return };
-        let is_in_doubt = node.id != before.id || node.address_lost && !before.address_lost;
+        let needs_recheck = node.id != before.id || node.address_lost && !before.address_lost;
         // A load cannot be interrupted, so the change is handled after it.
-        if is_in_doubt && self.is_loading() {
+        if needs_recheck && self.is_loading() {
             self.node = Some(before);
-        } else if is_in_doubt && self.phase() != Phase::Connecting {
+        } else if needs_recheck && self.phase() != Phase::Connecting {
             self.retarget(self.address.clone(), now);
         }
     }
 
     /// REPLICAOF NO ONE: closes what is open. The link does nothing after that.
     pub fn stop(&mut self, now: Millis) {
-        self.leave(now, true);
+        self.disconnect(now, true);
         self.discard_resume();
     }
 
@@ -369,36 +369,36 @@ impl MasterLink {
             return;
         }
         let cause = match error {
-            ConnectError::AtOnce => {
+            ConnectError::Immediate => {
                 self.warning(format!("Unable to connect to MASTER: {text}"));
                 Cause::Unreachable(text.to_string())
             }
             ConnectError::Refused => Cause::Refused,
-            ConnectError::Other => Cause::Cut { phase: Phase::Connecting, how: text.to_string() },
+            ConnectError::Other => Cause::ConnectionLost { phase: Phase::Connecting, how: text.to_string() },
         };
-        if error != ConnectError::AtOnce {
+        if error != ConnectError::Immediate {
             self.warning(format!("Error condition on socket for SYNC: {text}"));
         }
-        self.state = State::Over;
-        self.fail(now, cause, Retry::Soon);
+        self.state = State::Stopped;
+        self.fail(now, cause, Retry::Delayed);
     }
 
     /// The connection is gone, whoever closed it; the driver has closed its end.
-    pub fn on_closed(&mut self, now: Millis, lost: Lost) {
+    pub fn on_closed(&mut self, now: Millis, lost: CloseReason) {
         let how = match &lost {
-            Lost::Eof => "connection lost".to_string(),
-            Lost::Killed => "closed by this server".to_string(),
-            Lost::Io(text) | Lost::Nonsense(text) => text.clone(),
+            CloseReason::Eof => "connection lost".to_string(),
+            CloseReason::Killed => "closed by this server".to_string(),
+            CloseReason::Io(text) | CloseReason::InvalidStream(text) => text.clone(),
         };
         let retry = match &mut self.state {
-            State::Waiting { .. } | State::Over => return,
+            State::Waiting { .. } | State::Stopped => return,
             State::Loading { lost, .. } => {
                 *lost = true;
                 return;
             }
             State::Connecting => {
                 self.warning(format!("Error condition on socket for SYNC: {how}"));
-                Retry::Soon
+                Retry::Delayed
             }
             State::Handshake(step) => {
                 let psync = *step == Step::Psync;
@@ -407,50 +407,50 @@ impl MasterLink {
                     true => "Master did not reply to PSYNC, will try later",
                     false => "Master did not respond to command during SYNC handshake",
                 });
-                Retry::Soon
+                Retry::Delayed
             }
             State::Header { .. } => {
                 self.warning(format!("I/O error reading bulk count from MASTER: {how}"));
-                Retry::AtOnce
+                Retry::Immediately
             }
             State::Transfer { .. } => {
                 self.warning(format!("I/O error trying to sync with MASTER: {how}"));
-                Retry::AtOnce
+                Retry::Immediately
             }
-            State::Online(_) => Retry::AtOnce,
+            State::Online(_) => Retry::Immediately,
         };
         let cause = match lost {
-            Lost::Nonsense(text) => Cause::Nonsense(text),
-            _ => Cause::Cut { phase: self.phase(), how },
+            CloseReason::InvalidStream(text) => Cause::InvalidStream(text),
+            _ => Cause::ConnectionLost { phase: self.phase(), how },
         };
-        self.leave(now, false);
+        self.disconnect(now, false);
         self.fail(now, cause, retry);
     }
 
     /// Says to whom the head of `input` belongs. Call it until the input is used up or the answer is `Nothing`,
     /// `Hold`, `Stream` or `Dropped`. First deal with what the answer names (payload goes to its file), then carry out
     /// the actions, then call again: the last payload and `Load` come out of the same call.
-    pub fn on_bytes(&mut self, now: Millis, input: &[u8]) -> Took {
+    pub fn on_bytes(&mut self, now: Millis, input: &[u8]) -> Consumed {
         match &mut self.state {
-            State::Waiting { .. } | State::Over | State::Connecting => Took::Dropped,
-            State::Loading { .. } => Took::Hold,
-            State::Online(_) => Took::Stream,
+            State::Waiting { .. } | State::Stopped | State::Connecting => Consumed::Dropped,
+            State::Loading { .. } => Consumed::Hold,
+            State::Online(_) => Consumed::Stream,
             State::Handshake(_) | State::Header { .. } => self.on_line_bytes(now, input),
             State::Transfer { transfer, .. } => {
                 let piece = transfer.feed(input);
                 if !input.is_empty() {
                     self.last_io = now;
-                    self.quick = 0;
+                    self.immediate_retries = 0;
                 }
                 match piece {
-                    Piece::Unclear => Took::Nothing,
+                    Piece::NeedMore => Consumed::NeedMore,
                     Piece::Payload(len) => {
-                        self.end_of_size();
-                        Took::Payload(len)
+                        self.begin_load_if_complete();
+                        Consumed::Payload(len)
                     }
                     Piece::End(len) => {
                         self.begin_load();
-                        if len == 0 { Took::Hold } else { Took::Own(len) }
+                        if len == 0 { Consumed::Hold } else { Consumed::Protocol(len) }
                     }
                 }
             }
@@ -458,7 +458,7 @@ impl MasterLink {
     }
 
     /// With a length nothing more comes behind the last byte, so nobody would ask again: the end is said with it.
-    fn end_of_size(&mut self) {
+    fn begin_load_if_complete(&mut self) {
         if let State::Transfer { transfer, .. } = &self.state
             && transfer.kind() == Kind::Size(transfer.read())
         {
@@ -476,11 +476,11 @@ impl MasterLink {
 
     /// The payload is not shown to the link any more: a parser reads it from the connection itself, with what is
     /// answered, and then answers with `on_load_result`.
-    pub fn parser_takes_over(&mut self) -> Option<Transfer> {
+    pub fn begin_diskless_load(&mut self) -> Option<Transfer> {
         let State::Transfer { id, offset, transfer } = &self.state else { return None };
-        let (own, kind) = ((**transfer).clone(), transfer.kind());
+        let (state, kind) = ((**transfer).clone(), transfer.kind());
         self.state = State::Loading { id: *id, offset: *offset, kind, size: 0, lost: false };
-        Some(own)
+        Some(state)
     }
 
     /// The transfer cannot go on here: the file cannot be made or written, or the parser stopped early.
@@ -498,18 +498,18 @@ impl MasterLink {
             Err(error) => return self.load_failed(now, error),
         };
         self.discard_resume();
-        (self.damage, self.skipped_at) = (0, None);
+        (self.data_errors, self.skipped_at) = (0, None);
         self.go_online(now, id, offset, db);
-        self.actions.push_back(Action::Online(Start::Loaded { id, offset, db }));
+        self.actions.push_back(Action::Online(StreamStart::Loaded { id, offset, db }));
         self.notice("MASTER <-> REPLICA sync: Finished with success");
         if lost {
-            return self.on_closed(now, Lost::Eof);
+            return self.on_closed(now, CloseReason::Eof);
         }
         // A master that streams the data set waits for this before it sends anything else.
         if matches!(kind, Kind::Mark(_)) {
             self.send_ack(now);
             if let State::Online(online) = &mut self.state {
-                online.ack_pause = FIRST_ACK_MS;
+                online.ack_interval = FIRST_ACK_MS;
             }
         }
     }
@@ -520,13 +520,13 @@ impl MasterLink {
         }
         self.warning(error.text.clone());
         let cause = match error.why {
-            LoadFailure::Cut => Cause::Cut { phase: Phase::Transfer, how: error.text },
-            LoadFailure::Damaged => Cause::BadSnapshot(error.text),
-            LoadFailure::Store => Cause::Store(error.text),
+            LoadFailure::ConnectionLost => Cause::ConnectionLost { phase: Phase::Transfer, how: error.text },
+            LoadFailure::Corrupt => Cause::BadSnapshot(error.text),
+            LoadFailure::Storage => Cause::Storage(error.text),
         };
         let open = !matches!(self.state, State::Loading { lost: true, .. });
-        self.leave(now, open);
-        self.fail(now, cause, Retry::AtOnce);
+        self.disconnect(now, open);
+        self.fail(now, cause, Retry::Immediately);
     }
 
     /// `bytes` of the stream were read.
@@ -543,7 +543,7 @@ impl MasterLink {
             online.offset += bytes;
             online.db = Some(db);
             // The connection was worth its while: if it breaks, the next one follows at once.
-            self.quick = 0;
+            self.immediate_retries = 0;
         }
     }
 
@@ -554,7 +554,7 @@ impl MasterLink {
             return;
         }
         online.acked = now;
-        online.ack_pause = (2 * online.ack_pause).min(ACK_MS);
+        online.ack_interval = (2 * online.ack_interval).min(ACK_MS);
         let offset = online.offset;
         let offset = self.complete_up_to(offset).to_string();
         // A master before 7.2 stops reading at the number.
@@ -577,26 +577,26 @@ impl MasterLink {
     /// Timeouts, retries, ACKs. Once a second is enough, more often does no harm.
     pub fn tick(&mut self, now: Millis) {
         let secs = i64::from(self.settings.timeout_secs);
-        let silent = now.since(self.last_io) > secs * 1_000;
+        let timed_out = now.since(self.last_io) > secs * 1_000;
         match &self.state {
             State::Waiting { retry_at } if now >= *retry_at => {
                 self.connect(now, "Connecting to MASTER", "");
             }
-            State::Connecting | State::Handshake(_) if silent => {
+            State::Connecting | State::Handshake(_) if timed_out => {
                 self.time_out(now, secs, "Timeout connecting to the MASTER...");
             }
-            State::Header { .. } | State::Transfer { .. } if silent => self.time_out(
+            State::Header { .. } | State::Transfer { .. } if timed_out => self.time_out(
                 now,
                 secs,
                 "Timeout receiving bulk data from MASTER... If the problem persists try to set the 'repl-timeout' \
                  parameter in redis.conf to a larger value.",
             ),
-            State::Online(_) if silent => self.time_out(now, secs, "MASTER timeout: no data nor PING received..."),
+            State::Online(_) if timed_out => self.time_out(now, secs, "MASTER timeout: no data nor PING received..."),
             State::Online(online) => {
-                let (since, acked, pause) = (online.since, online.acked, online.ack_pause);
-                if now.since(since) >= SOUND_MS {
-                    self.damage = 0;
-                    self.quick = 0;
+                let (since, acked, pause) = (online.since, online.acked, online.ack_interval);
+                if now.since(since) >= STABLE_MS {
+                    self.data_errors = 0;
+                    self.immediate_retries = 0;
                 }
                 if now.since(acked) >= pause {
                     self.send_ack(now);
@@ -609,8 +609,8 @@ impl MasterLink {
     fn time_out(&mut self, now: Millis, secs: i64, text: &str) {
         self.warning(text);
         let phase = self.phase();
-        self.leave(now, true);
-        self.fail(now, Cause::Silent { phase, secs }, Retry::AtOnce);
+        self.disconnect(now, true);
+        self.fail(now, Cause::Timeout { phase, secs }, Retry::Immediately);
     }
 
     /// When `tick` has something to do that is earlier than a second from now.
@@ -630,16 +630,17 @@ impl MasterLink {
     }
 
     /// Ends whatever goes on, remembering what can be continued. `close`: the connection is still open.
-    fn leave(&mut self, now: Millis, close: bool) {
-        let connected = !matches!(self.state, State::Waiting { .. } | State::Over | State::Loading { lost: true, .. });
+    fn disconnect(&mut self, now: Millis, close: bool) {
+        let connected =
+            !matches!(self.state, State::Waiting { .. } | State::Stopped | State::Loading { lost: true, .. });
         if close && connected {
             self.actions.push_back(Action::Close);
         }
-        match std::mem::replace(&mut self.state, State::Over) {
+        match std::mem::replace(&mut self.state, State::Stopped) {
             State::Transfer { .. } | State::Loading { .. } => self.actions.push_back(Action::AbortTransfer),
             State::Online(online) => {
                 self.down_since = Some(now);
-                self.heard_until = Some(self.last_io);
+                self.last_stream_io = Some(self.last_io);
                 self.warning("Connection with master lost.");
                 self.resume = online.id.map(|id| Resume { id, offset: online.offset, db: online.db });
                 if self.resume.is_some() {
@@ -653,20 +654,20 @@ impl MasterLink {
 
     /// After `leave`: notes why, and decides when to try again.
     fn fail(&mut self, now: Millis, cause: Cause, retry: Retry) {
-        let damage = cause.is_damage();
-        if matches!(cause, Cause::Nonsense(_)) {
+        let is_data_error = cause.is_data_error();
+        if matches!(cause, Cause::InvalidStream(_)) {
             self.discard_resume();
         }
-        if let Some(line) = Trouble::note(&mut self.trouble, now, cause, &self.address) {
+        if let Some(line) = LinkFailure::record(&mut self.failure, now, cause, &self.address) {
             self.actions.push_back(Action::Log(line));
         }
-        if damage {
-            let pause = (1_000 << self.damage.min(10)).min(BACK_OFF_MAX_MS);
-            self.damage += 1;
+        if is_data_error {
+            let pause = (1_000 << self.data_errors.min(10)).min(BACK_OFF_MAX_MS);
+            self.data_errors += 1;
             self.state = State::Waiting { retry_at: now.plus(pause) };
             self.notice(format!("The next attempt to reach the master is made in {} s", pause / 1_000));
-        } else if retry == Retry::AtOnce && self.quick < QUICK_MAX {
-            self.quick += 1;
+        } else if retry == Retry::Immediately && self.immediate_retries < MAX_IMMEDIATE_RETRIES {
+            self.immediate_retries += 1;
             self.connect(now, "Reconnecting to MASTER", " after failure");
         } else {
             self.state = State::Waiting { retry_at: now.plus(RETRY_MS) };
@@ -674,16 +675,17 @@ impl MasterLink {
     }
 
     fn go_online(&mut self, now: Millis, id: Option<RunId>, offset: u64, db: Option<u32>) {
-        self.state = State::Online(Online { id, offset, read: offset, db, since: now, acked: now, ack_pause: ACK_MS });
+        self.state =
+            State::Online(Online { id, offset, read: offset, db, since: now, acked: now, ack_interval: ACK_MS });
         self.resume = None;
         self.last_io = now;
         self.down_since = None;
-        self.trouble = None;
+        self.failure = None;
     }
 
     fn phase(&self) -> Phase {
         match &self.state {
-            State::Waiting { .. } | State::Connecting | State::Over => Phase::Connecting,
+            State::Waiting { .. } | State::Connecting | State::Stopped => Phase::Connecting,
             State::Handshake(_) => Phase::Handshake,
             State::Header { .. } | State::Transfer { .. } | State::Loading { .. } => Phase::Transfer,
             State::Online(_) => Phase::Online,
@@ -726,7 +728,7 @@ impl MasterLink {
     /// The state as ROLE spells it.
     pub fn role_state(&self) -> &'static str {
         match &self.state {
-            State::Over => "none",
+            State::Stopped => "none",
             State::Waiting { .. } => "connect",
             State::Connecting => "connecting",
             State::Handshake(_) => "handshake",
@@ -755,7 +757,7 @@ impl MasterLink {
         }
     }
 
-    /// What a snapshot may say of the stream's database (`Standing::Replica`).
+    /// What a snapshot may say of the stream's database (`ReplRole::Replica`).
     pub fn stream_db(&self) -> Option<u32> {
         match &self.state {
             // Nothing was selected yet: the stream will do so before its first write.
@@ -784,7 +786,7 @@ impl MasterLink {
 
     /// How old the data may be, in ms: since the last word of the master. `None`: there never was one.
     pub fn data_age(&self, now: Millis) -> Option<i64> {
-        let since = if self.is_online() { Some(self.last_io) } else { self.heard_until };
+        let since = if self.is_online() { Some(self.last_io) } else { self.last_stream_io };
         since.map(|since| now.since(since))
     }
 
@@ -809,11 +811,11 @@ impl MasterLink {
 
     /// `master_link_error`.
     pub fn error(&self, now: Millis) -> Option<String> {
-        self.trouble.as_ref().map(|trouble| trouble.text(now))
+        self.failure.as_ref().map(|failure| failure.text(now))
     }
 
-    pub fn trouble(&self) -> Option<&Trouble> {
-        self.trouble.as_ref()
+    pub fn failure(&self) -> Option<&LinkFailure> {
+        self.failure.as_ref()
     }
 }
 

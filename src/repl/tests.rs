@@ -7,7 +7,7 @@
 mod node;
 mod world;
 
-use super::failover::Wish;
+use super::failover::FailoverArgs;
 use super::ids::{self, Decision, Request};
 use world::World;
 
@@ -21,7 +21,7 @@ fn in_sync(replicas: usize, backlog_size: u64, seed: u64) -> World {
         world.write(0);
         world.run(50);
     }
-    world.settle(0, "the beginning");
+    world.run_until_converged(0, "the beginning");
     world
 }
 
@@ -30,7 +30,7 @@ fn syncs(world: &World) -> (u32, u32) {
 }
 
 #[test]
-fn replicas_that_are_left_alone_sync_once() {
+fn replicas_sync_once_without_faults() {
     for seed in 0..10 {
         let world = in_sync(3, 1 << 20, seed);
         assert_eq!(syncs(&world), (3, 0), "seed {seed}");
@@ -39,8 +39,8 @@ fn replicas_that_are_left_alone_sync_once() {
 
 /// The link is cut after every single byte, in either direction, from the first PING to the running stream.
 #[test]
-fn a_link_that_is_lost_at_any_point_costs_at_most_the_sync_it_interrupted() {
-    let scene = |cut_after: Option<u64>| {
+fn link_loss_at_any_byte_costs_at_most_one_extra_sync() {
+    let scenario = |cut_after: Option<u64>| {
         let mut world = World::new(2, 1 << 20, 7);
         world.cut_after = cut_after;
         world.replicaof(1, 0);
@@ -50,12 +50,12 @@ fn a_link_that_is_lost_at_any_point_costs_at_most_the_sync_it_interrupted() {
         }
         world
     };
-    let bytes = scene(None).delivered;
+    let bytes = scenario(None).delivered;
     assert!(bytes > 2_000, "{bytes}");
     let (mut again, mut continued) = (0, 0);
     for cut_after in (1..bytes).step_by(3).chain(1..400) {
-        let mut world = scene(Some(cut_after));
-        world.settle(0, &format!("cut after {cut_after}"));
+        let mut world = scenario(Some(cut_after));
+        world.run_until_converged(0, &format!("cut after {cut_after}"));
         assert_eq!(world.cut_after, None, "the cut happened");
         match syncs(&world) {
             (1, 0) => {}
@@ -73,11 +73,11 @@ fn a_link_that_is_lost_at_any_point_costs_at_most_the_sync_it_interrupted() {
 }
 
 #[test]
-fn a_loss_continues_exactly_as_far_as_the_backlog_reaches() {
+fn partial_resync_succeeds_exactly_when_the_backlog_covers_the_offset() {
     for seed in 0..30 {
         let mut world = in_sync(1, 16 << 10, seed);
         let conn = world.conn_of(1);
-        world.swallow(conn);
+        world.blackhole(conn);
         let offset = world.nodes[1].backlog.offset();
         let writes = 100 + world.rng.below(1_600);
         for _ in 0..writes {
@@ -86,30 +86,30 @@ fn a_loss_continues_exactly_as_far_as_the_backlog_reaches() {
         world.cut(conn);
         world.run(100);
         let reaches = world.nodes[0].backlog.first() <= offset;
-        world.settle(0, "after the loss");
+        world.run_until_converged(0, "after the loss");
         assert_eq!(syncs(&world), if reaches { (1, 1) } else { (2, 0) }, "seed {seed}, {writes} writes");
     }
 }
 
 #[test]
-fn silence_is_noticed_by_both_ends() {
+fn blackholed_link_times_out_and_resyncs_partially() {
     let mut world = in_sync(1, 1 << 20, 3);
     let conn = world.conn_of(1);
-    world.swallow(conn);
+    world.blackhole(conn);
     world.write(0);
     world.run(i64::from(world::TIMEOUT_SECS) * 1_000 + 3_000);
-    world.settle(0, "after the silence");
+    world.run_until_converged(0, "after the silence");
     assert_eq!(syncs(&world), (1, 1));
     assert!(world.nodes[1].log.iter().any(|line| line.contains("MASTER timeout: no data nor PING received")));
 }
 
 #[test]
-fn a_promoted_replica_is_followed_without_a_full_sync() {
+fn replicas_switch_to_promoted_replica_without_full_sync() {
     for seed in 0..30 {
         let mut world = in_sync(3, 1 << 20, seed);
         // One that follows another replica learns the new id through it.
         world.replicaof(3, 1);
-        world.settle(0, "the chain");
+        world.run_until_converged(0, "the chain");
         let before = syncs(&world).0;
         world.crash(0);
         world.promote(1);
@@ -119,14 +119,14 @@ fn a_promoted_replica_is_followed_without_a_full_sync() {
             world.run(30);
         }
         world.restart(0, Some(1));
-        world.settle(1, "after the promotion");
+        world.run_until_converged(1, "after the promotion");
         // The old master has no snapshot, so it comes back empty; the others continue.
         assert_eq!(syncs(&world).0, before + 1, "seed {seed}");
     }
 }
 
 #[test]
-fn an_old_master_that_wrote_on_is_synced_anew_and_one_that_did_not_continues() {
+fn old_master_needs_full_sync_only_if_it_diverged() {
     for (seed, writes_on) in (0..20).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut world = in_sync(2, 1 << 20, seed);
         world.promote(1);
@@ -139,7 +139,7 @@ fn an_old_master_that_wrote_on_is_synced_anew_and_one_that_did_not_continues() {
         let before = syncs(&world).0;
         let ahead = world.nodes[0].backlog.offset() > i64_to_offset(world.nodes[1].ids.second_offset());
         world.replicaof(0, 1);
-        world.settle(1, "the old master follows");
+        world.run_until_converged(1, "the old master follows");
         assert_eq!(syncs(&world).0 - before, u32::from(ahead), "seed {seed} writes_on {writes_on}");
         assert!(!writes_on || ahead);
     }
@@ -150,10 +150,10 @@ fn i64_to_offset(byte: i64) -> u64 {
 }
 
 #[test]
-fn a_replica_that_is_ahead_of_the_promoted_one_is_synced_anew() {
+fn replica_ahead_of_promoted_replica_needs_full_sync() {
     let mut world = in_sync(2, 1 << 20, 5);
     let conn = world.conn_of(1);
-    world.swallow(conn);
+    world.blackhole(conn);
     for _ in 0..10 {
         world.write(0);
         world.run(20);
@@ -164,13 +164,13 @@ fn a_replica_that_is_ahead_of_the_promoted_one_is_synced_anew() {
     world.replicaof(2, 1);
     world.run(2_000);
     world.restart(0, Some(1));
-    world.settle(1, "after the promotion");
+    world.run_until_converged(1, "after the promotion");
     assert!(world.nodes[1].log.iter().any(|line| line.contains("Requested offset for second ID was")));
     assert_eq!(world.nodes[1].full, 2);
 }
 
 #[test]
-fn a_restart_continues_from_the_snapshot() {
+fn restart_resyncs_partially_from_the_snapshot() {
     for seed in 0..20 {
         let mut world = in_sync(2, 1 << 20, seed);
         // A replica restarts.
@@ -179,7 +179,7 @@ fn a_restart_continues_from_the_snapshot() {
         (0..5).for_each(|_| world.write(0));
         world.run(500);
         world.restart(1, Some(0));
-        world.settle(0, "the replica is back");
+        world.run_until_converged(0, "the replica is back");
         assert_eq!(syncs(&world).0, 2, "seed {seed}");
 
         // The master restarts; nothing was written since its snapshot.
@@ -188,23 +188,23 @@ fn a_restart_continues_from_the_snapshot() {
         world.run(500);
         world.restart(0, None);
         (0..5).for_each(|_| world.write(0));
-        world.settle(0, "the master is back");
+        world.run_until_converged(0, "the master is back");
         assert_eq!(syncs(&world).0, 2, "seed {seed}");
 
         // It restarts from an old snapshot: what it lost, the replicas have, and must give up.
         world.save(0);
         (0..5).for_each(|_| world.write(0));
-        world.settle(0, "more writes");
+        world.run_until_converged(0, "more writes");
         world.crash(0);
         world.run(500);
         world.restart(0, None);
-        world.settle(0, "the master is back with less");
+        world.run_until_converged(0, "the master is back with less");
         assert_eq!(syncs(&world).0, 4, "seed {seed}");
     }
 }
 
 #[test]
-fn failover_goes_there_and_back_without_a_full_sync() {
+fn failover_rotates_the_master_without_full_sync() {
     for seed in 0..20 {
         let mut world = in_sync(2, 1 << 20, seed);
         for (from, to) in [(0, 1), (1, 2), (2, 0)] {
@@ -212,8 +212,9 @@ fn failover_goes_there_and_back_without_a_full_sync() {
                 world.write(from);
                 world.run(10);
             }
-            let wish = Wish { target: Some(("sim".to_string(), to as i64)), timeout_ms: 60_000, force: false };
-            world.failover(from, wish).unwrap();
+            let options =
+                FailoverArgs { target: Some(("sim".to_string(), to as i64)), timeout_ms: 60_000, force: false };
+            world.failover(from, options).unwrap();
             assert!(world.nodes[from].paused);
             for _ in 0..300 {
                 world.write(from);
@@ -224,57 +225,57 @@ fn failover_goes_there_and_back_without_a_full_sync() {
             assert!(!world.nodes[from].paused && !world.nodes[from].failover.is_active());
             let third = 3 - from - to;
             world.replicaof(third, to);
-            world.settle(to, "after the failover");
+            world.run_until_converged(to, "after the failover");
         }
         assert_eq!(syncs(&world).0, 2, "seed {seed}");
     }
 }
 
 #[test]
-fn a_failover_whose_target_has_moved_on_is_rolled_back() {
+fn failover_is_rolled_back_if_target_is_already_a_master() {
     let mut world = in_sync(2, 1 << 20, 9);
-    let wish = Wish { target: Some(("sim".to_string(), 1)), timeout_ms: 300, force: true };
+    let options = FailoverArgs { target: Some(("sim".to_string(), 1)), timeout_ms: 300, force: true };
     let conn = world.conn_of(1);
-    world.swallow(conn);
+    world.blackhole(conn);
     world.write(0);
-    world.failover(0, wish).unwrap();
+    world.failover(0, options).unwrap();
     // The target becomes a master by other means before it is asked.
     world.promote(1);
     world.run(3_000);
     assert!(world.nodes[0].is_master() && !world.nodes[0].paused);
     assert!(world.nodes[0].log.iter().any(|line| line.contains("aborted: Failover target rejected psync request")));
     world.replicaof(1, 0);
-    world.settle(0, "the roles are as before");
+    world.run_until_converged(0, "the roles are as before");
 }
 
 #[test]
-fn damaged_data_sets_are_fetched_again_until_one_is_whole() {
+fn corrupt_snapshots_are_retried_until_one_loads() {
     for seed in 0..10 {
         let mut world = World::new(3, 1 << 20, seed);
-        world.damage_one_in = 2;
+        world.corrupt_one_in = 2;
         world.replicaof(1, 0);
         world.replicaof(2, 0);
         for _ in 0..100 {
             world.write(0);
             world.run(200);
         }
-        world.damage_one_in = 0;
-        world.settle(0, "whole at last");
+        world.corrupt_one_in = 0;
+        world.run_until_converged(0, "whole at last");
     }
 }
 
 /// Everything at once. Every frame is checked by the world; at the end all must agree.
 #[test]
-fn whatever_happens_nobody_has_a_wrong_data_set_and_all_agree_in_the_end() {
+fn random_faults_never_corrupt_data_and_all_servers_converge() {
     for seed in 0..30 {
         let mut world = in_sync(3, 16 << 10, seed);
-        world.damage_one_in = 40;
+        world.corrupt_one_in = 40;
         for _ in 0..600 {
             let (at, other) = (world.rng.index(4), world.rng.index(4));
             let conns = world.conns();
             match world.rng.below(60) {
                 0 if !conns.is_empty() => world.cut(conns[at % conns.len()]),
-                1 if !conns.is_empty() => world.swallow(conns[at % conns.len()]),
+                1 if !conns.is_empty() => world.blackhole(conns[at % conns.len()]),
                 2 if world.nodes[at].alive => world.crash(at),
                 3 | 4 if !world.nodes[at].alive => {
                     let master = (at != other && world.rng.below(3) > 0).then_some(other);
@@ -283,7 +284,9 @@ fn whatever_happens_nobody_has_a_wrong_data_set_and_all_agree_in_the_end() {
                 5 if world.nodes[at].alive && at != other => world.replicaof(at, other),
                 6 if world.nodes[at].alive => world.promote(at),
                 7 | 8 if world.nodes[at].alive => world.save(at),
-                9 if world.nodes[at].alive => _ = world.failover(at, Wish { timeout_ms: 2_000, ..Wish::default() }),
+                9 if world.nodes[at].alive => {
+                    _ = world.failover(at, FailoverArgs { timeout_ms: 2_000, ..FailoverArgs::default() })
+                }
                 10 => world.nodes[at].backlog.resize(16 << world.rng.below(8)),
                 _ => {}
             }
@@ -293,7 +296,7 @@ fn whatever_happens_nobody_has_a_wrong_data_set_and_all_agree_in_the_end() {
             }
             world.run(100);
         }
-        world.damage_one_in = 0;
+        world.corrupt_one_in = 0;
         for at in 0..4 {
             if !world.nodes[at].alive {
                 world.restart(at, (at != 0).then_some(0));
@@ -307,13 +310,13 @@ fn whatever_happens_nobody_has_a_wrong_data_set_and_all_agree_in_the_end() {
         world.replicaof(2, 0);
         world.replicaof(3, 1);
         world.write(0);
-        world.settle(0, &format!("seed {seed}"));
+        world.run_until_converged(0, &format!("seed {seed}"));
     }
 }
 
 /// The decision against every request near the edges of a real history.
 #[test]
-fn only_requests_inside_the_history_are_continued() {
+fn psync_continues_only_within_the_history() {
     let mut world = in_sync(1, 16 << 10, 2);
     world.promote(1);
     (0..50).for_each(|_| world.write(1));

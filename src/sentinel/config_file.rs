@@ -12,8 +12,8 @@ use crate::base::num;
 use crate::base::quote;
 
 /// When a line has its turn, whatever its place in the file: first what holds for all, then the masters, then the rest.
-pub fn turn(words: &[Vec<u8>]) -> u8 {
-    const FIRST: [&[u8]; 9] = [
+pub fn load_phase(args: &[Vec<u8>]) -> u8 {
+    const GLOBAL_OPTIONS: [&[u8]; 9] = [
         b"announce-ip",
         b"announce-port",
         b"deny-scripts-reconfig",
@@ -24,76 +24,78 @@ pub fn turn(words: &[Vec<u8>]) -> u8 {
         b"resolve-hostnames",
         b"announce-hostnames",
     ];
-    let name = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
+    let name = args.first().map(|arg| arg.to_ascii_lowercase()).unwrap_or_default();
     match () {
-        () if FIRST.contains(&name.as_slice()) => 0,
+        () if GLOBAL_OPTIONS.contains(&name.as_slice()) => 0,
         () if name == b"monitor" => 1,
         () => 2,
     }
 }
 
 /// The host that a line names. If it is a name, [`Sentinel::set_address`] must say first where it leads.
-pub fn host(words: &[Vec<u8>]) -> Option<&[u8]> {
-    let name = words.first()?.to_ascii_lowercase();
+pub fn host(args: &[Vec<u8>]) -> Option<&[u8]> {
+    let name = args.first()?.to_ascii_lowercase();
     let has_host = matches!(name.as_slice(), b"monitor" | b"known-replica" | b"known-slave" | b"known-sentinel");
-    words.get(2).filter(|_| has_host).map(Vec::as_slice)
+    args.get(2).filter(|_| has_host).map(Vec::as_slice)
 }
 
 /// A number as C reads it: what is none is 0.
-fn number(word: &[u8]) -> i64 {
-    let digits = word.iter().enumerate().take_while(|(at, b)| b.is_ascii_digit() || (*at == 0 && **b == b'-')).count();
-    let zeros = word[..digits].iter().take_while(|b| **b == b'0').count();
-    num::parse_i64(&word[zeros.min(digits.saturating_sub(1))..digits]).unwrap_or(0)
+fn number(arg: &[u8]) -> i64 {
+    let digits = arg.iter().enumerate().take_while(|(at, b)| b.is_ascii_digit() || (*at == 0 && **b == b'-')).count();
+    let zeros = arg[..digits].iter().take_while(|b| **b == b'0').count();
+    num::parse_i64(&arg[zeros.min(digits.saturating_sub(1))..digits]).unwrap_or(0)
 }
 
-fn yes(word: &[u8], option: &str) -> Result<bool, String> {
-    match word.to_ascii_lowercase().as_slice() {
+fn parse_yes_no(arg: &[u8], option: &str) -> Result<bool, String> {
+    match arg.to_ascii_lowercase().as_slice() {
         b"yes" => Ok(true),
         b"no" => Ok(false),
         _ => Err(format!("Please specify yes or no for the {option}.")),
     }
 }
 
-fn text(word: &[u8]) -> Result<String, String> {
-    String::from_utf8(word.to_vec()).map_err(|_| "This is no text in UTF-8.".to_string())
+fn parse_utf8(arg: &[u8]) -> Result<String, String> {
+    String::from_utf8(arg.to_vec()).map_err(|_| "This is no text in UTF-8.".to_string())
 }
 
 impl Sentinel {
     /// One line, without the word `sentinel`. Lines come in the order of their [`turn`].
-    pub fn read_line(&mut self, facts: &Facts, words: &[Vec<u8>]) -> Result<(), String> {
+    pub fn read_line(&mut self, facts: &Facts, args: &[Vec<u8>]) -> Result<(), String> {
         let unknown = || Err("Unrecognized sentinel configuration statement.".to_string());
-        let Some((name, values)) = words.split_first() else { return unknown() };
+        let Some((name, values)) = args.split_first() else { return unknown() };
         let name = name.to_ascii_lowercase();
         match (name.as_slice(), values) {
-            (b"announce-ip", [ip]) => self.settings.announce_ip = text(ip)?,
+            (b"announce-ip", [ip]) => self.settings.announce_ip = parse_utf8(ip)?,
             (b"announce-port", [port]) => {
                 self.settings.announce_port = u16::try_from(number(port)).map_err(|_| "Invalid port number.")?;
             }
-            (b"deny-scripts-reconfig", [word]) => {
-                self.settings.deny_scripts_reconfig = yes(word, "deny-scripts-reconfig options")?;
+            (b"deny-scripts-reconfig", [arg]) => {
+                self.settings.deny_scripts_reconfig = parse_yes_no(arg, "deny-scripts-reconfig options")?;
             }
-            (b"resolve-hostnames", [word]) => self.settings.resolve_hostnames = yes(word, "resolve-hostnames option")?,
-            (b"announce-hostnames", [word]) => {
-                self.settings.announce_hostnames = yes(word, "announce-hostnames option")?;
+            (b"resolve-hostnames", [arg]) => {
+                self.settings.resolve_hostnames = parse_yes_no(arg, "resolve-hostnames option")?
             }
-            (b"sentinel-user", [word]) => self.settings.peer_user = (!word.is_empty()).then(|| word.clone()),
-            (b"sentinel-pass", [word]) => self.settings.peer_password = (!word.is_empty()).then(|| word.clone()),
+            (b"announce-hostnames", [arg]) => {
+                self.settings.announce_hostnames = parse_yes_no(arg, "announce-hostnames option")?;
+            }
+            (b"sentinel-user", [arg]) => self.settings.peer_user = (!arg.is_empty()).then(|| arg.clone()),
+            (b"sentinel-pass", [arg]) => self.settings.peer_password = (!arg.is_empty()).then(|| arg.clone()),
             (b"current-epoch", [epoch]) => {
                 self.current_epoch = self.current_epoch.max(num::parse_u64_lax(epoch).unwrap_or(0));
             }
-            (b"myid", [id]) if id.len() == 40 && id.is_ascii() => self.id = text(id)?,
+            (b"myid", [id]) if id.len() == 40 && id.is_ascii() => self.id = parse_utf8(id)?,
             (b"myid", [_]) => return Err("Malformed Sentinel id in myid option.".to_string()),
             (b"monitor", [name, host, port, quorum]) => {
-                let (name, quorum) = (text(name)?, number(quorum));
+                let (name, quorum) = (parse_utf8(name)?, number(quorum));
                 let address = self.read_address(host, port)?;
-                self.enter_master(facts, &name, address, quorum)?;
+                self.add_master(facts, &name, address, quorum)?;
             }
-            (_, [master, values @ ..]) if !values.is_empty() && turn(words) == 2 => {
-                let Some(key) = text(master).ok().and_then(|master| self.find_master(&master)) else {
-                    let known = is_known(&name);
+            (_, [master, values @ ..]) if !values.is_empty() && load_phase(args) == 2 => {
+                let Some(key) = parse_utf8(master).ok().and_then(|master| self.find_master(&master)) else {
+                    let known = is_master_option(&name);
                     return if known { Err("No such master with specified name.".to_string()) } else { unknown() };
                 };
-                return self.read_of_master(facts, key, &name, values);
+                return self.read_master_line(facts, key, &name, values);
             }
             _ => return unknown(),
         }
@@ -102,60 +104,60 @@ impl Sentinel {
 
     fn read_address(&self, host: &[u8], port: &[u8]) -> Result<Address, String> {
         let port = u16::try_from(number(port)).map_err(|_| "Invalid port number.")?;
-        let host = text(host)?;
-        let by_name = self.names.get(&host).copied().filter(|_| self.settings.resolve_hostnames);
+        let host = parse_utf8(host)?;
+        let by_name = self.resolved_hosts.get(&host).copied().filter(|_| self.settings.resolve_hostnames);
         let ip = host.parse().ok().or(by_name).ok_or("Can't resolve instance hostname.")?;
         Ok(Address { host, ip, port })
     }
 
-    fn read_of_master(&mut self, facts: &Facts, key: Key, name: &[u8], values: &[Vec<u8>]) -> Result<(), String> {
+    fn read_master_line(&mut self, facts: &Facts, key: Key, name: &[u8], values: &[Vec<u8>]) -> Result<(), String> {
         match (name, values) {
             (b"known-replica" | b"known-slave", [host, port]) => {
                 let address = self.read_address(host, port)?;
                 // Duplicates are skipped: release 0.1.0 wrote some, and two names can resolve to one address.
-                self.enter_replica(facts, key, address);
+                self.add_replica(facts, key, address);
             }
             // Older versions wrote it without an id; it will greet.
             (b"known-sentinel", [_, _]) => {}
             (b"known-sentinel", [host, port, id]) => {
-                let (address, id) = (self.read_address(host, port)?, text(id)?);
+                let (address, id) = (self.read_address(host, port)?, parse_utf8(id)?);
                 if self.masters[&key].find_peer(&id).is_some() {
                     return Err("Duplicate runid for sentinel.".to_string());
                 }
-                self.enter_peer(facts, key, id, address);
+                self.add_peer(facts, key, id, address);
             }
-            _ => return self.read_rule(facts, key, name, values),
+            _ => return self.read_master_option(facts, key, name, values),
         }
         Ok(())
     }
 
-    fn read_rule(&mut self, facts: &Facts, key: Key, name: &[u8], values: &[Vec<u8>]) -> Result<(), String> {
+    fn read_master_option(&mut self, facts: &Facts, key: Key, name: &[u8], values: &[Vec<u8>]) -> Result<(), String> {
         let master = self.masters.get_mut(&key).expect("it was found by name");
-        let rules = &mut master.rules;
-        let time = |word: &[u8]| Some(number(word)).filter(|ms| *ms > 0).ok_or("negative or zero time parameter.");
-        let program = |word: &[u8], what: &str| {
-            let path = text(word)?;
-            let is_there = (facts.is_program)(&path);
-            is_there.then_some(Some(path)).ok_or(format!("{what} script seems non existing or non executable."))
+        let config = &mut master.config;
+        let time = |arg: &[u8]| Some(number(arg)).filter(|ms| *ms > 0).ok_or("negative or zero time parameter.");
+        let program = |arg: &[u8], what: &str| {
+            let path = parse_utf8(arg)?;
+            let is_executable = (facts.is_executable)(&path);
+            is_executable.then_some(Some(path)).ok_or(format!("{what} script seems non existing or non executable."))
         };
         match (name, values) {
-            (b"down-after-milliseconds", [ms]) => rules.down_after = time(ms)?,
-            (b"failover-timeout", [ms]) => rules.failover_timeout = time(ms)?,
-            (b"parallel-syncs", [count]) => rules.parallel_syncs = number(count),
-            (b"notification-script", [path]) => rules.notification_script = program(path, "Notification")?,
+            (b"down-after-milliseconds", [ms]) => config.down_after = time(ms)?,
+            (b"failover-timeout", [ms]) => config.failover_timeout = time(ms)?,
+            (b"parallel-syncs", [count]) => config.parallel_syncs = number(count),
+            (b"notification-script", [path]) => config.notification_script = program(path, "Notification")?,
             (b"client-reconfig-script", [path]) => {
-                rules.client_reconfig_script = program(path, "Client reconfiguration")?;
+                config.client_reconfig_script = program(path, "Client reconfiguration")?;
             }
-            (b"lease", [word]) => rules.lease = yes(word, "lease option")?,
-            (b"auth-pass", [word]) => rules.auth_pass = Some(word.clone()),
-            (b"auth-user", [word]) => rules.auth_user = Some(word.clone()),
+            (b"lease", [arg]) => config.lease = parse_yes_no(arg, "lease option")?,
+            (b"auth-pass", [arg]) => config.auth_pass = Some(arg.clone()),
+            (b"auth-user", [arg]) => config.auth_user = Some(arg.clone()),
             (b"master-reboot-down-after-period" | b"primary-reboot-down-after-period", [ms]) => {
                 let ms = Some(number(ms)).filter(|ms| *ms >= 0);
-                rules.reboot_down_after = ms.ok_or("negative time parameter.")?;
+                config.reboot_down_after = ms.ok_or("negative time parameter.")?;
             }
             (b"rename-command", [old, new]) => {
                 let names = (old.clone(), new.clone());
-                if rules.renamed.insert(old.to_ascii_lowercase(), names).is_some() {
+                if config.renamed.insert(old.to_ascii_lowercase(), names).is_some() {
                     return Err("Same command renamed multiple times with rename-command.".to_string());
                 }
             }
@@ -170,7 +172,7 @@ impl Sentinel {
     }
 
     /// All lines that must be in the file, each with the word `sentinel`.
-    pub fn lines(&self) -> Vec<Vec<u8>> {
+    pub fn config_lines(&self) -> Vec<Vec<u8>> {
         let settings = &self.settings;
         let mut lines = Lines(Vec::new());
         lines.add("myid", &[self.id.as_bytes()]);
@@ -184,7 +186,7 @@ impl Sentinel {
             lines.add("announce-hostnames", &[b"yes"]);
         }
         for master in self.masters.values() {
-            self.add_master(&mut lines, master);
+            self.write_master_lines(&mut lines, master);
         }
         lines.add("current-epoch", &[self.current_epoch.to_string().as_bytes()]);
         if !settings.announce_ip.is_empty() {
@@ -202,37 +204,37 @@ impl Sentinel {
         lines.0
     }
 
-    fn add_master(&self, lines: &mut Lines, master: &Master) {
-        let (rules, name, times) = (&master.rules, master.name.as_bytes(), &self.times);
+    fn write_master_lines(&self, lines: &mut Lines, master: &Master) {
+        let (config, name, times) = (&master.config, master.name.as_bytes(), &self.times);
         let current = master.current_address();
         // A name can be read back only with `resolve-hostnames yes`.
         let host_and_port = |address: &Address| match self.settings.resolve_hostnames {
-            true => (self.shown(address).into_owned(), address.port.to_string()),
+            true => (self.display_host(address).into_owned(), address.port.to_string()),
             false => (address.ip.to_string(), address.port.to_string()),
         };
         let (host, port) = host_and_port(current);
-        lines.add("monitor", &[name, host.as_bytes(), port.as_bytes(), rules.quorum.to_string().as_bytes()]);
-        let mut number = |option: &str, value: i64, usual: i64| {
-            if value != usual {
+        lines.add("monitor", &[name, host.as_bytes(), port.as_bytes(), config.quorum.to_string().as_bytes()]);
+        let mut number = |option: &str, value: i64, default: i64| {
+            if value != default {
                 lines.add(option, &[name, value.to_string().as_bytes()]);
             }
         };
-        number("down-after-milliseconds", rules.down_after, times.default_down_after);
-        number("failover-timeout", rules.failover_timeout, times.default_failover_timeout);
-        number("parallel-syncs", rules.parallel_syncs, 1);
-        number("master-reboot-down-after-period", rules.reboot_down_after, 0);
+        number("down-after-milliseconds", config.down_after, times.default_down_after);
+        number("failover-timeout", config.failover_timeout, times.default_failover_timeout);
+        number("parallel-syncs", config.parallel_syncs, 1);
+        number("master-reboot-down-after-period", config.reboot_down_after, 0);
         let texts = [
-            ("notification-script", rules.notification_script.as_deref().map(str::as_bytes)),
-            ("client-reconfig-script", rules.client_reconfig_script.as_deref().map(str::as_bytes)),
-            ("auth-pass", rules.auth_pass.as_deref()),
-            ("auth-user", rules.auth_user.as_deref()),
+            ("notification-script", config.notification_script.as_deref().map(str::as_bytes)),
+            ("client-reconfig-script", config.client_reconfig_script.as_deref().map(str::as_bytes)),
+            ("auth-pass", config.auth_pass.as_deref()),
+            ("auth-user", config.auth_user.as_deref()),
         ];
         for (option, value) in texts {
             if let Some(value) = value {
                 lines.add(option, &[name, value]);
             }
         }
-        if rules.lease {
+        if config.lease {
             lines.add("lease", &[name, b"yes"]);
         }
         lines.add("config-epoch", &[name, master.config_epoch.to_string().as_bytes()]);
@@ -250,14 +252,14 @@ impl Sentinel {
             let (host, port) = host_and_port(&peer.address);
             lines.add("known-sentinel", &[name, host.as_bytes(), port.as_bytes(), peer.id.as_bytes()]);
         }
-        for (old, new) in rules.renamed.values() {
+        for (old, new) in config.renamed.values() {
             lines.add("rename-command", &[name, old, new]);
         }
     }
 }
 
-fn is_known(name: &[u8]) -> bool {
-    const OF_MASTERS: [&[u8]; 16] = [
+fn is_master_option(name: &[u8]) -> bool {
+    const MASTER_OPTIONS: [&[u8]; 16] = [
         b"lease",
         b"down-after-milliseconds",
         b"failover-timeout",
@@ -275,7 +277,7 @@ fn is_known(name: &[u8]) -> bool {
         b"master-reboot-down-after-period",
         b"primary-reboot-down-after-period",
     ];
-    OF_MASTERS.contains(&name)
+    MASTER_OPTIONS.contains(&name)
 }
 
 struct Lines(Vec<Vec<u8>>);
@@ -283,12 +285,12 @@ struct Lines(Vec<Vec<u8>>);
 impl Lines {
     fn add(&mut self, option: &str, words: &[&[u8]]) {
         let mut line = format!("sentinel {option}").into_bytes();
-        for word in words {
+        for arg in words {
             line.push(b' ');
             // Redis puts everything plain. What would not be read again as the same word needs quotes.
-            match quote::split_args(word).is_some_and(|args| args.len() == 1 && args[0] == *word) {
-                true => line.extend_from_slice(word),
-                false => quote::repr(&mut line, word),
+            match quote::split_args(arg).is_some_and(|args| args.len() == 1 && args[0] == *arg) {
+                true => line.extend_from_slice(arg),
+                false => quote::repr(&mut line, arg),
             }
         }
         self.0.push(line);

@@ -7,8 +7,8 @@
 use ::core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, VecDeque};
 
-use super::instance::{Key, Master, Who};
-use super::lines::{Line, LineKey};
+use super::instance::{InstanceId, Key, Master};
+use super::instance_link::{InstanceLink, InstanceLinkKey};
 use super::settings::{Settings, Times};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
@@ -22,7 +22,7 @@ pub struct Facts {
     /// What people call the time.
     pub wall: Millis,
     /// Whether there is a file at this path that this process may run.
-    pub is_program: fn(&str) -> bool,
+    pub is_executable: fn(&str) -> bool,
 }
 
 /// A connection that the core asked for. A number is never used again.
@@ -54,12 +54,12 @@ impl Address {
 pub enum Purpose {
     Commands,
     /// Subscribed to the channel on which sentinels greet each other.
-    Greetings,
+    PubSub,
 }
 
 /// What has become of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum LinkEvent {
     /// Connected: to this address, from that one.
     Up { remote: IpAddr, local: IpAddr },
     /// It never was there, or it has ended. The core need not close it.
@@ -105,13 +105,13 @@ pub enum Action {
     /// A request, on a link that is up. [`Sentinel::on_reply`] gets each reply, and all that comes to a subscriber.
     Send(LinkId, Vec<Vec<u8>>),
     /// Find out where this name leads, and tell [`Sentinel::set_address`].
-    LookUp(String),
+    Resolve(String),
     /// Write the configuration file. With `sync`, write it before the next action. If that fails while
     /// [`Sentinel::grants_leases`], the core's replies and requests must not be sent.
     Save {
         sync: bool,
     },
-    Tell(Event),
+    Emit(Event),
     /// For the log alone.
     Log(Level, String),
     Run(Script),
@@ -132,24 +132,24 @@ pub struct Sentinel {
     pub(super) epoch_change: (u64, Option<Millis>),
     pub(super) rng: Rng,
     pub(super) masters: BTreeMap<Key, Master>,
-    pub(super) lines: BTreeMap<LineKey, Line>,
-    pub(super) links: BTreeMap<LinkId, LineKey>,
+    pub(super) instance_links: BTreeMap<InstanceLinkKey, InstanceLink>,
+    pub(super) links: BTreeMap<LinkId, InstanceLinkKey>,
     /// Where names have led.
-    pub(super) names: BTreeMap<String, IpAddr>,
+    pub(super) resolved_hosts: BTreeMap<String, IpAddr>,
     /// Since when it trusts nothing that it has seen, because it did not run for a while.
     pub(super) tilt_since: Option<Millis>,
     pub(super) ticked_at: Option<Millis>,
-    pub(super) simulated: Simulated,
+    pub(super) simulated: SimulatedFailure,
     /// Another sentinel with the id of this one: its address, and when it was last heard.
-    pub(super) double: Option<(String, Millis)>,
+    pub(super) duplicate_id: Option<(String, Millis)>,
     /// Numbers of instances, lines and links.
-    pub(super) count: u64,
+    pub(super) id_counter: u64,
     actions: VecDeque<Action>,
 }
 
 /// What SENTINEL SIMULATE-FAILURE asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Simulated {
+pub struct SimulatedFailure {
     pub crash_after_election: bool,
     pub crash_after_promotion: bool,
 }
@@ -165,14 +165,14 @@ impl Sentinel {
             epoch_change: (0, None),
             rng: Rng::new(seed),
             masters: BTreeMap::new(),
-            lines: BTreeMap::new(),
+            instance_links: BTreeMap::new(),
             links: BTreeMap::new(),
-            names: BTreeMap::new(),
+            resolved_hosts: BTreeMap::new(),
             tilt_since: None,
             ticked_at: None,
-            simulated: Simulated::default(),
-            double: None,
-            count: 0,
+            simulated: SimulatedFailure::default(),
+            duplicate_id: None,
+            id_counter: 0,
             actions: VecDeque::new(),
         }
     }
@@ -192,10 +192,10 @@ impl Sentinel {
 
     /// Returns true if the lease is enabled for any master.
     pub fn grants_leases(&self) -> bool {
-        self.masters.values().any(|master| master.rules.lease)
+        self.masters.values().any(|master| master.config.lease)
     }
 
-    pub fn simulated(&self) -> Simulated {
+    pub fn simulated(&self) -> SimulatedFailure {
         self.simulated
     }
 
@@ -207,34 +207,34 @@ impl Sentinel {
         }
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
             let master = &self.masters[&key];
-            let replicas = master.replicas.keys().map(|replica| Who::Replica(key, *replica));
-            let peers = master.peers.keys().map(|peer| Who::Peer(key, *peer));
-            for who in [Who::Master(key)].into_iter().chain(replicas).chain(peers).collect::<Vec<_>>() {
-                self.connect(facts, who);
-                self.poll(facts, who);
+            let replicas = master.replicas.keys().map(|replica| InstanceId::Replica(key, *replica));
+            let peers = master.peers.keys().map(|peer| InstanceId::Peer(key, *peer));
+            for instance in [InstanceId::Master(key)].into_iter().chain(replicas).chain(peers).collect::<Vec<_>>() {
+                self.connect(facts, instance);
+                self.poll(facts, instance);
                 if self.tilt_since.is_none() {
-                    self.check_down(facts, who);
+                    self.check_down(facts, instance);
                 }
             }
             if self.tilt_since.is_none() {
-                self.decide(facts, key);
+                self.evaluate_master(facts, key);
                 self.ask_peers(facts, key);
             }
             self.renew(facts, key);
-            self.watch_health(facts, key);
+            self.check_health(facts, key);
         }
     }
 
     /// Who has not run for a while takes the silence of that time for a failure of others.
     fn check_tilt(&mut self, facts: &Facts) {
         let gap = self.ticked_at.replace(facts.now).map_or(0, |at| facts.now.since(at));
-        let event = |name, text: &str| Action::Tell(Event { level: Level::Warning, name, text: text.to_string() });
+        let event = |name, text: &str| Action::Emit(Event { level: Level::Warning, name, text: text.to_string() });
         if gap > self.times.tilt_trigger {
             self.tilt_since = Some(facts.now);
-            self.act(event("+tilt", "#tilt mode entered"));
+            self.push_action(event("+tilt", "#tilt mode entered"));
         } else if self.tilt_since.is_some_and(|since| facts.now.since(since) >= self.times.tilt_period) {
             self.tilt_since = None;
-            self.act(event("-tilt", "#tilt mode exited"));
+            self.push_action(event("-tilt", "#tilt mode exited"));
         }
     }
 
@@ -243,21 +243,21 @@ impl Sentinel {
         self.actions.pop_front()
     }
 
-    pub(super) fn act(&mut self, action: Action) {
+    pub(super) fn push_action(&mut self, action: Action) {
         self.actions.push_back(action);
     }
 
     pub(super) fn log(&mut self, level: Level, text: impl Into<String>) {
-        self.act(Action::Log(level, text.into()));
+        self.push_action(Action::Log(level, text.into()));
     }
 
-    pub(super) fn next_number(&mut self) -> u64 {
-        self.count += 1;
-        self.count
+    pub(super) fn next_id(&mut self) -> u64 {
+        self.id_counter += 1;
+        self.id_counter
     }
 
     /// How an address is shown to others, without its port.
-    pub(super) fn shown<'a>(&self, address: &'a Address) -> std::borrow::Cow<'a, str> {
+    pub(super) fn display_host<'a>(&self, address: &'a Address) -> std::borrow::Cow<'a, str> {
         match self.settings.announce_hostnames || !address.is_resolved() {
             true => address.host.as_str().into(),
             false => address.ip.to_string().into(),
@@ -265,41 +265,40 @@ impl Sentinel {
     }
 
     /// `10.0.0.1:6379`, `[::1]:6379`
-    pub(super) fn shown_with_port(&self, address: &Address) -> String {
-        let host = self.shown(address);
+    pub(super) fn display_address(&self, address: &Address) -> String {
+        let host = self.display_host(address);
         if host.contains(':') { format!("[{host}]:{}", address.port) } else { format!("{host}:{}", address.port) }
     }
 
     /// An event about an instance; `more` follows what says which one. The administrator's script hears of warnings.
-    pub(super) fn tell(&mut self, level: Level, name: &'static str, who: Who, more: &str) {
-        let Some(master) = self.masters.get(&who.master()) else { return };
-        let text = format!("{}{more}", self.describe_who(master, who));
-        self.tell_text(level, name, who.master(), text);
+    pub(super) fn emit(&mut self, level: Level, name: &'static str, instance: InstanceId, suffix: &str) {
+        let Some(master) = self.masters.get(&instance.master()) else { return };
+        let text = format!("{}{suffix}", self.describe_for_event(master, instance));
+        self.emit_text(level, name, instance.master(), text);
     }
 
     /// An event about a master, in its own words.
-    pub(super) fn tell_text(&mut self, level: Level, name: &'static str, master: Key, text: String) {
-        let script = self.masters.get(&master).and_then(|master| master.rules.notification_script.clone());
-        self.act(Action::Tell(Event { level, name, text: text.clone() }));
+    pub(super) fn emit_text(&mut self, level: Level, name: &'static str, master: Key, text: String) {
+        let script = self.masters.get(&master).and_then(|master| master.config.notification_script.clone());
+        self.push_action(Action::Emit(Event { level, name, text: text.clone() }));
         if let (Level::Warning, Some(path)) = (level, script) {
-            self.act(Action::Run(Script { path, arguments: vec![name.to_string(), text] }));
+            self.push_action(Action::Run(Script { path, arguments: vec![name.to_string(), text] }));
         }
     }
 
     /// `master mymaster 10.0.0.1 6379`, and for others which master they belong to.
-    fn describe_who(&self, master: &Master, who: Who) -> String {
-        let shown = |address: &Address| format!("{} {}", self.shown(address), address.port);
-        let of = || format!("@ {} {}", master.name, shown(&master.server.address));
-        match who {
-            Who::Master(_) => format!("master {} {}", master.name, shown(&master.server.address)),
-            Who::Replica(_, key) => master.replicas.get(&key).map_or(String::new(), |replica| {
+    fn describe_for_event(&self, master: &Master, instance: InstanceId) -> String {
+        let host_and_port = |address: &Address| format!("{} {}", self.display_host(address), address.port);
+        let master_suffix = || format!("@ {} {}", master.name, host_and_port(&master.server.address));
+        match instance {
+            InstanceId::Master(_) => format!("master {} {}", master.name, host_and_port(&master.server.address)),
+            InstanceId::Replica(_, key) => master.replicas.get(&key).map_or(String::new(), |replica| {
                 let address = &replica.server.address;
-                format!("slave {} {} {}", self.shown_with_port(address), shown(address), of())
+                format!("slave {} {} {}", self.display_address(address), host_and_port(address), master_suffix())
             }),
-            Who::Peer(_, key) => master
-                .peers
-                .get(&key)
-                .map_or(String::new(), |peer| format!("sentinel {} {} {}", peer.id, shown(&peer.address), of())),
+            InstanceId::Peer(_, key) => master.peers.get(&key).map_or(String::new(), |peer| {
+                format!("sentinel {} {} {}", peer.id, host_and_port(&peer.address), master_suffix())
+            }),
         }
     }
 
@@ -308,33 +307,33 @@ impl Sentinel {
     }
 
     /// Where a host is that others have named. A name of which nothing is known yet is looked up for the next time.
-    pub(super) fn locate(&mut self, host: &str, port: u16) -> Option<Address> {
+    pub(super) fn resolve_cached(&mut self, host: &str, port: u16) -> Option<Address> {
         if let Ok(ip) = host.parse() {
             return Some(Address { host: host.to_string(), ip, port });
         }
         if !self.settings.resolve_hostnames || host.is_empty() {
             return None;
         }
-        if let Some(ip) = self.names.get(host) {
+        if let Some(ip) = self.resolved_hosts.get(host) {
             return Some(Address { host: host.to_string(), ip: *ip, port });
         }
-        self.act(Action::LookUp(host.to_string()));
+        self.push_action(Action::Resolve(host.to_string()));
         None
     }
 
     /// Returns true if a host and port from a server's INFO are known to stand for `address`.
-    pub(super) fn names_address(&self, host: &str, port: u16, address: &Address) -> bool {
-        let ip = host.parse().ok().or(self.names.get(host).copied()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    pub(super) fn matches_address(&self, host: &str, port: u16, address: &Address) -> bool {
+        let ip = host.parse().ok().or(self.resolved_hosts.get(host).copied()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         Address { host: host.to_string(), ip, port }.is_same(address)
     }
 
     /// This is where a name leads now.
     pub fn set_address(&mut self, host: &str, ip: IpAddr) {
-        let is_new = self.names.insert(host.to_string(), ip).is_none();
+        let is_new = self.resolved_hosts.insert(host.to_string(), ip).is_none();
         for master in self.masters.values_mut() {
             if is_new && master.server.info.replicas.iter().any(|(listed, _)| listed == host) {
                 // The last INFO listed a replica that could not be added without its address.
-                master.server.info_asked = None;
+                master.server.info_sent_at = None;
             }
             let servers = master.replicas.values_mut().map(|replica| &mut replica.server.address);
             let peers = master.peers.values_mut().map(|peer| &mut peer.address);

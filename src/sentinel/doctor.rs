@@ -8,7 +8,7 @@ use super::instance::{Key, Master, Role};
 use crate::base::millis::Millis;
 
 /// So long a finding must last before the log has it: at a start everything is missing for a moment.
-const LASTING_MS: i64 = 5_000;
+const LOG_DELAY_MS: i64 = 5_000;
 const PERIOD_MS: i64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,9 +20,9 @@ pub struct Diagnosis {
 /// What was found at the last look, and what the log has.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
-    told: Option<Diagnosis>,
-    found: Option<(Diagnosis, Millis)>,
-    looked_at: Option<Millis>,
+    logged: Option<Diagnosis>,
+    latest: Option<(Diagnosis, Millis)>,
+    checked_at: Option<Millis>,
 }
 
 impl Sentinel {
@@ -32,49 +32,53 @@ impl Sentinel {
     }
 
     fn diagnose(&self, facts: &Facts, master: &Master) -> Diagnosis {
-        if master.server.info.is_node {
+        if master.server.info.is_cluster_node {
             let name = &master.name;
             let text = format!("'{name}' is a node of a cluster: no sentinel replaces it, the other nodes do.");
             return Diagnosis { would_succeed: false, text };
         }
-        let (all, quorum) = (master.peers.len() + 1, master.rules.quorum as usize);
-        let away: Vec<String> = master
+        let (all, quorum) = (master.peers.len() + 1, master.config.quorum as usize);
+        let unreachable: Vec<String> = master
             .peers
             .values()
             .filter(|peer| peer.down_since.is_some())
-            .map(|peer| self.shown_with_port(&peer.address))
+            .map(|peer| self.display_address(&peer.address))
             .collect();
-        let there = all - away.len();
+        let reachable = all - unreachable.len();
         let mut reasons = Vec::new();
         if self.tilt_since.is_some() {
             reasons.push("this sentinel did not run for a while and is in tilt mode".to_string());
         }
         if quorum > all {
             reasons.push(format!("the quorum is {quorum}, but only {all} sentinels are known"));
-        } else if there < quorum.max(master.majority()) {
+        } else if reachable < quorum.max(master.majority()) {
             let needed = quorum.max(master.majority());
-            let away = away.join(", ");
-            reasons.push(format!("{needed} of {all} sentinels are needed, and these are not there: {away}"));
+            let unreachable = unreachable.join(", ");
+            reasons.push(format!("{needed} of {all} sentinels are needed, and these are not there: {unreachable}"));
         }
-        let is_there = |at: Millis| facts.now.since(at) < self.times.publish_period * 3;
-        if let Some((double, _)) = self.double.as_ref().filter(|(_, at)| is_there(*at)) {
-            reasons.push(format!("the sentinel at {double} has the same id as this one"));
+        let is_recent = |at: Millis| facts.now.since(at) < self.times.publish_period * 3;
+        if let Some((duplicate, _)) = self.duplicate_id.as_ref().filter(|(_, at)| is_recent(*at)) {
+            reasons.push(format!("the sentinel at {duplicate} has the same id as this one"));
         }
         let best = self.select_replica(facts, master);
         if best.is_none() {
-            reasons.extend(self.own_master(master));
-            let unfit = master.replicas.values().filter_map(|replica| {
-                let why = self.unfit(facts, master, replica)?;
-                Some(format!("{} {why}", self.shown_with_port(&replica.server.address)))
+            reasons.extend(self.master_is_replica_message(master));
+            let ineligible = master.replicas.values().filter_map(|replica| {
+                let why = self.ineligible_reason(facts, master, replica)?;
+                Some(format!("{} {why}", self.display_address(&replica.server.address)))
             });
-            let unfit: Vec<String> = unfit.collect();
+            let ineligible: Vec<String> = ineligible.collect();
             let none = "no replica is known".to_string();
-            reasons.push(if unfit.is_empty() { none } else { format!("no replica is fit: {}", unfit.join(", ")) });
+            reasons.push(if ineligible.is_empty() {
+                none
+            } else {
+                format!("no replica is fit: {}", ineligible.join(", "))
+            });
         }
         let name = &master.name;
         let text = match best.filter(|_| reasons.is_empty()) {
             Some(best) => {
-                let best = self.shown_with_port(&master.replicas[&best].server.address);
+                let best = self.display_address(&master.replicas[&best].server.address);
                 format!("A failover of '{name}' would succeed: {best} would take over.")
             }
             None => format!("A failover of '{name}' would not succeed: {}.", reasons.join("; ")),
@@ -83,25 +87,27 @@ impl Sentinel {
     }
 
     /// A replica is watched in the place of a master.
-    fn own_master(&self, master: &Master) -> Option<String> {
+    fn master_is_replica_message(&self, master: &Master) -> Option<String> {
         let server = &master.server;
         let followed = server.info.master.as_ref().filter(|_| server.role == Role::Replica);
         followed.map(|(host, port)| {
-            format!("{} is itself a replica, of {host}:{port}", self.shown_with_port(&server.address))
+            format!("{} is itself a replica, of {host}:{port}", self.display_address(&server.address))
         })
     }
 
     /// SENTINEL DOCTOR: the diagnosis, and whether the master would stop when it is replaced.
-    pub fn doctor_in_words(&self, facts: &Facts, name: &str) -> Result<String, Refusal> {
+    pub fn doctor_report(&self, facts: &Facts, name: &str) -> Result<String, Refusal> {
         let mut text = self.doctor(facts, name)?.text;
-        let Some(master) = self.master(name).filter(|master| !master.server.info.is_node) else { return Ok(text) };
-        text += &match self.lease_in_words(master).strip_prefix("off: ") {
+        let Some(master) = self.master(name).filter(|master| !master.server.info.is_cluster_node) else {
+            return Ok(text);
+        };
+        text += &match self.lease_status(master).strip_prefix("off: ") {
             Some(why) => format!("\nThe old master would take writes until it hears of it, as it has no lease: {why}."),
             None => "\nThe old master would take no writes any more: it has a lease.".to_string(),
         };
         let best = self.select_replica(facts, master).map(|replica| &master.replicas[&replica]);
-        if let Some(strayed) = self.own_master(master).filter(|_| best.is_some()) {
-            text += &format!("\n{strayed}: that one is the master to watch.");
+        if let Some(message) = self.master_is_replica_message(master).filter(|_| best.is_some()) {
+            text += &format!("\n{message}: that one is the master to watch.");
         }
         if self.is_tied(facts, master) {
             text += &format!(
@@ -110,7 +116,7 @@ impl Sentinel {
             );
         }
         if let Some(best) = best.filter(|best| best.lacks_leases) {
-            let best = self.shown_with_port(&best.server.address);
+            let best = self.display_address(&best.server.address);
             text +=
                 &format!("\n{best} would take writes from its promotion on, and have no lease: it does not know them.");
         }
@@ -118,25 +124,25 @@ impl Sentinel {
     }
 
     /// Logs what has changed for longer than a moment. Which replica is the best changes all the time, and does not count.
-    pub(super) fn watch_health(&mut self, facts: &Facts, key: Key) {
+    pub(super) fn check_health(&mut self, facts: &Facts, key: Key) {
         let health = &self.masters[&key].health;
-        if health.looked_at.is_some_and(|at| facts.now.since(at) < PERIOD_MS) {
+        if health.checked_at.is_some_and(|at| facts.now.since(at) < PERIOD_MS) {
             return;
         }
-        let now = self.diagnose(facts, &self.masters[&key]);
+        let current = self.diagnose(facts, &self.masters[&key]);
         let is_same = |a: &Diagnosis, b: &Diagnosis| a.would_succeed && b.would_succeed || a == b;
         let health = &mut self.masters.get_mut(&key).expect("the caller has it").health;
-        health.looked_at = Some(facts.now);
-        let since = match &health.found {
-            Some((found, since)) if is_same(found, &now) => *since,
+        health.checked_at = Some(facts.now);
+        let since = match &health.latest {
+            Some((found, since)) if is_same(found, &current) => *since,
             _ => facts.now,
         };
-        health.found = Some((now.clone(), since));
-        let is_told = health.told.as_ref().is_some_and(|told| is_same(told, &now));
-        if !is_told && facts.now.since(since) >= LASTING_MS {
-            health.told = Some(now.clone());
-            let level = if now.would_succeed { Level::Notice } else { Level::Warning };
-            self.log(level, now.text);
+        health.latest = Some((current.clone(), since));
+        let is_logged = health.logged.as_ref().is_some_and(|logged| is_same(logged, &current));
+        if !is_logged && facts.now.since(since) >= LOG_DELAY_MS {
+            health.logged = Some(current.clone());
+            let level = if current.would_succeed { Level::Notice } else { Level::Warning };
+            self.log(level, current.text);
         }
     }
 }

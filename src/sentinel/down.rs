@@ -7,108 +7,112 @@ use ::core::net::IpAddr;
 
 use super::core::{Facts, Level, Purpose, Sentinel};
 use super::failover::State;
-use super::instance::{Key, Role, Who};
-use super::lines::Question;
+use super::instance::{InstanceId, Key, Role};
+use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
 /// While others do not agree yet, or have not voted, they are asked so many times in an ask period.
-const URGENCY: i64 = 10;
+const URGENT_ASKS_PER_PERIOD: i64 = 10;
 
 impl Sentinel {
-    pub(super) fn on_pong(&mut self, facts: &Facts, who: Who, reply: Element<'_>) {
-        let Some(line) = self.line_of(who).and_then(|key| self.lines.get_mut(&key)) else { return };
-        line.answered_at = facts.now;
+    pub(super) fn on_pong(&mut self, facts: &Facts, instance: InstanceId, reply: Element<'_>) {
+        let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get_mut(&key)) else {
+            return;
+        };
+        link.answered_at = facts.now;
         let (Element::Status(text) | Element::Error(text)) = reply else { return };
-        let is_well = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"].iter().any(|start| text.starts_with(start));
-        if is_well {
-            (line.available_at, line.ping_since) = (facts.now, None);
+        let is_valid = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"].iter().any(|start| text.starts_with(start));
+        if is_valid {
+            (link.available_at, link.ping_since) = (facts.now, None);
         }
-        if let (Who::Master(key), true) = (who, text.starts_with(b"PONG"))
+        if let (InstanceId::Master(key), true) = (instance, text.starts_with(b"PONG"))
             && let Some(master) = self.masters.get_mut(&key)
         {
             master.rebooted_at = None;
         }
-        let Some(server) = self.server_mut(who) else { return };
+        let Some(server) = self.server_mut(instance) else { return };
         // A script that never ends keeps it from answering: it is asked to end it once, when it counts as down.
         if text.starts_with(b"BUSY") && server.down_since.is_some() && !server.is_script_killed {
             server.is_script_killed = true;
-            self.ask(who, Question::None, vec![b"SCRIPT".to_vec(), b"KILL".to_vec()]);
+            self.send_request(instance, PendingRequest::Ignored, vec![b"SCRIPT".to_vec(), b"KILL".to_vec()]);
         }
     }
 
     /// How long an instance has been silent.
-    fn silence(&self, facts: &Facts, who: Who) -> i64 {
-        let Some(line) = self.line_of(who).and_then(|key| self.lines.get(&key)) else { return 0 };
-        match line.ping_since {
+    fn unresponsive_ms(&self, facts: &Facts, instance: InstanceId) -> i64 {
+        let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key)) else {
+            return 0;
+        };
+        match link.ping_since {
             Some(since) => facts.now.since(since),
-            None if !line.is_up() => facts.now.since(line.available_at),
+            None if !link.is_up() => facts.now.since(link.available_at),
             None => 0,
         }
     }
 
-    pub(super) fn check_down(&mut self, facts: &Facts, who: Who) {
-        let Some(master) = self.masters.get(&who.master()) else { return };
-        let down_after = master.rules.down_after;
-        let mut is_down = self.silence(facts, who) > down_after;
-        if let Who::Master(_) = who {
+    pub(super) fn check_down(&mut self, facts: &Facts, instance: InstanceId) {
+        let Some(master) = self.masters.get(&instance.master()) else { return };
+        let down_after = master.config.down_after;
+        let mut is_down = self.unresponsive_ms(facts, instance) > down_after;
+        if let InstanceId::Master(_) = instance {
             let server = &master.server;
             let wait = down_after + self.times.info_period * 2;
             is_down |= server.role == Role::Replica && facts.now.since(server.role_since) > wait;
             is_down |= self.is_behind_replica(facts, master);
             is_down |= self.has_unannounced_successor(facts, master);
-            let is_over = |at: Millis| facts.now.since(at) > master.rules.reboot_down_after;
+            let is_over = |at: Millis| facts.now.since(at) > master.config.reboot_down_after;
             is_down |= master.rebooted_at.is_some_and(is_over);
         }
-        self.refresh_links(facts, who, down_after);
-        let Some(since) = self.down_since_mut(who) else { return };
+        self.close_idle_links(facts, instance, down_after);
+        let Some(since) = self.down_since_mut(instance) else { return };
         if is_down && since.is_none() {
             *since = Some(facts.now);
-            self.tell(Level::Warning, "+sdown", who, "");
+            self.emit(Level::Warning, "+sdown", instance, "");
         } else if !is_down && since.take().is_some() {
-            if let Some(server) = self.server_mut(who) {
+            if let Some(server) = self.server_mut(instance) {
                 server.is_script_killed = false;
             }
-            self.tell(Level::Warning, "-sdown", who, "");
+            self.emit(Level::Warning, "-sdown", instance, "");
         }
     }
 
-    fn down_since_mut(&mut self, who: Who) -> Option<&mut Option<Millis>> {
-        let master = self.masters.get_mut(&who.master())?;
-        Some(match who {
-            Who::Master(_) => &mut master.server.down_since,
-            Who::Replica(_, key) => &mut master.replicas.get_mut(&key)?.server.down_since,
-            Who::Peer(_, key) => &mut master.peers.get_mut(&key)?.down_since,
+    fn down_since_mut(&mut self, instance: InstanceId) -> Option<&mut Option<Millis>> {
+        let master = self.masters.get_mut(&instance.master())?;
+        Some(match instance {
+            InstanceId::Master(_) => &mut master.server.down_since,
+            InstanceId::Replica(_, key) => &mut master.replicas.get_mut(&key)?.server.down_since,
+            InstanceId::Peer(_, key) => &mut master.peers.get_mut(&key)?.down_since,
         })
     }
 
     /// A connection on which nothing comes may be a dead one: the other side has restarted and does not know it.
-    fn refresh_links(&mut self, facts: &Facts, who: Who, down_after: i64) {
-        let Some(key) = self.line_of(who) else { return };
-        let (line, times) = (&self.lines[&key], &self.times);
-        let silence = facts.now.since(line.answered_at);
-        let age = |conn: &Option<super::lines::Conn>| {
+    fn close_idle_links(&mut self, facts: &Facts, instance: InstanceId, down_after: i64) {
+        let Some(key) = self.instance_link_of(instance) else { return };
+        let (link, times) = (&self.instance_links[&key], &self.times);
+        let silence = facts.now.since(link.answered_at);
+        let age = |conn: &Option<super::instance_link::Conn>| {
             conn.as_ref().filter(|conn| conn.local.is_some()).map_or(0, |conn| facts.now.since(conn.since))
         };
         // Soon at first. Who is stopped but there has a queue of connections, which must not fill up.
-        let patience = (silence / 2).clamp(2 * times.ping_period, times.min_link_reconnect_period);
-        let is_waiting = line.ping_since.is_some_and(|since| facts.now.since(since) > down_after / 2);
-        let is_mute = is_waiting && silence > down_after / 2 && age(&line.commands) > patience;
-        let is_deaf = age(&line.greetings) > times.min_link_reconnect_period
-            && facts.now.since(line.greeted_at) > times.publish_period * 3;
-        if is_mute {
+        let min_age = (silence / 2).clamp(2 * times.ping_period, times.min_link_reconnect_period);
+        let is_waiting = link.ping_since.is_some_and(|since| facts.now.since(since) > down_after / 2);
+        let is_commands_idle = is_waiting && silence > down_after / 2 && age(&link.commands) > min_age;
+        let is_pubsub_idle = age(&link.pubsub) > times.min_link_reconnect_period
+            && facts.now.since(link.pubsub_active_at) > times.publish_period * 3;
+        if is_commands_idle {
             self.close(key, Purpose::Commands);
         }
-        if is_deaf {
-            self.close(key, Purpose::Greetings);
+        if is_pubsub_idle {
+            self.close(key, Purpose::PubSub);
         }
     }
 
     pub(super) fn check_odown(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let agreed = 1 + master.peers.values().filter(|peer| peer.sees_master_down).count();
-        let is_down = master.server.down_since.is_some() && agreed >= master.rules.quorum as usize;
-        let (quorum, who) = (master.rules.quorum, Who::Master(key));
+        let is_down = master.server.down_since.is_some() && agreed >= master.config.quorum as usize;
+        let (quorum, instance) = (master.config.quorum, InstanceId::Master(key));
         if is_down == master.odown_since.is_some() {
             return;
         }
@@ -117,8 +121,8 @@ impl Sentinel {
         // What came to nothing with an earlier failure says nothing about the next.
         master.failures = 0;
         match is_down {
-            true => self.tell(Level::Warning, "+odown", who, &format!(" #quorum {agreed}/{quorum}")),
-            false => self.tell(Level::Warning, "-odown", who, ""),
+            true => self.emit(Level::Warning, "+odown", instance, &format!(" #quorum {agreed}/{quorum}")),
+            false => self.emit(Level::Warning, "-odown", instance, ""),
         }
     }
 
@@ -127,7 +131,7 @@ impl Sentinel {
         let ask_period = self.times.ask_period;
         let master = self.masters.get_mut(&key).expect("the caller has it");
         let candidate = master.failover.as_ref().filter(|it| it.state == State::WaitStart && !it.is_forced);
-        let candidate = candidate.map(|failover| failover.epoch).or(master.keeping_epoch());
+        let candidate = candidate.map(|failover| failover.epoch).or(master.reconfirmation_epoch());
         let is_down = master.server.down_since.is_some();
         let mut due = Vec::new();
         for (peer, it) in &mut master.peers {
@@ -135,11 +139,11 @@ impl Sentinel {
             if is_over(it.answered_at, ask_period * 5) {
                 (it.sees_master_down, it.vote.leader) = (false, None);
             }
-            let is_open = match candidate {
+            let is_undecided = match candidate {
                 Some(epoch) => it.vote.epoch != epoch || it.vote.leader.is_none(),
                 None => !it.sees_master_down,
             };
-            let period = if is_open { ask_period / URGENCY } else { ask_period };
+            let period = if is_undecided { ask_period / URGENT_ASKS_PER_PERIOD } else { ask_period };
             if (is_down || candidate.is_some()) && is_over(it.asked_at, period) {
                 due.push(*peer);
             }
@@ -148,18 +152,18 @@ impl Sentinel {
         let epoch = candidate.unwrap_or(self.current_epoch);
         let id = if candidate.is_some() { self.id.clone() } else { "*".to_string() };
         for peer in due {
-            let who = Who::Peer(key, peer);
-            let words = [
+            let instance = InstanceId::Peer(key, peer);
+            let args = [
                 "SENTINEL",
                 "is-master-down-by-addr",
-                &self.shown(&address),
+                &self.display_host(&address),
                 &address.port.to_string(),
                 &epoch.to_string(),
                 &id,
             ];
-            let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-            let question = Question::IsDown { ip: address.ip, port: address.port };
-            if !self.is_overloaded(who) && self.ask(who, question, request) {
+            let request = args.iter().map(|word| word.as_bytes().to_vec()).collect();
+            let pending = PendingRequest::IsDown { ip: address.ip, port: address.port };
+            if !self.is_overloaded(instance) && self.send_request(instance, pending, request) {
                 let master = self.masters.get_mut(&key).expect("the caller has it");
                 master.peers.get_mut(&peer).expect("it was asked").asked_at = Some(facts.now);
             }
@@ -167,17 +171,23 @@ impl Sentinel {
     }
 
     /// A sentinel says what it sees, and for whom it has voted.
-    pub(super) fn on_opinion(&mut self, facts: &Facts, who: Who, about: (IpAddr, u16), reply: &[Element<'_>]) {
+    pub(super) fn on_is_master_down_reply(
+        &mut self,
+        facts: &Facts,
+        instance: InstanceId,
+        master_address: (IpAddr, u16),
+        reply: &[Element<'_>],
+    ) {
         let (
-            Who::Peer(key, peer),
+            InstanceId::Peer(key, peer),
             [Element::Array(3), Element::Int(is_down), Element::Bulk(leader), Element::Int(epoch)],
-        ) = (who, reply)
+        ) = (instance, reply)
         else {
             return;
         };
         let Some(master) = self.masters.get_mut(&key) else { return };
         // Meanwhile another may have become the master.
-        let is_current = (master.server.address.ip, master.server.address.port) == about;
+        let is_current = (master.server.address.ip, master.server.address.port) == master_address;
         let Some(it) = master.peers.get_mut(&peer).filter(|_| is_current) else { return };
         it.answered_at = Some(facts.now);
         it.sees_master_down = *is_down == 1;
@@ -189,6 +199,6 @@ impl Sentinel {
                 self.log(Level::Warning, text);
             }
         }
-        self.decide(facts, key);
+        self.evaluate_master(facts, key);
     }
 }

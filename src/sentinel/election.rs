@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use super::core::{Action, Facts, Level, Sentinel};
-use super::instance::{Key, Master, Rest, Vote};
+use super::instance::{FailoverBackoff, Key, Master, Vote};
 
 /// So long at most others wait in addition, so that not all begin at once.
 const DESYNC_MS: u64 = 1_000;
 
 /// What SENTINEL IS-MASTER-DOWN-BY-ADDR answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DownAnswer {
+pub struct IsMasterDownReply {
     pub is_down: bool,
     /// `*`: it was not asked for a vote, or has none to tell.
     pub leader: String,
@@ -28,29 +28,38 @@ pub(super) enum Outcome {
     Lost,
     /// Nobody can win any more.
     Split,
-    Open,
+    Undecided,
 }
 
 impl Sentinel {
     /// Another sentinel asks, and wants a vote unless `run_id` is `*`. The actions that this leaves behind come before
     /// the answer leaves.
-    pub fn is_master_down(&mut self, facts: &Facts, ip: &str, port: i64, epoch: i64, run_id: &str) -> DownAnswer {
-        let nothing = DownAnswer { is_down: false, leader: "*".to_string(), leader_epoch: 0 };
-        let Some(address) = u16::try_from(port).ok().and_then(|port| self.locate(ip, port)) else { return nothing };
+    pub fn is_master_down(
+        &mut self,
+        facts: &Facts,
+        ip: &str,
+        port: i64,
+        epoch: i64,
+        run_id: &str,
+    ) -> IsMasterDownReply {
+        let no_vote = IsMasterDownReply { is_down: false, leader: "*".to_string(), leader_epoch: 0 };
+        let Some(address) = u16::try_from(port).ok().and_then(|port| self.resolve_cached(ip, port)) else {
+            return no_vote;
+        };
         let found = self.masters.iter().find(|(_, master)| master.server.address.is_same(&address));
-        let Some((key, master)) = found.map(|(key, master)| (*key, master)) else { return nothing };
+        let Some((key, master)) = found.map(|(key, master)| (*key, master)) else { return no_vote };
         let is_down = self.tilt_since.is_none() && master.server.down_since.is_some();
         if run_id == "*" {
-            return DownAnswer { is_down, ..nothing };
+            return IsMasterDownReply { is_down, ..no_vote };
         }
         self.vote(facts, key, epoch.max(0) as u64, run_id);
         let vote = &self.masters[&key].vote;
-        DownAnswer { is_down, leader: vote.leader.clone().unwrap_or(nothing.leader), leader_epoch: vote.epoch }
+        IsMasterDownReply { is_down, leader: vote.leader.clone().unwrap_or(no_vote.leader), leader_epoch: vote.epoch }
     }
 
     pub(super) fn vote(&mut self, facts: &Facts, key: Key, epoch: u64, candidate: &str) {
         self.learn_epoch(key, epoch);
-        let wait = self.masters[&key].rules.failover_timeout * 2 + self.rng.below(DESYNC_MS) as i64;
+        let wait = self.masters[&key].config.failover_timeout * 2 + self.rng.below(DESYNC_MS) as i64;
         let master = self.masters.get_mut(&key).expect("the caller has it");
         if master.vote.epoch >= epoch || self.current_epoch > epoch {
             return;
@@ -58,18 +67,18 @@ impl Sentinel {
         (master.vote.leader, master.vote.epoch) = (Some(candidate.to_string()), epoch);
         if candidate != self.id {
             let leader = Some(candidate.to_string());
-            master.rest = Some(Rest { until: facts.now.plus(wait), leader, is_told: false });
+            master.backoff = Some(FailoverBackoff { until: facts.now.plus(wait), leader, is_logged: false });
         }
-        if self.masters[&key].keeping_epoch() != Some(epoch) {
+        if self.masters[&key].reconfirmation_epoch() != Some(epoch) {
             self.withhold_lease(facts, key);
         }
-        self.act(Action::Save { sync: true });
-        self.tell_text(Level::Warning, "+vote-for-leader", key, format!("{candidate} {epoch}"));
+        self.push_action(Action::Save { sync: true });
+        self.emit_text(Level::Warning, "+vote-for-leader", key, format!("{candidate} {epoch}"));
     }
 
     /// How the election of this epoch stands for this sentinel.
     pub(super) fn outcome(&self, master: &Master, epoch: u64) -> Outcome {
-        let needed = master.majority().max(master.rules.quorum as usize);
+        let needed = master.majority().max(master.config.quorum as usize);
         let others = master.peers.values().map(|peer| &peer.vote);
         let votes: Vec<&str> = others
             .chain([&master.vote])
@@ -79,16 +88,17 @@ impl Sentinel {
         // Who is gone will not vote any more. Should it have voted before, where this one cannot see it, its candidate has
         // won in an older epoch than the next.
         let may_vote = |vote: &Vote| vote.epoch != epoch || vote.leader.is_none();
-        let open = master.peers.values().filter(|peer| peer.down_since.is_none() && may_vote(&peer.vote)).count()
-            + usize::from(may_vote(&master.vote));
+        let outstanding =
+            master.peers.values().filter(|peer| peer.down_since.is_none() && may_vote(&peer.vote)).count()
+                + usize::from(may_vote(&master.vote));
         let mut count: BTreeMap<&str, usize> = BTreeMap::new();
         votes.iter().for_each(|candidate| *count.entry(candidate).or_default() += 1);
         let best = count.values().max().copied().unwrap_or(0);
         match () {
             () if count.get(self.id.as_str()).is_some_and(|votes| *votes >= needed) => Outcome::Won,
             () if best >= needed => Outcome::Lost,
-            () if best + open < needed => Outcome::Split,
-            () => Outcome::Open,
+            () if best + outstanding < needed => Outcome::Split,
+            () => Outcome::Undecided,
         }
     }
 

@@ -8,11 +8,11 @@
 //! over (FAILOVER TO), which pauses writes until the replica has caught up. Otherwise the replica is promoted as after a
 //! failure.
 
-use super::choice::is_ahead;
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
-use super::instance::{Key, Master, Reconf, Replica, Rest, Role, Server, Who};
-use super::lines::{Line, Question};
+use super::instance::{FailoverBackoff, InstanceId, Key, Master, Reconf, Replica, Role, Server};
+use super::instance_link::{InstanceLink, PendingRequest};
+use super::selection::is_ahead;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
@@ -70,7 +70,7 @@ pub struct Failover {
     /// The master does it itself.
     pub(super) is_handed_over: bool,
     /// The promoted replica has answered to the order to follow nobody.
-    pub(super) has_obeyed: bool,
+    pub(super) is_promotion_acked: bool,
 }
 
 impl Failover {
@@ -102,42 +102,42 @@ impl Sentinel {
     }
 
     /// What may have become possible with the last news.
-    pub(super) fn decide(&mut self, facts: &Facts, key: Key) {
+    pub(super) fn evaluate_master(&mut self, facts: &Facts, key: Key) {
         if self.tilt_since.is_some() {
             return;
         }
         self.check_odown(facts, key);
-        if self.may_begin(facts, key) {
+        if self.may_start_failover(facts, key) {
             self.begin_failover(facts, key, false);
         }
-        self.advance(facts, key);
-        self.keep_master(facts, key);
+        self.advance_failover(facts, key);
+        self.advance_reconfirmation(facts, key);
     }
 
-    fn may_begin(&mut self, facts: &Facts, key: Key) -> bool {
+    fn may_start_failover(&mut self, facts: &Facts, key: Key) -> bool {
         let master = &self.masters[&key];
         let Some(since) = master.odown_since.filter(|_| master.failover.is_none()) else { return false };
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
-        let is_in_vain =
+        let cannot_succeed =
             usable < master.majority() || (master.failures > 0 && self.select_replica(facts, master).is_none());
         // Who reaches no replica could only keep the others waiting.
-        let is_there = |replica: &Replica| replica.server.down_since.is_none() && self.is_up(&replica.server);
-        let is_last = !master.replicas.values().any(is_there);
-        let turn = self.rank(master) + if is_last { master.peers.len() as i64 + 1 } else { 0 };
-        if is_in_vain || facts.now.since(since) < turn * RANK_MS {
+        let is_reachable = |replica: &Replica| replica.server.down_since.is_none() && self.is_up(&replica.server);
+        let is_last = !master.replicas.values().any(is_reachable);
+        let rank = self.rank(master) + if is_last { master.peers.len() as i64 + 1 } else { 0 };
+        if cannot_succeed || facts.now.since(since) < rank * RANK_MS {
             return false;
         }
-        let Some(rest) = &master.rest else { return true };
-        let is_gone = |id: &String| master.find_peer(id).is_some_and(|peer| master.peers[&peer].down_since.is_some());
-        if facts.now >= rest.until || rest.leader.as_ref().is_some_and(is_gone) {
+        let Some(backoff) = &master.backoff else { return true };
+        let is_down = |id: &String| master.find_peer(id).is_some_and(|peer| master.peers[&peer].down_since.is_some());
+        if facts.now >= backoff.until || backoff.leader.as_ref().is_some_and(is_down) {
             return true;
         }
-        if !rest.is_told {
-            let seconds = rest.until.since(facts.now) / 1_000;
+        if !backoff.is_logged {
+            let seconds = backoff.until.since(facts.now) / 1_000;
             let text = format!("Next failover delay: I will not start a failover of '{}' for {seconds} s", master.name);
             self.log(Level::Warning, text);
             let master = self.masters.get_mut(&key).expect("it was there a moment ago");
-            master.rest.iter_mut().for_each(|rest| rest.is_told = true);
+            master.backoff.iter_mut().for_each(|backoff| backoff.is_logged = true);
         }
         false
     }
@@ -154,41 +154,41 @@ impl Sentinel {
             started: now,
             since: now,
             is_handed_over: false,
-            has_obeyed: false,
+            is_promotion_acked: false,
         });
         // The choice needs to know what each has by now.
         for replica in master.replicas.values_mut() {
-            (replica.server.info_asked, replica.reconf) = (None, None);
+            (replica.server.info_sent_at, replica.reconf) = (None, None);
         }
-        master.server.info_asked = None;
+        master.server.info_sent_at = None;
         master.peers.values_mut().for_each(|peer| peer.asked_at = None);
-        self.tell(Level::Warning, "+try-failover", Who::Master(key), "");
+        self.emit(Level::Warning, "+try-failover", InstanceId::Master(key), "");
         if is_forced {
             // The hello carries the new epoch, on which the other sentinels poll more often.
-            self.greet_all(facts, key);
-            self.poll(facts, Who::Master(key));
+            self.broadcast_hello(facts, key);
+            self.poll(facts, InstanceId::Master(key));
         } else {
             self.vote(facts, key, epoch, &self.id.clone());
             self.ask_peers(facts, key);
         }
         for replica in self.masters[&key].replicas.keys().copied().collect::<Vec<_>>() {
-            self.poll(facts, Who::Replica(key, replica));
+            self.poll(facts, InstanceId::Replica(key, replica));
         }
     }
 
     pub(super) fn next_epoch(&mut self, key: Key) -> u64 {
         self.current_epoch = self.current_epoch.saturating_add(1);
-        self.act(Action::Save { sync: true });
-        self.tell_text(Level::Warning, "+new-epoch", key, self.current_epoch.to_string());
+        self.push_action(Action::Save { sync: true });
+        self.emit_text(Level::Warning, "+new-epoch", key, self.current_epoch.to_string());
         self.current_epoch
     }
 
-    fn advance(&mut self, facts: &Facts, key: Key) {
+    fn advance_failover(&mut self, facts: &Facts, key: Key) {
         let Some(failover) = &self.masters[&key].failover else { return };
         match failover.state {
             State::WaitStart if failover.is_forced => self.on_elected(facts, key),
             State::WaitStart => self.wait_for_votes(facts, key, failover.clone()),
-            State::SelectReplica => self.choose(facts, key, failover.clone()),
+            State::SelectReplica => self.select_candidate(facts, key, failover.clone()),
             State::HandOver
                 if facts.now.since(failover.since) > REPLY_MS || !self.is_up(&self.masters[&key].server) =>
             {
@@ -197,11 +197,11 @@ impl Sentinel {
             State::HandOver => {}
             State::SendReplicaofNoOne => self.promote(facts, key),
             State::WaitPromotion => self.wait_for_promotion(facts, key, failover.clone()),
-            State::ReconfReplicas => self.lead_replicas(facts, key),
+            State::ReconfReplicas => self.reconfigure_replicas(facts, key),
         }
     }
 
-    fn enter(&mut self, facts: &Facts, key: Key, state: State) {
+    fn enter_failover_state(&mut self, facts: &Facts, key: Key, state: State) {
         let master = self.masters.get_mut(&key).expect("the caller has it");
         master.failover.iter_mut().for_each(|failover| failover.enter(state, facts.now));
     }
@@ -216,12 +216,12 @@ impl Sentinel {
         }
         let master = &self.masters[&key];
         let waited = facts.now.since(failover.started);
-        let limit = self.times.election_timeout.min(master.rules.failover_timeout);
+        let limit = self.times.election_timeout.min(master.config.failover_timeout);
         let outcome = self.outcome(master, failover.epoch);
         match outcome {
             // Votes from before a partition say nothing of what the others do now.
             Outcome::Won if self.reaches_majority(master) => self.on_elected(facts, key),
-            Outcome::Open | Outcome::Won if waited <= limit => {}
+            Outcome::Undecided | Outcome::Won if waited <= limit => {}
             _ => {
                 let leader = master.leader_of(failover.epoch).filter(|_| outcome == Outcome::Lost);
                 let rank = self.rank(master);
@@ -230,20 +230,20 @@ impl Sentinel {
                     // All know it now. This time they begin one after the other.
                     let until = facts.now.plus(RANK_MS / 2 + rank * RANK_MS);
                     let master = self.masters.get_mut(&key).expect("the caller has it");
-                    master.rest = Some(Rest { until, leader: None, is_told: true });
+                    master.backoff = Some(FailoverBackoff { until, leader: None, is_logged: true });
                 }
             }
         }
     }
 
     fn on_elected(&mut self, facts: &Facts, key: Key) {
-        self.tell(Level::Warning, "+elected-leader", Who::Master(key), "");
+        self.emit(Level::Warning, "+elected-leader", InstanceId::Master(key), "");
         if self.simulated.crash_after_election {
-            self.act(Action::Crash);
+            self.push_action(Action::Crash);
         }
-        self.enter(facts, key, State::SelectReplica);
-        self.tell(Level::Warning, "+failover-state-select-slave", Who::Master(key), "");
-        self.advance(facts, key);
+        self.enter_failover_state(facts, key, State::SelectReplica);
+        self.emit(Level::Warning, "+failover-state-select-slave", InstanceId::Master(key), "");
+        self.advance_failover(facts, key);
     }
 
     /// Returns true if SENTINEL FAILOVER is replacing a master that still accepts writes.
@@ -259,7 +259,7 @@ impl Sentinel {
         self.replaces_healthy_master(master) && has_lost_link(replica) && !is_ahead(&replica.info, &master.server.info)
     }
 
-    fn choose(&mut self, facts: &Facts, key: Key, failover: Failover) {
+    fn select_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
         let is_healthy = self.replaces_healthy_master(master);
         let is_current = |server: &Server| server.info_at >= Some(failover.started);
@@ -276,19 +276,19 @@ impl Sentinel {
             None if is_healthy => return self.abort_to_keep_writes(facts, key),
             None => return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None),
         };
-        let who = Who::Replica(key, replica);
-        self.tell(Level::Warning, "+selected-slave", who, "");
+        let instance = InstanceId::Replica(key, replica);
+        self.emit(Level::Warning, "+selected-slave", instance, "");
         let master = self.masters.get_mut(&key).expect("it was there a moment ago");
         master.failover.iter_mut().for_each(|failover| failover.promoted = Some(replica));
-        self.tell(Level::Notice, "+failover-state-send-slaveof-noone", who, "");
-        self.announce_promotion(who);
-        let state = if self.ask_for_handover(key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
-        self.enter(facts, key, state);
-        self.advance(facts, key);
+        self.emit(Level::Notice, "+failover-state-send-slaveof-noone", instance, "");
+        self.announce_promotion(instance);
+        let state = if self.request_handover(key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
+        self.enter_failover_state(facts, key, state);
+        self.advance_failover(facts, key);
     }
 
     /// Asks a master that is well to give its place to this replica.
-    fn ask_for_handover(&mut self, key: Key, replica: Key) -> bool {
+    fn request_handover(&mut self, key: Key, replica: Key) -> bool {
         let master = &self.masters[&key];
         let Some(failover) = master.failover.as_ref().filter(|_| self.replaces_healthy_master(master)) else {
             return false;
@@ -298,13 +298,13 @@ impl Sentinel {
         }
         let (host, port) = self.announced_address(master, &master.replicas[&replica]);
         let (epoch, pause) = (failover.epoch, handover_ms(master).to_string());
-        let words = ["FAILOVER", "TO", host, &port.to_string(), "TIMEOUT", &pause];
-        let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        self.ask(Who::Master(key), Question::HandOver { epoch }, request)
+        let args = ["FAILOVER", "TO", host, &port.to_string(), "TIMEOUT", &pause];
+        let request = args.iter().map(|word| word.as_bytes().to_vec()).collect();
+        self.send_request(InstanceId::Master(key), PendingRequest::HandOver { epoch }, request)
     }
 
-    pub(super) fn on_handover_answer(&mut self, facts: &Facts, who: Who, epoch: u64, reply: Element<'_>) {
-        let key = who.master();
+    pub(super) fn on_handover_reply(&mut self, facts: &Facts, instance: InstanceId, epoch: u64, reply: Element<'_>) {
+        let key = instance.master();
         let master = self.masters.get_mut(&key);
         let failover = master.and_then(|master| master.failover.as_mut());
         let Some(failover) = failover.filter(|it| it.epoch == epoch && it.state == State::HandOver) else { return };
@@ -316,9 +316,9 @@ impl Sentinel {
             return self.skip_handover(facts, key);
         }
         failover.is_handed_over = true;
-        self.enter(facts, key, State::WaitPromotion);
+        self.enter_failover_state(facts, key, State::WaitPromotion);
         if let Some(promoted) = promoted {
-            self.tell(Level::Notice, "+failover-state-wait-promotion", Who::Replica(key, promoted), "");
+            self.emit(Level::Notice, "+failover-state-wait-promotion", InstanceId::Replica(key, promoted), "");
         }
     }
 
@@ -327,15 +327,15 @@ impl Sentinel {
         let Some((replica, since)) = master.failover.as_ref().and_then(|it| Some((it.promoted?, it.since))) else {
             return;
         };
-        let who = Who::Replica(key, replica);
+        let instance = InstanceId::Replica(key, replica);
         if !self.may_promote(facts, master) {
             return;
         }
-        if self.is_up(&master.replicas[&replica].server) && self.send_replicaof(who, None) {
-            self.tell(Level::Notice, "+failover-state-wait-promotion", who, "");
-            return self.enter(facts, key, State::WaitPromotion);
+        if self.is_up(&master.replicas[&replica].server) && self.send_replicaof(instance, None) {
+            self.emit(Level::Notice, "+failover-state-wait-promotion", instance, "");
+            return self.enter_failover_state(facts, key, State::WaitPromotion);
         }
-        self.give_up_on(facts, key, replica, since);
+        self.check_promotion_timeout(facts, key, replica, since);
     }
 
     /// What the master still tells clients must be what the replica has.
@@ -366,18 +366,22 @@ impl Sentinel {
             return self.abort_to_keep_writes(facts, key);
         }
         let ms = handover_ms(master).to_string().into_bytes();
-        self.ask(Who::Master(key), Question::None, vec![b"CLIENT".to_vec(), b"PAUSE".to_vec(), ms, b"WRITE".to_vec()]);
+        self.send_request(
+            InstanceId::Master(key),
+            PendingRequest::Ignored,
+            vec![b"CLIENT".to_vec(), b"PAUSE".to_vec(), ms, b"WRITE".to_vec()],
+        );
         let master = self.masters.get_mut(&key).expect("the caller has it");
         master.failover.iter_mut().for_each(|failover| failover.is_handed_over = false);
-        self.enter(facts, key, State::SendReplicaofNoOne);
-        self.advance(facts, key);
+        self.enter_failover_state(facts, key, State::SendReplicaofNoOne);
+        self.advance_failover(facts, key);
     }
 
     /// Takes another replica if this one does not come back, or it takes too long.
-    fn give_up_on(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
+    fn check_promotion_timeout(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
         let master = &self.masters[&key];
         let is_down = master.replicas[&replica].server.down_since.is_some();
-        if is_down || facts.now.since(since) > master.rules.failover_timeout {
+        if is_down || facts.now.since(since) > master.config.failover_timeout {
             self.abort_failover(facts, key, "-failover-abort-slave-timeout", None);
         }
     }
@@ -391,38 +395,42 @@ impl Sentinel {
         let is_late = waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server);
         if failover.is_handed_over && (is_stuck || is_late) {
             self.log(Level::Notice, "The master has not completed the handover. Promoting the replica directly.");
-            self.ask(Who::Master(key), Question::None, vec![b"FAILOVER".to_vec(), b"ABORT".to_vec()]);
+            self.send_request(
+                InstanceId::Master(key),
+                PendingRequest::Ignored,
+                vec![b"FAILOVER".to_vec(), b"ABORT".to_vec()],
+            );
             return self.skip_handover(facts, key);
         }
         if !failover.is_handed_over {
-            self.repeat_order(facts, key, replica, failover.since);
+            self.resend_promotion(facts, key, replica, failover.since);
         }
-        self.give_up_on(facts, key, replica, failover.since);
+        self.check_promotion_timeout(facts, key, replica, failover.since);
     }
 
     /// The order to follow nobody, or the answer to it, may have been lost with its connection.
-    fn repeat_order(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
+    fn resend_promotion(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
         let it = &self.masters[&key].replicas[&replica];
-        let told_at = it.corrected_at.map_or(since, |at| at.max(since));
-        let connected_at = self.lines.get(&it.server.line).and_then(Line::connected_at);
-        let is_lost = connected_at.is_some_and(|at| at > told_at);
-        if !is_lost && facts.now.since(told_at) <= REPEAT_MS {
+        let sent_at = it.corrected_at.map_or(since, |at| at.max(since));
+        let connected_at = self.instance_links.get(&it.server.instance_link).and_then(InstanceLink::connected_at);
+        let is_lost = connected_at.is_some_and(|at| at > sent_at);
+        if !is_lost && facts.now.since(sent_at) <= REPEAT_MS {
             return;
         }
-        let who = Who::Replica(key, replica);
-        self.announce_promotion(who);
-        if self.send_replicaof(who, None) {
+        let instance = InstanceId::Replica(key, replica);
+        self.announce_promotion(instance);
+        if self.send_replicaof(instance, None) {
             let master = self.masters.get_mut(&key).expect("the caller has it");
             master.replicas.get_mut(&replica).expect("it was looked at").corrected_at = Some(facts.now);
         }
     }
 
     /// A server has answered to the order to follow nobody.
-    pub(super) fn on_order_answer(&mut self, who: Who, epoch: u64, reply: &[Element<'_>]) {
-        let Who::Replica(key, replica) = who else { return };
+    pub(super) fn on_promotion_reply(&mut self, instance: InstanceId, epoch: u64, reply: &[Element<'_>]) {
+        let InstanceId::Replica(key, replica) = instance else { return };
         let failover = self.masters.get_mut(&key).and_then(|master| master.failover.as_mut());
         if let Some(failover) = failover.filter(|it| it.epoch == epoch && it.promoted == Some(replica)) {
-            failover.has_obeyed |= matches!(reply, [Element::Array(_), Element::Status(_), ..]);
+            failover.is_promotion_acked |= matches!(reply, [Element::Array(_), Element::Status(_), ..]);
         }
     }
 
@@ -435,54 +443,54 @@ impl Sentinel {
         failover.enter(State::ReconfReplicas, facts.now);
         let is_handed_over = failover.is_handed_over;
         let (old, new) = (master.server.address.clone(), master.replicas[&replica].server.address.clone());
-        let is_old_there = master.server.down_since.is_none() || master.server.role == Role::Replica;
-        self.act(Action::Save { sync: true });
-        self.tell(Level::Warning, "+promoted-slave", Who::Replica(key, replica), "");
+        let is_old_reachable = master.server.down_since.is_none() || master.server.role == Role::Replica;
+        self.push_action(Action::Save { sync: true });
+        self.emit(Level::Warning, "+promoted-slave", InstanceId::Replica(key, replica), "");
         if self.simulated.crash_after_promotion {
-            self.act(Action::Crash);
+            self.push_action(Action::Crash);
         }
-        self.tell(Level::Warning, "+failover-state-reconf-slaves", Who::Master(key), "");
+        self.emit(Level::Warning, "+failover-state-reconf-slaves", InstanceId::Master(key), "");
         self.run_reconfig_script(key, "leader", &old, &new);
-        self.begin_lease(facts, Who::Replica(key, replica));
-        if is_old_there {
+        self.begin_lease(facts, InstanceId::Replica(key, replica));
+        if is_old_reachable {
             // Ends the writes that would be lost. It precedes the hello, which blocks on a paused master.
-            self.send_replicaof(Who::Master(key), Some(&new));
+            self.send_replicaof(InstanceId::Master(key), Some(&new));
         }
-        self.greet_all(facts, key);
+        self.broadcast_hello(facts, key);
         if is_handed_over {
             // Its configuration must say so too, and its clients come back to write.
-            self.send_replicaof(Who::Replica(key, replica), None);
+            self.send_replicaof(InstanceId::Replica(key, replica), None);
         }
-        self.advance(facts, key);
+        self.advance_failover(facts, key);
     }
 
     /// Sends the other replicas to the new master, a few at a time.
-    fn lead_replicas(&mut self, facts: &Facts, key: Key) {
+    fn reconfigure_replicas(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let Some((failover, promoted)) = master.failover.as_ref().and_then(|it| Some((it, it.promoted?))) else {
             return;
         };
-        let (since, has_obeyed) = (failover.since, failover.has_obeyed);
+        let (since, is_promotion_acked) = (failover.since, failover.is_promotion_acked);
         let to = master.replicas[&promoted].server.address.clone();
-        let is_late = facts.now.since(since) > master.rules.failover_timeout;
-        let is_moving = |reconf: Option<Reconf>| matches!(reconf, Some(Reconf::Sent { .. } | Reconf::InProgress));
-        let mut moving = master.replicas.values().filter(|replica| is_moving(replica.reconf)).count() as i64;
-        let most = if is_late { i64::MAX } else { master.rules.parallel_syncs };
+        let is_late = facts.now.since(since) > master.config.failover_timeout;
+        let is_in_progress = |reconf: Option<Reconf>| matches!(reconf, Some(Reconf::Sent { .. } | Reconf::InProgress));
+        let mut in_progress = master.replicas.values().filter(|replica| is_in_progress(replica.reconf)).count() as i64;
+        let limit = if is_late { i64::MAX } else { master.config.parallel_syncs };
         let others: Vec<Key> = master.replicas.keys().copied().filter(|replica| *replica != promoted).collect();
         for replica in others {
-            let who = Who::Replica(key, replica);
+            let instance = InstanceId::Replica(key, replica);
             let it = &self.masters[&key].replicas[&replica];
             let (is_up, reconf) = (self.is_up(&it.server), it.reconf);
             let reconf = match reconf {
                 Some(Reconf::Sent { at }) if facts.now.since(at) > self.times.replica_reconf_timeout => {
-                    self.tell(Level::Notice, "-slave-reconf-sent-timeout", who, "");
-                    moving -= 1;
+                    self.emit(Level::Notice, "-slave-reconf-sent-timeout", instance, "");
+                    in_progress -= 1;
                     Reconf::Done
                 }
-                None if moving < most && is_up && self.send_replicaof(who, Some(&to)) => {
+                None if in_progress < limit && is_up && self.send_replicaof(instance, Some(&to)) => {
                     let name = if is_late { "+slave-reconf-sent-be" } else { "+slave-reconf-sent" };
-                    self.tell(Level::Notice, name, who, "");
-                    moving += 1;
+                    self.emit(Level::Notice, name, instance, "");
+                    in_progress += 1;
                     Reconf::Sent { at: facts.now }
                 }
                 _ => continue,
@@ -490,46 +498,46 @@ impl Sentinel {
             let master = self.masters.get_mut(&key).expect("the caller has it");
             master.replicas.get_mut(&replica).expect("it was looked at").reconf = Some(reconf);
         }
-        if !has_obeyed {
-            self.repeat_order(facts, key, promoted, since);
+        if !is_promotion_acked {
+            self.resend_promotion(facts, key, promoted, since);
         }
-        self.finish(facts, key, promoted, is_late);
+        self.finish_failover_if_done(facts, key, promoted, is_late);
     }
 
-    fn finish(&mut self, facts: &Facts, key: Key, promoted: Key, is_late: bool) {
+    fn finish_failover_if_done(&mut self, facts: &Facts, key: Key, promoted: Key, is_late: bool) {
         let master = &self.masters[&key];
-        let is_open = |(key, replica): (&Key, &Replica)| {
+        let is_pending = |(key, replica): (&Key, &Replica)| {
             *key != promoted && replica.reconf != Some(Reconf::Done) && replica.server.down_since.is_none()
         };
         // If the new master is gone too, only as a master can it be replaced.
-        let is_gone = master.replicas[&promoted].server.down_since.is_some();
+        let is_down = master.replicas[&promoted].server.down_since.is_some();
         // It must know that it leads, and its file must say so. The end of a failover closes this connection.
-        let is_unsaid = master.failover.as_ref().is_some_and(|failover| !failover.has_obeyed);
-        if !is_late && !is_gone && (is_unsaid || master.replicas.iter().any(is_open)) {
+        let is_unacked = master.failover.as_ref().is_some_and(|failover| !failover.is_promotion_acked);
+        if !is_late && !is_down && (is_unacked || master.replicas.iter().any(is_pending)) {
             return;
         }
         let to = master.replicas[&promoted].server.address.clone();
         if is_late {
-            self.tell(Level::Warning, "+failover-end-for-timeout", Who::Master(key), "");
+            self.emit(Level::Warning, "+failover-end-for-timeout", InstanceId::Master(key), "");
         }
-        self.tell(Level::Warning, "+failover-end", Who::Master(key), "");
-        self.tell_switch(key, &to);
+        self.emit(Level::Warning, "+failover-end", InstanceId::Master(key), "");
+        self.emit_switch_master(key, &to);
         self.switch_master(facts, key, to);
     }
 
     /// This failover comes to nothing. `leader`: another sentinel does it.
     fn abort_failover(&mut self, facts: &Facts, key: Key, name: &'static str, leader: Option<String>) {
-        self.tell(Level::Warning, name, Who::Master(key), "");
+        self.emit(Level::Warning, name, InstanceId::Master(key), "");
         self.abandon_failover(key);
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        let most = master.rules.failover_timeout * 2;
+        let max_wait = master.config.failover_timeout * 2;
         master.failures = master.failures.saturating_add(1);
         let wait = match leader {
-            Some(_) => most,
+            Some(_) => max_wait,
             // Not all at the same time again.
-            None => ((500 + self.rng.below(1_000) as i64) << (master.failures - 1).min(20)).min(most),
+            None => ((500 + self.rng.below(1_000) as i64) << (master.failures - 1).min(20)).min(max_wait),
         };
-        master.rest = Some(Rest { until: facts.now.plus(wait), leader, is_told: false });
+        master.backoff = Some(FailoverBackoff { until: facts.now.plus(wait), leader, is_logged: false });
     }
 
     pub(super) fn abandon_failover(&mut self, key: Key) {
@@ -545,5 +553,5 @@ fn has_lost_link(replica: &Server) -> bool {
 
 /// How long a master may stand still until the replica has everything: others must not take it for dead.
 fn handover_ms(master: &Master) -> i64 {
-    (master.rules.down_after / 2).clamp(1, PAUSE_MAX_MS)
+    (master.config.down_after / 2).clamp(1, PAUSE_MAX_MS)
 }

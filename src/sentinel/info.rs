@@ -25,12 +25,12 @@ pub struct Info {
     pub offset: u64,
     pub is_announced: bool,
     /// The names of the history of its data, and of the one that went before.
-    pub history: String,
-    pub past_history: String,
+    pub replid: String,
+    pub replid2: String,
     /// It hands over to a replica (FAILOVER).
     pub is_handing_over: bool,
     /// A node of a cluster, where sentinels have nothing to say.
-    pub is_node: bool,
+    pub is_cluster_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
     /// An earlier INFO of this process showed keys under the same replication id.
@@ -55,10 +55,10 @@ impl Default for Info {
             priority: 100,
             offset: 0,
             is_announced: true,
-            history: String::new(),
-            past_history: String::new(),
+            replid: String::new(),
+            replid2: String::new(),
             is_handing_over: false,
-            is_node: false,
+            is_cluster_node: false,
             keys: 0,
             had_keys: false,
             is_loading: false,
@@ -69,7 +69,7 @@ impl Default for Info {
 }
 
 impl Info {
-    pub fn read(text: &[u8]) -> Info {
+    pub fn parse(text: &[u8]) -> Info {
         let mut info = Info::default();
         let (mut host, mut port) = (String::new(), 0);
         for line in text.split(|byte| *byte == b'\n') {
@@ -80,7 +80,7 @@ impl Info {
             let string = || String::from_utf8_lossy(value).into_owned();
             match name {
                 b"run_id" if value.len() >= 40 => info.run_id = Some(string()),
-                b"redis_mode" => info.is_node = value == b"cluster",
+                b"redis_mode" => info.is_cluster_node = value == b"cluster",
                 b"role" if value == b"master" => info.role = Some(Role::Master),
                 b"role" if value == b"slave" => info.role = Some(Role::Replica),
                 b"master_host" => host = string(),
@@ -92,8 +92,8 @@ impl Info {
                 b"slave_repl_offset" => info.offset = number().max(0) as u64,
                 b"master_repl_offset" if info.role == Some(Role::Master) => info.offset = number().max(0) as u64,
                 b"replica_announced" => info.is_announced = number() != 0,
-                b"master_replid" => info.history = string(),
-                b"master_replid2" => info.past_history = string(),
+                b"master_replid" => info.replid = string(),
+                b"master_replid2" => info.replid2 = string(),
                 b"master_failover_state" => info.is_handing_over = value != b"no-failover",
                 b"slave_skipped_commands" => info.has_skipped = value == b"1",
                 b"loading" => info.is_loading = value == b"1",
@@ -119,16 +119,16 @@ fn keys(value: &[u8]) -> Option<u64> {
 }
 
 /// Whether this is the name of a history, and not the zeros that stand for none.
-pub(super) fn is_named(history: &str) -> bool {
-    history.contains(|digit| digit != '0')
+pub(super) fn is_replid_set(replid: &str) -> bool {
+    replid.contains(|digit| digit != '0')
 }
 
 /// `slave0:ip=10.0.0.2,port=6379,state=online…`, before 2.8 `slave0:10.0.0.2,6379,online`.
 fn replica(name: &[u8], value: &[u8]) -> Option<(String, u16)> {
     name.strip_prefix(b"slave").filter(|number| number.first().is_some_and(u8::is_ascii_digit))?;
     let mut parts = value.split(|byte| *byte == b',');
-    let is_named = value.starts_with(b"ip=");
-    let mut part = |name: &[u8]| match is_named {
+    let has_field_names = value.starts_with(b"ip=");
+    let mut part = |name: &[u8]| match has_field_names {
         true => parts.find_map(|part| part.strip_prefix(name)),
         false => parts.next(),
     };
@@ -142,25 +142,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_names_its_replicas() {
+    fn info_of_master_lists_replicas_and_replids() {
         let text = "# Server\r\nrun_id:0123456789012345678901234567890123456789\r\n# Replication\r\nrole:master\r\n\
             connected_slaves:3\r\nslave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=1\r\n\
             slave1:10.0.0.3,6381,online\r\nslave2:ip=fe80::1,port=x,state=online\r\nslave_read_only:1\r\n\
             master_failover_state:waiting-for-sync\r\nmaster_replid:aa\r\nmaster_replid2:bb\r\n";
-        let info = Info::read(text.as_bytes());
+        let info = Info::parse(text.as_bytes());
         assert_eq!(info.run_id.as_deref(), Some("0123456789012345678901234567890123456789"));
         assert_eq!(info.role, Some(Role::Master));
         assert_eq!(info.replicas, [("10.0.0.2".to_string(), 6380), ("10.0.0.3".to_string(), 6381)]);
-        assert_eq!((info.history.as_str(), info.past_history.as_str()), ("aa", "bb"));
+        assert_eq!((info.replid.as_str(), info.replid2.as_str()), ("aa", "bb"));
         assert!(info.is_handing_over && info.master.is_none());
     }
 
     #[test]
-    fn a_replica_names_its_master_and_what_it_has() {
+    fn info_of_replica_has_master_address_and_link_state() {
         let text = "role:slave\r\nmaster_host:m.example\r\nmaster_port:6379\r\nmaster_link_status:down\r\n\
             master_sync_in_progress:0\r\nslave_repl_offset:77\r\nmaster_link_down_since_seconds:12\r\n\
             slave_priority:0\r\nreplica_announced:0\r\n";
-        let info = Info::read(text.as_bytes());
+        let info = Info::parse(text.as_bytes());
         assert_eq!(info.master, Some(("m.example".to_string(), 6379)));
         assert_eq!((info.role, info.is_link_up, info.link_down_ms), (Some(Role::Replica), false, 12_000));
         assert_eq!((info.priority, info.offset, info.is_announced), (0, 77, false));
@@ -168,11 +168,11 @@ mod tests {
 
     #[test]
     fn info_counts_the_keys_of_all_databases_and_detects_a_lease() {
-        let read = |text: &str| Info::read(text.as_bytes());
+        let read = |text: &str| Info::parse(text.as_bytes());
         assert_eq!(read("db0:keys=3,expires=1,avg_ttl=0\r\ndb9:keys=4,expires=0\r\ndbx:y\r\n").keys, 7);
         assert!(read("loading:1\r\n").has_data() && !read("loading:0\r\nslave_repl_offset:900\r\n").has_data());
         assert!(read("sentinel_lease:held\r\n").uses_lease);
         assert!(!read(&format!("sentinel_lease:off\r\nsentinel_lease_reason:{NOT_OFFERED}\r\n")).uses_lease);
-        assert_eq!(Info::read(b"\xff:\n:\nrole\n"), Info::default());
+        assert_eq!(Info::parse(b"\xff:\n:\nrole\n"), Info::default());
     }
 }

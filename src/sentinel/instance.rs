@@ -10,8 +10,8 @@ use super::core::Address;
 use super::doctor::Health;
 use super::failover::Failover;
 use super::info::Info;
-use super::keeping::{Keeping, Rival};
-use super::lines::LineKey;
+use super::instance_link::InstanceLinkKey;
+use super::reconfirm::{EpochConflict, Reconfirmation};
 use super::renewal::Grants;
 use crate::base::millis::Millis;
 
@@ -20,16 +20,16 @@ pub struct Key(pub(super) u64);
 
 /// One instance, by the master that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum InstanceId {
     Master(Key),
     Replica(Key, Key),
     Peer(Key, Key),
 }
 
-impl Who {
+impl InstanceId {
     pub(super) fn master(self) -> Key {
         match self {
-            Who::Master(master) | Who::Replica(master, _) | Who::Peer(master, _) => master,
+            InstanceId::Master(master) | InstanceId::Replica(master, _) | InstanceId::Peer(master, _) => master,
         }
     }
 }
@@ -53,18 +53,18 @@ impl Role {
 #[derive(Clone, Debug)]
 pub struct Server {
     pub(super) address: Address,
-    pub(super) line: LineKey,
+    pub(super) instance_link: InstanceLinkKey,
     /// Since when this sentinel holds it for down.
     pub(super) down_since: Option<Millis>,
     /// While it is down it was asked once to end a script.
     pub(super) is_script_killed: bool,
-    pub(super) greeted_at: Option<Millis>,
+    pub(super) hello_sent_at: Option<Millis>,
     pub(super) info: Info,
     /// What the last INFO said, word for word, and when it came.
-    pub(super) text: Vec<u8>,
+    pub(super) raw_info: Vec<u8>,
     pub(super) info_at: Option<Millis>,
-    pub(super) info_asked: Option<Millis>,
-    pub(super) is_info_awaited: bool,
+    pub(super) info_sent_at: Option<Millis>,
+    pub(super) is_info_pending: bool,
     /// What it says that it is, or what it should be while it has said nothing.
     pub(super) role: Role,
     pub(super) role_since: Millis,
@@ -73,18 +73,18 @@ pub struct Server {
 }
 
 impl Server {
-    pub(super) fn new(address: Address, line: LineKey, role: Role, now: Millis) -> Server {
+    pub(super) fn new(address: Address, instance_link: InstanceLinkKey, role: Role, now: Millis) -> Server {
         Server {
             address,
-            line,
+            instance_link,
             down_since: None,
             is_script_killed: false,
-            greeted_at: Some(now),
+            hello_sent_at: Some(now),
             info: Info::default(),
-            text: Vec::new(),
+            raw_info: Vec::new(),
             info_at: None,
-            info_asked: None,
-            is_info_awaited: false,
+            info_sent_at: None,
+            is_info_pending: false,
             role,
             role_since: now,
             followed_since: now,
@@ -98,7 +98,7 @@ impl Server {
 
 /// What an administrator says about one master.
 #[derive(Clone, Debug)]
-pub struct Rules {
+pub struct MasterConfig {
     pub quorum: u32,
     pub down_after: i64,
     pub failover_timeout: i64,
@@ -125,18 +125,18 @@ pub struct Vote {
 
 /// Somebody has tried or is trying a failover.
 #[derive(Clone, Debug)]
-pub struct Rest {
+pub struct FailoverBackoff {
     pub until: Millis,
     /// The sentinel that this one has voted for: if it is gone, nobody needs to wait for it.
     pub leader: Option<String>,
-    pub is_told: bool,
+    pub is_logged: bool,
 }
 
 #[derive(Debug)]
 pub struct Master {
     pub(super) name: String,
     pub(super) server: Server,
-    pub(super) rules: Rules,
+    pub(super) config: MasterConfig,
     pub(super) config_epoch: u64,
     pub(super) vote: Vote,
     /// Since when enough sentinels hold it for down.
@@ -145,11 +145,11 @@ pub struct Master {
     pub(super) rebooted_at: Option<Millis>,
     pub(super) failover: Option<Failover>,
     /// Until then no failover begins by itself.
-    pub(super) rest: Option<Rest>,
+    pub(super) backoff: Option<FailoverBackoff>,
     /// How many failovers of this sentinel came to nothing, one after the other.
     pub(super) failures: u32,
-    pub(super) keeping: Option<Keeping>,
-    pub(super) rival: Option<Rival>,
+    pub(super) reconfirmation: Option<Reconfirmation>,
+    pub(super) epoch_conflict: Option<EpochConflict>,
     pub(super) health: Health,
     pub(super) grants: Grants,
     pub(super) replicas: BTreeMap<Key, Replica>,
@@ -161,8 +161,8 @@ impl Master {
         &self.name
     }
 
-    pub fn rules(&self) -> &Rules {
-        &self.rules
+    pub fn config(&self) -> &MasterConfig {
+        &self.config
     }
 
     pub fn config_epoch(&self) -> u64 {
@@ -227,7 +227,7 @@ pub struct Replica {
     /// As a master it would write without one.
     pub(super) lacks_leases: bool,
     /// It said that it was a master before it started again.
-    pub(super) is_back: bool,
+    pub(super) restarted_as_master: bool,
     /// When it was last told whom to follow because it was on a way of its own.
     pub(super) corrected_at: Option<Millis>,
 }
@@ -243,36 +243,36 @@ impl Replica {
 pub struct Peer {
     pub(super) id: String,
     pub(super) address: Address,
-    pub(super) line: LineKey,
+    pub(super) instance_link: InstanceLinkKey,
     pub(super) down_since: Option<Millis>,
-    pub(super) greeted_at: Option<Millis>,
+    pub(super) hello_sent_at: Option<Millis>,
     /// When it was last heard to speak of this master. One from the file has not been yet, and counts from the start.
-    pub(super) heard_at: Millis,
-    pub(super) has_greeted: bool,
+    pub(super) hello_received_at: Millis,
+    pub(super) has_received_hello: bool,
     /// What it says of the master, and when it was asked and last answered.
     pub(super) sees_master_down: bool,
     pub(super) asked_at: Option<Millis>,
     pub(super) answered_at: Option<Millis>,
     pub(super) vote: Vote,
     /// Whether it knows them, as far as that is known.
-    pub(super) gives_leases: Option<bool>,
+    pub(super) supports_leases: Option<bool>,
 }
 
 impl Peer {
-    pub(super) fn new(id: String, address: Address, line: LineKey, now: Millis) -> Peer {
+    pub(super) fn new(id: String, address: Address, instance_link: InstanceLinkKey, now: Millis) -> Peer {
         Peer {
             id,
             address,
-            line,
+            instance_link,
             down_since: None,
-            greeted_at: Some(now),
-            heard_at: now,
-            has_greeted: false,
+            hello_sent_at: Some(now),
+            hello_received_at: now,
+            has_received_hello: false,
             sees_master_down: false,
             asked_at: None,
             answered_at: None,
             vote: Vote::default(),
-            gives_leases: None,
+            supports_leases: None,
         }
     }
 

@@ -5,9 +5,9 @@
 //! failover proceeds. *Invariants:* the master's role is restored only if no replica may have newer data. *Counterpart in C
 //! Redis:* none; it always fails over, 20 seconds after `down-after-milliseconds`.
 
-use super::choice::is_ahead;
 use super::core::{Facts, Level, Sentinel};
-use super::instance::{Key, Master, Replica, Role, Server, Who};
+use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
+use super::selection::is_ahead;
 
 /// A sentinel that is still running announces its handover within this time.
 const ANNOUNCEMENT_MS: i64 = 1_000;
@@ -15,14 +15,14 @@ const ANNOUNCEMENT_MS: i64 = 1_000;
 impl Sentinel {
     /// Returns true if the master has handed its role over to this replica.
     pub(super) fn is_successor(&self, master: &Master, replica: &Server) -> bool {
-        let is_followed = |(host, port): &(String, u16)| self.names_address(host, *port, &replica.address);
+        let is_followed = |(host, port): &(String, u16)| self.matches_address(host, *port, &replica.address);
         replica.role == Role::Master && master.server.info.master.as_ref().is_some_and(is_followed)
     }
 
     /// Returns true if the master is in sync with a successor that no sentinel has announced. It then counts as down.
     pub(super) fn has_unannounced_successor(&self, facts: &Facts, master: &Master) -> bool {
         let is_eligible =
-            |it: &Replica| self.is_successor(master, &it.server) && self.unfit(facts, master, it).is_none();
+            |it: &Replica| self.is_successor(master, &it.server) && self.ineligible_reason(facts, master, it).is_none();
         master.server.info.is_link_up
             && master.failover.as_ref().is_none_or(|failover| !failover.is_forced)
             && facts.now.since(master.server.followed_since) > ANNOUNCEMENT_MS
@@ -38,7 +38,7 @@ impl Sentinel {
         let is_master = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
         facts.now.since(server.followed_since) > self.times.publish_period * 4
             && !master.replicas.values().any(is_master)
-            && self.follows_follower(master, server, host, *port)
+            && self.replicates_from_replica(master, server, host, *port)
     }
 
     /// Returns true if the group has no leader and a replica should replace the master, which then counts as down.
@@ -56,13 +56,17 @@ impl Sentinel {
         let is_better = |replica: &Replica| is_ahead(&replica.server.info, &master.server.info);
         let has_newest_data = master.server.info.keys > 0 && !master.replicas.values().any(is_better);
         // After a vote, the master may just have copied the replica that another sentinel is promoting.
-        let has_voted = master.rest.as_ref().is_some_and(|rest| facts.now < rest.until);
-        let is_open = master.failover.is_some() || master.rivalled_since().is_some() || has_voted;
-        if self.has_no_leader(facts, master) && has_newest_data && !is_open && self.hears_majority(facts, master) {
+        let has_voted = master.backoff.as_ref().is_some_and(|backoff| facts.now < backoff.until);
+        let is_undecided = master.failover.is_some() || master.epoch_conflict_since().is_some() || has_voted;
+        if self.has_no_leader(facts, master)
+            && has_newest_data
+            && !is_undecided
+            && self.has_recent_majority(facts, master)
+        {
             let text = format!("'{}' and its replicas all follow each other. Restoring its master role.", master.name);
             self.log(Level::Warning, text);
-            self.announce_promotion(Who::Master(key));
-            self.send_replicaof(Who::Master(key), None);
+            self.announce_promotion(InstanceId::Master(key));
+            self.send_replicaof(InstanceId::Master(key), None);
         }
     }
 }

@@ -317,12 +317,12 @@ impl Lease {
         if let Some(reason) = self.non_granting(now).or(is_alone.then_some(OffReason::SingleSentinel)) {
             return self.turn_off(reason);
         }
-        let of_quorum = |time: fn(&Grantor) -> Option<Millis>| {
+        let quorum_time = |time: fn(&Grantor) -> Option<Millis>| {
             let mut times: Vec<Millis> = self.grantors.values().filter_map(time).collect();
             times.sort_unstable_by(|a, b| b.cmp(a));
             times.get(self.grants_needed() - 1).copied()
         };
-        let (until, on_time_until) = (of_quorum(|it| it.granted_until), of_quorum(|it| it.on_time_until));
+        let (until, on_time_until) = (quorum_time(|it| it.granted_until), quorum_time(|it| it.on_time_until));
         self.term.until = self.term.until.max(until);
         self.term.on_time_until = self.term.on_time_until.max(on_time_until);
         let replicas = |grantor: &Grantor| grantor.last.replicas.clone();

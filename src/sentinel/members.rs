@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use super::core::{Action, Address, Facts, Level, Purpose, Sentinel};
 use super::doctor::Health;
-use super::instance::{Key, Master, Peer, Replica, Role, Rules, Server, Vote, Who};
+use super::instance::{InstanceId, Key, Master, MasterConfig, Peer, Replica, Role, Server, Vote};
 use super::renewal::Grants;
 
 impl Sentinel {
-    pub(super) fn enter_master(
+    pub(super) fn add_master(
         &mut self,
         facts: &Facts,
         name: &str,
@@ -27,7 +27,7 @@ impl Sentinel {
         if self.find_master(name).is_some() {
             return Err("Duplicate master name.");
         }
-        let rules = Rules {
+        let config = MasterConfig {
             quorum,
             down_after: self.times.default_down_after,
             failover_timeout: self.times.default_failover_timeout,
@@ -40,21 +40,21 @@ impl Sentinel {
             reboot_down_after: 0,
             renamed: BTreeMap::new(),
         };
-        let key = Key(self.next_number());
-        let line = self.new_line(facts.now, Who::Master(key));
+        let key = Key(self.next_id());
+        let instance_link = self.new_instance_link(facts.now, InstanceId::Master(key));
         let master = Master {
             name: name.to_string(),
-            server: Server::new(address, line, Role::Master, facts.now),
-            rules,
+            server: Server::new(address, instance_link, Role::Master, facts.now),
+            config,
             config_epoch: 0,
             vote: Vote::default(),
             odown_since: None,
             rebooted_at: None,
             failover: None,
-            rest: None,
+            backoff: None,
             failures: 0,
-            keeping: None,
-            rival: None,
+            reconfirmation: None,
+            epoch_conflict: None,
             health: Health::default(),
             grants: Grants::new(facts.now),
             replicas: BTreeMap::new(),
@@ -65,20 +65,20 @@ impl Sentinel {
     }
 
     /// Adds a replica. Returns `None` if the master or a known replica has its address.
-    pub(super) fn enter_replica(&mut self, facts: &Facts, master: Key, address: Address) -> Option<Key> {
+    pub(super) fn add_replica(&mut self, facts: &Facts, master: Key, address: Address) -> Option<Key> {
         if self.masters[&master].has_server(&address) {
             return None;
         }
-        let key = Key(self.next_number());
-        let line = self.new_line(facts.now, Who::Replica(master, key));
-        let server = Server::new(address, line, Role::Replica, facts.now);
+        let key = Key(self.next_id());
+        let instance_link = self.new_instance_link(facts.now, InstanceId::Replica(master, key));
+        let server = Server::new(address, instance_link, Role::Replica, facts.now);
         let replica = Replica {
             key,
             server,
             reconf: None,
             has_followed: false,
             lacks_leases: false,
-            is_back: false,
+            restarted_as_master: false,
             corrected_at: None,
         };
         self.masters.get_mut(&master).expect("the caller has it").replicas.insert(key, replica);
@@ -86,18 +86,18 @@ impl Sentinel {
     }
 
     /// A sentinel that was not known to watch this master. It may be known from others: then they share a line.
-    pub(super) fn enter_peer(&mut self, facts: &Facts, master: Key, id: String, address: Address) -> Key {
-        let key = Key(self.next_number());
-        let who = Who::Peer(master, key);
+    pub(super) fn add_peer(&mut self, facts: &Facts, master: Key, id: String, address: Address) -> Key {
+        let key = Key(self.next_id());
+        let instance = InstanceId::Peer(master, key);
         let known = self.masters.values().flat_map(|master| master.peers.values()).find(|peer| peer.id == id);
-        let line = match known.map(|peer| peer.line) {
-            Some(line) => {
-                self.lines.get_mut(&line).expect("each peer has one").users.push(who);
-                line
+        let instance_link = match known.map(|peer| peer.instance_link) {
+            Some(instance_link) => {
+                self.instance_links.get_mut(&instance_link).expect("each peer has one").users.push(instance);
+                instance_link
             }
-            None => self.new_line(facts.now, who),
+            None => self.new_instance_link(facts.now, instance),
         };
-        let peer = Peer::new(id, address, line, facts.now);
+        let peer = Peer::new(id, address, instance_link, facts.now);
         self.masters.get_mut(&master).expect("the caller has it").peers.insert(key, peer);
         key
     }
@@ -105,14 +105,14 @@ impl Sentinel {
     pub(super) fn drop_replicas(&mut self, key: Key) {
         let Some(master) = self.masters.get_mut(&key) else { return };
         for (replica, gone) in std::mem::take(&mut master.replicas) {
-            self.leave_line(gone.server.line, Who::Replica(key, replica));
+            self.release_instance_link(gone.server.instance_link, InstanceId::Replica(key, replica));
         }
     }
 
     pub(super) fn drop_peers(&mut self, key: Key) {
         let Some(master) = self.masters.get_mut(&key) else { return };
         for (peer, gone) in std::mem::take(&mut master.peers) {
-            self.leave_line(gone.line, Who::Peer(key, peer));
+            self.release_instance_link(gone.instance_link, InstanceId::Peer(key, peer));
         }
     }
 
@@ -120,17 +120,17 @@ impl Sentinel {
     pub(super) fn reset_master(&mut self, facts: &Facts, key: Key) {
         self.drop_replicas(key);
         let Some(master) = self.masters.get(&key) else { return };
-        let line = master.server.line;
-        self.close(line, Purpose::Commands);
-        self.close(line, Purpose::Greetings);
-        self.lines.get_mut(&line).expect("each master has one").begin(facts.now);
+        let instance_link = master.server.instance_link;
+        self.close(instance_link, Purpose::Commands);
+        self.close(instance_link, Purpose::PubSub);
+        self.instance_links.get_mut(&instance_link).expect("each master has one").reset(facts.now);
         let master = self.masters.get_mut(&key).expect("it was there a moment ago");
-        master.server = Server::new(master.server.address.clone(), line, Role::Master, facts.now);
+        master.server = Server::new(master.server.address.clone(), instance_link, Role::Master, facts.now);
         master.vote.leader = None;
         (master.odown_since, master.rebooted_at) = (None, None);
-        (master.failover, master.rest, master.failures) = (None, None, 0);
-        (master.keeping, master.rival) = (None, None);
-        master.grants.begin();
+        (master.failover, master.backoff, master.failures) = (None, None, 0);
+        (master.reconfirmation, master.epoch_conflict) = (None, None);
+        master.grants.reset();
         master.peers.values_mut().for_each(|peer| peer.sees_master_down = false);
     }
 
@@ -142,11 +142,11 @@ impl Sentinel {
         let others: Vec<_> = replicas.chain([from]).collect();
         self.reset_master(facts, key);
         for address in others {
-            if let Some(replica) = self.enter_replica(facts, key, address) {
-                self.tell(Level::Notice, "+slave", Who::Replica(key, replica), "");
+            if let Some(replica) = self.add_replica(facts, key, address) {
+                self.emit(Level::Notice, "+slave", InstanceId::Replica(key, replica), "");
             }
         }
-        self.act(Action::Save { sync: true });
+        self.push_action(Action::Save { sync: true });
     }
 
     /// Returns the host and port under which the master lists a replica. The sentinel may know the same process under
@@ -155,28 +155,28 @@ impl Sentinel {
         let run_id = &replica.server.info.run_id;
         let aliases = master.replicas.values().filter(|other| run_id.is_some() && other.server.info.run_id == *run_id);
         let listed = [replica].into_iter().chain(aliases).find_map(|known| {
-            let names_it = |(host, port): &&(String, u16)| self.names_address(host, *port, &known.server.address);
-            master.server.info.replicas.iter().find(names_it)
+            let is_match = |(host, port): &&(String, u16)| self.matches_address(host, *port, &known.server.address);
+            master.server.info.replicas.iter().find(is_match)
         });
         let address = &replica.server.address;
         listed.map_or((&address.host, address.port), |(host, port)| (host, *port))
     }
 
-    pub(super) fn server(&self, who: Who) -> Option<&Server> {
-        let master = self.masters.get(&who.master())?;
-        match who {
-            Who::Master(_) => Some(&master.server),
-            Who::Replica(_, key) => master.replicas.get(&key).map(|replica| &replica.server),
-            Who::Peer(..) => None,
+    pub(super) fn server(&self, instance: InstanceId) -> Option<&Server> {
+        let master = self.masters.get(&instance.master())?;
+        match instance {
+            InstanceId::Master(_) => Some(&master.server),
+            InstanceId::Replica(_, key) => master.replicas.get(&key).map(|replica| &replica.server),
+            InstanceId::Peer(..) => None,
         }
     }
 
-    pub(super) fn server_mut(&mut self, who: Who) -> Option<&mut Server> {
-        let master = self.masters.get_mut(&who.master())?;
-        match who {
-            Who::Master(_) => Some(&mut master.server),
-            Who::Replica(_, key) => master.replicas.get_mut(&key).map(|replica| &mut replica.server),
-            Who::Peer(..) => None,
+    pub(super) fn server_mut(&mut self, instance: InstanceId) -> Option<&mut Server> {
+        let master = self.masters.get_mut(&instance.master())?;
+        match instance {
+            InstanceId::Master(_) => Some(&mut master.server),
+            InstanceId::Replica(_, key) => master.replicas.get_mut(&key).map(|replica| &mut replica.server),
+            InstanceId::Peer(..) => None,
         }
     }
 }

@@ -4,7 +4,7 @@
 //! [`Action`]s. *Does not know:* sockets, files, clocks, names of hosts. *Invariants:* actions are carried out in their
 //! order, so a vote is on disk before it leaves. *Counterpart in C Redis:* `sentinel.c`.
 
-mod choice;
+pub mod admin;
 pub mod config_file;
 pub mod core;
 pub mod doctor;
@@ -14,24 +14,26 @@ pub mod failover;
 mod hello;
 pub mod info;
 pub mod instance;
-mod keeping;
+mod instance_link;
 mod leaderless;
 pub mod lease;
 pub mod lease_command;
-mod lines;
 mod members;
-pub mod orders;
 mod polls;
+mod reconfirm;
 mod renewal;
 mod roles;
+mod selection;
 pub mod settings;
 #[cfg(test)]
 mod tests;
 pub mod views;
 
-pub use core::{Action, Address, Event, Facts, Fate, Level, LinkId, Purpose, Refusal, Script, Sentinel, Simulated};
+pub use core::{
+    Action, Address, Event, Facts, Level, LinkEvent, LinkId, Purpose, Refusal, Script, Sentinel, SimulatedFailure,
+};
 pub use doctor::Diagnosis;
-pub use election::DownAnswer;
+pub use election::IsMasterDownReply;
 pub use hello::hello_sender;
 pub use instance::{Master, Peer, Replica};
 pub use lease::Lease;

@@ -11,10 +11,10 @@
 use ::core::net::IpAddr;
 
 use super::core::{Address, Facts, Level, Sentinel};
-use super::instance::{Key, Master, Peer, Replica, Role, Who};
+use super::instance::{InstanceId, Key, Master, Peer, Replica, Role};
+use super::instance_link::PendingRequest;
 use super::lease;
 use super::lease_command::{LeaseCommand, Renewal, Status};
-use super::lines::Question;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
@@ -23,11 +23,11 @@ const URGENT_MS: i64 = 100;
 /// The interval at which a sentinel with `lease no` repeats that to a master that uses a lease.
 const DISABLED_MS: i64 = 1_000;
 /// A state is logged only after it has lasted this long.
-const LASTING_MS: i64 = 15_000;
+const LOG_DELAY_MS: i64 = 15_000;
 /// The winner of an election promotes a replica or gives up within this time after the vote.
 const ELECTION_MS: i64 = 3_000;
 /// The additional time for confirming the master in a new epoch (`keeping`) if no promotion was announced.
-const KEEPING_MS: i64 = 500;
+const RECONFIRM_MS: i64 = 500;
 
 type Endpoint = (IpAddr, u16);
 
@@ -49,9 +49,9 @@ enum Reported {
 #[derive(Clone, Debug)]
 pub struct Grants {
     /// The server that may hold this sentinel's grant, and until when.
-    promised: Option<(Endpoint, Millis)>,
+    granted: Option<(Endpoint, Millis)>,
     /// The last timestamp received: its sender, its value and its arrival time.
-    stamp: Option<(Endpoint, i64, Millis)>,
+    timestamp: Option<(Endpoint, i64, Millis)>,
     /// The master reports that this sentinel's grant is valid.
     is_valid: bool,
     /// The master reports that it holds the lease, through any sentinels.
@@ -66,15 +66,15 @@ pub struct Grants {
     /// A server that gets no grant until this time, because an election may replace it.
     withheld: Option<(Endpoint, Millis)>,
     /// When monitoring began. Grants from before a restart expire within one lease duration from here.
-    entered_at: Millis,
+    created_at: Millis,
 }
 
 impl Grants {
     pub(super) fn new(now: Millis) -> Grants {
         Grants {
-            promised: None,
+            granted: None,
             withheld: None,
-            stamp: None,
+            timestamp: None,
             is_valid: false,
             is_held: false,
             sent_at: None,
@@ -83,14 +83,14 @@ impl Grants {
             reported_since: now,
             logged: Reported::Nothing,
             was_on: false,
-            entered_at: now,
+            created_at: now,
         }
     }
 
     /// Starts over for a new connection or a new master. After a reboot, an old timestamp could pass for a current one.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn reset(&mut self) {
         (self.is_valid, self.is_held, self.awaits_reply) = (false, false, false);
-        (self.stamp, self.sent_at, self.reported) = (None, None, Reported::Nothing);
+        (self.timestamp, self.sent_at, self.reported) = (None, None, Reported::Nothing);
     }
 
     fn record(&mut self, now: Millis, reported: Reported) {
@@ -103,20 +103,20 @@ impl Grants {
 
 /// Returns the duration of a grant. It is shorter than the silence after which the master counts as down.
 fn lease_ms(master: &Master) -> i64 {
-    (master.rules.down_after - master.rules.down_after / 10 - 1).max(1)
+    (master.config.down_after - master.config.down_after / 10 - 1).max(1)
 }
 
 /// Returns the same duration with an allowance for clock drift.
-fn promise_ms(master: &Master) -> i64 {
+fn lease_with_drift_ms(master: &Master) -> i64 {
     let ms = lease_ms(master);
     ms + ms / 32 + 1
 }
 
 impl Sentinel {
     /// Returns the server to which clients are sent.
-    fn holder(master: &Master, key: Key) -> Who {
+    fn holder(master: &Master, key: Key) -> InstanceId {
         let promoted = master.failover.as_ref().filter(|failover| failover.is_promoted()).and_then(|it| it.promoted);
-        promoted.map_or(Who::Master(key), |replica| Who::Replica(key, replica))
+        promoted.map_or(InstanceId::Master(key), |replica| InstanceId::Replica(key, replica))
     }
 
     /// Returns true if the master gets lease commands. With `lease no` it gets them only to end a lease that it uses.
@@ -124,60 +124,64 @@ impl Sentinel {
         let uses_lease = self.server(Sentinel::holder(master, key)).is_some_and(|server| server.info.uses_lease);
         match master.grants.reported {
             Reported::Unsupported => false,
-            Reported::Nothing => master.rules.lease || uses_lease,
+            Reported::Nothing => master.config.lease || uses_lease,
             Reported::On | Reported::Off(_) => true,
         }
     }
 
     /// Handles a new connection to a server, or its promotion.
-    pub(super) fn begin_lease(&mut self, facts: &Facts, who: Who) {
-        let key = who.master();
+    pub(super) fn begin_lease(&mut self, facts: &Facts, instance: InstanceId) {
+        let key = instance.master();
         let Some(master) = self.masters.get_mut(&key) else { return };
-        if Sentinel::holder(master, key) == who {
-            master.grants.begin();
+        if Sentinel::holder(master, key) == instance {
+            master.grants.reset();
             return self.renew_now(facts, key);
         }
-        if let Who::Replica(_, replica) = who {
+        if let InstanceId::Replica(_, replica) = instance {
             master.replicas.entry(replica).and_modify(|replica| replica.lacks_leases = false);
         }
-        self.offer_without_grant(who);
+        self.offer_without_grant(instance);
     }
 
     /// Sends the lease command that precedes a hello.
-    pub(super) fn before_hello(&mut self, facts: &Facts, who: Who) {
-        let master = &self.masters[&who.master()];
-        match Sentinel::holder(master, who.master()) == who {
-            true => self.renew_now(facts, who.master()),
-            false => self.offer_without_grant(who),
+    pub(super) fn before_hello(&mut self, facts: &Facts, instance: InstanceId) {
+        let master = &self.masters[&instance.master()];
+        match Sentinel::holder(master, instance.master()) == instance {
+            true => self.renew_now(facts, instance.master()),
+            false => self.offer_without_grant(instance),
         }
     }
 
     /// Sends a lease command without a grant to a server other than the master. The reply shows whether the server
     /// supports leases. A replaced master learns from it that its successor lacks its writes.
-    fn offer_without_grant(&mut self, who: Who) {
-        let master = &self.masters[&who.master()];
-        if !master.rules.lease {
+    fn offer_without_grant(&mut self, instance: InstanceId) {
+        let master = &self.masters[&instance.master()];
+        if !master.config.lease {
             return;
         }
         let mut offer = self.lease_offer(master, 0);
-        match who {
-            Who::Replica(_, key) if !master.replicas[&key].lacks_leases => {
+        match instance {
+            InstanceId::Replica(_, key) if !master.replicas[&key].lacks_leases => {
                 let own = self.candidate_name(master, &master.replicas[&key]);
                 offer.replicas.retain(|other| *other != own);
                 offer.replicas.push(format!("{}:{}", master.server.address.host, master.server.address.port));
             }
             // The old master, while this sentinel finishes its failover.
-            Who::Master(_) => {}
+            InstanceId::Master(_) => {}
             _ => return,
         }
-        self.ask(who, Question::Lease { is_granted: false }, LeaseCommand::Renew(offer).to_request());
+        self.send_request(
+            instance,
+            PendingRequest::Lease { is_granted: false },
+            LeaseCommand::Renew(offer).to_request(),
+        );
     }
 
     /// Renews the grant if that is due. Called on each tick.
     pub(super) fn renew(&mut self, facts: &Facts, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
         let grants = &master.grants;
-        let period = match (master.rules.lease, grants.is_valid) {
+        let period = match (master.config.lease, grants.is_valid) {
             (false, _) => DISABLED_MS,
             (true, false) => URGENT_MS,
             (true, true) => lease::period(lease_ms(master)),
@@ -192,37 +196,41 @@ impl Sentinel {
         let Some(master) = self.masters.get(&key).filter(|master| self.sends_lease_commands(master, key)) else {
             return;
         };
-        let who = Sentinel::holder(master, key);
-        let Some(to) = self.server(who).map(|server| endpoint(&server.address)) else { return };
-        let stamp = master.grants.stamp.filter(|(from, ..)| *from == to && Sentinel::may_grant(facts, master, to));
-        let until = stamp.map(|(_, _, arrival)| arrival.plus(promise_ms(master)));
+        let instance = Sentinel::holder(master, key);
+        let Some(to) = self.server(instance).map(|server| endpoint(&server.address)) else { return };
+        let stamp = master.grants.timestamp.filter(|(from, ..)| *from == to && Sentinel::may_grant(facts, master, to));
+        let until = stamp.map(|(_, _, arrival)| arrival.plus(lease_with_drift_ms(master)));
         let offer = self.lease_offer(master, stamp.map_or(0, |(_, stamp, _)| stamp));
-        if !self.ask(who, Question::Lease { is_granted: stamp.is_some() }, LeaseCommand::Renew(offer).to_request()) {
+        if !self.send_request(
+            instance,
+            PendingRequest::Lease { is_granted: stamp.is_some() },
+            LeaseCommand::Renew(offer).to_request(),
+        ) {
             return;
         }
         let grants = &mut self.masters.get_mut(&key).expect("it was found above").grants;
         (grants.sent_at, grants.awaits_reply) = (Some(facts.now), true);
         if let Some(until) = until {
-            let before = grants.promised.map(|(_, before)| before);
-            grants.promised = Some((to, before.map_or(until, |before| before.max(until))));
+            let before = grants.granted.map(|(_, before)| before);
+            grants.granted = Some((to, before.map_or(until, |before| before.max(until))));
         }
     }
 
     fn may_grant(facts: &Facts, master: &Master, to: Endpoint) -> bool {
         let grants = &master.grants;
-        let is_free = match grants.promised {
+        let is_free = match grants.granted {
             Some((holder, until)) => holder == to || facts.now >= until,
             // A grant from before this sentinel's restart may still be valid, unless the master's reply rules that out.
             None => {
-                let is_old = facts.now.since(grants.entered_at) >= promise_ms(master);
+                let is_old = facts.now.since(grants.created_at) >= lease_with_drift_ms(master);
                 grants.is_valid || grants.is_held || is_old || Sentinel::all_follow(master)
             }
         };
         let is_replaced = master.failover.as_ref().is_some_and(|it| !it.is_forced && !it.is_promoted());
         let is_down = master.server.down_since.is_some() && endpoint(&master.server.address) == to;
-        let is_open = master.vote.epoch > master.config_epoch;
-        let is_withheld = is_open && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
-        master.rules.lease && is_free && !is_replaced && !is_down && !is_withheld
+        let has_open_vote = master.vote.epoch > master.config_epoch;
+        let is_withheld = has_open_vote && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
+        master.config.lease && is_free && !is_replaced && !is_down && !is_withheld
     }
 
     /// Returns true if every other server has reported the replica role since this sentinel started, so that none holds
@@ -230,7 +238,7 @@ impl Sentinel {
     fn all_follow(master: &Master) -> bool {
         let has_followed = |replica: &Replica| {
             let server = &replica.server;
-            server.address.port == 0 || server.role == Role::Replica && server.info_at > Some(master.grants.entered_at)
+            server.address.port == 0 || server.role == Role::Replica && server.info_at > Some(master.grants.created_at)
         };
         let has_voted = master.vote.epoch > master.config_epoch;
         !has_voted && !master.replicas.is_empty() && master.replicas.values().all(has_followed)
@@ -240,18 +248,18 @@ impl Sentinel {
     pub(super) fn withhold_lease(&mut self, facts: &Facts, key: Key) {
         let master = self.masters.get_mut(&key).expect("the caller has it");
         // If this sentinel still reaches the master, the winner first waits for its last grant to expire.
-        let promised = if master.server.down_since.is_some() { 0 } else { promise_ms(master) };
-        let until = facts.now.plus(promised + ELECTION_MS + KEEPING_MS);
+        let grant_ms = if master.server.down_since.is_some() { 0 } else { lease_with_drift_ms(master) };
+        let until = facts.now.plus(grant_ms + ELECTION_MS + RECONFIRM_MS);
         master.grants.withheld = Some((endpoint(&master.server.address), until));
     }
 
     /// Returns the time by which the election in which this sentinel voted should have produced a new master.
-    pub(super) fn winner_missed_since(&self, master: &Master) -> Option<Millis> {
+    pub(super) fn election_deadline(&self, master: &Master) -> Option<Millis> {
         let grants = &master.grants;
-        let is_open = master.vote.epoch > master.config_epoch && master.rules.lease && grants.was_on;
+        let has_open_vote = master.vote.epoch > master.config_epoch && master.config.lease && grants.was_on;
         // The file has only the epoch of a vote, not its time.
-        let over = grants.withheld.map_or(grants.entered_at.plus(ELECTION_MS), |(_, until)| until.plus(-KEEPING_MS));
-        is_open.then_some(over)
+        let over = grants.withheld.map_or(grants.created_at.plus(ELECTION_MS), |(_, until)| until.plus(-RECONFIRM_MS));
+        has_open_vote.then_some(over)
     }
 
     /// Returns true if the master's lease has expired, `waited` ms after the election of `epoch`. A peer counts only if
@@ -259,21 +267,21 @@ impl Sentinel {
     pub(super) fn is_lease_over(&self, master: &Master, epoch: u64, waited: i64) -> bool {
         let is_bound = |peer: &&Peer| peer.sees_master_down && peer.vote.epoch >= epoch;
         let missing = 1 + master.peers.values().filter(is_bound).count();
-        let is_leased = master.rules.lease && master.grants.was_on;
-        !is_leased || missing > master.peers.len().div_ceil(2) || waited > promise_ms(master)
+        let is_leased = master.config.lease && master.grants.was_on;
+        !is_leased || missing > master.peers.len().div_ceil(2) || waited > lease_with_drift_ms(master)
     }
 
     fn lease_offer(&self, master: &Master, stamp: i64) -> Renewal {
-        let is_non_granting = |peer: &&Peer| peer.gives_leases == Some(false) && peer.down_since.is_none();
+        let is_non_granting = |peer: &&Peer| peer.supports_leases == Some(false) && peer.down_since.is_none();
         // A replica that is down can return and be promoted. Port 0 is a backup client that used SYNC.
         let is_candidate = |replica: &&Replica| replica.server.info.priority != 0 && replica.server.address.port != 0;
         let candidates = master.replicas.values().filter(is_candidate);
         Renewal {
             sentinel: self.id.clone(),
-            ms: if master.rules.lease { lease_ms(master) } else { 0 },
+            ms: if master.config.lease { lease_ms(master) } else { 0 },
             stamp,
             // A sentinel without its file may not have discovered its peers yet.
-            sentinels: (master.peers.len() + 1).max(master.rules.quorum as usize),
+            sentinels: (master.peers.len() + 1).max(master.config.quorum as usize),
             non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
             replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
         }
@@ -285,52 +293,63 @@ impl Sentinel {
     }
 
     /// Asks a peer for a subcommand that only Redstart has.
-    pub(super) fn ask_for_make(&mut self, who: Who) {
-        let Some(master) = self.masters.get(&who.master()).filter(|_| matches!(who, Who::Peer(..))) else { return };
+    pub(super) fn probe_lease_support(&mut self, instance: InstanceId) {
+        let Some(master) = self.masters.get(&instance.master()).filter(|_| matches!(instance, InstanceId::Peer(..)))
+        else {
+            return;
+        };
         let request = [&b"SENTINEL"[..], b"DOCTOR", master.name.as_bytes()].map(<[u8]>::to_vec);
-        self.ask(who, Question::Make, request.into());
+        self.send_request(instance, PendingRequest::LeaseProbe, request.into());
     }
 
-    pub(super) fn on_make(&mut self, who: Who, reply: Element<'_>) {
-        let Who::Peer(key, peer) = who else { return };
-        let gives_leases = match reply {
+    pub(super) fn on_lease_probe_reply(&mut self, instance: InstanceId, reply: Element<'_>) {
+        let InstanceId::Peer(key, peer) = instance else { return };
+        let supports_leases = match reply {
             Element::Bulk(_) => true,
             Element::Error(text) if text.to_ascii_lowercase().starts_with(b"err unknown") => false,
             _ => return,
         };
         let id = self.masters.get(&key).and_then(|master| master.peers.get(&peer)).map(|peer| peer.id.clone());
         let peers = self.masters.values_mut().flat_map(|master| master.peers.values_mut());
-        peers.filter(|peer| Some(&peer.id) == id.as_ref()).for_each(|peer| peer.gives_leases = Some(gives_leases));
+        peers
+            .filter(|peer| Some(&peer.id) == id.as_ref())
+            .for_each(|peer| peer.supports_leases = Some(supports_leases));
     }
 
     /// Prepares a server for its promotion. After an election it must wait for a majority of grants. After SENTINEL
     /// FAILOVER it accepts writes at once, as in Redis: that command must work without a majority.
-    pub(super) fn announce_promotion(&mut self, who: Who) {
-        let master = &self.masters[&who.master()];
-        if !master.rules.lease {
+    pub(super) fn announce_promotion(&mut self, instance: InstanceId) {
+        let master = &self.masters[&instance.master()];
+        if !master.config.lease {
             return;
         }
         let command = match master.failover.as_ref().is_some_and(|failover| failover.is_forced) {
-            true if self.server(who).is_some_and(|server| server.role == Role::Master) => LeaseCommand::Off,
+            true if self.server(instance).is_some_and(|server| server.role == Role::Master) => LeaseCommand::Off,
             false if matches!(master.grants.reported, Reported::On | Reported::Nothing) => {
                 LeaseCommand::Promote(self.lease_offer(master, 0))
             }
             _ => return,
         };
-        self.ask(who, Question::Lease { is_granted: false }, command.to_request());
+        self.send_request(instance, PendingRequest::Lease { is_granted: false }, command.to_request());
     }
 
     /// Notifies the master that this sentinel stops monitoring it.
-    pub(super) fn give_up_lease(&mut self, key: Key) {
+    pub(super) fn send_lease_leave(&mut self, key: Key) {
         if let Some(master) = self.masters.get(&key).filter(|master| self.sends_lease_commands(master, key)) {
             let request = LeaseCommand::Leave(self.id.clone()).to_request();
-            self.ask(Sentinel::holder(master, key), Question::None, request);
+            self.send_request(Sentinel::holder(master, key), PendingRequest::Ignored, request);
         }
     }
 
-    pub(super) fn on_lease_answer(&mut self, facts: &Facts, who: Who, is_granted: bool, reply: &[Element<'_>]) {
-        let key = who.master();
-        let Some(from) = self.server(who).map(|server| endpoint(&server.address)) else { return };
+    pub(super) fn on_lease_reply(
+        &mut self,
+        facts: &Facts,
+        instance: InstanceId,
+        is_granted: bool,
+        reply: &[Element<'_>],
+    ) {
+        let key = instance.master();
+        let Some(from) = self.server(instance).map(|server| endpoint(&server.address)) else { return };
         let Some(master) = self.masters.get_mut(&key) else { return };
         let is_unsupported = matches!(reply, [Element::Error(text)] if is_permanent(text));
         let status = match reply {
@@ -339,12 +358,12 @@ impl Sentinel {
             }
             _ => None,
         };
-        if Sentinel::holder(master, key) != who {
-            if let Who::Replica(_, replica) = who
+        if Sentinel::holder(master, key) != instance {
+            if let InstanceId::Replica(_, replica) = instance
                 && let Some(replica) = master.replicas.get_mut(&replica)
             {
                 replica.lacks_leases = is_unsupported;
-                replica.is_back = status.is_some_and(|(_, status)| status.is_restarted);
+                replica.restarted_as_master = status.is_some_and(|(_, status)| status.is_restarted);
             }
             return;
         }
@@ -354,7 +373,7 @@ impl Sentinel {
             grants.record(facts.now, Reported::Unsupported);
         }
         let Some((stamp, status)) = status else { return };
-        grants.stamp = Some((from, stamp, facts.now));
+        grants.timestamp = Some((from, stamp, facts.now));
         grants.is_valid = status.grantors.iter().any(|(id, is_valid)| *id == self.id && *is_valid);
         grants.is_held = status.is_held;
         grants.record(facts.now, status.off.map_or(Reported::On, Reported::Off));
@@ -365,26 +384,26 @@ impl Sentinel {
     }
 
     /// Ends the grant of a server that reports the replica role, because a replica has dropped its lease.
-    pub(super) fn release_lease(&mut self, who: Who, role: Role) {
-        let Some(from) = self.server(who).map(|server| endpoint(&server.address)) else { return };
-        let Some(master) = self.masters.get_mut(&who.master()) else { return };
-        if role == Role::Replica && master.grants.promised.is_some_and(|(holder, _)| holder == from) {
-            master.grants.promised = Some((from, Millis(0)));
+    pub(super) fn release_lease(&mut self, instance: InstanceId, role: Role) {
+        let Some(from) = self.server(instance).map(|server| endpoint(&server.address)) else { return };
+        let Some(master) = self.masters.get_mut(&instance.master()) else { return };
+        if role == Role::Replica && master.grants.granted.is_some_and(|(holder, _)| holder == from) {
+            master.grants.granted = Some((from, Millis(0)));
         }
     }
 
     /// Returns true if this server may still hold the grant that the new master waits for.
-    pub(super) fn awaits_release(&self, facts: &Facts, who: Who) -> bool {
-        let Some(master) = self.masters.get(&who.master()) else { return false };
-        let from = self.server(who).map(|server| endpoint(&server.address));
+    pub(super) fn awaits_release(&self, facts: &Facts, instance: InstanceId) -> bool {
+        let Some(master) = self.masters.get(&instance.master()) else { return false };
+        let from = self.server(instance).map(|server| endpoint(&server.address));
         let is_promised = |(holder, until): (Endpoint, Millis)| Some(holder) == from && facts.now < until;
-        master.grants.promised.is_some_and(is_promised) && Sentinel::holder(master, who.master()) != who
+        master.grants.granted.is_some_and(is_promised) && Sentinel::holder(master, instance.master()) != instance
     }
 
     /// Returns the field `lease` of SENTINEL MASTER.
-    pub fn lease_in_words(&self, master: &Master) -> String {
+    pub fn lease_status(&self, master: &Master) -> String {
         match &master.grants.reported {
-            _ if !master.rules.lease => "off: it is switched off on this sentinel".to_string(),
+            _ if !master.config.lease => "off: it is switched off on this sentinel".to_string(),
             Reported::Nothing => "off: the master has not answered yet".to_string(),
             Reported::Unsupported => {
                 "off: the master does not know leases, or 'auth-user' may not use FAILOVER".to_string()
@@ -395,15 +414,15 @@ impl Sentinel {
     }
 
     fn log_lease_state(&mut self, facts: &Facts, key: Key) {
-        let Some(master) = self.masters.get_mut(&key).filter(|master| master.rules.lease) else { return };
+        let Some(master) = self.masters.get_mut(&key).filter(|master| master.config.lease) else { return };
         let grants = &mut master.grants;
         let is_new = grants.reported != Reported::Nothing && grants.reported != grants.logged;
-        if !is_new || facts.now.since(grants.reported_since) < LASTING_MS {
+        if !is_new || facts.now.since(grants.reported_since) < LOG_DELAY_MS {
             return;
         }
         grants.logged = grants.reported.clone();
         let master = &self.masters[&key];
-        let (name, state) = (&master.name, self.lease_in_words(master));
+        let (name, state) = (&master.name, self.lease_status(master));
         let text = match state.strip_prefix("off: ") {
             Some(why) => format!("No lease for '{name}', so it would accept writes after it was replaced: {why}"),
             None => format!("'{name}' has a lease: it accepts no writes once it may have been replaced"),

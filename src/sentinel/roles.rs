@@ -6,81 +6,86 @@
 //! Redis:* the second half of `sentinelRefreshInstanceInfo`.
 
 use super::core::{Action, Address, Facts, Level, Sentinel};
-use super::info::{Info, is_named};
-use super::instance::{Key, Master, Reconf, Replica, Role, Server, Who};
-use super::lines::Question;
+use super::info::{Info, is_replid_set};
+use super::instance::{InstanceId, Key, Master, Reconf, Replica, Role, Server};
+use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 
 /// So much later a command that did not help is sent again.
 const RETRY_MS: i64 = 900;
 
 impl Sentinel {
-    pub(super) fn on_info(&mut self, facts: &Facts, who: Who, text: &[u8]) {
-        let Some(server) = self.server_mut(who) else { return };
-        let mut info = Info::read(text);
+    pub(super) fn on_info(&mut self, facts: &Facts, instance: InstanceId, text: &[u8]) {
+        let Some(server) = self.server_mut(instance) else { return };
+        let mut info = Info::parse(text);
         info.run_id = info.run_id.or(server.info.run_id.clone());
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
-        info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.history == old.history;
+        info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
         // A master that has started again may not know what its data go on from. Its replicas do.
-        if matches!(who, Who::Master(_)) && !is_named(&info.past_history) {
+        if matches!(instance, InstanceId::Master(_)) && !is_replid_set(&info.replid2) {
             let known = &server.info;
-            let past = if info.history == known.history { &known.past_history } else { &known.history };
-            info.past_history.clone_from(past);
+            let past = if info.replid == known.replid { &known.replid2 } else { &known.replid };
+            info.replid2.clone_from(past);
         }
         let replicas = info.replicas.clone();
         let role = info.role;
-        (server.info, server.text, server.info_at) = (info, text.to_vec(), Some(facts.now));
+        (server.info, server.raw_info, server.info_at) = (info, text.to_vec(), Some(facts.now));
         if is_restarted {
-            self.tell(Level::Notice, "+reboot", who, "");
+            self.emit(Level::Notice, "+reboot", instance, "");
         }
-        if let Who::Master(key) = who {
+        if let InstanceId::Master(key) = instance {
             let master = self.masters.get_mut(&key).expect("it has a server");
-            if is_restarted && master.rules.reboot_down_after != 0 {
+            if is_restarted && master.config.reboot_down_after != 0 {
                 master.rebooted_at = Some(facts.now);
             }
             self.learn_replicas(facts, key, replicas);
         }
         if let Some(role) = role {
-            self.release_lease(who, role);
-            self.learn_role(facts, who, role);
+            self.release_lease(instance, role);
+            self.learn_role(facts, instance, role);
         }
         if self.tilt_since.is_some() {
             return;
         }
-        let Who::Replica(key, replica) = who else { return self.restore_master_role(facts, who.master()) };
+        let InstanceId::Replica(key, replica) = instance else {
+            return self.restore_master_role(facts, instance.master());
+        };
         match role {
-            Some(Role::Master) => self.on_independent(facts, key, replica),
-            Some(Role::Replica) => self.on_follower(facts, key, replica),
+            Some(Role::Master) => self.on_replica_reports_master(facts, key, replica),
+            Some(Role::Replica) => self.on_replica_reports_replica(facts, key, replica),
             None => {}
         }
     }
 
     fn learn_replicas(&mut self, facts: &Facts, key: Key, replicas: Vec<(String, u16)>) {
         for (host, port) in replicas {
-            let Some(address) = self.locate(&host, port) else { continue };
-            if let Some(replica) = self.enter_replica(facts, key, address) {
-                self.tell(Level::Notice, "+slave", Who::Replica(key, replica), "");
-                self.act(Action::Save { sync: false });
+            let Some(address) = self.resolve_cached(&host, port) else { continue };
+            if let Some(replica) = self.add_replica(facts, key, address) {
+                self.emit(Level::Notice, "+slave", InstanceId::Replica(key, replica), "");
+                self.push_action(Action::Save { sync: false });
             }
         }
     }
 
-    fn learn_role(&mut self, facts: &Facts, who: Who, role: Role) {
-        let Some(server) = self.server_mut(who) else { return };
+    fn learn_role(&mut self, facts: &Facts, instance: InstanceId, role: Role) {
+        let Some(server) = self.server_mut(instance) else { return };
         if role != server.role {
             (server.role, server.role_since) = (role, facts.now);
             if role == Role::Replica {
                 server.followed_since = facts.now;
             }
-            let is_expected = matches!((who, role), (Who::Master(_), Role::Master) | (Who::Replica(..), Role::Replica));
+            let is_expected = matches!(
+                (instance, role),
+                (InstanceId::Master(_), Role::Master) | (InstanceId::Replica(..), Role::Replica)
+            );
             let name = if is_expected { "+role-change" } else { "-role-change" };
-            self.tell(Level::Verbose, name, who, &format!(" new reported role is {}", role.name()));
+            self.emit(Level::Verbose, name, instance, &format!(" new reported role is {}", role.name()));
         }
-        if let Who::Replica(key, replica) = who
+        if let InstanceId::Replica(key, replica) = instance
             && role == Role::Replica
         {
             let master = self.masters.get_mut(&key).expect("it has a server");
@@ -89,7 +94,7 @@ impl Sentinel {
     }
 
     /// A replica says that it is a master.
-    fn on_independent(&mut self, facts: &Facts, key: Key, replica: Key) {
+    fn on_replica_reports_master(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = &self.masters[&key];
         if let Some(failover) = &master.failover {
             if failover.promoted == Some(replica) {
@@ -100,83 +105,86 @@ impl Sentinel {
         let it = &master.replicas[&replica];
         // A newer configuration would have arrived by then.
         let has_waited = facts.now.since(it.server.role_since) > self.times.publish_period * 4;
-        let is_sure = has_waited || self.is_left_behind(facts, key, it);
+        let is_sure = has_waited || self.is_former_master(facts, key, it);
         if self.looks_sane(facts, master) && is_sure && may_retry(facts, it) {
-            self.correct(facts, key, replica, "+convert-to-slave");
+            self.fix_replica_config(facts, key, replica, "+convert-to-slave");
         }
     }
 
     /// Whether this is the master of old that has come back, and not one that somebody has promoted meanwhile: since it
     /// was replaced it has followed nobody, a majority has heard of nothing newer, and its data are not those of a successor.
-    fn is_left_behind(&self, facts: &Facts, key: Key, replica: &Replica) -> bool {
+    fn is_former_master(&self, facts: &Facts, key: Key, replica: &Replica) -> bool {
         let master = &self.masters[&key];
         let (old, new) = (&replica.server.info, &master.server.info);
         // The master took over from the history that this one still goes on with, or has restarted from.
-        let is_past = |history: &str| is_named(history) && history == new.past_history;
+        let is_past = |replid: &str| is_replid_set(replid) && replid == new.replid2;
         // Or it has lost its data, and has no history to tell of. Its snapshot may be older than all of that.
-        let is_older =
-            replica.is_back || is_past(&old.history) || is_past(&old.past_history) || !is_named(&old.past_history);
+        let is_older = replica.restarted_as_master
+            || is_past(&old.replid)
+            || is_past(&old.replid2)
+            || !is_replid_set(&old.replid2);
         let is_replaced = master.config_epoch > 0 && !replica.has_followed;
-        is_older && is_replaced && self.hears_majority(facts, master)
+        is_older && is_replaced && self.has_recent_majority(facts, master)
     }
 
     /// A replica says whom it follows.
-    fn on_follower(&mut self, facts: &Facts, key: Key, replica: Key) {
+    fn on_replica_reports_replica(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = &self.masters[&key];
         let it = &master.replicas[&replica];
         let Some((host, port)) = it.server.info.master.clone() else { return };
         let promoted = master.failover.as_ref().and_then(|failover| failover.promoted);
         let promoted = promoted.and_then(|promoted| master.replicas.get(&promoted)).map(|new| &new.server.address);
         if let (Some(reconf), Some(to)) = (it.reconf, promoted.cloned()) {
-            let is_there = self.leads_to(&host, port, &to);
-            return self.on_reconf(key, replica, reconf, is_there);
+            let has_new_master = self.resolves_to(&host, port, &to);
+            return self.on_reconf(key, replica, reconf, has_new_master);
         }
         let address = master.server.address.clone();
-        if self.leads_to(&host, port, &address) {
+        if self.resolves_to(&host, port, &address) {
             return;
         }
         let (master, now) = (&self.masters[&key], facts.now);
         let it = &master.replicas[&replica];
-        let wait = if self.is_astray(master, it, &host, port) && self.hears_majority(facts, master) {
+        let wait = if self.has_bad_upstream(master, it, &host, port) && self.has_recent_majority(facts, master) {
             self.times.publish_period * 4
         } else {
-            master.rules.failover_timeout
+            master.config.failover_timeout
         };
-        let has_waited = now.since(it.server.followed_since) > wait.min(master.rules.failover_timeout);
+        let has_waited = now.since(it.server.followed_since) > wait.min(master.config.failover_timeout);
         if master.failover.is_none() && self.looks_sane(facts, master) && has_waited && may_retry(facts, it) {
-            self.correct(facts, key, replica, "+fix-slave-config");
+            self.fix_replica_config(facts, key, replica, "+fix-slave-config");
         }
     }
 
     /// Returns true if a replica gets nothing from its master, or replicates from another replica.
-    fn is_astray(&self, master: &Master, replica: &Replica, host: &str, port: u16) -> bool {
+    fn has_bad_upstream(&self, master: &Master, replica: &Replica, host: &str, port: u16) -> bool {
         let info = &replica.server.info;
-        !info.is_link_up && !info.is_syncing || self.follows_follower(master, &replica.server, host, port)
+        !info.is_link_up && !info.is_syncing || self.replicates_from_replica(master, &replica.server, host, port)
     }
 
     /// Returns true if `server` replicates from a known replica that has reported the replica role since then.
-    pub(super) fn follows_follower(&self, master: &Master, server: &Server, host: &str, port: u16) -> bool {
-        let follows = |other: &&Replica| self.names_address(host, port, &other.server.address);
+    pub(super) fn replicates_from_replica(&self, master: &Master, server: &Server, host: &str, port: u16) -> bool {
+        let follows = |other: &&Replica| self.matches_address(host, port, &other.server.address);
         let is_replica = |other: &Server| other.role == Role::Replica && other.info_at > Some(server.followed_since);
         master.replicas.values().find(follows).is_some_and(|other| is_replica(&other.server))
     }
 
     /// Whether a host and a port that a server has named are this address.
-    fn leads_to(&mut self, host: &str, port: u16, address: &Address) -> bool {
-        port == address.port && (host == address.host || self.locate(host, port).is_some_and(|to| to.is_same(address)))
+    fn resolves_to(&mut self, host: &str, port: u16, address: &Address) -> bool {
+        port == address.port
+            && (host == address.host || self.resolve_cached(host, port).is_some_and(|to| to.is_same(address)))
     }
 
     /// How far a replica has come on its way to the new master.
-    fn on_reconf(&mut self, key: Key, replica: Key, mut reconf: Reconf, is_there: bool) {
+    fn on_reconf(&mut self, key: Key, replica: Key, mut reconf: Reconf, has_new_master: bool) {
         let is_link_up = self.masters[&key].replicas[&replica].server.info.is_link_up;
-        let who = Who::Replica(key, replica);
-        if matches!(reconf, Reconf::Sent { .. }) && is_there {
+        let instance = InstanceId::Replica(key, replica);
+        if matches!(reconf, Reconf::Sent { .. }) && has_new_master {
             reconf = Reconf::InProgress;
-            self.tell(Level::Notice, "+slave-reconf-inprog", who, "");
+            self.emit(Level::Notice, "+slave-reconf-inprog", instance, "");
         }
         if reconf == Reconf::InProgress && is_link_up {
             reconf = Reconf::Done;
-            self.tell(Level::Notice, "+slave-reconf-done", who, "");
+            self.emit(Level::Notice, "+slave-reconf-done", instance, "");
         }
         let master = self.masters.get_mut(&key).expect("the caller has it");
         master.replicas.get_mut(&replica).expect("the caller has it").reconf = Some(reconf);
@@ -192,8 +200,8 @@ impl Sentinel {
             && server.info_at.is_some_and(is_fresh)
     }
 
-    fn correct(&mut self, facts: &Facts, key: Key, replica: Key, name: &'static str) {
-        let (who, to) = (Who::Replica(key, replica), self.masters[&key].server.address.clone());
+    fn fix_replica_config(&mut self, facts: &Facts, key: Key, replica: Key, name: &'static str) {
+        let (instance, to) = (InstanceId::Replica(key, replica), self.masters[&key].server.address.clone());
         let master = &self.masters[&key];
         let run_id = |server: &Server| server.info.run_id.clone();
         // The master may be known by a second address: it must not follow itself.
@@ -201,18 +209,18 @@ impl Sentinel {
             .replicas
             .get(&replica)
             .is_some_and(|it| run_id(&it.server).is_some() && run_id(&it.server) == run_id(&master.server));
-        let is_certain = master.rivalled_since().is_none() && !is_master;
-        if is_certain && self.send_replicaof(who, Some(&to)) {
+        let is_certain = master.epoch_conflict_since().is_none() && !is_master;
+        if is_certain && self.send_replicaof(instance, Some(&to)) {
             let master = self.masters.get_mut(&key).expect("the caller has it");
             master.replicas.get_mut(&replica).expect("the caller has it").corrected_at = Some(facts.now);
-            self.tell(Level::Notice, name, who, "");
+            self.emit(Level::Notice, name, instance, "");
         }
     }
 
     /// Makes a server follow another, or nobody, for good. Its clients are cut, so that they ask where the master is.
-    pub(super) fn send_replicaof(&mut self, who: Who, master: Option<&Address>) -> bool {
+    pub(super) fn send_replicaof(&mut self, instance: InstanceId, master: Option<&Address>) -> bool {
         let (host, port) = match master {
-            Some(master) => (self.shown(master).into_owned(), master.port.to_string()),
+            Some(master) => (self.display_host(master).into_owned(), master.port.to_string()),
             None => ("NO".to_string(), "ONE".to_string()),
         };
         let requests: [&[&str]; 6] = [
@@ -223,15 +231,15 @@ impl Sentinel {
             &["CLIENT", "KILL", "TYPE", "pubsub"],
             &["EXEC"],
         ];
-        let failover = self.masters.get(&who.master()).and_then(|master| master.failover.as_ref());
+        let failover = self.masters.get(&instance.master()).and_then(|master| master.failover.as_ref());
         let epoch = failover.filter(|_| master.is_none()).map(|failover| failover.epoch);
-        requests.iter().all(|words| {
-            let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-            let question = match epoch {
-                Some(epoch) if words[0] == "EXEC" => Question::Lead { epoch },
-                _ => Question::None,
+        requests.iter().all(|args| {
+            let request = args.iter().map(|word| word.as_bytes().to_vec()).collect();
+            let pending = match epoch {
+                Some(epoch) if args[0] == "EXEC" => PendingRequest::Promote { epoch },
+                _ => PendingRequest::Ignored,
             };
-            self.ask(who, question, request)
+            self.send_request(instance, pending, request)
         })
     }
 }

@@ -106,25 +106,25 @@ impl Times {
     }
 
     /// SENTINEL DEBUG with names and values. Those before a wrong one are taken.
-    pub fn set(&mut self, words: &[Vec<u8>]) -> Result<(), Refusal> {
-        let mut words = words.iter();
-        while let Some(name) = words.next() {
-            let shown = String::from_utf8_lossy(name);
+    pub fn set(&mut self, args: &[Vec<u8>]) -> Result<(), Refusal> {
+        let mut args = args.iter();
+        while let Some(name) = args.next() {
+            let option = String::from_utf8_lossy(name);
             let mut all = self.all();
             let time = all.iter_mut().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
-            let (Some((_, time)), Some(value)) = (time, words.next()) else {
-                let text = format!("ERR Unknown option or number of arguments for SENTINEL DEBUG '{shown}'");
+            let (Some((_, time)), Some(value)) = (time, args.next()) else {
+                let text = format!("ERR Unknown option or number of arguments for SENTINEL DEBUG '{option}'");
                 return Err(Refusal(text));
             };
-            **time = num::parse_i64(value).filter(|ms| *ms > 0).ok_or_else(|| bad_value("DEBUG", value, &shown))?;
+            **time = num::parse_i64(value).filter(|ms| *ms > 0).ok_or_else(|| bad_value("DEBUG", value, &option))?;
         }
         Ok(())
     }
 }
 
 /// `order`: SET or DEBUG.
-pub(super) fn bad_value(order: &str, value: &[u8], option: &str) -> Refusal {
-    Refusal(format!("ERR Invalid argument '{}' for SENTINEL {order} '{option}'", String::from_utf8_lossy(value)))
+pub(super) fn bad_value(subcommand: &str, value: &[u8], option: &str) -> Refusal {
+    Refusal(format!("ERR Invalid argument '{}' for SENTINEL {subcommand} '{option}'", String::from_utf8_lossy(value)))
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_set_by_name_up_to_the_first_that_is_wrong() {
+    fn sentinel_debug_sets_times_up_to_the_first_invalid_pair() {
         let words = |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
         let mut times = Times::default();
         times.set(&words("info-period 5000 ASK-PERIOD 100")).unwrap();

@@ -21,7 +21,7 @@ sentinel known-replica mymaster 127.0.0.1 27311
 sentinel known-sentinel mymaster 127.0.0.1 27315 7071e5011b6a7a01902e14b73c40df0cda1a4353";
 
 fn facts(now: i64) -> Facts {
-    Facts { now: Millis(now), wall: Millis(now), is_program: |path| path.starts_with("/bin/") }
+    Facts { now: Millis(now), wall: Millis(now), is_executable: |path| path.starts_with("/bin/") }
 }
 
 fn words(line: &str) -> Vec<Vec<u8>> {
@@ -32,7 +32,7 @@ fn read(text: &str) -> Result<Sentinel, String> {
     let mut sentinel = Sentinel::new(RunId::ZERO, 1);
     sentinel.set_address("m.example", "10.0.0.9".parse().unwrap());
     let mut lines: Vec<_> = text.lines().map(|line| words(line).split_off(1)).collect();
-    lines.sort_by_key(|line| config_file::turn(line));
+    lines.sort_by_key(|line| config_file::load_phase(line));
     for line in lines {
         sentinel.read_line(&facts(0), &line)?;
     }
@@ -48,7 +48,7 @@ fn sorted(lines: Vec<Vec<u8>>) -> Vec<String> {
 fn events(sentinel: &mut Sentinel) -> Vec<String> {
     let mut events = Vec::new();
     while let Some(action) = sentinel.take_action() {
-        if let Action::Tell(event) = action {
+        if let Action::Emit(event) = action {
             events.push(format!("{} {}", event.name, event.text));
         }
     }
@@ -56,15 +56,15 @@ fn events(sentinel: &mut Sentinel) -> Vec<String> {
 }
 
 #[test]
-fn a_file_of_redis_is_read_and_written_back() {
+fn config_written_by_redis_round_trips() {
     let sentinel = read(FILE).unwrap();
     let expected = FILE.lines().map(|line| line.as_bytes().to_vec()).collect();
-    assert_eq!(sorted(sentinel.lines()), sorted(expected));
+    assert_eq!(sorted(sentinel.config_lines()), sorted(expected));
     assert_eq!((sentinel.id(), sentinel.current_epoch()), (ID, 1));
 }
 
 #[test]
-fn every_option_outlives_a_restart() {
+fn config_round_trips_every_option() {
     let more = "sentinel auth-pass mymaster \"with blank\"
 sentinel auth-user mymaster u
 sentinel failover-timeout mymaster 7
@@ -85,11 +85,11 @@ sentinel config-epoch other 0
 sentinel leader-epoch other 0";
     let text = format!("{FILE}\n{more}");
     let expected = text.lines().map(|line| line.as_bytes().to_vec()).collect();
-    assert_eq!(sorted(read(&text).unwrap().lines()), sorted(expected));
+    assert_eq!(sorted(read(&text).unwrap().config_lines()), sorted(expected));
 }
 
 #[test]
-fn wrong_lines_are_refused_in_the_words_of_redis() {
+fn config_errors_match_redis() {
     let cases = [
         ("monitor m 10.0.0.1 6379 0", "Quorum must be 1 or greater."),
         ("monitor mymaster 10.0.0.1 6379 1", "Duplicate master name."),
@@ -109,7 +109,7 @@ fn wrong_lines_are_refused_in_the_words_of_redis() {
 }
 
 #[test]
-fn set_takes_what_is_right_and_says_what_is_not() {
+fn sentinel_set_applies_valid_options_and_reports_invalid_ones() {
     let mut sentinel = read(FILE).unwrap();
     let mut set = |line: &str| {
         let result = sentinel.set(&facts(0), "mymaster", &words(line)).map_err(|refusal| refusal.0);
@@ -124,7 +124,7 @@ fn set_takes_what_is_right_and_says_what_is_not() {
     );
     assert_eq!(set("notification-script /bin/true").0.unwrap_err()[..39], *"ERR Reconfiguration of scripts path is ");
     let master = sentinel.master("mymaster").unwrap();
-    assert_eq!((master.rules().quorum, master.rules().auth_pass.as_deref()), (4, Some(&b"secret"[..])));
+    assert_eq!((master.config().quorum, master.config().auth_pass.as_deref()), (4, Some(&b"secret"[..])));
     let refusal = sentinel.check_quorum("mymaster").unwrap_err();
     assert_eq!(
         refusal.0,
@@ -133,14 +133,14 @@ fn set_takes_what_is_right_and_says_what_is_not() {
 }
 
 #[test]
-fn a_password_is_not_told() {
+fn sentinel_set_masks_auth_pass_in_event() {
     let mut sentinel = read(FILE).unwrap();
     sentinel.set(&facts(0), "mymaster", &words("auth-pass secret")).unwrap();
     assert_eq!(events(&mut sentinel), ["+set master mymaster 127.0.0.1 27312 auth-pass ******"]);
 }
 
 #[test]
-fn fields_have_the_order_of_redis() {
+fn instance_fields_are_in_redis_order() {
     let sentinel = read(FILE).unwrap();
     let names = |instance| sentinel.describe(&facts(0), instance).iter().map(|(name, _)| *name).collect::<Vec<_>>();
     let common = "name ip port runid flags link-pending-commands link-refcount last-ping-sent last-ok-ping-reply \
@@ -158,18 +158,18 @@ fn fields_have_the_order_of_redis() {
 }
 
 #[test]
-fn a_greeting_with_a_newer_configuration_moves_the_master() {
+fn hello_with_newer_config_epoch_switches_master() {
     let mut sentinel = read(FILE).unwrap();
-    let greet = |sentinel: &mut Sentinel, text: &str| {
-        sentinel.on_greeting(&facts(5), text.as_bytes());
+    let hello = |sentinel: &mut Sentinel, text: &str| {
+        sentinel.on_hello(&facts(5), text.as_bytes());
         events(sentinel)
     };
     let old = format!("127.0.0.1,27315,{PEER},1,mymaster,127.0.0.1,27311,1");
-    assert!(greet(&mut sentinel, &old).is_empty());
+    assert!(hello(&mut sentinel, &old).is_empty());
     let new = format!("127.0.0.1,27315,{PEER},3,mymaster,127.0.0.1,27311,2");
     let at = "127.0.0.1 27315 @ mymaster 127.0.0.1 27312";
     assert_eq!(
-        greet(&mut sentinel, &new),
+        hello(&mut sentinel, &new),
         [
             "+new-epoch 3",
             &format!("+config-update-from sentinel {PEER} {at}"),
@@ -179,25 +179,26 @@ fn a_greeting_with_a_newer_configuration_moves_the_master() {
     );
     assert_eq!(sentinel.master_address("mymaster"), Some(("127.0.0.1".to_string(), 27311)));
     for wrong in ["", "a,b", "127.0.0.1,x,id,1,mymaster,127.0.0.1,27311,9", "h,1,i d,1,mymaster,127.0.0.1,27311,9"] {
-        assert!(greet(&mut sentinel, wrong).is_empty(), "{wrong}");
+        assert!(hello(&mut sentinel, wrong).is_empty(), "{wrong}");
     }
 }
 
 /// A sentinel that lost its configuration keeps its seat, so that the majority stays what it was.
 #[test]
-fn who_greets_from_a_known_address_replaces_who_was_there() {
+fn hello_with_new_id_replaces_peer_at_same_address() {
     let mut sentinel = read(FILE).unwrap();
     let new = "f".repeat(40);
-    sentinel.on_greeting(&facts(5), format!("127.0.0.1,27315,{new},1,mymaster,127.0.0.1,27312,1").as_bytes());
+    sentinel.on_hello(&facts(5), format!("127.0.0.1,27315,{new},1,mymaster,127.0.0.1,27312,1").as_bytes());
     let peers: Vec<_> = sentinel.peers("mymaster").unwrap().map(|peer| peer.id().to_string()).collect();
     assert_eq!(peers, [new]);
 }
 
 #[test]
-fn one_vote_in_an_epoch_and_on_disk_first() {
+fn vote_is_cast_once_per_epoch_and_persisted() {
     let mut sentinel = read(FILE).unwrap();
     let mut ask = |epoch, id: &str| sentinel.is_master_down(&facts(5), "127.0.0.1", 27312, epoch, id);
-    let voted = |leader: &str, leader_epoch| DownAnswer { is_down: false, leader: leader.to_string(), leader_epoch };
+    let voted =
+        |leader: &str, leader_epoch| IsMasterDownReply { is_down: false, leader: leader.to_string(), leader_epoch };
     assert_eq!(ask(2, "*"), voted("*", 0));
     assert_eq!(ask(2, PEER), voted(PEER, 2));
     assert_eq!(ask(2, ID), voted(PEER, 2));
@@ -207,23 +208,23 @@ fn one_vote_in_an_epoch_and_on_disk_first() {
     while let Some(action) = sentinel.take_action() {
         saved |= action == Action::Save { sync: true };
     }
-    assert!(saved && sorted(sentinel.lines()).contains(&"sentinel leader-epoch mymaster 2".to_string()));
+    assert!(saved && sorted(sentinel.config_lines()).contains(&"sentinel leader-epoch mymaster 2".to_string()));
 }
 
 #[test]
-fn a_name_that_is_not_known_yet_is_looked_up_and_taken_the_next_time() {
+fn hello_with_unresolved_hostname_is_applied_after_lookup() {
     let mut sentinel = read(&format!("{FILE}\nsentinel resolve-hostnames yes")).unwrap();
-    let greeting = format!("127.0.0.1,27315,{PEER},1,mymaster,new.example,6379,2");
-    sentinel.on_greeting(&facts(5), greeting.as_bytes());
-    assert_eq!(sentinel.take_action(), Some(Action::LookUp("new.example".to_string())));
+    let hello = format!("127.0.0.1,27315,{PEER},1,mymaster,new.example,6379,2");
+    sentinel.on_hello(&facts(5), hello.as_bytes());
+    assert_eq!(sentinel.take_action(), Some(Action::Resolve("new.example".to_string())));
     assert_eq!(sentinel.master("mymaster").unwrap().config_epoch(), 1);
     sentinel.set_address("new.example", "10.0.0.7".parse().unwrap());
-    sentinel.on_greeting(&facts(6), greeting.as_bytes());
+    sentinel.on_hello(&facts(6), hello.as_bytes());
     assert_eq!(sentinel.master_address("mymaster"), Some(("10.0.0.7".to_string(), 6379)));
 }
 
 #[test]
-fn the_doctor_names_what_is_missing() {
+fn doctor_reports_why_failover_would_fail() {
     let sentinel = read(FILE).unwrap();
     let diagnosis = sentinel.doctor(&facts(0), "mymaster").unwrap();
     assert_eq!(
@@ -234,19 +235,19 @@ fn the_doctor_names_what_is_missing() {
 }
 
 #[test]
-fn the_doctor_tells_of_a_replica_that_is_watched_as_a_master() {
+fn doctor_reports_replica_monitored_as_master() {
     let mut sentinel = read("sentinel monitor mymaster 127.0.0.1 27312 1").unwrap();
-    let who = instance::Who::Master(*sentinel.masters.keys().next().unwrap());
-    sentinel.on_info(&facts(1), who, b"role:slave\r\nmaster_host:10.0.0.7\r\nmaster_port:6379\r\n");
+    let master = instance::InstanceId::Master(*sentinel.masters.keys().next().unwrap());
+    sentinel.on_info(&facts(1), master, b"role:slave\r\nmaster_host:10.0.0.7\r\nmaster_port:6379\r\n");
     let text = sentinel.doctor(&facts(2), "mymaster").unwrap().text;
     assert!(text.contains("127.0.0.1:27312 is itself a replica, of 10.0.0.7:6379; no replica is known"), "{text}");
 }
 
 /// As after copying a configuration. Sentinels do not hear who has their own id.
 #[test]
-fn another_with_the_same_id_is_told() {
+fn doctor_reports_duplicate_sentinel_id() {
     let mut sentinel = read(FILE).unwrap();
-    sentinel.on_greeting(&facts(5), format!("10.0.0.5,27314,{ID},1,mymaster,127.0.0.1,27312,1").as_bytes());
+    sentinel.on_hello(&facts(5), format!("10.0.0.5,27314,{ID},1,mymaster,127.0.0.1,27312,1").as_bytes());
     let text = |now| sentinel.doctor(&facts(now), "mymaster").unwrap().text;
     assert!(text(6).contains("the sentinel at 10.0.0.5:27314 has the same id as this one"));
     assert!(!text(60_000).contains("same id"));
@@ -256,8 +257,12 @@ fn another_with_the_same_id_is_told() {
 fn info_is_repeated_as_soon_as_the_name_of_a_replica_is_resolved() {
     let mut sentinel = read("sentinel resolve-hostnames yes\nsentinel monitor mymaster 127.0.0.1 27312 1").unwrap();
     let key = *sentinel.masters.keys().next().unwrap();
-    sentinel.masters.get_mut(&key).unwrap().server.info_asked = Some(Millis(0));
-    sentinel.on_info(&facts(1), instance::Who::Master(key), b"role:master\r\nslave0:ip=new.example,port=6379\r\n");
+    sentinel.masters.get_mut(&key).unwrap().server.info_sent_at = Some(Millis(0));
+    sentinel.on_info(
+        &facts(1),
+        instance::InstanceId::Master(key),
+        b"role:master\r\nslave0:ip=new.example,port=6379\r\n",
+    );
     sentinel.set_address("new.example", "10.0.0.7".parse().unwrap());
-    assert_eq!(sentinel.masters[&key].server.info_asked, None);
+    assert_eq!(sentinel.masters[&key].server.info_sent_at, None);
 }

@@ -5,7 +5,7 @@
 
 use super::core::{Facts, Sentinel};
 use super::instance::{Master, Peer, Reconf, Replica, Role, Server};
-use super::lines::Line;
+use super::instance_link::InstanceLink;
 use crate::base::millis::Millis;
 
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ impl Sentinel {
     /// SENTINEL GET-MASTER-ADDR-BY-NAME: the host and the port.
     pub fn master_address(&self, name: &str) -> Option<(String, u16)> {
         let address = self.master(name)?.current_address();
-        Some((self.shown(address).into_owned(), address.port))
+        Some((self.display_host(address).into_owned(), address.port))
     }
 
     pub fn summaries(&self) -> Vec<Summary> {
@@ -66,7 +66,7 @@ impl Sentinel {
                 (None, Some(_)) => "sdown",
                 (None, None) => "ok",
             },
-            address: format!("{}:{}", self.shown(&master.server.address), master.server.address.port),
+            address: format!("{}:{}", self.display_host(&master.server.address), master.server.address.port),
             replicas: master.replicas.len(),
             sentinels: master.peers.len() + 1,
         };
@@ -79,40 +79,42 @@ impl Sentinel {
         let replicas = master.replicas.values().map(|replica| &replica.server);
         let info = |server: &Server| server.info_at.map(|at| facts.now.since(at));
         let all = [&master.server].into_iter().chain(replicas);
-        Some(all.map(|server| (info(server).unwrap_or(0), info(server).map(|_| server.text.as_slice()))).collect())
+        Some(all.map(|server| (info(server).unwrap_or(0), info(server).map(|_| server.raw_info.as_slice()))).collect())
     }
 
     pub fn describe<'a>(&self, facts: &Facts, instance: Instance<'a>) -> Fields {
         let age = |at: Option<Millis>| at.map_or(0, |at| facts.now.since(at)).to_string();
-        let of_server = |server: &'a Server, name: String| {
+        let server_fields = |server: &'a Server, name: String| {
             let id = server.info.run_id.clone().unwrap_or_default();
-            (name, &server.address, id, server.line, server.down_since)
+            (name, &server.address, id, server.instance_link, server.down_since)
         };
-        let (name, address, run_id, line, down_since) = match instance {
-            Instance::Master(master) => of_server(&master.server, master.name.clone()),
-            Instance::Replica(replica) => of_server(&replica.server, self.shown_with_port(&replica.server.address)),
-            Instance::Peer(peer) => (peer.id.clone(), &peer.address, peer.id.clone(), peer.line, peer.down_since),
+        let (name, address, run_id, link, down_since) = match instance {
+            Instance::Master(master) => server_fields(&master.server, master.name.clone()),
+            Instance::Replica(replica) => server_fields(&replica.server, self.display_address(&replica.server.address)),
+            Instance::Peer(peer) => {
+                (peer.id.clone(), &peer.address, peer.id.clone(), peer.instance_link, peer.down_since)
+            }
         };
-        let line = &self.lines[&line];
+        let link = &self.instance_links[&link];
         let master = match instance {
             Instance::Master(master) => Some(master),
             _ => None,
         };
         let mut fields = vec![
             ("name", name),
-            ("ip", self.shown(address).into_owned()),
+            ("ip", self.display_host(address).into_owned()),
             ("port", address.port.to_string()),
             ("runid", run_id),
-            ("flags", self.flags(instance, line).join(",")),
-            ("link-pending-commands", line.questions.len().to_string()),
-            ("link-refcount", line.users.len().to_string()),
+            ("flags", self.flags(instance, link).join(",")),
+            ("link-pending-commands", link.pending_requests.len().to_string()),
+            ("link-refcount", link.users.len().to_string()),
         ];
         if let Some(failover) = master.and_then(|master| master.failover.as_ref()) {
             fields.push(("failover-state", failover.state.name().to_string()));
         }
-        fields.push(("last-ping-sent", age(line.ping_since)));
-        fields.push(("last-ok-ping-reply", age(Some(line.available_at))));
-        fields.push(("last-ping-reply", age(Some(line.answered_at))));
+        fields.push(("last-ping-sent", age(link.ping_since)));
+        fields.push(("last-ok-ping-reply", age(Some(link.available_at))));
+        fields.push(("last-ping-reply", age(Some(link.answered_at))));
         if down_since.is_some() {
             fields.push(("s-down-time", age(down_since)));
         }
@@ -122,16 +124,16 @@ impl Sentinel {
         fields.push(("down-after-milliseconds", self.down_after(instance).to_string()));
         match instance {
             Instance::Master(master) => {
-                fields.extend(reports(&master.server, age));
-                fields.extend(of_master(master));
-                fields.push(("lease", self.lease_in_words(master)));
+                fields.extend(role_fields(&master.server, age));
+                fields.extend(master_fields(master));
+                fields.push(("lease", self.lease_status(master)));
             }
             Instance::Replica(replica) => {
-                fields.extend(reports(&replica.server, age));
-                fields.extend(of_replica(&replica.server));
+                fields.extend(role_fields(&replica.server, age));
+                fields.extend(replica_fields(&replica.server));
             }
             Instance::Peer(peer) => {
-                fields.push(("last-hello-message", age(Some(peer.heard_at))));
+                fields.push(("last-hello-message", age(Some(peer.hello_received_at))));
                 fields.push(("voted-leader", peer.vote.leader.clone().unwrap_or("?".to_string())));
                 fields.push(("voted-leader-epoch", peer.vote.epoch.to_string()));
             }
@@ -145,20 +147,20 @@ impl Sentinel {
             Instance::Replica(it) => master.replicas.contains_key(&it.key),
             Instance::Peer(it) => master.peers.values().any(|peer| std::ptr::eq(peer, it)),
         };
-        self.masters.values().find(has).map_or(self.times.default_down_after, |master| master.rules.down_after)
+        self.masters.values().find(has).map_or(self.times.default_down_after, |master| master.config.down_after)
     }
 
-    fn flags(&self, instance: Instance<'_>, line: &Line) -> Vec<&'static str> {
+    fn flags(&self, instance: Instance<'_>, link: &InstanceLink) -> Vec<&'static str> {
         let mut flags = Vec::new();
         let mut add = |is: bool, name| flags.extend(is.then_some(name));
-        let is_cut = !line.is_up();
+        let is_disconnected = !link.is_up();
         match instance {
             Instance::Master(master) => {
                 let failover = master.failover.as_ref();
                 add(master.server.down_since.is_some(), "s_down");
                 add(master.odown_since.is_some(), "o_down");
                 add(true, "master");
-                add(is_cut, "disconnected");
+                add(is_disconnected, "disconnected");
                 add(failover.is_some(), "failover_in_progress");
                 add(failover.is_some_and(|failover| failover.is_forced), "force_failover");
                 add(master.server.is_script_killed, "script_kill_sent");
@@ -167,7 +169,7 @@ impl Sentinel {
                 let promoted = self.masters.values().filter_map(|master| master.failover.as_ref()?.promoted);
                 add(replica.server.down_since.is_some(), "s_down");
                 add(true, "slave");
-                add(is_cut, "disconnected");
+                add(is_disconnected, "disconnected");
                 add(promoted.into_iter().any(|key| key == replica.key), "promoted");
                 add(matches!(replica.reconf, Some(Reconf::Sent { .. })), "reconf_sent");
                 add(replica.reconf == Some(Reconf::InProgress), "reconf_inprog");
@@ -177,7 +179,7 @@ impl Sentinel {
             Instance::Peer(peer) => {
                 add(peer.down_since.is_some(), "s_down");
                 add(true, "sentinel");
-                add(is_cut, "disconnected");
+                add(is_disconnected, "disconnected");
                 add(peer.sees_master_down, "master_down");
             }
         }
@@ -185,7 +187,7 @@ impl Sentinel {
     }
 }
 
-fn reports(server: &Server, age: impl Fn(Option<Millis>) -> String) -> Fields {
+fn role_fields(server: &Server, age: impl Fn(Option<Millis>) -> String) -> Fields {
     vec![
         ("info-refresh", age(server.info_at)),
         ("role-reported", server.role.name().to_string()),
@@ -193,22 +195,22 @@ fn reports(server: &Server, age: impl Fn(Option<Millis>) -> String) -> Fields {
     ]
 }
 
-fn of_master(master: &Master) -> Fields {
-    let rules = &master.rules;
+fn master_fields(master: &Master) -> Fields {
+    let config = &master.config;
     let mut fields = vec![
         ("config-epoch", master.config_epoch.to_string()),
         ("num-slaves", master.replicas.len().to_string()),
         ("num-other-sentinels", master.peers.len().to_string()),
-        ("quorum", rules.quorum.to_string()),
-        ("failover-timeout", rules.failover_timeout.to_string()),
-        ("parallel-syncs", rules.parallel_syncs.to_string()),
+        ("quorum", config.quorum.to_string()),
+        ("failover-timeout", config.failover_timeout.to_string()),
+        ("parallel-syncs", config.parallel_syncs.to_string()),
     ];
-    fields.extend(rules.notification_script.clone().map(|path| ("notification-script", path)));
-    fields.extend(rules.client_reconfig_script.clone().map(|path| ("client-reconfig-script", path)));
+    fields.extend(config.notification_script.clone().map(|path| ("notification-script", path)));
+    fields.extend(config.client_reconfig_script.clone().map(|path| ("client-reconfig-script", path)));
     fields
 }
 
-fn of_replica(server: &Server) -> Fields {
+fn replica_fields(server: &Server) -> Fields {
     let info = &server.info;
     let is_replica = server.role == Role::Replica;
     let master = info.master.clone().filter(|_| is_replica);

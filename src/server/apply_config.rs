@@ -143,7 +143,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
         },
     ),
     on_change(&["replica-read-only", "replica-serve-stale-data"], |srv| {
-        srv.refresh_replica_alarms();
+        srv.refresh_replica_slow_path_flags();
         srv.refresh_effect_mask();
     }),
     rule(&["maxmemory-clients", "maxmemory"], Server::set_client_memory_limit),

@@ -283,7 +283,7 @@ impl Server {
     }
 
     pub fn cluster_facts(&self) -> Facts {
-        let follow = self.replication.follow.as_ref();
+        let follow = self.replication.replica_state.as_ref();
         Facts {
             now: self.mono_ms(),
             wall: self.clock.now(),
@@ -348,7 +348,7 @@ impl Server {
     #[inline]
     pub(super) fn capture_lease_deadline(&mut self) {
         if self.replication.lease.is_on() {
-            self.look_at_lease();
+            self.check_sentinel_lease();
         }
         let now = self.mono_ms();
         if let Some(node) = &mut self.cluster
@@ -409,7 +409,7 @@ impl Server {
     /// This client will hear of a change.
     pub(super) fn record_writer(&mut self, client: ClientRef) {
         if self.replication.lease.is_on() {
-            self.note_leased_writer(client);
+            self.record_leased_writer(client);
         }
         if let Some(node) = &mut self.cluster
             && node.writers.last() != Some(&client)

@@ -191,11 +191,11 @@ impl Server {
         if self.pause.is_on() {
             self.end_elapsed_pauses();
         }
-        self.end_overdue_acks();
+        self.time_out_ack_waits();
         self.serve_links();
         self.tick_cluster();
         self.tick_sentinel();
-        self.look_at_examination();
+        self.poll_rdb_validator();
         if self.clock.mono_us() >= self.event_loop.next_cron_us {
             self.cron();
         }
@@ -216,7 +216,7 @@ impl Server {
             match owner {
                 Owner::Master => self.on_master_link(id, event),
                 Owner::Bus(end) => self.on_bus_link(id, end, event),
-                Owner::Watched(link) => self.on_watched_link(id, link, event),
+                Owner::Watched(link) => self.on_sentinel_link(id, link, event),
             }
         }
     }

@@ -248,7 +248,7 @@ impl Server {
             self.block_client(command_id, args, *caller, *block);
         }
         if caller.origin != Origin::Master && self.is_writable_replica() {
-            self.remember_own_keys(&fx.touched);
+            self.record_local_expires(&fx.touched);
         }
         self.exec.current = Some(caller.client);
         let scattered = self.registry.entry(command_id).spec.flags.has(TOUCHES_ARBITRARY_KEYS);

@@ -99,7 +99,7 @@ impl Server {
         let now = self.clock.now();
         let idle = !self.ks.settings.active_expire || self.ks.settings.hide_expired;
         self.expiry.next = if idle { None } else { self.ks.dbs.iter().filter_map(|db| db.next_deadline(now)).min() };
-        let own = self.replication.own.next_expiry().filter(|_| !self.pause.is_on());
+        let own = self.replication.local_expires.next_expiry().filter(|_| !self.pause.is_on());
         self.expiry.next = self.expiry.next.or(own);
         self.expiry.polled_ms = self.clock.mono_us() / 1000;
         self.expiry.activity = self.activity_counters();
@@ -137,7 +137,7 @@ impl Server {
 
     /// Deletes expired keys for a bounded time. A replica deletes only those that its own clients wrote.
     fn expire_slice(&mut self) {
-        let has_own_keys = !self.replication.own.is_empty() && !self.pause.is_on();
+        let has_own_keys = !self.replication.local_expires.is_empty() && !self.pause.is_on();
         if !has_own_keys && !self.ks.may_expire() {
             self.expiry.cut_short = false;
             return;
@@ -146,7 +146,7 @@ impl Server {
         loop {
             let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
             self.expiry.cut_short = match has_own_keys {
-                true => self.expire_own_keys(STEPS, &mut fx),
+                true => self.expire_local_keys(STEPS, &mut fx),
                 false => self.ks.expire_slice(self.clock.now(), STEPS, &mut fx),
             };
             self.flush_counts(&mut fx);

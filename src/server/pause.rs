@@ -113,7 +113,7 @@ impl Server {
     /// Overdue keys are hidden and stay while the data set stands still, and on a replica until its master says DEL.
     pub fn refresh_hide_expired(&mut self) {
         self.ks.settings.hide_expired =
-            self.pause.is_on() || self.replication.is_replica() || self.replication.lease.refuses();
+            self.pause.is_on() || self.replication.is_replica() || self.replication.lease.rejects_writes();
     }
 
     pub(super) fn end_elapsed_pauses(&mut self) {

@@ -469,9 +469,9 @@ impl Server {
         self.tick_cluster();
         self.flush_aof(true);
         // Who hears of a write hears that replicas have it, as far as that is known.
-        self.offer_stream();
+        self.schedule_replica_writes();
         self.write_to_replicas();
-        self.hold_writers_beside_script();
+        self.hold_writers_during_script();
         self.write_replies();
         self.disconnect_closing();
         self.exec.set_flag(SlowPathFlags::BUSY, false);

@@ -11,7 +11,7 @@ mod driver;
 mod file;
 pub mod lease;
 mod lease_file;
-mod names;
+mod resolver;
 mod scripts;
 
 use std::collections::BTreeMap;
@@ -26,16 +26,16 @@ use crate::sentinel::{Facts, LinkId, Sentinel};
 use crate::sys::clock::Clock;
 use crate::sys::fork::Pid;
 use crate::sys::process::may_execute;
-use driver::Line;
-use names::Names;
+use driver::Connection;
+use resolver::Resolver;
 use scripts::Scripts;
 
-pub use file::judge;
+pub use file::validate;
 
 pub struct SentinelNode {
     pub core: Sentinel,
-    lines: BTreeMap<LinkId, Line>,
-    names: Names,
+    connections: BTreeMap<LinkId, Connection>,
+    resolver: Resolver,
     scripts: Scripts,
     next_tick_us: u64,
     /// The file does not say yet what the core knows.
@@ -47,12 +47,12 @@ pub struct SentinelNode {
 /// Between two looks of the core at the time.
 const TICK_US: u64 = 100_000;
 
-fn is_program(path: &str) -> bool {
+fn is_executable(path: &str) -> bool {
     may_execute(Path::new(path))
 }
 
 /// Where a name leads, at a start, when nobody has to wait for it yet.
-fn locate(host: &str) -> Option<IpAddr> {
+fn resolve_blocking(host: &str) -> Option<IpAddr> {
     (host, 0).to_socket_addrs().ok()?.next().map(|address| address.ip().to_canonical())
 }
 
@@ -63,12 +63,12 @@ impl SentinelNode {
 
     /// What the configuration makes of it.
     pub fn read(config: &Config, clock: &Clock, rng: &mut Rng) -> Result<SentinelNode, String> {
-        let facts = Facts { now: Millis((clock.mono_us() / 1000) as i64), wall: clock.now(), is_program };
-        let mut names = Names::default();
+        let facts = Facts { now: Millis((clock.mono_us() / 1000) as i64), wall: clock.now(), is_executable };
+        let mut resolver = Resolver::default();
         let (core, findings) = file::read(&config.sentinel, &facts, rng, |host| {
-            locate(host).unwrap_or_else(|| {
+            resolve_blocking(host).unwrap_or_else(|| {
                 log::warn!("Failed to resolve hostname '{host}'. It is tried again.");
-                names.find_again(host);
+                resolver.schedule_retry(host);
                 Ipv4Addr::UNSPECIFIED.into()
             })
         });
@@ -77,8 +77,8 @@ impl SentinelNode {
         }
         Ok(SentinelNode {
             core,
-            lines: BTreeMap::new(),
-            names,
+            connections: BTreeMap::new(),
+            resolver,
             scripts: Scripts::default(),
             next_tick_us: 0,
             is_unsaved: false,
@@ -99,17 +99,17 @@ impl SentinelNode {
 
 impl Server {
     fn sentinel_facts(&self) -> Facts {
-        Facts { now: self.mono_ms(), wall: self.clock.now(), is_program }
+        Facts { now: self.mono_ms(), wall: self.clock.now(), is_executable }
     }
 
     /// At a start: from now on the masters are watched.
-    pub fn begin_to_watch(&mut self) -> Result<(), String> {
-        self.tell_sentinel_of_config();
+    pub fn start_sentinel(&mut self) -> Result<(), String> {
+        self.update_sentinel_settings();
         // Others will know it by its name, so the file has it first.
         self.save_sentinel(true);
         let Some(node) = &mut self.sentinel else { return Ok(()) };
         node.core.start();
-        self.carry_out_sentinel();
+        self.run_sentinel_actions();
         Ok(())
     }
 
@@ -117,52 +117,52 @@ impl Server {
     #[inline]
     pub(super) fn tick_sentinel(&mut self) {
         if self.sentinel.as_ref().is_some_and(|node| self.clock.mono_us() >= node.next_tick_us) {
-            self.look_at_sentinel();
+            self.run_sentinel_tick();
         }
     }
 
     #[cold]
-    fn look_at_sentinel(&mut self) {
+    fn run_sentinel_tick(&mut self) {
         let now_us = self.clock.mono_us();
         let Some(node) = &mut self.sentinel else { return };
         node.next_tick_us = now_us + TICK_US;
         let (is_unsaved, waited) = (node.is_unsaved, node.waits_for_disk);
-        self.on_sentinel_news();
+        self.poll_sentinel_jobs();
         if is_unsaved && !self.save_sentinel(waited) && waited {
             return;
         }
-        self.tell_sentinel_of_config();
+        self.update_sentinel_settings();
         let facts = self.sentinel_facts();
         if let Some(node) = &mut self.sentinel {
             node.core.tick(&facts);
         }
-        self.carry_out_sentinel();
+        self.run_sentinel_actions();
         if waited {
             // What came meanwhile was left where it was.
-            self.read_all_watched();
+            self.read_all_sentinel_links();
         }
     }
 
     /// A script may have ended, or a name may be known. Also called when a signal or another thread has woken the loop.
-    pub(super) fn on_sentinel_news(&mut self) {
+    pub(super) fn poll_sentinel_jobs(&mut self) {
         if self.sentinel.is_some() {
-            self.look_at_scripts();
-            self.look_at_names();
+            self.poll_sentinel_scripts();
+            self.poll_sentinel_lookups();
         }
     }
 
     /// The process is about to end.
-    pub(super) fn end_watch(&mut self) {
+    pub(super) fn stop_sentinel(&mut self) {
         if let Some(node) = &mut self.sentinel {
             node.core.stop();
-            self.carry_out_sentinel();
+            self.run_sentinel_actions();
         }
     }
 
-    fn tell_sentinel_of_config(&mut self) {
+    fn update_sentinel_settings(&mut self) {
         let Some(node) = &mut self.sentinel else { return };
-        let speaks_tls = self.config.tls_replication && self.config.tls_port != 0;
-        node.core.settings.port = if speaks_tls { self.config.tls_port } else { self.config.port };
+        let uses_tls = self.config.tls_replication && self.config.tls_port != 0;
+        node.core.settings.port = if uses_tls { self.config.tls_port } else { self.config.port };
         let password = &self.config.requirepass;
         node.core.settings.password = (!password.is_empty()).then(|| password.clone());
     }

@@ -14,7 +14,7 @@ use super::Server;
 use super::checks::SlowPathFlags;
 use super::pause::{PausePurpose, PauseScope};
 use super::persistence::aof::State;
-use super::replication::master::say;
+use super::replication::master::log_line;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::call::ClientRef;
@@ -67,7 +67,7 @@ impl Server {
                 return self.finish_shutdown(options, requester.is_some());
             }
             if !self.pause.is_on() {
-                self.ask_for_acks();
+                self.request_replica_acks();
             }
             self.pause_clients(PausePurpose::Shutdown, PauseScope::Writes, Millis(i64::MAX));
             log::info!("Waiting for replicas before shutting down.");
@@ -90,7 +90,7 @@ impl Server {
     }
 
     fn replicas_caught_up(&self) -> bool {
-        self.replication.replicas.all_have(self.replication.backlog.offset())
+        self.replication.replicas.all_acked(self.replication.backlog.offset())
     }
 
     /// Part of cron, and asked when a replica has told how far it is: ends the wait for replicas.
@@ -175,7 +175,11 @@ impl Server {
     /// Saves what must be saved and sets the loop's exit code. `Err`: the server stays, for the reason given.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
         let replication = &self.replication;
-        replication.replicas.lag_report(replication.backlog.offset(), self.clock.steady()).into_iter().for_each(say);
+        replication
+            .replicas
+            .lag_report(replication.backlog.offset(), self.clock.steady())
+            .into_iter()
+            .for_each(log_line);
         if by_client {
             self.reject_during_initial_aof(options)?;
         }
@@ -213,7 +217,7 @@ impl Server {
             log::warn!("{error}. Exiting all the same.");
             saved = false;
         }
-        self.end_watch();
+        self.stop_sentinel();
         self.serve_replicas();
         self.write_replies();
         // Who finds its connection closed shall not find somebody who listens.

@@ -11,7 +11,7 @@ mod world;
 
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
-use redstart::sentinel::Simulated;
+use redstart::sentinel::SimulatedFailure;
 
 use world::{DOWN_AFTER, World};
 
@@ -126,12 +126,12 @@ fn old_master_that_returns_first_does_not_take_over() {
 fn failover_completes_after_its_leader_dies() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
-        let failure = Simulated { crash_after_election: seed % 2 == 0, crash_after_promotion: seed % 2 != 0 };
+        let failure = SimulatedFailure { crash_after_election: seed % 2 == 0, crash_after_promotion: seed % 2 != 0 };
         // Whoever leads first dies; the others must not.
         (0..3).for_each(|number| world.apply(number, |core, _| core.simulate_failure(failure)));
         world.kill(0);
         world.until("a leader dies", 5_000, |w| w.sentinels.iter().any(|watcher| !watcher.is_up));
-        (0..3).for_each(|number| world.apply(number, |core, _| core.simulate_failure(Simulated::default())));
+        (0..3).for_each(|number| world.apply(number, |core, _| core.simulate_failure(SimulatedFailure::default())));
         world.until("the others have a master", 3 * FAILOVER, |w| w.is_converged() && w.ledger.failovers > 0);
     }
 }
@@ -643,7 +643,7 @@ fn epoch_conflict_without_majority_is_resolved_by_manual_failover() {
         });
         world.cuts.clear();
         world.run(15_000);
-        let advice = |number: usize| world.sentinels[number].core.doctor_in_words(&world.facts(), world::NAME).unwrap();
+        let advice = |number: usize| world.sentinels[number].core.doctor_report(&world.facts(), world::NAME).unwrap();
         assert!((0..2).all(|number| advice(number).contains("on one side settles it")), "seed {seed}: {}", advice(0));
         world.until("a replica to be fit", 20_000, |w| {
             w.sentinels[1].core.doctor(&w.facts(), world::NAME).unwrap().would_succeed

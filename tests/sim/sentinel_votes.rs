@@ -12,7 +12,7 @@ use redstart::base::rng::Rng;
 use redstart::sentinel::{Action, Address, Facts, Sentinel, config_file};
 
 const EPOCH: i64 = 5;
-const FACTS: Facts = Facts { now: Millis(100_000), wall: Millis(100_000), is_program: |_| true };
+const FACTS: Facts = Facts { now: Millis(100_000), wall: Millis(100_000), is_executable: |_| true };
 
 fn address() -> Address {
     let ip = Ipv4Addr::new(10, 0, 0, 1);
@@ -23,7 +23,7 @@ fn address() -> Address {
 fn start(disk: &[Vec<u8>]) -> Sentinel {
     let mut core = Sentinel::new(RunId::ZERO, 1);
     let mut lines: Vec<Vec<Vec<u8>>> = disk.iter().map(|line| quote::split_args(line).unwrap().split_off(1)).collect();
-    lines.sort_by_key(|words| config_file::turn(words));
+    lines.sort_by_key(|words| config_file::load_phase(words));
     lines.iter().for_each(|words| core.read_line(&FACTS, words).unwrap());
     core
 }
@@ -34,7 +34,7 @@ fn request_vote(core: &mut Sentinel, candidate: &str) -> (String, Option<Vec<Vec
     let mut disk = None;
     while let Some(action) = core.take_action() {
         if matches!(action, Action::Save { sync: true }) {
-            disk = Some(core.lines());
+            disk = Some(core.config_lines());
         }
     }
     (answer.leader, disk)
@@ -46,7 +46,7 @@ fn sentinel_remembers_its_vote_after_restart() {
     let [first, second] = [(); 2].map(|()| RunId::random(&mut rng).to_string());
     let mut core = Sentinel::new(RunId::random(&mut rng), 1);
     core.monitor(&FACTS, "m", address(), 2).unwrap();
-    let before = core.lines();
+    let before = core.config_lines();
     let (leader, after) = request_vote(&mut start(&before), &first);
     assert_eq!(leader, first);
     assert_eq!(request_vote(&mut start(&after.expect("the vote is on disk")), &second).0, "*");

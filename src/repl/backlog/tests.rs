@@ -14,7 +14,7 @@ fn bytes_from(backlog: &Backlog, offset: u64) -> Vec<u8> {
 }
 
 #[test]
-fn nothing_is_kept_before_somebody_asks() {
+fn backlog_stores_nothing_until_activated() {
     let mut backlog = Backlog::new(1 << 20);
     assert!(!backlog.append(b"SET a b"));
     assert_eq!((backlog.offset(), backlog.len(), backlog.can_continue_from(0)), (0, 0, false));
@@ -30,7 +30,7 @@ fn nothing_is_kept_before_somebody_asks() {
 }
 
 #[test]
-fn without_readers_the_size_is_kept_to_a_block() {
+fn backlog_without_cursors_stays_within_one_block_of_its_size() {
     let mut backlog = active(1 << 20);
     for _ in 0..10_000 {
         backlog.append(&[b'x'; 777]);
@@ -43,7 +43,7 @@ fn without_readers_the_size_is_kept_to_a_block() {
 }
 
 #[test]
-fn one_huge_append_leaves_no_more_than_its_end() {
+fn backlog_keeps_only_the_tail_of_a_huge_append() {
     let mut backlog = active(1 << 20);
     let huge: Vec<u8> = (0..20_000_000u32).map(|i| (i % 251) as u8).collect();
     backlog.append(&huge);
@@ -52,7 +52,7 @@ fn one_huge_append_leaves_no_more_than_its_end() {
 }
 
 #[test]
-fn a_slow_reader_keeps_its_bytes_and_pays_for_them() {
+fn backlog_retains_data_for_a_slow_cursor_and_accounts_for_it() {
     let mut backlog = active(16 << 10);
     backlog.append(b"seen by all");
     let slow = backlog.attach(backlog.offset());
@@ -79,13 +79,13 @@ fn a_slow_reader_keeps_its_bytes_and_pays_for_them() {
 }
 
 #[test]
-fn what_a_reader_far_behind_leaves_is_freed_step_by_step() {
+fn backlog_trims_incrementally_after_a_lagging_cursor_detaches() {
     let mut backlog = active(16 << 10);
     let slow = backlog.attach(0);
     for _ in 0..10_000 {
         backlog.append(&[b'z'; 16 << 10]);
     }
-    let places = backlog.blocks.capacity();
+    let capacity = backlog.blocks.capacity();
     backlog.detach(slow);
     let after_first = backlog.len();
     assert!(after_first > 9_000 * (16 << 10), "one call frees at most {TRIM_BLOCKS} blocks");
@@ -95,12 +95,15 @@ fn what_a_reader_far_behind_leaves_is_freed_step_by_step() {
     }
     assert_eq!(calls, 3);
     assert!(backlog.len() <= (16 << 10) + BLOCK_MAX);
-    assert!(places >= 10_000 && backlog.blocks.capacity() <= SPARE_PLACES, "the row of blocks gives its memory back");
+    assert!(
+        capacity >= 10_000 && backlog.blocks.capacity() <= SPARE_CAPACITY,
+        "the row of blocks gives its memory back"
+    );
 }
 
 /// The suite kills a replica that is a megabyte behind and wants all of it back at once.
 #[test]
-fn a_megabyte_that_only_one_reader_kept_goes_with_it() {
+fn backlog_frees_a_megabyte_immediately_on_detach() {
     let mut backlog = active(16 << 10);
     let slow = backlog.attach(0);
     for _ in 0..1024 {
@@ -112,7 +115,7 @@ fn a_megabyte_that_only_one_reader_kept_goes_with_it() {
 }
 
 #[test]
-fn a_smaller_size_forgets_and_a_larger_one_remembers_more() {
+fn backlog_resize_shrinks_and_grows() {
     let mut backlog = active(1 << 20);
     for _ in 0..200 {
         backlog.append(&[b'k'; 10_000]);
@@ -132,7 +135,7 @@ fn a_smaller_size_forgets_and_a_larger_one_remembers_more() {
 }
 
 #[test]
-fn what_was_written_while_a_file_loaded_follows_its_offset() {
+fn backlog_rebase_shifts_data_appended_during_load() {
     let mut backlog = active(1 << 20);
     backlog.append(b"DEL expired");
     backlog.rebase(5_000);
@@ -147,7 +150,7 @@ fn what_was_written_while_a_file_loaded_follows_its_offset() {
 
 #[test]
 #[should_panic(expected = "still reads")]
-fn a_stream_that_is_read_is_not_given_up() {
+fn backlog_restart_panics_with_an_attached_cursor() {
     let mut backlog = active(1 << 20);
     backlog.attach(0);
     backlog.restart_at(10);
@@ -155,7 +158,7 @@ fn a_stream_that_is_read_is_not_given_up() {
 
 /// Every reader receives exactly the stream, whatever the order of appends, reads, cuts and sizes.
 #[test]
-fn readers_agree_with_a_vector_that_forgets_nothing() {
+fn backlog_matches_a_vec_model_under_random_operations() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
         let mut backlog = active(SIZE_MIN << rng.below(4));
@@ -191,9 +194,9 @@ fn readers_agree_with_a_vector_that_forgets_nothing() {
             assert!(readers.iter().all(|r| backlog.position(*r) >= first), "seed {seed} step {step}");
             if step % 20 == 0 {
                 assert_eq!(bytes_from(&backlog, first), all[first as usize..], "seed {seed} step {step}");
-                let held: u64 = backlog.blocks.iter().map(Block::held).sum();
-                let places = backlog.blocks.capacity() as u64 * BLOCK_OVERHEAD;
-                assert_eq!(backlog.memory().total, held + places);
+                let held: u64 = backlog.blocks.iter().map(Block::capacity).sum();
+                let overhead = backlog.blocks.capacity() as u64 * BLOCK_OVERHEAD;
+                assert_eq!(backlog.memory().total, held + overhead);
             }
         }
     }

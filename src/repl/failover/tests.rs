@@ -14,9 +14,9 @@ fn parse(line: &str) -> Result<Command, &'static str> {
     Command::parse(&line.split_whitespace().map(str::as_bytes).collect::<Vec<_>>())
 }
 
-fn wish(line: &str) -> Wish {
+fn parse_options(line: &str) -> FailoverArgs {
     match parse(line) {
-        Ok(Command::Start(wish)) => wish,
+        Ok(Command::Start(options)) => options,
         other => panic!("{other:?}"),
     }
 }
@@ -35,22 +35,22 @@ fn actions(failover: &mut Failover) -> (Vec<FailoverAction>, String) {
 
 fn started(line: &str, replicas: &[Candidate]) -> Failover {
     let mut failover = Failover::default();
-    failover.start(wish(line), &facts(0, replicas)).unwrap();
+    failover.start(parse_options(line), &facts(0, replicas)).unwrap();
     let (done, log) = actions(&mut failover);
     assert_eq!((done, failover.state_name()), (vec![FailoverAction::PauseWrites], "waiting-for-sync"));
     assert!(log.starts_with("FAILOVER requested to"));
     failover
 }
 
-fn follow(port: u16) -> FailoverAction {
-    FailoverAction::Follow(Address::new("10.0.0.2", port))
+fn replicate_from(port: u16) -> FailoverAction {
+    FailoverAction::ReplicateFrom(Address::new("10.0.0.2", port))
 }
 
 #[test]
-fn the_grammar() {
+fn failover_parses_arguments() {
     assert_eq!(parse("abort"), Ok(Command::Abort));
-    assert_eq!(parse(""), Ok(Command::Start(Wish::default())));
-    let all = Wish { target: Some(("h".to_string(), 1)), timeout_ms: 5, force: true };
+    assert_eq!(parse(""), Ok(Command::Start(FailoverArgs::default())));
+    let all = FailoverArgs { target: Some(("h".to_string(), 1)), timeout_ms: 5, force: true };
     assert_eq!(parse("TO h 1 TIMEOUT 5 FORCE"), Ok(Command::Start(all.clone())));
     assert_eq!(parse("force timeout 5 to h 1"), Ok(Command::Start(all)));
     for (line, error) in [
@@ -69,7 +69,7 @@ fn the_grammar() {
 }
 
 #[test]
-fn requests_that_cannot_be_met_are_refused() {
+fn failover_rejects_invalid_requests() {
     let two = [replica(1, 100), Candidate { online: false, ..replica(2, 0) }];
     for (line, replicas, error) in [
         ("", &[] as &[Candidate], "FAILOVER requires connected replicas."),
@@ -79,43 +79,43 @@ fn requests_that_cannot_be_met_are_refused() {
         ("to 10.0.0.2 2", &two, "FAILOVER target replica is not online."),
     ] {
         let mut failover = Failover::default();
-        assert_eq!(failover.start(wish(line), &facts(0, replicas)), Err(error), "{line}");
+        assert_eq!(failover.start(parse_options(line), &facts(0, replicas)), Err(error), "{line}");
         assert_eq!(actions(&mut failover).0, []);
     }
     let as_replica = FailoverFacts { is_replica: true, ..facts(0, &two) };
-    let refused = Failover::default().start(Wish::default(), &as_replica);
+    let refused = Failover::default().start(FailoverArgs::default(), &as_replica);
     assert_eq!(refused, Err("FAILOVER is not valid when server is a replica."));
-    let again = started("", &two).start(Wish::default(), &facts(0, &two));
+    let again = started("", &two).start(FailoverArgs::default(), &facts(0, &two));
     assert_eq!(again, Err("FAILOVER already in progress."));
     assert_eq!(Failover::default().abort(), Err("No failover in progress."));
 }
 
 #[test]
-fn the_first_replica_that_has_everything_takes_over() {
+fn failover_picks_the_first_replica_that_catches_up() {
     let mut failover = started("", &[replica(1, 90), replica(2, 95)]);
     failover.tick(&facts(10, &[replica(1, 90), replica(2, 99)]));
     assert_eq!(actions(&mut failover).0, []);
     failover.tick(&facts(20, &[replica(1, 90), replica(2, 100)]));
     let (done, log) = actions(&mut failover);
-    assert_eq!((done, failover.state_name()), (vec![follow(2)], "failover-in-progress"));
+    assert_eq!((done, failover.state_name()), (vec![replicate_from(2)], "failover-in-progress"));
     assert_eq!(log, "Failover target 10.0.0.2:2 is synced, failing over.");
-    failover.on_answer(true);
+    failover.on_psync_reply(true);
     assert_eq!(actions(&mut failover).0, [FailoverAction::ResumeWrites]);
     assert!(!failover.is_active());
 }
 
 #[test]
-fn only_the_named_replica_will_do() {
+fn failover_to_waits_for_the_named_replica() {
     let mut failover = started("to 10.0.0.2 1", &[replica(1, 0)]);
     failover.tick(&facts(10, &[replica(1, 99), replica(2, 100)]));
     failover.tick(&facts(10, &[replica(2, 100)]));
     assert_eq!(actions(&mut failover).0, []);
     failover.tick(&facts(10, &[replica(2, 100), replica(1, 100)]));
-    assert_eq!(actions(&mut failover).0, [follow(1)]);
+    assert_eq!(actions(&mut failover).0, [replicate_from(1)]);
 }
 
 #[test]
-fn a_timeout_ends_it_or_forces_it() {
+fn failover_timeout_aborts_unless_forced() {
     let mut failover = started("timeout 500", &[replica(1, 0)]);
     assert!(failover.holds_stream());
     failover.tick(&facts(499, &[replica(1, 0)]));
@@ -128,12 +128,12 @@ fn a_timeout_ends_it_or_forces_it() {
     let mut failover = started("to 10.0.0.2 1 timeout 500 force", &[replica(1, 0)]);
     failover.tick(&facts(500, &[]));
     let (done, log) = actions(&mut failover);
-    assert_eq!(done, [follow(1)]);
+    assert_eq!(done, [replicate_from(1)]);
     assert_eq!(log, "FAILOVER to 10.0.0.2:1 time out exceeded, failing over.");
 }
 
 #[test]
-fn a_refusal_or_an_abort_leaves_the_master_a_master() {
+fn failover_rejection_or_abort_restores_the_master_role() {
     let go = || {
         let mut failover = started("to 10.0.0.2 1", &[replica(1, 0)]);
         failover.tick(&facts(10, &[replica(1, 100)]));
@@ -143,7 +143,7 @@ fn a_refusal_or_an_abort_leaves_the_master_a_master() {
     let stay = [FailoverAction::StayMaster, FailoverAction::ResumeWrites];
     type End = fn(&mut Failover);
     let ends: [(End, &str); 3] = [
-        (|f| f.on_answer(false), "Failover target rejected psync request"),
+        (|f| f.on_psync_reply(false), "Failover target rejected psync request"),
         (Failover::on_write_error, "Write error to failover target"),
         (|f| f.abort().unwrap(), "Failover manually aborted"),
     ];
@@ -155,7 +155,7 @@ fn a_refusal_or_an_abort_leaves_the_master_a_master() {
         assert_eq!(log, format!("FAILOVER to 10.0.0.2:1 aborted: {why}"));
     }
     let mut failover = started("", &[replica(1, 0)]);
-    failover.on_answer(true);
+    failover.on_psync_reply(true);
     failover.abort().unwrap();
     assert_eq!(actions(&mut failover).0, [FailoverAction::ResumeWrites], "it never stopped being one");
 }

@@ -16,7 +16,7 @@ fn master() -> (Ids, Backlog) {
     (Ids::new(id(1)), backlog)
 }
 
-fn ask(id: RunId, byte: i64, ids: &Ids, backlog: &Backlog) -> Decision {
+fn psync(id: RunId, byte: i64, ids: &Ids, backlog: &Backlog) -> Decision {
     decide(&Request { id: id.as_bytes(), byte }, ids, backlog)
 }
 
@@ -25,9 +25,9 @@ fn texts(lines: Vec<LogLine>) -> String {
 }
 
 #[test]
-fn the_backlogs_edges_are_inclusive() {
+fn psync_accepts_both_ends_of_the_backlog() {
     let (ids, backlog) = master();
-    let held = |byte: i64| match ask(ids.id, byte, &ids, &backlog) {
+    let held = |byte: i64| match psync(ids.id, byte, &ids, &backlog) {
         Decision::Continue { from, bytes, by: Match::Current } => Some((from, bytes)),
         _ => None,
     };
@@ -40,11 +40,11 @@ fn the_backlogs_edges_are_inclusive() {
 }
 
 #[test]
-fn one_byte_ahead_is_told_from_too_old() {
+fn psync_distinguishes_offset_ahead_from_too_old() {
     let (ids, backlog) = master();
-    let refusal = |byte| ask(ids.id, byte, &ids, &backlog);
-    assert_eq!(refusal(302), Decision::FullResync(Refusal::NotHeld { byte: 302, ahead: true }));
-    assert_eq!(refusal(100), Decision::FullResync(Refusal::NotHeld { byte: 100, ahead: false }));
+    let refusal = |byte| psync(ids.id, byte, &ids, &backlog);
+    assert_eq!(refusal(302), Decision::FullResync(FullResyncReason::NotInBacklog { byte: 302, ahead: true }));
+    assert_eq!(refusal(100), Decision::FullResync(FullResyncReason::NotInBacklog { byte: 100, ahead: false }));
     let request = Request { id: ids.id.as_bytes(), byte: 302 };
     let log = texts(decide(&request, &ids, &backlog).log(&request, "10.0.0.1:6380"));
     assert!(log.starts_with(
@@ -54,7 +54,7 @@ fn one_byte_ahead_is_told_from_too_old() {
 }
 
 #[test]
-fn ids_are_compared_whatever_their_case() {
+fn psync_compares_ids_case_insensitively() {
     let (ids, backlog) = master();
     let upper = ids.id.as_bytes().to_ascii_uppercase();
     let decision = decide(&Request { id: &upper, byte: 150 }, &ids, &backlog);
@@ -62,7 +62,7 @@ fn ids_are_compared_whatever_their_case() {
 }
 
 #[test]
-fn a_promoted_replica_lets_its_fellows_continue_up_to_the_promotion() {
+fn psync_accepts_the_second_id_up_to_the_promotion_offset() {
     let (mut ids, mut backlog) = master();
     let old = ids.id;
     let line = ids.shift(id(2), backlog.offset());
@@ -72,26 +72,26 @@ fn a_promoted_replica_lets_its_fellows_continue_up_to_the_promotion() {
     );
     backlog.append(&[b'y'; 50]);
     assert_eq!((ids.second_id(), ids.second_offset()), (old, 301));
-    assert_eq!(ask(old, 301, &ids, &backlog), Decision::Continue { from: 300, bytes: 50, by: Match::Second });
-    assert_eq!(ask(old, 200, &ids, &backlog), Decision::Continue { from: 199, bytes: 151, by: Match::Second });
-    let beyond = ask(old, 302, &ids, &backlog);
-    assert_eq!(beyond, Decision::FullResync(Refusal::BeyondSecond { byte: 302, limit: 301 }));
+    assert_eq!(psync(old, 301, &ids, &backlog), Decision::Continue { from: 300, bytes: 50, by: Match::Second });
+    assert_eq!(psync(old, 200, &ids, &backlog), Decision::Continue { from: 199, bytes: 151, by: Match::Second });
+    let beyond = psync(old, 302, &ids, &backlog);
+    assert_eq!(beyond, Decision::FullResync(FullResyncReason::BeyondSecond { byte: 302, limit: 301 }));
     assert!(beyond.is_failed_partial());
-    assert_eq!(ask(id(2), 302, &ids, &backlog), Decision::Continue { from: 301, bytes: 49, by: Match::Current });
+    assert_eq!(psync(id(2), 302, &ids, &backlog), Decision::Continue { from: 301, bytes: 49, by: Match::Current });
 }
 
 #[test]
-fn a_question_mark_asks_for_everything_and_is_no_failure() {
+fn psync_question_mark_is_not_a_failed_partial_resync() {
     let (ids, backlog) = master();
     let request = Request { id: b"?", byte: -1 };
     let decision = decide(&request, &ids, &backlog);
-    assert_eq!(decision, Decision::FullResync(Refusal::Asked));
+    assert_eq!(decision, Decision::FullResync(FullResyncReason::Requested));
     assert!(!decision.is_failed_partial());
     assert_eq!(texts(decision.log(&request, "h:1")), "Full resync requested by replica h:1\n");
 }
 
 #[test]
-fn another_history_is_refused_with_both_ids() {
+fn psync_with_unknown_id_logs_both_ids() {
     let (ids, backlog) = master();
     let request = Request { id: b"nonsense\r\n", byte: 200 };
     let decision = decide(&request, &ids, &backlog);
@@ -107,60 +107,60 @@ fn another_history_is_refused_with_both_ids() {
 }
 
 #[test]
-fn the_zeros_of_no_second_id_let_nobody_in() {
+fn psync_with_all_zero_id_gets_a_full_resync() {
     let (ids, backlog) = master();
     for byte in [-1, 0, 1, 150] {
-        assert!(matches!(ask(RunId::ZERO, byte, &ids, &backlog), Decision::FullResync(_)));
+        assert!(matches!(psync(RunId::ZERO, byte, &ids, &backlog), Decision::FullResync(_)));
     }
 }
 
 #[test]
-fn without_a_backlog_nobody_continues() {
+fn psync_without_backlog_gets_a_full_resync() {
     let (ids, mut backlog) = master();
     backlog.deactivate();
-    assert!(matches!(ask(ids.id, 301, &ids, &backlog), Decision::FullResync(Refusal::NotHeld { .. })));
+    assert!(matches!(psync(ids.id, 301, &ids, &backlog), Decision::FullResync(FullResyncReason::NotInBacklog { .. })));
 }
 
 #[test]
-fn snapshots_name_the_stream_only_if_somebody_could_continue() {
+fn rdb_repl_info_is_saved_only_if_partial_resync_is_possible() {
     let (ids, mut backlog) = master();
-    let saved = |standing, backlog: &Backlog| Saved::of(&ids, backlog, standing);
-    let of = |stream_db| Some(Saved { id: ids.id, offset: 300, stream_db });
-    assert_eq!(saved(Standing::Master { selected: Some(9) }, &backlog), of(9));
-    assert_eq!(saved(Standing::Master { selected: None }, &backlog), of(0));
-    assert_eq!(saved(Standing::Replica { stream_db: Some(3) }, &backlog), of(3));
-    assert_eq!(saved(Standing::Replica { stream_db: None }, &backlog), None);
+    let saved = |role, backlog: &Backlog| RdbReplInfo::current(&ids, backlog, role);
+    let of = |stream_db| Some(RdbReplInfo { id: ids.id, offset: 300, stream_db });
+    assert_eq!(saved(ReplRole::Master { selected: Some(9) }, &backlog), of(9));
+    assert_eq!(saved(ReplRole::Master { selected: None }, &backlog), of(0));
+    assert_eq!(saved(ReplRole::Replica { stream_db: Some(3) }, &backlog), of(3));
+    assert_eq!(saved(ReplRole::Replica { stream_db: None }, &backlog), None);
     backlog.deactivate();
-    assert_eq!(saved(Standing::Master { selected: Some(9) }, &backlog), None);
+    assert_eq!(saved(ReplRole::Master { selected: Some(9) }, &backlog), None);
 }
 
 #[test]
-fn fields_of_a_snapshot_are_read_whole_or_not_at_all() {
+fn rdb_repl_info_requires_all_fields_to_be_valid() {
     let name = id(7);
-    let parse = |id: &[u8], offset: &[u8], db: &[u8]| Saved::parse(Some(id), Some(offset), Some(db));
-    assert_eq!(parse(name.as_bytes(), b"42", b"1"), Some(Saved { id: name, offset: 42, stream_db: 1 }));
+    let parse = |id: &[u8], offset: &[u8], db: &[u8]| RdbReplInfo::parse(Some(id), Some(offset), Some(db));
+    assert_eq!(parse(name.as_bytes(), b"42", b"1"), Some(RdbReplInfo { id: name, offset: 42, stream_db: 1 }));
     assert_eq!(parse(name.as_bytes(), b"42", b"-1"), None);
     assert_eq!(parse(name.as_bytes(), b"-1", b"0"), None);
     assert_eq!(parse(name.as_bytes(), b"18446744073709551615", b"0"), None);
     assert_eq!(parse(b"short", b"42", b"0"), None);
-    assert_eq!(Saved::parse(Some(name.as_bytes()), None, Some(b"0")), None);
+    assert_eq!(RdbReplInfo::parse(Some(name.as_bytes()), None, Some(b"0")), None);
 }
 
 #[test]
-fn a_restarted_master_serves_replicas_that_were_not_ahead_of_its_snapshot() {
-    let saved = Saved { id: id(3), offset: 5_000, stream_db: 0 };
+fn psync_after_master_restart_accepts_offsets_up_to_the_snapshot() {
+    let saved = RdbReplInfo { id: id(3), offset: 5_000, stream_db: 0 };
     let (mut ids, mut backlog) = (Ids::new(id(4)), Backlog::new(1 << 20));
     backlog.activate();
     backlog.append(b"DEL of a key that expired");
     backlog.rebase(saved.offset);
     ids.resume_as_master(&saved);
-    assert_eq!(ask(id(3), 5_001, &ids, &backlog), Decision::Continue { from: 5_000, bytes: 25, by: Match::Second });
-    assert!(matches!(ask(id(3), 5_002, &ids, &backlog), Decision::FullResync(Refusal::BeyondSecond { .. })));
-    assert!(matches!(ask(id(3), 5_000, &ids, &backlog), Decision::FullResync(Refusal::NotHeld { .. })));
+    assert_eq!(psync(id(3), 5_001, &ids, &backlog), Decision::Continue { from: 5_000, bytes: 25, by: Match::Second });
+    assert!(matches!(psync(id(3), 5_002, &ids, &backlog), Decision::FullResync(FullResyncReason::BeyondSecond { .. })));
+    assert!(matches!(psync(id(3), 5_000, &ids, &backlog), Decision::FullResync(FullResyncReason::NotInBacklog { .. })));
 }
 
 #[test]
-fn answers_are_spelled_as_the_wire_has_them() {
+fn psync_replies_have_the_wire_format() {
     assert_eq!(continue_line(id(1), true), format!("+CONTINUE {}\r\n", id(1)));
     assert_eq!(continue_line(id(1), false), "+CONTINUE\r\n");
     assert_eq!(full_resync_line(id(1), 17), format!("+FULLRESYNC {} 17\r\n", id(1)));

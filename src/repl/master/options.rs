@@ -5,13 +5,13 @@
 
 use crate::base::num;
 use crate::base::quote::split_args;
-use crate::repl::replica::READS_AS_VALKEY;
+use crate::repl::replica::ANNOUNCED_VALKEY_VERSION;
 
 /// The longest `ip-address`; one byte less than C's buffer.
 const ADDRESS_MAX: usize = 255;
 
 /// The release of Valkey that brought deadlines for fields of hashes, and a format of its own.
-const FIRST_VALKEY_WITH_DEADLINES: u64 = 9;
+const FIRST_VALKEY_WITH_FIELD_TTLS: u64 = 9;
 
 /// What a snapshot leaves out, and the form of what is in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,7 +81,9 @@ impl Options {
                 b"capa" if value.eq_ignore_ascii_case(b"eof") => self.eof = true,
                 b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.psync2 = true,
                 b"capa" => {}
-                b"version" => self.valkey = value != READS_AS_VALKEY && major(value) >= FIRST_VALKEY_WITH_DEADLINES,
+                b"version" => {
+                    self.valkey = value != ANNOUNCED_VALKEY_VERSION && major(value) >= FIRST_VALKEY_WITH_FIELD_TTLS
+                }
                 b"ack" => return Ok(Replconf::Ack(acked(args))),
                 b"getack" => return Ok(Replconf::GetAck),
                 b"rdb-only" => match integer(value)? {
@@ -139,15 +141,15 @@ mod tests {
     }
 
     #[test]
-    fn options_of_a_replica() {
+    fn replconf_parses_options_and_acks() {
         let mut options = Options::default();
         for line in ["listening-port 6380", "IP-address 10.0.0.9", "capa eof capa PSYNC2 capa other", "rdb-only 1"] {
             assert_eq!(apply(&mut options, line), Ok(Replconf::Ok), "{line}");
         }
         let ip_address = Some(b"10.0.0.9".to_vec());
-        let told =
+        let expected =
             Options { listening_port: 6380, ip_address, eof: true, psync2: true, rdb_only: true, ..Options::default() };
-        assert_eq!(options, told);
+        assert_eq!(options, expected);
         assert_eq!(apply(&mut options, "rdb-filter-only functions"), Ok(Replconf::Ok));
         assert_eq!(options.filter, Filter { exclude_data: true, ..Filter::default() });
         assert_eq!(apply(&mut options, "rdb-filter-only ''"), Ok(Replconf::Ok));
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_the_texts_of_redis() {
+    fn replconf_errors_match_redis() {
         let long = format!("ip-address {}", "1".repeat(256));
         for (line, error) in [
             ("capa", "syntax error"),

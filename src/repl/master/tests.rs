@@ -3,8 +3,8 @@
 use super::*;
 use crate::base::rng::Rng;
 
-const DISK: Config = Config { diskless: false, delay_secs: 5, max_replicas: 0, has_deadlines: false };
-const DISKLESS: Config = Config { diskless: true, delay_secs: 5, max_replicas: 0, has_deadlines: false };
+const DISK: Config = Config { diskless: false, delay_secs: 5, max_replicas: 0, has_field_ttls: false };
+const DISKLESS: Config = Config { diskless: true, delay_secs: 5, max_replicas: 0, has_field_ttls: false };
 
 struct Master {
     replicas: Replicas,
@@ -22,20 +22,20 @@ impl Master {
         let mut ids = Ids::new(RunId::ZERO);
         let mut backlog = Backlog::new(1 << 20);
         let now = Millis(1_000_000);
-        let line = begin_history(&mut ids, &mut backlog, RunId::random(&mut Rng::new(1))).unwrap();
+        let line = create_backlog(&mut ids, &mut backlog, RunId::random(&mut Rng::new(1))).unwrap();
         assert!(
             line.text.starts_with(&format!("Replication backlog created, my new replication IDs are '{}'", ids.id))
         );
-        assert!(begin_history(&mut ids, &mut backlog, RunId::ZERO).is_none(), "only the first time");
+        assert!(create_backlog(&mut ids, &mut backlog, RunId::ZERO).is_none(), "only the first time");
         backlog.append(b"some history");
         Master { replicas: Replicas::new(now), backlog, ids, now }
     }
 
-    fn sync(&mut self, id: PeerId, options: Options, child: Child, config: &Config) -> Placement {
+    fn sync(&mut self, id: PeerId, options: Options, child: Child, config: &Config) -> FullSyncPlan {
         self.replicas.add_waiting(id, format!("10.0.0.{id}:6380"), options, false, self.now);
-        let (placement, lines) = self.replicas.place(id, child, config, &self.ids, &mut self.backlog);
+        let (plan, lines) = self.replicas.plan_full_sync(id, child, config, &self.ids, &mut self.backlog);
         assert_eq!(lines.len(), 1);
-        placement
+        plan
     }
 
     fn start(&mut self, job: &Job) -> Vec<(PeerId, String)> {
@@ -67,10 +67,10 @@ fn job(target: Target, peers: &[PeerId]) -> Job {
 }
 
 #[test]
-fn a_disk_sync_goes_through_all_states_and_misses_nothing() {
+fn disk_sync_passes_through_all_states_without_losing_writes() {
     let mut master = Master::new();
-    let placement = master.sync(1, options(), Child::None, &DISK);
-    assert_eq!(placement, Placement::Start(job(Target::Disk, &[1])));
+    let plan = master.sync(1, options(), Child::None, &DISK);
+    assert_eq!(plan, FullSyncPlan::Start(job(Target::Disk, &[1])));
     let lines = master.start(&job(Target::Disk, &[1]));
     assert_eq!(lines, [(1, format!("+FULLRESYNC {} 12\r\n", master.ids.id))]);
     assert_eq!(master.state(1), PeerState::WaitBgsaveEnd);
@@ -89,52 +89,52 @@ fn a_disk_sync_goes_through_all_states_and_misses_nothing() {
 }
 
 #[test]
-fn one_child_serves_all_who_ask_while_it_runs() {
+fn disk_sync_shares_the_running_child_with_compatible_replicas() {
     let mut master = Master::new();
     master.sync(1, options(), Child::None, &DISK);
     master.start(&job(Target::Disk, &[1]));
     master.backlog.append(b"written during the save");
     let line = Some(format!("+FULLRESYNC {} 12\r\n", master.ids.id));
-    assert_eq!(master.sync(2, options(), Child::Disk, &DISK), Placement::Joined { offset: 12, line });
+    assert_eq!(master.sync(2, options(), Child::Disk, &DISK), FullSyncPlan::Joined { offset: 12, line });
     assert_eq!(master.backlog.position(master.replicas.get(2).unwrap().cursor().unwrap()), 12);
 
     let without_eof = Options { eof: false, ..options() };
-    assert_eq!(master.sync(3, without_eof, Child::Disk, &DISK), Placement::Waits);
+    assert_eq!(master.sync(3, without_eof, Child::Disk, &DISK), FullSyncPlan::Waits);
     let filtered = Options { filter: Filter { exclude_data: true, ..Filter::default() }, ..options() };
-    assert_eq!(master.sync(4, filtered.clone(), Child::Disk, &DISK), Placement::Waits);
+    assert_eq!(master.sync(4, filtered.clone(), Child::Disk, &DISK), FullSyncPlan::Waits);
     assert_eq!(master.done(true, Target::Disk), [(1, AfterChild::SendFile), (2, AfterChild::SendFile)]);
 
     // Those who could not share it come next, each kind with its own child.
-    let next = master.replicas.due(master.now, Child::None, &DISK).unwrap();
+    let next = master.replicas.due_job(master.now, Child::None, &DISK).unwrap();
     assert_eq!(next, job(Target::Disk, &[3]));
-    assert_eq!(master.replicas.due(master.now, Child::Other, &DISK), None);
+    assert_eq!(master.replicas.due_job(master.now, Child::Other, &DISK), None);
     master.start(&next);
-    let next = master.replicas.due(master.now, Child::None, &DISK).unwrap();
+    let next = master.replicas.due_job(master.now, Child::None, &DISK).unwrap();
     assert_eq!(next, Job { target: Target::Sockets, filter: filtered.filter, peers: vec![4] });
 }
 
 #[test]
-fn nobody_joins_a_child_whose_stream_is_not_kept() {
+fn disk_sync_does_not_share_a_child_whose_stream_is_not_retained() {
     let mut master = Master::new();
     let rdb_only = Options { rdb_only: true, ..options() };
     master.sync(1, rdb_only.clone(), Child::None, &DISK);
     master.start(&job(Target::Disk, &[1]));
-    assert_eq!(master.sync(2, options(), Child::Disk, &DISK), Placement::Waits);
-    assert!(matches!(master.sync(3, rdb_only, Child::Disk, &DISK), Placement::Joined { .. }));
+    assert_eq!(master.sync(2, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
+    assert!(matches!(master.sync(3, rdb_only, Child::Disk, &DISK), FullSyncPlan::Joined { .. }));
     // BGSAVE by a user has no stream at all.
-    assert_eq!(Master::new().sync(1, options(), Child::Disk, &DISK), Placement::Waits);
+    assert_eq!(Master::new().sync(1, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
     master.done(true, Target::Disk);
     assert!(!master.replicas.bulk_sent(1, master.now).unwrap().0);
     assert_eq!(master.state(1).name(), "");
 }
 
 #[test]
-fn a_diskless_sync_waits_for_others_and_for_the_first_ack() {
+fn diskless_sync_waits_for_more_replicas_and_for_the_first_ack() {
     let mut master = Master::new();
-    assert_eq!(master.sync(1, options(), Child::None, &DISKLESS), Placement::Waits);
+    assert_eq!(master.sync(1, options(), Child::None, &DISKLESS), FullSyncPlan::Waits);
     master.now = master.now.plus(3_000);
-    assert_eq!(master.sync(2, options(), Child::None, &DISKLESS), Placement::Waits);
-    let due = |master: &Master, config: &Config| master.replicas.due(master.now, Child::None, config);
+    assert_eq!(master.sync(2, options(), Child::None, &DISKLESS), FullSyncPlan::Waits);
+    let due = |master: &Master, config: &Config| master.replicas.due_job(master.now, Child::None, config);
     assert_eq!(due(&master, &DISKLESS), None);
     let two = Config { max_replicas: 2, ..DISKLESS };
     assert_eq!(due(&master, &two), Some(job(Target::Sockets, &[1, 2])), "as many as were waited for");
@@ -143,43 +143,43 @@ fn a_diskless_sync_waits_for_others_and_for_the_first_ack() {
     assert_eq!(both, job(Target::Sockets, &[1, 2]));
     master.start(&both);
 
-    assert_eq!(master.sync(3, options(), Child::Sockets, &DISKLESS), Placement::Waits);
-    assert_eq!(master.replicas.kept_waiting(Child::Sockets).collect::<Vec<_>>(), [3]);
-    assert_eq!(master.replicas.ack(1, acked(0), master.now), Ack::LookAfterChild);
+    assert_eq!(master.sync(3, options(), Child::Sockets, &DISKLESS), FullSyncPlan::Waits);
+    assert_eq!(master.replicas.needing_keepalive(Child::Sockets).collect::<Vec<_>>(), [3]);
+    assert_eq!(master.replicas.ack(1, acked(0), master.now), Ack::CheckChild);
     assert_eq!(master.done(true, Target::Sockets), [(1, AfterChild::Streamed), (2, AfterChild::Streamed)]);
     assert_eq!((master.state(1), master.replicas.get(1).unwrap().streams_from()), (PeerState::Online, None));
     assert_eq!(master.replicas.ack(1, acked(12), master.now), Ack::StartStream);
     assert!(master.replicas.get(1).unwrap().streams_from().is_some());
-    assert_eq!(master.replicas.ack(1, acked(12), master.now), Ack::Noted);
+    assert_eq!(master.replicas.ack(1, acked(12), master.now), Ack::Recorded);
     assert_eq!(master.replicas.ack(9, acked(12), master.now), Ack::Unknown);
 }
 
 /// A small data set is loaded before its child has ended; the next ACK may be a second away.
 #[test]
-fn an_ack_that_overtakes_the_end_of_the_child_counts() {
+fn diskless_sync_accepts_an_ack_before_the_child_exits() {
     let mut master = Master::new();
     (1..=2).for_each(|id| drop(master.sync(id, options(), Child::None, &DISKLESS)));
     master.start(&job(Target::Sockets, &[1, 2]));
-    assert_eq!(master.replicas.ack(1, acked(12), master.now), Ack::LookAfterChild);
+    assert_eq!(master.replicas.ack(1, acked(12), master.now), Ack::CheckChild);
     assert_eq!(master.done(true, Target::Sockets), [(1, AfterChild::Streamed), (2, AfterChild::Streamed)]);
     let streams = |id| master.replicas.get(id).unwrap().streams_from().is_some();
     assert_eq!((streams(1), streams(2)), (true, false));
 }
 
 #[test]
-fn one_replica_without_eof_brings_all_to_the_disk() {
+fn diskless_sync_falls_back_to_disk_if_a_replica_lacks_eof() {
     let mut master = Master::new();
     master.sync(1, options(), Child::Other, &DISKLESS);
     master.sync(2, Options { eof: false, ..options() }, Child::Other, &DISKLESS);
     master.now = master.now.plus(5_000);
-    assert_eq!(master.replicas.due(master.now, Child::None, &DISKLESS), Some(job(Target::Disk, &[1, 2])));
+    assert_eq!(master.replicas.due_job(master.now, Child::None, &DISKLESS), Some(job(Target::Disk, &[1, 2])));
     let no_delay = Config { delay_secs: 0, ..DISKLESS };
     let started = Master::new().sync(1, options(), Child::None, &no_delay);
-    assert_eq!(started, Placement::Start(job(Target::Sockets, &[1])));
+    assert_eq!(started, FullSyncPlan::Start(job(Target::Sockets, &[1])));
 }
 
 #[test]
-fn failures_are_told_to_those_concerned() {
+fn bgsave_failure_affects_only_its_own_replicas() {
     let mut master = Master::new();
     master.sync(1, options(), Child::None, &DISK);
     assert_eq!(master.replicas.failed_to_start(), (vec![1], "BGSAVE failed, replication can't continue"));
@@ -193,7 +193,7 @@ fn failures_are_told_to_those_concerned() {
 }
 
 #[test]
-fn what_replicas_have_is_counted_from_their_acks() {
+fn acks_determine_wait_count_good_replicas_and_lag_report() {
     let mut master = Master::new();
     for id in 1..=3 {
         master.online(id);
@@ -210,8 +210,8 @@ fn what_replicas_have_is_counted_from_their_acks() {
     );
     let later = master.now.plus(11_000);
     master.replicas.ack(3, acked(12), later);
-    assert_eq!((master.replicas.good(later, 10), master.replicas.good(later, 11)), (1, 3));
-    assert!(!master.replicas.all_have(12));
+    assert_eq!((master.replicas.count_good(later, 10), master.replicas.count_good(later, 11)), (1, 3));
+    assert!(!master.replicas.all_acked(12));
     let report: Vec<String> = master.replicas.lag_report(12, later).into_iter().map(|line| line.text).collect();
     assert_eq!(
         report,
@@ -223,7 +223,7 @@ fn what_replicas_have_is_counted_from_their_acks() {
 }
 
 #[test]
-fn silent_replicas_are_cut_but_not_those_that_cannot_speak() {
+fn repl_timeout_drops_unresponsive_replicas_except_sync_clients() {
     let mut master = Master::new();
     master.online(1);
     master.online(2);
@@ -245,13 +245,13 @@ fn silent_replicas_are_cut_but_not_those_that_cannot_speak() {
     );
     assert_eq!(at(61, Child::Disk).len(), 1, "with a file nobody waits for the slowest");
     let later = master.now.plus(60_000);
-    master.replicas.heard(1, later);
+    master.replicas.on_keepalive(1, later);
     master.replicas.transfer_write(3, true, later);
     assert!(master.replicas.timed_out(later.plus(1_000), 60, Child::Sockets).is_empty());
 }
 
 #[test]
-fn pings_and_the_end_of_the_backlog_keep_their_periods() {
+fn ping_period_and_backlog_ttl_are_respected() {
     let mut master = Master::new();
     assert!(!master.replicas.ping_due(master.now.plus(10_000), 10), "nobody listens");
     master.online(1);
@@ -273,8 +273,8 @@ fn pings_and_the_end_of_the_backlog_keep_their_periods() {
 }
 
 #[test]
-fn sync_is_refused_in_this_order() {
-    let fine = SyncFacts { failing_over: false, cut_off: false, pending_output: false };
+fn sync_rejection_errors_have_a_fixed_precedence() {
+    let fine = SyncFacts { failing_over: false, master_link_down: false, pending_output: false };
     assert_eq!(fine.refusal(&options()), None);
     let filtered = Options {
         eof: false,
@@ -284,9 +284,9 @@ fn sync_is_refused_in_this_order() {
     assert_eq!(fine.refusal(&filtered), Some("ERR Filtered replica requires EOF capability"));
     let pending = SyncFacts { pending_output: true, ..fine };
     assert_eq!(pending.refusal(&filtered), Some("ERR SYNC and PSYNC are invalid with pending output"));
-    let cut_off = SyncFacts { cut_off: true, ..pending };
-    assert_eq!(cut_off.refusal(&filtered), Some("NOMASTERLINK Can't SYNC while not connected with my master"));
-    let failing_over = SyncFacts { failing_over: true, ..cut_off };
+    let link_down = SyncFacts { master_link_down: true, ..pending };
+    assert_eq!(link_down.refusal(&filtered), Some("NOMASTERLINK Can't SYNC while not connected with my master"));
+    let failing_over = SyncFacts { failing_over: true, ..link_down };
     assert_eq!(failing_over.refusal(&filtered), Some("NOMASTERLINK Can't SYNC while failing over"));
 }
 
@@ -295,7 +295,7 @@ fn acked(offset: i64) -> Acked {
 }
 
 #[test]
-fn what_is_on_a_replicas_disk_counts_apart() {
+fn fsynced_offset_is_counted_separately_from_applied_offset() {
     let mut master = Master::new();
     master.replicas.add_waiting(1, "one".to_string(), Options::default(), false, master.now);
     master.replicas.get_mut(1).unwrap().state = PeerState::Online;
@@ -308,13 +308,13 @@ fn what_is_on_a_replicas_disk_counts_apart() {
 }
 
 #[test]
-fn deadlines_of_fields_reach_each_replica_in_its_own_form() {
+fn hash_field_ttls_are_sent_in_the_encoding_of_each_replica() {
     let mut master = Master::new();
     let valkey = || Options { valkey: true, ..options() };
-    let config = Config { has_deadlines: true, ..DISK };
-    assert_eq!(master.sync(1, valkey(), Child::Other, &config), Placement::Waits);
-    assert_eq!(master.sync(2, options(), Child::Other, &config), Placement::Waits);
-    let due = |master: &Master, config| master.replicas.due(master.now, Child::None, config).unwrap();
+    let config = Config { has_field_ttls: true, ..DISK };
+    assert_eq!(master.sync(1, valkey(), Child::Other, &config), FullSyncPlan::Waits);
+    assert_eq!(master.sync(2, options(), Child::Other, &config), FullSyncPlan::Waits);
+    let due = |master: &Master, config| master.replicas.due_job(master.now, Child::None, config).unwrap();
     assert_eq!(due(&master, &DISK), job(Target::Disk, &[1, 2]), "without deadlines there is one form");
     let for_valkey = Filter { for_valkey: true, ..Filter::default() };
     let first = due(&master, &config);
@@ -324,6 +324,6 @@ fn deadlines_of_fields_reach_each_replica_in_its_own_form() {
     let second = due(&master, &config);
     assert_eq!(second, job(Target::Disk, &[2]), "the file is in the form of Redis");
     master.start(&second);
-    assert!(matches!(master.sync(3, options(), Child::Disk, &config), Placement::Joined { .. }));
-    assert_eq!(master.sync(4, valkey(), Child::Disk, &config), Placement::Waits);
+    assert!(matches!(master.sync(3, options(), Child::Disk, &config), FullSyncPlan::Joined { .. }));
+    assert_eq!(master.sync(4, valkey(), Child::Disk, &config), FullSyncPlan::Waits);
 }

@@ -7,8 +7,8 @@
 //! the attempt, with the likely cause.
 //! *Counterpart in C Redis:* `syncWithMaster`, `slaveTryPartialResynchronization`.
 
-use super::trouble::{Cause, quote};
-use super::{Action, MasterLink, Phase, Resume, Retry, Start, State, Took};
+use super::link_failure::{Cause, quote};
+use super::{Action, Consumed, MasterLink, Phase, Resume, Retry, State, StreamStart};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::num;
@@ -19,7 +19,7 @@ const LINE_MAX: usize = 1024;
 
 /// The release of Valkey whose data sets can be read here. Its masters send hashes with fields that expire to no replica
 /// that says less, or nothing. Valkey has no such patch release: a master of ours sees whose replica it is.
-pub(in crate::repl) const READS_AS_VALKEY: &[u8] = b"9.0.255";
+pub(in crate::repl) const ANNOUNCED_VALKEY_VERSION: &[u8] = b"9.0.255";
 
 /// The answer that comes next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,14 +38,14 @@ pub enum Step {
 
 impl MasterLink {
     /// One line of the dialogue.
-    pub(super) fn on_line_bytes(&mut self, now: Millis, input: &[u8]) -> Took {
+    pub(super) fn on_line_bytes(&mut self, now: Millis, input: &[u8]) -> Consumed {
         let Some(end) = input.iter().take(LINE_MAX).position(|b| *b == b'\n') else {
             if input.len() < LINE_MAX {
-                return Took::Nothing;
+                return Consumed::NeedMore;
             }
             self.warning("Bad protocol from MASTER: a line without an end");
-            self.give_up(now, Cause::NotRedis(quote(input)), Retry::Soon);
-            return Took::Dropped;
+            self.abort_handshake(now, Cause::NotRedis(quote(input)), Retry::Delayed);
+            return Consumed::Dropped;
         };
         self.last_io = now;
         let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
@@ -54,10 +54,10 @@ impl MasterLink {
             State::Header { .. } => self.on_header(now, line),
             _ => {}
         }
-        if matches!(self.state, State::Over | State::Waiting { .. } | State::Connecting) {
-            return Took::Dropped;
+        if matches!(self.state, State::Stopped | State::Waiting { .. } | State::Connecting) {
+            return Consumed::Dropped;
         }
-        Took::Own(end + 1)
+        Consumed::Protocol(end + 1)
     }
 
     fn on_reply(&mut self, now: Millis, step: Step, line: &[u8]) {
@@ -70,7 +70,7 @@ impl MasterLink {
                         Some(_) => Cause::WrongPassword(quote(&line[1..])),
                         None => Cause::FallbackPasswordRejected,
                     };
-                    self.give_up(now, cause, Retry::Soon);
+                    self.abort_handshake(now, cause, Retry::Delayed);
                 }
                 _ => self.next_step(Step::Auth),
             },
@@ -88,10 +88,10 @@ impl MasterLink {
 
     /// A master that asks for a password first may still be the right one: AUTH comes next.
     fn on_pong(&mut self, now: Millis, line: &[u8]) {
-        const FINE: [&[u8]; 4] = [b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted"];
-        if !FINE.iter().any(|start| line.starts_with(start)) {
+        const ACCEPTED: [&[u8]; 4] = [b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted"];
+        if !ACCEPTED.iter().any(|start| line.starts_with(start)) {
             self.warning(format!("Error reply to PING from master: '{}'", quote(line)));
-            return self.give_up(now, cause_of(line), Retry::Soon);
+            return self.abort_handshake(now, cause_of(line), Retry::Delayed);
         }
         self.notice("Master replied to PING, replication can continue...");
         self.sent_auth = self.send_auth(line.starts_with(b"-NOAUTH"));
@@ -101,7 +101,7 @@ impl MasterLink {
             self.send(&[b"REPLCONF", b"ip-address", &ip]);
         }
         self.send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]);
-        self.send(&[b"REPLCONF", b"version", READS_AS_VALKEY]);
+        self.send(&[b"REPLCONF", b"version", ANNOUNCED_VALKEY_VERSION]);
         self.sent_myid = self.node.is_some();
         if self.sent_myid {
             self.send(&[b"CLUSTER", b"MYID"]);
@@ -143,7 +143,9 @@ impl MasterLink {
         }
         match cause_of(line) {
             // PSYNC might be accepted a moment later, so a temporary error must not skip the check.
-            cause @ (Cause::Loading | Cause::Busy | Cause::NotRedis(_)) => self.give_up(now, cause, Retry::Soon),
+            cause @ (Cause::Loading | Cause::Busy | Cause::NotRedis(_)) => {
+                self.abort_handshake(now, cause, Retry::Delayed)
+            }
             // The command is renamed or not permitted: only the bus can tell who is there.
             _ if self.is_address_lost() => self.reject_node(now, "a different node, according to the cluster bus"),
             _ => self.next_step(Step::NodeId),
@@ -160,7 +162,7 @@ impl MasterLink {
     /// Ends the attempt before PSYNC, so the data set, its age and the resume point stay as they are.
     fn reject_node(&mut self, now: Millis, found: &str) {
         let expected = self.node.map(|node| node.id.to_string()).unwrap_or_default();
-        self.give_up(now, Cause::WrongNode { expected, found: found.to_owned() }, Retry::Soon);
+        self.abort_handshake(now, Cause::WrongNode { expected, found: found.to_owned() }, Retry::Delayed);
     }
 
     fn on_optional(&mut self, step: Step, option: &str, line: &[u8]) {
@@ -222,7 +224,7 @@ impl MasterLink {
             self.on_continue(now, rest);
         } else if [b"-NOMASTERLINK".as_slice(), b"-LOADING", b"-BUSY "].iter().any(|start| line.starts_with(start)) {
             self.notice(format!("Master is currently unable to PSYNC but should be in the future: {}", quote(line)));
-            self.give_up(now, cause_of(line), Retry::Soon);
+            self.abort_handshake(now, cause_of(line), Retry::Delayed);
         } else {
             if line.starts_with(b"-ERR") {
                 self.notice(format!("Master does not support PSYNC or is in error state (reply: {})", quote(line)));
@@ -237,7 +239,7 @@ impl MasterLink {
 
     fn reject_failover(&mut self, now: Millis, line: &[u8]) {
         self.warning(format!("The target of the failover does not take over: {}", quote(line)));
-        self.leave(now, true);
+        self.disconnect(now, true);
         self.actions.push_back(Action::FailoverRejected);
     }
 
@@ -266,7 +268,7 @@ impl MasterLink {
         let (Some(resume), false) = (self.resume, new == Some(None)) else {
             self.warning("Master wants to continue a stream that this replica did not ask for");
             let text = format!("+CONTINUE{}", quote(rest));
-            return self.give_up(now, Cause::Nonsense(text), Retry::Soon);
+            return self.abort_handshake(now, Cause::InvalidStream(text), Retry::Delayed);
         };
         self.notice("Successful partial resynchronization with master.");
         let new_id = new.flatten().filter(|id| *id != resume.id);
@@ -275,7 +277,7 @@ impl MasterLink {
         }
         let Resume { id, offset, db } = resume;
         self.go_online(now, Some(new_id.unwrap_or(id)), offset, db);
-        self.actions.push_back(Action::Online(Start::Continued { new_id, offset, db }));
+        self.actions.push_back(Action::Online(StreamStart::Continued { new_id, offset, db }));
         self.notice("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
     }
 
@@ -286,7 +288,7 @@ impl MasterLink {
         }
         if line[0] == b'-' {
             self.warning(format!("MASTER aborted replication with an error: {}", quote(&line[1..])));
-            return self.give_up(now, cause_of(line), Retry::Soon);
+            return self.abort_handshake(now, cause_of(line), Retry::Delayed);
         }
         let Some(kind) = Kind::parse(line) else {
             let text = quote(line);
@@ -294,18 +296,18 @@ impl MasterLink {
                 "Bad protocol from MASTER, the first byte is not '$' (we received '{text}'), are you sure the host and \
                  port are right?"
             ));
-            return self.give_up(now, Cause::NotRedis(text), Retry::Soon);
+            return self.abort_handshake(now, Cause::NotRedis(text), Retry::Delayed);
         };
         self.state = State::Transfer { id, offset, transfer: Box::new(Transfer::new(kind)) };
         self.actions.push_back(Action::BeginTransfer(kind));
         if kind == Kind::Size(0) {
-            self.end_of_size();
+            self.begin_load_if_complete();
         }
     }
 
-    fn give_up(&mut self, now: Millis, cause: Cause, retry: Retry) {
+    fn abort_handshake(&mut self, now: Millis, cause: Cause, retry: Retry) {
         debug_assert!(self.phase() != Phase::Online);
-        self.leave(now, true);
+        self.disconnect(now, true);
         self.fail(now, cause, retry);
     }
 }
@@ -322,7 +324,7 @@ fn cause_of(line: &[u8]) -> Cause {
         b"BUSY" => Cause::Busy,
         b"NOMASTERLINK" => Cause::NoMasterLink,
         _ if error.starts_with(b"ERR operation not permitted") => Cause::NeedsPassword,
-        _ => Cause::Refuses(quote(error)),
+        _ => Cause::Rejected(quote(error)),
     }
 }
 

@@ -37,7 +37,7 @@ impl Probe {
         let link = MasterLink::new(Address::new("10.0.0.1", 6379), settings, resume, now);
         let mut probe = Probe { link, now, done: Vec::new(), log: Vec::new() };
         assert_eq!(probe.actions(), [Action::Connect(Address::new("10.0.0.1", 6379))]);
-        assert!(probe.said("Connecting to MASTER 10.0.0.1:6379"));
+        assert!(probe.logged("Connecting to MASTER 10.0.0.1:6379"));
         probe
     }
 
@@ -68,7 +68,7 @@ impl Probe {
         String::from_utf8(out).unwrap().replace("\r\n", "|")
     }
 
-    fn said(&mut self, text: &str) -> bool {
+    fn logged(&mut self, text: &str) -> bool {
         let rest = self.actions();
         self.done.extend(rest);
         self.log.iter().any(|line| line.contains(text))
@@ -82,8 +82,11 @@ impl Probe {
     /// The master says a line.
     fn line(&mut self, text: &str) -> &mut Probe {
         let bytes = format!("{text}\r\n");
-        let took = self.link.on_bytes(self.now, bytes.as_bytes());
-        assert!(matches!(took, Took::Own(len) if len == bytes.len()) || took == Took::Dropped, "{text}: {took:?}");
+        let consumed = self.link.on_bytes(self.now, bytes.as_bytes());
+        assert!(
+            matches!(consumed, Consumed::Protocol(len) if len == bytes.len()) || consumed == Consumed::Dropped,
+            "{text}: {consumed:?}"
+        );
         self
     }
 
@@ -94,7 +97,7 @@ impl Probe {
 
     fn online(&mut self) -> &mut Probe {
         self.handshake().line(&format!("+FULLRESYNC {} 100", id(1))).line("$3");
-        assert_eq!(self.link.on_bytes(self.now, b"RDB"), Took::Payload(3));
+        assert_eq!(self.link.on_bytes(self.now, b"RDB"), Consumed::Payload(3));
         self.link.on_load_result(self.now, Ok(Some(0)));
         assert!(self.link.is_online());
         self.actions();
@@ -113,7 +116,7 @@ impl Probe {
 }
 
 #[test]
-fn a_first_sync_speaks_the_whole_dialogue() {
+fn first_sync_runs_the_full_handshake_and_transfer() {
     let mut probe = Probe::with(
         Settings {
             user: Some(b"repl".to_vec()),
@@ -134,52 +137,52 @@ fn a_first_sync_speaks_the_whole_dialogue() {
     probe.line("+OK").line("+OK").line("+OK").line("+OK");
     // A master that does not know Valkey's option is none the worse for it.
     assert_eq!(probe.line("-ERR Unrecognized REPLCONF option: version").sent(), "*3|$5|PSYNC|$1|?|$2|-1|");
-    assert!(probe.said("Partial resynchronization not possible (no cached master)"));
+    assert!(probe.logged("Partial resynchronization not possible (no cached master)"));
 
     // The newlines of a master that is still forking.
-    assert_eq!(probe.link.on_bytes(probe.now, b"\n"), Took::Own(1));
+    assert_eq!(probe.link.on_bytes(probe.now, b"\n"), Consumed::Protocol(1));
     probe.line(&format!("+FULLRESYNC {} 777", id(1)));
     assert_eq!((probe.link.role_state(), probe.link.transfer_id()), ("sync", Some(id(1))));
     assert_eq!(probe.link.progress(probe.now).unwrap().total, -1);
-    assert_eq!(probe.link.on_bytes(probe.now, b"\n$1"), Took::Own(1));
-    assert_eq!(probe.link.on_bytes(probe.now, b"$1"), Took::Nothing);
+    assert_eq!(probe.link.on_bytes(probe.now, b"\n$1"), Consumed::Protocol(1));
+    assert_eq!(probe.link.on_bytes(probe.now, b"$1"), Consumed::NeedMore);
     probe.line("$10");
     assert_eq!(probe.actions(), [Action::BeginTransfer(Kind::Size(10))]);
 
-    assert_eq!(probe.link.on_bytes(probe.now, b"012345"), Took::Payload(6));
+    assert_eq!(probe.link.on_bytes(probe.now, b"012345"), Consumed::Payload(6));
     let progress = probe.link.progress(probe.now).unwrap();
     assert_eq!((progress.total, progress.read), (10, 6));
     assert_eq!(probe.actions(), []);
-    assert_eq!(probe.link.on_bytes(probe.now, b"6789*1\r\n"), Took::Payload(4));
+    assert_eq!(probe.link.on_bytes(probe.now, b"6789*1\r\n"), Consumed::Payload(4));
     assert_eq!(probe.actions(), [Action::Load]);
-    assert_eq!(probe.link.on_bytes(probe.now, b"*1\r\n"), Took::Hold);
+    assert_eq!(probe.link.on_bytes(probe.now, b"*1\r\n"), Consumed::Hold);
     assert!(probe.link.is_syncing());
 
     probe.link.on_load_result(probe.now, Ok(Some(3)));
-    let start = Start::Loaded { id: Some(id(1)), offset: 777, db: Some(3) };
+    let start = StreamStart::Loaded { id: Some(id(1)), offset: 777, db: Some(3) };
     assert_eq!(probe.actions(), [Action::Online(start)]);
-    assert_eq!(probe.link.on_bytes(probe.now, b"*1\r\n"), Took::Stream);
+    assert_eq!(probe.link.on_bytes(probe.now, b"*1\r\n"), Consumed::Stream);
     assert_eq!(
         (probe.link.role_state(), probe.link.offset(), probe.link.stream_db()),
         ("connected", Some(777), Some(3))
     );
-    assert!(probe.said("MASTER <-> REPLICA sync: Finished with success"));
+    assert!(probe.logged("MASTER <-> REPLICA sync: Finished with success"));
 }
 
 #[test]
-fn a_streamed_data_set_ends_at_its_mark_and_is_acknowledged_at_once() {
+fn diskless_transfer_ends_at_eof_mark_and_is_acked_immediately() {
     let mut probe = Probe::new(None);
     let mark = "0123456789abcdef0123456789abcdef01234567";
     probe.handshake().line(&format!("+FULLRESYNC {} 5", id(1))).line(&format!("$EOF:{mark}"));
     probe.actions();
     let input = format!("data 0123{mark}");
-    assert_eq!(probe.link.on_bytes(probe.now, &input.as_bytes()[..20]), Took::Payload(9));
-    assert_eq!(probe.link.on_bytes(probe.now, &input.as_bytes()[9..]), Took::Own(40));
+    assert_eq!(probe.link.on_bytes(probe.now, &input.as_bytes()[..20]), Consumed::Payload(9));
+    assert_eq!(probe.link.on_bytes(probe.now, &input.as_bytes()[9..]), Consumed::Protocol(40));
     assert_eq!(probe.actions(), [Action::Load]);
     assert!(probe.link.newline_due(probe.now.plus(1_000)) && !probe.link.newline_due(probe.now.plus(1_900)));
     probe.link.on_load_result(probe.now, Ok(None));
     let sent = Action::Send(command(&[b"REPLCONF", b"ACK", b"5"]));
-    let online = Action::Online(Start::Loaded { id: Some(id(1)), offset: 5, db: None });
+    let online = Action::Online(StreamStart::Loaded { id: Some(id(1)), offset: 5, db: None });
     assert_eq!(probe.actions(), [online, sent.clone()]);
     let mut acks = Vec::new();
     for ms in (0..4_000).step_by(50) {
@@ -191,13 +194,13 @@ fn a_streamed_data_set_ends_at_its_mark_and_is_acknowledged_at_once() {
 }
 
 #[test]
-fn a_lost_stream_is_asked_for_from_the_next_byte_and_continues() {
+fn lost_link_resumes_from_the_next_unapplied_byte() {
     let mut probe = Probe::new(None);
     probe.online();
     probe.link.on_stream_read(probe.now, 30);
     probe.link.on_applied(20, 4);
     assert_eq!((probe.link.offset(), probe.link.read_offset()), (Some(120), Some(130)));
-    probe.link.on_closed(probe.now, Lost::Eof);
+    probe.link.on_closed(probe.now, CloseReason::Eof);
     assert_eq!(probe.actions(), [Action::Offline, Action::Connect(Address::new("10.0.0.1", 6379))]);
     assert_eq!(probe.link.down_since(), Some(probe.now));
     assert!(probe.error().contains("the connection to 10.0.0.1:6379 was lost (connection lost)"), "{}", probe.error());
@@ -208,25 +211,25 @@ fn a_lost_stream_is_asked_for_from_the_next_byte_and_continues() {
         "the ten bytes of half a command are asked again"
     );
     probe.line("+CONTINUE");
-    let start = Start::Continued { new_id: None, offset: 120, db: Some(4) };
+    let start = StreamStart::Continued { new_id: None, offset: 120, db: Some(4) };
     assert_eq!(probe.actions(), [Action::Online(start)]);
     assert_eq!((probe.error().as_str(), probe.link.down_since(), probe.link.resume()), ("", None, None));
 }
 
 #[test]
-fn a_promoted_master_continues_under_its_new_id() {
+fn continue_with_new_id_updates_the_resume_point() {
     let mut probe = Probe::new(Some(resume(50)));
     probe.handshake().line(&format!("+CONTINUE {}", id(9)));
     probe.link.on_applied(5, 2);
-    probe.link.on_closed(probe.now, Lost::Eof);
+    probe.link.on_closed(probe.now, CloseReason::Eof);
     assert_eq!(probe.link.resume(), Some(Resume { id: id(9), offset: 55, db: Some(2) }));
-    let online = Action::Online(Start::Continued { new_id: Some(id(9)), offset: 50, db: Some(2) });
+    let online = Action::Online(StreamStart::Continued { new_id: Some(id(9)), offset: 50, db: Some(2) });
     assert!(probe.actions().contains(&online));
-    assert!(probe.said(&format!("Master replication ID changed to {}", id(9))));
+    assert!(probe.logged(&format!("Master replication ID changed to {}", id(9))));
 }
 
 #[test]
-fn a_continuation_that_nobody_asked_for_is_not_believed() {
+fn unexpected_or_malformed_continue_is_rejected() {
     let mut probe = Probe::new(None);
     probe.handshake().line("+CONTINUE");
     assert!(!probe.link.is_online());
@@ -240,15 +243,15 @@ fn a_continuation_that_nobody_asked_for_is_not_believed() {
 }
 
 #[test]
-fn passwords_that_are_missing_or_wrong_are_named() {
+fn link_error_reports_missing_or_wrong_password() {
     let mut probe = Probe::new(None);
     probe.connect().line("-NOAUTH Authentication required.");
     probe.line("-NOAUTH Authentication required.").line("-NOAUTH Authentication required.");
     probe.line("-NOAUTH Authentication required.").line("-NOAUTH Authentication required.");
-    assert!(probe.said("(Non critical) Master does not understand REPLCONF listening-port: -NOAUTH"));
-    assert!(probe.said("Retrying with SYNC..."));
+    assert!(probe.logged("(Non critical) Master does not understand REPLCONF listening-port: -NOAUTH"));
+    assert!(probe.logged("Retrying with SYNC..."));
     probe.line("-NOAUTH Authentication required.");
-    assert!(probe.said("MASTER aborted replication with an error: NOAUTH Authentication required."));
+    assert!(probe.logged("MASTER aborted replication with an error: NOAUTH Authentication required."));
     assert!(probe.error().contains("10.0.0.1:6379 asks for a password: set masterauth"), "{}", probe.error());
     assert_eq!(probe.link.role_state(), "connect");
 
@@ -256,7 +259,7 @@ fn passwords_that_are_missing_or_wrong_are_named() {
     probe.connect().line("-NOAUTH Authentication required.");
     assert!(probe.sent().contains("*2|$4|AUTH|$6|secret|"));
     probe.line("-WRONGPASS invalid username-password pair or user is disabled.");
-    assert!(probe.said("Unable to AUTH to MASTER: -WRONGPASS"));
+    assert!(probe.logged("Unable to AUTH to MASTER: -WRONGPASS"));
     assert!(probe.error().contains("does not accept masterauth"), "{}", probe.error());
     assert!(!probe.error().contains("secret"));
 }
@@ -269,7 +272,7 @@ fn with_fallback(password: Option<&[u8]>) -> Probe {
 }
 
 #[test]
-fn the_fallback_password_is_sent_only_after_noauth_and_without_masterauth() {
+fn fallback_password_is_sent_only_after_noauth_without_masterauth() {
     assert!(!with_fallback(None).connect().line("+PONG").sent().contains("AUTH"));
     assert!(!with_fallback(Some(b"other")).connect().line(NOAUTH).sent().contains("own-secret"));
     assert!(!with_fallback(None).expect(7, true).connect().line(NOAUTH).sent().contains("AUTH"));
@@ -281,7 +284,7 @@ fn the_fallback_password_is_sent_only_after_noauth_and_without_masterauth() {
     }
     assert!(probe.error().contains("rejects this node's requirepass: set masterauth"), "{}", probe.error());
     assert_eq!(probe.log.iter().filter(|line| line.contains("trying this node's requirepass")).count(), 1);
-    assert!(!probe.said("own-secret"));
+    assert!(!probe.logged("own-secret"));
 }
 
 impl Probe {
@@ -302,10 +305,10 @@ impl Probe {
 }
 
 #[test]
-fn a_wrong_node_id_leaves_the_resume_point_and_the_data_age_alone() {
+fn wrong_node_id_keeps_resume_point_and_data_age() {
     let mut probe = Probe::new(None);
     probe.online().expect(7, false);
-    probe.link.on_closed(probe.now, Lost::Eof);
+    probe.link.on_closed(probe.now, CloseReason::Eof);
     let resume = probe.link.resume();
     for _ in 0..3 {
         assert!(!probe.syncs_after(&["$40", id(8).as_str()]));
@@ -319,7 +322,7 @@ fn a_wrong_node_id_leaves_the_resume_point_and_the_data_age_alone() {
 }
 
 #[test]
-fn the_bus_decides_only_when_cluster_myid_is_unavailable() {
+fn node_check_uses_cluster_bus_only_if_cluster_myid_is_unavailable() {
     let syncs = |address_lost, reply: &[&str]| Probe::new(None).expect(7, address_lost).syncs_after(reply);
     for reply in ["-NOPERM User r has no permissions to run the 'cluster|myid' command", "-ERR unknown command"] {
         assert!(syncs(false, &[reply]) && !syncs(true, &[reply]), "{reply}");
@@ -331,7 +334,7 @@ fn the_bus_decides_only_when_cluster_myid_is_unavailable() {
 }
 
 #[test]
-fn an_open_link_is_checked_again_when_the_master_node_changes() {
+fn link_reconnects_when_the_master_node_changes() {
     for (seed, address_lost) in [(8, false), (7, true)] {
         let mut probe = Probe::new(None);
         assert_eq!(probe.online().expect(7, false).expect(7, false).actions(), []);
@@ -342,7 +345,7 @@ fn an_open_link_is_checked_again_when_the_master_node_changes() {
 }
 
 #[test]
-fn each_refusal_of_ping_has_its_cause() {
+fn link_error_reports_the_cause_of_each_ping_error() {
     for (reply, cause) in [
         ("-LOADING Redis is loading the dataset in memory", "is loading its data set"),
         ("HTTP/1.1 400 Bad Request", "is no master for this server: HTTP/1.1 400 Bad Request"),
@@ -351,7 +354,7 @@ fn each_refusal_of_ping_has_its_cause() {
     ] {
         let mut probe = Probe::new(None);
         probe.connect().line(reply);
-        assert!(probe.said(&format!("Error reply to PING from master: '{reply}'")));
+        assert!(probe.logged(&format!("Error reply to PING from master: '{reply}'")));
         assert!(probe.error().contains(cause), "{}", probe.error());
         assert!(probe.actions().contains(&Action::Close));
         probe.after(1);
@@ -360,7 +363,7 @@ fn each_refusal_of_ping_has_its_cause() {
 }
 
 #[test]
-fn a_master_that_cannot_sync_now_is_asked_again() {
+fn temporary_psync_error_keeps_the_resume_point() {
     for (reply, cause) in [
         ("-NOMASTERLINK Can't SYNC while not connected with my master", "not in sync with its own master"),
         ("-LOADING Redis is loading the dataset in memory", "is loading its data set"),
@@ -368,35 +371,35 @@ fn a_master_that_cannot_sync_now_is_asked_again() {
     ] {
         let mut probe = Probe::new(Some(resume(5)));
         probe.handshake().line(reply);
-        assert!(probe.said("Master is currently unable to PSYNC but should be in the future"));
+        assert!(probe.logged("Master is currently unable to PSYNC but should be in the future"));
         assert!(probe.error().contains(cause), "{}", probe.error());
         assert_eq!(probe.link.resume(), Some(resume(5)), "what is here stays good");
     }
 }
 
 #[test]
-fn a_master_of_old_times_is_synced_with_sync() {
+fn master_without_psync_falls_back_to_sync() {
     let mut probe = Probe::new(Some(resume(5)));
     probe.handshake();
     probe.actions();
     assert_eq!(probe.line("-ERR unknown command 'PSYNC'").sent(), "SYNC|");
-    assert!(probe.said("Master does not support PSYNC or is in error state"));
+    assert!(probe.logged("Master does not support PSYNC or is in error state"));
     probe.line("$1");
-    assert_eq!(probe.link.on_bytes(probe.now, b"x"), Took::Payload(1));
+    assert_eq!(probe.link.on_bytes(probe.now, b"x"), Consumed::Payload(1));
     probe.link.on_load_result(probe.now, Ok(None));
-    assert!(probe.actions().contains(&Action::Online(Start::Loaded { id: None, offset: 0, db: None })));
+    assert!(probe.actions().contains(&Action::Online(StreamStart::Loaded { id: None, offset: 0, db: None })));
     probe.after(5);
     assert_eq!(probe.actions(), [], "it takes no ACK");
-    probe.link.on_closed(probe.now, Lost::Eof);
+    probe.link.on_closed(probe.now, CloseReason::Eof);
     assert_eq!(probe.link.resume(), None);
 }
 
 #[test]
-fn a_wrong_full_resync_line_leaves_nothing_to_continue_from() {
+fn malformed_fullresync_reply_leaves_no_replication_id() {
     for line in ["+FULLRESYNC", "+FULLRESYNC short 5", &format!("+FULLRESYNC {} x", id(1))] {
         let mut probe = Probe::new(None);
         probe.handshake().line(line);
-        assert!(probe.said("Master replied with wrong +FULLRESYNC syntax."), "{line}");
+        assert!(probe.logged("Master replied with wrong +FULLRESYNC syntax."), "{line}");
         assert_eq!((probe.link.role_state(), probe.link.transfer_id()), ("sync", None));
     }
 }
@@ -410,7 +413,7 @@ fn refused_connections_are_retried_and_counted() {
         probe.after(1);
         assert_eq!(probe.actions(), [Action::Connect(Address::new("10.0.0.1", 6379))]);
     }
-    assert!(probe.said("Error condition on socket for SYNC: Connection refused"));
+    assert!(probe.logged("Error condition on socket for SYNC: Connection refused"));
     assert!(probe.error().contains("nothing listens on port 6379"), "{}", probe.error());
     assert!(probe.error().ends_with("for 5 s, 5 attempts"), "{}", probe.error());
     assert_eq!(probe.log.iter().filter(|line| line.starts_with("No link to the master")).count(), 1);
@@ -418,7 +421,7 @@ fn refused_connections_are_retried_and_counted() {
 }
 
 #[test]
-fn silence_is_ended_in_every_state() {
+fn repl_timeout_applies_in_every_state() {
     type Prepare = fn(&mut Probe);
     let timeouts: [(Prepare, &str, &str); 4] = [
         (|_| {}, "Timeout connecting to the MASTER...", "did not accept a connection within 60 s"),
@@ -435,17 +438,17 @@ fn silence_is_ended_in_every_state() {
         prepare(&mut probe);
         probe.actions();
         probe.after(60);
-        assert!(!probe.said(log), "{log}: not before the time has passed");
+        assert!(!probe.logged(log), "{log}: not before the time has passed");
         probe.actions();
         probe.after(1);
-        assert!(probe.said(log) && probe.said("Reconnecting to MASTER 10.0.0.1:6379 after failure"), "{log}");
+        assert!(probe.logged(log) && probe.logged("Reconnecting to MASTER 10.0.0.1:6379 after failure"), "{log}");
         assert_eq!(probe.actions().first(), Some(&Action::Close), "{log}");
         assert!(probe.error().contains(cause), "{}", probe.error());
     }
 }
 
 #[test]
-fn a_stream_is_acknowledged_each_second_and_when_asked() {
+fn ack_is_sent_every_second_and_on_request() {
     let mut probe = Probe::new(None);
     probe.online();
     for second in 1..=3 {
@@ -461,13 +464,13 @@ fn a_stream_is_acknowledged_each_second_and_when_asked() {
 }
 
 #[test]
-fn a_damaged_data_set_is_fetched_again_with_growing_pauses() {
+fn corrupt_rdb_is_retried_with_exponential_backoff() {
     let mut probe = Probe::new(Some(resume(5)));
     let mut pauses = Vec::new();
     for round in 0..7 {
         probe.handshake().line(&format!("+FULLRESYNC {} 100", id(1))).line("$1");
         probe.link.on_bytes(probe.now, b"x");
-        let why = LoadFailure::Damaged;
+        let why = LoadFailure::Corrupt;
         let error = LoadError { why, text: "Wrong signature".to_string(), old_data_kept: round == 0 };
         probe.actions();
         probe.link.on_load_result(probe.now, Err(error));
@@ -485,34 +488,34 @@ fn a_damaged_data_set_is_fetched_again_with_growing_pauses() {
 }
 
 #[test]
-fn nonsense_in_the_stream_is_answered_with_a_full_sync_after_a_pause() {
+fn invalid_stream_triggers_full_sync_after_backoff() {
     let mut probe = Probe::new(None);
     probe.online();
-    probe.link.on_closed(probe.now, Lost::Nonsense("invalid multibulk length".to_string()));
+    probe.link.on_closed(probe.now, CloseReason::InvalidStream("invalid multibulk length".to_string()));
     assert_eq!(probe.actions(), [Action::Offline]);
     assert_eq!((probe.link.resume(), probe.link.role_state()), (None, "connect"));
     assert_eq!(probe.link.next_deadline(), Some(probe.now.plus(1_000)));
     probe.after(1).handshake();
-    assert!(probe.said("Partial resynchronization not possible"));
+    assert!(probe.logged("Partial resynchronization not possible"));
 }
 
 #[test]
-fn a_connection_that_breaks_during_the_load_does_not_waste_the_data_set() {
+fn connection_loss_during_load_keeps_the_loaded_dataset() {
     let mut probe = Probe::new(None);
     probe.handshake().line(&format!("+FULLRESYNC {} 100", id(1))).line("$1");
     probe.link.on_bytes(probe.now, b"x");
     probe.actions();
-    probe.link.on_closed(probe.now, Lost::Eof);
+    probe.link.on_closed(probe.now, CloseReason::Eof);
     assert_eq!(probe.actions(), []);
     probe.link.on_load_result(probe.now, Ok(Some(0)));
-    let online = Action::Online(Start::Loaded { id: Some(id(1)), offset: 100, db: Some(0) });
+    let online = Action::Online(StreamStart::Loaded { id: Some(id(1)), offset: 100, db: Some(0) });
     let connect = Action::Connect(Address::new("10.0.0.1", 6379));
     assert_eq!(probe.actions(), [online, Action::Offline, connect]);
     assert_eq!(probe.link.resume().map(|r| r.offset), Some(100));
 }
 
 #[test]
-fn a_master_that_closes_at_once_is_not_called_in_a_loop() {
+fn immediate_reconnections_are_limited() {
     let mut probe = Probe::new(None);
     let mut calls = 0;
     for _ in 0..20 {
@@ -521,15 +524,15 @@ fn a_master_that_closes_at_once_is_not_called_in_a_loop() {
         }
         calls += 1;
         probe.handshake().line(&format!("+FULLRESYNC {} 1", id(1)));
-        probe.link.on_closed(probe.now, Lost::Eof);
+        probe.link.on_closed(probe.now, CloseReason::Eof);
     }
-    assert_eq!(calls, 1 + QUICK_MAX);
+    assert_eq!(calls, 1 + MAX_IMMEDIATE_RETRIES);
     probe.after(1);
     assert_eq!(probe.link.role_state(), "connecting");
 }
 
 #[test]
-fn another_master_is_asked_to_continue_and_no_master_ends_it() {
+fn retarget_tries_partial_resync_and_stop_ends_the_link() {
     let mut probe = Probe::new(None);
     probe.online();
     let other = Address::new("10.0.0.2", 7000);
@@ -543,11 +546,11 @@ fn another_master_is_asked_to_continue_and_no_master_ends_it() {
     assert_eq!(probe.link.role_state(), "none");
     probe.after(100);
     assert_eq!(probe.actions(), []);
-    assert_eq!(probe.link.on_bytes(probe.now, b"+CONTINUE\r\n"), Took::Dropped);
+    assert_eq!(probe.link.on_bytes(probe.now, b"+CONTINUE\r\n"), Consumed::Dropped);
 }
 
 #[test]
-fn the_target_of_a_failover_says_yes_or_no() {
+fn psync_failover_reports_acceptance_or_rejection() {
     let mut probe = Probe::new(Some(resume(70)));
     probe.link.failover = true;
     probe.handshake();
@@ -567,16 +570,16 @@ fn the_target_of_a_failover_says_yes_or_no() {
 }
 
 #[test]
-fn a_line_without_end_is_not_waited_for() {
+fn overlong_reply_line_drops_the_connection() {
     let mut probe = Probe::new(None);
     probe.connect();
-    assert_eq!(probe.link.on_bytes(probe.now, &[b'x'; 1023]), Took::Nothing);
-    assert_eq!(probe.link.on_bytes(probe.now, &[b'x'; 1024]), Took::Dropped);
+    assert_eq!(probe.link.on_bytes(probe.now, &[b'x'; 1023]), Consumed::NeedMore);
+    assert_eq!(probe.link.on_bytes(probe.now, &[b'x'; 1024]), Consumed::Dropped);
     assert!(probe.error().contains("is no master for this server: xxx"));
 }
 
 #[test]
-fn no_input_whatever_makes_it_panic() {
+fn random_input_does_not_panic() {
     let words = [
         "+PONG\r\n",
         "+OK\r\n",
@@ -595,7 +598,7 @@ fn no_input_whatever_makes_it_panic() {
         let mut input = Vec::new();
         for _ in 0..40 {
             match rng.below(12) {
-                0 => probe.link.on_closed(probe.now, Lost::Eof),
+                0 => probe.link.on_closed(probe.now, CloseReason::Eof),
                 1 => _ = probe.after(rng.below(70) as i64),
                 2 => probe.link.on_load_result(probe.now, Ok(None)),
                 3 | 4 => probe.link.on_connected(probe.now),
@@ -606,9 +609,9 @@ fn no_input_whatever_makes_it_panic() {
                     }
                     loop {
                         match probe.link.on_bytes(probe.now, &input) {
-                            Took::Own(len) | Took::Payload(len) => drop(input.drain(..len)),
-                            Took::Dropped | Took::Stream => input.clear(),
-                            Took::Nothing | Took::Hold => break,
+                            Consumed::Protocol(len) | Consumed::Payload(len) => drop(input.drain(..len)),
+                            Consumed::Dropped | Consumed::Stream => input.clear(),
+                            Consumed::NeedMore | Consumed::Hold => break,
                         }
                         if input.is_empty() {
                             break;

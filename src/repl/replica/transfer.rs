@@ -52,7 +52,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// Nothing can be said before more has come.
-    Unclear,
+    NeedMore,
     Payload(usize),
     /// The payload has ended; so many bytes belong to the mark.
     End(usize),
@@ -94,11 +94,11 @@ impl Transfer {
             Kind::Mark(mark) => match self.find(mark, input) {
                 Some(0) => return Piece::End(MARK_LEN),
                 Some(at) => at,
-                None => input.len() - possible_beginning(mark, input),
+                None => input.len() - partial_mark_len(mark, input),
             },
         };
         if payload == 0 {
-            return Piece::Unclear;
+            return Piece::NeedMore;
         }
         self.read += payload as u64;
         Piece::Payload(payload)
@@ -117,7 +117,7 @@ impl Transfer {
 }
 
 /// The length of the longest end of `input` with which the mark begins.
-fn possible_beginning(mark: &[u8; MARK_LEN], input: &[u8]) -> usize {
+fn partial_mark_len(mark: &[u8; MARK_LEN], input: &[u8]) -> usize {
     let longest = input.len().min(MARK_LEN - 1);
     (1..=longest).rev().find(|len| input.ends_with(&mark[..*len])).unwrap_or(0)
 }
@@ -129,28 +129,28 @@ mod tests {
 
     /// The payload that `transfer` finds in `input`, shown in pieces of random lengths; and what is left behind it.
     fn run(transfer: &mut Transfer, input: &[u8], rng: &mut Rng) -> (Vec<u8>, Vec<u8>) {
-        let (mut payload, mut held, mut shown) = (Vec::new(), Vec::new(), 0);
+        let (mut payload, mut held, mut fed) = (Vec::new(), Vec::new(), 0);
         loop {
             match transfer.feed(&held) {
                 Piece::Payload(len) => payload.extend(held.drain(..len)),
                 Piece::End(len) => {
                     held.drain(..len);
-                    held.extend_from_slice(&input[shown..]);
+                    held.extend_from_slice(&input[fed..]);
                     return (payload, held);
                 }
-                Piece::Unclear => {
-                    assert!(shown < input.len(), "the end was not found");
+                Piece::NeedMore => {
+                    assert!(fed < input.len(), "the end was not found");
                     assert!(held.len() < MARK_LEN, "held back {} bytes", held.len());
-                    let next = (shown + 1 + rng.index(90)).min(input.len());
-                    held.extend_from_slice(&input[shown..next]);
-                    shown = next;
+                    let next = (fed + 1 + rng.index(90)).min(input.len());
+                    held.extend_from_slice(&input[fed..next]);
+                    fed = next;
                 }
             }
         }
     }
 
     #[test]
-    fn headers() {
+    fn transfer_header_parsing() {
         let mark = *b"0123456789012345678901234567890123456789";
         assert_eq!(Kind::parse(b"$1234"), Some(Kind::Size(1234)));
         assert_eq!(Kind::parse(&[b"$EOF:" as &[u8], &mark].concat()), Some(Kind::Mark(mark)));
@@ -161,9 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_counted_down() {
+    fn sized_transfer_ends_after_its_length() {
         let mut transfer = Transfer::new(Kind::Size(10));
-        assert_eq!(transfer.feed(b""), Piece::Unclear);
+        assert_eq!(transfer.feed(b""), Piece::NeedMore);
         assert_eq!(transfer.feed(b"0123"), Piece::Payload(4));
         assert_eq!(transfer.feed(b"456789*1\r\n"), Piece::Payload(6));
         assert_eq!(transfer.feed(b"*1\r\n"), Piece::End(0));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_is_found_however_it_is_cut_and_whatever_stands_before_it() {
+    fn eof_mark_is_found_across_any_split_and_after_any_payload() {
         let mut rng = Rng::new(1);
         for round in 0..3_000_usize {
             // Few letters, so that the payload is full of beginnings of the mark.

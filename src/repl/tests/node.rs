@@ -8,7 +8,7 @@ use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::repl::master::{Job, Options, PeerId, Target};
 use crate::repl::replica::{Address, Resume};
-use crate::repl::{Backlog, Failover, Ids, MasterLink, Replicas, Saved};
+use crate::repl::{Backlog, Failover, Ids, MasterLink, RdbReplInfo, Replicas};
 
 pub const PING: &[u8] = b"P";
 
@@ -73,7 +73,7 @@ pub struct Node {
     pub paused: bool,
     pub data: Data,
     /// What survives a crash.
-    pub disk: Option<(Data, Option<Saved>)>,
+    pub disk: Option<(Data, Option<RdbReplInfo>)>,
     pub save: Option<Save>,
     pub diskless: bool,
     /// Keeps the old data set until the new one is loaded (`repl-diskless-load swapdb`).

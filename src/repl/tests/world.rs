@@ -10,12 +10,14 @@ use super::node::{Conn, Data, Node, PING, Save, Session, address, parse_command}
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
-use crate::repl::failover::{Candidate, FailoverAction, FailoverFacts, Wish};
-use crate::repl::ids::{self, Decision, Request, Standing};
-use crate::repl::master::{Ack, AfterChild, Child, Config, Job, Placement, Replconf, SyncFacts, Target, begin_history};
+use crate::repl::failover::{Candidate, FailoverAction, FailoverArgs, FailoverFacts};
+use crate::repl::ids::{self, Decision, ReplRole, Request};
+use crate::repl::master::{
+    Ack, AfterChild, Child, Config, FullSyncPlan, Job, Replconf, SyncFacts, Target, create_backlog,
+};
 use crate::repl::replica::transfer::Kind;
-use crate::repl::replica::{ConnectError, LoadError, LoadFailure, Lost, Settings};
-use crate::repl::{Action, MasterLink, PeerState, Saved, Start, Took, command};
+use crate::repl::replica::{CloseReason, ConnectError, LoadError, LoadFailure, Settings};
+use crate::repl::{Action, Consumed, MasterLink, PeerState, RdbReplInfo, StreamStart, command};
 
 const STEP_MS: i64 = 10;
 const MARK: [u8; 40] = *b"e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0";
@@ -30,7 +32,7 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn under_way(&self) -> usize {
+    fn in_flight(&self) -> usize {
         self.chunks.iter().map(|(_, bytes)| bytes.len()).sum()
     }
 }
@@ -43,11 +45,11 @@ struct Link {
     session: Session,
     opens_at: Option<Millis>,
     /// Nothing passes any more, and nobody is told.
-    swallows: bool,
+    is_blackholed: bool,
     /// When both ends learn that it is closed.
     closes_at: Option<Millis>,
     /// An end that has closed a connection that swallows: the other does not learn it.
-    gone: Option<End>,
+    closed_by: Option<End>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,12 +64,12 @@ pub struct World {
     pub nodes: Vec<Node>,
     links: BTreeMap<Conn, Link>,
     next: Conn,
-    register: HashMap<(RunId, u64), Data>,
+    expected_data: HashMap<(RunId, u64), Data>,
     /// Bytes delivered so far, and at which count the connection that delivers them is cut.
     pub delivered: u64,
     pub cut_after: Option<u64>,
     /// One in so many chunks of a transfer is damaged.
-    pub damage_one_in: u64,
+    pub corrupt_one_in: u64,
 }
 
 impl World {
@@ -79,10 +81,10 @@ impl World {
             nodes: (0..nodes).map(|at| Node::new(at, backlog_size, seed * 31 + at as u64, now)).collect(),
             links: BTreeMap::new(),
             next: 1,
-            register: HashMap::new(),
+            expected_data: HashMap::new(),
             delivered: 0,
             cut_after: None,
-            damage_one_in: 0,
+            corrupt_one_in: 0,
         }
     }
 
@@ -129,24 +131,24 @@ impl World {
         node.ids.shift(new, offset);
         node.replicas.restart_ttl(self.now);
         self.drop_replicas(at);
-        self.note(at);
+        self.check_node(at);
     }
 
     pub fn write(&mut self, at: usize) {
         if self.nodes[at].alive && self.nodes[at].is_master() && !self.nodes[at].paused {
             self.nodes[at].write();
-            self.note(at);
+            self.check_node(at);
         }
     }
 
     /// Takes a snapshot, as BGSAVE does.
     pub fn save(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        let standing = match &node.link {
-            None => Standing::Master { selected: None },
-            Some(link) => Standing::Replica { stream_db: link.stream_db() },
+        let role = match &node.link {
+            None => ReplRole::Master { selected: None },
+            Some(link) => ReplRole::Replica { stream_db: link.stream_db() },
         };
-        node.disk = Some((node.data, Saved::of(&node.ids, &node.backlog, standing)));
+        node.disk = Some((node.data, RdbReplInfo::current(&node.ids, &node.backlog, role)));
     }
 
     pub fn crash(&mut self, at: usize) {
@@ -154,9 +156,9 @@ impl World {
         node.alive = false;
         node.link = None;
         node.conn = None;
-        let its: Vec<Conn> =
+        let conns: Vec<Conn> =
             self.links.iter().filter(|(_, l)| l.client == at || l.server == at).map(|(c, _)| *c).collect();
-        its.into_iter().for_each(|conn| self.cut(conn));
+        conns.into_iter().for_each(|conn| self.cut(conn));
     }
 
     pub fn restart(&mut self, at: usize, master: Option<usize>) {
@@ -166,10 +168,10 @@ impl World {
             node.link = Some(MasterLink::new(address(master), settings(at), resume, self.now));
             self.link_actions(at);
         }
-        self.note(at);
+        self.check_node(at);
     }
 
-    pub fn failover(&mut self, at: usize, wish: Wish) -> Result<(), &'static str> {
+    pub fn failover(&mut self, at: usize, options: FailoverArgs) -> Result<(), &'static str> {
         let candidates = self.candidates(at);
         let node = &mut self.nodes[at];
         let facts = FailoverFacts {
@@ -178,7 +180,7 @@ impl World {
             offset: node.backlog.offset(),
             replicas: &candidates,
         };
-        node.failover.start(wish, &facts)?;
+        node.failover.start(options, &facts)?;
         self.failover_actions(at);
         Ok(())
     }
@@ -189,15 +191,15 @@ impl World {
         if let Some(link) = self.links.get_mut(&conn) {
             link.up.chunks.clear();
             link.down.chunks.clear();
-            link.swallows = true;
+            link.is_blackholed = true;
             link.closes_at.get_or_insert(at);
         }
     }
 
     /// A cut that nobody notices but by silence.
-    pub fn swallow(&mut self, conn: Conn) {
+    pub fn blackhole(&mut self, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.swallows = true;
+            link.is_blackholed = true;
         }
     }
 
@@ -215,16 +217,16 @@ impl World {
     }
 
     /// Whether all replicas are online and have what the master has.
-    pub fn agrees(&self, master: usize) -> bool {
+    pub fn has_converged(&self, master: usize) -> bool {
         let of = |node: &Node| (node.ids.id, node.backlog.offset(), node.data);
         let all = of(&self.nodes[master]);
         self.nodes.iter().all(|node| node.at == master || (self.is_online(node.at) && of(node) == all))
     }
 
     /// Runs until they agree; the panic tells what was last said.
-    pub fn settle(&mut self, master: usize, what: &str) {
+    pub fn run_until_converged(&mut self, master: usize, what: &str) {
         for _ in 0..12_000 {
-            if self.agrees(master) {
+            if self.has_converged(master) {
                 return;
             }
             self.step();
@@ -234,15 +236,15 @@ impl World {
     }
 
     /// The law: what a master has under an id at an offset is what everybody has there.
-    fn note(&mut self, at: usize) {
+    fn check_node(&mut self, at: usize) {
         let node = &self.nodes[at];
         if node.backlog.is_active() {
-            self.hold(at, node.ids.id, node.backlog.offset(), node.data);
+            self.check_data(at, node.ids.id, node.backlog.offset(), node.data);
         }
     }
 
-    fn hold(&mut self, at: usize, id: RunId, offset: u64, data: Data) {
-        let known = *self.register.entry((id, offset)).or_insert(data);
+    fn check_data(&mut self, at: usize, id: RunId, offset: u64, data: Data) {
+        let known = *self.expected_data.entry((id, offset)).or_insert(data);
         assert_eq!(known, data, "n{at} at {id:.6}:{offset}\n{:#?}", tail(&self.nodes[at].log));
     }
 
@@ -254,18 +256,18 @@ impl World {
                 self.drop_link(conn);
                 continue;
             }
-            if link.opens_at.is_some_and(|at| at <= self.now) && !link.swallows {
+            if link.opens_at.is_some_and(|at| at <= self.now) && !link.is_blackholed {
                 link.opens_at = None;
                 if let Some(master) = &mut self.nodes[client].link {
                     master.on_connected(self.now);
                 }
                 self.link_actions(client);
             }
-            self.carry(conn, client, server);
+            self.deliver_chunks(conn, client, server);
         }
     }
 
-    fn carry(&mut self, conn: Conn, client: usize, server: usize) {
+    fn deliver_chunks(&mut self, conn: Conn, client: usize, server: usize) {
         while let Some(bytes) = self.arrive(conn, true) {
             if let Some(link) = self.links.get_mut(&conn) {
                 link.session.input.extend(bytes);
@@ -280,7 +282,7 @@ impl World {
 
     /// The next chunk that has arrived in one direction.
     fn arrive(&mut self, conn: Conn, up: bool) -> Option<Vec<u8>> {
-        let link = self.links.get_mut(&conn).filter(|link| !link.swallows)?;
+        let link = self.links.get_mut(&conn).filter(|link| !link.is_blackholed)?;
         let pipe = if up { &mut link.up } else { &mut link.down };
         if pipe.chunks.front()?.0 > self.now {
             return None;
@@ -297,7 +299,7 @@ impl World {
     }
 
     fn push(&mut self, conn: Conn, up: bool, bytes: &[u8]) {
-        let Some(link) = self.links.get_mut(&conn).filter(|link| !link.swallows) else { return };
+        let Some(link) = self.links.get_mut(&conn).filter(|link| !link.is_blackholed) else { return };
         let pipe = if up { &mut link.up } else { &mut link.down };
         let last = pipe.chunks.back().map_or(self.now, |chunk| chunk.0);
         let mut at = last.max(self.now.plus(self.rng.below(15) as i64));
@@ -321,13 +323,13 @@ impl World {
         let node = &mut self.nodes[at];
         if node.is_master() && node.replicas.ping_due(now, 1) && !node.failover.holds_stream() {
             node.propagate(PING);
-            self.note(at);
+            self.check_node(at);
         }
         self.start_save(at, None);
         let child = self.child(at);
         let node = &mut self.nodes[at];
         let late = node.replicas.timed_out(now, TIMEOUT_SECS, child);
-        let waiting: Vec<Conn> = node.replicas.kept_waiting(child).collect();
+        let waiting: Vec<Conn> = node.replicas.needing_keepalive(child).collect();
         late.into_iter().for_each(|(conn, _)| self.close(conn, End::Server));
         if now.0 % 1_000 == 0 {
             waiting.into_iter().for_each(|conn| self.push(conn, false, b"\n"));
@@ -355,7 +357,7 @@ impl World {
             match action {
                 FailoverAction::PauseWrites => self.nodes[at].paused = true,
                 FailoverAction::ResumeWrites => self.nodes[at].paused = false,
-                FailoverAction::Follow(to) => {
+                FailoverAction::ReplicateFrom(to) => {
                     self.replicaof(at, usize::from(to.port));
                     self.nodes[at].link.as_mut().unwrap().failover = true;
                 }
@@ -368,13 +370,13 @@ impl World {
     fn write_streams(&mut self, at: usize) {
         for conn in self.nodes[at].replicas.iter().map(|peer| peer.id).collect::<Vec<_>>() {
             let Some(link) = self.links.get_mut(&conn) else { continue };
-            let room = WINDOW.saturating_sub(link.down.under_way());
+            let room = WINDOW.saturating_sub(link.down.in_flight());
             if !link.session.bulk.is_empty() {
                 let len = room.min(link.session.bulk.len());
                 let mut bytes: Vec<u8> = link.session.bulk.drain(..len).collect();
                 let done = link.session.bulk.is_empty();
                 let target = link.session.bulk_target;
-                if self.damage_one_in > 0 && len > 0 && self.rng.below(self.damage_one_in) == 0 {
+                if self.corrupt_one_in > 0 && len > 0 && self.rng.below(self.corrupt_one_in) == 0 {
                     bytes[len / 2] ^= 1;
                 }
                 self.push(conn, false, &bytes);
@@ -441,7 +443,7 @@ impl World {
                 Action::Offline => self.nodes[at].input.clear(),
                 Action::FailoverAccepted | Action::FailoverRejected => {
                     let accepted = action == Action::FailoverAccepted;
-                    self.nodes[at].failover.on_answer(accepted);
+                    self.nodes[at].failover.on_psync_reply(accepted);
                     self.failover_actions(at);
                 }
                 Action::Log(line) => self.nodes[at].log.push(line.text),
@@ -461,21 +463,31 @@ impl World {
         self.nodes[client].conn = Some(conn);
         let opens_at = Some(self.now.plus(1 + self.rng.below(20) as i64));
         let (up, down, session) = (Pipe::default(), Pipe::default(), Session::default());
-        let link = Link { client, server, up, down, session, opens_at, swallows: false, closes_at: None, gone: None };
+        let link = Link {
+            client,
+            server,
+            up,
+            down,
+            session,
+            opens_at,
+            is_blackholed: false,
+            closes_at: None,
+            closed_by: None,
+        };
         self.links.insert(conn, link);
     }
 
     /// One end closes; the other learns of it at once, or never.
     fn close(&mut self, conn: Conn, by: End) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        if !link.swallows || link.gone.is_some_and(|end| end != by) {
+        if !link.is_blackholed || link.closed_by.is_some_and(|end| end != by) {
             return self.drop_link(conn);
         }
-        link.gone = Some(by);
+        link.closed_by = Some(by);
         let (client, server) = (link.client, link.server);
         match by {
             End::Server => self.server_lost(server, conn),
-            End::Client if self.nodes[client].conn == Some(conn) => self.client_lost(client, Lost::Eof),
+            End::Client if self.nodes[client].conn == Some(conn) => self.client_lost(client, CloseReason::Eof),
             End::Client => {}
         }
     }
@@ -484,11 +496,11 @@ impl World {
         let Some(link) = self.links.remove(&conn) else { return };
         self.server_lost(link.server, conn);
         if self.nodes[link.client].conn == Some(conn) {
-            self.client_lost(link.client, Lost::Eof);
+            self.client_lost(link.client, CloseReason::Eof);
         }
     }
 
-    fn client_lost(&mut self, at: usize, lost: Lost) {
+    fn client_lost(&mut self, at: usize, lost: CloseReason) {
         self.nodes[at].conn = None;
         if let Some(link) = &mut self.nodes[at].link {
             link.on_closed(self.now, lost);
@@ -502,18 +514,18 @@ impl World {
             let node = &mut self.nodes[at];
             let Some(link) = &mut node.link else { return node.input.clear() };
             match link.on_bytes(now, &node.input) {
-                Took::Own(len) => drop(node.input.drain(..len)),
-                Took::Payload(len) => node.file.extend(node.input.drain(..len)),
-                Took::Stream => {
+                Consumed::Protocol(len) => drop(node.input.drain(..len)),
+                Consumed::Payload(len) => node.file.extend(node.input.drain(..len)),
+                Consumed::Stream => {
                     link.on_stream_read(now, 1);
                     let id = node.ids.id;
                     for (offset, data) in node.apply_stream() {
-                        self.hold(at, id, offset, data);
+                        self.check_data(at, id, offset, data);
                     }
                     return;
                 }
-                Took::Nothing | Took::Hold => return self.link_actions(at),
-                Took::Dropped => {
+                Consumed::NeedMore | Consumed::Hold => return self.link_actions(at),
+                Consumed::Dropped => {
                     node.input.clear();
                     return self.link_actions(at);
                 }
@@ -525,12 +537,12 @@ impl World {
     fn begin_load(&mut self, at: usize, delay: i64) {
         self.nodes[at].load_at = Some(self.now.plus(delay));
         if !self.nodes[at].swap {
-            self.give_up_data(at);
+            self.flush_data(at);
         }
     }
 
     /// The data set goes: nobody may continue from it, neither this server nor those who follow it.
-    fn give_up_data(&mut self, at: usize) {
+    fn flush_data(&mut self, at: usize) {
         self.drop_replicas(at);
         let node = &mut self.nodes[at];
         node.data = Data::default();
@@ -555,7 +567,7 @@ impl World {
                 link.on_load_result(now, Ok(Some(0)));
             }
             None => {
-                let why = LoadFailure::Damaged;
+                let why = LoadFailure::Corrupt;
                 let error = LoadError { why, text: "bad checksum".to_string(), old_data_kept: node.swap };
                 link.on_load_result(now, Err(error));
             }
@@ -564,20 +576,20 @@ impl World {
         self.read_link(at);
     }
 
-    fn online(&mut self, at: usize, start: Start) {
+    fn online(&mut self, at: usize, start: StreamStart) {
         match start {
-            Start::Continued { new_id, offset, .. } => {
+            StreamStart::Continued { new_id, offset, .. } => {
                 let node = &mut self.nodes[at];
                 assert_eq!(node.backlog.offset(), offset);
                 if let Some(new) = new_id {
-                    node.ids.follow(new, offset);
+                    node.ids.rotate(new, offset);
                 }
                 node.backlog.activate();
                 if new_id.is_some() {
                     self.drop_replicas(at);
                 }
             }
-            Start::Loaded { id, offset, .. } => {
+            StreamStart::Loaded { id, offset, .. } => {
                 self.drop_replicas(at);
                 let node = &mut self.nodes[at];
                 node.backlog.restart_at(offset);
@@ -586,15 +598,15 @@ impl World {
             }
         }
         let node = &self.nodes[at];
-        self.hold(at, node.ids.id, node.backlog.offset(), node.data);
+        self.check_data(at, node.ids.id, node.backlog.offset(), node.data);
     }
 }
 
 /// The master's half of the driver.
 impl World {
     fn drop_replicas(&mut self, at: usize) {
-        let its: Vec<Conn> = self.nodes[at].replicas.iter().map(|peer| peer.id).collect();
-        its.into_iter().for_each(|conn| self.close(conn, End::Server));
+        let conns: Vec<Conn> = self.nodes[at].replicas.iter().map(|peer| peer.id).collect();
+        conns.into_iter().for_each(|conn| self.close(conn, End::Server));
         assert!(self.nodes[at].replicas.is_empty());
     }
 
@@ -612,14 +624,14 @@ impl World {
     }
 
     fn config(&self, at: usize) -> Config {
-        Config { diskless: self.nodes[at].diskless, delay_secs: 1, max_replicas: 2, has_deadlines: false }
+        Config { diskless: self.nodes[at].diskless, delay_secs: 1, max_replicas: 2, has_field_ttls: false }
     }
 
     fn serve_session(&mut self, at: usize, conn: Conn) {
         while let Some(link) = self.links.get_mut(&conn) {
             if link.session.input.first() == Some(&b'\n') {
                 link.session.input.remove(0);
-                self.nodes[at].replicas.heard(conn, self.now);
+                self.nodes[at].replicas.on_keepalive(conn, self.now);
                 continue;
             }
             let Some((len, args)) = parse_command(&link.session.input) else { return };
@@ -664,7 +676,7 @@ impl World {
         let options = self.links[&conn].session.options.clone();
         let facts = SyncFacts {
             failing_over: node.failover.is_active(),
-            cut_off: node.link.as_ref().is_some_and(|link| !link.is_online()),
+            master_link_down: node.link.as_ref().is_some_and(|link| !link.is_online()),
             pending_output: false,
         };
         if let Some(error) = facts.refusal(&options) {
@@ -682,15 +694,15 @@ impl World {
         }
         node.full += 1;
         let new = node.fresh_id();
-        begin_history(&mut node.ids, &mut node.backlog, new);
+        create_backlog(&mut node.ids, &mut node.backlog, new);
         node.replicas.add_waiting(conn, name, options, false, now);
-        self.note(at);
+        self.check_node(at);
         let (child, config) = (self.child(at), self.config(at));
         let node = &mut self.nodes[at];
-        match node.replicas.place(conn, child, &config, &node.ids, &mut node.backlog).0 {
-            Placement::Joined { line, .. } => self.push(conn, false, line.unwrap().as_bytes()),
-            Placement::Waits => {}
-            Placement::Start(job) => self.start_save(at, Some(job)),
+        match node.replicas.plan_full_sync(conn, child, &config, &node.ids, &mut node.backlog).0 {
+            FullSyncPlan::Joined { line, .. } => self.push(conn, false, line.unwrap().as_bytes()),
+            FullSyncPlan::Waits => {}
+            FullSyncPlan::Start(job) => self.start_save(at, Some(job)),
         }
     }
 
@@ -698,7 +710,7 @@ impl World {
         let (child, config, now) = (self.child(at), self.config(at), self.now);
         let done_at = now.plus(self.rng.below(300) as i64);
         let node = &mut self.nodes[at];
-        let Some(job) = job.or_else(|| node.replicas.due(now, child, &config)) else { return };
+        let Some(job) = job.or_else(|| node.replicas.due_job(now, child, &config)) else { return };
         let lines = node.replicas.started(&job, &node.ids, &mut node.backlog);
         node.save = Some(Save { job, data: node.data, done_at, sent: false });
         lines.into_iter().for_each(|(conn, line)| self.push(conn, false, line.as_bytes()));
@@ -741,12 +753,12 @@ impl World {
 /// Asks the law about a wrong answer: the checks of the tests themselves must be able to fail.
 #[test]
 #[should_panic(expected = "n0 at")]
-fn the_register_notices_a_different_data_set() {
+fn invariant_check_detects_a_diverging_dataset() {
     let mut world = World::new(1, 1 << 16, 1);
     let id = world.nodes[0].ids.id;
-    world.hold(0, id, 5, Data::default());
+    world.check_data(0, id, 5, Data::default());
     let mut other = Data::default();
     other.apply(b"W");
-    world.hold(0, id, 5, other);
+    world.check_data(0, id, 5, other);
     drop(command(&[]));
 }

@@ -24,7 +24,7 @@ impl Server {
         self.drop_postponed(slot);
         self.drop_ack_wait(slot);
         self.drop_shutdown_requester(slot);
-        self.drop_monitor(slot);
+        self.cancel_sentinel_monitor(slot);
         self.drop_subscriptions(slot);
         self.drop_tracking(slot);
         self.stop_monitor(slot);

@@ -13,7 +13,7 @@ use crate::base::copy;
 use crate::base::errors::reason;
 use crate::call::{Args, Effects};
 use crate::net::stream::Moved;
-use crate::repl::replica::Lost;
+use crate::repl::replica::CloseReason;
 use crate::resp::request::{self, End, ROOM_BEHIND};
 use crate::resp::{Apart, Argv, Batch, ProtocolError, ReplyBuf};
 use crate::server::Server;
@@ -222,7 +222,7 @@ impl Server {
             return;
         }
         log::debug!("Client closed connection {}", self.describe(slot));
-        self.stream_broke(slot, Lost::Eof);
+        self.record_master_close_reason(slot, CloseReason::Eof);
         self.unlink_client(slot);
         let client = &mut self.clients[slot];
         if client.output_len() > 0 && !client.flags.has(Flags(Flags::MASTER.0 | Flags::REPLICA.0)) {
@@ -240,7 +240,7 @@ impl Server {
             true => log::warn!("Error accepting a client connection: {} {}", reason(error), self.describe(slot)),
             false => log::debug!("Reading from client: {} {}", reason(error), self.describe(slot)),
         }
-        self.stream_broke(slot, Lost::Io(error.to_string()));
+        self.record_master_close_reason(slot, CloseReason::Io(error.to_string()));
         self.unlink_client(slot);
         self.clients.close_asap(slot);
     }
@@ -251,7 +251,7 @@ impl Server {
         let client = &mut self.clients[slot];
         client.last_seen_ms = now_ms;
         if client.flags.has(Flags::MASTER) {
-            self.stream_arrived(fresh.len());
+            self.on_master_input(fresh.len());
         }
         let client = &mut self.clients[slot];
         if client.flags.has(Flags::BLOCKED) {
@@ -297,7 +297,7 @@ impl Server {
             left = left.saturating_sub(got.max(1));
             self.stats.net_input_bytes += got as u64;
             if self.clients[slot].flags.has(Flags::MASTER) {
-                self.stream_arrived(got);
+                self.on_master_input(got);
             }
         }
         self.stats.reads_processed += 1;

@@ -106,7 +106,7 @@ impl Server {
     }
 
     fn enforce_output_limit(&mut self, slot: usize) {
-        let kept = self.stream_kept_for(slot);
+        let kept = self.replica_output_memory(slot);
         // Before its login nobody has a use for that many replies.
         let unauthenticated_over = self.clients[slot].output_blocks() > 0 && !self.is_authenticated(slot);
         let client = &mut self.clients[slot];

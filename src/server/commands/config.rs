@@ -204,7 +204,7 @@ impl Server {
     /// The text that a configuration file is to have, in the place of an old one.
     pub fn rewritten_config(&self, old: &[u8], all: bool) -> Vec<u8> {
         match &self.sentinel {
-            Some(node) => rewrite::rewrite_sentinel(old, &self.config, &self.user_lines(), &node.core.lines()),
+            Some(node) => rewrite::rewrite_sentinel(old, &self.config, &self.user_lines(), &node.core.config_lines()),
             None => rewrite::rewrite(old, &self.config, &self.user_lines(), all),
         }
     }

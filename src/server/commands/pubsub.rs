@@ -217,7 +217,7 @@ pub const PUBLISH: ServerCommand = command(
 fn publish(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.publish_events(call.fx);
     if srv.sentinel.is_some() {
-        return sentinel::hear_greeting(srv, call);
+        return sentinel::publish_hello(srv, call);
     }
     srv.observe_hello(call.arg(1), call.arg(2));
     let receivers = srv.publish(call.arg(1), call.arg(2));
@@ -230,7 +230,7 @@ fn publish(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 fn propagate_publish(srv: &mut Server, call: &mut Call<'_>, is_sharded: bool) {
     if srv.cluster.is_some() {
         srv.publish_to_cluster(is_sharded, call.arg(1), call.arg(2));
-    } else if !srv.replication.lease.keeps_silent() {
+    } else if !srv.replication.lease.suppresses_propagation() {
         call.propagate_to_replicas();
     }
 }

@@ -24,7 +24,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         );
     }
     out.line("master_failover_state", replication.failover.state_name());
-    if let Some((state, why)) = replication.lease.in_words().filter(|_| !replication.is_replica()) {
+    if let Some((state, why)) = replication.lease.info_fields().filter(|_| !replication.is_replica()) {
         out.line("sentinel_lease", state);
         if !why.is_empty() {
             out.line("sentinel_lease_reason", why);

@@ -22,7 +22,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         ("latest_fork_usec", persistence_status(srv).latest_fork_us),
         ("total_forks", srv.stats.total_forks),
         ("migrate_cached_sockets", srv.migrations.len() as u64),
-        ("slave_expires_tracked_keys", srv.replication.own.len() as u64),
+        ("slave_expires_tracked_keys", srv.replication.local_expires.len() as u64),
         ("active_defrag_hits", moved),
         ("active_defrag_misses", stayed),
         ("active_defrag_key_hits", moved),

@@ -21,7 +21,7 @@ use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::keyspace::{Db, Expire, Met, New};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
-use crate::repl::Saved;
+use crate::repl::RdbReplInfo;
 use crate::server::Server;
 use crate::server::checks::SlowPathFlags;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
@@ -182,7 +182,7 @@ impl Server {
         if self.persistence.loading.is_some() {
             return Ok(true);
         }
-        self.resume_history(found.flatten());
+        self.restore_repl_info(found.flatten());
         if found.is_some() {
             let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;
             log::info!("DB loaded from disk: {seconds:.3} seconds");
@@ -219,7 +219,7 @@ impl Server {
     }
 
     /// `None`: there is no such file. Else what it tells of the stream.
-    fn load_file(&mut self, path: &Path, manner: Manner) -> Result<Option<Option<Saved>>, String> {
+    fn load_file(&mut self, path: &Path, manner: Manner) -> Result<Option<Option<RdbReplInfo>>, String> {
         let fatal = |error: io::Error| format!("Fatal error loading the DB: {}. Exiting.", reason(&error));
         let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -433,9 +433,9 @@ impl Loader {
     }
 
     /// What the file told of the stream, if a stream can be continued from it.
-    pub fn saved(&self) -> Option<Saved> {
+    pub fn saved(&self) -> Option<RdbReplInfo> {
         let StreamFields { id, offset, db } = &self.stream;
-        Saved::parse(id.as_deref(), offset.as_deref(), db.as_deref())
+        RdbReplInfo::parse(id.as_deref(), offset.as_deref(), db.as_deref())
     }
 
     /// The database that the stream has selected where the file ends.

@@ -202,7 +202,7 @@ impl Server {
     pub(super) fn on_wake(&mut self) {
         self.reap_child();
         self.reap_debugging();
-        self.on_sentinel_news();
+        self.poll_sentinel_jobs();
         self.on_signals();
     }
 

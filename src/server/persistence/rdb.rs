@@ -18,7 +18,7 @@ use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::keyspace::{EntryRef, Keyspace};
 use crate::rdb::{Access, AuxFields, EXPIRING_VERSION, ReplicationAux, VALKEY_VERSION, VERSION, WriteOptions, Writer};
-use crate::repl::Saved;
+use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
 use crate::script::library::Libraries;
 use crate::server::Server;
@@ -59,7 +59,7 @@ pub(super) struct Snapshot<'a> {
     pub annotate: bool,
     base: Base,
     /// Where in the replication stream it stands.
-    saved: Option<Saved>,
+    saved: Option<RdbReplInfo>,
 }
 
 /// What the base of an append only file is.
@@ -96,7 +96,7 @@ impl<'a> Snapshot<'a> {
             sync_every: if config.rdb_save_incremental_fsync { SYNC_EVERY } else { 0 },
             created: Millis(clock::wall_us() / 1000),
             used_memory: srv.used_memory() as u64,
-            saved: srv.stands_at(),
+            saved: srv.rdb_repl_info(),
             sync_base: config.aof_rewrite_incremental_fsync,
             annotate: config.aof_timestamp_enabled,
             base: match config.aof_use_rdb_preamble {

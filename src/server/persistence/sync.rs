@@ -82,7 +82,7 @@ impl Server {
     ) -> Result<Arrived, NotLoaded> {
         let unreadable = |error: io::Error| {
             let text = format!("Failed to open the RDB file {}: {}", path.display(), reason(&error));
-            (LoadFailure::Store, text)
+            (LoadFailure::Storage, text)
         };
         let file = File::open(path).map_err(unreadable)?;
         let size = file.metadata().map_err(unreadable)?.len();
@@ -141,17 +141,19 @@ fn why(stop: Stop, from_file: bool) -> NotLoaded {
     match stop {
         Stop::Damage(error) => {
             let failure = match &error.kind {
-                RdbErrorKind::Io(_) if from_file => LoadFailure::Store,
-                RdbErrorKind::Io(_) => LoadFailure::Cut,
-                RdbErrorKind::ShortRead if !from_file => LoadFailure::Cut,
-                _ => LoadFailure::Damaged,
+                RdbErrorKind::Io(_) if from_file => LoadFailure::Storage,
+                RdbErrorKind::Io(_) => LoadFailure::ConnectionLost,
+                RdbErrorKind::ShortRead if !from_file => LoadFailure::ConnectionLost,
+                _ => LoadFailure::Corrupt,
             };
             let place = format!("{} at byte {}", error.kind, error.offset);
             (failure, format!("Failed trying to load the MASTER synchronization DB: {place}"))
         }
         Stop::Unfit(text) => {
-            (LoadFailure::Damaged, format!("Failed trying to load the MASTER synchronization DB: {text}"))
+            (LoadFailure::Corrupt, format!("Failed trying to load the MASTER synchronization DB: {text}"))
         }
-        Stop::Reported | Stop::Exit => (LoadFailure::Cut, "The load of the MASTER's data set was cut short".to_owned()),
+        Stop::Reported | Stop::Exit => {
+            (LoadFailure::ConnectionLost, "The load of the MASTER's data set was cut short".to_owned())
+        }
     }
 }

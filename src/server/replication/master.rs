@@ -11,7 +11,7 @@
 
 mod acks;
 mod cron;
-mod handover;
+mod failover;
 mod sync;
 mod transfer;
 
@@ -23,25 +23,25 @@ use crate::call::ClientRef;
 use crate::net::stream::{Moved, Stream};
 use crate::repl::Backlog;
 use crate::repl::master::{Options, Peer, PeerId, PeerState};
-use crate::repl::replica::trouble::quote;
+use crate::repl::replica::link_failure::quote;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::{Client, Flags};
 use crate::server::registry::CommandId;
 use acks::Waiter;
-pub(in crate::server) use sync::say;
+pub(in crate::server) use sync::log_line;
 use transfer::SyncPipe;
 
 /// Pieces of the stream that one write takes, and writes before others get their turn.
-const PIECES: usize = 16;
-const WRITES_PER_TURN: usize = 4;
+const MAX_SLICES: usize = 16;
+const WRITES_PER_ITERATION: usize = 4;
 
 /// What this server keeps of its replicas' connections.
 #[derive(Debug, Default)]
 pub struct Master {
     peers: Vec<ClientRef>,
     /// The offset up to which replicas were told that there is something to write.
-    announced: u64,
+    scheduled_offset: u64,
     /// A replica has told how far it is.
     acked: bool,
     /// Somebody waits for replicas to tell.
@@ -51,9 +51,9 @@ pub struct Master {
     /// Monotonic microseconds of the next look at the time.
     next_cron_us: u64,
     /// Where pieces of files are read.
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     /// The log has said that older replicas cannot read the data set.
-    told_of_old_readers: bool,
+    warned_about_old_replicas: bool,
     /// The snapshot on disk was made for replicas only (`rdb-del-sync-files`).
     file_for_replicas: bool,
 }
@@ -68,11 +68,11 @@ impl Master {
 #[derive(Debug, Default)]
 pub struct Link {
     pub options: Options,
-    file: Option<Sending>,
+    file: Option<FileTransfer>,
 }
 
 #[derive(Debug)]
-struct Sending {
+struct FileTransfer {
     file: File,
     at: u64,
     size: u64,
@@ -104,18 +104,18 @@ impl Client {
 impl Server {
     /// Part of `before_sleep`: what has been added to the stream goes out, and who waits for replicas is looked after.
     pub fn serve_replicas(&mut self) {
-        self.look_at_acks();
-        self.look_at_disk();
-        self.offer_stream();
+        self.process_replica_acks();
+        self.update_fsynced_repl_offset();
+        self.schedule_replica_writes();
     }
 
     /// Replicas are to get what the stream has by now: whole units, also in the middle of one.
-    pub(in crate::server) fn offer_stream(&mut self) {
+    pub(in crate::server) fn schedule_replica_writes(&mut self) {
         let end = self.replication.backlog.offset();
-        if self.replication.master.announced == end {
+        if self.replication.master.scheduled_offset == end {
             return;
         }
-        self.replication.master.announced = end;
+        self.replication.master.scheduled_offset = end;
         for at in 0..self.replication.master.peers.len() {
             let peer = self.replication.master.peers[at];
             if self.replication.replicas.get(peer.id.0).is_some_and(|peer| peer.streams_from().is_some()) {
@@ -125,10 +125,10 @@ impl Server {
     }
 
     /// Whether the stream has grown since the last try to write it to replicas.
-    pub(in crate::server) fn owes_replicas(&self) -> bool {
+    pub(in crate::server) fn has_pending_replica_writes(&self) -> bool {
         let master = &self.replication.master;
         let is_listed = |slot| self.clients.get(slot).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING));
-        let has_grown = master.announced != self.replication.backlog.offset();
+        let has_grown = master.scheduled_offset != self.replication.backlog.offset();
         master.peers.iter().any(|peer| has_grown || is_listed(peer.slot as usize))
     }
 
@@ -166,7 +166,7 @@ impl Server {
             return;
         }
         match self.replication.replicas.get(id).map(|peer| peer.state) {
-            Some(PeerState::WaitBgsaveEnd) => self.go_on_with_pipe(slot),
+            Some(PeerState::WaitBgsaveEnd) => self.resume_pipe_transfer(slot),
             Some(PeerState::Online) => self.send_stream(slot),
             _ => {}
         }
@@ -177,7 +177,7 @@ impl Server {
         let replication = &mut self.replication;
         let id = client.id.0;
         let Some(cursor) = replication.replicas.get(id).and_then(|peer| peer.streams_from()) else { return };
-        for _ in 0..WRITES_PER_TURN {
+        for _ in 0..WRITES_PER_ITERATION {
             let at = replication.backlog.position(cursor);
             if at == replication.backlog.offset() {
                 return;
@@ -201,7 +201,7 @@ impl Server {
     }
 
     /// What of the stream is kept for the client, if it is a replica: its output, for limits.
-    pub fn stream_kept_for(&self, slot: usize) -> Option<u64> {
+    pub fn replica_output_memory(&self, slot: usize) -> Option<u64> {
         let client = &self.clients[slot];
         if !client.flags.has(Flags::REPLICA) {
             return None;
@@ -231,7 +231,7 @@ impl Server {
         log::warn!("Connection with replica {} lost.", gone.name);
         replication.master.acked = true;
         if gone.state == PeerState::WaitBgsaveEnd {
-            self.child_lost_a_replica(id.0);
+            self.on_syncing_replica_lost(id.0);
         }
     }
 
@@ -239,14 +239,14 @@ impl Server {
     pub fn refuse_reply_to_replica(
         &mut self,
         slot: usize,
-        row: Option<CommandId>,
+        command_id: Option<CommandId>,
         before: usize,
         reply: &mut ReplyBuf,
     ) {
         if reply.len() == before {
             return;
         }
-        let name = row.map_or("<unknown>", |row| self.registry.entry(row).spec.name);
+        let name = command_id.map_or("<unknown>", |command_id| self.registry.entry(command_id).spec.name);
         if let Some(error) = reply.error_since(before) {
             let text = quote(error.trim_ascii_end());
             self.stats.unexpected_error_replies += 1;
@@ -256,19 +256,19 @@ impl Server {
             );
         }
         reply.truncate(before);
-        let who = self.describe(slot);
-        log::warn!("Replica generated a reply to command '{name}', disconnecting it: {who}");
+        let client_info = self.describe(slot);
+        log::warn!("Replica generated a reply to command '{name}', disconnecting it: {client_info}");
         self.clients.close_asap(slot);
     }
 }
 
 fn write_from(backlog: &Backlog, at: u64, stream: &mut Stream) -> std::io::Result<Moved> {
-    let mut pieces = [IoSlice::new(&[]); PIECES];
+    let mut io_slices = [IoSlice::new(&[]); MAX_SLICES];
     let slices = backlog.slices_from(at).expect("what a cursor stands at is held");
     let mut count = 0;
-    for (place, slice) in pieces.iter_mut().zip(slices.filter(|slice| !slice.is_empty())) {
-        *place = IoSlice::new(slice);
+    for (io_slice, slice) in io_slices.iter_mut().zip(slices.filter(|slice| !slice.is_empty())) {
+        *io_slice = IoSlice::new(slice);
         count += 1;
     }
-    stream.write_vectored(&pieces[..count])
+    stream.write_vectored(&io_slices[..count])
 }

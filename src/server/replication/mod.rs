@@ -13,15 +13,15 @@ use crate::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use crate::server::Server;
 use crate::server::cluster::atomic_migration::AtomicMigrations;
 use crate::server::propagate::{Feed, Wrap};
-use crate::server::sentinel::lease::Leased;
+use crate::server::sentinel::lease::LeaseState;
 
 pub mod master;
 pub mod replica;
 
-pub use replica::{Follow, OwnKeys};
+pub use replica::{LocalExpires, ReplicaState};
 
 /// A larger buffer for one unit's operations is not kept.
-const SCRATCH_KEPT: usize = 256 * 1024;
+const SCRATCH_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]
 pub struct Replication {
@@ -30,15 +30,15 @@ pub struct Replication {
     pub replicas: Replicas,
     pub failover: Failover,
     /// What sentinels allow this server as a master.
-    pub lease: Leased,
+    pub lease: LeaseState,
     /// What this server keeps of its replicas' connections.
     pub master: master::Master,
     /// The way to the master, on a replica.
-    pub follow: Option<Box<Follow>>,
+    pub replica_state: Option<Box<ReplicaState>>,
     /// What the snapshot told, until the master is followed.
     resume_at_start: Option<Resume>,
     /// What clients of a writable replica have made and nobody else will end.
-    pub own: OwnKeys,
+    pub local_expires: LocalExpires,
     /// Slot migrations of a Redis or Valkey master that are under way at this point of the stream.
     pub atomic_migrations: AtomicMigrations,
     /// This server is a replica, or will be one as soon as everything is loaded.
@@ -47,7 +47,7 @@ pub struct Replication {
     /// Where a unit's operations become a piece of the stream.
     scratch: Vec<u8>,
     /// From the first offset to the second the stream holds requests of this server's own, and no change.
-    quiet: (u64, u64),
+    control_range: (u64, u64),
 }
 
 impl Replication {
@@ -57,22 +57,22 @@ impl Replication {
             backlog: Backlog::new(backlog_size),
             replicas: Replicas::new(now),
             failover: Failover::default(),
-            lease: Leased::default(),
+            lease: LeaseState::default(),
             master: master::Master::default(),
-            follow: None,
+            replica_state: None,
             resume_at_start: None,
-            own: OwnKeys::default(),
+            local_expires: LocalExpires::default(),
             atomic_migrations: AtomicMigrations::default(),
             replica: false,
             feed: Feed::default(),
             scratch: Vec::new(),
-            quiet: (0, 0),
+            control_range: (0, 0),
         }
     }
 
     /// The offset behind the last change, whoever made it.
-    pub fn changed_upto(&self) -> u64 {
-        match (self.backlog.offset(), self.quiet) {
+    pub fn last_write_offset(&self) -> u64 {
+        match (self.backlog.offset(), self.control_range) {
             (offset, (from, to)) if offset == to => from,
             (offset, _) => offset,
         }
@@ -80,7 +80,7 @@ impl Replication {
 
     /// Whether operations become a stream.
     #[inline]
-    pub fn is_fed(&self) -> bool {
+    pub fn is_propagating(&self) -> bool {
         self.backlog.is_active() && !self.replica
     }
 
@@ -104,7 +104,7 @@ impl Server {
         if !replication.scratch.is_empty() {
             let (opened, streamed) = (replication.backlog.append(&replication.scratch), replication.scratch.len());
             // The room of a large unit would count as data, and keys would go for it.
-            if replication.scratch.capacity() > SCRATCH_KEPT {
+            if replication.scratch.capacity() > SCRATCH_MAX {
                 replication.scratch = Vec::new();
             }
             self.charge_stream(streamed);
@@ -115,10 +115,10 @@ impl Server {
     }
 
     /// Adds a request of this server's own to the stream, which changes nothing.
-    pub(in crate::server) fn feed_own(&mut self, args: &[&[u8]]) {
-        let from = self.replication.changed_upto();
+    pub(in crate::server) fn feed_control_command(&mut self, args: &[&[u8]]) {
+        let from = self.replication.last_write_offset();
         let opened = self.replication.backlog.append(&command(args));
-        self.replication.quiet = (from, self.replication.backlog.offset());
+        self.replication.control_range = (from, self.replication.backlog.offset());
         if opened {
             self.check_replicas_output();
         }

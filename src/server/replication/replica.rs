@@ -8,23 +8,23 @@
 //! `replicationSetMaster`, `replicationUnsetMaster`, the replica's half of `replicationCron`.
 
 mod base_copy;
+mod connect;
 mod disk;
-mod examine;
-mod from_link;
-mod own;
+mod info;
+mod local_expires;
 mod receive;
+mod socket_reader;
 mod stream;
-mod tell;
-mod way;
+mod validate;
 
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::call::ClientRef;
 use crate::cluster::nodes::Flags as NodeFlags;
 use crate::config::MasterAddr;
-use crate::repl::ids::Standing;
-use crate::repl::replica::{Address, Lost, MasterNode, Settings};
-use crate::repl::{Action, Level, LogLine, MasterLink, Resume, Saved, Start};
+use crate::repl::ids::ReplRole;
+use crate::repl::replica::{Address, CloseReason, MasterNode, Settings};
+use crate::repl::{Action, Level, LogLine, MasterLink, RdbReplInfo, Resume, StreamStart};
 use crate::server::Server;
 use crate::server::apply_config::set_oom_score;
 use crate::server::blocking::UnblockReason;
@@ -33,29 +33,29 @@ use crate::server::client::Flags;
 use crate::server::links::{LinkId, Released};
 use crate::server::startup::tell_manager;
 use crate::sys::log::{Role, set_role};
-use disk::OnDisk;
-pub use own::OwnKeys;
-use receive::Receiving;
+use disk::FsyncTracker;
+pub use local_expires::LocalExpires;
+use receive::IncomingRdb;
 
 /// What a replica keeps of its master.
-pub struct Follow {
+pub struct ReplicaState {
     pub link: MasterLink,
-    way: Way,
+    link_state: LinkState,
     /// What came behind the answer to PSYNC, or behind the data set: the head of the stream.
     head: Vec<u8>,
-    receiving: Option<Receiving>,
+    receiving: Option<IncomingRdb>,
     /// The stream has selected a database that is not there.
     lacks_database: bool,
     /// Why the stream's connection goes, if that is known.
-    lost: Option<Lost>,
+    close_reason: Option<CloseReason>,
     /// Commands of a transaction that is not closed yet, as they came: no part of the stream that was applied.
     unapplied: Vec<u8>,
-    on_disk: OnDisk,
+    on_disk: FsyncTracker,
     /// When the log was last told that the disk does not take what the master sends.
-    disk_complaint: Option<Millis>,
+    disk_warning_at: Option<Millis>,
 }
 
-enum Way {
+enum LinkState {
     None,
     Link(LinkId),
     /// The connection of a data set that was loaded as it came, before the stream begins.
@@ -63,17 +63,17 @@ enum Way {
     Stream(ClientRef),
 }
 
-impl std::fmt::Debug for Follow {
+impl std::fmt::Debug for ReplicaState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Follow({}, {})", self.link.address(), self.link.role_state())
     }
 }
 
-impl Follow {
+impl ReplicaState {
     /// Whether the stream comes in. A connection whose end was seen counts no more, although it is freed only at the
     /// end of the turn.
     pub fn is_up(&self) -> bool {
-        self.link.is_online() && self.lost.is_none()
+        self.link.is_online() && self.close_reason.is_none()
     }
 
     /// See [`MasterLink::data_age`].
@@ -88,47 +88,47 @@ impl Server {
         if self.follows(&master) {
             // In a cluster the same address may now stand for a different node.
             self.update_master_node();
-            self.carry_out_link();
+            self.run_master_link_actions();
             return false;
         }
         let now = self.clock.steady();
         let address = Address::new(&*master.host, master.port);
         self.config.replicaof = Some(master);
-        if self.replication.follow.is_none() {
-            self.follow_without_lease();
+        if self.replication.replica_state.is_none() {
+            self.update_lease_on_demotion();
         }
         self.unblock_for_new_master();
-        if let Some(follow) = &mut self.replication.follow {
-            follow.link.retarget(address, now);
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.link.retarget(address, now);
         } else {
-            let resume = self.own_place();
+            let resume = self.resume_point_as_master();
             self.replication.backlog.activate();
             self.begin_following(address, Some(resume));
         }
-        self.carry_out_link();
+        self.run_master_link_actions();
         true
     }
 
     /// Where a former master stands. It has a history of its own, which the new master may know. If nothing has happened
     /// since its start that is still the one of its snapshot: who replaced it while it was down knows no other.
-    fn own_place(&mut self) -> Resume {
+    fn resume_point_as_master(&mut self) -> Resume {
         let replication = &mut self.replication;
         let (ids, offset) = (&mut replication.ids, replication.backlog.offset());
-        let is_unchanged = |began: &Resume| {
-            let is_known = began.offset == offset && began.id == ids.second_id();
+        let is_unchanged = |saved: &Resume| {
+            let is_known = saved.offset == offset && saved.id == ids.second_id();
             is_known && replication.backlog.is_active() && replication.replicas.is_empty()
         };
         match replication.resume_at_start.take().filter(is_unchanged) {
-            Some(began) => {
-                ids.adopt(began.id);
-                began
+            Some(saved) => {
+                ids.adopt(saved.id);
+                saved
             }
             None => Resume { id: ids.id, offset, db: None },
         }
     }
 
     pub fn follows(&self, master: &MasterAddr) -> bool {
-        let address = self.replication.follow.as_ref().map(|follow| follow.link.address());
+        let address = self.replication.replica_state.as_ref().map(|replica| replica.link.address());
         address.is_some_and(|address| address.host == master.host && address.port == master.port)
     }
 
@@ -137,21 +137,21 @@ impl Server {
         let Some(master) = self.config.replicaof.clone() else { return };
         let resume = self.replication.resume_at_start.take();
         self.begin_following(Address::new(master.host, master.port), resume);
-        self.carry_out_link();
+        self.run_master_link_actions();
     }
 
     fn begin_following(&mut self, address: Address, resume: Option<Resume>) {
         let link = MasterLink::new(address, self.link_settings(), resume, self.clock.steady());
-        self.replication.follow = Some(Box::new(Follow {
+        self.replication.replica_state = Some(Box::new(ReplicaState {
             link,
-            way: Way::None,
+            link_state: LinkState::None,
             head: Vec::new(),
             receiving: None,
             lacks_database: false,
-            lost: None,
+            close_reason: None,
             unapplied: Vec::new(),
-            on_disk: OnDisk::default(),
-            disk_complaint: None,
+            on_disk: FsyncTracker::default(),
+            disk_warning_at: None,
         }));
         self.role_changed();
     }
@@ -161,13 +161,13 @@ impl Server {
         self.cancel_deferred_role_change();
         self.config.replicaof = None;
         let now = self.clock.steady();
-        let Some(follow) = &mut self.replication.follow else {
-            self.lead_with_lease(true);
+        let Some(replica) = &mut self.replication.replica_state else {
+            self.update_lease_on_promotion(true);
             return false;
         };
-        follow.link.stop(now);
-        self.carry_out_link();
-        self.replication.follow = None;
+        replica.link.stop(now);
+        self.run_master_link_actions();
+        self.replication.replica_state = None;
         let mut bytes = [0; RunId::LEN / 2];
         self.ks.rng.fill(&mut bytes);
         let replication = &mut self.replication;
@@ -180,30 +180,30 @@ impl Server {
         if self.config.appendonly {
             self.resume_aof();
         }
-        self.lead_with_lease(false);
+        self.update_lease_on_promotion(false);
         true
     }
 
     /// Brings everything that depends on the role in line with it.
     pub fn role_changed(&mut self) {
-        self.replication.replica = self.replication.follow.is_some();
+        self.replication.replica = self.replication.replica_state.is_some();
         set_role(if self.replication.replica { Role::Replica } else { Role::Master });
         // A refusal has been logged, and is no reason not to change the role.
         let _ = set_oom_score(self);
         if !self.replication.replica {
-            self.replication.own.clear();
+            self.replication.local_expires.clear();
         }
-        self.refresh_replica_alarms();
+        self.refresh_replica_slow_path_flags();
         self.refresh_disk_alarm();
         self.refresh_hide_expired();
         self.refresh_effect_mask();
     }
 
     /// Raises or ends the alarms of a replica: to be called whenever the link, or a directive about them, changes.
-    pub fn refresh_replica_alarms(&mut self) {
-        let follow = self.replication.follow.as_ref();
-        let read_only = follow.is_some() && self.config.replica_read_only;
-        let stale = follow.is_some_and(|follow| !follow.link.is_online()) && !self.config.replica_serve_stale_data;
+    pub fn refresh_replica_slow_path_flags(&mut self) {
+        let replica = self.replication.replica_state.as_ref();
+        let read_only = replica.is_some() && self.config.replica_read_only;
+        let stale = replica.is_some_and(|replica| !replica.link.is_online()) && !self.config.replica_serve_stale_data;
         self.exec.set_flag(SlowPathFlags::READ_ONLY, read_only);
         self.exec.set_flag(SlowPathFlags::STALE, stale);
     }
@@ -217,13 +217,13 @@ impl Server {
         }
         let waiting: Vec<ClientRef> =
             self.clients.open().filter(|(_, c)| c.blocked.is_some()).map(|(slot, c)| c.reference(slot)).collect();
-        for who in waiting {
-            if self.clients[who.slot as usize].flags.has(Flags::CAPA_REDIRECT) {
-                self.redirect_blocked_to_master(who);
+        for client_ref in waiting {
+            if self.clients[client_ref.slot as usize].flags.has(Flags::CAPA_REDIRECT) {
+                self.redirect_blocked_to_master(client_ref);
                 continue;
             }
-            self.unblock(who, UnblockReason::RoleChanged);
-            self.clients[who.slot as usize].flags.set(Flags::CLOSE_AFTER_REPLY);
+            self.unblock(client_ref, UnblockReason::RoleChanged);
+            self.clients[client_ref.slot as usize].flags.set(Flags::CLOSE_AFTER_REPLY);
         }
     }
 
@@ -231,36 +231,36 @@ impl Server {
     pub(in crate::server) fn replica_cron(&mut self) {
         self.update_master_node();
         let now = self.clock.steady();
-        let Some(follow) = &mut self.replication.follow else { return };
-        follow.link.tick(now);
-        let newline = follow.link.newline_due(now);
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        replica.link.tick(now);
+        let newline = replica.link.newline_due(now);
         if newline {
             self.send_to_master(b"\n");
         }
-        self.carry_out_link();
+        self.run_master_link_actions();
     }
 
     /// Returns the offset up to which this server has applied the whole stream.
     pub(in crate::server) fn complete_offset(&self) -> u64 {
         let offset = self.replication.backlog.offset();
-        self.replication.follow.as_ref().map_or(offset, |follow| follow.link.complete_up_to(offset))
+        self.replication.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
     }
 
     /// What a snapshot taken now tells of the stream.
-    pub(in crate::server) fn stands_at(&self) -> Option<Saved> {
+    pub(in crate::server) fn rdb_repl_info(&self) -> Option<RdbReplInfo> {
         let replication = &self.replication;
-        let standing = match &replication.follow {
-            Some(follow) => Standing::Replica { stream_db: follow.link.stream_db() },
-            None => Standing::Master { selected: replication.feed.selected().map(|db| db.0) },
+        let role = match &replication.replica_state {
+            Some(replica) => ReplRole::Replica { stream_db: replica.link.stream_db() },
+            None => ReplRole::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
-        let saved = Saved::of(&replication.ids, &replication.backlog, standing)?;
+        let saved = RdbReplInfo::current(&replication.ids, &replication.backlog, role)?;
         // No master knows the run id, so a restart from incomplete data gets a full sync. Sub-replicas need the database.
-        let has_skipped = replication.follow.as_ref().is_some_and(|follow| follow.link.skipped_at.is_some());
-        Some(if has_skipped { Saved { id: self.identity.run_id, ..saved } } else { saved })
+        let has_skipped = replication.replica_state.as_ref().is_some_and(|replica| replica.link.skipped_at.is_some());
+        Some(if has_skipped { RdbReplInfo { id: self.identity.run_id, ..saved } } else { saved })
     }
 
     /// At a start, when the snapshot was loaded: what it told of the stream.
-    pub(in crate::server) fn resume_history(&mut self, saved: Option<Saved>) {
+    pub(in crate::server) fn restore_repl_info(&mut self, saved: Option<RdbReplInfo>) {
         let replication = &mut self.replication;
         let Some(saved) = saved else {
             replication.backlog.deactivate();
@@ -282,11 +282,11 @@ impl Server {
 
     /// In cluster mode, passes the master's node id to the link. The caller carries out the link's actions.
     fn update_master_node(&mut self) {
-        let (Some(cluster), Some(follow)) = (&self.cluster, &mut self.replication.follow) else { return };
+        let (Some(cluster), Some(replica)) = (&self.cluster, &mut self.replication.replica_state) else { return };
         let nodes = cluster.core.nodes();
         if let Some(master) = nodes.me().master.and_then(|master| nodes.get(master)) {
             let node = MasterNode { id: master.id, address_lost: master.flags.has(NodeFlags::NO_ADDRESS) };
-            follow.link.expect_node(node, self.clock.steady());
+            replica.link.expect_node(node, self.clock.steady());
         }
     }
 
@@ -308,35 +308,36 @@ impl Server {
     }
 
     /// Carries out what the link has decided, until it asks for nothing more.
-    fn carry_out_link(&mut self) {
-        while let Some(action) = self.replication.follow.as_mut().and_then(|follow| follow.link.take_action()) {
-            self.carry_out(action);
+    fn run_master_link_actions(&mut self) {
+        while let Some(action) = self.replication.replica_state.as_mut().and_then(|replica| replica.link.take_action())
+        {
+            self.run_master_link_action(action);
         }
-        self.refresh_replica_alarms();
+        self.refresh_replica_slow_path_flags();
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn run_master_link_action(&mut self, action: Action) {
         match action {
             Action::Log(line) => write_log(&line),
             Action::Connect(address) => self.connect_to_master(&address),
             Action::Send(bytes) => self.send_to_master(&bytes),
-            Action::Close => self.close_way(),
+            Action::Close => self.close_master_connection(),
             Action::BeginTransfer(kind) => self.begin_transfer(kind),
             Action::AbortTransfer => self.abort_transfer(),
             Action::Load => self.end_transfer_file(),
             Action::Online(start) => self.go_online(start),
             Action::Offline => self.forget_unapplied(),
-            Action::FailoverAccepted => self.failover_answered(true),
-            Action::FailoverRejected => self.failover_answered(false),
+            Action::FailoverAccepted => self.on_failover_psync_reply(true),
+            Action::FailoverRejected => self.on_failover_psync_reply(false),
         }
     }
 
-    fn go_online(&mut self, start: Start) {
+    fn go_online(&mut self, start: StreamStart) {
         let replication = &mut self.replication;
         match start {
-            Start::Continued { new_id, offset, .. } => {
+            StreamStart::Continued { new_id, offset, .. } => {
                 if let Some(id) = new_id {
-                    replication.ids.follow(id, offset);
+                    replication.ids.rotate(id, offset);
                     self.drop_replicas();
                 }
                 let backlog = &mut self.replication.backlog;
@@ -345,7 +346,7 @@ impl Server {
                     backlog.activate();
                 }
             }
-            Start::Loaded { id, offset, .. } => {
+            StreamStart::Loaded { id, offset, .. } => {
                 let mut bytes = [0; RunId::LEN / 2];
                 self.ks.rng.fill(&mut bytes);
                 self.drop_replicas();
@@ -358,9 +359,9 @@ impl Server {
                 }
             }
         }
-        let (Start::Continued { db, .. } | Start::Loaded { db, .. }) = start;
+        let (StreamStart::Continued { db, .. } | StreamStart::Loaded { db, .. }) = start;
         self.begin_stream(db);
-        self.note_applied();
+        self.record_applied_offset();
         self.update_cluster_data_state();
         tell_manager("STATUS=MASTER <-> REPLICA sync: Finished with success. Ready to accept connections\n");
     }

@@ -5,16 +5,16 @@
 //! *Counterpart in C Redis:* `sentinelCommand`, `sentinelRoleCommand`, `sentinelPublishCommand`.
 
 use super::driver::UNSAVED;
-use super::names::{Monitor, NO_HOST};
+use super::resolver::{NO_HOST, PendingMonitor};
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
-use crate::sentinel::core::Simulated;
+use crate::sentinel::core::SimulatedFailure;
 use crate::sentinel::{Address, Facts, Instance, Refusal, Sentinel};
 use crate::server::Server;
 
 /// Where sentinels greet each other.
-const GREETINGS: &[u8] = b"__sentinel__:hello";
+const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 const NO_MASTER: CmdError = CmdError::Fixed("ERR No such master with that name");
 
 fn refused(Refusal(text): Refusal) -> CmdError {
@@ -22,11 +22,11 @@ fn refused(Refusal(text): Refusal) -> CmdError {
 }
 
 /// A word that names something. What is no text names nothing there is.
-fn text(word: &[u8]) -> String {
-    String::from_utf8_lossy(word).into_owned()
+fn lossy_string(arg: &[u8]) -> String {
+    String::from_utf8_lossy(arg).into_owned()
 }
 
-fn words(call: &Call<'_>, from: usize) -> Vec<Vec<u8>> {
+fn args_from(call: &Call<'_>, from: usize) -> Vec<Vec<u8>> {
     call.args.from(from).map(<[u8]>::to_vec).collect()
 }
 
@@ -35,19 +35,19 @@ fn core(srv: &Server) -> Result<&Sentinel, CmdError> {
 }
 
 /// Has something done, and says that it is.
-fn order(
+fn apply_change(
     srv: &mut Server,
     call: &mut Call<'_>,
-    order: impl FnOnce(&mut Sentinel, &Facts) -> Result<(), Refusal>,
+    change: impl FnOnce(&mut Sentinel, &Facts) -> Result<(), Refusal>,
 ) -> CmdResult {
     // What the order leads to may be told to the client who gave it.
     srv.publish_events(call.fx);
-    srv.configure_sentinel(order).map_err(refused)?;
+    srv.configure_sentinel(change).map_err(refused)?;
     call.reply.ok();
     Ok(())
 }
 
-fn show(srv: &Server, call: &mut Call<'_>, instance: Instance<'_>) -> CmdResult {
+fn reply_instance(srv: &Server, call: &mut Call<'_>, instance: Instance<'_>) -> CmdResult {
     let fields = core(srv)?.describe(&srv.sentinel_facts(), instance);
     call.reply.map(fields.len());
     for (name, value) in fields {
@@ -57,35 +57,35 @@ fn show(srv: &Server, call: &mut Call<'_>, instance: Instance<'_>) -> CmdResult 
     Ok(())
 }
 
-fn show_all<'a>(srv: &'a Server, call: &mut Call<'_>, all: impl Iterator<Item = Instance<'a>>) -> CmdResult {
+fn reply_instances<'a>(srv: &'a Server, call: &mut Call<'_>, all: impl Iterator<Item = Instance<'a>>) -> CmdResult {
     let all: Vec<Instance<'_>> = all.collect();
     call.reply.array(all.len());
-    all.into_iter().try_for_each(|instance| show(srv, call, instance))
+    all.into_iter().try_for_each(|instance| reply_instance(srv, call, instance))
 }
 
 pub fn masters(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    show_all(srv, call, core(srv)?.masters().map(Instance::Master))
+    reply_instances(srv, call, core(srv)?.masters().map(Instance::Master))
 }
 
 pub fn master(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let master = core(srv)?.master(&text(call.arg(2))).ok_or(NO_MASTER)?;
-    show(srv, call, Instance::Master(master))
+    let master = core(srv)?.master(&lossy_string(call.arg(2))).ok_or(NO_MASTER)?;
+    reply_instance(srv, call, Instance::Master(master))
 }
 
 pub fn replicas(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let name = text(call.arg(2));
+    let name = lossy_string(call.arg(2));
     let replicas = core(srv)?.replicas(&name).ok_or(NO_MASTER)?;
-    show_all(srv, call, replicas.map(Instance::Replica))
+    reply_instances(srv, call, replicas.map(Instance::Replica))
 }
 
 pub fn peers(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let name = text(call.arg(2));
+    let name = lossy_string(call.arg(2));
     let peers = core(srv)?.peers(&name).ok_or(NO_MASTER)?;
-    show_all(srv, call, peers.map(Instance::Peer))
+    reply_instances(srv, call, peers.map(Instance::Peer))
 }
 
 pub fn master_address(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let Some((host, port)) = core(srv)?.master_address(&text(call.arg(2))) else {
+    let Some((host, port)) = core(srv)?.master_address(&lossy_string(call.arg(2))) else {
         call.reply.null_array();
         return Ok(());
     };
@@ -102,9 +102,9 @@ pub fn my_id(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 pub fn is_master_down(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (port, epoch) = (call.args.int(3)?, call.args.int(4)?);
-    let (ip, run_id) = (text(call.arg(2)), text(call.arg(5)));
+    let (ip, run_id) = (lossy_string(call.arg(2)), lossy_string(call.arg(5)));
     srv.publish_events(call.fx);
-    let answer = srv.order_sentinel(|core, facts| Ok(core.is_master_down(facts, &ip, port, epoch, &run_id)));
+    let answer = srv.run_sentinel_command(|core, facts| Ok(core.is_master_down(facts, &ip, port, epoch, &run_id)));
     let answer = answer.map_err(refused)?;
     call.reply.array(3);
     call.reply.int(i64::from(answer.is_down));
@@ -115,7 +115,7 @@ pub fn is_master_down(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 pub fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.publish_events(call.fx);
-    let count = srv.order_sentinel(|core, facts| Ok(core.reset(facts, call.arg(2)))).map_err(refused)?;
+    let count = srv.run_sentinel_command(|core, facts| Ok(core.reset(facts, call.arg(2)))).map_err(refused)?;
     call.reply.len_of(count);
     Ok(())
 }
@@ -125,21 +125,21 @@ pub fn failover(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() > 4 || call.args.len() == 4 && !call.args.is(3, "coordinated") {
         return Err(CmdError::Fixed("ERR Unknown failover option specified"));
     }
-    let name = text(call.arg(2));
+    let name = lossy_string(call.arg(2));
     srv.publish_events(call.fx);
-    srv.order_sentinel(|core, facts| core.failover(facts, &name)).map_err(refused)?;
+    srv.run_sentinel_command(|core, facts| core.failover(facts, &name)).map_err(refused)?;
     call.reply.ok();
     Ok(())
 }
 
 pub fn remove(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let name = text(call.arg(2));
-    order(srv, call, |core, _| core.remove(&name))
+    let name = lossy_string(call.arg(2));
+    apply_change(srv, call, |core, _| core.remove(&name))
 }
 
 pub fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let (name, words) = (text(call.arg(2)), words(call, 3));
-    order(srv, call, |core, facts| core.set(facts, &name, &words))
+    let (name, args) = (lossy_string(call.arg(2)), args_from(call, 3));
+    apply_change(srv, call, |core, facts| core.set(facts, &name, &args))
 }
 
 pub fn monitor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -150,25 +150,25 @@ pub fn monitor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR Quorum must be 1 or greater."));
     }
     let port = u16::try_from(port).map_err(|_| CmdError::Fixed("ERR Invalid port number."))?;
-    let (name, host) = (text(call.arg(2)), text(call.arg(3)));
+    let (name, host) = (lossy_string(call.arg(2)), lossy_string(call.arg(3)));
     if let Ok(ip) = host.parse() {
-        return order(srv, call, |core, facts| core.monitor(facts, &name, Address { host, ip, port }, quorum));
+        return apply_change(srv, call, |core, facts| core.monitor(facts, &name, Address { host, ip, port }, quorum));
     }
     if !core(srv)?.settings.resolve_hostnames {
         return Err(CmdError::Fixed(NO_HOST));
     }
-    let monitor = Monitor { who: call.caller.client, name, port, quorum };
-    srv.look_up_for_monitor(&host, monitor).map_err(refused)
+    let monitor = PendingMonitor { client: call.caller.client, name, port, quorum };
+    srv.resolve_for_sentinel_monitor(&host, monitor).map_err(refused)
 }
 
 pub fn check_quorum(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let text = core(srv)?.check_quorum(&text(call.arg(2))).map_err(refused)?;
+    let text = core(srv)?.check_quorum(&lossy_string(call.arg(2))).map_err(refused)?;
     call.reply.status(&text);
     Ok(())
 }
 
 pub fn doctor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let found = core(srv)?.doctor_in_words(&srv.sentinel_facts(), &text(call.arg(2))).map_err(refused)?;
+    let found = core(srv)?.doctor_report(&srv.sentinel_facts(), &lossy_string(call.arg(2))).map_err(refused)?;
     call.reply.verbatim("txt", found.as_bytes());
     Ok(())
 }
@@ -194,7 +194,7 @@ pub fn config(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
         5 if call.args.is(2, "set") => {
             let (name, value) = (call.arg(3), call.arg(4));
-            order(srv, call, |core, _| core.config_set(name, value))
+            apply_change(srv, call, |core, _| core.config_set(name, value))
         }
         _ => Err(CmdError::Fixed("ERR Only SENTINEL CONFIG GET <option> / SET <option> <value> are supported.")),
     }
@@ -202,8 +202,8 @@ pub fn config(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 pub fn debug(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() > 2 {
-        let words = words(call, 2);
-        return order(srv, call, |core, _| core.times.set(&words));
+        let args = args_from(call, 2);
+        return apply_change(srv, call, |core, _| core.times.set(&args));
     }
     let times = core(srv)?.times.list();
     call.reply.map(times.len());
@@ -216,7 +216,7 @@ pub fn debug(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 pub fn info_cache(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (core, facts) = (core(srv)?, srv.sentinel_facts());
-    let names: Vec<String> = call.args.from(2).map(text).collect();
+    let names: Vec<String> = call.args.from(2).map(lossy_string).collect();
     let known = names.iter().filter_map(|name| Some((name, core.infos(&facts, name)?))).collect::<Vec<_>>();
     call.reply.map(known.len());
     for (name, infos) in known {
@@ -236,7 +236,7 @@ pub fn info_cache(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 pub fn simulate_failure(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     const NAMES: [&str; 2] = ["crash-after-election", "crash-after-promotion"];
-    let mut failure = Simulated::default();
+    let mut failure = SimulatedFailure::default();
     for at in 2..call.args.len() {
         match () {
             () if call.args.is(at, NAMES[0]) => failure.crash_after_election = true,
@@ -249,7 +249,7 @@ pub fn simulate_failure(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             () => return Err(CmdError::Fixed("ERR Unknown failure simulation specified")),
         }
     }
-    order(srv, call, |core, _| {
+    apply_change(srv, call, |core, _| {
         core.simulate_failure(failure);
         Ok(())
     })
@@ -291,13 +291,13 @@ pub fn reply_role(srv: &Server, call: &mut Call<'_>) -> bool {
 }
 
 /// PUBLISH to a sentinel: another one greets it directly.
-pub fn hear_greeting(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    if call.arg(1) != GREETINGS {
+pub fn publish_hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    if call.arg(1) != HELLO_CHANNEL {
         return Err(CmdError::Fixed("ERR Only HELLO messages are accepted by Sentinel instances."));
     }
-    let greeting = call.arg(2);
-    srv.order_sentinel(|core, facts| {
-        core.on_greeting(facts, greeting);
+    let hello = call.arg(2);
+    srv.run_sentinel_command(|core, facts| {
+        core.on_hello(facts, hello);
         Ok(())
     })
     .map_err(refused)?;

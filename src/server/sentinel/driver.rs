@@ -8,13 +8,13 @@
 use crate::base::errors::reason;
 use crate::resp::encode;
 use crate::resp::reader::End;
-use crate::sentinel::{Action, Address, Event, Facts, Fate, Level, LinkId, Refusal, Sentinel};
+use crate::sentinel::{Action, Address, Event, Facts, Level, LinkEvent, LinkId, Refusal, Sentinel};
 use crate::server::Server;
 use crate::server::links::{self, Owner, Target};
 use crate::sys::fork::exit_now;
 
 /// A connection of the core.
-pub struct Line {
+pub struct Connection {
     link: links::LinkId,
     /// How far the next reply has been looked at.
     end: End,
@@ -32,31 +32,31 @@ pub(super) const UNSAVED: &str = "ERR Failed to save config file. Check server l
 
 impl Server {
     /// Does what the core wants.
-    pub(super) fn carry_out_sentinel(&mut self) {
+    pub(super) fn run_sentinel_actions(&mut self) {
         let mut is_changed = false;
         while let Some(node) = self.sentinel.as_mut().filter(|node| !node.waits_for_disk)
             && let Some(action) = node.core.take_action()
         {
             match action {
-                Action::Connect { link, to, .. } => self.connect_watched(link, to),
+                Action::Connect { link, to, .. } => self.open_sentinel_link(link, to),
                 Action::Disconnect(link) => {
-                    if let Some(line) = node.lines.remove(&link) {
-                        self.links.close(&mut self.net, line.link);
+                    if let Some(conn) = node.connections.remove(&link) {
+                        self.links.close(&mut self.net, conn.link);
                     }
                 }
-                Action::Send(link, words) => {
-                    let Some(line) = node.lines.get(&link) else { continue };
+                Action::Send(link, args) => {
+                    let Some(conn) = node.connections.get(&link) else { continue };
                     let mut request = Vec::new();
-                    encode::request(&mut request, words.iter().map(Vec::as_slice));
-                    self.links.send(line.link, &request);
+                    encode::request(&mut request, args.iter().map(Vec::as_slice));
+                    self.links.send(conn.link, &request);
                 }
-                Action::LookUp(host) => self.look_up_for_sentinel(&host),
+                Action::Resolve(host) => self.resolve_for_sentinel(&host),
                 Action::Save { sync: true } => {
                     self.save_sentinel(true);
                     is_changed = false;
                 }
                 Action::Save { sync: false } => is_changed = true,
-                Action::Tell(event) => self.tell_event(&event),
+                Action::Emit(event) => self.emit_sentinel_event(&event),
                 Action::Log(level, text) => log_at(level, &text),
                 Action::Run(script) => self.enqueue_script(script),
                 Action::Crash => exit_now(CRASHED),
@@ -72,23 +72,23 @@ impl Server {
         &mut self,
         change: impl FnOnce(&mut Sentinel, &Facts) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        self.order_sentinel(change)?;
+        self.run_sentinel_command(change)?;
         let is_unsaved = self.sentinel.as_ref().is_some_and(|node| node.is_unsaved);
         if is_unsaved { Err(Refusal(UNSAVED.to_owned())) } else { Ok(()) }
     }
 
     /// Runs a command on the core, and the actions that it causes. Fails while the sentinel waits for its disk.
-    pub(super) fn order_sentinel<T>(
+    pub(super) fn run_sentinel_command<T>(
         &mut self,
-        order: impl FnOnce(&mut Sentinel, &Facts) -> Result<T, Refusal>,
+        command: impl FnOnce(&mut Sentinel, &Facts) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let facts = self.sentinel_facts();
         let Some(node) = &mut self.sentinel else { return Err(Refusal("ERR This is no sentinel".to_owned())) };
         if node.waits_for_disk {
             return Err(Refusal(UNSAVED.to_owned()));
         }
-        let done = order(&mut node.core, &facts)?;
-        self.carry_out_sentinel();
+        let done = command(&mut node.core, &facts)?;
+        self.run_sentinel_actions();
         match self.sentinel.as_ref().is_some_and(|node| node.waits_for_disk) {
             true => Err(Refusal(UNSAVED.to_owned())),
             false => Ok(done),
@@ -96,88 +96,88 @@ impl Server {
     }
 
     /// The log has it, and those who listen to the channel of its name.
-    pub(super) fn tell_event(&mut self, event: &Event) {
+    pub(super) fn emit_sentinel_event(&mut self, event: &Event) {
         log_at(event.level, &format!("{} {}", event.name, event.text));
         if event.level != Level::Debug {
             self.publish(event.name.as_bytes(), event.text.as_bytes());
         }
     }
 
-    fn connect_watched(&mut self, id: LinkId, to: Address) {
+    fn open_sentinel_link(&mut self, id: LinkId, to: Address) {
         let source = self.config.bind_source_addr.parse().ok();
         // A name may lead elsewhere by now. Without one this is the address.
         let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_replication);
         let target = Target { host: &to.host, port: to.port, source, limit_us: Some(CONNECT_US), tls };
         let link = self.links.open(&mut self.net, Owner::Watched(id), &target, self.clock.mono_us());
         if let Some(node) = &mut self.sentinel {
-            node.lines.insert(id, Line { link, end: End::default(), to });
+            node.connections.insert(id, Connection { link, end: End::default(), to });
         }
     }
 
-    pub(in crate::server) fn on_watched_link(&mut self, link: links::LinkId, id: LinkId, event: links::Event) {
+    pub(in crate::server) fn on_sentinel_link(&mut self, link: links::LinkId, id: LinkId, event: links::Event) {
         match event {
-            links::Event::Input(_) => self.read_watched(id),
+            links::Event::Input(_) => self.read_sentinel_link(id),
             links::Event::Up => match self.links.ends(link) {
                 Some((remote, local)) => {
-                    let line = self.sentinel.as_ref().and_then(|node| node.lines.get(&id));
-                    let has_moved = line.is_some_and(|line| line.to.ip != remote);
+                    let conn = self.sentinel.as_ref().and_then(|node| node.connections.get(&id));
+                    let has_moved = conn.is_some_and(|conn| conn.to.ip != remote);
                     if let (true, Some(node)) = (has_moved, &mut self.sentinel) {
-                        let host = node.lines[&id].to.host.clone();
+                        let host = node.connections[&id].to.host.clone();
                         node.core.set_address(&host, remote);
                     }
-                    self.watched_link_is(id, Fate::Up { remote, local });
+                    self.report_sentinel_link_event(id, LinkEvent::Up { remote, local });
                 }
-                None => self.end_watched(id, "the connection was closed at once"),
+                None => self.close_sentinel_link(id, "the connection was closed at once"),
             },
-            links::Event::Failed { error, .. } => self.watched_link_is(id, Fate::Down(reason(&error))),
+            links::Event::Failed { error, .. } => self.report_sentinel_link_event(id, LinkEvent::Down(reason(&error))),
             links::Event::Closed(error) => {
                 let why = error.map_or_else(|| "Server closed the connection".to_owned(), |error| reason(&error));
-                self.watched_link_is(id, Fate::Down(why));
+                self.report_sentinel_link_event(id, LinkEvent::Down(why));
             }
         }
     }
 
-    fn watched_link_is(&mut self, id: LinkId, fate: Fate) {
+    fn report_sentinel_link_event(&mut self, id: LinkId, event: LinkEvent) {
         let facts = self.sentinel_facts();
         let Some(node) = &mut self.sentinel else { return };
-        if matches!(fate, Fate::Down(_)) {
-            node.lines.remove(&id);
+        if matches!(event, LinkEvent::Down(_)) {
+            node.connections.remove(&id);
         }
-        node.core.on_link(&facts, id, fate);
-        self.carry_out_sentinel();
+        node.core.on_link(&facts, id, event);
+        self.run_sentinel_actions();
     }
 
     /// Closes a connection on which something went wrong.
-    fn end_watched(&mut self, id: LinkId, why: &str) {
-        let Some(line) = self.sentinel.as_ref().and_then(|node| node.lines.get(&id)) else { return };
-        self.links.close(&mut self.net, line.link);
-        self.watched_link_is(id, Fate::Down(why.to_owned()));
+    fn close_sentinel_link(&mut self, id: LinkId, why: &str) {
+        let Some(conn) = self.sentinel.as_ref().and_then(|node| node.connections.get(&id)) else { return };
+        self.links.close(&mut self.net, conn.link);
+        self.report_sentinel_link_event(id, LinkEvent::Down(why.to_owned()));
     }
 
     /// Shows the core all whole replies that have come.
-    fn read_watched(&mut self, id: LinkId) {
+    fn read_sentinel_link(&mut self, id: LinkId) {
         let facts = self.sentinel_facts();
         while let Some(node) = self.sentinel.as_mut().filter(|node| !node.waits_for_disk)
-            && let Some(line) = node.lines.get_mut(&id)
+            && let Some(conn) = node.connections.get_mut(&id)
         {
-            let (link, input) = (line.link, self.links.input(line.link));
-            match line.end.find(input) {
+            let (link, input) = (conn.link, self.links.input(conn.link));
+            match conn.end.find(input) {
                 Ok(Some(length)) => {
-                    line.end = End::default();
+                    conn.end = End::default();
                     node.core.on_reply(&facts, id, &input[..length]);
                     self.links.take(link, length);
-                    self.carry_out_sentinel();
+                    self.run_sentinel_actions();
                 }
                 Ok(None) if input.len() <= REPLY_MAX => return,
-                Ok(None) => return self.end_watched(id, "the reply is too long"),
-                Err(_) => return self.end_watched(id, "what came is no reply"),
+                Ok(None) => return self.close_sentinel_link(id, "the reply is too long"),
+                Err(_) => return self.close_sentinel_link(id, "what came is no reply"),
             }
         }
     }
 
-    pub(super) fn read_all_watched(&mut self) {
-        let all: Vec<LinkId> = self.sentinel.iter().flat_map(|node| node.lines.keys().copied()).collect();
-        all.into_iter().for_each(|id| self.read_watched(id));
+    pub(super) fn read_all_sentinel_links(&mut self) {
+        let all: Vec<LinkId> = self.sentinel.iter().flat_map(|node| node.connections.keys().copied()).collect();
+        all.into_iter().for_each(|id| self.read_sentinel_link(id));
     }
 }
 

@@ -21,16 +21,16 @@ pub(super) fn read(
     lines: &[KeptLine],
     facts: &Facts,
     rng: &mut Rng,
-    mut locate: impl FnMut(&str) -> IpAddr,
+    mut resolve: impl FnMut(&str) -> IpAddr,
 ) -> (Sentinel, Vec<Finding>) {
     let mut core = Sentinel::new(RunId::random(rng), rng.next_u64());
     let mut findings = Vec::new();
     let mut ordered: Vec<&KeptLine> = lines.iter().filter(|line| !is_superseded(line, lines)).collect();
-    ordered.sort_by_key(|line| config_file::turn(&line.words));
+    ordered.sort_by_key(|line| config_file::load_phase(&line.words));
     for line in ordered {
         let host = config_file::host(&line.words).and_then(|host| std::str::from_utf8(host).ok());
         if let Some(host) = host.filter(|host| core.settings.resolve_hostnames && host.parse::<IpAddr>().is_err()) {
-            core.set_address(host, locate(host));
+            core.set_address(host, resolve(host));
         }
         if let Err(why) = core.read_line(facts, &line.words) {
             findings.push(Finding::new(Severity::Error, &line.origin, why));
@@ -56,25 +56,25 @@ fn is_superseded(line: &KeptLine, all: &[KeptLine]) -> bool {
 
 /// Judges the `sentinel` lines with everything else that is wrong with a configuration. Whether there are the programs
 /// that they name is seen later, from the folder that `dir` says.
-pub fn judge(loaded: &mut Loaded) {
-    let facts = Facts { now: Millis(0), wall: Millis(0), is_program: |_| true };
-    let nowhere = |_: &str| Ipv4Addr::UNSPECIFIED.into();
-    let (_, findings) = read(&loaded.config.sentinel, &facts, &mut Rng::new(1), nowhere);
+pub fn validate(loaded: &mut Loaded) {
+    let facts = Facts { now: Millis(0), wall: Millis(0), is_executable: |_| true };
+    let unresolved = |_: &str| Ipv4Addr::UNSPECIFIED.into();
+    let (_, findings) = read(&loaded.config.sentinel, &facts, &mut Rng::new(1), unresolved);
     loaded.findings.extend(findings);
 }
 
 impl Server {
     /// Writes sentinel.conf. If that fails with `must`, a sentinel that grants leases stops until it succeeds, because it
     /// could vote twice in an epoch after a restart. Any other sentinel continues, as in Redis.
-    pub(super) fn save_sentinel(&mut self, must: bool) -> bool {
+    pub(super) fn save_sentinel(&mut self, required: bool) -> bool {
         let path = self.identity.config_file.as_path();
         let written = self.replace_config(path, false);
         let Some(node) = &mut self.sentinel else { return true };
-        let before = std::mem::replace(&mut node.is_unsaved, written.is_err());
-        node.waits_for_disk = written.is_err() && (must || node.waits_for_disk) && node.core.grants_leases();
+        let was_unsaved = std::mem::replace(&mut node.is_unsaved, written.is_err());
+        node.waits_for_disk = written.is_err() && (required || node.waits_for_disk) && node.core.grants_leases();
         match &written {
             Ok(()) => log::info!("Sentinel new configuration saved on disk"),
-            Err(error) if !before => log::warn!(
+            Err(error) if !was_unsaved => log::warn!(
                 "WARNING: Sentinel was not able to save the new configuration on disk!!!: {}. {}",
                 reason(error),
                 match node.core.grants_leases() {

@@ -3,7 +3,7 @@
 //! *Duty:* FAILOVER LEASE; look at the lease when a turn begins, and again before replies leave, as the process may have
 //! stood still in between. *Does not know:* when a lease holds (`crate::sentinel::lease`). *Invariants:* who hears of a
 //! change hears of it while the lease holds, or when every replica that could take over has it. Whoever raises
-//! `PausePurpose::Lease` or `SlowPathFlags::LEASE` is in this file, and [`Lapse`] is there as long as the lease is over. *Counterpart in C
+//! `PausePurpose::Lease` or `SlowPathFlags::LEASE` is in this file, and [`ExpiredLease`] is there as long as the lease is over. *Counterpart in C
 //! Redis:* none.
 //!
 //! Without a lease, writes wait for a moment: mostly sentinels or replicas answer. Then they are refused with READONLY, at
@@ -24,9 +24,9 @@ use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 
 /// So long writes wait for a lease, or for replicas, before they are refused.
-const PATIENCE_MS: i64 = 1_000;
+const WRITE_WAIT_MS: i64 = 1_000;
 /// So long nothing is asked of replicas: if they have left, each word to them would part their history from this one.
-const ASKS_AFTER_MS: i64 = 300;
+const GETACK_DELAY_MS: i64 = 300;
 
 pub const NO_LEASE: CmdError = CmdError::Fixed(
     "READONLY This master may have been replaced: too few of its sentinels and replicas are in reach. Ask a sentinel for \
@@ -34,7 +34,7 @@ pub const NO_LEASE: CmdError = CmdError::Fixed(
 );
 
 #[derive(Debug)]
-pub struct Leased {
+pub struct LeaseState {
     core: Lease,
     /// Who is to hear of a change at the end of this turn.
     writers: Vec<ClientRef>,
@@ -43,9 +43,9 @@ pub struct Leased {
     /// Connections of sentinels, whose replies never wait: they bring the lease.
     sentinels: Vec<ClientRef>,
     /// Where the stream stood behind the last change that they are to hear of.
-    owed: u64,
+    held_offset: u64,
     held_since: Millis,
-    lapse: Option<Lapse>,
+    expired: Option<ExpiredLease>,
     /// The log has it.
     was_on: bool,
     pub(super) file: LeaseFile,
@@ -53,33 +53,33 @@ pub struct Leased {
 
 /// The lease is over.
 #[derive(Debug)]
-struct Lapse {
+struct ExpiredLease {
     /// Since when writes are in doubt.
     since: Millis,
     /// A replica that has this much of the stream was there when the lease was over already. `None`: none was asked yet.
-    mark: Option<u64>,
+    probe_offset: Option<u64>,
     /// Every replica that could take over is there: changes are made, and told when all have them.
     is_covered: bool,
-    refuses: bool,
+    rejects_writes: bool,
 }
 
-impl Default for Leased {
-    fn default() -> Leased {
-        Leased {
+impl Default for LeaseState {
+    fn default() -> LeaseState {
+        LeaseState {
             core: Lease::default(),
             writers: Vec::new(),
             held: Vec::new(),
             sentinels: Vec::new(),
-            owed: 0,
+            held_offset: 0,
             held_since: Millis(0),
-            lapse: None,
+            expired: None,
             was_on: false,
             file: LeaseFile::default(),
         }
     }
 }
 
-impl Leased {
+impl LeaseState {
     #[inline]
     pub fn is_on(&self) -> bool {
         self.core.is_on()
@@ -91,15 +91,15 @@ impl Leased {
     }
 
     /// Whether writes are refused, and the data set stands still.
-    pub fn refuses(&self) -> bool {
-        self.lapse.as_ref().is_some_and(|lapse| lapse.refuses)
+    pub fn rejects_writes(&self) -> bool {
+        self.expired.as_ref().is_some_and(|expired| expired.rejects_writes)
     }
 
     /// Whether replicas are not told of messages. They are no changes, but would part the history of a master that was
     /// replaced from that of its successor.
     #[inline]
-    pub fn keeps_silent(&self) -> bool {
-        self.lapse.as_ref().is_some_and(|lapse| !lapse.is_covered)
+    pub fn suppresses_propagation(&self) -> bool {
+        self.expired.as_ref().is_some_and(|expired| !expired.is_covered)
     }
 
     /// Restores the state of the lease file: this master needs a lease from the start.
@@ -112,13 +112,13 @@ impl Leased {
     }
 
     /// Returns the INFO fields `sentinel_lease` and `sentinel_lease_reason`, or `None` if no sentinel monitors this master.
-    pub fn in_words(&self) -> Option<(&'static str, String)> {
+    pub fn info_fields(&self) -> Option<(&'static str, String)> {
         let why = self.core.off_reason().map_or(String::new(), ToString::to_string);
-        let state = match &self.lapse {
+        let state = match &self.expired {
             _ if !self.core.is_on() => "off",
             None if self.core.is_on_time(now()) => "held",
-            Some(lapse) if lapse.is_covered => "replicas",
-            Some(lapse) if lapse.refuses => "lost",
+            Some(expired) if expired.is_covered => "replicas",
+            Some(expired) if expired.rejects_writes => "lost",
             _ => "awaited",
         };
         self.core.is_monitored(now()).then_some((state, why))
@@ -131,16 +131,16 @@ fn now() -> Millis {
 
 impl Server {
     /// FAILOVER LEASE, by which sentinels speak to masters.
-    pub(in crate::server) fn hear_of_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
-        let words: Vec<&[u8]> = call.args.from(2).collect();
-        let command = LeaseCommand::parse(&words).ok_or(CmdError::Syntax)?;
+    pub(in crate::server) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
+        let args: Vec<&[u8]> = call.args.from(2).collect();
+        let command = LeaseCommand::parse(&args).ok_or(CmdError::Syntax)?;
         let (now, is_master) = (self.mono_ms(), !self.replication.is_replica());
         self.replication.lease.core.on_command(now, &command, is_master);
-        let who = call.caller.client;
-        if !self.replication.lease.sentinels.contains(&who) {
+        let client_ref = call.caller.client;
+        if !self.replication.lease.sentinels.contains(&client_ref) {
             let clients = &mut self.clients;
-            self.replication.lease.sentinels.retain(|who| clients.find_any(*who).is_some());
-            self.replication.lease.sentinels.push(who);
+            self.replication.lease.sentinels.retain(|client_ref| clients.find_any(*client_ref).is_some());
+            self.replication.lease.sentinels.push(client_ref);
         }
         self.lease_changed();
         self.update_lease_file();
@@ -164,7 +164,7 @@ impl Server {
     }
 
     /// REPLICAOF NO ONE, or what comes to the same.
-    pub(in crate::server) fn lead_with_lease(&mut self, was_master: bool) {
+    pub(in crate::server) fn update_lease_on_promotion(&mut self, was_master: bool) {
         let now = self.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
         self.lease_changed();
@@ -172,12 +172,12 @@ impl Server {
     }
 
     /// This server is a replica from now on. What it has done when it was none any more, nobody may hear of.
-    pub(in crate::server) fn follow_without_lease(&mut self) {
+    pub(in crate::server) fn update_lease_on_demotion(&mut self) {
         let lease = &mut self.replication.lease;
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
             let writers = std::mem::take(&mut lease.writers);
             lease.held.extend(writers);
-            self.hang_up_on_held();
+            self.close_held_writers();
         }
         let now = self.mono_ms();
         self.replication.lease.core.on_demotion(now);
@@ -196,16 +196,16 @@ impl Server {
                 _ => {}
             }
         }
-        self.look_at_lease();
+        self.check_sentinel_lease();
     }
 
     /// A turn begins, or something has changed: whether writes may go on.
-    pub(in crate::server) fn look_at_lease(&mut self) {
+    pub(in crate::server) fn check_sentinel_lease(&mut self) {
         let now = self.mono_ms();
         let core = &mut self.replication.lease.core;
         // Between both, the lease holds and renewals are late: replies wait until replicas have what they tell.
-        if !core.is_on() || core.is_on_time(now) || core.is_held(now) && self.replication.lease.lapse.is_some() {
-            return self.end_lapse();
+        if !core.is_on() || core.is_on_time(now) || core.is_held(now) && self.replication.lease.expired.is_some() {
+            return self.clear_expired_lease();
         }
         if core.is_held(now) {
             return;
@@ -215,83 +215,84 @@ impl Server {
             return self.lease_changed();
         }
         let may_refuse = !core.is_unconfirmed();
-        if self.replication.lease.lapse.is_none() {
+        if self.replication.lease.expired.is_none() {
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
-            let lapse = Lapse { since: now, mark: None, is_covered: false, refuses: false };
-            self.replication.lease.lapse = Some(lapse);
+            let expired = ExpiredLease { since: now, probe_offset: None, is_covered: false, rejects_writes: false };
+            self.replication.lease.expired = Some(expired);
         }
-        let Some(lapse) = &self.replication.lease.lapse else { return };
-        let (was_covered, refuses, since) = (lapse.is_covered, lapse.refuses, lapse.since);
-        if lapse.mark.is_none() && now.since(since) >= ASKS_AFTER_MS {
-            let mark = self.mark_stream();
-            self.replication.lease.lapse.iter_mut().for_each(|lapse| lapse.mark = Some(mark));
+        let Some(expired) = &self.replication.lease.expired else { return };
+        let (was_covered, rejects_writes, since) = (expired.is_covered, expired.rejects_writes, expired.since);
+        if expired.probe_offset.is_none() && now.since(since) >= GETACK_DELAY_MS {
+            let probe_offset = self.probe_replicas();
+            self.replication.lease.expired.iter_mut().for_each(|expired| expired.probe_offset = Some(probe_offset));
         }
-        let mark = self.replication.lease.lapse.as_ref().and_then(|lapse| lapse.mark);
-        let is_covered = mark.is_some_and(|mark| self.heirs_have(mark)) && !self.is_ack_overdue(now);
+        let probe_offset = self.replication.lease.expired.as_ref().and_then(|expired| expired.probe_offset);
+        let is_covered = probe_offset.is_some_and(|probe_offset| self.candidates_have_acked(probe_offset))
+            && !self.is_lease_ack_late(now);
         if is_covered && !was_covered {
             log::info!("Too few sentinels renew the lease. Each change waits until all replicas have it.");
-            self.set_lapse(now, true, false);
+            self.update_expired_lease(now, true, false);
         } else if was_covered && !is_covered {
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
-            self.set_lapse(now, false, false);
-        } else if !is_covered && !refuses && may_refuse && now.since(since) >= PATIENCE_MS {
+            self.update_expired_lease(now, false, false);
+        } else if !is_covered && !rejects_writes && may_refuse && now.since(since) >= WRITE_WAIT_MS {
             log::warn!(
                 "Writes are refused: this master may have been replaced, as too few of its sentinels and replicas are in \
                  reach. If they are gone for good, 'FAILOVER LEASE OFF' lets it go on."
             );
-            self.hang_up_on_held();
-            self.set_lapse(now, false, true);
+            self.close_held_writers();
+            self.update_expired_lease(now, false, true);
         }
     }
 
     /// A replica is connected, but does not tell that it has a change for which a client waits.
-    fn is_ack_overdue(&self, now: Millis) -> bool {
+    fn is_lease_ack_late(&self, now: Millis) -> bool {
         let lease = &self.replication.lease;
-        !lease.held.is_empty() && now.since(lease.held_since) >= PATIENCE_MS
+        !lease.held.is_empty() && now.since(lease.held_since) >= WRITE_WAIT_MS
     }
 
     /// Writes that wait run now, or are refused now.
-    fn set_lapse(&mut self, since: Millis, is_covered: bool, refuses: bool) {
-        if let Some(lapse) = &mut self.replication.lease.lapse {
-            (lapse.since, lapse.is_covered, lapse.refuses) = (since, is_covered, refuses);
+    fn update_expired_lease(&mut self, since: Millis, is_covered: bool, rejects_writes: bool) {
+        if let Some(expired) = &mut self.replication.lease.expired {
+            (expired.since, expired.is_covered, expired.rejects_writes) = (since, is_covered, rejects_writes);
         }
-        self.exec.set_flag(SlowPathFlags::LEASE, refuses);
-        if (is_covered || refuses) && self.replication.lease.held.is_empty() {
+        self.exec.set_flag(SlowPathFlags::LEASE, rejects_writes);
+        if (is_covered || rejects_writes) && self.replication.lease.held.is_empty() {
             self.unpause_clients(PausePurpose::Lease);
         }
         self.refresh_hide_expired();
     }
 
-    fn end_lapse(&mut self) {
-        if self.replication.lease.lapse.is_none() && !self.pause.is_on_for(PausePurpose::Lease) {
+    fn clear_expired_lease(&mut self) {
+        if self.replication.lease.expired.is_none() && !self.pause.is_on_for(PausePurpose::Lease) {
             return;
         }
-        if self.replication.lease.lapse.take().is_some_and(|lapse| lapse.refuses || lapse.is_covered) {
+        if self.replication.lease.expired.take().is_some_and(|expired| expired.rejects_writes || expired.is_covered) {
             log::info!("Writes go on as before.");
         }
-        self.let_held_go();
+        self.release_held_writers();
         self.exec.set_flag(SlowPathFlags::LEASE, false);
         self.unpause_clients(PausePurpose::Lease);
         self.refresh_hide_expired();
     }
 
     /// Has replicas tell how far they are. Who has all up to the offset that is returned has read it from now on.
-    fn mark_stream(&mut self) -> u64 {
-        self.ask_for_acks();
-        let mark = self.replication.backlog.offset();
+    fn probe_replicas(&mut self) -> u64 {
+        self.request_replica_acks();
+        let probe_offset = self.replication.backlog.offset();
         // What a replica tells is where it stood before the request.
-        self.ask_for_acks();
+        self.request_replica_acks();
         self.serve_replicas();
-        mark
+        probe_offset
     }
 
     /// Whether every replica that could take over has so much of the stream.
-    fn heirs_have(&self, offset: u64) -> bool {
-        let Some(heirs) = self.replication.lease.core.candidates() else { return false };
-        if heirs.is_empty() {
+    fn candidates_have_acked(&self, offset: u64) -> bool {
+        let Some(candidates) = self.replication.lease.core.candidates() else { return false };
+        if candidates.is_empty() {
             return true;
         }
-        let there = self.replicas().filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
+        let acked = self.replicas().filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
         // A sentinel names a replica by its announced address; one of release 0.1.0 by the IP address of that name.
         let names = |(peer, host, port): (&Peer, String, i64)| {
             let client = self.replication.master.peer(peer.id).and_then(|peer| self.clients.get(peer.slot as usize));
@@ -299,8 +300,8 @@ impl Server {
             let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
             by_ip.into_iter().chain([format!("{host}:{port}")])
         };
-        let there: Vec<String> = there.flat_map(names).collect();
-        heirs.iter().all(|heir| there.contains(heir))
+        let acked: Vec<String> = acked.flat_map(names).collect();
+        candidates.iter().all(|candidate| acked.contains(candidate))
     }
 
     /// Before replies leave: those of changes stay if the lease has run out meanwhile.
@@ -314,89 +315,93 @@ impl Server {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() || lease.core.is_on_time(now()) {
             lease.writers.clear();
-            self.let_held_go();
+            self.release_held_writers();
             return;
         }
         if !lease.writers.is_empty() {
-            self.keep_back();
-            if self.heirs_have(self.replication.lease.owed) {
-                return self.let_held_go();
+            self.move_writers_to_held();
+            if self.candidates_have_acked(self.replication.lease.held_offset) {
+                return self.release_held_writers();
             }
             // Nobody changes anything before that is settled, or it never would be.
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
-            self.mark_stream();
-        } else if self.heirs_have(self.replication.lease.owed) {
-            self.let_held_go();
-            if self.replication.lease.lapse.as_ref().is_none_or(|lapse| lapse.is_covered) {
+            self.probe_replicas();
+        } else if self.candidates_have_acked(self.replication.lease.held_offset) {
+            self.release_held_writers();
+            if self.replication.lease.expired.as_ref().is_none_or(|expired| expired.is_covered) {
                 self.unpause_clients(PausePurpose::Lease);
             }
             return;
         }
-        self.leave_out_held();
+        self.exclude_held_writers();
     }
 
     /// The same in the middle of a script that takes long. Sentinels cannot renew the lease meanwhile, so it is soon late, and
     /// what lets replies go is that replicas have the changes, as they tell each second without being asked.
-    pub(in crate::server) fn hold_writers_beside_script(&mut self) {
+    pub(in crate::server) fn hold_writers_during_script(&mut self) {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() {
             return;
         }
         if lease.core.is_on_time(now()) {
             lease.writers.clear();
-            return self.let_held_go();
+            return self.release_held_writers();
         }
-        self.keep_back();
-        if self.heirs_have(self.replication.lease.owed) {
-            return self.let_held_go();
+        self.move_writers_to_held();
+        if self.candidates_have_acked(self.replication.lease.held_offset) {
+            return self.release_held_writers();
         }
-        self.leave_out_held();
+        self.exclude_held_writers();
     }
 
-    fn keep_back(&mut self) {
+    fn move_writers_to_held(&mut self) {
         let lease = &mut self.replication.lease;
         if lease.writers.is_empty() {
             return;
         }
         lease.held.append(&mut lease.writers);
         lease.held_since = now();
-        self.replication.lease.owed = self.replication.changed_upto();
+        self.replication.lease.held_offset = self.replication.last_write_offset();
     }
 
     /// Of all replies that are about to leave, those that are held back do not.
-    fn leave_out_held(&mut self) {
+    fn exclude_held_writers(&mut self) {
         self.release_replies();
         let all = self.clients.take_writers();
         for slot in all {
-            let who = self.clients.get(slot as usize).map(|client| client.reference(slot as usize));
-            if who.is_some_and(|who| !self.replication.lease.held.contains(&who)) {
+            let client_ref = self.clients.get(slot as usize).map(|client| client.reference(slot as usize));
+            if client_ref.is_some_and(|client_ref| !self.replication.lease.held.contains(&client_ref)) {
                 self.clients.requeue_write(slot as usize);
             }
         }
     }
 
-    fn let_held_go(&mut self) {
-        for who in std::mem::take(&mut self.replication.lease.held) {
-            if self.clients.find(who).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
-                self.clients.requeue_write(who.slot as usize);
+    fn release_held_writers(&mut self) {
+        for client_ref in std::mem::take(&mut self.replication.lease.held) {
+            if self.clients.find(client_ref).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING)) {
+                self.clients.requeue_write(client_ref.slot as usize);
             }
         }
     }
 
     /// Ends the connections of those who would hear of changes that may be lost.
-    fn hang_up_on_held(&mut self) {
+    fn close_held_writers(&mut self) {
         let held = std::mem::take(&mut self.replication.lease.held);
-        let there: Vec<_> = held.into_iter().filter(|who| self.clients.find(*who).is_some()).collect();
-        if !there.is_empty() {
-            log::warn!("Connections that would hear of changes which may be lost are closed: {}.", there.len());
+        let connected: Vec<_> =
+            held.into_iter().filter(|client_ref| self.clients.find(*client_ref).is_some()).collect();
+        if !connected.is_empty() {
+            log::warn!("Connections that would hear of changes which may be lost are closed: {}.", connected.len());
         }
-        there.iter().for_each(|who| self.clients.close_asap(who.slot as usize));
+        connected.iter().for_each(|client_ref| self.clients.close_asap(client_ref.slot as usize));
     }
 
     /// This client will hear of a change.
-    pub(in crate::server) fn note_leased_writer(&mut self, client: ClientRef) {
+    pub(in crate::server) fn record_leased_writer(&mut self, client: ClientRef) {
         let lease = &mut self.replication.lease;
-        if lease.writers.last() != Some(&client) && !lease.keeps_silent() && !lease.sentinels.contains(&client) {
+        if lease.writers.last() != Some(&client)
+            && !lease.suppresses_propagation()
+            && !lease.sentinels.contains(&client)
+        {
             lease.writers.push(client);
         }
     }

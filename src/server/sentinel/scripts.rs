@@ -86,7 +86,7 @@ fn start(script: &Script) -> std::io::Result<Child> {
 }
 
 /// The exit code, and the number of the signal that has ended it.
-fn end_of(status: ExitStatus) -> (i32, i32) {
+fn code_and_signal(status: ExitStatus) -> (i32, i32) {
     (status.code().unwrap_or(0), status.signal().unwrap_or(0))
 }
 
@@ -99,19 +99,19 @@ impl Server {
     }
 
     /// Notes who has ended, ends who takes too long, and starts who may.
-    pub(super) fn look_at_scripts(&mut self) {
+    pub(super) fn poll_sentinel_scripts(&mut self) {
         let now = self.mono_ms();
         let Some(node) = self.sentinel.as_mut().filter(|node| !node.scripts.queue.is_empty()) else { return };
-        let (longest, delay) = (node.core.times.script_max_runtime, node.core.times.script_retry_delay);
+        let (max_runtime, delay) = (node.core.times.script_max_runtime, node.core.times.script_retry_delay);
         let mut events = Vec::new();
-        node.scripts.queue.retain_mut(|job| job.look(now, longest, delay, &mut events));
+        node.scripts.queue.retain_mut(|job| job.poll(now, max_runtime, delay, &mut events));
         let mut free = RUNNING_MAX.saturating_sub(node.scripts.running());
         node.scripts.queue.retain_mut(|job| {
             let may_run = free > 0 && job.child.is_none() && job.at <= now;
             free -= usize::from(may_run);
             !may_run || job.start(now, &mut events)
         });
-        events.iter().for_each(|event| self.tell_event(event));
+        events.iter().for_each(|event| self.emit_sentinel_event(event));
     }
 }
 
@@ -134,13 +134,13 @@ impl Job {
     }
 
     /// Whether it stays in the queue.
-    fn look(&mut self, now: Millis, longest: i64, delay: i64, events: &mut Vec<Event>) -> bool {
+    fn poll(&mut self, now: Millis, max_runtime: i64, delay: i64, events: &mut Vec<Event>) -> bool {
         let Some(child) = &mut self.child else { return true };
         let (path, pid) = (&self.script.path, child.id());
         let status = match child.try_wait() {
             Ok(Some(status)) => status,
             Ok(None) => {
-                if now.since(self.at) > longest {
+                if now.since(self.at) > max_runtime {
                     events.push(event(Level::Warning, "-script-timeout", format!("{path} {pid}")));
                     // It has not been waited for, so the id is its own still.
                     if let Err(error) = child.kill() {
@@ -155,14 +155,14 @@ impl Job {
             }
         };
         self.child = None;
-        let (code, signal) = end_of(status);
+        let (code, signal) = code_and_signal(status);
         events.push(event(Level::Debug, "-script-child", format!("{pid} {code} {signal}")));
-        let fails_for_now = signal != 0 || code == 1;
-        if fails_for_now && self.tries < TRIES_MAX {
+        let is_retryable = signal != 0 || code == 1;
+        if is_retryable && self.tries < TRIES_MAX {
             self.at = now.plus(delay << (self.tries - 1));
             return true;
         }
-        if fails_for_now || code != 0 {
+        if is_retryable || code != 0 {
             events.push(event(Level::Warning, "-script-error", format!("{path} {signal} {code}")));
         }
         false

@@ -59,7 +59,7 @@ pub fn judged(loader: Loader, file: Option<PathBuf>, mode: Mode) -> Source {
     open::judge_names(&mut loaded, mode);
     says::judge_modules(&mut loaded);
     if mode == Mode::Sentinel {
-        sentinel::judge(&mut loaded);
+        sentinel::validate(&mut loaded);
     }
     let place = match enter_dir(&mut loaded.config) {
         Err(reason) => Err(("dir", reason)),

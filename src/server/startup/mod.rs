@@ -216,7 +216,7 @@ fn come_up(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> R
 
 /// The same for a sentinel, which has no data to load.
 fn watch_masters(srv: &mut Server) -> Result<(), Refusal> {
-    srv.begin_to_watch()?;
+    srv.start_sentinel()?;
     bind_processors(&srv.config);
     says::ready(srv);
     tell_manager("STATUS=Ready to accept connections\nREADY=1\n");

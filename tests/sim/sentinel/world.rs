@@ -14,7 +14,7 @@ use redstart::base::quote;
 use redstart::base::rng::Rng;
 use redstart::resp::ReplyBuf;
 use redstart::sentinel::lease_command::LeaseCommand;
-use redstart::sentinel::{Action, Address, Facts, Fate, Level, LinkId, Sentinel, config_file, hello_sender};
+use redstart::sentinel::{Action, Address, Facts, Level, LinkEvent, LinkId, Sentinel, config_file, hello_sender};
 
 use super::checks::Ledger;
 use super::server::{PORT, Server, View};
@@ -164,7 +164,7 @@ impl World {
         };
         for number in 0..sentinels {
             let core = world.new_sentinel(servers + number);
-            let disk = core.lines();
+            let disk = core.config_lines();
             world.sentinels.push(SimSentinel { core, is_up: true, disk, links: BTreeMap::new(), log: Vec::new() });
             let delay = world.rng.below(TICK as u64) as i64;
             world.schedule(delay, Event::Tick(number, 0));
@@ -191,7 +191,7 @@ impl World {
     }
 
     pub fn facts(&self) -> Facts {
-        Facts { now: Millis(self.now), wall: Millis(self.now), is_program: |_| true }
+        Facts { now: Millis(self.now), wall: Millis(self.now), is_executable: |_| true }
     }
 
     /// From now on no clock is right, by 1.5 % at most.
@@ -273,9 +273,9 @@ impl World {
                     let conn = self.sentinels[number].links[&link];
                     self.transmit(conn, false, |conn| Event::Request { conn, words });
                 }
-                Action::LookUp(host) => panic!("no name is used here: {host}"),
-                Action::Save { .. } => self.sentinels[number].disk = self.sentinels[number].core.lines(),
-                Action::Tell(event) => {
+                Action::Resolve(host) => panic!("no name is used here: {host}"),
+                Action::Save { .. } => self.sentinels[number].disk = self.sentinels[number].core.config_lines(),
+                Action::Emit(event) => {
                     if event.level > Level::Debug {
                         self.log_sentinel(number, format!("{} {}", event.name, event.text));
                     }
@@ -376,7 +376,7 @@ impl World {
             }
             Event::Connected { conn } => {
                 let (link, to) = (self.conns[conn].link, self.conns[conn].to);
-                let link_event = Fate::Up { remote: ip(to), local: ip(machine) };
+                let link_event = LinkEvent::Up { remote: ip(to), local: ip(machine) };
                 self.notify_sentinel(conn, |core, facts| core.on_link(facts, link, link_event));
             }
             Event::Broken { conn } => self.break_off(conn),
@@ -405,7 +405,7 @@ impl World {
             self.conns[conn].is_open = false;
             let number = from - self.servers.len();
             self.sentinels[number].links.remove(&link);
-            self.apply(number, |core, facts| core.on_link(facts, link, Fate::Down("broken".to_string())));
+            self.apply(number, |core, facts| core.on_link(facts, link, LinkEvent::Down("broken".to_string())));
         }
     }
 
@@ -539,7 +539,7 @@ impl World {
         match words[0].to_ascii_uppercase().as_slice() {
             b"PING" => reply.status("PONG"),
             b"PUBLISH" => {
-                self.apply(number, |core, facts| core.on_greeting(facts, &words[2]));
+                self.apply(number, |core, facts| core.on_hello(facts, &words[2]));
                 reply.int(1);
             }
             b"SENTINEL" if words[1] == b"DOCTOR" => reply.bulk(b"A failover would succeed."),
@@ -694,12 +694,12 @@ impl World {
         let mut core = Sentinel::new(RunId::random(&mut self.rng), self.rng.next_u64());
         let mut lines: Vec<Vec<Vec<u8>>> =
             self.sentinels[number].disk.iter().map(|line| quote::split_args(line).unwrap().split_off(1)).collect();
-        lines.sort_by_key(|words| config_file::turn(words));
+        lines.sort_by_key(|words| config_file::load_phase(words));
         let facts = self.facts_of(machine);
         for words in lines {
             core.read_line(&facts, &words).unwrap();
         }
-        assert_eq!(sorted(core.lines()), sorted(self.sentinels[number].disk.clone()));
+        assert_eq!(sorted(core.config_lines()), sorted(self.sentinels[number].disk.clone()));
         self.begin(number, core);
     }
 
@@ -713,7 +713,7 @@ impl World {
         self.ledger.is_forgotten |= others.into_iter().any(|(_, other)| Some(epoch(other)) != last);
         self.ledger.forget_votes(number);
         let core = self.new_sentinel(self.machine(number));
-        self.sentinels[number].disk = core.lines();
+        self.sentinels[number].disk = core.config_lines();
         self.begin(number, core);
     }
 

@@ -30,9 +30,9 @@ pub(super) fn change_replid(srv: &mut Server, call: &mut Call<'_>) -> CmdResult 
 }
 
 pub(super) fn replicate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    if srv.replication.is_fed() {
+    if srv.replication.is_propagating() {
         let request: Vec<&[u8]> = call.args.from(2).collect();
-        srv.feed_own(&request);
+        srv.feed_control_command(&request);
     }
     call.reply.ok();
     Ok(())

@@ -176,7 +176,7 @@ impl Server {
             AppendFsync::Always => {
                 let syncs = !(self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some());
                 let alone = self.waiting_clients() >= aof.flights.pace.crowd();
-                (syncs && !alone && !self.replication.is_fed() && aof.journal.is_unbroken()).then_some(true)
+                (syncs && !alone && !self.replication.is_propagating() && aof.journal.is_unbroken()).then_some(true)
             }
             AppendFsync::Everysec => (self.bio.pending(Kind::Fsync) > 0).then_some(false),
             AppendFsync::No => None,

@@ -188,7 +188,7 @@ impl Server {
     /// master has.
     pub(in crate::server) fn write_first_base(&mut self) -> Result<(), String> {
         let is_elsewhere = self.persistence.aof.owed != Owed::Nothing
-            && self.replication.follow.as_ref().is_some_and(|follow| follow.is_up());
+            && self.replication.replica_state.as_ref().is_some_and(|follow| follow.is_up());
         let rdb = self.config.aof_use_rdb_preamble;
         let write = |srv: &Server, base: &Path| {
             Snapshot::of(srv).write_base(base, |_| notify::extend_timeout()).map_err(|error| error.to_string())

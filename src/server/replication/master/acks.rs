@@ -18,30 +18,30 @@ use crate::server::persistence::aof::Point;
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
-const NO_FILE: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+const AOF_DISABLED: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
 /// A client that waits for replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiter {
-    who: ClientRef,
-    need: Need,
+    client_ref: ClientRef,
+    condition: WaitCondition,
     deadline: Option<Millis>,
 }
 
 /// What it waits for.
 #[derive(Clone, Copy, Debug)]
-struct Need {
+struct WaitCondition {
     /// In the stream.
     offset: u64,
     replicas: i64,
-    disk: Option<Disk>,
+    disk: Option<LocalFsync>,
 }
 
 /// WAITAOF: a wait for this server's own disk as well.
 #[derive(Clone, Copy, Debug)]
-struct Disk {
+struct LocalFsync {
     /// In the history of the append only file.
-    point: Point,
+    aof_offset: Point,
     needed: bool,
 }
 
@@ -65,8 +65,8 @@ impl Server {
         let replicas = num::parse_i64(call.arg(1)).ok_or(NOT_AN_INTEGER)?;
         let deadline = timeout_millis(call.arg(2), self.clock.steady())?;
         // Whoever made a change, this client may have seen it, or have made it by another connection.
-        let offset = self.replication.changed_upto();
-        self.wait_for(call, Need { offset, replicas, disk: None }, deadline)
+        let offset = self.replication.last_write_offset();
+        self.block_for_acks(call, WaitCondition { offset, replicas, disk: None }, deadline)
     }
 
     /// WAITAOF: the local part is this server's own append only file.
@@ -87,43 +87,47 @@ impl Server {
         }
         let deadline = timeout_millis(call.arg(3), self.clock.steady())?;
         if local > 0 && !self.persistence.aof.is_on() {
-            return Err(CmdError::Fixed(NO_FILE));
+            return Err(CmdError::Fixed(AOF_DISABLED));
         }
-        let offset = self.replication.changed_upto();
-        let disk = Some(Disk { point: self.persistence.aof.here(), needed: local > 0 });
-        self.wait_for(call, Need { offset, replicas, disk }, deadline)
+        let offset = self.replication.last_write_offset();
+        let disk = Some(LocalFsync { aof_offset: self.persistence.aof.here(), needed: local > 0 });
+        self.block_for_acks(call, WaitCondition { offset, replicas, disk }, deadline)
     }
 
-    fn wait_for(&mut self, call: &mut Call<'_>, need: Need, deadline: Option<Millis>) -> CmdResult {
-        let who = call.caller.client;
-        if self.is_met(&need) || call.caller.origin != Origin::Client {
-            self.answer(&need, call.reply);
+    fn block_for_acks(&mut self, call: &mut Call<'_>, condition: WaitCondition, deadline: Option<Millis>) -> CmdResult {
+        let client_ref = call.caller.client;
+        if self.is_wait_satisfied(&condition) || call.caller.origin != Origin::Client {
+            self.write_wait_reply(&condition, call.reply);
             return Ok(());
         }
-        let slot = who.slot as usize;
+        let slot = client_ref.slot as usize;
         self.clients.park(slot);
         let master = &mut self.replication.master;
-        master.waiters.push(Waiter { who, need, deadline });
+        master.waiters.push(Waiter { client_ref, condition, deadline });
         master.wants_acks = true;
         Ok(())
     }
 
     /// How many replicas have it, and whether the disk does.
-    fn have(&self, need: &Need) -> (i64, bool) {
+    fn wait_progress(&self, condition: &WaitCondition) -> (i64, bool) {
         let all = &self.replication.replicas;
-        let replicas = if need.disk.is_some() { all.count_disk_acks(need.offset) } else { all.count_acks(need.offset) };
+        let replicas = if condition.disk.is_some() {
+            all.count_disk_acks(condition.offset)
+        } else {
+            all.count_acks(condition.offset)
+        };
         let replicas = replicas as i64;
-        (replicas, need.disk.is_some_and(|disk| self.persistence.aof.holds(disk.point)))
+        (replicas, condition.disk.is_some_and(|disk| self.persistence.aof.holds(disk.aof_offset)))
     }
 
-    fn is_met(&self, need: &Need) -> bool {
-        let (replicas, on_disk) = self.have(need);
-        replicas >= need.replicas && need.disk.is_none_or(|disk| on_disk || !disk.needed)
+    fn is_wait_satisfied(&self, condition: &WaitCondition) -> bool {
+        let (replicas, on_disk) = self.wait_progress(condition);
+        replicas >= condition.replicas && condition.disk.is_none_or(|disk| on_disk || !disk.needed)
     }
 
-    fn answer(&self, need: &Need, reply: &mut crate::resp::ReplyBuf) {
-        let (replicas, on_disk) = self.have(need);
-        if need.disk.is_some() {
+    fn write_wait_reply(&self, condition: &WaitCondition, reply: &mut crate::resp::ReplyBuf) {
+        let (replicas, on_disk) = self.wait_progress(condition);
+        if condition.disk.is_some() {
             reply.array(2);
             reply.int(i64::from(on_disk));
         }
@@ -135,7 +139,7 @@ impl Server {
         let now = self.clock.steady();
         let id = self.clients[slot].id.0;
         let mut ack = self.replication.replicas.ack(id, acked, now);
-        if ack == Ack::LookAfterChild {
+        if ack == Ack::CheckChild {
             self.reap_child();
             ack = self.replication.replicas.ack(id, acked, now);
         }
@@ -146,104 +150,104 @@ impl Server {
     }
 
     /// Part of `before_sleep`: ends waits that are met, and has replicas told that somebody waits.
-    pub(super) fn look_at_acks(&mut self) {
+    pub(super) fn process_replica_acks(&mut self) {
         if self.replication.master.wants_acks && !self.pause.is_on() {
             self.replication.master.wants_acks = false;
-            self.ask_for_acks();
+            self.request_replica_acks();
         }
-        let disk_waits = self.replication.master.waiters.iter().any(|waiter| waiter.need.disk.is_some());
+        let disk_waits = self.replication.master.waiters.iter().any(|waiter| waiter.condition.disk.is_some());
         if disk_waits && self.persistence.aof.is_on() {
             self.hear_of_syncs();
         }
         if std::mem::take(&mut self.replication.master.acked) || disk_waits {
-            self.end_met_waits();
+            self.unblock_satisfied_waiters();
             self.tick_failover();
             self.continue_shutdown();
         }
     }
 
     /// `REPLCONF GETACK *`, as a part of the stream.
-    pub fn ask_for_acks(&mut self) {
-        if !self.replication.replicas.is_empty() && self.replication.is_fed() {
-            self.feed_own(&[b"REPLCONF", b"GETACK", b"*"]);
+    pub fn request_replica_acks(&mut self) {
+        if !self.replication.replicas.is_empty() && self.replication.is_propagating() {
+            self.feed_control_command(&[b"REPLCONF", b"GETACK", b"*"]);
         }
     }
 
-    fn end_met_waits(&mut self) {
+    fn unblock_satisfied_waiters(&mut self) {
         let met: Vec<ClientRef> = {
             let waiters = self.replication.master.waiters.iter();
-            waiters.filter(|waiter| self.is_met(&waiter.need)).map(|waiter| waiter.who).collect()
+            waiters.filter(|waiter| self.is_wait_satisfied(&waiter.condition)).map(|waiter| waiter.client_ref).collect()
         };
-        met.into_iter().for_each(|who| {
-            self.end_ack_wait(who, UnblockReason::Timeout);
+        met.into_iter().for_each(|client_ref| {
+            self.end_ack_wait(client_ref, UnblockReason::Timeout);
         });
         if !self.persistence.aof.is_on() {
-            let needs = |waiter: &&Waiter| waiter.need.disk.is_some_and(|disk| disk.needed);
+            let needs = |waiter: &&Waiter| waiter.condition.disk.is_some_and(|disk| disk.needed);
             let lost: Vec<ClientRef> =
-                self.replication.master.waiters.iter().filter(needs).map(|waiter| waiter.who).collect();
-            lost.into_iter().for_each(|who| {
-                self.end_wait(who, Some(NO_FILE.as_bytes()));
+                self.replication.master.waiters.iter().filter(needs).map(|waiter| waiter.client_ref).collect();
+            lost.into_iter().for_each(|client_ref| {
+                self.finish_ack_wait(client_ref, Some(AOF_DISABLED.as_bytes()));
             });
         }
     }
 
     /// Part of the timers.
-    pub fn end_overdue_acks(&mut self) {
+    pub fn time_out_ack_waits(&mut self) {
         if self.replication.master.waiters.is_empty() {
             return;
         }
         let now = self.clock.steady();
         let waiters = self.replication.master.waiters.iter();
-        let over = waiters.filter(|waiter| waiter.deadline.is_some_and(|at| at <= now));
-        let over: Vec<ClientRef> = over.map(|waiter| waiter.who).collect();
-        over.into_iter().for_each(|who| {
-            self.end_ack_wait(who, UnblockReason::Timeout);
+        let timed_out = waiters.filter(|waiter| waiter.deadline.is_some_and(|at| at <= now));
+        let timed_out: Vec<ClientRef> = timed_out.map(|waiter| waiter.client_ref).collect();
+        timed_out.into_iter().for_each(|client_ref| {
+            self.end_ack_wait(client_ref, UnblockReason::Timeout);
         });
     }
 
-    fn take_waiter(&mut self, who: ClientRef) -> Option<Waiter> {
+    fn take_waiter(&mut self, client_ref: ClientRef) -> Option<Waiter> {
         let waiters = &mut self.replication.master.waiters;
-        let at = waiters.iter().position(|waiter| waiter.who == who)?;
+        let at = waiters.iter().position(|waiter| waiter.client_ref == client_ref)?;
         let waiter = waiters.remove(at);
-        if self.clients.find_any(who).is_some() {
-            self.clients.unpark(who.slot as usize);
+        if self.clients.find_any(client_ref).is_some() {
+            self.clients.unpark(client_ref.slot as usize);
         }
         Some(waiter)
     }
 
     /// Ends a client's wait with what there is by now, or with an error. `false`: it did not wait here.
-    pub fn end_ack_wait(&mut self, who: ClientRef, why: UnblockReason) -> bool {
-        self.end_wait(who, (why == UnblockReason::Error).then_some(UNBLOCKED))
+    pub fn end_ack_wait(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
+        self.finish_ack_wait(client_ref, (why == UnblockReason::Error).then_some(UNBLOCKED))
     }
 
     /// This server is to be a replica: nothing that was written here is told to replicas any more, and what comes back
     /// from them is about another stream.
     pub fn end_ack_waits_for_new_role(&mut self) {
         for waiter in self.replication.master.waiters.clone() {
-            self.end_wait(waiter.who, Some(ROLE_CHANGED));
-            if let Some(client) = self.clients.find(waiter.who) {
+            self.finish_ack_wait(waiter.client_ref, Some(ROLE_CHANGED));
+            if let Some(client) = self.clients.find(waiter.client_ref) {
                 client.flags.set(Flags::CLOSE_AFTER_REPLY);
             }
         }
     }
 
-    fn end_wait(&mut self, who: ClientRef, error: Option<&[u8]>) -> bool {
-        let Some(waiter) = self.take_waiter(who) else { return false };
-        self.reply_to_blocked(who.slot as usize, |srv, reply| match error {
+    fn finish_ack_wait(&mut self, client_ref: ClientRef, error: Option<&[u8]>) -> bool {
+        let Some(waiter) = self.take_waiter(client_ref) else { return false };
+        self.reply_to_blocked(client_ref.slot as usize, |srv, reply| match error {
             Some(error) => {
                 reply.error(error);
                 srv.stats.count_error(error);
             }
-            None => srv.answer(&waiter.need, reply),
+            None => srv.write_wait_reply(&waiter.condition, reply),
         });
-        self.blocking.resume(who);
+        self.blocking.resume(client_ref);
         true
     }
 
     /// Forgets the wait of a client that goes away.
     pub fn drop_ack_wait(&mut self, slot: usize) {
-        let who = self.clients[slot].reference(slot);
-        self.take_waiter(who);
+        let client_ref = self.clients[slot].reference(slot);
+        self.take_waiter(client_ref);
     }
 
     /// Whether `min-replicas-to-write` are in reach.
@@ -253,7 +257,7 @@ impl Server {
 
     /// Replicas that were heard within `min-replicas-max-lag`.
     pub fn good_replicas(&self) -> usize {
-        self.replication.replicas.good(self.clock.steady(), i64::from(self.config.min_replicas_max_lag))
+        self.replication.replicas.count_good(self.clock.steady(), i64::from(self.config.min_replicas_max_lag))
     }
 
     pub fn refresh_min_replicas(&mut self) {

@@ -4,7 +4,7 @@
 //! backlog that nobody needs, children that are due, the file that was made for replicas only. *Does not know:* when
 //! any of it is due, which `repl::Replicas` decides. *Counterpart in C Redis:* the master's half of `replicationCron`.
 
-use super::sync::say;
+use super::sync::log_line;
 use crate::base::ids::RunId;
 use crate::repl::master::PeerId;
 use crate::server::Server;
@@ -29,11 +29,11 @@ impl Server {
         }
         self.ping_replicas();
         let child = self.running_child();
-        let waiting: Vec<PeerId> = self.replication.replicas.kept_waiting(child).collect();
-        waiting.into_iter().for_each(|id| self.tell(id, b"\n"));
+        let waiting: Vec<PeerId> = self.replication.replicas.needing_keepalive(child).collect();
+        waiting.into_iter().for_each(|id| self.send_to_replica(id, b"\n"));
         let now = self.clock.steady();
         for (id, line) in self.replication.replicas.timed_out(now, self.config.repl_timeout, child) {
-            say(line);
+            log_line(line);
             self.close_peer(id);
         }
         self.expire_backlog();
@@ -44,15 +44,15 @@ impl Server {
 
     fn ping_replicas(&mut self) {
         let replication = &mut self.replication;
-        if replication.is_replica() || !replication.is_fed() {
+        if replication.is_replica() || !replication.is_propagating() {
             return;
         }
         let due = replication.replicas.ping_due(self.clock.steady(), self.config.repl_ping_replica_period);
         // A replica of 7.0.15 waits for exactly the offset at which its master has stopped.
-        let stands_still = replication.failover.holds_stream() && self.pause.is_on()
+        let is_stream_paused = replication.failover.holds_stream() && self.pause.is_on()
             || self.pause.is_on_for(PausePurpose::Failover) && self.cluster.is_some();
-        if due && !stands_still {
-            self.feed_own(&[b"PING"]);
+        if due && !is_stream_paused {
+            self.feed_control_command(&[b"PING"]);
         }
     }
 
@@ -65,16 +65,16 @@ impl Server {
         let (now, ttl) = (self.clock.steady(), self.config.repl_backlog_ttl);
         let line = replication.replicas.expire_backlog(now, ttl, &mut replication.ids, &mut replication.backlog, id);
         if let Some(line) = line {
-            say(line);
+            log_line(line);
             self.refresh_effect_mask();
         }
     }
 
     /// `rdb-del-sync-files`: where nothing is to be kept on disk, the file that replicas got does not stay.
     fn remove_sync_file(&mut self) {
-        let keeps_nothing = self.config.save.is_empty() && !self.config.appendonly;
+        let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
         let master = &mut self.replication.master;
-        if !self.config.rdb_del_sync_files || !keeps_nothing || !master.file_for_replicas {
+        if !self.config.rdb_del_sync_files || !no_persistence || !master.file_for_replicas {
             return;
         }
         if self.replication.replicas.any_syncing() || self.persistence.child.is_some() {

@@ -7,7 +7,7 @@ use crate::base::ids::RunId;
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::repl::ids::{self, Decision, Match, Request};
-use crate::repl::master::{AfterChild, Child, Config, Job, PeerId, Placement, SyncFacts, Target, begin_history};
+use crate::repl::master::{AfterChild, Child, Config, FullSyncPlan, Job, PeerId, SyncFacts, Target, create_backlog};
 use crate::repl::{Level, LogLine};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
@@ -17,7 +17,7 @@ use crate::server::persistence::Purpose;
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
 /// Writes what a core has to say.
-pub(in crate::server) fn say(line: LogLine) {
+pub(in crate::server) fn log_line(line: LogLine) {
     match line.level {
         Level::Debug => log::debug!("{}", line.text),
         Level::Notice => log::info!("{}", line.text),
@@ -38,12 +38,12 @@ impl Server {
             ));
         }
         if psync && call.args.opt(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover")) {
-            self.asked_to_take_over(call)?;
+            self.on_psync_failover(call)?;
         }
         let options = self.clients[slot].link.get_or_insert_default().options.clone();
         let facts = SyncFacts {
             failing_over: self.replication.failover.is_active(),
-            cut_off: self.replication.follow.as_ref().is_some_and(|follow| !follow.link.is_online()),
+            master_link_down: self.replication.replica_state.as_ref().is_some_and(|replica| !replica.link.is_online()),
             pending_output: self.clients[slot].output_len() > 0 || call.reply.len() > call.reply.sent,
         };
         if let Some(refusal) = facts.refusal(&options) {
@@ -51,30 +51,30 @@ impl Server {
         }
         let name = self.clients[slot].replica_name();
         log::info!("Replica {name} asks for synchronization");
-        if psync && self.try_partial(call, &name)? {
+        if psync && self.try_partial_resync(call, &name)? {
             return Ok(());
         }
         self.stats.sync_full += 1;
         if self.config.repl_disable_tcp_nodelay {
             self.clients[slot].stream.allow_delay();
         }
-        self.become_replica(slot);
+        self.register_replica_client(slot);
         let (id, now) = (self.clients[slot].id.0, self.clock.steady());
         self.replication.replicas.add_waiting(id, name, options, !psync, now);
-        self.begin_history();
-        self.place(id, call.reply);
+        self.ensure_backlog();
+        self.schedule_full_sync(id, call.reply);
         Ok(())
     }
 
-    fn become_replica(&mut self, slot: usize) {
-        let who = self.clients[slot].reference(slot);
+    fn register_replica_client(&mut self, slot: usize) {
+        let client_ref = self.clients[slot].reference(slot);
         self.clients[slot].flags.set(Flags::REPLICA);
-        self.replication.master.peers.push(who);
+        self.replication.master.peers.push(client_ref);
         self.update_client_memory(slot);
     }
 
     /// Whether the replica may go on where it was; if so, it does.
-    fn try_partial(&mut self, call: &mut Call<'_>, name: &str) -> Result<bool, CmdError> {
+    fn try_partial_resync(&mut self, call: &mut Call<'_>, name: &str) -> Result<bool, CmdError> {
         let Some(byte) = num::parse_i64(call.arg(2)) else {
             log::warn!("Replica {name} asks for synchronization but with a wrong offset");
             return Err(BAD_OFFSET);
@@ -82,7 +82,7 @@ impl Server {
         let request = Request { id: call.arg(1), byte };
         let replication = &mut self.replication;
         let decision = ids::decide(&request, &replication.ids, &replication.backlog);
-        decision.log(&request, name).into_iter().for_each(say);
+        decision.log(&request, name).into_iter().for_each(log_line);
         self.stats.sync_partial_err += u64::from(decision.is_failed_partial());
         let Decision::Continue { from, by, .. } = decision else { return Ok(false) };
         debug_assert!(matches!(by, Match::Current | Match::Second));
@@ -92,7 +92,7 @@ impl Server {
         call.reply.raw(ids::continue_line(replication.ids.id, options.psync2).as_bytes());
         let (id, now) = (call.caller.client.id.0, self.clock.steady());
         replication.replicas.add_continued(id, name.to_owned(), options, from, &mut replication.backlog, now);
-        self.become_replica(slot);
+        self.register_replica_client(slot);
         self.clients.schedule_write(slot);
         // Who waits has asked for acknowledgements when this one was not there.
         let master = &mut self.replication.master;
@@ -101,11 +101,11 @@ impl Server {
     }
 
     /// A stream that nobody kept begins.
-    fn begin_history(&mut self) {
+    fn ensure_backlog(&mut self) {
         let id = RunId::random(&mut self.ks.rng);
         let replication = &mut self.replication;
-        if let Some(line) = begin_history(&mut replication.ids, &mut replication.backlog, id) {
-            say(line);
+        if let Some(line) = create_backlog(&mut replication.ids, &mut replication.backlog, id) {
+            log_line(line);
             replication.feed.restart();
             self.refresh_effect_mask();
         }
@@ -126,21 +126,21 @@ impl Server {
             diskless: self.config.repl_diskless_sync,
             delay_secs: i64::from(self.config.repl_diskless_sync_delay),
             max_replicas: self.config.repl_diskless_sync_max_replicas as usize,
-            has_deadlines: self.ks.has_expiring_hashes(),
+            has_field_ttls: self.ks.has_expiring_hashes(),
         }
     }
 
     /// Finds the data set for a replica that has just asked; `reply` is where it can be answered.
-    fn place(&mut self, id: PeerId, reply: &mut ReplyBuf) {
+    fn schedule_full_sync(&mut self, id: PeerId, reply: &mut ReplyBuf) {
         let (child, config) = (self.running_child(), self.sync_config());
         let replication = &mut self.replication;
-        let (placement, lines) =
-            replication.replicas.place(id, child, &config, &replication.ids, &mut replication.backlog);
-        lines.into_iter().for_each(say);
-        match placement {
-            Placement::Joined { line, .. } => reply.raw(line.unwrap_or_default().as_bytes()),
-            Placement::Waits => {}
-            Placement::Start(job) => self.start_sync(&job),
+        let (plan, lines) =
+            replication.replicas.plan_full_sync(id, child, &config, &replication.ids, &mut replication.backlog);
+        lines.into_iter().for_each(log_line);
+        match plan {
+            FullSyncPlan::Joined { line, .. } => reply.raw(line.unwrap_or_default().as_bytes()),
+            FullSyncPlan::Waits => {}
+            FullSyncPlan::Start(job) => self.start_sync(&job),
         }
     }
 
@@ -150,8 +150,8 @@ impl Server {
             return;
         }
         let (child, config) = (self.running_child(), self.sync_config());
-        if let Some(job) = self.replication.replicas.due(self.clock.steady(), child, &config) {
-            say(job.log());
+        if let Some(job) = self.replication.replicas.due_job(self.clock.steady(), child, &config) {
+            log_line(job.log());
             self.start_sync(&job);
         }
     }
@@ -168,28 +168,28 @@ impl Server {
         if started.is_err() {
             let (ids, text) = replication.replicas.failed_to_start();
             log::warn!("BGSAVE for replication failed");
-            ids.into_iter().for_each(|id| self.end_refused(id, text));
+            ids.into_iter().for_each(|id| self.close_replica_with_error(id, text));
             return;
         }
-        let hard_to_read = self.ks.has_expiring_hashes();
-        if hard_to_read && !replication.master.told_of_old_readers {
+        let has_field_ttls = self.ks.has_expiring_hashes();
+        if has_field_ttls && !replication.master.warned_about_old_replicas {
             log::warn!(
                 "The data set holds hashes whose fields expire. Replicas older than Redis 7.4 or Valkey 9 cannot load it \
                  and will ask for it again and again."
             );
         }
-        replication.master.told_of_old_readers = hard_to_read;
+        replication.master.warned_about_old_replicas = has_field_ttls;
         // A snapshot that save points ask for is to stay; so is one that was made before.
         replication.master.file_for_replicas = job.target == Target::Disk;
         let lines = replication.replicas.started(job, &replication.ids, &mut replication.backlog);
         replication.feed.restart();
         for (id, line) in lines {
-            self.tell(id, line.as_bytes());
+            self.send_to_replica(id, line.as_bytes());
         }
     }
 
     /// Adds to what a replica is sent before anything else.
-    pub(super) fn tell(&mut self, id: PeerId, bytes: &[u8]) {
+    pub(super) fn send_to_replica(&mut self, id: PeerId, bytes: &[u8]) {
         let Some(peer) = self.replication.master.peer(id) else { return };
         if let Some(client) = self.clients.find(peer) {
             client.reply.raw(bytes);
@@ -197,8 +197,8 @@ impl Server {
         }
     }
 
-    fn end_refused(&mut self, id: PeerId, text: &str) {
-        self.tell(id, format!("-ERR {text}\r\n").as_bytes());
+    fn close_replica_with_error(&mut self, id: PeerId, text: &str) {
+        self.send_to_replica(id, format!("-ERR {text}\r\n").as_bytes());
         if let Some(peer) = self.replication.master.peer(id)
             && let Some(client) = self.clients.find(peer)
         {
@@ -215,24 +215,24 @@ impl Server {
 
     /// A child that may have written for replicas has ended.
     pub fn sync_child_done(&mut self, saved: bool, target: Target) {
-        self.end_pipe();
+        self.close_sync_pipe();
         let now = self.clock.steady();
         for (id, what, line) in self.replication.replicas.child_done(saved, target, now) {
-            say(line);
+            log_line(line);
             match what {
                 AfterChild::Fail | AfterChild::Close => self.close_peer(id),
-                AfterChild::SendFile => self.begin_file(id),
-                AfterChild::Streamed => self.tell(id, b""),
+                AfterChild::SendFile => self.start_rdb_file_transfer(id),
+                AfterChild::Streamed => self.send_to_replica(id, b""),
             }
         }
     }
 
     /// A replica that waited for the running child has gone: if nobody else wants what it writes, it may stop.
-    pub(super) fn child_lost_a_replica(&mut self, id: PeerId) {
+    pub(super) fn on_syncing_replica_lost(&mut self, id: PeerId) {
         let others = self.replication.replicas.another_waits(id);
         match self.running_child() {
             Child::Disk if !others && self.config.save.is_empty() => self.stop_save_child(),
-            Child::Sockets => self.leave_pipe(id),
+            Child::Sockets => self.remove_pipe_replica(id),
             _ => {}
         }
     }

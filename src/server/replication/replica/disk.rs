@@ -11,36 +11,36 @@ use crate::server::Server;
 use crate::server::persistence::aof::{Point, State};
 
 /// Marks that are kept; of more, those in between are left out.
-const MARKS: usize = 4096;
+const MAX_MARKS: usize = 4096;
 
 #[derive(Debug, Default)]
-pub(super) struct OnDisk {
+pub(super) struct FsyncTracker {
     marks: VecDeque<Mark>,
     /// The offset up to which the master wanted to know, when it was not on disk yet.
-    asked: Option<u64>,
+    pending_ack: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     /// In the history of the append only file.
-    fed: Point,
+    aof_offset: Point,
     /// In the stream.
     offset: u64,
 }
 
-impl OnDisk {
-    fn note(&mut self, mark: Mark) {
-        let full = self.marks.len() >= MARKS;
+impl FsyncTracker {
+    fn record(&mut self, mark: Mark) {
+        let full = self.marks.len() >= MAX_MARKS;
         match self.marks.back_mut() {
-            Some(last) if last.fed == mark.fed || full => *last = mark,
+            Some(last) if last.aof_offset == mark.aof_offset || full => *last = mark,
             _ => self.marks.push_back(mark),
         }
     }
 
     /// The stream's offset up to which all is on disk, if that has become more.
-    fn reached(&mut self, holds: impl Fn(Point) -> bool) -> Option<u64> {
+    fn advance(&mut self, is_fsynced: impl Fn(Point) -> bool) -> Option<u64> {
         let mut reached = None;
-        while let Some(mark) = self.marks.front().filter(|mark| holds(mark.fed)) {
+        while let Some(mark) = self.marks.front().filter(|mark| is_fsynced(mark.aof_offset)) {
             reached = Some(mark.offset);
             self.marks.pop_front();
         }
@@ -50,55 +50,55 @@ impl OnDisk {
 
 impl Server {
     /// The stream has been applied, and fed to the append only file, up to here.
-    pub(super) fn note_applied(&mut self) {
-        let fed = self.persistence.aof.here();
-        if let Some(follow) = &mut self.replication.follow
+    pub(super) fn record_applied_offset(&mut self) {
+        let aof_offset = self.persistence.aof.here();
+        if let Some(replica) = &mut self.replication.replica_state
             && self.persistence.aof.is_on()
-            && let Some(offset) = follow.link.offset()
+            && let Some(offset) = replica.link.offset()
         {
-            follow.on_disk.note(Mark { fed, offset });
+            replica.on_disk.record(Mark { aof_offset, offset });
         }
     }
 
     /// REPLCONF GETACK.
-    pub(super) fn acknowledge(&mut self) {
+    pub(super) fn on_getack(&mut self) {
         let now = self.clock.steady();
-        if let Some(follow) = &mut self.replication.follow {
-            follow.link.send_ack(now);
-            follow.on_disk.asked = follow.link.offset().filter(|asked| follow.link.on_disk < Some(*asked));
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.link.send_ack(now);
+            replica.on_disk.pending_ack = replica.link.offset().filter(|offset| replica.link.on_disk < Some(*offset));
         }
-        self.carry_out_link();
+        self.run_master_link_actions();
     }
 
     /// Part of `before_sleep`: what has come to the disk meanwhile.
-    pub(in crate::server::replication) fn look_at_disk(&mut self) {
+    pub(in crate::server::replication) fn update_fsynced_repl_offset(&mut self) {
         let now = self.clock.steady();
-        let Some(follow) = &mut self.replication.follow else { return };
+        let Some(replica) = &mut self.replication.replica_state else { return };
         match self.persistence.aof.state() {
             State::On => {}
             State::WaitRewrite => return,
             State::Off => {
-                follow.on_disk = OnDisk::default();
-                follow.link.on_disk = None;
+                replica.on_disk = FsyncTracker::default();
+                replica.link.on_disk = None;
                 return;
             }
         }
-        if let Some(reached) = follow.on_disk.reached(|point| self.persistence.aof.holds(point)) {
-            follow.link.on_disk = Some(reached);
-            if follow.on_disk.asked.is_some_and(|asked| asked <= reached) {
-                follow.on_disk.asked = None;
-                follow.link.send_ack(now);
-                self.carry_out_link();
+        if let Some(reached) = replica.on_disk.advance(|point| self.persistence.aof.holds(point)) {
+            replica.link.on_disk = Some(reached);
+            if replica.on_disk.pending_ack.is_some_and(|offset| offset <= reached) {
+                replica.on_disk.pending_ack = None;
+                replica.link.send_ack(now);
+                self.run_master_link_actions();
             }
         }
     }
 
     /// Another data set takes the place of the one that is on disk.
-    pub(super) fn forget_on_disk(&mut self) {
+    pub(super) fn reset_fsynced_repl_offset(&mut self) {
         self.persistence.aof.leaves_history();
-        if let Some(follow) = &mut self.replication.follow {
-            follow.on_disk = OnDisk::default();
-            follow.link.on_disk = None;
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.on_disk = FsyncTracker::default();
+            replica.link.on_disk = None;
         }
     }
 }
@@ -108,20 +108,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stream_is_on_disk_as_far_as_the_file_is() {
-        let mut on_disk = OnDisk::default();
+    fn fsynced_repl_offset_follows_the_aof_offset() {
+        let mut on_disk = FsyncTracker::default();
         for (fed, offset) in [(10, 100), (20, 200), (20, 214), (30, 300)] {
-            on_disk.note(Mark { fed: Point(fed), offset });
+            on_disk.record(Mark { aof_offset: Point(fed), offset });
         }
         let upto = |end: u64| move |point: Point| point.0 <= end;
-        assert_eq!(on_disk.reached(upto(9)), None);
-        assert_eq!(on_disk.reached(upto(20)), Some(214), "a PING is on disk as soon as what stood before it");
-        assert_eq!(on_disk.reached(upto(29)), None);
-        assert_eq!(on_disk.reached(upto(35)), Some(300));
-        for at in 0..2 * MARKS as u64 {
-            on_disk.note(Mark { fed: Point(at), offset: at });
+        assert_eq!(on_disk.advance(upto(9)), None);
+        assert_eq!(on_disk.advance(upto(20)), Some(214), "a PING is on disk as soon as what stood before it");
+        assert_eq!(on_disk.advance(upto(29)), None);
+        assert_eq!(on_disk.advance(upto(35)), Some(300));
+        for at in 0..2 * MAX_MARKS as u64 {
+            on_disk.record(Mark { aof_offset: Point(at), offset: at });
         }
-        assert_eq!(on_disk.marks.len(), MARKS);
-        assert_eq!(on_disk.reached(upto(2 * MARKS as u64)), Some(2 * MARKS as u64 - 1));
+        assert_eq!(on_disk.marks.len(), MAX_MARKS);
+        assert_eq!(on_disk.advance(upto(2 * MAX_MARKS as u64)), Some(2 * MAX_MARKS as u64 - 1));
     }
 }

@@ -12,9 +12,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::base_copy::{self, BaseCopy};
-use super::examine::Examination;
-use super::from_link::FromLink;
-use super::{Way, seconds};
+use super::socket_reader::SocketPayloadReader;
+use super::validate::RdbValidator;
+use super::{LinkState, seconds};
 use crate::base::errors::reason;
 use crate::call::Effects;
 use crate::config::values::ReplDisklessLoad;
@@ -32,29 +32,29 @@ use crate::sys::{files, temp_files};
 const FILE_MODE: u32 = 0o644;
 
 /// A data set on its way into a file.
-pub(super) struct Receiving {
+pub(super) struct IncomingRdb {
     path: PathBuf,
     file: File,
     len: u64,
-    examination: Examination,
+    validator: RdbValidator,
 }
 
-impl Receiving {
-    pub fn take_in(&mut self, bytes: &[u8]) -> Result<(), String> {
+impl IncomingRdb {
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.file.write_all(bytes).map_err(|error| {
             let why = reason(&error);
             format!("Write error or short write writing to the DB dump file needed for MASTER <-> REPLICA synchronization: {why}")
         })?;
         self.len += bytes.len() as u64;
-        self.examination.grown(self.len);
+        self.validator.on_grown(self.len);
         Ok(())
     }
 
     /// All has come. `None`: it is still being read, or brought to disk.
-    pub fn look_whether_settled(&mut self) -> Option<Result<Examined, NotLoaded>> {
+    pub fn poll_complete(&mut self) -> Option<Result<Examined, NotLoaded>> {
         // Heard more than once, this changes nothing.
-        self.examination.whole(self.len);
-        self.examination.answer()
+        self.validator.on_complete(self.len);
+        self.validator.poll_result()
     }
 
     pub fn discard(self) {
@@ -68,7 +68,7 @@ impl Server {
         let target = self.diskless_target();
         super::write_log(&kind.log(target.is_some()));
         match target {
-            Some(target) => self.load_from_link(kind, target),
+            Some(target) => self.load_rdb_from_socket(kind, target),
             None => self.open_transfer_file(kind.size()),
         }
     }
@@ -80,7 +80,7 @@ impl Server {
             ReplDisklessLoad::OnEmptyDb => (self.ks.total_keys() == 0).then_some(Target::Place),
             ReplDisklessLoad::Swapdb => {
                 // What is here is an older state of the same history: as good as what a stale replica shows.
-                let link = self.replication.follow.as_ref().map(|follow| &follow.link);
+                let link = self.replication.replica_state.as_ref().map(|replica| &replica.link);
                 let same = link.and_then(|link| link.transfer_id()) == Some(self.replication.ids.id);
                 Some(Target::Spare { serve: same })
             }
@@ -90,10 +90,10 @@ impl Server {
     fn open_transfer_file(&mut self, size: Option<u64>) {
         // Whatever the configuration says of files: this one comes from elsewhere, and costs what is here.
         let options = ReadOptions { checksum: true, ..self.read_options(size) };
-        let opened = self.make_file(|path| Examination::begin(path, options, self.ks.databases));
-        let Some(follow) = &mut self.replication.follow else { return };
+        let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.databases));
+        let Some(replica) = &mut self.replication.replica_state else { return };
         match opened {
-            Ok(receiving) => follow.receiving = Some(receiving),
+            Ok(receiving) => replica.receiving = Some(receiving),
             Err(error) => {
                 let why = reason(&error);
                 self.transfer_failed(format!(
@@ -103,11 +103,14 @@ impl Server {
         }
     }
 
-    fn make_file(&self, examine: impl FnOnce(&Path) -> io::Result<Examination>) -> io::Result<Receiving> {
+    fn create_incoming_rdb(
+        &self,
+        start_validator: impl FnOnce(&Path) -> io::Result<RdbValidator>,
+    ) -> io::Result<IncomingRdb> {
         let path = self.temp_path(&format!("temp-{}.", seconds(self.clock.now())), std::process::id(), ".rdb");
         let file = temp_files::create(&path, FILE_MODE)?;
-        match examine(&path) {
-            Ok(examination) => Ok(Receiving { path, file, len: 0, examination }),
+        match start_validator(&path) {
+            Ok(validator) => Ok(IncomingRdb { path, file, len: 0, validator }),
             Err(error) => {
                 // Nothing stands in it.
                 let _ = std::fs::remove_file(&path);
@@ -117,65 +120,66 @@ impl Server {
     }
 
     pub(super) fn abort_transfer(&mut self) {
-        if let Some(receiving) = self.replication.follow.as_mut().and_then(|follow| follow.receiving.take()) {
+        if let Some(receiving) = self.replication.replica_state.as_mut().and_then(|replica| replica.receiving.take()) {
             receiving.discard();
         }
     }
 
     /// All has come. It is loaded when the look at it has come to its end as well.
     pub(super) fn end_transfer_file(&mut self) {
-        let Some(follow) = &mut self.replication.follow else { return };
-        if let Some(receiving) = &mut follow.receiving {
-            receiving.examination.whole(receiving.len);
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        if let Some(receiving) = &mut replica.receiving {
+            receiving.validator.on_complete(receiving.len);
         }
-        if let Way::Link(id) = follow.way {
+        if let LinkState::Link(id) = replica.link_state {
             self.links.hold(id);
         }
     }
 
     /// Part of each turn: whether the data set on its way is known to be good, or bad.
-    pub(in crate::server) fn look_at_examination(&mut self) {
-        let Some(follow) = &mut self.replication.follow else { return };
-        let Some(answer) = follow.receiving.as_ref().and_then(|receiving| receiving.examination.answer()) else {
+    pub(in crate::server) fn poll_rdb_validator(&mut self) {
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        let Some(result) = replica.receiving.as_ref().and_then(|receiving| receiving.validator.poll_result()) else {
             return;
         };
-        match answer {
-            Ok(examined) => self.load_received_file(&examined),
-            Err(why) => self.transfer_is_worthless(why),
+        match result {
+            Ok(validated) => self.load_received_file(&validated),
+            Err(why) => self.reject_received_rdb(why),
         }
-        self.carry_out_link();
+        self.run_master_link_actions();
         // The head of the stream may have come with the end of the data set.
-        self.show_input();
+        self.process_master_link_input();
     }
 
-    fn load_received_file(&mut self, examined: &Examined) {
-        let Some(receiving) = self.replication.follow.as_mut().and_then(|follow| follow.receiving.take()) else {
+    fn load_received_file(&mut self, validated: &Examined) {
+        let Some(receiving) = self.replication.replica_state.as_mut().and_then(|replica| replica.receiving.take())
+        else {
             return;
         };
-        let result = self.load_file_of_master(&receiving, examined);
+        let result = self.load_master_rdb(&receiving, validated);
         if result.is_err() {
             // The reason has been found; the file has nothing to add.
             let _ = std::fs::remove_file(&receiving.path);
         }
         let now = self.clock.steady();
-        if let Some(follow) = &mut self.replication.follow {
-            follow.link.on_load_result(now, result);
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.link.on_load_result(now, result);
         }
     }
 
-    fn load_file_of_master(&mut self, file: &Receiving, examined: &Examined) -> Result<Option<u32>, LoadError> {
+    fn load_master_rdb(&mut self, file: &IncomingRdb, validated: &Examined) -> Result<Option<u32>, LoadError> {
         let mut spare = Functions::default();
-        for code in &examined.libraries {
+        for code in &validated.libraries {
             self.load_saved_library(code, false, Some(&mut spare)).map_err(|error| {
                 let why = error.message().escape_ascii().to_string();
                 let text = format!("Failed loading a function library of the MASTER: {why}");
-                LoadError { why: LoadFailure::Damaged, text, old_data_kept: true }
+                LoadError { why: LoadFailure::Corrupt, text, old_data_kept: true }
             })?;
         }
         drop(spare);
-        self.give_way();
+        self.flush_for_full_sync();
         // A start would read bytes that follow the dataset as commands.
-        let suits_aof = self.config.appendonly && file.len == examined.len;
+        let suits_aof = self.config.appendonly && file.len == validated.len;
         let path = self.temp_path("temp-rewriteaof-", std::process::id(), ".aof");
         let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
         let mut copy = copy.and_then(Result::ok);
@@ -184,8 +188,8 @@ impl Server {
             copy.wait();
         }
         let arrived = self.load_received(&file.path, || copy.as_mut().is_none_or(BaseCopy::poll));
-        let arrived = arrived.map_err(|failed| self.emptied_after(failed))?;
-        self.keep_file(&file.path);
+        let arrived = arrived.map_err(|failed| self.flush_after_failed_load(failed))?;
+        self.install_received_rdb(&file.path);
         if let Some(base) = copy.as_ref().and_then(BaseCopy::completed) {
             self.begin_aof_with(base);
         }
@@ -193,7 +197,7 @@ impl Server {
     }
 
     /// The received file becomes the snapshot, or is removed.
-    fn keep_file(&mut self, path: &Path) {
+    fn install_received_rdb(&mut self, path: &Path) {
         let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
         if self.config.rdb_del_sync_files && no_persistence {
             log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
@@ -218,24 +222,24 @@ impl Server {
     }
 
     /// The data set from before goes, and with it all that hangs on its history.
-    fn give_way(&mut self) {
-        self.leave_history();
+    fn flush_for_full_sync(&mut self) {
+        self.discard_repl_history();
         log::info!("MASTER <-> REPLICA sync: Flushing old data");
-        self.empty_all();
+        self.flush_data_and_functions();
         log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
     }
 
-    fn leave_history(&mut self) {
+    fn discard_repl_history(&mut self) {
         if self.persistence.aof.is_on() {
             self.stop_aof();
         }
         self.drop_replicas();
-        self.replication.own.clear();
-        self.forget_on_disk();
+        self.replication.local_expires.clear();
+        self.reset_fsynced_repl_offset();
         self.replication.backlog.deactivate();
     }
 
-    fn empty_all(&mut self) {
+    fn flush_data_and_functions(&mut self) {
         let lazy = self.config.replica_lazy_flush;
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         self.empty_databases(0..self.ks.dbs.len(), lazy, &mut fx);
@@ -245,67 +249,68 @@ impl Server {
     }
 
     /// What was loaded of a data set that is not whole goes too.
-    fn emptied_after(&mut self, (why, text): NotLoaded) -> LoadError {
-        self.empty_all();
+    fn flush_after_failed_load(&mut self, (why, text): NotLoaded) -> LoadError {
+        self.flush_data_and_functions();
         LoadError { why, text, old_data_kept: false }
     }
 
     /// Loads the payload as it comes.
-    fn load_from_link(&mut self, kind: Kind, target: Target) {
+    fn load_rdb_from_socket(&mut self, kind: Kind, target: Target) {
         let timeout_ms = u64::from(self.config.repl_timeout) * 1000;
-        let Some(follow) = &mut self.replication.follow else { return };
-        let Some(transfer) = follow.link.parser_takes_over() else { return };
-        let Way::Link(id) = follow.way else { return };
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        let Some(transfer) = replica.link.begin_diskless_load() else { return };
+        let LinkState::Link(id) = replica.link_state else { return };
         let Some(Released { stream, unread, unsent }) = self.links.release(&mut self.net, id) else { return };
-        follow.way = Way::None;
-        let source = FromLink::new(stream, unread, transfer, timeout_ms, self.begin_copy());
+        replica.link_state = LinkState::None;
+        let source = SocketPayloadReader::new(stream, unread, transfer, timeout_ms, self.start_aof_base_copy());
         let size = kind.size();
         if target == Target::Place {
-            self.give_way();
+            self.flush_for_full_sync();
         } else {
             log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
         }
-        let (mut source, mut loaded) = self.load_arriving(source, (size, None), target, FromLink::is_settled);
+        let (mut source, mut loaded) =
+            self.load_arriving(source, (size, None), target, SocketPayloadReader::poll_copy_done);
         if loaded.is_ok()
             && let Err(error) = source.finish()
         {
             let text = format!("Replication stream's EOF marker is broken: {}", reason(&error));
-            loaded = Err((LoadFailure::Damaged, text));
+            loaded = Err((LoadFailure::Corrupt, text));
         }
         self.stats.net_repl_input_bytes += source.read;
         let copy = source.copy.take();
-        let result = self.take_over(loaded, target, copy.as_ref());
+        let result = self.finish_diskless_load(loaded, target, copy.as_ref());
         // The append only file has a name of its own for it.
-        copy.into_iter().for_each(Receiving::discard);
-        if let (Some(follow), Some(result)) = (&mut self.replication.follow, result) {
+        copy.into_iter().for_each(IncomingRdb::discard);
+        if let (Some(replica), Some(result)) = (&mut self.replication.replica_state, result) {
             let (stream, unread) = source.into_connection();
-            follow.way = Way::Loaded(Released { stream, unread, unsent });
-            follow.link.on_load_result(self.clock.steady(), result);
+            replica.link_state = LinkState::Loaded(Released { stream, unread, unsent });
+            replica.link.on_load_result(self.clock.steady(), result);
         }
     }
 
     /// With an append only file the data set goes to disk too while it is loaded. So the file can begin with it, and needs
     /// no child that writes all of it once more.
-    fn begin_copy(&self) -> Option<Receiving> {
-        let begun = self.config.appendonly.then(|| self.make_file(Examination::of_copy))?;
+    fn start_aof_base_copy(&self) -> Option<IncomingRdb> {
+        let begun = self.config.appendonly.then(|| self.create_incoming_rdb(RdbValidator::start_fsync_only))?;
         begun.inspect_err(|error| log::info!("No copy is made of the MASTER's data set: {}", reason(error))).ok()
     }
 
     /// What was loaded as it came becomes the data set. `None`: nobody asks for it any more.
-    fn take_over(
+    fn finish_diskless_load(
         &mut self,
         loaded: Result<Arrived, NotLoaded>,
         target: Target,
-        copy: Option<&Receiving>,
+        copy: Option<&IncomingRdb>,
     ) -> Option<Result<Option<u32>, LoadError>> {
-        if self.replication.follow.is_none() && matches!(target, Target::Spare { .. }) {
+        if self.replication.replica_state.is_none() && matches!(target, Target::Spare { .. }) {
             // A promotion meanwhile: what has been written since must not go.
             log::info!("MASTER <-> REPLICA sync: Discarding temporary DB, as this server follows nobody any more");
             return None;
         }
         let arrived = match (loaded, target) {
             (Ok(arrived), _) => arrived,
-            (Err(failed), Target::Place) => return Some(Err(self.emptied_after(failed))),
+            (Err(failed), Target::Place) => return Some(Err(self.flush_after_failed_load(failed))),
             (Err((why, text)), Target::Spare { .. }) => {
                 log::info!("MASTER <-> REPLICA sync: Discarding temporary DB in background");
                 return Some(Err(LoadError { why, text, old_data_kept: true }));
@@ -323,7 +328,7 @@ impl Server {
 
     /// The new data set takes the place of the old one.
     fn swap_in(&mut self, arrived: Arrived) {
-        self.leave_history();
+        self.discard_repl_history();
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
         let spare: Vec<Db> = arrived.spare.unwrap_or_default();
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };

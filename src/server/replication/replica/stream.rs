@@ -7,14 +7,14 @@
 //! *Counterpart in C Redis:* `replicationCreateMasterClient`, `commandProcessed`,
 //! `replicationFeedStreamFromMasterStream`.
 
-use super::Way;
+use super::LinkState;
 use crate::base::num;
 use crate::base::quote::repr;
 use crate::call::{Args, ClientRef, CmdError, Effects};
 use crate::command::spec::WRITE;
 use crate::config::values::PropagationErrorBehavior;
-use crate::repl::replica::Lost;
-use crate::repl::replica::trouble::quote;
+use crate::repl::replica::CloseReason;
+use crate::repl::replica::link_failure::quote;
 use crate::resp::request::{self, End};
 use crate::resp::{Batch, Limits, Proto, ReplyBuf};
 use crate::server::Server;
@@ -29,27 +29,27 @@ use crate::spec::table::is_needless;
 /// A master may send what it was allowed to take itself.
 const LIMITS: Limits = Limits { max_bulk: u32::MAX as u64 / 2, authenticated: true };
 /// The least time between two lines about a disk that does not take what the master sends.
-const DISK_COMPLAINT_MS: i64 = 10_000;
+const DISK_WARNING_MS: i64 = 10_000;
 /// Replies of errors to the master that are logged, in a row of so many.
-const LOGGED_ERRORS: u64 = 1000;
+const ERROR_LOG_PERIOD: u64 = 1000;
 /// Bytes of the stream before such an error that are logged with it.
-const SHOWN_STREAM: u64 = 256;
+const LOGGED_STREAM_BYTES: u64 = 256;
 
 impl Server {
     /// The connection becomes a client.
     pub(super) fn begin_stream(&mut self, db: Option<u32>) {
-        let Some(follow) = &mut self.replication.follow else { return };
-        follow.unapplied.clear();
-        follow.lost = None;
-        let released = match std::mem::replace(&mut follow.way, Way::None) {
-            Way::Link(id) => self.links.release(&mut self.net, id),
-            Way::Loaded(released) => Some(released),
-            Way::None | Way::Stream(_) => None,
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        replica.unapplied.clear();
+        replica.close_reason = None;
+        let released = match std::mem::replace(&mut replica.link_state, LinkState::None) {
+            LinkState::Link(id) => self.links.release(&mut self.net, id),
+            LinkState::Loaded(released) => Some(released),
+            LinkState::None | LinkState::Stream(_) => None,
         };
         let Some(Released { stream, unread, unsent }) = released else { return };
-        follow.head = unread;
+        replica.head = unread;
         let Some(slot) = self.register_client(stream) else {
-            follow_lost(self);
+            on_master_registration_failed(self);
             return;
         };
         let selected = self.ks.database(db.unwrap_or(0).into());
@@ -62,22 +62,22 @@ impl Server {
         // Options that make no difference to what is said.
         let _ = client.stream.set_client_options(self.config.tcp_keepalive);
         client.reply.raw(&unsent);
-        let who = client.reference(slot);
+        let client_ref = client.reference(slot);
         self.clients.schedule_write(slot);
-        if let Some(follow) = &mut self.replication.follow {
-            follow.way = Way::Stream(who);
-            follow.lacks_database = selected.is_none();
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.link_state = LinkState::Stream(client_ref);
+            replica.lacks_database = selected.is_none();
         }
     }
 
     /// What came behind the data set, or behind the answer to PSYNC, is the head of the stream.
-    pub(super) fn hand_over_to_stream(&mut self) {
-        let Some(follow) = &mut self.replication.follow else { return };
-        let head = std::mem::take(&mut follow.head);
-        let Way::Stream(who) = follow.way else { return };
-        follow.link.on_stream_read(self.clock.steady(), head.len() as u64);
-        let slot = who.slot as usize;
-        if let Some(client) = self.clients.find(who)
+    pub(super) fn process_stream_head(&mut self) {
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        let head = std::mem::take(&mut replica.head);
+        let LinkState::Stream(client_ref) = replica.link_state else { return };
+        replica.link.on_stream_read(self.clock.steady(), head.len() as u64);
+        let slot = client_ref.slot as usize;
+        if let Some(client) = self.clients.find(client_ref)
             && !head.is_empty()
         {
             client.input.extend_from_slice(&head);
@@ -86,47 +86,47 @@ impl Server {
     }
 
     /// So many bytes of the stream have come. They were counted as a client's input.
-    pub(in crate::server) fn stream_arrived(&mut self, bytes: usize) {
+    pub(in crate::server) fn on_master_input(&mut self, bytes: usize) {
         self.stats.net_input_bytes -= bytes as u64;
         self.stats.net_repl_input_bytes += bytes as u64;
         let now = self.clock.steady();
-        if let Some(follow) = &mut self.replication.follow {
-            follow.link.on_stream_read(now, bytes as u64);
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.link.on_stream_read(now, bytes as u64);
         }
     }
 
     /// The end of the master's connection was seen, and why.
-    pub(in crate::server) fn stream_broke(&mut self, slot: usize, lost: Lost) {
+    pub(in crate::server) fn record_master_close_reason(&mut self, slot: usize, reason: CloseReason) {
         if self.clients[slot].flags.has(Flags::MASTER)
-            && let Some(follow) = &mut self.replication.follow
+            && let Some(replica) = &mut self.replication.replica_state
         {
-            follow.lost = Some(lost);
+            replica.close_reason = Some(reason);
         }
     }
 
     /// A client that stood for the master was freed.
-    pub(in crate::server) fn master_client_freed(&mut self, who: ClientRef) {
+    pub(in crate::server) fn master_client_freed(&mut self, client_ref: ClientRef) {
         let now = self.clock.steady();
-        let Some(follow) = &mut self.replication.follow else { return };
-        if !matches!(follow.way, Way::Stream(ours) if ours == who) {
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        if !matches!(replica.link_state, LinkState::Stream(current) if current == client_ref) {
             return;
         }
-        follow.way = Way::None;
-        let lost = follow.lost.take().unwrap_or(Lost::Killed);
-        follow.link.on_closed(now, lost);
-        self.carry_out_link();
+        replica.link_state = LinkState::None;
+        let lost = replica.close_reason.take().unwrap_or(CloseReason::Killed);
+        replica.link.on_closed(now, lost);
+        self.run_master_link_actions();
     }
 
     pub(super) fn forget_unapplied(&mut self) {
-        if let Some(follow) = &mut self.replication.follow {
-            follow.unapplied = Vec::new();
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.unapplied = Vec::new();
         }
     }
 
     /// Runs what is whole of the stream. Returns how many bytes have been dealt with.
     pub(in crate::server) fn process_stream(&mut self, slot: usize, buf: &mut [u8]) -> usize {
-        let mut desk = self.exec.buffers.scratch.take().unwrap_or_default();
-        let BatchScratch { batch, prefetcher, fx } = &mut *desk;
+        let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
+        let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
         let mut reply = ReplyBuf::new(Proto::Resp2);
         let mut partial = self.clients[slot].partial.take();
         self.exec.start_timing();
@@ -150,16 +150,16 @@ impl Server {
                 End::Error(error) => {
                     let text = String::from_utf8_lossy(&error.message()).into_owned();
                     let head = quote(&buf[at..buf.len().min(at + 64)]);
-                    self.stream_makes_no_sense(slot, format!("{text}: '{head}'"));
+                    self.on_invalid_stream(slot, format!("{text}: '{head}'"));
                     at = buf.len();
                     break;
                 }
             }
         }
         self.flush_counts(fx);
-        self.exec.buffers.scratch = Some(desk);
+        self.exec.buffers.scratch = Some(scratch);
         self.clients[slot].partial = partial;
-        self.note_applied();
+        self.record_applied_offset();
         at
     }
 
@@ -169,7 +169,7 @@ impl Server {
         slot: usize,
         buf: &[u8],
         begin: usize,
-        (batch, ahead): (&Batch, &Prefetcher),
+        (batch, prefetcher): (&Batch, &Prefetcher),
         reply: &mut ReplyBuf,
         fx: &mut Effects,
     ) -> Result<(), usize> {
@@ -180,17 +180,17 @@ impl Server {
             let first = buf[start..end].iter().find(|byte| !matches!(byte, b'\r' | b'\n'));
             if first != Some(&b'*') {
                 let head = quote(&buf[start..end]);
-                self.stream_makes_no_sense(slot, format!("an inline command: '{head}'"));
+                self.on_invalid_stream(slot, format!("an inline command: '{head}'"));
                 return Err(buf.len());
             }
             let args = Args::new(buf, batch.spans(command));
-            let known = ahead.get(i).command_id(&self.registry, args);
-            if known.is_ok_and(|(row, _)| self.stream_must_wait(slot, row, args)) {
+            let known = prefetcher.get(i).command_id(&self.registry, args);
+            if known.is_ok_and(|(command_id, _)| self.stream_must_wait(slot, command_id, args)) {
                 return Err(start);
             }
             self.run_stream_command(slot, known, args, reply, fx);
             reply.truncate(0);
-            self.applied(slot, &buf[start..end]);
+            self.on_master_command_applied(slot, &buf[start..end]);
             start = end;
             if self.clients[slot].flags.has(Flags::STOPPED) {
                 return Err(end);
@@ -200,8 +200,8 @@ impl Server {
     }
 
     /// A pause holds the stream as well: the data set stands still. The client is dealt with again when it is over.
-    fn stream_must_wait(&mut self, slot: usize, row: CommandId, args: Args<'_>) -> bool {
-        let waits = self.pause.is_on() && self.must_postpone(slot, row, args);
+    fn stream_must_wait(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
+        let waits = self.pause.is_on() && self.must_postpone(slot, command_id, args);
         if waits {
             self.park_stream(slot);
         }
@@ -217,74 +217,74 @@ impl Server {
         fx: &mut Effects,
     ) {
         if args.len() >= 2 && args.is(0, "REPLCONF") && args.is(1, "GETACK") {
-            return self.acknowledge();
+            return self.on_getack();
         }
-        let (row, args) = match known {
+        let (command_id, args) = match known {
             Ok(known) => known,
             Err(_) if is_needless(args.get(0)) => return,
             Err(unknown) => {
                 let error = dispatch::unknown_command(self, unknown, args);
-                return self.refuse_of_stream(slot, "<unknown>", &error);
+                return self.reject_master_command(slot, "<unknown>", &error);
             }
         };
-        let spec = &self.registry.entry(row).spec;
+        let spec = &self.registry.entry(command_id).spec;
         let name = spec.name;
         if !spec.arity_fits(args.len()) {
-            return self.refuse_of_stream(slot, name, &CmdError::Arity(name.into()));
+            return self.reject_master_command(slot, name, &CmdError::Arity(name.into()));
         }
-        if self.leads_nowhere(row, args) {
+        if self.targets_missing_database(command_id, args) {
             // Before a transaction queues it: what follows would go to another database.
-            return self.lacks_database(slot, args);
+            return self.on_missing_database(slot, args);
         }
         let client = &mut self.clients[slot];
-        client.last_command = Some(row);
+        client.last_command = Some(command_id);
         client.requests += 1;
         if client.flags.has(Flags::MULTI) && !dispatch::runs_inside_multi(name) {
-            return dispatch::queue(self, slot, row, args);
+            return dispatch::queue(self, slot, command_id, args);
         }
         if self.exec.has_flag(SlowPathFlags::DISK_ERROR) {
-            self.complain_of_disk();
+            self.warn_replica_disk_error();
         }
         self.perform_evictions();
         let caller = self.clients[slot].caller(slot);
-        self.call(row, args, &caller, reply, fx);
-        self.finish_unit(row, args, &caller, fx);
+        self.call(command_id, args, &caller, reply, fx);
+        self.finish_unit(command_id, args, &caller, fx);
         if reply.bytes().first() == Some(&b'-') {
             let text = quote(reply.bytes().trim_ascii_end());
             if ["swapdb", "move", "copy"].contains(&name) && text.contains("DB index") {
-                return self.lacks_database(slot, args);
+                return self.on_missing_database(slot, args);
             }
-            self.complain_of_stream(name, &text);
+            self.log_master_command_error(name, &text);
         }
     }
 
     /// Whether this selects a database that is not there, or would change it.
-    fn leads_nowhere(&mut self, row: CommandId, args: Args<'_>) -> bool {
-        let Some(follow) = &mut self.replication.follow else { return false };
-        let spec = self.registry.entry(row).spec;
+    fn targets_missing_database(&mut self, command_id: CommandId, args: Args<'_>) -> bool {
+        let Some(replica) = &mut self.replication.replica_state else { return false };
+        let spec = self.registry.entry(command_id).spec;
         if spec.name != "select" {
-            return follow.lacks_database && spec.flags.has(WRITE);
+            return replica.lacks_database && spec.flags.has(WRITE);
         }
-        follow.lacks_database = num::parse_u64(args.get(1)).is_none_or(|db| db >= self.ks.databases as u64);
-        follow.lacks_database
+        replica.lacks_database = num::parse_u64(args.get(1)).is_none_or(|db| db >= self.ks.databases as u64);
+        replica.lacks_database
     }
 
     /// A command of the master that cannot be run at all.
-    fn refuse_of_stream(&mut self, slot: usize, name: &str, error: &CmdError) {
+    fn reject_master_command(&mut self, slot: usize, name: &str, error: &CmdError) {
         let flags = &mut self.clients[slot].flags;
         if flags.has(Flags::MULTI) {
             flags.set(Flags::DIRTY_EXEC);
         }
         self.record_skipped_command(name);
         let message = error.message();
-        self.complain_of_stream(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
+        self.log_master_command_error(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
     }
 
     /// Records an error of a master's command if it shows an option or payload of a newer version. Other errors may be
     /// harmless, such as those of a script that an old master replicates verbatim.
     #[cold]
-    pub(in crate::server) fn on_master_command_error(&mut self, row: CommandId, error: &CmdError) {
-        let name = self.registry.entry(row).spec.name;
+    pub(in crate::server) fn on_master_command_error(&mut self, command_id: CommandId, error: &CmdError) {
+        let name = self.registry.entry(command_id).spec.name;
         let has_own_errors = ["restore", "restore-asking", "function|restore", "hsetex", "hgetex"].contains(&name);
         if matches!(error, CmdError::Syntax) || has_own_errors && !self.is_writable_replica() {
             self.record_skipped_command(name);
@@ -293,7 +293,7 @@ impl Server {
 
     /// Stops acknowledging the stream from the current command on, because the dataset now differs from the master's.
     fn record_skipped_command(&mut self, name: &str) {
-        let Some(link) = self.replication.follow.as_mut().map(|follow| &mut follow.link) else { return };
+        let Some(link) = self.replication.replica_state.as_mut().map(|replica| &mut replica.link) else { return };
         if link.skipped_at.is_none() {
             link.skipped_at = link.offset();
             log::warn!(
@@ -305,78 +305,78 @@ impl Server {
 
     /// What the master's command came to was an error: this data set is not the master's any more, or one of the two
     /// has a fault.
-    fn complain_of_stream(&mut self, name: &str, text: &str) {
+    fn log_master_command_error(&mut self, name: &str, text: &str) {
         let count = self.stats.unexpected_error_replies;
         self.stats.unexpected_error_replies += 1;
-        if count % LOGGED_ERRORS < 10 {
+        if count % ERROR_LOG_PERIOD < 10 {
             log::warn!(
                 "== CRITICAL == This replica is sending an error to its master: '{}' after processing the command '{name}'",
                 text.trim_start_matches('-'),
             );
             let mut before = Vec::new();
-            repr(&mut before, &self.replication.backlog.tail(SHOWN_STREAM));
+            repr(&mut before, &self.replication.backlog.tail(LOGGED_STREAM_BYTES));
             log::warn!("Latest backlog is: '{}'", String::from_utf8_lossy(&before));
         }
-        let wanted = matches!(
+        let should_panic = matches!(
             self.config.propagation_error_behavior,
             PropagationErrorBehavior::Panic | PropagationErrorBehavior::PanicOnReplicas
         );
-        if wanted && self.config.replica_read_only {
+        if should_panic && self.config.replica_read_only {
             panic!("This replica panicked sending an error to its master after processing the command '{name}'");
         }
     }
 
     /// The data set must stay the master's, whatever the disk says: 7.0.15 ends here unless it is told to ignore that.
-    fn complain_of_disk(&mut self) {
+    fn warn_replica_disk_error(&mut self) {
         let now = self.clock.steady();
-        let Some(follow) = &self.replication.follow else { return };
-        let lately = follow.disk_complaint.is_some_and(|at| now.since(at) < DISK_COMPLAINT_MS);
-        if !lately && checks::check_disk_error(self).is_err() {
+        let Some(replica) = &self.replication.replica_state else { return };
+        let warned_recently = replica.disk_warning_at.is_some_and(|at| now.since(at) < DISK_WARNING_MS);
+        if !warned_recently && checks::check_disk_error(self).is_err() {
             log::warn!("Replica is applying a command even though it is unable to write to disk.");
-            if let Some(follow) = &mut self.replication.follow {
-                follow.disk_complaint = Some(now);
+            if let Some(replica) = &mut self.replication.replica_state {
+                replica.disk_warning_at = Some(now);
             }
         }
     }
 
     /// A piece of the stream has been dealt with.
-    fn applied(&mut self, slot: usize, bytes: &[u8]) {
+    fn on_master_command_applied(&mut self, slot: usize, bytes: &[u8]) {
         let client = &self.clients[slot];
         let (open, db) = (client.flags.has(Flags::MULTI), client.db.0);
         let replication = &mut self.replication;
-        let Some(follow) = &mut replication.follow else { return };
+        let Some(replica) = &mut replication.replica_state else { return };
         if open {
-            follow.unapplied.extend_from_slice(bytes);
+            replica.unapplied.extend_from_slice(bytes);
             return;
         }
-        if !follow.unapplied.is_empty() {
-            let before = std::mem::take(&mut follow.unapplied);
+        if !replica.unapplied.is_empty() {
+            let before = std::mem::take(&mut replica.unapplied);
             replication.backlog.append(&before);
-            follow.link.on_applied(before.len() as u64, db);
+            replica.link.on_applied(before.len() as u64, db);
         }
         let opened = replication.backlog.append(bytes);
-        follow.link.on_applied(bytes.len() as u64, db);
+        replica.link.on_applied(bytes.len() as u64, db);
         if opened {
             self.check_replicas_output();
         }
     }
 
     /// The master has more databases. To go on would mix up what is in them.
-    fn lacks_database(&mut self, slot: usize, args: Args<'_>) {
+    fn on_missing_database(&mut self, slot: usize, args: Args<'_>) {
         let words: Vec<String> = args.iter().take(4).map(quote).collect();
-        self.stream_makes_no_sense(slot, format!("'{}' needs a larger number of 'databases'", words.join(" ")));
+        self.on_invalid_stream(slot, format!("'{}' needs a larger number of 'databases'", words.join(" ")));
     }
 
-    fn stream_makes_no_sense(&mut self, slot: usize, what: String) {
+    fn on_invalid_stream(&mut self, slot: usize, what: String) {
         log::warn!("The stream of the master makes no sense, its data set will be loaded anew: {what}");
-        self.stream_broke(slot, Lost::Nonsense(what));
+        self.record_master_close_reason(slot, CloseReason::InvalidStream(what));
         self.clients.close_asap(slot);
     }
 }
 
-fn follow_lost(srv: &mut Server) {
+fn on_master_registration_failed(srv: &mut Server) {
     let now = srv.clock.steady();
-    if let Some(follow) = &mut srv.replication.follow {
-        follow.link.on_closed(now, Lost::Io("its connection could not be registered".to_owned()));
+    if let Some(replica) = &mut srv.replication.replica_state {
+        replica.link.on_closed(now, CloseReason::Io("its connection could not be registered".to_owned()));
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::config::Mode;
 use crate::config::parse::{Loader, parse_lines};
 use crate::config::rewrite::rewrite_sentinel;
-use crate::sentinel::{Action, Address, Fate, Purpose};
+use crate::sentinel::{Action, Address, LinkEvent, Purpose};
 
 const SHIPPED: &str = include_str!("../../../../conf/sentinel.conf");
 
@@ -14,18 +14,18 @@ fn load(text: impl AsRef<[u8]>) -> Loaded {
     let mut loader = Loader::new(Mode::Sentinel);
     parse_lines(text.as_ref(), "sentinel.conf", &mut loader, &mut |_| Ok(Vec::new()));
     let mut loaded = loader.finish();
-    judge(&mut loaded);
+    validate(&mut loaded);
     loaded
 }
 
 fn lines(loaded: &Loaded) -> Vec<Vec<u8>> {
-    let facts = Facts { now: Millis(0), wall: Millis(0), is_program: |_| true };
-    let nowhere = |_: &str| Ipv4Addr::UNSPECIFIED.into();
-    read(&loaded.config.sentinel, &facts, &mut Rng::new(1), nowhere).0.lines()
+    let facts = Facts { now: Millis(0), wall: Millis(0), is_executable: |_| true };
+    let unresolved = |_: &str| Ipv4Addr::UNSPECIFIED.into();
+    read(&loaded.config.sentinel, &facts, &mut Rng::new(1), unresolved).0.config_lines()
 }
 
 #[test]
-fn the_shipped_file_states_the_defaults_and_its_examples_are_good() {
+fn shipped_sentinel_conf_has_defaults_and_valid_examples() {
     let (loaded, bare) = (load(SHIPPED), load("sentinel monitor mymaster 127.0.0.1 6379 2"));
     assert_eq!(loaded.findings, []);
     assert_eq!(lines(&loaded), lines(&bare), "a default is not written");
@@ -40,7 +40,7 @@ fn the_shipped_file_states_the_defaults_and_its_examples_are_good() {
 }
 
 #[test]
-fn lines_are_read_in_the_order_of_their_sense() {
+fn sentinel_lines_are_applied_in_dependency_order() {
     let text = "sentinel down-after-milliseconds a 5\nsentinel monitor a nowhere.example 1 2\n\
                 sentinel resolve-hostnames yes\nsentinel quorum a 1\n";
     let wrong: Vec<(u32, String)> = load(text).findings.into_iter().map(|it| (it.line, it.reason)).collect();
@@ -95,7 +95,7 @@ fn step(core: &mut Sentinel, facts: &Facts, rng: &mut Rng) {
         7..=9 => {
             let (id, epoch) = (pick(rng, &["s1", "s2", "\"s3", "s'4"]), core.current_epoch() + rng.below(2));
             let hello = format!("{},{port},{id},{epoch},{name},{host},{port},{epoch}", pick(rng, &HOSTS));
-            core.on_greeting(facts, hello.as_bytes());
+            core.on_hello(facts, hello.as_bytes());
         }
         _ => core.tick(facts),
     }
@@ -106,7 +106,7 @@ fn answer(core: &mut Sentinel, facts: &Facts, rng: &mut Rng) {
     while let Some(action) = core.take_action() {
         match action {
             Action::Connect { link, to, purpose: Purpose::Commands } => {
-                core.on_link(facts, link, Fate::Up { remote: to.ip, local: to.ip });
+                core.on_link(facts, link, LinkEvent::Up { remote: to.ip, local: to.ip });
             }
             Action::Send(link, _) => {
                 let info = format!("slave0:ip={},port={},state=online\r\n", pick(rng, &HOSTS), rng.below(3));
@@ -120,7 +120,7 @@ fn answer(core: &mut Sentinel, facts: &Facts, rng: &mut Rng) {
 /// Returns the lines that do not depend on how names resolve.
 fn settings(core: &Sentinel) -> BTreeSet<Vec<u8>> {
     let has_address = |line: &Vec<u8>| line.starts_with(b"sentinel known-") || line.starts_with(b"sentinel monitor");
-    core.lines().into_iter().filter(|line| !has_address(line)).collect()
+    core.config_lines().into_iter().filter(|line| !has_address(line)).collect()
 }
 
 /// Property test over random sequences of commands, hellos and DNS changes.
@@ -129,7 +129,7 @@ fn sentinel_starts_from_every_file_that_it_writes() {
     let mut replicas = 0;
     for seed in 0..60 {
         let (mut rng, mut dns) = (Rng::new(seed), Rng::new(!seed));
-        let mut facts = Facts { now: Millis(0), wall: Millis(0), is_program: |_| true };
+        let mut facts = Facts { now: Millis(0), wall: Millis(0), is_executable: |_| true };
         let mut file = b"sentinel resolve-hostnames yes\nsentinel deny-scripts-reconfig no\n\
                          sentinel monitor a one.example 1 2\n"
             .to_vec();
@@ -141,7 +141,7 @@ fn sentinel_starts_from_every_file_that_it_writes() {
                 step(&mut core, &facts, &mut rng);
                 answer(&mut core, &facts, &mut rng);
             }
-            let lines = core.lines();
+            let lines = core.config_lines();
             file = rewrite_sentinel(&file, &loaded.config, &[], &lines);
             let context = format!("seed {seed}:\n{}", String::from_utf8_lossy(&file));
             assert_eq!(lines.iter().collect::<BTreeSet<_>>().len(), lines.len(), "Redis refuses duplicates; {context}");

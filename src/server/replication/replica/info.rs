@@ -6,7 +6,7 @@
 use crate::call::Call;
 use crate::server::Server;
 use crate::server::info::InfoWriter;
-use crate::server::replication::replica::Follow;
+use crate::server::replication::replica::ReplicaState;
 
 impl Server {
     /// The lines behind `role:slave`; `false`: this is a master.
@@ -15,8 +15,8 @@ impl Server {
         out.line("role", "slave");
         out.line("master_host", &master.host);
         out.line("master_port", master.port);
-        match &self.replication.follow {
-            Some(follow) => self.write_link_info(follow, out),
+        match &self.replication.replica_state {
+            Some(replica) => self.write_link_info(replica, out),
             // It begins when the data set is loaded, or at the end of the transaction that has REPLICAOF in it.
             None => {
                 out.line("master_link_status", "down");
@@ -33,9 +33,9 @@ impl Server {
         true
     }
 
-    fn write_link_info(&self, follow: &Follow, out: &mut InfoWriter) {
-        let (link, now) = (&follow.link, self.clock.steady());
-        out.line("master_link_status", if follow.is_up() { "up" } else { "down" });
+    fn write_link_info(&self, replica: &ReplicaState, out: &mut InfoWriter) {
+        let (link, now) = (&replica.link, self.clock.steady());
+        out.line("master_link_status", if replica.is_up() { "up" } else { "down" });
         out.line("master_last_io_seconds_ago", link.last_io_secs(now).unwrap_or(-1));
         out.flag("master_sync_in_progress", link.is_syncing());
         out.line("slave_read_repl_offset", link.read_offset().unwrap_or(1));
@@ -52,7 +52,7 @@ impl Server {
             out.hundredths("master_sync_perc", share);
             out.line("master_sync_last_io_seconds_ago", progress.last_io_secs);
         }
-        if !follow.is_up() {
+        if !replica.is_up() {
             let just_now = if link.is_online() { 0 } else { -1 };
             let since = link.down_since().map_or(just_now, |since| now.since(since).max(0) / 1000);
             out.line("master_link_down_since_seconds", since);
@@ -69,15 +69,15 @@ impl Server {
         call.reply.bulk(b"slave");
         call.reply.bulk(master.host.as_bytes());
         call.reply.int(i64::from(master.port));
-        let Some(follow) = &self.replication.follow else {
+        let Some(replica) = &self.replication.replica_state else {
             call.reply.bulk(b"connect");
             call.reply.int(-1);
             return true;
         };
-        let link = &follow.link;
-        let ending = link.is_online() && !follow.is_up();
+        let link = &replica.link;
+        let ending = link.is_online() && !replica.is_up();
         call.reply.bulk(if ending { "connect" } else { link.role_state() }.as_bytes());
-        let offset = if follow.is_up() { link.offset() } else { None };
+        let offset = if replica.is_up() { link.offset() } else { None };
         call.reply.int(offset.map_or(-1, |offset| offset as i64));
         true
     }

@@ -20,101 +20,101 @@ use crate::server::persistence::sync::{Examined, NotLoaded, examine};
 use crate::sys::lookup::Question;
 
 /// Bytes after which the thread hears of what has come.
-const TELL_EVERY: u64 = 1 << 20;
+const NOTIFY_EVERY: u64 = 1 << 20;
 /// Bytes after which the file is forced to disk, so that the last time is short.
 const SYNC_EVERY: u64 = 8 << 20;
 
-enum News {
+enum FileProgress {
     /// The file is so long now.
     Grown(u64),
-    Whole,
+    Complete,
 }
 
 /// A data set that is looked at.
-pub(super) struct Examination {
-    tell: Sender<News>,
-    told: u64,
-    question: Question<Result<Examined, NotLoaded>>,
+pub(super) struct RdbValidator {
+    sender: Sender<FileProgress>,
+    notified_len: u64,
+    thread: Question<Result<Examined, NotLoaded>>,
 }
 
-impl Examination {
+impl RdbValidator {
     /// Begins with the file at `path`, for a server with so many databases.
-    pub fn begin(path: &Path, options: ReadOptions, databases: usize) -> io::Result<Examination> {
-        Examination::of(path, move |follower| {
-            let examined = examine(&mut *follower, options, databases)?;
-            follower.settle(examined.len)?;
-            if follower.len != examined.len {
-                let more = follower.len - examined.len;
-                return Err((LoadFailure::Damaged, format!("{more} bytes follow the end of the MASTER's data set")));
+    pub fn start(path: &Path, options: ReadOptions, databases: usize) -> io::Result<RdbValidator> {
+        RdbValidator::spawn(path, move |reader| {
+            let validated = examine(&mut *reader, options, databases)?;
+            reader.wait_and_fsync(validated.len)?;
+            if reader.len != validated.len {
+                let more = reader.len - validated.len;
+                return Err((LoadFailure::Corrupt, format!("{more} bytes follow the end of the MASTER's data set")));
             }
-            Ok(examined)
+            Ok(validated)
         })
     }
 
     /// Of the copy of a data set that is loaded meanwhile: it is only forced to disk.
-    pub fn of_copy(path: &Path) -> io::Result<Examination> {
-        Examination::of(path, |follower| {
-            follower.settle(0)?;
-            Ok(Examined { len: follower.len, libraries: Vec::new() })
+    pub fn start_fsync_only(path: &Path) -> io::Result<RdbValidator> {
+        RdbValidator::spawn(path, |reader| {
+            reader.wait_and_fsync(0)?;
+            Ok(Examined { len: reader.len, libraries: Vec::new() })
         })
     }
 
-    fn of(
+    fn spawn(
         path: &Path,
-        work: impl FnOnce(&mut Follower) -> Result<Examined, NotLoaded> + Send + 'static,
-    ) -> io::Result<Examination> {
+        work: impl FnOnce(&mut GrowingFileReader) -> Result<Examined, NotLoaded> + Send + 'static,
+    ) -> io::Result<RdbValidator> {
         let file = File::open(path)?;
-        let (tell, news) = channel();
-        let question = Question::ask("examiner", move || {
-            work(&mut Follower { file, at: 0, synced: 0, len: 0, whole: false, news })
+        let (sender, receiver) = channel();
+        let thread = Question::ask("examiner", move || {
+            work(&mut GrowingFileReader { file, at: 0, synced: 0, len: 0, is_complete: false, receiver })
         })?;
-        Ok(Examination { tell, told: 0, question })
+        Ok(RdbValidator { sender, notified_len: 0, thread })
     }
 
     /// The file has `len` bytes by now.
-    pub fn grown(&mut self, len: u64) {
-        if len - self.told >= TELL_EVERY {
-            self.told = len;
+    pub fn on_grown(&mut self, len: u64) {
+        if len - self.notified_len >= NOTIFY_EVERY {
+            self.notified_len = len;
             // A thread that has found out enough listens no more.
-            let _ = self.tell.send(News::Grown(len));
+            let _ = self.sender.send(FileProgress::Grown(len));
         }
     }
 
     /// The file has `len` bytes, and no more will come.
-    pub fn whole(&mut self, len: u64) {
-        let _ = self.tell.send(News::Grown(len));
-        let _ = self.tell.send(News::Whole);
+    pub fn on_complete(&mut self, len: u64) {
+        let _ = self.sender.send(FileProgress::Grown(len));
+        let _ = self.sender.send(FileProgress::Complete);
     }
 
-    pub fn answer(&self) -> Option<Result<Examined, NotLoaded>> {
-        let cut_short = || Err((LoadFailure::Store, "The look at the MASTER's data set was cut short".to_owned()));
-        self.question.answer().map(|answer| answer.unwrap_or_else(cut_short))
+    pub fn poll_result(&self) -> Option<Result<Examined, NotLoaded>> {
+        let aborted = || Err((LoadFailure::Storage, "The look at the MASTER's data set was cut short".to_owned()));
+        self.thread.answer().map(|answer| answer.unwrap_or_else(aborted))
     }
 }
 
 /// Reads a file that still grows.
-struct Follower {
+struct GrowingFileReader {
     file: File,
     at: u64,
     synced: u64,
     /// How long the file is, as far as we heard.
     len: u64,
-    whole: bool,
-    news: Receiver<News>,
+    is_complete: bool,
+    receiver: Receiver<FileProgress>,
 }
 
-impl Follower {
+impl GrowingFileReader {
     /// Hears what there is to hear; waits for it if all that is known was read.
-    fn listen(&mut self) -> io::Result<()> {
-        while !self.whole {
-            let news = match self.news.try_recv() {
+    fn receive_progress(&mut self) -> io::Result<()> {
+        while !self.is_complete {
+            let progress = match self.receiver.try_recv() {
                 Err(TryRecvError::Empty) if self.at < self.len => return Ok(()),
-                Err(TryRecvError::Empty) => self.news.recv().ok(),
+                Err(TryRecvError::Empty) => self.receiver.recv().ok(),
                 other => other.ok(),
             };
-            match news {
-                Some(News::Grown(len)) => self.len = len,
-                Some(News::Whole) => self.whole = true,
+            match progress {
+                Some(FileProgress::Grown(len)) => self.len = len,
+                Some(FileProgress::Complete) => self.is_complete = true,
                 None => return Err(io::Error::other("the transfer was given up")),
             }
         }
@@ -122,24 +122,24 @@ impl Follower {
     }
 
     /// Nothing behind `end` is of interest: waits until the file has ended, and until the disk has it.
-    fn settle(&mut self, end: u64) -> Result<(), NotLoaded> {
+    fn wait_and_fsync(&mut self, end: u64) -> Result<(), NotLoaded> {
         self.at = end;
         let mut wait = || {
-            while !self.whole {
+            while !self.is_complete {
                 self.at = self.at.max(self.len);
-                self.sync_now_and_then()?;
-                self.listen()?;
+                self.fsync_if_due()?;
+                self.receive_progress()?;
             }
             self.file.sync_all()
         };
         wait().map_err(|error| {
             let why = reason(&error);
             let text = format!("Failed to read or sync the temp DB in MASTER <-> REPLICA synchronization: {why}");
-            (LoadFailure::Store, text)
+            (LoadFailure::Storage, text)
         })
     }
 
-    fn sync_now_and_then(&mut self) -> io::Result<()> {
+    fn fsync_if_due(&mut self) -> io::Result<()> {
         if self.at - self.synced >= SYNC_EVERY {
             self.file.sync_data()?;
             self.synced = self.at;
@@ -148,13 +148,13 @@ impl Follower {
     }
 }
 
-impl Read for Follower {
+impl Read for GrowingFileReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        self.listen()?;
+        self.receive_progress()?;
         let room = (self.len - self.at).min(out.len() as u64) as usize;
         let got = self.file.read_at(&mut out[..room], self.at)?;
         self.at += got as u64;
-        self.sync_now_and_then()?;
+        self.fsync_if_due()?;
         Ok(got)
     }
 }

@@ -3,7 +3,7 @@
 //! *Duty:* tell `repl::Failover` what it asks for, and carry out what it says. *Does not know:* when to go and when to
 //! give up. *Counterpart in C Redis:* `failoverCommand`, `updateFailoverStatus`, the head of `syncCommand`.
 
-use super::sync::say;
+use super::sync::log_line;
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::config::MasterAddr;
@@ -21,27 +21,28 @@ impl Server {
             return Err(refused("FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
         }
         if call.args.is(1, "lease") {
-            return self.hear_of_lease(call);
+            return self.failover_lease(call);
         }
         let args: Vec<&[u8]> = call.args.from(1).collect();
         let candidates = self.candidates();
         let facts = self.failover_facts(&candidates);
-        let mut is_awaited = false;
+        let mut needs_ack = false;
         let done = match Command::parse(&args).map_err(refused)? {
             Command::Abort => self.replication.failover.abort(),
-            Command::Start(wish) => {
-                is_awaited =
-                    !candidates.iter().any(|replica| replica.ack_offset >= facts.offset && wish.names(replica));
-                self.replication.failover.start(wish, &facts)
+            Command::Start(options) => {
+                needs_ack = !candidates
+                    .iter()
+                    .any(|replica| replica.ack_offset >= facts.offset && options.allows_target(replica));
+                self.replication.failover.start(options, &facts)
             }
         };
         done.map_err(refused)?;
         // Replicas tell once a second how far they are, and clients wait. Who has told that it has all is not asked: it
         // may be promoted before it has read the request, and lack a part of the stream then.
-        if is_awaited {
-            self.ask_for_acks();
+        if needs_ack {
+            self.request_replica_acks();
         }
-        self.obey_failover();
+        self.run_failover_actions();
         call.reply.ok();
         // The chosen one may have everything already.
         self.replication.master.acked = true;
@@ -63,7 +64,7 @@ impl Server {
         FailoverFacts {
             now: self.clock.steady(),
             is_replica: self.replication.is_replica(),
-            offset: self.replication.changed_upto(),
+            offset: self.replication.last_write_offset(),
             replicas,
         }
     }
@@ -74,29 +75,29 @@ impl Server {
             let candidates = self.candidates();
             let facts = self.failover_facts(&candidates);
             self.replication.failover.tick(&facts);
-            self.obey_failover();
+            self.run_failover_actions();
         }
     }
 
     /// The chosen one takes over, or does not.
-    pub fn failover_answered(&mut self, accepted: bool) {
-        self.replication.failover.on_answer(accepted);
-        self.obey_failover();
+    pub fn on_failover_psync_reply(&mut self, accepted: bool) {
+        self.replication.failover.on_psync_reply(accepted);
+        self.run_failover_actions();
     }
 
     /// Does what the failover asks for. To be called whenever it was told something.
-    pub fn obey_failover(&mut self) {
+    pub fn run_failover_actions(&mut self) {
         while let Some(action) = self.replication.failover.take_action() {
             match action {
                 FailoverAction::PauseWrites => {
                     self.pause_clients(PausePurpose::Failover, PauseScope::Writes, Millis(i64::MAX))
                 }
                 FailoverAction::ResumeWrites => self.unpause_clients(PausePurpose::Failover),
-                FailoverAction::Follow(target) => self.hand_over_to(&target),
+                FailoverAction::ReplicateFrom(target) => self.hand_over_to(&target),
                 FailoverAction::StayMaster => {
                     self.stop_following();
                 }
-                FailoverAction::Log(line) => say(line),
+                FailoverAction::Log(line) => log_line(line),
             }
         }
     }
@@ -104,13 +105,13 @@ impl Server {
     /// Becomes a replica of `target`, which is asked to take over.
     fn hand_over_to(&mut self, target: &Address) {
         self.follow_master(MasterAddr { host: target.host.clone(), port: target.port });
-        if let Some(follow) = &mut self.replication.follow {
-            follow.link.failover = true;
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.link.failover = true;
         }
     }
 
     /// `PSYNC … FAILOVER`: our master asks us to take over.
-    pub(super) fn asked_to_take_over(&mut self, call: &Call<'_>) -> CmdResult {
+    pub(super) fn on_psync_failover(&mut self, call: &Call<'_>) -> CmdResult {
         let id = call.arg(1);
         log::warn!("Failover request received for replid {}.", id.escape_ascii());
         if !self.replication.is_replica() {
@@ -120,8 +121,8 @@ impl Server {
             return Err(CmdError::Fixed("ERR PSYNC FAILOVER replid must match my replid."));
         }
         self.stop_following();
-        let who = self.describe(call.caller.client.slot as usize);
-        log::info!("MASTER MODE enabled (failover request from '{who}')");
+        let client_info = self.describe(call.caller.client.slot as usize);
+        log::info!("MASTER MODE enabled (failover request from '{client_info}')");
         Ok(())
     }
 }

@@ -16,16 +16,16 @@ use super::instance::{Key, Master};
 use crate::base::millis::Millis;
 
 /// Votes come within this time, or not at all.
-const VOTES_MS: i64 = 1_000;
+const VOTE_TIMEOUT_MS: i64 = 1_000;
 /// After a try without votes the next one waits so long, and for `down-after-milliseconds`: those who have voted give the
 /// master its lease again before that.
-const PAUSE_MS: i64 = 10_000;
+const BACKOFF_MS: i64 = 10_000;
 /// If two masters have one epoch for so long, no majority is for either.
 const TIE_MS: i64 = 10_000;
 
 /// The last try to keep a master.
 #[derive(Clone, Copy, Debug)]
-pub struct Keeping {
+pub struct Reconfirmation {
     epoch: u64,
     since: Millis,
     /// How many came to nothing before, one after the other.
@@ -36,7 +36,7 @@ pub struct Keeping {
 
 /// Hellos that name a different master in the current configuration epoch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rival {
+pub(super) struct EpochConflict {
     pub epoch: u64,
     pub since: Millis,
     pub seen_at: Millis,
@@ -44,76 +44,77 @@ pub(super) struct Rival {
 
 impl Master {
     /// The epoch in which this sentinel wants votes to keep the master.
-    pub(super) fn keeping_epoch(&self) -> Option<u64> {
-        self.keeping.filter(|keeping| keeping.next_at.is_none()).map(|keeping| keeping.epoch)
+    pub(super) fn reconfirmation_epoch(&self) -> Option<u64> {
+        self.reconfirmation.filter(|attempt| attempt.next_at.is_none()).map(|attempt| attempt.epoch)
     }
 
     /// Since when another sentinel tells of another master in the same epoch. Which one stays is open then.
-    pub(super) fn rivalled_since(&self) -> Option<Millis> {
-        self.rival.filter(|rival| rival.epoch == self.config_epoch).map(|rival| rival.since)
+    pub(super) fn epoch_conflict_since(&self) -> Option<Millis> {
+        self.epoch_conflict.filter(|conflict| conflict.epoch == self.config_epoch).map(|conflict| conflict.since)
     }
 }
 
 impl Sentinel {
     /// Part of each decision.
-    pub(super) fn keep_master(&mut self, facts: &Facts, key: Key) {
+    pub(super) fn advance_reconfirmation(&mut self, facts: &Facts, key: Key) {
         // The conflict ends with its hellos, for example when that sentinel is removed.
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        master.rival.take_if(|rival| facts.now.since(rival.seen_at) > TIE_MS);
+        master.epoch_conflict.take_if(|conflict| facts.now.since(conflict.seen_at) > TIE_MS);
         let master = &self.masters[&key];
-        let Some(keeping) = master.keeping.filter(|keeping| keeping.next_at.is_none()) else {
-            if self.must_keep(facts, master) {
-                self.begin_keeping(facts, key);
+        let Some(attempt) = master.reconfirmation.filter(|attempt| attempt.next_at.is_none()) else {
+            if self.needs_reconfirmation(facts, master) {
+                self.start_reconfirmation(facts, key);
             }
             return;
         };
-        let is_late = facts.now.since(keeping.since) > VOTES_MS;
+        let is_late = facts.now.since(attempt.since) > VOTE_TIMEOUT_MS;
         let is_wanted = master.failover.is_none() && self.looks_sane(facts, master) && !is_late;
-        match self.outcome(master, keeping.epoch) {
-            Outcome::Won if is_wanted => self.settle(facts, key, keeping.epoch),
-            Outcome::Open if is_wanted => {}
+        match self.outcome(master, attempt.epoch) {
+            Outcome::Won if is_wanted => self.commit_reconfirmation(facts, key, attempt.epoch),
+            Outcome::Undecided if is_wanted => {}
             // Several have begun at once. This time they do so one after the other, and later each time: a vote is synced to
             // disk, and where that takes long, tries would make it longer.
-            Outcome::Split if is_wanted && master.has_other_votes(keeping.epoch) => {
-                let turn = self.rank(master) * RANK_MS;
-                self.end_keeping(key, facts.now.plus((RANK_MS / 2 + turn) << keeping.failures.min(8)));
+            Outcome::Split if is_wanted && master.has_other_votes(attempt.epoch) => {
+                let delay = self.rank(master) * RANK_MS;
+                self.abort_reconfirmation(key, facts.now.plus((RANK_MS / 2 + delay) << attempt.failures.min(8)));
             }
             _ => {
-                let pause = PAUSE_MS + master.rules.down_after;
-                self.end_keeping(key, facts.now.plus(pause));
+                let pause = BACKOFF_MS + master.config.down_after;
+                self.abort_reconfirmation(key, facts.now.plus(pause));
             }
         }
     }
 
-    fn must_keep(&self, facts: &Facts, master: &Master) -> bool {
-        let has_paused = master.keeping.is_none_or(|last| last.next_at <= Some(facts.now));
-        let is_well = self.looks_sane(facts, master) && !master.server.info.is_handing_over;
+    fn needs_reconfirmation(&self, facts: &Facts, master: &Master) -> bool {
+        let is_backoff_over = master.reconfirmation.is_none_or(|last| last.next_at <= Some(facts.now));
+        let is_healthy = self.looks_sane(facts, master) && !master.server.info.is_handing_over;
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
-        let can_win = usable >= master.majority().max(master.rules.quorum as usize);
+        let can_win = usable >= master.majority().max(master.config.quorum as usize);
         // Who votes for a failover in 7.0.15 begins none for long, also if the master dies then.
-        let is_mixed = master.peers.values().any(|peer| peer.gives_leases == Some(false));
-        let may_try = master.failover.is_none() && has_paused && can_win && !is_mixed;
-        if !may_try || !is_well || !self.hears_majority(facts, master) {
+        let is_mixed = master.peers.values().any(|peer| peer.supports_leases == Some(false));
+        let may_try = master.failover.is_none() && is_backoff_over && can_win && !is_mixed;
+        if !may_try || !is_healthy || !self.has_recent_majority(facts, master) {
             return false;
         }
-        let turn = self.rank(master) * RANK_MS;
+        let delay = self.rank(master) * RANK_MS;
         // Who has the other one does not know this master, and does not vote.
-        let is_rivalled = |since: Millis| facts.now.since(since) >= turn;
+        let is_conflict_due = |since: Millis| facts.now.since(since) >= delay;
         // What the master says must be newer than that: it may follow another already.
-        let is_missed = |since: Millis| master.server.info_at >= Some(since) && facts.now.since(since) >= turn;
-        master.rivalled_since().is_some_and(is_rivalled) || self.winner_missed_since(master).is_some_and(is_missed)
+        let is_missed = |since: Millis| master.server.info_at >= Some(since) && facts.now.since(since) >= delay;
+        master.epoch_conflict_since().is_some_and(is_conflict_due)
+            || self.election_deadline(master).is_some_and(is_missed)
     }
 
     /// Whether only an administrator can say which of two masters stays.
     pub(super) fn is_tied(&self, facts: &Facts, master: &Master) -> bool {
-        master.rivalled_since().is_some_and(|since| facts.now.since(since) >= TIE_MS)
+        master.epoch_conflict_since().is_some_and(|since| facts.now.since(since) >= TIE_MS)
     }
 
-    fn begin_keeping(&mut self, facts: &Facts, key: Key) {
+    fn start_reconfirmation(&mut self, facts: &Facts, key: Key) {
         let epoch = self.next_epoch(key);
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        let failures = master.keeping.map_or(0, |last| last.failures.saturating_add(1));
-        master.keeping = Some(Keeping { epoch, since: facts.now, failures, next_at: None });
+        let failures = master.reconfirmation.map_or(0, |last| last.failures.saturating_add(1));
+        master.reconfirmation = Some(Reconfirmation { epoch, since: facts.now, failures, next_at: None });
         master.peers.values_mut().for_each(|peer| peer.asked_at = None);
         let text =
             format!("Another master than '{}' may have been chosen unheard: asks for votes to keep it", master.name);
@@ -122,18 +123,18 @@ impl Sentinel {
         self.ask_peers(facts, key);
     }
 
-    fn end_keeping(&mut self, key: Key, next_at: Millis) {
+    fn abort_reconfirmation(&mut self, key: Key, next_at: Millis) {
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        master.keeping.iter_mut().for_each(|keeping| keeping.next_at = Some(next_at));
+        master.reconfirmation.iter_mut().for_each(|attempt| attempt.next_at = Some(next_at));
     }
 
-    fn settle(&mut self, facts: &Facts, key: Key, epoch: u64) {
+    fn commit_reconfirmation(&mut self, facts: &Facts, key: Key, epoch: u64) {
         let master = self.masters.get_mut(&key).expect("the caller has it");
-        (master.config_epoch, master.rest, master.keeping) = (epoch, None, None);
+        (master.config_epoch, master.backoff, master.reconfirmation) = (epoch, None, None);
         let text = format!("'{}' stays the master, in epoch {epoch}", master.name);
         self.log(Level::Notice, text);
-        self.act(Action::Save { sync: true });
-        self.greet_all(facts, key);
+        self.push_action(Action::Save { sync: true });
+        self.broadcast_hello(facts, key);
         self.renew_now(facts, key);
     }
 }

@@ -4,8 +4,8 @@
 //! order, except those of SET and CONFIG. *Counterpart in C Redis:* the arms of `sentinelCommand`, `sentinelSetCommand`,
 //! `sentinelConfigSetCommand`.
 
-use super::core::{Action, Address, Facts, Level, Purpose, Refusal, Sentinel, Simulated};
-use super::instance::{Key, Master, Who};
+use super::core::{Action, Address, Facts, Level, Purpose, Refusal, Sentinel, SimulatedFailure};
+use super::instance::{InstanceId, Key, Master};
 use super::settings::bad_value;
 use crate::base::glob::{self, Case};
 use crate::base::num;
@@ -15,50 +15,50 @@ const DENIED: &str = "ERR Reconfiguration of scripts path is denied for security
     deny-scripts-reconfig configuration directive in your Sentinel configuration";
 
 impl Sentinel {
-    fn named(&self, name: &str) -> Result<Key, Refusal> {
+    fn master_key(&self, name: &str) -> Result<Key, Refusal> {
         self.find_master(name).ok_or_else(|| Refusal(NO_MASTER.to_string()))
     }
 
     /// Watch one more master.
     pub fn monitor(&mut self, facts: &Facts, name: &str, address: Address, quorum: i64) -> Result<(), Refusal> {
-        let key = self.enter_master(facts, name, address, quorum).map_err(|text| Refusal(format!("ERR {text}")))?;
-        self.act(Action::Save { sync: true });
-        self.tell_monitor(key);
+        let key = self.add_master(facts, name, address, quorum).map_err(|text| Refusal(format!("ERR {text}")))?;
+        self.push_action(Action::Save { sync: true });
+        self.emit_monitor(key);
         Ok(())
     }
 
-    fn tell_monitor(&mut self, key: Key) {
-        let quorum = self.masters[&key].rules.quorum;
-        self.tell(Level::Warning, "+monitor", Who::Master(key), &format!(" quorum {quorum}"));
+    fn emit_monitor(&mut self, key: Key) {
+        let quorum = self.masters[&key].config.quorum;
+        self.emit(Level::Warning, "+monitor", InstanceId::Master(key), &format!(" quorum {quorum}"));
     }
 
     /// The configuration was read: says what is watched.
     pub fn start(&mut self) {
         self.log(Level::Warning, format!("Sentinel ID is {}", self.id));
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
-            self.tell_monitor(key);
+            self.emit_monitor(key);
         }
     }
 
     /// This sentinel ends. Its masters do not wait for it.
     pub fn stop(&mut self) {
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
-            self.give_up_lease(key);
+            self.send_lease_leave(key);
         }
     }
 
     /// Watch this master no longer.
     pub fn remove(&mut self, name: &str) -> Result<(), Refusal> {
-        let key = self.named(name)?;
-        self.tell(Level::Warning, "-monitor", Who::Master(key), "");
-        self.give_up_lease(key);
+        let key = self.master_key(name)?;
+        self.emit(Level::Warning, "-monitor", InstanceId::Master(key), "");
+        self.send_lease_leave(key);
         self.drop_replicas(key);
         self.drop_peers(key);
         if let Some(master) = self.masters.get(&key) {
-            self.leave_line(master.server.line, Who::Master(key));
+            self.release_instance_link(master.server.instance_link, InstanceId::Master(key));
         }
         self.masters.remove(&key);
-        self.act(Action::Save { sync: true });
+        self.push_action(Action::Save { sync: true });
         Ok(())
     }
 
@@ -69,18 +69,18 @@ impl Sentinel {
         for key in &found {
             self.drop_peers(*key);
             self.reset_master(facts, *key);
-            self.tell(Level::Warning, "+reset-master", Who::Master(*key), "");
+            self.emit(Level::Warning, "+reset-master", InstanceId::Master(*key), "");
         }
         if !found.is_empty() {
-            self.act(Action::Save { sync: true });
+            self.push_action(Action::Save { sync: true });
         }
         found.len()
     }
 
     /// SENTINEL SET: the words behind the name. Those before a wrong one are taken.
-    pub fn set(&mut self, facts: &Facts, name: &str, words: &[Vec<u8>]) -> Result<(), Refusal> {
-        let key = self.named(name)?;
-        let (mut rest, mut result) = (words, Ok(()));
+    pub fn set(&mut self, facts: &Facts, name: &str, args: &[Vec<u8>]) -> Result<(), Refusal> {
+        let key = self.master_key(name)?;
+        let (mut rest, mut result) = (args, Ok(()));
         while let [option, ..] = rest {
             let used = match self.set_one(facts, key, rest) {
                 Ok(used) => used,
@@ -93,14 +93,14 @@ impl Sentinel {
             if option.eq_ignore_ascii_case(b"auth-pass") {
                 shown[1] = "******".into();
             }
-            self.tell(Level::Warning, "+set", Who::Master(key), &format!(" {}", shown.join(" ")));
+            self.emit(Level::Warning, "+set", InstanceId::Master(key), &format!(" {}", shown.join(" ")));
             if option.to_ascii_lowercase().starts_with(b"auth-") {
                 self.drop_server_links(key);
             }
             rest = &rest[used..];
         }
-        if rest.len() < words.len() {
-            self.act(Action::Save { sync: true });
+        if rest.len() < args.len() {
+            self.push_action(Action::Save { sync: true });
         }
         result
     }
@@ -108,63 +108,63 @@ impl Sentinel {
     /// Servers are to know this sentinel by its new name and password.
     fn drop_server_links(&mut self, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
-        let replicas = master.replicas.values().map(|replica| replica.server.line);
-        for line in replicas.chain([master.server.line]).collect::<Vec<_>>() {
-            self.close(line, Purpose::Commands);
-            self.close(line, Purpose::Greetings);
+        let replicas = master.replicas.values().map(|replica| replica.server.instance_link);
+        for link in replicas.chain([master.server.instance_link]).collect::<Vec<_>>() {
+            self.close(link, Purpose::Commands);
+            self.close(link, Purpose::PubSub);
         }
     }
 
     /// Sets the first of these options; how many words it took.
-    fn set_one(&mut self, facts: &Facts, key: Key, words: &[Vec<u8>]) -> Result<usize, Refusal> {
-        let shown = String::from_utf8_lossy(&words[0]).into_owned();
-        let unknown = format!("ERR Unknown option or number of arguments for SENTINEL SET '{shown}'");
-        let Some(value) = words.get(1) else { return Err(Refusal(unknown)) };
+    fn set_one(&mut self, facts: &Facts, key: Key, args: &[Vec<u8>]) -> Result<usize, Refusal> {
+        let option = String::from_utf8_lossy(&args[0]).into_owned();
+        let unknown = format!("ERR Unknown option or number of arguments for SENTINEL SET '{option}'");
+        let Some(value) = args.get(1) else { return Err(Refusal(unknown)) };
         let is_denied = self.settings.deny_scripts_reconfig;
-        let rules = &mut self.masters.get_mut(&key).expect("it was found by name").rules;
+        let config = &mut self.masters.get_mut(&key).expect("it was found by name").config;
         let number =
-            |least: i64| num::parse_i64(value).filter(|n| *n >= least).ok_or_else(|| bad_value("SET", value, &shown));
+            |min: i64| num::parse_i64(value).filter(|n| *n >= min).ok_or_else(|| bad_value("SET", value, &option));
         let text = || (!value.is_empty()).then(|| value.clone());
         let script = |what: &str| {
             let path = String::from_utf8_lossy(value).into_owned();
             match () {
                 () if is_denied => Err(Refusal(DENIED.to_string())),
                 () if path.is_empty() => Ok(None),
-                () if (facts.is_program)(&path) => Ok(Some(path)),
+                () if (facts.is_executable)(&path) => Ok(Some(path)),
                 () => Err(Refusal(format!("ERR {what} script seems non existing or non executable"))),
             }
         };
-        match words[0].to_ascii_lowercase().as_slice() {
-            b"down-after-milliseconds" => rules.down_after = number(1)?,
-            b"failover-timeout" => rules.failover_timeout = number(1)?,
-            b"parallel-syncs" => rules.parallel_syncs = number(1)?,
+        match args[0].to_ascii_lowercase().as_slice() {
+            b"down-after-milliseconds" => config.down_after = number(1)?,
+            b"failover-timeout" => config.failover_timeout = number(1)?,
+            b"parallel-syncs" => config.parallel_syncs = number(1)?,
             b"quorum" => {
-                let quorum = u32::try_from(number(1)?).map_err(|_| bad_value("SET", value, &shown))?;
-                rules.quorum = quorum;
+                let quorum = u32::try_from(number(1)?).map_err(|_| bad_value("SET", value, &option))?;
+                config.quorum = quorum;
             }
             b"master-reboot-down-after-period" | b"primary-reboot-down-after-period" => {
-                rules.reboot_down_after = number(0)?;
+                config.reboot_down_after = number(0)?;
             }
             b"lease" => {
-                rules.lease = match value.to_ascii_lowercase().as_slice() {
+                config.lease = match value.to_ascii_lowercase().as_slice() {
                     b"yes" => true,
                     b"no" => false,
-                    _ => return Err(bad_value("SET", value, &shown)),
+                    _ => return Err(bad_value("SET", value, &option)),
                 };
             }
-            b"notification-script" => rules.notification_script = script("Notification")?,
-            b"client-reconfig-script" => rules.client_reconfig_script = script("Client reconfiguration")?,
-            b"auth-pass" => rules.auth_pass = text(),
-            b"auth-user" => rules.auth_user = text(),
+            b"notification-script" => config.notification_script = script("Notification")?,
+            b"client-reconfig-script" => config.client_reconfig_script = script("Client reconfiguration")?,
+            b"auth-pass" => config.auth_pass = text(),
+            b"auth-user" => config.auth_user = text(),
             b"rename-command" => {
-                let new = words.get(2).ok_or(Refusal(unknown))?;
+                let new = args.get(2).ok_or(Refusal(unknown))?;
                 if let Some(empty) = [value, new].into_iter().find(|name| name.is_empty()) {
-                    return Err(bad_value("SET", empty, &shown));
+                    return Err(bad_value("SET", empty, &option));
                 }
                 let old = value.to_ascii_lowercase();
-                rules.renamed.remove(&old);
+                config.renamed.remove(&old);
                 if !value.eq_ignore_ascii_case(new) {
-                    rules.renamed.insert(old, (value.clone(), new.clone()));
+                    config.renamed.insert(old, (value.clone(), new.clone()));
                 }
                 return Ok(3);
             }
@@ -175,30 +175,30 @@ impl Sentinel {
 
     /// Whether enough sentinels are there to hold the master for down, and to elect who replaces it.
     pub fn check_quorum(&self, name: &str) -> Result<String, Refusal> {
-        let master = &self.masters[&self.named(name)?];
+        let master = &self.masters[&self.master_key(name)?];
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
-        let mut lacks = Vec::new();
-        if usable < master.rules.quorum as usize {
-            lacks.push("Not enough available Sentinels to reach the specified quorum for this master");
+        let mut problems = Vec::new();
+        if usable < master.config.quorum as usize {
+            problems.push("Not enough available Sentinels to reach the specified quorum for this master");
         }
         if usable < master.majority() {
-            lacks.push("Not enough available Sentinels to reach the majority and authorize a failover");
+            problems.push("Not enough available Sentinels to reach the majority and authorize a failover");
         }
-        match lacks.is_empty() {
+        match problems.is_empty() {
             true => Ok(format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached")),
-            false => Err(Refusal(format!("NOQUORUM {usable} usable Sentinels. {}", lacks.join(". ")))),
+            false => Err(Refusal(format!("NOQUORUM {usable} usable Sentinels. {}", problems.join(". ")))),
         }
     }
 
     /// SENTINEL SIMULATE-FAILURE.
-    pub fn simulate_failure(&mut self, failure: Simulated) {
+    pub fn simulate_failure(&mut self, failure: SimulatedFailure) {
         self.simulated = failure;
-        let will = "Failure simulation: this Sentinel will crash after";
+        let prefix = "Failure simulation: this Sentinel will crash after";
         if failure.crash_after_election {
-            self.log(Level::Warning, format!("{will} being successfully elected as failover leader"));
+            self.log(Level::Warning, format!("{prefix} being successfully elected as failover leader"));
         }
         if failure.crash_after_promotion {
-            self.log(Level::Warning, format!("{will} promoting the selected replica to master"));
+            self.log(Level::Warning, format!("{prefix} promoting the selected replica to master"));
         }
     }
 
@@ -225,12 +225,12 @@ impl Sentinel {
             b"sentinel-pass" => settings.peer_password = text(),
             _ => return Err(Refusal(format!("ERR Invalid argument '{}' to SENTINEL CONFIG SET", shown(name)))),
         }
-        self.act(Action::Save { sync: true });
+        self.push_action(Action::Save { sync: true });
         if name.to_ascii_lowercase().starts_with(b"sentinel-") {
             // With the new name and password.
-            let peers = self.masters.values().flat_map(|master| master.peers.values().map(|peer| peer.line));
-            for line in peers.collect::<Vec<_>>() {
-                self.close(line, Purpose::Commands);
+            let peers = self.masters.values().flat_map(|master| master.peers.values().map(|peer| peer.instance_link));
+            for link in peers.collect::<Vec<_>>() {
+                self.close(link, Purpose::Commands);
             }
         }
         Ok(())

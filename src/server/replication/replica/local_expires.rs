@@ -15,12 +15,12 @@ use crate::server::Server;
 type Name = (DbId, Box<[u8]>);
 
 #[derive(Debug, Default)]
-pub struct OwnKeys {
+pub struct LocalExpires {
     expiry_of: BTreeMap<Name, Millis>,
     by_expiry: BTreeSet<(Millis, Name)>,
 }
 
-impl OwnKeys {
+impl LocalExpires {
     pub fn len(&self) -> usize {
         self.expiry_of.len()
     }
@@ -30,7 +30,7 @@ impl OwnKeys {
     }
 
     pub fn clear(&mut self) {
-        *self = OwnKeys::default();
+        *self = LocalExpires::default();
     }
 
     /// Returns the time at which the first key counts as expired.
@@ -68,23 +68,23 @@ impl Server {
     }
 
     /// Records the TTLs of keys that a client of a writable replica has changed.
-    pub(in crate::server) fn remember_own_keys(&mut self, touched: &[Touched]) {
+    pub(in crate::server) fn record_local_expires(&mut self, touched: &[Touched]) {
         for Touched { db, key, .. } in touched {
             let entries = &self.ks.db(*db).entries;
             let expiry = entries.get(entries.hash(key), key).and_then(|entry| entry.expires_at());
-            if expiry.is_some() || !self.replication.own.is_empty() {
-                self.replication.own.update((*db, key.clone()), expiry);
+            if expiry.is_some() || !self.replication.local_expires.is_empty() {
+                self.replication.local_expires.update((*db, key.clone()), expiry);
             }
         }
     }
 
     /// Deletes up to `budget` expired keys. Returns true if there may be more.
-    pub(in crate::server) fn expire_own_keys(&mut self, budget: usize, fx: &mut Effects) -> bool {
+    pub(in crate::server) fn expire_local_keys(&mut self, budget: usize, fx: &mut Effects) -> bool {
         let now = self.clock.now();
         for _ in 0..budget {
-            let Some(name) = self.replication.own.pop_expired(now) else { return false };
+            let Some(name) = self.replication.local_expires.pop_expired(now) else { return false };
             if let Some(extended) = self.ks.expire_one(name.0, &name.1, now, fx) {
-                self.replication.own.update(name, Some(extended));
+                self.replication.local_expires.update(name, Some(extended));
             }
         }
         true

@@ -1,4 +1,4 @@
-//! [`FromLink`]: the payload as the parser reads it, straight from the connection.
+//! [`SocketPayloadReader`]: the payload as the parser reads it, straight from the connection.
 //!
 //! *Duty:* wait where nothing has come yet, keep the master patient meanwhile, end where the payload does; put what passes
 //! into a file as well, if there is one. *Does not know:* what is in the payload, or what the file is for.
@@ -8,16 +8,16 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use super::receive::Receiving;
+use super::receive::IncomingRdb;
 use crate::net::Stream;
 use crate::net::stream::Moved;
 use crate::repl::replica::transfer::{Kind, Piece, Transfer};
 use crate::sys::clock;
 
-pub(super) struct FromLink {
+pub(super) struct SocketPayloadReader {
     stream: Stream,
     /// What has come and is not used up: `held[at..]`.
-    held: Vec<u8>,
+    buffer: Vec<u8>,
     at: usize,
     /// Of that, payload that is known as such.
     ready: usize,
@@ -27,50 +27,50 @@ pub(super) struct FromLink {
     /// Bytes read from the connection.
     pub read: u64,
     /// Where the payload is to stand as well.
-    pub copy: Option<Receiving>,
+    pub copy: Option<IncomingRdb>,
 }
 
 /// How often a master that waits hears from us.
 const NEWLINE_NS: u64 = 1_000_000_000;
 const READ_SIZE: usize = 64 * 1024;
 
-impl FromLink {
+impl SocketPayloadReader {
     pub fn new(
         stream: Stream,
-        held: Vec<u8>,
+        buffer: Vec<u8>,
         transfer: Transfer,
         timeout_ms: u64,
-        copy: Option<Receiving>,
-    ) -> FromLink {
+        copy: Option<IncomingRdb>,
+    ) -> SocketPayloadReader {
         let newline_ns = clock::monotonic_ns();
-        FromLink { stream, held, at: 0, ready: 0, transfer, timeout_ms, newline_ns, read: 0, copy }
+        SocketPayloadReader { stream, buffer, at: 0, ready: 0, transfer, timeout_ms, newline_ns, read: 0, copy }
     }
 
     /// How much payload lies at the head of what is held; 0: it has ended.
     fn payload(&mut self) -> io::Result<usize> {
         loop {
-            match self.transfer.feed(&self.held[self.at..]) {
+            match self.transfer.feed(&self.buffer[self.at..]) {
                 Piece::Payload(len) => return Ok(len),
                 Piece::End(mark) => {
                     self.at += mark;
                     self.transfer = Transfer::new(Kind::Size(0));
                     return Ok(0);
                 }
-                Piece::Unclear => self.read_more()?,
+                Piece::NeedMore => self.read_more()?,
             }
         }
     }
 
     fn read_more(&mut self) -> io::Result<()> {
-        self.held.drain(..self.at);
+        self.buffer.drain(..self.at);
         self.at = 0;
         let began = clock::monotonic_ns();
         loop {
-            let before = self.held.len();
-            self.held.resize(before + READ_SIZE, 0);
-            let got = self.stream.read(&mut self.held[before..]);
-            self.held.truncate(before + if let Ok(Moved::Bytes(n)) = got { n } else { 0 });
-            self.say_newline();
+            let before = self.buffer.len();
+            self.buffer.resize(before + READ_SIZE, 0);
+            let got = self.stream.read(&mut self.buffer[before..]);
+            self.buffer.truncate(before + if let Ok(Moved::Bytes(n)) = got { n } else { 0 });
+            self.send_keepalive();
             match got? {
                 Moved::Bytes(n) => {
                     self.read += n as u64;
@@ -91,7 +91,7 @@ impl FromLink {
         self.stream.wait(false, Duration::from_millis(at_most_ms.min(500)));
     }
 
-    fn say_newline(&mut self) {
+    fn send_keepalive(&mut self) {
         let now = clock::monotonic_ns();
         if now - self.newline_ns >= NEWLINE_NS {
             self.newline_ns = now;
@@ -100,22 +100,22 @@ impl FromLink {
     }
 
     /// The parser has seen the end of the data set. `false`: the disk has not taken the whole copy yet.
-    pub fn is_settled(&mut self) -> bool {
+    pub fn poll_copy_done(&mut self) -> bool {
         let Some(copy) = &mut self.copy else { return true };
-        let Some(answer) = copy.look_whether_settled() else {
-            self.say_newline();
+        let Some(result) = copy.poll_complete() else {
+            self.send_keepalive();
             return false;
         };
-        if let Err((_, text)) = answer {
-            self.do_without_copy(&text);
+        if let Err((_, text)) = result {
+            self.discard_copy(&text);
         }
         true
     }
 
     /// The data set matters more.
-    fn do_without_copy(&mut self, why: &str) {
+    fn discard_copy(&mut self, why: &str) {
         log::warn!("{why}. The data set is loaded all the same.");
-        self.copy.take().into_iter().for_each(Receiving::discard);
+        self.copy.take().into_iter().for_each(IncomingRdb::discard);
     }
 
     /// The parser has seen the end of the data set: nothing may follow but the mark.
@@ -129,24 +129,24 @@ impl FromLink {
 
     /// The connection, and what has come behind the payload.
     pub fn into_connection(mut self) -> (Stream, Vec<u8>) {
-        self.held.drain(..self.at);
-        (self.stream, self.held)
+        self.buffer.drain(..self.at);
+        (self.stream, self.buffer)
     }
 }
 
-impl Read for FromLink {
+impl Read for SocketPayloadReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.ready == 0 {
             self.ready = self.payload()?;
         }
         let n = self.ready.min(out.len());
-        out[..n].copy_from_slice(&self.held[self.at..self.at + n]);
+        out[..n].copy_from_slice(&self.buffer[self.at..self.at + n]);
         self.at += n;
         self.ready -= n;
         if let Some(copy) = &mut self.copy
-            && let Err(text) = copy.take_in(&out[..n])
+            && let Err(text) = copy.append(&out[..n])
         {
-            self.do_without_copy(&text);
+            self.discard_copy(&text);
         }
         Ok(n)
     }

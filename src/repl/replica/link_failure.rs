@@ -16,12 +16,12 @@ pub enum Cause {
     /// The system could not even begin: no such name, no route.
     Unreachable(String),
     /// Nothing came for `repl-timeout` seconds.
-    Silent {
+    Timeout {
         phase: Phase,
         secs: i64,
     },
     /// The connection was closed or broke.
-    Cut {
+    ConnectionLost {
         phase: Phase,
         how: String,
     },
@@ -39,11 +39,11 @@ pub enum Cause {
     Loading,
     Busy,
     NoMasterLink,
-    Refuses(String),
+    Rejected(String),
     BadSnapshot(String),
-    Nonsense(String),
+    InvalidStream(String),
     /// This server could not store what came.
-    Store(String),
+    Storage(String),
 }
 
 /// How far the attempt had come.
@@ -58,8 +58,8 @@ pub enum Phase {
 impl Cause {
     fn text(&self, at: &Address) -> String {
         match self {
-            Cause::Refused if is_usual_port_mistyped(at.port) => format!(
-                "{at} refuses connections: nothing listens on port {} at that host; did you mean {USUAL_PORT}? Check \
+            Cause::Refused if is_typo_of_default_port(at.port) => format!(
+                "{at} refuses connections: nothing listens on port {} at that host; did you mean {DEFAULT_PORT}? Check \
                  the port of replicaof",
                 at.port
             ),
@@ -69,29 +69,29 @@ impl Cause {
                 at.port
             ),
             Cause::Unreachable(how) => format!("{at} cannot be reached: {how}; check the host of replicaof"),
-            Cause::Silent { phase: Phase::Connecting, secs } => {
+            Cause::Timeout { phase: Phase::Connecting, secs } => {
                 format!(
                     "{at} did not accept a connection within {secs} s: the host is down, or a firewall drops packets"
                 )
             }
-            Cause::Silent { phase: Phase::Handshake, secs } => {
+            Cause::Timeout { phase: Phase::Handshake, secs } => {
                 format!("{at} accepts connections but has not answered for {secs} s: it hangs, or is no redis server")
             }
-            Cause::Silent { phase: Phase::Transfer, secs } => format!(
+            Cause::Timeout { phase: Phase::Transfer, secs } => format!(
                 "nothing of the data set came from {at} for {secs} s; a larger repl-timeout may help if it is slow"
             ),
-            Cause::Silent { phase: Phase::Online, secs } => {
+            Cause::Timeout { phase: Phase::Online, secs } => {
                 format!("neither data nor PING came from {at} for {secs} s: the network, or the master, stands still")
             }
-            Cause::Cut { phase: Phase::Connecting, how } => format!("the connection to {at} failed: {how}"),
-            Cause::Cut { phase: Phase::Handshake, how } => format!(
+            Cause::ConnectionLost { phase: Phase::Connecting, how } => format!("the connection to {at} failed: {how}"),
+            Cause::ConnectionLost { phase: Phase::Handshake, how } => format!(
                 "{at} closed the connection during the handshake ({how}): it restarts, its maxclients is reached, or \
                  it is no redis server"
             ),
-            Cause::Cut { phase: Phase::Transfer, how } => {
+            Cause::ConnectionLost { phase: Phase::Transfer, how } => {
                 format!("the connection to {at} broke during the transfer of the data set ({how}); its log tells why")
             }
-            Cause::Cut { phase: Phase::Online, how } => {
+            Cause::ConnectionLost { phase: Phase::Online, how } => {
                 format!("the connection to {at} was lost ({how}): the master stopped or cut it, or the network broke")
             }
             Cause::NeedsPassword => format!("{at} asks for a password: set masterauth (and masteruser) here"),
@@ -114,30 +114,30 @@ impl Cause {
             Cause::NoMasterLink => {
                 format!("{at} is itself a replica and not in sync with its own master, or is handing over its role")
             }
-            Cause::Refuses(reply) => format!("{at} refuses to be the master of this server: {reply}"),
+            Cause::Rejected(reply) => format!("{at} refuses to be the master of this server: {reply}"),
             Cause::BadSnapshot(what) => format!("the data set that {at} sent cannot be loaded: {what}"),
-            Cause::Nonsense(what) => format!("the stream from {at} makes no sense: {what}"),
-            Cause::Store(what) => format!("the data set from {at} cannot be stored here: {what}"),
+            Cause::InvalidStream(what) => format!("the stream from {at} makes no sense: {what}"),
+            Cause::Storage(what) => format!("the data set from {at} cannot be stored here: {what}"),
         }
     }
 
     /// Whether another attempt at once is likely to meet the same.
-    pub fn is_damage(&self) -> bool {
-        matches!(self, Cause::BadSnapshot(_) | Cause::Nonsense(_) | Cause::Store(_))
+    pub fn is_data_error(&self) -> bool {
+        matches!(self, Cause::BadSnapshot(_) | Cause::InvalidStream(_) | Cause::Storage(_))
     }
 }
 
 /// A reply as text: one line, not too long.
 pub fn quote(reply: &[u8]) -> String {
-    const LONGEST: usize = 200;
-    let shown = reply.get(..LONGEST).unwrap_or(reply);
+    const MAX_LEN: usize = 200;
+    let shown = reply.get(..MAX_LEN).unwrap_or(reply);
     let more = if shown.len() < reply.len() { "..." } else { "" };
     format!("{}{more}", String::from_utf8_lossy(shown)).chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
 /// Attempts that failed in a row.
 #[derive(Clone, Debug)]
-pub struct Trouble {
+pub struct LinkFailure {
     cause: Cause,
     at: Address,
     since: Millis,
@@ -145,11 +145,11 @@ pub struct Trouble {
 }
 
 /// The port that is meant most often where another one is written.
-const USUAL_PORT: u16 = 6379;
+const DEFAULT_PORT: u16 = 6379;
 
 /// Whether a port has the digits of the usual one in another order, or one digit less or more: 6739, 637, 16379.
-fn is_usual_port_mistyped(port: u16) -> bool {
-    let (usual, typed) = (USUAL_PORT.to_string(), port.to_string());
+fn is_typo_of_default_port(port: u16) -> bool {
+    let (default, typed) = (DEFAULT_PORT.to_string(), port.to_string());
     let sorted = |digits: &str| {
         let mut digits = digits.as_bytes().to_vec();
         digits.sort_unstable();
@@ -158,22 +158,23 @@ fn is_usual_port_mistyped(port: u16) -> bool {
     let without_one = |long: &str, short: &str| {
         (0..long.len()).any(|at| long.len() == short.len() + 1 && [&long[..at], &long[at + 1..]].concat() == short)
     };
-    let swapped = typed != usual && sorted(&typed) == sorted(&usual);
-    swapped || without_one(&usual, &typed) || without_one(&typed, &usual)
+    let swapped = typed != default && sorted(&typed) == sorted(&default);
+    swapped || without_one(&default, &typed) || without_one(&typed, &default)
 }
 
-impl Trouble {
+impl LinkFailure {
     /// One more failed attempt; the line for the log if there is something new to say.
-    pub fn note(trouble: &mut Option<Trouble>, now: Millis, cause: Cause, at: &Address) -> Option<LogLine> {
-        let cause = cause.on_one_line();
-        let (since, attempts, known) = match trouble.as_ref().filter(|t| t.at == *at) {
+    pub fn record(failure: &mut Option<LinkFailure>, now: Millis, cause: Cause, at: &Address) -> Option<LogLine> {
+        let cause = cause.sanitized();
+        let (since, attempts, known) = match failure.as_ref().filter(|t| t.at == *at) {
             Some(t) => (t.since, t.attempts + 1, std::mem::discriminant(&t.cause) == std::mem::discriminant(&cause)),
             None => (now, 1, false),
         };
         let text = cause.text(at);
-        *trouble = Some(Trouble { cause, at: at.clone(), since, attempts });
-        let round = attempts >= 10 && (0..19).any(|power| 10u64.pow(power) == attempts);
-        (!known || round).then(|| LogLine::warning(format!("No link to the master: {text} (attempt {attempts}).")))
+        *failure = Some(LinkFailure { cause, at: at.clone(), since, attempts });
+        let is_power_of_ten = attempts >= 10 && (0..19).any(|power| 10u64.pow(power) == attempts);
+        (!known || is_power_of_ten)
+            .then(|| LogLine::warning(format!("No link to the master: {text} (attempt {attempts}).")))
     }
 
     /// `master_link_error`.
@@ -194,20 +195,20 @@ impl Trouble {
 
 impl Cause {
     /// Texts from the other side or the system may hold anything.
-    fn on_one_line(mut self) -> Cause {
+    fn sanitized(mut self) -> Cause {
         match &mut self {
             Cause::Unreachable(text)
             | Cause::WrongPassword(text)
             | Cause::NotPermitted(text)
             | Cause::NotRedis(text)
-            | Cause::Refuses(text)
+            | Cause::Rejected(text)
             | Cause::BadSnapshot(text)
-            | Cause::Nonsense(text)
-            | Cause::Store(text)
+            | Cause::InvalidStream(text)
+            | Cause::Storage(text)
             | Cause::WrongNode { found: text, .. }
-            | Cause::Cut { how: text, .. } => *text = quote(text.as_bytes()),
+            | Cause::ConnectionLost { how: text, .. } => *text = quote(text.as_bytes()),
             Cause::Refused
-            | Cause::Silent { .. }
+            | Cause::Timeout { .. }
             | Cause::NeedsPassword
             | Cause::FallbackPasswordRejected
             | Cause::Loading
@@ -223,33 +224,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_names_address_cause_and_time() {
+    fn link_error_includes_address_cause_and_duration() {
         let at = Address::new("10.5.6.195", 6739);
-        let mut trouble = None;
-        let first = Trouble::note(&mut trouble, Millis(1_000), Cause::Refused, &at).unwrap();
+        let mut failure = None;
+        let first = LinkFailure::record(&mut failure, Millis(1_000), Cause::Refused, &at).unwrap();
         assert!(
             first.text.contains("10.5.6.195:6739 refuses connections: nothing listens on port 6739"),
             "{}",
             first.text
         );
-        let mut said = 0;
+        let mut logged = 0;
         for second in 2..=100 {
-            said += u32::from(Trouble::note(&mut trouble, Millis(second * 1_000), Cause::Refused, &at).is_some());
+            logged +=
+                u32::from(LinkFailure::record(&mut failure, Millis(second * 1_000), Cause::Refused, &at).is_some());
         }
-        assert_eq!(said, 2, "at the tenth and the hundredth attempt");
-        let text = trouble.as_ref().unwrap().text(Millis(101_000));
+        assert_eq!(logged, 2, "at the tenth and the hundredth attempt");
+        let text = failure.as_ref().unwrap().text(Millis(101_000));
         assert!(text.ends_with("; for 100 s, 100 attempts"), "{text}");
 
-        let other = Trouble::note(&mut trouble, Millis(102_000), Cause::NeedsPassword, &at).unwrap();
+        let other = LinkFailure::record(&mut failure, Millis(102_000), Cause::NeedsPassword, &at).unwrap();
         assert!(other.text.contains("set masterauth"));
-        assert_eq!(trouble.as_ref().unwrap().since(), Millis(1_000), "it is the same outage");
+        assert_eq!(failure.as_ref().unwrap().since(), Millis(1_000), "it is the same outage");
 
-        Trouble::note(&mut trouble, Millis(103_000), Cause::Refused, &Address::new("10.5.6.195", 6379));
-        assert_eq!(trouble.unwrap().since(), Millis(103_000), "another master, another outage");
+        LinkFailure::record(&mut failure, Millis(103_000), Cause::Refused, &Address::new("10.5.6.195", 6379));
+        assert_eq!(failure.unwrap().since(), Millis(103_000), "another master, another outage");
     }
 
     #[test]
-    fn a_mistyped_port_is_named() {
+    fn link_error_suggests_default_port_for_typos() {
         for port in [6739, 3679, 637, 679, 63779, 16379, 26379] {
             let text = Cause::Refused.text(&Address::new("10.5.6.195", port));
             assert!(
@@ -263,11 +265,11 @@ mod tests {
     }
 
     #[test]
-    fn what_the_other_side_says_stays_on_one_line() {
-        let mut trouble = None;
+    fn link_error_keeps_remote_text_on_one_line() {
+        let mut failure = None;
         let reply = format!("HTTP/1.1 400\r\nServer: x\r\n{}", "y".repeat(1_000));
-        Trouble::note(&mut trouble, Millis(0), Cause::NotRedis(reply), &Address::new("::1", 80));
-        let text = trouble.unwrap().text(Millis(0));
+        LinkFailure::record(&mut failure, Millis(0), Cause::NotRedis(reply), &Address::new("::1", 80));
+        let text = failure.unwrap().text(Millis(0));
         assert!(text.contains("[::1]:80") && text.contains("HTTP/1.1 400??Server") && text.len() < 400, "{text}");
         assert!(!text.contains(['\r', '\n']));
     }

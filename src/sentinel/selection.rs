@@ -7,70 +7,74 @@
 use std::cmp::Reverse;
 
 use super::core::{Facts, Sentinel};
-use super::info::{Info, is_named};
+use super::info::{Info, is_replid_set};
 use super::instance::{Key, Master, Replica, Role, Server};
-use super::lines::Line;
+use super::instance_link::InstanceLink;
 use crate::base::millis::Millis;
 
 /// How a replica's data relate to its master's, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Origin {
-    Copied,
+enum DataOrigin {
+    Synced,
     /// The replica has not synchronized with this master yet, but shares an earlier replication id with it.
-    Past,
+    SharedHistory,
     /// The replica came from another group, or restarted from an AOF, which has no replication id.
-    Other,
+    Unrelated,
 }
 
 /// A server that was just made a replica still has its own data, whose offset may be higher than the master's.
-fn origin(master: &Server, replica: &Server) -> Origin {
-    let (of_master, info) = (&master.info, &replica.info);
+fn data_origin(master: &Server, replica: &Server) -> DataOrigin {
+    let (master_info, info) = (&master.info, &replica.info);
     let followed_ms = replica.info_at.map_or(0, |at| at.since(replica.followed_since));
     // INFO reports whole seconds.
     let has_synced = info.is_link_up || (0..followed_ms - 1_000).contains(&info.link_down_ms);
-    let is_of = |history: &str| [&info.history, &info.past_history].into_iter().any(|known| known == history);
+    let has_replid = |replid: &str| [&info.replid, &info.replid2].into_iter().any(|known| known == replid);
     match () {
-        () if has_synced || !is_named(&of_master.history) || info.history == of_master.history => Origin::Copied,
-        () if is_of(&of_master.history) => Origin::Past,
-        () if is_named(&of_master.past_history) && is_of(&of_master.past_history) => Origin::Past,
-        () => Origin::Other,
+        () if has_synced || !is_replid_set(&master_info.replid) || info.replid == master_info.replid => {
+            DataOrigin::Synced
+        }
+        () if has_replid(&master_info.replid) => DataOrigin::SharedHistory,
+        () if is_replid_set(&master_info.replid2) && has_replid(&master_info.replid2) => DataOrigin::SharedHistory,
+        () => DataOrigin::Unrelated,
     }
 }
 
 /// Returns true if `info` is empty while `other` has keys, unless it is known to have replicated their deletion.
 fn lacks_data_of(info: &Info, other: &Info) -> bool {
-    let continues = [&info.history, &info.past_history].contains(&&other.history) && info.offset >= other.offset;
+    let continues = [&info.replid, &info.replid2].contains(&&other.replid) && info.offset >= other.offset;
     !info.has_data() && other.has_data() && !continues && !info.had_keys
 }
 
 /// Returns true if a replica may have writes that its restarted master lacks.
 pub(super) fn is_ahead(replica: &Info, master: &Info) -> bool {
-    let has_more_keys = replica.history != master.history && replica.keys > master.keys;
+    let has_more_keys = replica.replid != master.replid && replica.keys > master.keys;
     lacks_data_of(master, replica)
         || !lacks_data_of(replica, master) && (replica.offset > master.offset || has_more_keys)
 }
 
 impl Sentinel {
     pub(super) fn is_up(&self, server: &Server) -> bool {
-        self.lines.get(&server.line).is_some_and(|line| line.is_up())
+        self.instance_links.get(&server.instance_link).is_some_and(|link| link.is_up())
     }
 
     /// Returns the reason why a replica cannot be promoted now, if there is one.
-    pub(super) fn unfit(&self, facts: &Facts, master: &Master, replica: &Replica) -> Option<&'static str> {
+    pub(super) fn ineligible_reason(&self, facts: &Facts, master: &Master, replica: &Replica) -> Option<&'static str> {
         let (server, times) = (&replica.server, &self.times);
         let (info, is_master_down) = (&server.info, master.server.down_since.is_some());
         let info_age = server.info_at.map_or(i64::MAX, |at| facts.now.since(at));
         let info_max = if is_master_down { times.ping_period * 5 } else { times.info_period * 3 };
-        let silence = self.lines.get(&server.line).map_or(i64::MAX, |line| facts.now.since(line.available_at));
+        let silence =
+            self.instance_links.get(&server.instance_link).map_or(i64::MAX, |link| facts.now.since(link.available_at));
         // A master has accepted no writes since it began to report the replica role.
         let demoted_at = (master.server.role == Role::Replica).then_some(master.server.role_since);
         let missed_since = master.server.down_since.into_iter().chain(demoted_at).min();
         let down_ms = missed_since.map_or(0, |since| facts.now.since(since));
-        let link_down_max = master.rules.down_after.saturating_mul(10).saturating_add(down_ms);
+        let link_down_max = master.config.down_after.saturating_mul(10).saturating_add(down_ms);
         // After a partition an old master may answer first. The current one answers within this time if it is alive.
         let is_old_master = info.role == Some(Role::Master) && !replica.has_followed;
-        let is_back_since = |at: Millis| facts.now.since(at) < times.ping_period * 4;
-        let is_new = self.lines.get(&server.line).and_then(Line::connected_at).is_none_or(is_back_since);
+        let is_recent = |at: Millis| facts.now.since(at) < times.ping_period * 4;
+        let is_new =
+            self.instance_links.get(&server.instance_link).and_then(InstanceLink::connected_at).is_none_or(is_recent);
         match () {
             () if server.down_since.is_some() => Some("is down"),
             () if !self.is_up(server) => Some("is not connected"),
@@ -96,23 +100,24 @@ impl Sentinel {
         master: &Master,
         accepts: impl Fn(&Server) -> bool,
     ) -> Option<Key> {
-        let is_fit = |replica: &&Replica| accepts(&replica.server) && self.unfit(facts, master, replica).is_none();
-        let fit: Vec<&Replica> = master.replicas.values().filter(is_fit).collect();
+        let is_eligible =
+            |replica: &&Replica| accepts(&replica.server) && self.ineligible_reason(facts, master, replica).is_none();
+        let eligible: Vec<&Replica> = master.replicas.values().filter(is_eligible).collect();
         let rank = |replica: &&&Replica| {
             let (server, info) = (&replica.server, &replica.server.info);
-            let is_empty = fit.iter().any(|other| lacks_data_of(info, &other.server.info));
+            let is_empty = eligible.iter().any(|other| lacks_data_of(info, &other.server.info));
             let is_master = info.role == Some(Role::Master);
             let data = (
                 is_empty,
                 !self.is_successor(master, server),
                 is_master,
-                origin(&master.server, server),
+                data_origin(&master.server, server),
                 info.has_skipped,
             );
             // Replicas that restarted from an AOF all report the offset 1.
             let keys = if info.offset <= 1 { info.keys } else { 0 };
             (data, info.priority, Reverse((info.offset, keys)), info.run_id.is_none(), info.run_id.clone())
         };
-        fit.iter().min_by_key(rank).map(|replica| replica.key)
+        eligible.iter().min_by_key(rank).map(|replica| replica.key)
     }
 }

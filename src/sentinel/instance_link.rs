@@ -1,0 +1,404 @@
+//! [`Line`]: the connections to one process, what was asked on them, and when it last answered.
+//!
+//! *Duty:* connect, connect again, ask, and take each reply to who wanted it. *Does not know:* what silence means; `down.rs`
+//! has that. *Invariants:* requests go out only on a link that is up, and replies come in their order. Sentinels that
+//! meet over several masters have one line. *Counterpart in C Redis:* `instanceLink`, `sentinelReconnectInstance`.
+
+use ::core::net::IpAddr;
+use std::collections::VecDeque;
+
+use super::core::{Action, Address, Facts, Level, LinkEvent, LinkId, Purpose, Sentinel};
+use super::instance::{InstanceId, Key};
+use crate::base::millis::Millis;
+use crate::resp::reader::{self, Element};
+
+/// Where sentinels greet each other.
+pub const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
+
+/// Who does not answer so many requests gets no more.
+const MAX_PENDING_REQUESTS: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InstanceLinkKey(u64);
+
+/// What a reply will be the answer to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PendingRequest {
+    /// Whatever comes, nothing follows from it.
+    Ignored,
+    Ping,
+    Info,
+    /// Whether this master is down, and whom the peer votes for.
+    IsDown {
+        ip: IpAddr,
+        port: u16,
+    },
+    /// A master was asked to hand over to a replica in this epoch.
+    HandOver {
+        epoch: u64,
+    },
+    /// A server was told to follow nobody in this epoch.
+    Promote {
+        epoch: u64,
+    },
+    /// Something that only a sentinel of this make knows.
+    LeaseProbe,
+    /// FAILOVER LEASE, with or without a grant.
+    Lease {
+        is_granted: bool,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Conn {
+    pub link: LinkId,
+    pub since: Millis,
+    /// From this address. `None`: it is not there yet.
+    pub local: Option<IpAddr>,
+}
+
+#[derive(Debug)]
+pub(super) struct InstanceLink {
+    /// Who uses it: one instance, or a sentinel once for each master.
+    pub users: Vec<InstanceId>,
+    pub commands: Option<Conn>,
+    pub pubsub: Option<Conn>,
+    pub pending_requests: VecDeque<(InstanceId, PendingRequest)>,
+    /// When it was last tried to connect.
+    pub tried_at: Option<Millis>,
+    /// Since when a PING waits for a good answer. Before the first connection that counts from the beginning.
+    pub ping_since: Option<Millis>,
+    pub pinged_at: Option<Millis>,
+    /// The last good answer to a PING, and the last one at all.
+    pub available_at: Millis,
+    pub answered_at: Millis,
+    /// When something last came to the subscriber.
+    pub pubsub_active_at: Millis,
+}
+
+impl InstanceLink {
+    fn needs_pubsub(&self) -> bool {
+        !matches!(self.users.first(), Some(InstanceId::Peer(..)))
+    }
+
+    /// What was seen before does not count any more.
+    pub fn reset(&mut self, now: Millis) {
+        (self.ping_since, self.pinged_at, self.tried_at) = (Some(now), None, None);
+        (self.available_at, self.answered_at, self.pubsub_active_at) = (now, now, now);
+    }
+
+    /// Since when there is a link for commands.
+    pub fn connected_at(&self) -> Option<Millis> {
+        let conn = self.commands.as_ref()?;
+        conn.local.map(|_| conn.since)
+    }
+
+    /// All its links are there.
+    pub fn is_up(&self) -> bool {
+        let is_up = |conn: &Option<Conn>| conn.as_ref().is_some_and(|conn| conn.local.is_some());
+        is_up(&self.commands) && (is_up(&self.pubsub) || !self.needs_pubsub())
+    }
+}
+
+impl Sentinel {
+    pub(super) fn new_instance_link(&mut self, now: Millis, user: InstanceId) -> InstanceLinkKey {
+        let key = InstanceLinkKey(self.next_id());
+        let instance_link = InstanceLink {
+            users: vec![user],
+            commands: None,
+            pubsub: None,
+            pending_requests: VecDeque::new(),
+            tried_at: None,
+            ping_since: Some(now),
+            pinged_at: None,
+            available_at: now,
+            answered_at: now,
+            pubsub_active_at: now,
+        };
+        self.instance_links.insert(key, instance_link);
+        key
+    }
+
+    /// The line that an instance uses.
+    pub(super) fn instance_link_of(&self, instance: InstanceId) -> Option<InstanceLinkKey> {
+        let master = self.masters.get(&instance.master())?;
+        match instance {
+            InstanceId::Master(_) => Some(master.server.instance_link),
+            InstanceId::Replica(_, key) => master.replicas.get(&key).map(|replica| replica.server.instance_link),
+            InstanceId::Peer(_, key) => master.peers.get(&key).map(|peer| peer.instance_link),
+        }
+    }
+
+    fn address_of(&self, instance: InstanceId) -> Option<&Address> {
+        let master = self.masters.get(&instance.master())?;
+        match instance {
+            InstanceId::Master(_) => Some(&master.server.address),
+            InstanceId::Replica(_, key) => master.replicas.get(&key).map(|replica| &replica.server.address),
+            InstanceId::Peer(_, key) => master.peers.get(&key).map(|peer| &peer.address),
+        }
+    }
+
+    /// One who used a line is gone. The last one closes it.
+    pub(super) fn release_instance_link(&mut self, key: InstanceLinkKey, instance: InstanceId) {
+        let Some(instance_link) = self.instance_links.get_mut(&key) else { return };
+        instance_link.users.retain(|user| *user != instance);
+        if instance_link.users.is_empty() {
+            self.close(key, Purpose::Commands);
+            self.close(key, Purpose::PubSub);
+            self.instance_links.remove(&key);
+        }
+    }
+
+    pub(super) fn close(&mut self, key: InstanceLinkKey, purpose: Purpose) {
+        let Some(instance_link) = self.instance_links.get_mut(&key) else { return };
+        let conn = match purpose {
+            Purpose::Commands => {
+                instance_link.pending_requests.clear();
+                instance_link.commands.take()
+            }
+            Purpose::PubSub => instance_link.pubsub.take(),
+        };
+        if let Some(conn) = conn {
+            self.links.remove(&conn.link);
+            self.push_action(Action::Disconnect(conn.link));
+        }
+    }
+
+    /// Opens what is missing, once in a ping period.
+    pub(super) fn connect(&mut self, facts: &Facts, instance: InstanceId) {
+        let period = self.times.ping_period;
+        let Some(key) = self.instance_link_of(instance) else { return };
+        // A first packet that was lost is sent again late: a new connection is faster.
+        for purpose in [Purpose::Commands, Purpose::PubSub] {
+            let instance_link = &self.instance_links[&key];
+            let conn = if purpose == Purpose::Commands { &instance_link.commands } else { &instance_link.pubsub };
+            if conn.as_ref().is_some_and(|conn| conn.local.is_none() && facts.now.since(conn.since) > 2 * period) {
+                self.close(key, purpose);
+            }
+        }
+        let instance_link = &self.instance_links[&key];
+        let is_complete =
+            instance_link.commands.is_some() && (instance_link.pubsub.is_some() || !instance_link.needs_pubsub());
+        // Soon at first: a master that has only started again waits for its lease.
+        let pause = (facts.now.since(instance_link.answered_at) / 4).min(period);
+        if is_complete || instance_link.tried_at.is_some_and(|at| facts.now.since(at) < pause) {
+            return;
+        }
+        let Some(to) = self.address_of(instance).filter(|address| address.port != 0).cloned() else { return };
+        let wants =
+            [(Purpose::Commands, instance_link.commands.is_none()), (Purpose::PubSub, instance_link.pubsub.is_none())];
+        let (needs_pubsub, is_retry) = (instance_link.needs_pubsub(), instance_link.tried_at.is_some());
+        if is_retry && to.host.parse::<IpAddr>().is_err() {
+            // The name may lead elsewhere by now.
+            self.push_action(Action::Resolve(to.host.clone()));
+        }
+        for (purpose, is_missing) in wants {
+            if !is_missing || (purpose == Purpose::PubSub && !needs_pubsub) {
+                continue;
+            }
+            let link = LinkId(self.next_id());
+            self.links.insert(link, key);
+            let conn = Some(Conn { link, since: facts.now, local: None });
+            let instance_link = self.instance_links.get_mut(&key).expect("looked at above");
+            instance_link.tried_at = Some(facts.now);
+            match purpose {
+                Purpose::Commands => {
+                    instance_link.commands = conn;
+                    instance_link.ping_since = instance_link.ping_since.or(Some(facts.now));
+                }
+                Purpose::PubSub => instance_link.pubsub = conn,
+            }
+            self.push_action(Action::Connect { link, purpose, to: to.clone() });
+        }
+    }
+
+    /// What has become of a link. One that the core has closed is no longer known.
+    pub fn on_link(&mut self, facts: &Facts, link: LinkId, event: LinkEvent) {
+        let Some(key) = self.links.get(&link).copied() else { return };
+        let instance_link = self.instance_links.get_mut(&key).expect("a link that is known has a line");
+        let Some(instance) = instance_link.users.first().copied() else { return };
+        let is_for_commands = instance_link.commands.as_ref().is_some_and(|conn| conn.link == link);
+        match event {
+            LinkEvent::Up { local, .. } => {
+                let conn = if is_for_commands { &mut instance_link.commands } else { &mut instance_link.pubsub };
+                if let Some(conn) = conn {
+                    (conn.local, conn.since) = (Some(local), facts.now);
+                }
+                instance_link.pubsub_active_at = facts.now;
+                self.init_connection(facts, key, instance, link, is_for_commands);
+            }
+            LinkEvent::Down(reason) => {
+                self.links.remove(&link);
+                let name = match is_for_commands {
+                    true => {
+                        instance_link.commands = None;
+                        instance_link.pending_requests.clear();
+                        "-cmd-link-reconnection"
+                    }
+                    false => {
+                        instance_link.pubsub = None;
+                        "-pubsub-link-reconnection"
+                    }
+                };
+                self.emit(Level::Debug, name, instance, &format!(" #{reason}"));
+            }
+        }
+    }
+
+    /// The first requests on a new link.
+    fn init_connection(
+        &mut self,
+        facts: &Facts,
+        key: InstanceLinkKey,
+        instance: InstanceId,
+        link: LinkId,
+        is_for_commands: bool,
+    ) {
+        let purpose = if is_for_commands { "cmd" } else { "pubsub" };
+        let id: String = self.id.chars().take(8).collect();
+        let name = format!("sentinel-{id}-{purpose}");
+        let mut requests = vec![vec![b"CLIENT".to_vec(), b"SETNAME".to_vec(), name.into_bytes()]];
+        if let (user, Some(password)) = self.credentials(instance) {
+            let args = [Some(b"AUTH".to_vec()), user, Some(password)];
+            requests.insert(0, args.into_iter().flatten().collect());
+        }
+        if is_for_commands {
+            for request in requests {
+                self.send_request(instance, PendingRequest::Ignored, request);
+            }
+            self.ping(facts, instance);
+            // What it says now may be news: it may have been another for a while.
+            for user in self.instance_links[&key].users.clone() {
+                self.schedule_info(user);
+            }
+            self.begin_lease(facts, instance);
+            self.probe_lease_support(instance);
+        } else {
+            requests.push(vec![b"SUBSCRIBE".to_vec(), HELLO_CHANNEL.to_vec()]);
+            for request in requests {
+                let request = self.apply_renames(instance.master(), request);
+                self.push_action(Action::Send(link, request));
+            }
+        }
+    }
+
+    /// The user, if one is named, and the password for an instance.
+    fn credentials(&self, instance: InstanceId) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
+        let settings = &self.settings;
+        match instance {
+            InstanceId::Peer(..) if settings.peer_password.is_some() => {
+                (settings.peer_user.clone(), settings.peer_password.clone())
+            }
+            InstanceId::Peer(..) => (None, settings.password.clone()),
+            _ => {
+                let config = self.masters.get(&instance.master()).map(|master| &master.config);
+                config.map_or((None, None), |config| (config.auth_user.clone(), config.auth_pass.clone()))
+            }
+        }
+    }
+
+    fn schedule_info(&mut self, instance: InstanceId) {
+        if let Some(server) = self.server_mut(instance) {
+            (server.info_sent_at, server.is_info_pending) = (None, false);
+        }
+    }
+
+    /// A request as the servers of this master know it.
+    fn apply_renames(&self, master: Key, mut request: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+        let names = self.masters.get(&master).map(|master| &master.config.renamed);
+        if let Some((_, new)) = names.and_then(|names| names.get(&request[0].to_ascii_lowercase())) {
+            request[0].clone_from(new);
+        }
+        request
+    }
+
+    /// Asks on the link for commands. Whether that was possible.
+    pub(super) fn send_request(
+        &mut self,
+        instance: InstanceId,
+        pending: PendingRequest,
+        request: Vec<Vec<u8>>,
+    ) -> bool {
+        let request = self.apply_renames(instance.master(), request);
+        let Some(instance_link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get_mut(&key))
+        else {
+            return false;
+        };
+        let Some(link) = instance_link.commands.as_ref().filter(|conn| conn.local.is_some()).map(|conn| conn.link)
+        else {
+            return false;
+        };
+        instance_link.pending_requests.push_back((instance, pending));
+        self.push_action(Action::Send(link, request));
+        true
+    }
+
+    /// Whether it has so much to answer already that only silence can follow.
+    pub(super) fn is_overloaded(&self, instance: InstanceId) -> bool {
+        let instance_link = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key));
+        instance_link.is_none_or(|instance_link| {
+            instance_link.pending_requests.len() >= MAX_PENDING_REQUESTS * instance_link.users.len()
+        })
+    }
+
+    pub(super) fn ping(&mut self, facts: &Facts, instance: InstanceId) {
+        if self.send_request(instance, PendingRequest::Ping, vec![b"PING".to_vec()])
+            && let Some(instance_link) =
+                self.instance_link_of(instance).and_then(|key| self.instance_links.get_mut(&key))
+        {
+            instance_link.pinged_at = Some(facts.now);
+            instance_link.ping_since = instance_link.ping_since.or(Some(facts.now));
+        }
+    }
+
+    /// One whole reply in RESP2, or one message to a subscriber.
+    pub fn on_reply(&mut self, facts: &Facts, link: LinkId, reply: &[u8]) {
+        let Some(key) = self.links.get(&link).copied() else { return };
+        let instance_link = self.instance_links.get_mut(&key).expect("a link that is known has a line");
+        if instance_link.pubsub.as_ref().is_some_and(|conn| conn.link == link) {
+            instance_link.pubsub_active_at = facts.now;
+            match elements(reply)[..] {
+                [Element::Array(3), Element::Bulk(b"message"), _, Element::Bulk(text)] => self.on_hello(facts, text),
+                // Not subscribed, for want of a password or a right: it is no link.
+                [Element::Error(text)] if text.starts_with(b"NOAUTH") || text.starts_with(b"NOPERM") => {
+                    self.close(key, Purpose::PubSub);
+                }
+                _ => {}
+            }
+            return;
+        }
+        let Some((instance, pending)) = instance_link.pending_requests.pop_front() else { return };
+        let elements = elements(reply);
+        let Some(first) = elements.first() else { return };
+        match pending {
+            PendingRequest::Ignored => {}
+            PendingRequest::Ping => self.on_pong(facts, instance, *first),
+            PendingRequest::Info => {
+                if let Some(server) = self.server_mut(instance) {
+                    server.is_info_pending = false;
+                }
+                if let Element::Bulk(text) = first {
+                    self.on_info(facts, instance, text);
+                }
+            }
+            PendingRequest::IsDown { ip, port } => self.on_is_master_down_reply(facts, instance, (ip, port), &elements),
+            PendingRequest::Lease { is_granted } => self.on_lease_reply(facts, instance, is_granted, &elements),
+            PendingRequest::LeaseProbe => self.on_lease_probe_reply(instance, *first),
+            PendingRequest::Promote { epoch } => self.on_promotion_reply(instance, epoch, &elements),
+            PendingRequest::HandOver { epoch } => self.on_handover_reply(facts, instance, epoch, *first),
+        }
+    }
+}
+
+/// The elements of a reply; nested ones follow each other. No reply that matters has more than a few.
+fn elements(reply: &[u8]) -> Vec<Element<'_>> {
+    let (mut elements, mut rest) = (Vec::new(), reply);
+    while let Ok(Some((element, remaining))) = reader::next(rest) {
+        elements.push(element);
+        if elements.len() == 4 {
+            break;
+        }
+        rest = remaining;
+    }
+    elements
+}

@@ -1,0 +1,143 @@
+//! The way to the master before the stream runs.
+//!
+//! *Duty:* open a link to it, have [`MasterLink`](crate::repl::MasterLink) say to whom belongs what comes, write what
+//! that says. *Does not know:* the dialogue, nor sockets: `links` does. *Invariant:* bytes that nobody has taken are shown
+//! again, with those that follow; they are worth nothing once the connection is closed. *Counterpart in C Redis:*
+//! `connectWithMaster`, `syncWithMaster`'s reading and writing.
+
+use std::io;
+
+use super::{LinkState, ReplicaState};
+use crate::base::errors::reason;
+use crate::repl::Consumed;
+use crate::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFailure};
+use crate::server::Server;
+use crate::server::links::{Event, LinkId, Owner, Target};
+use crate::server::persistence::sync::NotLoaded;
+
+impl Server {
+    pub(super) fn connect_to_master(&mut self, address: &Address) {
+        let settings = self.link_settings();
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        replica.link.settings = settings;
+        let source = self.config.bind_source_addr.parse().ok();
+        // How long a master may keep silent, the link knows.
+        let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_replication);
+        let to = Target { host: &address.host, port: address.port, source, limit_us: None, tls };
+        replica.link_state = LinkState::Link(self.links.open(&mut self.net, Owner::Master, &to, self.clock.mono_us()));
+    }
+
+    /// Closes whatever connects us with the master. The link knows.
+    pub(super) fn close_master_connection(&mut self) {
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        match std::mem::replace(&mut replica.link_state, LinkState::None) {
+            LinkState::None | LinkState::Loaded(_) => {}
+            LinkState::Link(id) => self.links.close(&mut self.net, id),
+            LinkState::Stream(client_ref) => {
+                if self.clients.find(client_ref).is_some() {
+                    self.kill_client(client_ref.slot as usize);
+                }
+            }
+        }
+    }
+
+    pub(super) fn send_to_master(&mut self, bytes: &[u8]) {
+        let Some(replica) = &self.replication.replica_state else { return };
+        match replica.link_state {
+            LinkState::None | LinkState::Loaded(_) => {}
+            LinkState::Link(id) => self.links.send(id, bytes),
+            LinkState::Stream(client_ref) => {
+                if let Some(out) = self.clients.find(client_ref).and_then(|client| client.push_buffer()) {
+                    out.raw(bytes);
+                    self.clients.schedule_write(client_ref.slot as usize);
+                }
+            }
+        }
+    }
+
+    pub(in crate::server) fn on_master_link(&mut self, id: LinkId, event: Event) {
+        // Before the event is handled: this may close the connection that it belongs to.
+        self.update_master_node();
+        self.run_master_link_actions();
+        let now = self.clock.steady();
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        if !matches!(replica.link_state, LinkState::Link(current) if current == id) {
+            return;
+        }
+        match event {
+            Event::Up => replica.link.on_connected(now),
+            Event::Input(count) => {
+                self.stats.net_repl_input_bytes += count as u64;
+                return self.process_master_link_input();
+            }
+            Event::Failed { was_attempted, error } => {
+                replica.link_state = LinkState::None;
+                let kind = match error.kind() {
+                    _ if !was_attempted => ConnectError::Immediate,
+                    io::ErrorKind::ConnectionRefused => ConnectError::Refused,
+                    _ => ConnectError::Other,
+                };
+                replica.link.on_connect_failed(now, kind, &reason(&error));
+            }
+            Event::Closed(error) => {
+                replica.link_state = LinkState::None;
+                let lost = error.map_or(CloseReason::Eof, |error| CloseReason::Io(reason(&error)));
+                replica.link.on_closed(now, lost);
+            }
+        }
+        self.run_master_link_actions();
+    }
+
+    /// Has the link say to whom each piece of what came belongs.
+    pub(super) fn process_master_link_input(&mut self) {
+        loop {
+            let now = self.clock.steady();
+            let Some(replica) = &mut self.replication.replica_state else { return };
+            let id = match replica.link_state {
+                LinkState::Link(id) => id,
+                LinkState::Stream(_) => return self.process_stream_head(),
+                LinkState::None | LinkState::Loaded(_) => return,
+            };
+            let input = self.links.input(id);
+            let consumed = replica.link.on_bytes(now, input);
+            match consumed {
+                Consumed::Protocol(count) => self.links.take(id, count),
+                Consumed::Payload(count) => {
+                    let kept = replica.store_payload(&input[..count]);
+                    self.links.take(id, count);
+                    if let Err(text) = kept {
+                        self.transfer_failed(text);
+                    }
+                }
+                Consumed::NeedMore | Consumed::Hold | Consumed::Dropped | Consumed::Stream => {}
+            }
+            self.run_master_link_actions();
+            if !matches!(consumed, Consumed::Protocol(_) | Consumed::Payload(_)) {
+                return;
+            }
+        }
+    }
+
+    /// What came cannot be stored here.
+    pub(super) fn transfer_failed(&mut self, text: String) {
+        self.reject_received_rdb((LoadFailure::Storage, text));
+    }
+
+    /// The data set before it stays. The last piece comes when the link waits for the load already.
+    pub(super) fn reject_received_rdb(&mut self, (why, text): NotLoaded) {
+        let now = self.clock.steady();
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        let error = LoadError { why, text, old_data_kept: true };
+        if replica.link.is_loading() {
+            replica.link.on_load_result(now, Err(error));
+        } else {
+            replica.link.on_transfer_failed(now, error);
+        }
+    }
+}
+
+impl ReplicaState {
+    fn store_payload(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.receiving.as_mut().map_or(Ok(()), |receiving| receiving.append(bytes))
+    }
+}

@@ -1,0 +1,163 @@
+//! [`Names`]: where hosts are.
+//!
+//! *Duty:* look names up for the core and for SENTINEL MONITOR, without holding the loop. *Does not know:* whose names
+//! they are. *Invariant:* who waits for an answer is `BLOCKED`, and is forgotten when it goes. *Counterpart in C Redis:*
+//! `createSentinelAddr`, which waits.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use crate::base::errors::reason;
+use crate::call::ClientRef;
+use crate::sentinel::{Address, Refusal};
+use crate::server::Server;
+use crate::sys::lookup::Lookup;
+
+#[derive(Default)]
+pub struct Resolver(Vec<Query>);
+
+struct Query {
+    host: String,
+    /// `None`: the next one begins at `retry_at_us`.
+    lookup: Option<Lookup>,
+    retry_at_us: u64,
+    purpose: Purpose,
+}
+
+enum Purpose {
+    /// The core asks again when it meets the name again.
+    Core,
+    /// The file has it, so it is looked for until it is found.
+    File,
+    Monitor(PendingMonitor),
+}
+
+/// A SENTINEL MONITOR that waits for an address.
+pub(super) struct PendingMonitor {
+    pub client: ClientRef,
+    pub name: String,
+    pub port: u16,
+    pub quorum: i64,
+}
+
+const RETRY_US: u64 = 1_000_000;
+
+pub(super) const NO_HOST: &str = "ERR Invalid IP address or hostname specified";
+
+impl Resolver {
+    /// At a start this name led nowhere.
+    pub fn schedule_retry(&mut self, host: &str) {
+        if !self.is_pending(host) {
+            self.0.push(Query { host: host.to_owned(), lookup: None, retry_at_us: 0, purpose: Purpose::File });
+        }
+    }
+
+    fn is_pending(&self, host: &str) -> bool {
+        self.0.iter().any(|query| query.host == host && !matches!(query.purpose, Purpose::Monitor(_)))
+    }
+
+    fn start_lookup(&mut self, host: &str, purpose: Purpose) -> io::Result<()> {
+        let lookup = Some(Lookup::begin(host, 0)?);
+        self.0.push(Query { host: host.to_owned(), lookup, retry_at_us: 0, purpose });
+        Ok(())
+    }
+
+    /// Those that are found, or never will be, as things are.
+    fn take_finished(&mut self, now_us: u64) -> Vec<(Query, io::Result<IpAddr>)> {
+        let mut finished = Vec::new();
+        for mut query in std::mem::take(&mut self.0) {
+            let Some(lookup) = &query.lookup else {
+                if now_us >= query.retry_at_us {
+                    query.lookup = Lookup::begin(&query.host, 0).ok();
+                    query.retry_at_us = now_us + RETRY_US;
+                }
+                self.0.push(query);
+                continue;
+            };
+            match lookup.answer() {
+                None => self.0.push(query),
+                Some(answer) => {
+                    let first = |found: Vec<SocketAddr>| found.first().map(|address| address.ip().to_canonical());
+                    let found = answer.unwrap_or_else(|| Err(io::Error::other("the resolver gave no answer")));
+                    let found = found.and_then(|all| first(all).ok_or_else(|| io::ErrorKind::NotFound.into()));
+                    finished.push((query, found));
+                }
+            }
+        }
+        finished
+    }
+}
+
+impl Server {
+    /// The core wants to know where a host is.
+    pub(super) fn resolve_for_sentinel(&mut self, host: &str) {
+        let Some(node) = &mut self.sentinel else { return };
+        if !node.resolver.is_pending(host)
+            && let Err(error) = node.resolver.start_lookup(host, Purpose::Core)
+        {
+            log::warn!("Looking up '{host}' failed: {}", reason(&error));
+        }
+    }
+
+    /// SENTINEL MONITOR with a name: the answer comes when the host is known.
+    pub(super) fn resolve_for_sentinel_monitor(&mut self, host: &str, monitor: PendingMonitor) -> Result<(), Refusal> {
+        let slot = monitor.client.slot as usize;
+        let Some(node) = &mut self.sentinel else { return Ok(()) };
+        node.resolver.start_lookup(host, Purpose::Monitor(monitor)).map_err(|_| Refusal(NO_HOST.to_owned()))?;
+        self.clients.park(slot);
+        Ok(())
+    }
+
+    /// Forgets that a client that goes away waits for an address.
+    pub fn cancel_sentinel_monitor(&mut self, slot: usize) {
+        let Some(node) = &mut self.sentinel else { return };
+        let client = self.clients[slot].reference(slot);
+        let is_for_client =
+            |query: &Query| matches!(&query.purpose, Purpose::Monitor(monitor) if monitor.client == client);
+        if let Some(at) = node.resolver.0.iter().position(is_for_client) {
+            node.resolver.0.remove(at);
+            self.clients.unpark(slot);
+        }
+    }
+
+    pub(super) fn poll_sentinel_lookups(&mut self) {
+        let now_us = self.clock.mono_us();
+        let Some(node) = &mut self.sentinel else { return };
+        for (query, found) in node.resolver.take_finished(now_us) {
+            let Some(node) = &mut self.sentinel else { return };
+            match (query.purpose, found) {
+                (Purpose::Monitor(monitor), found) => self.finish_sentinel_monitor(monitor, query.host, found),
+                (_, Ok(ip)) => node.core.set_address(&query.host, ip),
+                (Purpose::File, Err(_)) => {
+                    let (lookup, retry_at_us) = (None, now_us + RETRY_US);
+                    node.resolver.0.push(Query { host: query.host, lookup, retry_at_us, purpose: Purpose::File });
+                }
+                (Purpose::Core, Err(error)) => {
+                    log::warn!("Failed to resolve hostname '{}': {}", query.host, reason(&error));
+                }
+            }
+        }
+        self.run_sentinel_actions();
+    }
+
+    fn finish_sentinel_monitor(&mut self, monitor: PendingMonitor, host: String, found: io::Result<IpAddr>) {
+        let client = monitor.client;
+        let result = found.map_err(|_| Refusal(NO_HOST.to_owned())).and_then(|ip| {
+            let address = Address { host, ip, port: monitor.port };
+            self.configure_sentinel(|core, facts| core.monitor(facts, &monitor.name, address, monitor.quorum))
+        });
+        let slot = client.slot as usize;
+        self.clients.unpark(slot);
+        if self.clients.find(client).is_none() {
+            return;
+        }
+        self.reply_to_blocked(slot, |srv, reply| match result {
+            Ok(()) => reply.ok(),
+            Err(Refusal(text)) => {
+                srv.stats.count_error(text.as_bytes());
+                reply.error(text.as_bytes());
+            }
+        });
+        self.blocking.resume(client);
+    }
+}
