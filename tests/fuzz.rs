@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use redstart::base::rng::Rng;
 use redstart::rdb::{Item, ReadOptions, Reader, Trailing, Unsupported, parse_payload};
-use redstart::sys::alloc::{control_number, control_order};
+use redstart::sys::alloc::{control_action, control_number};
 
 /// Memory for each byte of input: a byte of LZF can become 88, two bytes of a listpack a member of a sorted set or a
 /// deadline of a hash's field.
@@ -44,7 +44,7 @@ fn hunt(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
         for _ in 0..1 + rng.below(3) {
             damage(&mut input, seeds, &mut rng);
         }
-        control_order(c"thread.peak.reset").expect("jemalloc counts for each thread");
+        control_action(c"thread.peak.reset").expect("jemalloc counts for each thread");
         let began = Instant::now();
         let result = catch_unwind(AssertUnwindSafe(|| target(&input, &mut rng)));
         let (took, peak) = (began.elapsed(), control_number(c"thread.peak.read", None).expect("as above") as usize);
@@ -180,7 +180,7 @@ fn small_payloads_are_answered_at_once() {
     for code in 0..=30u8 {
         for length in huge {
             let body = [&[code], length].concat();
-            control_order(c"thread.peak.reset").expect("jemalloc counts for each thread");
+            control_action(c"thread.peak.reset").expect("jemalloc counts for each thread");
             // The best of some tries: the machine may be busy.
             let times = (0..5).map(|_| {
                 let began = Instant::now();

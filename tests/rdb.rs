@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use redstart::base::millis::Millis;
 use redstart::rdb::{
-    Checksum, Item, Note, Passed, ReadOptions, Reader, Trailing, VERSION, ValueOwned, check, type_name,
+    CheckEvent, CheckNote, Checksum, Item, ReadOptions, Reader, Trailing, VERSION, ValueOwned, check, type_name,
 };
 use redstart::value::stream::StreamId;
 use redstart::value::{Stream, Value, ValueRef};
@@ -278,15 +278,15 @@ fn a_check_passes_every_type_and_counts() {
         let options = ReadOptions { limit: Some(bytes.len() as u64), ..ReadOptions::default() };
         let mut notes = Vec::new();
         let checked = check(&bytes[..], options, now, |offset, passed| {
-            if let Passed::Note(note) = passed {
+            if let CheckEvent::Note(note) = passed {
                 notes.push((offset, note));
             }
         })
         .unwrap();
         assert_eq!((checked.keys, checked.expires, checked.already_expired), (keys, expires, 0), "{name}");
-        assert_eq!(notes.last(), Some(&(bytes.len() as u64, Note::Checksum(Checksum::Verified))), "{name}");
+        assert_eq!(notes.last(), Some(&(bytes.len() as u64, CheckNote::Checksum(Checksum::Verified))), "{name}");
         // The offset at which 7.0.15's own tool reports its first field.
-        let first = (27, Note::Aux { name: b"redis-ver".to_vec(), value: b"7.0.15".to_vec() });
+        let first = (27, CheckNote::Aux { name: b"redis-ver".to_vec(), value: b"7.0.15".to_vec() });
         assert_eq!(notes[0], first, "{name}");
     }
 }
@@ -297,9 +297,9 @@ fn a_check_tells_of_each_key_where_it_is_and_what() {
     let mut keys = Vec::new();
     let options = ReadOptions { limit: Some(bytes.len() as u64), ..ReadOptions::default() };
     check(&bytes[..], options, Millis(0), |_, passed| {
-        if let Passed::Key(key) = passed {
+        if let CheckEvent::Key(key) = passed {
             let name = String::from_utf8_lossy(key.name).into_owned();
-            keys.push((name, key.of, key.elements, key.expire.is_some(), key.offset, key.bytes));
+            keys.push((name, key.type_name, key.elements, key.expire.is_some(), key.offset, key.bytes));
         }
     })
     .unwrap();
@@ -320,7 +320,7 @@ fn a_check_says_where_it_stopped() {
     let at = bytes.windows(4).position(|w| w == b"ints").unwrap() + 4;
     bytes[at + 2..].fill(0xff);
     let failure = check(&bytes[..], ReadOptions::default(), Millis(0), |_, _| {}).unwrap_err();
-    assert_eq!(failure.doing.name(), "read-object-value");
+    assert_eq!(failure.phase.name(), "read-object-value");
     assert_eq!(failure.key.as_deref(), Some(&b"ints"[..]));
     assert_eq!(failure.code.and_then(type_name), Some("quicklist-v2"));
     assert!(failure.error.offset as usize >= at, "{}", failure.error);

@@ -19,13 +19,13 @@ pub struct Fault {
     pub offset: u64,
     /// The first byte of the part of it that is wrong.
     pub at: u64,
-    pub what: What,
+    pub kind: FaultKind,
     /// Line ends passed, from the file's beginning, as `redis-check-aof` counts them: none within arguments.
     pub lines: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum FaultKind {
     /// The file ends where a line had to begin or go on.
     EndOfFile,
     /// The file ends within an argument and its line end.
@@ -49,96 +49,98 @@ pub enum What {
 impl Fault {
     /// The bytes end too early; as far as they go they are good.
     pub fn is_truncation(&self) -> bool {
-        matches!(self.what, What::EndOfFile | What::ShortArgument { .. })
+        matches!(self.kind, FaultKind::EndOfFile | FaultKind::ShortArgument { .. })
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |byte: u8| char::from(byte).escape_default();
         match *self {
-            What::EndOfFile => write!(f, "Unexpected end of file"),
-            What::ShortArgument { expected, got } => write!(f, "Expected to read {expected} bytes, got {got} bytes"),
-            What::NotACommand(got) => write!(f, "Expected prefix '*' or '#', got: '{}'", shown(got)),
-            What::Prefix { expected, got } => {
+            FaultKind::EndOfFile => write!(f, "Unexpected end of file"),
+            FaultKind::ShortArgument { expected, got } => {
+                write!(f, "Expected to read {expected} bytes, got {got} bytes")
+            }
+            FaultKind::NotACommand(got) => write!(f, "Expected prefix '*' or '#', got: '{}'", shown(got)),
+            FaultKind::Prefix { expected, got } => {
                 write!(f, "Expected prefix '{}', got: '{}'", shown(expected), shown(got))
             }
-            What::LineEnd([a, b]) => write!(f, "Expected \\r\\n, got: {a:02x}{b:02x}"),
-            What::NoArguments => write!(f, "Expected a command, got one without arguments"),
-            What::TooLarge(value) => write!(f, "The length {value} is not in the suitable range"),
-            What::LongAnnotation => write!(f, "Expected the annotation to end within {MAX_ANNOTATION} bytes"),
-            What::TooLong => write!(f, "The command is longer than 4 GiB"),
+            FaultKind::LineEnd([a, b]) => write!(f, "Expected \\r\\n, got: {a:02x}{b:02x}"),
+            FaultKind::NoArguments => write!(f, "Expected a command, got one without arguments"),
+            FaultKind::TooLarge(value) => write!(f, "The length {value} is not in the suitable range"),
+            FaultKind::LongAnnotation => write!(f, "Expected the annotation to end within {MAX_ANNOTATION} bytes"),
+            FaultKind::TooLong => write!(f, "The command is longer than 4 GiB"),
         }
     }
 }
 
 /// Says what is wrong with the command at `offset`, which begins `bytes` and is not whole in them, or wrong. `lines`
 /// were passed before it.
-pub(super) fn examine(bytes: &[u8], offset: u64, lines: u64) -> Fault {
-    let mut walk = Walk { bytes, at: 0, lines };
-    let what = match bytes.first() {
-        None => What::EndOfFile,
-        Some(b'#') if bytes.len() < MAX_ANNOTATION => What::EndOfFile,
-        Some(b'#') => What::LongAnnotation,
-        Some(b'*') => walk.command(),
-        Some(other) => What::NotACommand(*other),
+pub(super) fn diagnose(bytes: &[u8], offset: u64, lines: u64) -> Fault {
+    let mut scanner = Scanner { bytes, at: 0, lines };
+    let kind = match bytes.first() {
+        None => FaultKind::EndOfFile,
+        Some(b'#') if bytes.len() < MAX_ANNOTATION => FaultKind::EndOfFile,
+        Some(b'#') => FaultKind::LongAnnotation,
+        Some(b'*') => scanner.command(),
+        Some(other) => FaultKind::NotACommand(*other),
     };
-    Fault { offset, at: offset + walk.at as u64, what, lines: walk.lines }
+    Fault { offset, at: offset + scanner.at as u64, kind, lines: scanner.lines }
 }
 
-struct Walk<'a> {
+struct Scanner<'a> {
     bytes: &'a [u8],
     at: usize,
     lines: u64,
 }
 
-impl Walk<'_> {
-    fn command(&mut self) -> What {
+impl Scanner<'_> {
+    fn command(&mut self) -> FaultKind {
         let count = match self.line(b'*') {
-            Ok((0, _)) => return What::NoArguments,
+            Ok((0, _)) => return FaultKind::NoArguments,
             Ok((count, end)) => {
-                self.pass(end);
+                self.advance(end);
                 count
             }
-            Err(what) => return what,
+            Err(kind) => return kind,
         };
         for _ in 0..count {
-            if let Err(what) = self.argument() {
-                return what;
+            if let Err(kind) = self.argument() {
+                return kind;
             }
         }
         // A whole command: what was wrong with it can only be that it is one too many for the buffer.
-        What::TooLong
+        FaultKind::TooLong
     }
 
-    fn argument(&mut self) -> Result<(), What> {
+    fn argument(&mut self) -> Result<(), FaultKind> {
         let (len, end) = self.line(b'$')?;
-        self.pass(end);
+        self.advance(end);
         let expected = len + 2;
         let got = (self.bytes.len() - self.at) as u64;
         if got < expected {
-            return Err(What::ShortArgument { expected, got });
+            return Err(FaultKind::ShortArgument { expected, got });
         }
         let end = self.at + expected as usize;
         let line_end = [self.bytes[end - 2], self.bytes[end - 1]];
         if line_end != *b"\r\n" {
-            return Err(What::LineEnd(line_end));
+            return Err(FaultKind::LineEnd(line_end));
         }
-        self.pass(end);
+        self.advance(end);
         Ok(())
     }
 
-    fn pass(&mut self, end: usize) {
+    fn advance(&mut self, end: usize) {
         self.at = end;
         self.lines += 1;
     }
 
     /// The number of the line at hand, and where the line ends.
-    fn line(&self, mark: u8) -> Result<(u64, usize), What> {
+    fn line(&self, prefix: u8) -> Result<(u64, usize), FaultKind> {
         let rest = &self.bytes[self.at..];
         let digits = match rest {
-            [] => return Err(What::EndOfFile),
-            [got, ..] if *got != mark => return Err(What::Prefix { expected: mark, got: *got }),
+            [] => return Err(FaultKind::EndOfFile),
+            [got, ..] if *got != prefix => return Err(FaultKind::Prefix { expected: prefix, got: *got }),
             // A zero is a number of its own.
             [_, b'0', ..] => 1,
             [_, digits @ ..] => digits.iter().take_while(|b| b.is_ascii_digit()).count(),
@@ -146,13 +148,13 @@ impl Walk<'_> {
         let value =
             rest[1..1 + digits].iter().fold(0u64, |v, d| v.saturating_mul(10).saturating_add(u64::from(d - b'0')));
         if value > u64::from(STRICT_MAX) {
-            return Err(What::TooLarge(value));
+            return Err(FaultKind::TooLarge(value));
         }
         match &rest[1 + digits..] {
-            [] => Err(What::EndOfFile),
-            [b'\r'] if digits > 0 => Err(What::EndOfFile),
+            [] => Err(FaultKind::EndOfFile),
+            [b'\r'] if digits > 0 => Err(FaultKind::EndOfFile),
             [b'\r', b'\n', ..] if digits > 0 => Ok((value, self.at + digits + 3)),
-            [a, rest @ ..] => Err(What::LineEnd([*a, rest.first().copied().unwrap_or(0)])),
+            [a, rest @ ..] => Err(FaultKind::LineEnd([*a, rest.first().copied().unwrap_or(0)])),
         }
     }
 }

@@ -14,7 +14,7 @@
 //! #equal-snapshot 0123456789abcdef                  or: a snapshot holds what these files do
 //! ```
 
-mod traces;
+mod recover;
 
 use std::fmt;
 
@@ -26,14 +26,14 @@ const MAX_LINE: usize = 1024;
 const NEWER: &[u8] = b"#newer-snapshot ";
 const EQUAL: &[u8] = b"#equal-snapshot ";
 /// A text without any line is refused, by 7.0.15 too.
-const NOTHING: &[u8] = b"#no files yet\n";
+const NO_FILES: &[u8] = b"#no files yet\n";
 /// No server starts with this: it shows the line, and stops.
-pub const UNDER_WAY: &[u8] =
+pub const MOVE_IN_PROGRESS: &[u8] =
     b"These files were being moved here. They are whole in the folder where they were before.\n";
 
 /// Whether a manifest with this text stands for no data: who begins a file beside it writes over nothing.
-pub fn stands_for_nothing(text: &[u8]) -> bool {
-    text == NOTHING || text == UNDER_WAY
+pub fn is_placeholder(text: &[u8]) -> bool {
+    text == NO_FILES || text == MOVE_IN_PROGRESS
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,14 +84,14 @@ pub struct ManifestError {
     pub line_number: usize,
     /// The line itself; none where 7.0.15 shows none.
     pub line: Option<Vec<u8>>,
-    pub what: &'static str,
+    pub message: &'static str,
 }
 
 impl fmt::Display for ManifestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.line {
-            Some(line) => write!(f, "{} (line {}: '{}')", self.what, self.line_number, line.escape_ascii()),
-            None => f.write_str(self.what),
+            Some(line) => write!(f, "{} (line {}: '{}')", self.message, self.line_number, line.escape_ascii()),
+            None => f.write_str(self.message),
         }
     }
 }
@@ -108,21 +108,21 @@ impl Manifest {
             line_number += 1;
             if line.starts_with(b"#") {
                 manifest.is_snapshot_equal = line.starts_with(EQUAL);
-                let mark = line.strip_prefix(if manifest.is_snapshot_equal { EQUAL } else { NEWER });
-                let mark = mark.and_then(|mark| std::str::from_utf8(trim(mark)).ok());
-                manifest.newer_snapshot = mark.and_then(|mark| u64::from_str_radix(mark, 16).ok());
+                let fingerprint = line.strip_prefix(if manifest.is_snapshot_equal { EQUAL } else { NEWER });
+                let fingerprint = fingerprint.and_then(|fingerprint| std::str::from_utf8(trim(fingerprint)).ok());
+                manifest.newer_snapshot = fingerprint.and_then(|fingerprint| u64::from_str_radix(fingerprint, 16).ok());
                 continue;
             }
             if !line.contains(&b'\n') {
-                let what = "The AOF manifest file contains too long line";
-                return Err(ManifestError { line_number, line: None, what });
+                let message = "The AOF manifest file contains too long line";
+                return Err(ManifestError { line_number, line: None, message });
             }
             let line = trim(line);
             let added = parse_line(line).and_then(|file| manifest.add(file));
-            added.map_err(|what| ManifestError { line_number, line: Some(line.to_vec()), what })?;
+            added.map_err(|message| ManifestError { line_number, line: Some(line.to_vec()), message })?;
         }
         if line_number == 0 {
-            return Err(ManifestError { line_number, line: None, what: "Found an empty AOF manifest" });
+            return Err(ManifestError { line_number, line: None, message: "Found an empty AOF manifest" });
         }
         Ok(manifest)
     }
@@ -160,11 +160,11 @@ impl Manifest {
             out.extend_from_slice(b" type ");
             out.extend([file.kind.letter(), b'\n']);
         }
-        if let Some(mark) = self.newer_snapshot {
+        if let Some(fingerprint) = self.newer_snapshot {
             out.extend_from_slice(if self.is_snapshot_equal { EQUAL } else { NEWER });
-            out.extend_from_slice(format!("{mark:016x}\n").as_bytes());
+            out.extend_from_slice(format!("{fingerprint:016x}\n").as_bytes());
         }
-        if out.is_empty() { NOTHING.to_vec() } else { out }
+        if out.is_empty() { NO_FILES.to_vec() } else { out }
     }
 
     /// What is read at a start, in this order.
@@ -282,12 +282,12 @@ impl<'a> Iterator for Lines<'a> {
         let len = window.iter().position(|&b| b == b'\n').map_or(window.len(), |i| i + 1);
         let (line, rest) = self.rest.split_at(len);
         self.rest = rest;
-        Some(up_to_zero(line))
+        Some(until_nul(line))
     }
 }
 
 /// Quirk: 7.0.15 sees the texts as C strings, which a zero byte ends.
-fn up_to_zero(text: &[u8]) -> &[u8] {
+fn until_nul(text: &[u8]) -> &[u8] {
     &text[..text.iter().position(|&b| b == 0).unwrap_or(text.len())]
 }
 
@@ -314,7 +314,7 @@ fn parse_line(line: &[u8]) -> Result<File, &'static str> {
     }
     let (mut name, mut seq, mut letter) = (None, 0, 0);
     for pair in args.chunks_exact(2) {
-        let (word, value) = (up_to_zero(&pair[0]), up_to_zero(&pair[1]));
+        let (word, value) = (until_nul(&pair[0]), until_nul(&pair[1]));
         if word.eq_ignore_ascii_case(b"file") {
             if value.iter().any(|b| matches!(b, b'/' | b'\\')) {
                 return Err("File can't be a path, just a filename");

@@ -9,17 +9,17 @@
 //! *Reading order:* `manifest`, `journal`, `reader` with its `fault`, `sums`, `rewrite`. *Counterpart in C Redis:*
 //! `aof.c`, the parsing half of `redis-check-aof.c`.
 
+pub mod checksum;
 mod fault;
 pub mod journal;
 pub mod manifest;
 mod reader;
 pub mod rewrite;
-pub mod sums;
 
-pub use fault::{Fault, What};
+pub use checksum::{ChecksumFileError, ChecksumWriter, Checksums, Coverage, Damage, RunningChecksum, Verifier};
+pub use fault::{Fault, FaultKind};
 pub use manifest::{File, FileKind, Manifest, ManifestError};
 pub use reader::{Annotation, Chunk, Commands, ReadError, Reader};
-pub use sums::{Chain, Damage, Sealed, Sealing, Sums, SumsError, Verifier};
 
 /// What the name of a file of sums adds to that of the file that it stands beside.
-pub const SUMS_SUFFIX: &str = ".sum";
+pub const CHECKSUM_SUFFIX: &str = ".sum";

@@ -15,8 +15,8 @@
 use std::fmt;
 use std::io::{self, Read};
 
-use super::fault::{Fault, MAX_ANNOTATION, What, examine};
-use super::sums::{Damage, Verifier};
+use super::checksum::{Damage, Verifier};
+use super::fault::{Fault, FaultKind, MAX_ANNOTATION, diagnose};
 use crate::base::errors::reason;
 use crate::base::num;
 use crate::resp::request::{StrictEnd, parse_strict};
@@ -86,8 +86,8 @@ impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReadError::Io(error) => write!(f, "{}", reason(error)),
-            ReadError::Truncated(fault) => write!(f, "{} (at byte {})", fault.what, fault.at),
-            ReadError::Format(fault) => write!(f, "{} (at byte {})", fault.what, fault.at),
+            ReadError::Truncated(fault) => write!(f, "{} (at byte {})", fault.kind, fault.at),
+            ReadError::Format(fault) => write!(f, "{} (at byte {})", fault.kind, fault.at),
             ReadError::Damaged(damage) => write!(f, "{damage}"),
         }
     }
@@ -182,15 +182,15 @@ impl<R: Read> Reader<R> {
             if let Some(fault) = self.fault {
                 return Err(ReadError::Format(fault));
             }
-            let sound = self.sound();
-            if self.at < sound {
+            let usable_len = self.usable_len();
+            if self.at < usable_len {
                 if self.partial.is_none() && self.buf[self.at] == b'#' {
-                    if let Some(end) = self.annotation_end(sound)? {
-                        return Ok(Chunk::Annotation(self.give_annotation(end)));
+                    if let Some(end) = self.annotation_end(usable_len)? {
+                        return Ok(Chunk::Annotation(self.take_annotation(end)));
                     }
                 } else {
                     let first = self.at;
-                    let (at, end) = parse_strict(&self.buf[..sound], first, &mut self.partial, &mut self.batch);
+                    let (at, end) = parse_strict(&self.buf[..usable_len], first, &mut self.partial, &mut self.batch);
                     if !self.batch.is_empty() {
                         self.at = at;
                         self.lines += (self.batch.len() + 2 * self.batch.arg_count()) as u64;
@@ -203,7 +203,7 @@ impl<R: Read> Reader<R> {
                     }
                     // An annotation ends a run of commands.
                     if end == StrictEnd::NotACommand && self.buf[self.at] != b'#' {
-                        return Err(self.wrong()?);
+                        return Err(self.classify_error()?);
                     }
                 }
             }
@@ -237,7 +237,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Up to where in the buffer nothing is known to be damaged.
-    fn sound(&self) -> usize {
+    fn usable_len(&self) -> usize {
         match self.damage {
             Some(damage) => (damage.from.saturating_sub(self.base) as usize).min(self.filled),
             None => self.filled,
@@ -245,16 +245,16 @@ impl<R: Read> Reader<R> {
     }
 
     /// Behind the line end of the annotation at hand, if that is there.
-    fn annotation_end(&mut self, sound: usize) -> Result<Option<usize>, ReadError> {
-        let line = &self.buf[self.at..sound.min(self.at + MAX_ANNOTATION)];
+    fn annotation_end(&mut self, usable_len: usize) -> Result<Option<usize>, ReadError> {
+        let line = &self.buf[self.at..usable_len.min(self.at + MAX_ANNOTATION)];
         match line.iter().position(|&b| b == b'\n') {
             Some(i) => Ok(Some(self.at + i + 1)),
-            None if line.len() == MAX_ANNOTATION => Err(self.wrong()?),
+            None if line.len() == MAX_ANNOTATION => Err(self.classify_error()?),
             None => Ok(None),
         }
     }
 
-    fn give_annotation(&mut self, end: usize) -> Annotation<'_> {
+    fn take_annotation(&mut self, end: usize) -> Annotation<'_> {
         let offset = self.offset();
         let line = &self.buf[self.at..end - 1];
         self.at = end;
@@ -263,12 +263,12 @@ impl<R: Read> Reader<R> {
 
     /// What is wrong at `at`. If the sums have an opinion on these bytes, it is heard first.
     #[cold]
-    fn wrong(&mut self) -> Result<ReadError, ReadError> {
-        let fault = self.examine();
+    fn classify_error(&mut self) -> Result<ReadError, ReadError> {
+        let fault = self.diagnose();
         self.fault = Some(fault);
         while self.damage.is_none()
             && !self.eof
-            && self.verifier.as_mut().is_some_and(|v| v.is_waiting() && v.sound() <= fault.at)
+            && self.verifier.as_mut().is_some_and(|v| v.has_pending_record() && v.verified_offset() <= fault.at)
         {
             self.at = self.filled;
             self.fill()?;
@@ -283,15 +283,15 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    fn examine(&self) -> Fault {
-        examine(&self.buf[self.at..self.filled], self.offset(), self.lines)
+    fn diagnose(&self) -> Fault {
+        diagnose(&self.buf[self.at..self.filled], self.offset(), self.lines)
     }
 
     fn end(&mut self) -> Result<Chunk<'_>, ReadError> {
         if self.at == self.filled {
             return Ok(Chunk::End);
         }
-        let fault = self.examine();
+        let fault = self.diagnose();
         Err(if fault.is_truncation() { ReadError::Truncated(fault) } else { ReadError::Format(fault) })
     }
 
@@ -336,7 +336,7 @@ impl<R: Read> Reader<R> {
     fn grow(&mut self) -> Result<(), ReadError> {
         let len = (self.buf.len() * 2).min(u32::MAX as usize);
         if len == self.buf.len() {
-            let fault = Fault { what: What::TooLong, at: self.offset(), ..self.examine() };
+            let fault = Fault { kind: FaultKind::TooLong, at: self.offset(), ..self.diagnose() };
             self.fault = Some(fault);
             return Err(ReadError::Format(fault));
         }

@@ -127,9 +127,9 @@ impl<W: Write> Output<W> {
 
     /// A mark and a number.
     #[inline]
-    fn line(&mut self, mark: u8, number: usize) -> io::Result<()> {
+    fn line(&mut self, prefix: u8, number: usize) -> io::Result<()> {
         let buf = self.out.room(LINE_BYTES)?;
-        buf.push(mark);
+        buf.push(prefix);
         num::write_u64(buf, number as u64);
         buf.extend_from_slice(b"\r\n");
         Ok(())
@@ -211,8 +211,8 @@ impl<W: Write> Output<W> {
         if hash.first_deadline().is_none() {
             return Ok(());
         }
-        hash.iter_with_deadlines().try_for_each(|(field, _, deadline)| {
-            let Some(at) = deadline else { return Ok(()) };
+        hash.iter_with_deadlines().try_for_each(|(field, _, expire_at)| {
+            let Some(at) = expire_at else { return Ok(()) };
             self.head(6, b"HPEXPIREAT", key)?;
             self.int(at.0)?;
             self.bulk(b"FIELDS")?;
@@ -288,21 +288,21 @@ struct Batches<'a> {
     /// Those that belong to the command begun.
     open: usize,
     /// Elements of a command at most, and arguments of an element.
-    most: usize,
+    batch_size: usize,
     args: usize,
 }
 
 impl<'a> Batches<'a> {
     fn new(name: &'static [u8], key: &'a [u8], elements: usize, args: usize, bytes: usize) -> Batches<'a> {
-        let most = if bytes > BATCHED_BYTES { 1 } else { BATCH };
-        Batches { name, key, left: elements, open: 0, most, args }
+        let batch_size = if bytes > BATCHED_BYTES { 1 } else { BATCH };
+        Batches { name, key, left: elements, open: 0, batch_size, args }
     }
 
     /// To be called before each element.
     #[inline]
     fn next<W: Write>(&mut self, out: &mut Output<W>) -> io::Result<()> {
         if self.open == 0 {
-            self.open = self.left.min(self.most);
+            self.open = self.left.min(self.batch_size);
             out.head(2 + self.open * self.args, self.name, self.key)?;
         }
         self.open -= 1;

@@ -22,7 +22,7 @@ use nix::sys::socket::{
 };
 
 use crate::net::Stream;
-use crate::sys::files::may_make;
+use crate::sys::files::may_create;
 use crate::sys::socket::listen;
 
 pub enum Listener {
@@ -166,7 +166,7 @@ pub fn try_socket(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path).is_ok_and(|meta| !meta.file_type().is_socket()) {
         return Err(io::ErrorKind::AddrInUse.into());
     }
-    may_make(path)
+    may_create(path)
 }
 
 /// Removes the file of a Unix socket that was closed. If it is answered all the same, it is somebody else's by now.

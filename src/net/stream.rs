@@ -208,7 +208,7 @@ impl Stream {
         }
         let mut left = max;
         while left > 0 {
-            match socket::recv_behind(self.fd(), buf, left) {
+            match socket::recv_append(self.fd(), buf, left) {
                 Ok(0) => return Ok(Moved::Closed),
                 Ok(n) => left -= n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

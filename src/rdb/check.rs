@@ -7,7 +7,7 @@
 use std::io::Read;
 
 use super::error::RdbError;
-use super::format::Doing;
+use super::format::ReadPhase;
 use super::reader::{Checksum, Item, Reader};
 use super::{Loaded, ReadOptions, Unsupported};
 use crate::base::millis::Millis;
@@ -16,7 +16,7 @@ use crate::value::ValueRef;
 
 /// Something worth a line. It comes with the offset at which it was over.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum CheckNote {
     Aux { name: Vec<u8>, value: Vec<u8> },
     SelectDb(u64),
     ModuleAux { module: [u8; 9], is_empty: bool },
@@ -27,20 +27,20 @@ pub enum Note {
 
 /// What is told while a file is read.
 #[derive(Clone, Debug)]
-pub enum Passed<'a> {
-    Note(Note),
-    Key(Key<'a>),
+pub enum CheckEvent<'a> {
+    Note(CheckNote),
+    Key(KeyInfo<'a>),
 }
 
 /// A key that has passed by.
 #[derive(Clone, Copy, Debug)]
-pub struct Key<'a> {
+pub struct KeyInfo<'a> {
     pub db: u64,
     pub name: &'a [u8],
     /// The type it is stored as.
     pub code: u8,
     /// The type that clients see.
-    pub of: &'static str,
+    pub type_name: &'static str,
     pub expire: Option<Millis>,
     /// Where it begins in the file: its deadline or use, if it has such, else its type.
     pub offset: u64,
@@ -52,13 +52,13 @@ pub struct Key<'a> {
 
 /// What was counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckStats {
     pub keys: u64,
     pub expires: u64,
     pub already_expired: u64,
     pub empty: u64,
     /// Keys of types that were walked over without a look inside.
-    pub walked_over: u64,
+    pub skipped: u64,
     pub functions: u64,
     /// Keys, fields of the head, databases, the end: all that was read.
     pub items: u64,
@@ -68,15 +68,15 @@ pub struct Checked {
 
 /// Where and why a check ended early.
 #[derive(Debug)]
-pub struct Failure {
+pub struct CheckFailure {
     pub error: RdbError,
-    pub doing: Doing,
+    pub phase: ReadPhase,
     /// The type of the entry that is damaged.
     pub code: Option<u8>,
     /// Its key.
     pub key: Option<Vec<u8>>,
     /// What was counted before.
-    pub checked: Checked,
+    pub stats: CheckStats,
 }
 
 /// Reads `input` to its end, and tells what passes by with the offset behind it.
@@ -84,19 +84,19 @@ pub fn check<R: Read>(
     input: R,
     options: ReadOptions,
     now: Millis,
-    mut tell: impl FnMut(u64, Passed<'_>),
-) -> Result<Checked, Box<Failure>> {
+    mut on_event: impl FnMut(u64, CheckEvent<'_>),
+) -> Result<CheckStats, Box<CheckFailure>> {
     let mut reader = Reader::new(input, ReadOptions { unsupported: Unsupported::Skip, ..options });
-    let mut checked = Checked::default();
+    let mut stats = CheckStats::default();
     let mut db = 0;
     loop {
-        match step(&mut reader, &mut checked, (&mut db, now), &mut tell) {
+        match step(&mut reader, &mut stats, (&mut db, now), &mut on_event) {
             Ok(true) => {}
-            Ok(false) => return Ok(checked),
+            Ok(false) => return Ok(stats),
             Err(error) => {
-                let (code, key) = reader.reading().map_or((None, None), |(code, key)| (Some(code), key));
-                let (doing, key) = (reader.doing(), key.map(<[u8]>::to_vec));
-                return Err(Box::new(Failure { error, doing, code, key, checked }));
+                let (code, key) = reader.current_entry().map_or((None, None), |(code, key)| (Some(code), key));
+                let (phase, key) = (reader.phase(), key.map(<[u8]>::to_vec));
+                return Err(Box::new(CheckFailure { error, phase, code, key, stats }));
             }
         }
     }
@@ -105,83 +105,89 @@ pub fn check<R: Read>(
 /// One item; `false` at the end.
 fn step<R: Read>(
     reader: &mut Reader<R>,
-    checked: &mut Checked,
+    stats: &mut CheckStats,
     (db, now): (&mut u64, Millis),
-    tell: &mut impl FnMut(u64, Passed<'_>),
+    on_event: &mut impl FnMut(u64, CheckEvent<'_>),
 ) -> Result<bool, RdbError> {
     let from = reader.offset();
     let item = reader.next_item()?;
-    checked.items += 1;
-    let passed = match item {
+    stats.items += 1;
+    let note = match item {
         Item::Entry(entry) => {
-            let ((of, elements), expire) = (nature(&entry.value), entry.expire);
-            told(reader, checked, Seen { db: *db, of, elements, expire, from }, now, tell);
+            let ((type_name, elements), expire) = (type_and_len(&entry.value), entry.expire);
+            report_key(reader, stats, EntrySummary { db: *db, type_name, elements, expire, from }, now, on_event);
             return Ok(true);
         }
         Item::Unsupported { expire, .. } => {
-            checked.walked_over += 1;
-            told(reader, checked, Seen { db: *db, of: "module", elements: 0, expire, from }, now, tell);
+            stats.skipped += 1;
+            report_key(
+                reader,
+                stats,
+                EntrySummary { db: *db, type_name: "module", elements: 0, expire, from },
+                now,
+                on_event,
+            );
             return Ok(true);
         }
         Item::ResizeDb { .. } => return Ok(true),
         Item::Function(code) => {
-            checked.functions += 1;
-            Note::Function(code.to_vec())
+            stats.functions += 1;
+            CheckNote::Function(code.to_vec())
         }
         Item::EmptyKey { key } => {
-            checked.empty += 1;
-            Note::EmptyKey { key: key.to_vec() }
+            stats.empty += 1;
+            CheckNote::EmptyKey { key: key.to_vec() }
         }
-        Item::Aux { name, value } => Note::Aux { name: name.to_vec(), value: value.to_vec() },
+        Item::Aux { name, value } => CheckNote::Aux { name: name.to_vec(), value: value.to_vec() },
         Item::SelectDb(id) => {
             *db = id;
-            Note::SelectDb(id)
+            CheckNote::SelectDb(id)
         }
-        Item::ModuleAux { module, is_empty } => Note::ModuleAux { module, is_empty },
-        Item::Eof(checksum) => Note::Checksum(checksum),
+        Item::ModuleAux { module, is_empty } => CheckNote::ModuleAux { module, is_empty },
+        Item::Eof(checksum) => CheckNote::Checksum(checksum),
     };
-    let more = !matches!(passed, Note::Checksum(_));
-    checked.end = reader.offset();
-    tell(reader.offset(), Passed::Note(passed));
+    let more = !matches!(note, CheckNote::Checksum(_));
+    stats.end = reader.offset();
+    on_event(reader.offset(), CheckEvent::Note(note));
     Ok(more)
 }
 
 /// What is known of a key when its value has been let go.
-struct Seen {
+struct EntrySummary {
     db: u64,
-    of: &'static str,
+    type_name: &'static str,
     elements: u64,
     expire: Option<Millis>,
     from: u64,
 }
 
 /// Counts the key that `reader` has just read, and tells of it.
-fn told<R: Read>(
+fn report_key<R: Read>(
     reader: &Reader<R>,
-    checked: &mut Checked,
-    seen: Seen,
+    stats: &mut CheckStats,
+    summary: EntrySummary,
     now: Millis,
-    tell: &mut impl FnMut(u64, Passed<'_>),
+    on_event: &mut impl FnMut(u64, CheckEvent<'_>),
 ) {
-    checked.keys += 1;
-    checked.expires += u64::from(seen.expire.is_some());
-    checked.already_expired += u64::from(seen.expire.is_some_and(|at| at < now));
-    let (code, name) = reader.reading().expect("an entry was read");
-    let key = Key {
-        db: seen.db,
+    stats.keys += 1;
+    stats.expires += u64::from(summary.expire.is_some());
+    stats.already_expired += u64::from(summary.expire.is_some_and(|at| at < now));
+    let (code, name) = reader.current_entry().expect("an entry was read");
+    let key = KeyInfo {
+        db: summary.db,
         name: name.expect("its value was read last"),
         code,
-        of: seen.of,
-        expire: seen.expire,
-        offset: seen.from,
-        bytes: reader.offset() - seen.from,
-        elements: seen.elements,
+        type_name: summary.type_name,
+        expire: summary.expire,
+        offset: summary.from,
+        bytes: reader.offset() - summary.from,
+        elements: summary.elements,
     };
-    tell(reader.offset(), Passed::Key(key));
+    on_event(reader.offset(), CheckEvent::Key(key));
 }
 
 /// The type that clients see, and the number of elements, of a string the length.
-fn nature(value: &Loaded<'_>) -> (&'static str, u64) {
+fn type_and_len(value: &Loaded<'_>) -> (&'static str, u64) {
     let object = match value {
         Loaded::Int(value) => return ("string", num::format_i64(*value, &mut num::IntBuf::default()).len() as u64),
         Loaded::Bytes(bytes) => return ("string", bytes.len() as u64),

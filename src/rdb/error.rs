@@ -42,7 +42,7 @@ pub enum RdbErrorKind {
         key: Box<[u8]>,
     },
     /// The first byte of a length is of no known form.
-    BadLengthForm(u8),
+    BadLengthEncoding(u8),
     /// A length that exceeds what can still come.
     LengthTooLarge {
         len: u64,
@@ -51,24 +51,24 @@ pub enum RdbErrorKind {
     /// A length where one that means something was due.
     LengthOutOfRange(u64),
     /// The first byte of a text is of no known form.
-    BadTextForm(u8),
+    BadStringEncoding(u8),
     BadCompression(LzfError),
     /// What is wrong with a value.
     BadValue(&'static str),
     /// What is wrong with the bytes of a listpack, a ziplist or the like.
-    BadForm {
+    CorruptEncoding {
         value: &'static str,
-        form: &'static str,
+        encoding: &'static str,
         reason: &'static str,
     },
     /// What is wrong with the elements in it, whose bytes are sound.
     BadElements {
         value: &'static str,
-        form: &'static str,
+        encoding: &'static str,
         reason: &'static str,
     },
     /// A quicklist node that is neither plain nor packed.
-    BadNodeForm(u64),
+    BadNodeContainer(u64),
     /// A collection without elements, where none may be.
     EmptyValue,
     BadModuleData(&'static str),
@@ -115,19 +115,21 @@ impl fmt::Display for RdbErrorKind {
                 key.escape_ascii(),
                 type_name(*code).unwrap_or("unknown")
             ),
-            BadLengthForm(byte) => write!(f, "a length begins with the unknown form 0x{byte:02x}"),
+            BadLengthEncoding(byte) => write!(f, "a length begins with the unknown form 0x{byte:02x}"),
             LengthTooLarge { len, left } => {
                 write!(f, "a length says that {len} more follow, but only {left} bytes are left")
             }
             LengthOutOfRange(len) => write!(f, "the length {len} is out of range here"),
-            BadTextForm(form) => write!(f, "a string begins with the unknown form {form}"),
+            BadStringEncoding(encoding) => write!(f, "a string begins with the unknown form {encoding}"),
             BadCompression(error) => write!(f, "{error}"),
             BadValue(reason) => write!(f, "{reason}"),
-            BadForm { value, form, reason } => write!(f, "{value} {form} integrity check failed: {reason}"),
-            BadElements { value, form, reason } => {
-                write!(f, "{value} {form} integrity check failed: a {form} with {reason}")
+            CorruptEncoding { value, encoding, reason } => {
+                write!(f, "{value} {encoding} integrity check failed: {reason}")
             }
-            BadNodeForm(form) => write!(f, "a list node is of the unknown form {form}"),
+            BadElements { value, encoding, reason } => {
+                write!(f, "{value} {encoding} integrity check failed: a {encoding} with {reason}")
+            }
+            BadNodeContainer(encoding) => write!(f, "a list node is of the unknown form {encoding}"),
             EmptyValue => write!(f, "a collection has no elements"),
             KeyMeta => write!(f, "a module has added data of its own to the next key, which this server cannot load"),
             PreReleaseFunction => write!(f, "Pre-release function format not supported."),

@@ -19,7 +19,7 @@ pub fn is_snapshot(head: &[u8]) -> bool {
 }
 
 /// Whether 7.0.15 reads a file that begins so.
-pub fn is_read_by_7_0(head: &[u8; 9]) -> bool {
+pub fn is_redis7_compatible(head: &[u8; 9]) -> bool {
     let version = head.strip_prefix(b"REDIS").and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
     version.is_some_and(|version| (1..=VERSION).contains(&version))
 }
@@ -41,7 +41,7 @@ pub(super) mod op {
     pub const SLOT_INFO: u8 = 244;
     pub const FUNCTION: u8 = 245;
     /// As release candidates of 7.0 wrote it.
-    pub const FUNCTION_IN_PARTS: u8 = 246;
+    pub const FUNCTION_PRE_GA: u8 = 246;
     pub const MODULE_AUX: u8 = 247;
     pub const IDLE: u8 = 248;
     pub const FREQ: u8 = 249;
@@ -94,7 +94,7 @@ pub(super) mod len {
 }
 
 /// The forms of a text that are no plain bytes: the low six bits of its first byte.
-pub(super) mod text {
+pub(super) mod string_enc {
     pub const INT_8: u8 = 0;
     pub const INT_16: u8 = 1;
     pub const INT_32: u8 = 2;
@@ -155,7 +155,7 @@ pub fn type_name(code: u8) -> Option<&'static str> {
 
 /// What a reader is at: for the message that tells where it stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doing {
+pub enum ReadPhase {
     Start,
     ReadType,
     ReadExpire,
@@ -168,20 +168,20 @@ pub enum Doing {
     ReadFunction,
 }
 
-impl Doing {
+impl ReadPhase {
     /// The words of redis-check-rdb.
     pub fn name(self) -> &'static str {
         match self {
-            Doing::Start => "start",
-            Doing::ReadType => "read-type",
-            Doing::ReadExpire => "read-expire",
-            Doing::ReadKey => "read-key",
-            Doing::ReadValue => "read-object-value",
-            Doing::CheckSum => "check-sum",
-            Doing::ReadLength => "read-len",
-            Doing::ReadAux => "read-aux",
-            Doing::ReadModuleAux => "read-module-aux",
-            Doing::ReadFunction => "read-functions",
+            ReadPhase::Start => "start",
+            ReadPhase::ReadType => "read-type",
+            ReadPhase::ReadExpire => "read-expire",
+            ReadPhase::ReadKey => "read-key",
+            ReadPhase::ReadValue => "read-object-value",
+            ReadPhase::CheckSum => "check-sum",
+            ReadPhase::ReadLength => "read-len",
+            ReadPhase::ReadAux => "read-aux",
+            ReadPhase::ReadModuleAux => "read-module-aux",
+            ReadPhase::ReadFunction => "read-functions",
         }
     }
 }

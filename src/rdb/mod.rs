@@ -65,14 +65,14 @@ mod source;
 mod values;
 mod writer;
 
-pub use check::{Checked, Failure, Key, Note, Passed, check};
+pub use check::{CheckEvent, CheckFailure, CheckNote, CheckStats, KeyInfo, check};
 pub use error::{RdbError, RdbErrorKind};
 pub use format::{
-    Doing, EXPIRING_VERSION, MAX_VERSION, VALKEY_VERSION, VERSION, is_read_by_7_0, is_snapshot, type_name,
+    EXPIRING_VERSION, MAX_VERSION, ReadPhase, VALKEY_VERSION, VERSION, is_redis7_compatible, is_snapshot, type_name,
 };
 pub use payload::{
-    FunctionsError, PayloadError, Retold, downgrade_functions, dump_for_valkey, dump_functions, dump_payload,
-    dump_without_field_expiry, lacks_checksum, parse_functions, parse_payload, retold,
+    DowngradedPayload, FunctionsError, PayloadError, downgrade_functions, downgrade_payload, dump_for_valkey,
+    dump_functions, dump_payload, dump_without_field_expiry, lacks_checksum, parse_functions, parse_payload,
 };
 pub use reader::{Checksum, Entry, Item, Reader, SLOT_IMPORT_FIELD};
 pub use writer::{Access, AuxFields, ReplicationAux, Writer};

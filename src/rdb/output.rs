@@ -9,25 +9,25 @@
 
 use std::io::{self, Write};
 
-use super::format::{Dialect, len, text};
+use super::format::{Dialect, len, string_enc};
 use crate::base::buffered::Buffered;
 use crate::base::{crc64, lzf, num};
 use crate::ds::listpack::Listpack;
 
 /// The longest text that may spell a 32-bit integer.
-const MAX_INT_TEXT: usize = 11;
+const MAX_INT_LEN: usize = 11;
 
 /// Texts up to this length are not worth compressing.
 const MIN_COMPRESSED: usize = 20;
 
 /// A sink, and the sum of all that went there.
-struct Summed<W> {
+struct CrcWriter<W> {
     sink: W,
     /// `None`: nobody asks for it.
     crc: Option<u64>,
 }
 
-impl<W: Write> Write for Summed<W> {
+impl<W: Write> Write for CrcWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_all(bytes).map(|()| bytes.len())
     }
@@ -43,9 +43,9 @@ impl<W: Write> Write for Summed<W> {
 }
 
 pub(super) struct Output<W> {
-    out: Buffered<Summed<W>>,
+    out: Buffered<CrcWriter<W>>,
     compress: bool,
-    luck: Luck,
+    backoff: CompressionBackoff,
     /// Where a text is compressed, as its length must be known before it.
     compressed: Vec<u8>,
     /// Where a packed collection takes the form of the file, once there has been one.
@@ -55,12 +55,12 @@ pub(super) struct Output<W> {
 }
 
 impl<W: Write> Output<W> {
-    pub fn new(sink: W, capacity: usize, sum: bool, compress: bool) -> Output<W> {
+    pub fn new(sink: W, capacity: usize, checksum: bool, compress: bool) -> Output<W> {
         Output {
-            out: Buffered::new(Summed { sink, crc: sum.then_some(0) }, capacity),
+            out: Buffered::new(CrcWriter { sink, crc: checksum.then_some(0) }, capacity),
             compress,
-            luck: Luck::default(),
-            compressed: Vec::with_capacity(if compress { OWN_COMPRESSED_BYTES.min(capacity) } else { 0 }),
+            backoff: CompressionBackoff::default(),
+            compressed: Vec::with_capacity(if compress { COMPRESSION_BUFFER_BYTES.min(capacity) } else { 0 }),
             listpack: None,
             dialect: Dialect::Redis,
         }
@@ -80,9 +80,9 @@ impl<W: Write> Output<W> {
     /// Ends the output with the sum of all before it, or zeros when there is none.
     pub fn finish(mut self) -> io::Result<(W, u64)> {
         self.out.flush()?;
-        let sum = self.out.sink.crc.unwrap_or(0);
-        self.put(&sum.to_le_bytes())?;
-        self.out.finish().map(|(summed, bytes)| (summed.sink, bytes))
+        let checksum = self.out.sink.crc.unwrap_or(0);
+        self.put(&checksum.to_le_bytes())?;
+        self.out.finish().map(|(writer, bytes)| (writer.sink, bytes))
     }
 
     #[inline]
@@ -116,17 +116,17 @@ impl<W: Write> Output<W> {
         };
         let [a, b, c, d] = narrow.to_le_bytes();
         if let Ok(value) = i8::try_from(value) {
-            self.put(&[len::SPECIAL | text::INT_8, value as u8])
+            self.put(&[len::SPECIAL | string_enc::INT_8, value as u8])
         } else if i16::try_from(value).is_ok() {
-            self.put(&[len::SPECIAL | text::INT_16, a, b])
+            self.put(&[len::SPECIAL | string_enc::INT_16, a, b])
         } else {
-            self.put(&[len::SPECIAL | text::INT_32, a, b, c, d])
+            self.put(&[len::SPECIAL | string_enc::INT_32, a, b, c, d])
         }
     }
 
     #[inline]
-    pub fn text(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if bytes.len() <= MAX_INT_TEXT {
+    pub fn string(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() <= MAX_INT_LEN {
             let narrow = num::parse_i64(bytes).filter(|&value| i32::try_from(value).is_ok());
             if let Some(value) = narrow {
                 return self.int(value);
@@ -140,18 +140,18 @@ impl<W: Write> Output<W> {
 
     /// Leaves the compressed form in `compressed`, if that is shorter.
     fn compress(&mut self, bytes: &[u8]) -> bool {
-        if !self.luck.try_again(bytes.len()) {
+        if !self.backoff.should_try(bytes.len()) {
             return false;
         }
         self.compressed.clear();
         let shorter = lzf::compress(bytes, &mut self.compressed);
-        self.luck.note(shorter);
+        self.backoff.record_result(shorter);
         shorter
     }
 
     fn put_compressed(&mut self, original_len: usize) -> io::Result<()> {
         let compressed = std::mem::take(&mut self.compressed);
-        self.byte(len::SPECIAL | text::LZF)?;
+        self.byte(len::SPECIAL | string_enc::LZF)?;
         self.length(compressed.len() as u64)?;
         self.length(original_len as u64)?;
         self.put(&compressed)?;
@@ -161,36 +161,36 @@ impl<W: Write> Output<W> {
 }
 
 /// What the compressed form of a text may take before its buffer grows.
-const OWN_COMPRESSED_BYTES: usize = 16 * 1024;
+const COMPRESSION_BUFFER_BYTES: usize = 16 * 1024;
 
 /// Whether compressing is tried at all. Where one text after the other turned out to be random, such as ids and
 /// digests, most attempts are wasted: then only every eighth short text is tried, until one shrinks.
 #[derive(Default)]
-struct Luck {
+struct CompressionBackoff {
     misses: u32,
 }
 
-impl Luck {
-    const PATIENCE: u32 = 64;
+impl CompressionBackoff {
+    const MAX_MISSES: u32 = 64;
     const TRY_EVERY: u32 = 8;
     /// Longer texts are always tried: there is more to gain, and the search gives up early by itself.
     const ALWAYS_FROM: usize = 1024;
 
     #[inline]
-    fn try_again(&mut self, len: usize) -> bool {
-        if self.misses < Luck::PATIENCE || len >= Luck::ALWAYS_FROM {
+    fn should_try(&mut self, len: usize) -> bool {
+        if self.misses < CompressionBackoff::MAX_MISSES || len >= CompressionBackoff::ALWAYS_FROM {
             return true;
         }
         self.misses += 1;
-        if self.misses < Luck::PATIENCE + Luck::TRY_EVERY {
+        if self.misses < CompressionBackoff::MAX_MISSES + CompressionBackoff::TRY_EVERY {
             return false;
         }
-        self.misses = Luck::PATIENCE;
+        self.misses = CompressionBackoff::MAX_MISSES;
         true
     }
 
     #[inline]
-    fn note(&mut self, shorter: bool) {
-        self.misses = if shorter { 0 } else { (self.misses + 1).min(Luck::PATIENCE) };
+    fn record_result(&mut self, shorter: bool) {
+        self.misses = if shorter { 0 } else { (self.misses + 1).min(CompressionBackoff::MAX_MISSES) };
     }
 }

@@ -24,15 +24,15 @@ use crate::ds::listpack::Listpack;
 const END: u8 = 0xff;
 const MANY: usize = 0xffff;
 
-pub(super) type Checked<T> = Result<T, &'static str>;
+pub(super) type ParseResult<T> = Result<T, &'static str>;
 
 /// Hands the elements of a listpack to `each`.
-pub(super) fn listpack<'a>(bytes: &'a [u8], each: impl FnMut(Elem<'a>)) -> Checked<()> {
+pub(super) fn listpack<'a>(bytes: &'a [u8], each: impl FnMut(Elem<'a>)) -> ParseResult<()> {
     Listpack::check_each(bytes, each)
 }
 
 /// Hands the elements of a ziplist to `each`.
-pub(super) fn ziplist<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Checked<()> {
+pub(super) fn ziplist<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> ParseResult<()> {
     let [a, b, c, d, e, f, g, h, i, j, elements @ .., END] = bytes else {
         return Err("a ziplist has no header or no end");
     };
@@ -60,7 +60,7 @@ pub(super) fn ziplist<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Ch
 }
 
 /// Hands the elements of a zipmap (hashes of 2.4 and before) to `each`: field, value, field, value.
-pub(super) fn zipmap<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> Checked<()> {
+pub(super) fn zipmap<'a>(bytes: &'a [u8], mut each: impl FnMut(Elem<'a>)) -> ParseResult<()> {
     let [stated, elements @ .., END] = bytes else {
         return Err("a zipmap has no header or no end");
     };
@@ -95,7 +95,7 @@ fn zipmap_length(rest: &mut &[u8]) -> Option<usize> {
     }
 }
 
-fn check_count(stated: u16, count: usize) -> Checked<()> {
+fn check_count(stated: u16, count: usize) -> ParseResult<()> {
     let stated = usize::from(stated);
     if stated == count || stated == MANY && count >= MANY {
         Ok(())

@@ -16,7 +16,7 @@ use crate::base::{copy, crc64, num};
 use crate::value::{HashRef, Limits, ValueRef};
 
 const FOOTER_BYTES: usize = 10;
-const SUM_BYTES: usize = 8;
+const CHECKSUM_BYTES: usize = 8;
 
 /// Buffers of a payload are small: it is in memory before and after. Most payloads fit, and are written in one go.
 const BUFFER_BYTES: usize = 4096;
@@ -63,7 +63,7 @@ pub fn dump_payload(value: View<'_>, compress: bool) -> Vec<u8> {
 
 /// The same for a Valkey, where that has a form of its own: for hashes whose fields have deadlines.
 pub fn dump_for_valkey(value: View<'_>, compress: bool) -> Option<Vec<u8>> {
-    is_expiring(value).then(|| dump_in(Dialect::Valkey, value, compress))
+    has_field_ttls(value).then(|| dump_in(Dialect::Valkey, value, compress))
 }
 
 /// Returns the payload of a hash without the expire times of its fields, which Redis and Valkey encode differently.
@@ -82,7 +82,7 @@ pub fn dump_without_field_expiry(hash: HashRef<'_>, compress: bool) -> Vec<u8> {
     write().expect("writing to a Vec cannot fail").0.0
 }
 
-fn is_expiring(value: View<'_>) -> bool {
+fn has_field_ttls(value: View<'_>) -> bool {
     matches!(value, View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some())
 }
 
@@ -93,7 +93,7 @@ fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {
     out.kind(value).expect(NEVER_FAILS);
     out.value(value).expect(NEVER_FAILS);
     let version = match dialect {
-        _ if !is_expiring(value) => VERSION,
+        _ if !has_field_ttls(value) => VERSION,
         Dialect::Redis => EXPIRING_VERSION,
         Dialect::Valkey => VALKEY_VERSION,
     };
@@ -117,31 +117,31 @@ fn payload_version(payload: &[u8]) -> Option<u32> {
 /// Returns true if the checksum is zero, which means that none was computed. Redis 8 sends such payloads when it migrates
 /// a slot atomically.
 pub fn lacks_checksum(payload: &[u8]) -> bool {
-    payload.ends_with(&[0; SUM_BYTES])
+    payload.ends_with(&[0; CHECKSUM_BYTES])
 }
 
 /// How a payload reaches those who know no more than 7.0 does.
-pub enum Retold {
+pub enum DowngradedPayload {
     /// Redis 7.0 reads the payload.
-    AsItIs,
+    Unchanged,
     /// Only its footer changes: an older version, or a checksum where it had none.
-    Renumbered(Vec<u8>),
+    NewFooter(Vec<u8>),
     /// It has a form of its own for a value that they know: who has that value dumps it.
-    Anew,
+    NeedsRedump,
 }
 
-pub fn retold(payload: &[u8]) -> Retold {
+pub fn downgrade_payload(payload: &[u8]) -> DowngradedPayload {
     let code = payload.first().copied().unwrap_or_default();
     if payload_version(payload) <= Some(VERSION) {
         return match payload_version(payload) {
-            Some(version) if lacks_checksum(payload) => Retold::Renumbered(with_footer(payload, version)),
-            _ => Retold::AsItIs,
+            Some(version) if lacks_checksum(payload) => DowngradedPayload::NewFooter(with_footer(payload, version)),
+            _ => DowngradedPayload::Unchanged,
         };
     }
     if code > kind::STREAM_2 {
-        return Retold::Anew;
+        return DowngradedPayload::NeedsRedump;
     }
-    Retold::Renumbered(with_footer(payload, VERSION))
+    DowngradedPayload::NewFooter(with_footer(payload, VERSION))
 }
 
 /// Returns a FUNCTION DUMP payload with the version of Redis 7.0, or `None` if the version is not newer than that.
@@ -162,8 +162,8 @@ fn with_footer(payload: &[u8], version: u32) -> Vec<u8> {
 fn checked_body(payload: &[u8], checksum: bool) -> Option<(&[u8], Dialect)> {
     let version = payload_version(payload)?;
     let (body, footer) = payload.split_at(payload.len() - FOOTER_BYTES);
-    let stored = &footer[FOOTER_BYTES - SUM_BYTES..];
-    let computed = crc64::update(0, &payload[..payload.len() - SUM_BYTES]);
+    let stored = &footer[FOOTER_BYTES - CHECKSUM_BYTES..];
+    let computed = crc64::update(0, &payload[..payload.len() - CHECKSUM_BYTES]);
     let dialect = match version {
         VALKEY_VERSION => Dialect::Valkey,
         ..=MAX_VERSION => Dialect::Redis,
@@ -177,7 +177,7 @@ fn parse_body(body: &[u8], dialect: Dialect, limits: &Limits) -> Result<ValueOwn
     let code = source.byte()?;
     let value = if code == kind::STRING {
         let mut bytes = Vec::new();
-        source.text()?.store(&mut bytes);
+        source.string()?.store(&mut bytes);
         num::parse_i64(&bytes).map_or(ValueOwned::Bytes(bytes), ValueOwned::Int)
     } else {
         match object::decode(&mut source, code, dialect, limits)? {
@@ -214,7 +214,7 @@ pub fn dump_functions<'a>(sources: impl Iterator<Item = &'a [u8]>, compress: boo
     let mut out = Output::new(Payload::default(), BUFFER_BYTES, true, compress);
     for source in sources {
         out.byte(op::FUNCTION).expect(NEVER_FAILS);
-        out.text(source).expect(NEVER_FAILS);
+        out.string(source).expect(NEVER_FAILS);
     }
     let version = u16::try_from(VERSION).expect("a small number");
     out.put(&version.to_le_bytes()).expect(NEVER_FAILS);
@@ -230,10 +230,10 @@ pub fn parse_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, FunctionsError> {
         match source.byte().map_err(FunctionsError::BadData)? {
             op::FUNCTION => {
                 let mut code = Vec::new();
-                source.text().map_err(FunctionsError::BadData)?.store(&mut code);
+                source.string().map_err(FunctionsError::BadData)?.store(&mut code);
                 sources.push(code);
             }
-            op::FUNCTION_IN_PARTS => return Err(FunctionsError::PreRelease),
+            op::FUNCTION_PRE_GA => return Err(FunctionsError::PreRelease),
             _ => return Err(FunctionsError::NoFunction),
         }
     }
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libraries_go_through_a_payload() {
+    fn function_dump_payload_round_trips() {
         let sources = [&b"#!lua name=a\n"[..], &b"x".repeat(5000)];
         for compress in [false, true] {
             let payload = dump_functions(sources.into_iter(), compress);

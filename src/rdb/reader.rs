@@ -12,19 +12,21 @@
 use std::io::Read;
 
 use super::error::{RdbError, RdbErrorKind as Kind};
-use super::format::{Dialect, Doing, FIRST_WITH_CHECKSUM, MAX_VERSION, VALKEY_VERSION, kind, module, op, type_name};
+use super::format::{
+    Dialect, FIRST_WITH_CHECKSUM, MAX_VERSION, ReadPhase, VALKEY_VERSION, kind, module, op, type_name,
+};
 use super::object::{self, Decoded};
 use super::skip;
-use super::source::{BUFFER_BYTES, Result, Source, Text};
+use super::source::{BUFFER_BYTES, RdbString, Result, Source};
 use super::{Loaded, OWNED_FROM, ReadOptions, Trailing, Unsupported};
 use crate::base::millis::Millis;
 use crate::base::num;
 
 /// The longest text that may spell a 64-bit integer.
-const MAX_INT_TEXT: usize = num::MAX_DECIMAL_LEN;
+const MAX_INT_LEN: usize = num::MAX_DECIMAL_LEN;
 
 /// What a database may announce when nothing tells how much can come.
-const MAX_ANNOUNCED: u64 = 1 << 20;
+const MAX_SIZE_HINT: u64 = 1 << 20;
 
 /// The aux field as which Valkey's record of an unfinished slot import is reported: `<id> <first>-<last> ...`.
 pub const SLOT_IMPORT_FIELD: &[u8] = b"slot-import";
@@ -37,13 +39,13 @@ pub struct Reader<R> {
     options: ReadOptions,
     /// None before the header was read.
     version: Option<u32>,
-    doing: Doing,
+    phase: ReadPhase,
     /// The type of the entry that is being read.
     code: Option<u8>,
     key: Vec<u8>,
     /// Bytes that an item lends out and that do not lie in the source's buffer.
-    text: Vec<u8>,
-    before: Attributes,
+    scratch: Vec<u8>,
+    attributes: Attributes,
     ended: Option<Checksum>,
 }
 
@@ -121,11 +123,11 @@ impl<R: Read> Reader<R> {
             source: Source::new(input, capacity, options.checksum, options.limit),
             options,
             version: None,
-            doing: Doing::Start,
+            phase: ReadPhase::Start,
             code: None,
             key: Vec::new(),
-            text: Vec::new(),
-            before: Attributes::default(),
+            scratch: Vec::new(),
+            attributes: Attributes::default(),
             ended: None,
         }
     }
@@ -136,13 +138,13 @@ impl<R: Read> Reader<R> {
     }
 
     /// What was being done when the last call ended: for the report of an error.
-    pub fn doing(&self) -> Doing {
-        self.doing
+    pub fn phase(&self) -> ReadPhase {
+        self.phase
     }
 
     /// The entry that was being read when the last call ended: its type, and its key once that is known.
-    pub fn reading(&self) -> Option<(u8, Option<&[u8]>)> {
-        let key = (self.doing == Doing::ReadValue).then_some(&self.key[..]);
+    pub fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
+        let key = (self.phase == ReadPhase::ReadValue).then_some(&self.key[..]);
         self.code.map(|code| (code, key))
     }
 
@@ -190,19 +192,19 @@ impl<R: Read> Reader<R> {
         let version = self.header()?;
         self.code = None;
         loop {
-            self.doing = Doing::ReadType;
+            self.phase = ReadPhase::ReadType;
             match self.source.byte()? {
                 op::EXPIRE_MS => {
-                    self.doing = Doing::ReadExpire;
-                    self.before.expire = Some(Millis(i64::from_le_bytes(self.source.array()?)));
+                    self.phase = ReadPhase::ReadExpire;
+                    self.attributes.expire = Some(Millis(i64::from_le_bytes(self.source.array()?)));
                 }
                 op::EXPIRE_SECS => {
-                    self.doing = Doing::ReadExpire;
+                    self.phase = ReadPhase::ReadExpire;
                     let seconds = i32::from_le_bytes(self.source.array()?);
-                    self.before.expire = Some(Millis(i64::from(seconds) * 1000));
+                    self.attributes.expire = Some(Millis(i64::from(seconds) * 1000));
                 }
-                op::IDLE => self.before.idle = Some(self.source.length()?),
-                op::FREQ => self.before.frequency = Some(self.source.byte()?),
+                op::IDLE => self.attributes.idle = Some(self.source.length()?),
+                op::FREQ => self.attributes.frequency = Some(self.source.byte()?),
                 op::KEY_META_OR_SLOT_IMPORT if version == VALKEY_VERSION => return self.slot_import(),
                 op::KEY_META_OR_SLOT_IMPORT => return self.source.fail(Kind::KeyMeta),
                 op::SLOT_INFO => {
@@ -211,19 +213,19 @@ impl<R: Read> Reader<R> {
                     }
                 }
                 op::SELECT_DB => {
-                    self.doing = Doing::ReadLength;
+                    self.phase = ReadPhase::ReadLength;
                     return self.source.length().map(Item::SelectDb);
                 }
                 op::RESIZE_DB => return self.resize_db(),
                 op::AUX => return self.aux(),
                 op::MODULE_AUX => return self.module_aux(),
                 op::FUNCTION => {
-                    self.doing = Doing::ReadFunction;
-                    self.source.text()?.store(&mut self.text);
-                    return Ok(Item::Function(&self.text));
+                    self.phase = ReadPhase::ReadFunction;
+                    self.source.string()?.store(&mut self.scratch);
+                    return Ok(Item::Function(&self.scratch));
                 }
-                op::FUNCTION_IN_PARTS => {
-                    self.doing = Doing::ReadFunction;
+                op::FUNCTION_PRE_GA => {
+                    self.phase = ReadPhase::ReadFunction;
                     return self.source.fail(Kind::PreReleaseFunction);
                 }
                 op::EOF => return self.end(version).map(Item::Eof),
@@ -238,28 +240,28 @@ impl<R: Read> Reader<R> {
             return self.object(code);
         }
         self.read_key(code)?;
-        let value = match self.source.text()? {
-            Text::Int(value) => Loaded::Int(value),
-            Text::Slice(bytes) => string(bytes),
-            Text::Buffer(bytes) if bytes.len() > OWNED_FROM => Loaded::Owned(bytes),
-            Text::Buffer(bytes) => {
-                self.text = bytes;
-                string(&self.text)
+        let value = match self.source.string()? {
+            RdbString::Int(value) => Loaded::Int(value),
+            RdbString::Slice(bytes) => string(bytes),
+            RdbString::Buffer(bytes) if bytes.len() > OWNED_FROM => Loaded::Owned(bytes),
+            RdbString::Buffer(bytes) => {
+                self.scratch = bytes;
+                string(&self.scratch)
             }
         };
-        let Attributes { expire, idle, frequency } = std::mem::take(&mut self.before);
+        let Attributes { expire, idle, frequency } = std::mem::take(&mut self.attributes);
         Ok(Item::Entry(Entry { key: &self.key, value, expire, idle, frequency, is_repaired: false }))
     }
 
     #[inline]
     fn read_key(&mut self, code: u8) -> Result<()> {
         self.code = Some(code);
-        self.doing = Doing::ReadKey;
-        self.source.text()?.store(&mut self.key);
+        self.phase = ReadPhase::ReadKey;
+        self.source.string()?.store(&mut self.key);
         if u32::try_from(self.key.len()).is_err() {
             return self.source.fail(Kind::LengthOutOfRange(self.key.len() as u64));
         }
-        self.doing = Doing::ReadValue;
+        self.phase = ReadPhase::ReadValue;
         Ok(())
     }
 
@@ -271,7 +273,7 @@ impl<R: Read> Reader<R> {
         self.read_key(code)?;
         let dialect = if self.version == Some(VALKEY_VERSION) { Dialect::Valkey } else { Dialect::Redis };
         let decoded = object::decode(&mut self.source, code, dialect, &self.options.limits)?;
-        let Attributes { expire, idle, frequency } = std::mem::take(&mut self.before);
+        let Attributes { expire, idle, frequency } = std::mem::take(&mut self.attributes);
         let key = &self.key[..];
         let is_repaired = matches!(decoded, Decoded::Repaired(_));
         match decoded {
@@ -295,37 +297,37 @@ impl<R: Read> Reader<R> {
     }
 
     fn resize_db(&mut self) -> Result<Item<'_>> {
-        self.doing = Doing::ReadLength;
+        self.phase = ReadPhase::ReadLength;
         let (keys, expires) = (self.source.length()?, self.source.length()?);
         // Type, key and value take three bytes at least, an expiry nine more.
-        let left = self.source.left().unwrap_or(3 * MAX_ANNOUNCED);
+        let left = self.source.left().unwrap_or(3 * MAX_SIZE_HINT);
         let keys = keys.min(left / 3);
         Ok(Item::ResizeDb { keys, expires: expires.min(keys).min(left / 12) })
     }
 
     fn aux(&mut self) -> Result<Item<'_>> {
-        self.doing = Doing::ReadAux;
-        self.source.text()?.store(&mut self.key);
-        self.source.text()?.store(&mut self.text);
-        Ok(Item::Aux { name: &self.key, value: &self.text })
+        self.phase = ReadPhase::ReadAux;
+        self.source.string()?.store(&mut self.key);
+        self.source.string()?.store(&mut self.scratch);
+        Ok(Item::Aux { name: &self.key, value: &self.scratch })
     }
 
     fn slot_import(&mut self) -> Result<Item<'_>> {
-        self.doing = Doing::ReadAux;
-        self.source.text()?.store(&mut self.text);
+        self.phase = ReadPhase::ReadAux;
+        self.source.string()?.store(&mut self.scratch);
         let ranges = self.source.length()?;
         if ranges > MAX_SLOT_RANGES {
             return self.source.fail(Kind::LengthOutOfRange(ranges));
         }
         for _ in 0..ranges {
             let (first, last) = (self.source.length()?, self.source.length()?);
-            self.text.extend_from_slice(format!(" {first}-{last}").as_bytes());
+            self.scratch.extend_from_slice(format!(" {first}-{last}").as_bytes());
         }
-        Ok(Item::Aux { name: SLOT_IMPORT_FIELD, value: &self.text })
+        Ok(Item::Aux { name: SLOT_IMPORT_FIELD, value: &self.scratch })
     }
 
     fn module_aux(&mut self) -> Result<Item<'_>> {
-        self.doing = Doing::ReadModuleAux;
+        self.phase = ReadPhase::ReadModuleAux;
         let id = self.source.length()?;
         if self.source.length()? != module::UINT {
             return self.source.fail(Kind::BadModuleData("it does not say when it belongs"));
@@ -336,7 +338,7 @@ impl<R: Read> Reader<R> {
     }
 
     fn end(&mut self, version: u32) -> Result<Checksum> {
-        self.doing = Doing::CheckSum;
+        self.phase = ReadPhase::CheckSum;
         let checksum = if version < FIRST_WITH_CHECKSUM {
             Checksum::NotInThisVersion
         } else {
@@ -364,7 +366,7 @@ fn number(digits: &[u8]) -> u32 {
 /// A string as the keyspace holds it.
 #[inline]
 fn string(bytes: &[u8]) -> Loaded<'_> {
-    if bytes.len() <= MAX_INT_TEXT
+    if bytes.len() <= MAX_INT_LEN
         && let Some(value) = num::parse_i64(bytes)
     {
         return Loaded::Int(value);

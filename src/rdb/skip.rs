@@ -38,7 +38,7 @@ pub(super) fn skip_module_data<R: Read>(source: &mut Source<R>) -> Result<bool> 
             }
             module::FLOAT => source.skip(F32_BYTES)?,
             module::DOUBLE => source.skip(F64_BYTES)?,
-            module::STRING => source.skip_text()?,
+            module::STRING => source.skip_string()?,
             _ => return source.fail(Kind::BadModuleData("a part of an unknown sort")),
         }
         is_empty = false;

@@ -17,7 +17,7 @@
 use std::io::{self, Read};
 
 use super::error::{RdbError, RdbErrorKind};
-use super::format::{len, text};
+use super::format::{len, string_enc};
 use super::{OWNED_FROM, RdbErrorKind as Kind};
 use crate::base::{crc64, lzf, num};
 
@@ -25,7 +25,7 @@ use crate::base::{crc64, lzf, num};
 pub(super) const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Without a limit, this much is reserved before anything of a text has come.
-const FIRST_PIECE: u64 = 64 * 1024;
+const INITIAL_ALLOC_BYTES: u64 = 64 * 1024;
 
 pub(super) type Result<T> = std::result::Result<T, RdbError>;
 
@@ -35,29 +35,29 @@ pub(super) struct Source<R> {
     pos: usize,
     end: usize,
     /// Up to where `buf` is part of `crc`.
-    summed: usize,
+    crc_pos: usize,
     crc: u64,
-    sum: bool,
+    crc_enabled: bool,
     /// How many bytes of the input came before `buf[0]`.
-    before: u64,
+    buf_offset: u64,
     limit: Option<u64>,
 }
 
 /// A text as it was read.
-pub(super) enum Text<'a> {
+pub(super) enum RdbString<'a> {
     Int(i64),
     /// At most [`OWNED_FROM`] bytes.
     Slice(&'a [u8]),
     Buffer(Vec<u8>),
 }
 
-impl Text<'_> {
+impl RdbString<'_> {
     /// The bytes; an integer prints itself into `digits`.
     pub fn bytes<'s>(&'s self, digits: &'s mut num::IntBuf) -> &'s [u8] {
         match self {
-            Text::Int(value) => num::format_i64(*value, digits),
-            Text::Slice(bytes) => bytes,
-            Text::Buffer(bytes) => bytes,
+            RdbString::Int(value) => num::format_i64(*value, digits),
+            RdbString::Slice(bytes) => bytes,
+            RdbString::Buffer(bytes) => bytes,
         }
     }
 
@@ -65,30 +65,30 @@ impl Text<'_> {
     #[inline]
     pub fn store(self, out: &mut Vec<u8>) {
         match self {
-            Text::Int(value) => {
+            RdbString::Int(value) => {
                 out.clear();
                 num::write_i64(out, value);
             }
-            Text::Slice(bytes) => {
+            RdbString::Slice(bytes) => {
                 out.clear();
                 out.extend_from_slice(bytes);
             }
-            Text::Buffer(bytes) => *out = bytes,
+            RdbString::Buffer(bytes) => *out = bytes,
         }
     }
 }
 
 impl<R: Read> Source<R> {
     /// `capacity` is at least [`OWNED_FROM`], so that a short text always fits.
-    pub fn new(input: R, capacity: usize, sum: bool, limit: Option<u64>) -> Source<R> {
+    pub fn new(input: R, capacity: usize, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
         let buf = vec![0; capacity.max(OWNED_FROM)];
-        Source { input, buf, pos: 0, end: 0, summed: 0, crc: 0, sum, before: 0, limit }
+        Source { input, buf, pos: 0, end: 0, crc_pos: 0, crc: 0, crc_enabled, buf_offset: 0, limit }
     }
 
     /// Bytes consumed so far.
     #[inline]
     pub fn offset(&self) -> u64 {
-        self.before + self.pos as u64
+        self.buf_offset + self.pos as u64
     }
 
     /// How many bytes can still come; none if that is not known.
@@ -118,28 +118,28 @@ impl<R: Read> Source<R> {
 
     /// The sum of all bytes consumed.
     pub fn checksum(&mut self) -> u64 {
-        self.sum_up();
+        self.update_crc();
         self.crc
     }
 
-    fn sum_up(&mut self) {
-        if self.sum {
-            self.crc = crc64::update(self.crc, &self.buf[self.summed..self.pos]);
+    fn update_crc(&mut self) {
+        if self.crc_enabled {
+            self.crc = crc64::update(self.crc, &self.buf[self.crc_pos..self.pos]);
         }
-        self.summed = self.pos;
+        self.crc_pos = self.pos;
     }
 
     /// Makes `need` bytes available from `pos` on. The buffer must be able to hold them.
     #[cold]
     fn fill(&mut self, need: usize) -> Result<()> {
-        self.sum_up();
+        self.update_crc();
         self.buf.copy_within(self.pos..self.end, 0);
-        self.before += self.pos as u64;
+        self.buf_offset += self.pos as u64;
         self.end -= self.pos;
-        (self.pos, self.summed) = (0, 0);
+        (self.pos, self.crc_pos) = (0, 0);
         while self.end < need {
             let room = self.buf.len() - self.end;
-            let may_read = self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.before + self.end as u64));
+            let may_read = self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.buf_offset + self.end as u64));
             let room = room.min(usize::try_from(may_read).unwrap_or(usize::MAX));
             match self.input.read(&mut self.buf[self.end..self.end + room]) {
                 Ok(0) => return self.fail(Kind::ShortRead),
@@ -182,7 +182,7 @@ impl<R: Read> Source<R> {
     /// The next `len` bytes, however many.
     fn buffer(&mut self, len: u64) -> Result<Vec<u8>> {
         let mut out = Vec::new();
-        let mut piece = if self.limit.is_some() { len } else { len.min(FIRST_PIECE) };
+        let mut piece = if self.limit.is_some() { len } else { len.min(INITIAL_ALLOC_BYTES) };
         while (out.len() as u64) < len {
             self.append(&mut out, piece)?;
             piece = (out.len() as u64).min(len - out.len() as u64);
@@ -203,12 +203,12 @@ impl<R: Read> Source<R> {
             return Ok(());
         }
         // The rest is long: it goes past the buffer, which is used up.
-        self.sum_up();
+        self.update_crc();
         let from = out.len();
         let result = (&mut self.input).take(rest as u64).read_to_end(out);
         let got = out.len() - from;
-        self.before += got as u64;
-        if self.sum {
+        self.buf_offset += got as u64;
+        if self.crc_enabled {
             self.crc = crc64::update(self.crc, &out[from..]);
         }
         match result {
@@ -252,7 +252,7 @@ impl<R: Read> Source<R> {
             len::SPECIAL => return Ok(LengthOrSpecial::Special(low)),
             _ if first == len::BYTES_4 => u64::from(u32::from_be_bytes(self.array()?)),
             _ if first == len::BYTES_8 => u64::from_be_bytes(self.array()?),
-            _ => return self.fail(Kind::BadLengthForm(first)),
+            _ => return self.fail(Kind::BadLengthEncoding(first)),
         }))
     }
 
@@ -261,7 +261,7 @@ impl<R: Read> Source<R> {
     pub fn length(&mut self) -> Result<u64> {
         match self.length_or_special()? {
             LengthOrSpecial::Length(len) => Ok(len),
-            LengthOrSpecial::Special(low) => self.fail(Kind::BadLengthForm(len::SPECIAL | low)),
+            LengthOrSpecial::Special(low) => self.fail(Kind::BadLengthEncoding(len::SPECIAL | low)),
         }
     }
 
@@ -274,7 +274,7 @@ impl<R: Read> Source<R> {
     }
 
     #[inline(always)]
-    pub fn text(&mut self) -> Result<Text<'_>> {
+    pub fn string(&mut self) -> Result<RdbString<'_>> {
         // Nearly all have one byte of length, and are in the buffer.
         if let [len, rest @ ..] = &self.buf[self.pos..self.end]
             && len & len::SPECIAL == 0
@@ -282,34 +282,34 @@ impl<R: Read> Source<R> {
         {
             let from = self.pos + 1;
             self.pos = from + usize::from(*len);
-            return Ok(Text::Slice(&self.buf[from..self.pos]));
+            return Ok(RdbString::Slice(&self.buf[from..self.pos]));
         }
-        self.any_text()
+        self.string_slow_path()
     }
 
-    fn any_text(&mut self) -> Result<Text<'_>> {
+    fn string_slow_path(&mut self) -> Result<RdbString<'_>> {
         let len = match self.length_or_special()? {
             LengthOrSpecial::Length(len) => len,
-            LengthOrSpecial::Special(form) => return self.special_text(form),
+            LengthOrSpecial::Special(encoding) => return self.special_string(encoding),
         };
         if len <= OWNED_FROM as u64 {
-            return self.slice(len as usize).map(Text::Slice);
+            return self.slice(len as usize).map(RdbString::Slice);
         }
         self.check(len)?;
-        self.buffer(len).map(Text::Buffer)
+        self.buffer(len).map(RdbString::Buffer)
     }
 
-    fn special_text(&mut self, form: u8) -> Result<Text<'_>> {
-        Ok(match form {
-            text::INT_8 => Text::Int(i64::from(i8::from_le_bytes(self.array()?))),
-            text::INT_16 => Text::Int(i64::from(i16::from_le_bytes(self.array()?))),
-            text::INT_32 => Text::Int(i64::from(i32::from_le_bytes(self.array()?))),
-            text::LZF => Text::Buffer(self.compressed_text()?),
-            _ => return self.fail(Kind::BadTextForm(form)),
+    fn special_string(&mut self, encoding: u8) -> Result<RdbString<'_>> {
+        Ok(match encoding {
+            string_enc::INT_8 => RdbString::Int(i64::from(i8::from_le_bytes(self.array()?))),
+            string_enc::INT_16 => RdbString::Int(i64::from(i16::from_le_bytes(self.array()?))),
+            string_enc::INT_32 => RdbString::Int(i64::from(i32::from_le_bytes(self.array()?))),
+            string_enc::LZF => RdbString::Buffer(self.compressed_string()?),
+            _ => return self.fail(Kind::BadStringEncoding(encoding)),
         })
     }
 
-    fn compressed_text(&mut self) -> Result<Vec<u8>> {
+    fn compressed_string(&mut self) -> Result<Vec<u8>> {
         let compressed_len = self.length()?;
         let len = self.length()?;
         self.check(compressed_len)?;
@@ -326,10 +326,10 @@ impl<R: Read> Source<R> {
     }
 
     /// Consumes a text, which is only looked at as far as needed to find its end.
-    pub fn skip_text(&mut self) -> Result<()> {
+    pub fn skip_string(&mut self) -> Result<()> {
         match self.length_or_special()? {
             LengthOrSpecial::Length(len) => self.skip(len),
-            LengthOrSpecial::Special(form) => self.special_text(form).map(|_| ()),
+            LengthOrSpecial::Special(encoding) => self.special_string(encoding).map(|_| ()),
         }
     }
 }

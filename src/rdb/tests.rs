@@ -13,17 +13,17 @@ use crate::value::{Hash, Limits, List, Typed, Value};
 
 /// What went in or came out, for comparing.
 #[derive(Clone, Debug, PartialEq)]
-enum Seen {
+enum TestItem {
     Db(u64),
     Size(u64, u64),
     Aux(Vec<u8>, Vec<u8>),
     Function(Vec<u8>),
-    Entry(Vec<u8>, SeenValue, Option<Millis>, Option<Access>),
+    Entry(Vec<u8>, TestValue, Option<Millis>, Option<Access>),
     Empty(Vec<u8>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum SeenValue {
+enum TestValue {
     Int(i64),
     Bytes(Vec<u8>),
     List(Vec<Vec<u8>>),
@@ -31,33 +31,33 @@ enum SeenValue {
     Other(&'static str),
 }
 
-impl SeenValue {
-    fn of(value: ValueOwned) -> SeenValue {
+impl TestValue {
+    fn of(value: ValueOwned) -> TestValue {
         match value {
-            ValueOwned::Int(value) => SeenValue::Int(value),
-            ValueOwned::Bytes(bytes) => SeenValue::Bytes(bytes),
+            ValueOwned::Int(value) => TestValue::Int(value),
+            ValueOwned::Bytes(bytes) => TestValue::Bytes(bytes),
             ValueOwned::Object(value) => {
                 let mut elements = Vec::new();
                 let Some(list) = List::of((*value).as_ref()) else {
-                    return SeenValue::Other((*value).as_ref().type_name());
+                    return TestValue::Other((*value).as_ref().type_name());
                 };
                 list.for_each(|element| elements.push(element.to_vec()));
-                SeenValue::List(elements)
+                TestValue::List(elements)
             }
         }
     }
 
     fn to_value(&self) -> ValueOwned {
         match self {
-            SeenValue::Int(value) => ValueOwned::Int(*value),
-            SeenValue::Bytes(bytes) => ValueOwned::Bytes(bytes.clone()),
-            SeenValue::List(elements) => {
+            TestValue::Int(value) => ValueOwned::Int(*value),
+            TestValue::Bytes(bytes) => ValueOwned::Bytes(bytes.clone()),
+            TestValue::List(elements) => {
                 let mut list = List::new();
                 let limits = Limits::new(HashSeed::new(0));
                 elements.iter().for_each(|element| list.push(End::Right, element, &limits));
                 ValueOwned::Object(Box::new(list.into_value()))
             }
-            SeenValue::Other(name) => unreachable!("no {name} is written here"),
+            TestValue::Other(name) => unreachable!("no {name} is written here"),
         }
     }
 }
@@ -66,19 +66,19 @@ fn parse(payload: &[u8]) -> Result<ValueOwned, PayloadError> {
     parse_payload(payload, &Limits::new(HashSeed::new(7)), true)
 }
 
-fn write(items: &[Seen], options: WriteOptions) -> Vec<u8> {
+fn write(items: &[TestItem], options: WriteOptions) -> Vec<u8> {
     let mut writer = Writer::new(Vec::new(), options);
     let mut db = 0;
     for item in items {
         match item {
-            Seen::Db(id) => db = *id,
-            Seen::Size(keys, expires) => writer.begin_db(db, *keys, *expires).unwrap(),
-            Seen::Aux(name, value) => writer.aux(name, value).unwrap(),
-            Seen::Function(source) => writer.function(source).unwrap(),
-            Seen::Entry(key, value, expire, access) => {
+            TestItem::Db(id) => db = *id,
+            TestItem::Size(keys, expires) => writer.begin_db(db, *keys, *expires).unwrap(),
+            TestItem::Aux(name, value) => writer.aux(name, value).unwrap(),
+            TestItem::Function(source) => writer.function(source).unwrap(),
+            TestItem::Entry(key, value, expire, access) => {
                 writer.entry(key, value.to_value().as_ref(), *expire, *access).unwrap();
             }
-            Seen::Empty(_) => unreachable!("nobody writes what is empty"),
+            TestItem::Empty(_) => unreachable!("nobody writes what is empty"),
         }
     }
     let position = writer.progress().bytes;
@@ -87,39 +87,39 @@ fn write(items: &[Seen], options: WriteOptions) -> Vec<u8> {
     bytes
 }
 
-fn see(item: Item<'_>) -> Result<Seen, Checksum> {
+fn to_test_item(item: Item<'_>) -> Result<TestItem, Checksum> {
     Ok(match item {
-        Item::SelectDb(id) => Seen::Db(id),
-        Item::ResizeDb { keys, expires } => Seen::Size(keys, expires),
-        Item::Aux { name, value } => Seen::Aux(name.to_vec(), value.to_vec()),
-        Item::Function(source) => Seen::Function(source.to_vec()),
+        Item::SelectDb(id) => TestItem::Db(id),
+        Item::ResizeDb { keys, expires } => TestItem::Size(keys, expires),
+        Item::Aux { name, value } => TestItem::Aux(name.to_vec(), value.to_vec()),
+        Item::Function(source) => TestItem::Function(source.to_vec()),
         Item::Entry(Entry { key, value, expire, idle, frequency, .. }) => {
             let access = idle.map(Access::Idle).or(frequency.map(Access::Frequency));
             assert!(matches!(&value, Loaded::Owned(v) if v.len() > OWNED_FROM) || !matches!(value, Loaded::Owned(_)));
-            Seen::Entry(key.to_vec(), SeenValue::of(value.into_owned()), expire, access)
+            TestItem::Entry(key.to_vec(), TestValue::of(value.into_owned()), expire, access)
         }
-        Item::EmptyKey { key } => Seen::Empty(key.to_vec()),
+        Item::EmptyKey { key } => TestItem::Empty(key.to_vec()),
         Item::Eof(checksum) => return Err(checksum),
         other => panic!("{other:?}"),
     })
 }
 
-fn read_from(input: impl Read, options: ReadOptions) -> Result<(Vec<Seen>, Checksum), RdbError> {
+fn read_from(input: impl Read, options: ReadOptions) -> Result<(Vec<TestItem>, Checksum), RdbError> {
     let mut reader = Reader::new(input, options);
     let mut items = Vec::new();
     loop {
-        match see(reader.next_item()?) {
+        match to_test_item(reader.next_item()?) {
             Ok(item) => items.push(item),
             Err(checksum) => return Ok((items, checksum)),
         }
     }
 }
 
-fn read(bytes: &[u8]) -> Result<(Vec<Seen>, Checksum), RdbError> {
-    read_from(bytes, whole(bytes))
+fn read(bytes: &[u8]) -> Result<(Vec<TestItem>, Checksum), RdbError> {
+    read_from(bytes, strict_options(bytes))
 }
 
-fn whole(bytes: &[u8]) -> ReadOptions {
+fn strict_options(bytes: &[u8]) -> ReadOptions {
     ReadOptions { limit: Some(bytes.len() as u64), trailing: Trailing::Refuse, ..ReadOptions::default() }
 }
 
@@ -136,28 +136,28 @@ fn random_bytes(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-fn random_value(rng: &mut Rng) -> SeenValue {
+fn random_value(rng: &mut Rng) -> TestValue {
     match rng.below(4) {
-        0 => SeenValue::Int(rng.next_u64() as i64 >> rng.below(64)),
+        0 => TestValue::Int(rng.next_u64() as i64 >> rng.below(64)),
         1 => {
             let elements = (0..=rng.index(20)).map(|_| match rng.below(3) {
                 0 => (rng.next_u64() as i64 >> rng.below(64)).to_string().into_bytes(),
                 _ => random_bytes(rng),
             });
-            SeenValue::List(elements.collect())
+            TestValue::List(elements.collect())
         }
         _ => {
             let bytes = random_bytes(rng);
             let int = crate::base::num::parse_i64(&bytes);
-            int.map_or(SeenValue::Bytes(bytes), SeenValue::Int)
+            int.map_or(TestValue::Bytes(bytes), TestValue::Int)
         }
     }
 }
 
-fn random_items(rng: &mut Rng, entries: usize) -> Vec<Seen> {
-    let mut items = vec![Seen::Aux(b"name".to_vec(), random_bytes(rng)), Seen::Function(random_bytes(rng))];
+fn random_items(rng: &mut Rng, entries: usize) -> Vec<TestItem> {
+    let mut items = vec![TestItem::Aux(b"name".to_vec(), random_bytes(rng)), TestItem::Function(random_bytes(rng))];
     for db in [0, 1, 70_000] {
-        items.extend([Seen::Db(db), Seen::Size(entries as u64, 0)]);
+        items.extend([TestItem::Db(db), TestItem::Size(entries as u64, 0)]);
         for _ in 0..entries {
             let expire = (rng.below(3) == 0).then(|| Millis(rng.next_u64() as i64));
             let access = match rng.below(3) {
@@ -165,50 +165,50 @@ fn random_items(rng: &mut Rng, entries: usize) -> Vec<Seen> {
                 1 => Some(Access::Frequency(rng.next_u64() as u8)),
                 _ => None,
             };
-            items.push(Seen::Entry(random_bytes(rng), random_value(rng), expire, access));
+            items.push(TestItem::Entry(random_bytes(rng), random_value(rng), expire, access));
         }
     }
     items
 }
 
 #[test]
-fn whatever_is_written_comes_back() {
+fn random_items_round_trip() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let items = random_items(&mut rng, 60);
         for (compress, checksum) in [(true, true), (true, false), (false, true), (false, false)] {
             let options = WriteOptions { compress, checksum, version: 9 + rng.below(4) as u32 };
-            let (seen, sum) = read(&write(&items, options)).unwrap();
+            let (seen, status) = read(&write(&items, options)).unwrap();
             assert_eq!(seen, items, "seed {seed}");
-            assert_eq!(sum, if checksum { Checksum::Verified } else { Checksum::NotWritten });
+            assert_eq!(status, if checksum { Checksum::Verified } else { Checksum::NotWritten });
         }
     }
 }
 
 #[test]
-fn texts_larger_than_the_buffers_pass_them_by() {
+fn strings_larger_than_the_buffers_round_trip() {
     let mut rng = Rng::new(2);
     for len in [buffered::BUFFER_BYTES - 1, buffered::BUFFER_BYTES, source::BUFFER_BYTES + 1, 3_000_000] {
         let random: Vec<u8> = (0..len).map(|_| rng.next_u64() as u8).collect();
-        let entry = |key: &[u8], value| Seen::Entry(key.to_vec(), value, None, None);
+        let entry = |key: &[u8], value| TestItem::Entry(key.to_vec(), value, None, None);
         let items = [
-            entry(b"before", SeenValue::Int(1)),
-            entry(b"random", SeenValue::Bytes(random.clone())),
-            entry(b"between", SeenValue::Int(2)),
-            entry(b"repeated", SeenValue::Bytes(b"repeated".repeat(len / 8))),
-            entry(&random, SeenValue::List(vec![random.clone(), b"after".to_vec()])),
+            entry(b"before", TestValue::Int(1)),
+            entry(b"random", TestValue::Bytes(random.clone())),
+            entry(b"between", TestValue::Int(2)),
+            entry(b"repeated", TestValue::Bytes(b"repeated".repeat(len / 8))),
+            entry(&random, TestValue::List(vec![random.clone(), b"after".to_vec()])),
         ];
         let bytes = write(&items, WriteOptions::default());
-        for options in [whole(&bytes), ReadOptions::default()] {
+        for options in [strict_options(&bytes), ReadOptions::default()] {
             assert_eq!(read_from(&bytes[..], options).unwrap(), (items.to_vec(), Checksum::Verified), "{len}");
         }
     }
 }
 
 #[test]
-fn random_texts_do_not_end_compression_for_good() {
+fn compression_resumes_after_incompressible_strings() {
     let mut rng = Rng::new(4);
-    let entry = |value| Seen::Entry(b"k".to_vec(), SeenValue::Bytes(value), None, None);
+    let entry = |value| TestItem::Entry(b"k".to_vec(), TestValue::Bytes(value), None, None);
     let mut items: Vec<_> = (0..500).map(|_| entry((0..100).map(|_| rng.next_u64() as u8).collect())).collect();
     let random = write(&items, WriteOptions::default()).len();
     items.extend((0..100).map(|_| entry(vec![b'x'; 500])));
@@ -232,19 +232,19 @@ impl Read for Trickle<'_> {
 }
 
 #[test]
-fn the_size_of_reads_and_a_known_limit_make_no_difference() {
+fn short_reads_give_same_result_with_and_without_limit() {
     for seed in 0..10 {
         let items = random_items(&mut Rng::new(seed), 60);
         let bytes = write(&items, WriteOptions::default());
-        for options in [whole(&bytes), ReadOptions::default()] {
-            let (seen, sum) = read_from(Trickle(&bytes, Rng::new(seed)), options).unwrap();
-            assert_eq!((seen, sum), (items.clone(), Checksum::Verified), "seed {seed}");
+        for options in [strict_options(&bytes), ReadOptions::default()] {
+            let (seen, status) = read_from(Trickle(&bytes, Rng::new(seed)), options).unwrap();
+            assert_eq!((seen, status), (items.clone(), Checksum::Verified), "seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_limit_keeps_off_what_follows_and_without_one_it_is_given_back() {
+fn trailing_bytes_are_left_unread_or_returned() {
     let mut bytes = write(&random_items(&mut Rng::new(1), 3), WriteOptions::default());
     let len = bytes.len();
     bytes.extend_from_slice(b"*1\r\n$4\r\nPING\r\n");
@@ -265,24 +265,29 @@ fn a_limit_keeps_off_what_follows_and_without_one_it_is_given_back() {
 }
 
 fn small_file(checksum: bool) -> Vec<u8> {
-    let entry = |key: &[u8], value| Seen::Entry(key.to_vec(), value, None, None);
+    let entry = |key: &[u8], value| TestItem::Entry(key.to_vec(), value, None, None);
     let items = [
-        Seen::Aux(b"redis-ver".to_vec(), b"7.0.15".to_vec()),
-        Seen::Function(b"#!lua name=x".to_vec()),
-        Seen::Db(0),
-        Seen::Size(6, 1),
-        entry(b"int", SeenValue::Int(1 << 40)),
-        entry(b"short", SeenValue::Int(-7)),
-        entry(b"packed", SeenValue::Bytes(b"abc".repeat(100))),
-        entry(b"list", SeenValue::List(vec![b"a".to_vec(), b"300".to_vec(), vec![b'x'; 70]])),
-        Seen::Entry(b"late".to_vec(), SeenValue::Bytes(vec![0, 255]), Some(Millis(1 << 41)), Some(Access::Idle(9000))),
-        Seen::Entry(b"used".to_vec(), SeenValue::Bytes(b"v".to_vec()), None, Some(Access::Frequency(3))),
+        TestItem::Aux(b"redis-ver".to_vec(), b"7.0.15".to_vec()),
+        TestItem::Function(b"#!lua name=x".to_vec()),
+        TestItem::Db(0),
+        TestItem::Size(6, 1),
+        entry(b"int", TestValue::Int(1 << 40)),
+        entry(b"short", TestValue::Int(-7)),
+        entry(b"packed", TestValue::Bytes(b"abc".repeat(100))),
+        entry(b"list", TestValue::List(vec![b"a".to_vec(), b"300".to_vec(), vec![b'x'; 70]])),
+        TestItem::Entry(
+            b"late".to_vec(),
+            TestValue::Bytes(vec![0, 255]),
+            Some(Millis(1 << 41)),
+            Some(Access::Idle(9000)),
+        ),
+        TestItem::Entry(b"used".to_vec(), TestValue::Bytes(b"v".to_vec()), None, Some(Access::Frequency(3))),
     ];
     write(&items, WriteOptions { checksum, ..WriteOptions::default() })
 }
 
 #[test]
-fn every_cut_is_an_error() {
+fn every_truncation_is_an_error() {
     for checksum in [true, false] {
         let bytes = small_file(checksum);
         for len in 0..bytes.len() {
@@ -295,7 +300,7 @@ fn every_cut_is_an_error() {
 }
 
 #[test]
-fn every_flipped_bit_is_seen_by_the_checksum_and_harmless_without() {
+fn flipped_bit_fails_checksum_and_never_panics() {
     for checksum in [true, false] {
         let mut bytes = small_file(checksum);
         for bit in 0..bytes.len() * 8 {
@@ -309,7 +314,7 @@ fn every_flipped_bit_is_seen_by_the_checksum_and_harmless_without() {
 }
 
 #[test]
-fn random_damage_is_an_error_or_data() {
+fn random_corruption_never_panics() {
     let mut rng = Rng::new(5);
     let mut survived = 0;
     for _ in 0..20_000 {
@@ -318,7 +323,7 @@ fn random_damage_is_an_error_or_data() {
             let at = 9 + rng.index(bytes.len() - 9);
             bytes[at] = rng.next_u64() as u8;
         }
-        let options = ReadOptions { unsupported: Unsupported::Skip, checksum: false, ..whole(&bytes) };
+        let options = ReadOptions { unsupported: Unsupported::Skip, checksum: false, ..strict_options(&bytes) };
         survived += u32::from(check(&bytes[..], options, Millis(0), |_, _| {}).is_ok());
     }
     assert!((1..20_000).contains(&survived));
@@ -330,7 +335,7 @@ fn file_of(items: &[u8]) -> Vec<u8> {
 
 /// A file whose only entry claims more than there is must be refused at once, whether or not its size is known.
 #[test]
-fn promised_lengths_reserve_nothing() {
+fn huge_declared_lengths_do_not_allocate() {
     let huge = b"\x81\x7f\xff\xff\xff\xff\xff\xff\xff";
     for head in [&b"\x00"[..], b"\x00\x01k", b"\x01\x01k", b"\x0e\x01k", b"\x12\x01k", b"\x12\x01k\x01\x01", b"\xfa"] {
         let bytes = file_of(&[head, huge].concat());
@@ -346,17 +351,17 @@ fn promised_lengths_reserve_nothing() {
 }
 
 #[test]
-fn announced_sizes_are_cut_to_what_can_come() {
+fn resizedb_hints_are_capped_by_remaining_input() {
     let bytes = file_of(b"\xfb\x80\xff\xff\xff\xff\x80\xff\xff\xff\xff");
     let (items, _) = read(&bytes).unwrap();
-    assert_eq!(items, [Seen::Size(3, 0)]);
+    assert_eq!(items, [TestItem::Size(3, 0)]);
     let (items, _) = read_from(&bytes[..], ReadOptions::default()).unwrap();
-    let [Seen::Size(keys, expires)] = items[..] else { panic!("{items:?}") };
+    let [TestItem::Size(keys, expires)] = items[..] else { panic!("{items:?}") };
     assert!(keys <= 1 << 20 && expires <= keys);
 }
 
 #[test]
-fn each_kind_of_damage_is_named() {
+fn error_messages_describe_each_kind_of_corruption() {
     let cases: [(&[u8], &str); 13] = [
         (b"", "the data ends too early (at byte 0)"),
         (b"REDAS0010", "this is no RDB file: it begins with 'REDAS0010' (at byte 9)"),
@@ -386,12 +391,12 @@ fn each_kind_of_damage_is_named() {
 }
 
 #[test]
-fn older_and_foreign_versions_are_read() {
+fn reads_older_newer_and_valkey_versions() {
     // Version 3: seconds, no checksum.
     let bytes = b"REDIS0003\xfe\x00\xfd\x80\x00\x00\x00\x00\x01k\x01v\xff";
-    let (items, sum) = read(bytes).unwrap();
-    let entry = Seen::Entry(b"k".to_vec(), SeenValue::Bytes(b"v".to_vec()), Some(Millis(128_000)), None);
-    assert_eq!((items, sum), (vec![Seen::Db(0), entry], Checksum::NotInThisVersion));
+    let (items, status) = read(bytes).unwrap();
+    let entry = TestItem::Entry(b"k".to_vec(), TestValue::Bytes(b"v".to_vec()), Some(Millis(128_000)), None);
+    assert_eq!((items, status), (vec![TestItem::Db(0), entry], Checksum::NotInThisVersion));
     // Valkey, with the size of a cluster slot.
     let bytes = b"VALKEY080\xf4\x01\x02\x03\xff\0\0\0\0\0\0\0\0";
     assert_eq!(read(bytes).unwrap().0, []);
@@ -401,32 +406,32 @@ fn older_and_foreign_versions_are_read() {
     let refused = read(b"REDIS0014\xf3\x01kmet\x02\x05\x00\x00\x01k\x01v").unwrap_err();
     assert!(matches!(refused.kind, RdbErrorKind::KeyMeta), "{refused}");
     let importing = read(b"VALKEY080\xf3\x02id\x02\x01\x02\x4c\xe4\x4c\xe4\xff\0\0\0\0\0\0\0\0").unwrap().0;
-    assert_eq!(importing, [Seen::Aux(b"slot-import".to_vec(), b"id 1-2 3300-3300".to_vec())]);
+    assert_eq!(importing, [TestItem::Aux(b"slot-import".to_vec(), b"id 1-2 3300-3300".to_vec())]);
     // A library as 7.0-rc1 wrote it is refused, as 7.0.15 does.
     let refused = read(&file_of(b"\xf6\x02ab\x03LUA\x01\x04desc\x04code")).unwrap_err();
     assert!(matches!(refused.kind, RdbErrorKind::PreReleaseFunction), "{refused}");
 }
 
 #[test]
-fn what_stands_before_an_empty_key_is_not_the_next_ones() {
+fn attributes_of_empty_key_do_not_apply_to_next_key() {
     let (items, _) = read(&file_of(b"\xf9\x09\x01\x01e\x00\x00\x01k\x01v")).unwrap();
-    let entry = Seen::Entry(b"k".to_vec(), SeenValue::Bytes(b"v".to_vec()), None, None);
-    assert_eq!(items, [Seen::Empty(b"e".to_vec()), entry]);
+    let entry = TestItem::Entry(b"k".to_vec(), TestValue::Bytes(b"v".to_vec()), None, None);
+    assert_eq!(items, [TestItem::Empty(b"e".to_vec()), entry]);
 }
 
 #[test]
-fn data_of_a_module_is_walked_over() {
+fn module_aux_data_is_skipped() {
     // The id of "ABCDEFGH-" in its first version; one part of each sort.
     let id = (0..9).fold(0u64, |id, i| id << 6 | if i == 8 { 62 } else { i }) << 10 | 1;
     let parts = b"\x02\x01\x01\x05\x02\x05\x031234\x0412345678\x05\x03abc\x00";
     let bytes = file_of(&[b"\xf7\x81", &id.to_be_bytes()[..], parts].concat());
-    let mut reader = Reader::new(&bytes[..], whole(&bytes));
+    let mut reader = Reader::new(&bytes[..], strict_options(&bytes));
     assert!(matches!(reader.next_item().unwrap(), Item::ModuleAux { module, .. } if &module == b"ABCDEFGH-"));
     assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::NotWritten)));
 }
 
 #[test]
-fn progress_is_due_when_asked_for() {
+fn progress_is_reported_at_key_and_byte_intervals() {
     let mut writer = Writer::new(io::sink(), WriteOptions { compress: false, ..WriteOptions::default() });
     let mut reports = Vec::new();
     for i in 0..100 {
@@ -438,7 +443,7 @@ fn progress_is_due_when_asked_for() {
 }
 
 #[test]
-fn an_error_of_the_sink_or_the_input_is_passed_on() {
+fn io_errors_are_propagated() {
     struct Full;
     impl io::Write for Full {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
@@ -471,19 +476,19 @@ fn payload(body: &[u8], version: u16) -> Vec<u8> {
 
 /// What DUMP of 7.0.15 answered.
 #[test]
-fn payloads_of_a_real_server() {
-    let list = SeenValue::List(vec![b"a".to_vec(), b"300".to_vec(), b"".to_vec()]);
-    let cases: [(&[u8], SeenValue); 4] = [
-        (b"\x00\x05hello\x0a\x00cr\xdfve4 \n", SeenValue::Bytes(b"hello".to_vec())),
-        (b"\x00\xc1\xc7\xcf\n\x00g\xed\xa26\xb4\xdb&\xd0", SeenValue::Int(-12_345)),
-        (b"\x00\xc3\n@\xc8\x02aba\xe0\xba\x01\x01ab\n\x00$\xa6\xe8Ap\xc0\xc6\x8c", SeenValue::Bytes(b"ab".repeat(100))),
+fn dump_payloads_match_redis() {
+    let list = TestValue::List(vec![b"a".to_vec(), b"300".to_vec(), b"".to_vec()]);
+    let cases: [(&[u8], TestValue); 4] = [
+        (b"\x00\x05hello\x0a\x00cr\xdfve4 \n", TestValue::Bytes(b"hello".to_vec())),
+        (b"\x00\xc1\xc7\xcf\n\x00g\xed\xa26\xb4\xdb&\xd0", TestValue::Int(-12_345)),
+        (b"\x00\xc3\n@\xc8\x02aba\xe0\xba\x01\x01ab\n\x00$\xa6\xe8Ap\xc0\xc6\x8c", TestValue::Bytes(b"ab".repeat(100))),
         (
             b"\x12\x01\x02\x0f\x0f\x00\x00\x00\x03\x00\x81a\x02\xc1,\x02\x80\x01\xff\n\x00\x8b\xd8J\x84\x88p\xc3\xe8",
             list,
         ),
     ];
     for (bytes, value) in &cases {
-        assert_eq!(SeenValue::of(parse(bytes).unwrap()), *value);
+        assert_eq!(TestValue::of(parse(bytes).unwrap()), *value);
     }
     for (bytes, value) in &cases[..2] {
         assert_eq!(dump_payload(value.to_value().as_ref(), true), *bytes);
@@ -491,12 +496,12 @@ fn payloads_of_a_real_server() {
 }
 
 #[test]
-fn payloads_come_back_and_damage_is_told_apart() {
+fn dump_payloads_round_trip_and_errors_are_classified() {
     let mut rng = Rng::new(9);
     for _ in 0..500 {
         let value = random_value(&mut rng);
         let bytes = dump_payload(value.to_value().as_ref(), rng.below(2) == 0);
-        assert_eq!(SeenValue::of(parse(&bytes).unwrap()), value);
+        assert_eq!(TestValue::of(parse(&bytes).unwrap()), value);
         let mut damaged = bytes.clone();
         damaged[rng.index(bytes.len())] ^= 1 << rng.below(8);
         assert!(matches!(parse(&damaged), Err(PayloadError::VersionOrChecksum)));
@@ -520,18 +525,23 @@ fn payloads_come_back_and_damage_is_told_apart() {
 }
 
 #[test]
-fn payloads_of_newer_releases_are_retold_where_7_0_knows_the_value() {
-    let (hash, _) = expiring(3);
-    assert!(matches!(retold(&dump_payload(View::Object(hash.as_ref()), true)), Retold::Anew), "field expiry");
-    assert!(matches!(retold(&payload(b"\x00\x01v", 10)), Retold::AsItIs));
-    assert!(matches!(retold(&payload(b"\x14\x00", 11)), Retold::Anew), "a packed set");
-    let Retold::Renumbered(bytes) = retold(&payload(b"\x00\x01v", 80)) else { panic!("a string is a string") };
+fn newer_payloads_are_downgraded_for_redis_7() {
+    let (hash, _) = hash_with_field_ttls(3);
+    assert!(
+        matches!(downgrade_payload(&dump_payload(View::Object(hash.as_ref()), true)), DowngradedPayload::NeedsRedump),
+        "field expiry"
+    );
+    assert!(matches!(downgrade_payload(&payload(b"\x00\x01v", 10)), DowngradedPayload::Unchanged));
+    assert!(matches!(downgrade_payload(&payload(b"\x14\x00", 11)), DowngradedPayload::NeedsRedump), "a packed set");
+    let DowngradedPayload::NewFooter(bytes) = downgrade_payload(&payload(b"\x00\x01v", 80)) else {
+        panic!("a string is a string")
+    };
     assert_eq!(bytes, payload(b"\x00\x01v", 10));
 }
 
 /// The payload that stalls servers which size a table by the promised count.
 #[test]
-fn a_payload_that_promises_billions_is_answered_at_once() {
+fn payload_with_huge_count_is_rejected_immediately() {
     for code in [1, 2, 3, 4, 5, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27] {
         let body = [&[code], &b"\x81\x00\x00\x00\x0f\xff\xff\xff\xff"[..]].concat();
         assert!(matches!(parse(&payload(&body, 10)), Err(PayloadError::BadData(_))));
@@ -541,7 +551,7 @@ fn a_payload_that_promises_billions_is_answered_at_once() {
 /// A field of [`expiring`]: name, value, deadline.
 type ExpiringField = (Vec<u8>, Vec<u8>, Option<Millis>);
 
-fn expiring(fields: usize) -> (Value, Vec<ExpiringField>) {
+fn hash_with_field_ttls(fields: usize) -> (Value, Vec<ExpiringField>) {
     let limits = Limits::new(HashSeed::new(7));
     let (mut hash, mut expected) = (Hash::default(), Vec::new());
     for n in 0..fields as i64 {
@@ -564,9 +574,9 @@ fn expiring_fields(value: &ValueOwned) -> Vec<ExpiringField> {
 }
 
 #[test]
-fn deadlines_of_fields_come_back() {
+fn hash_field_ttls_round_trip() {
     for fields in [1, 20, 1_000] {
-        let (value, expected) = expiring(fields);
+        let (value, expected) = hash_with_field_ttls(fields);
         let payload = dump_payload(View::Object(value.as_ref()), true);
         assert_eq!(payload[0], 24);
         assert_eq!(expiring_fields(&parse(&payload).unwrap()), expected);
@@ -574,15 +584,15 @@ fn deadlines_of_fields_come_back() {
 }
 
 #[test]
-fn deadlines_of_fields_come_back_in_the_form_of_valkey() {
+fn hash_field_ttls_round_trip_in_valkey_format() {
     for fields in [1, 20, 1_000] {
-        let (value, expected) = expiring(fields);
+        let (value, expected) = hash_with_field_ttls(fields);
         let options = WriteOptions { version: VALKEY_VERSION, ..WriteOptions::default() };
         let mut writer = Writer::new(Vec::new(), options);
         writer.entry(b"h", View::Object(value.as_ref()), None, None).unwrap();
         let (bytes, _) = writer.finish().unwrap();
         assert_eq!(bytes[..10], *b"VALKEY080\x16");
-        let mut reader = Reader::new(&bytes[..], whole(&bytes));
+        let mut reader = Reader::new(&bytes[..], strict_options(&bytes));
         let Item::Entry(entry) = reader.next_item().unwrap() else { panic!("an entry was written") };
         assert_eq!(expiring_fields(&entry.value.into_owned()), expected);
         assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::Verified)));
@@ -590,7 +600,7 @@ fn deadlines_of_fields_come_back_in_the_form_of_valkey() {
 }
 
 #[test]
-fn small_hashes_of_others_with_deadlines_are_read() {
+fn reads_listpack_hashes_with_field_ttls() {
     let first = 1_700_000_000_000i64;
     let body = |elements: &[&str]| {
         let mut listpack = Listpack::new();
@@ -614,7 +624,7 @@ fn small_hashes_of_others_with_deadlines_are_read() {
 }
 
 #[test]
-fn absolute_deadlines_of_fields_are_read_as_the_files_signature_says() {
+fn absolute_field_ttls_are_decoded_by_dialect() {
     let at = 1_700_000_000_000i64;
     let expected = vec![(b"a".to_vec(), b"1".to_vec(), Some(Millis(at))), (b"b".to_vec(), b"2".to_vec(), None)];
     let mut listpack = Listpack::new();
@@ -626,7 +636,7 @@ fn absolute_deadlines_of_fields_are_read_as_the_files_signature_says() {
     let valkey = [&b"\x16\x01h\x02\x01a\x011"[..], &at, b"\x01b\x012", &none].concat();
     let file = |signature: &[u8], entry: &[u8]| [signature, entry, b"\xff\0\0\0\0\0\0\0\0"].concat();
     for bytes in [file(b"REDIS0012", &redis), file(b"REDIS0012", &redis_packed), file(b"VALKEY080", &valkey)] {
-        let mut reader = Reader::new(&bytes[..], whole(&bytes));
+        let mut reader = Reader::new(&bytes[..], strict_options(&bytes));
         let Item::Entry(entry) = reader.next_item().unwrap() else { panic!("an entry comes first") };
         assert_eq!(expiring_fields(&entry.value.into_owned()), expected);
         assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::NotWritten)));
@@ -648,7 +658,7 @@ fn absolute_deadlines_of_fields_are_read_as_the_files_signature_says() {
 
 /// As in 7.0.15: only the number of elements of a listpack is held against the limits.
 #[test]
-fn what_was_packed_stays_packed_whatever_the_length_of_its_elements() {
+fn loaded_listpack_keeps_encoding_despite_long_elements() {
     let wide = Limits::new(HashSeed::new(7));
     let narrow = Limits { zset_max_listpack_value: 2, hash_max_listpack_value: 2, ..wide };
     let mut zset = crate::value::Zset::new();
@@ -663,7 +673,7 @@ fn what_was_packed_stays_packed_whatever_the_length_of_its_elements() {
 }
 
 #[test]
-fn files_that_7_0_reads_are_known_by_their_head() {
+fn redis_7_compatibility_is_detected_from_header() {
     let heads = [b"REDIS0001", b"REDIS0010", b"REDIS0011", b"REDIS0000", b"VALKEY080", b"REDIS 010"];
-    assert_eq!(heads.map(is_read_by_7_0), [true, true, false, false, false, false]);
+    assert_eq!(heads.map(is_redis7_compatible), [true, true, false, false, false, false]);
 }

@@ -45,7 +45,7 @@ impl<W: Write> Output<W> {
     pub fn value(&mut self, value: View<'_>) -> io::Result<()> {
         match value {
             View::Int(value) => self.int(value),
-            View::Str(bytes) => self.text(bytes),
+            View::Str(bytes) => self.string(bytes),
             View::Object(ValueRef::List(list)) => self.list(list),
             View::Object(ValueRef::Set(set)) => self.set(set),
             View::Object(ValueRef::Hash(hash)) => self.hash(hash),
@@ -57,7 +57,7 @@ impl<W: Write> Output<W> {
     pub(super) fn element(&mut self, element: Elem<'_>) -> io::Result<()> {
         match element {
             Elem::Int(value) => self.int(value),
-            Elem::Str(bytes) => self.text(bytes),
+            Elem::Str(bytes) => self.string(bytes),
         }
     }
 
@@ -66,7 +66,7 @@ impl<W: Write> Output<W> {
         let mut listpack = self.listpack.take().unwrap_or_default();
         listpack.clear();
         fill(&mut listpack);
-        let result = self.text(listpack.as_ref().bytes());
+        let result = self.string(listpack.as_ref().bytes());
         self.listpack = Some(listpack).filter(|listpack| listpack.capacity() <= KEPT_LISTPACK_BYTES);
         result
     }
@@ -84,7 +84,7 @@ impl<W: Write> Output<W> {
                 text.clear();
                 run.iter().for_each(|element| element.write_text(&mut text));
                 self.length(node::PLAIN)?;
-                return self.text(&text);
+                return self.string(&text);
             }
             self.length(node::PACKED)?;
             self.listpack(|listpack| listpack.append_run(run))
@@ -95,7 +95,7 @@ impl<W: Write> Output<W> {
         if let SetRef::Ints(ints) = set {
             let mut wire = Vec::new();
             ints.write_wire(&mut wire);
-            return self.text(&wire);
+            return self.string(&wire);
         }
         self.length(set.len() as u64)?;
         set.iter().try_for_each(|member| self.element(member))
@@ -110,19 +110,19 @@ impl<W: Write> Output<W> {
         let first = hash.first_deadline();
         if first.is_some() && self.dialect == Dialect::Valkey {
             self.length(hash.len() as u64)?;
-            return hash.iter_with_deadlines().try_for_each(|(field, value, deadline)| {
+            return hash.iter_with_deadlines().try_for_each(|(field, value, expire_at)| {
                 self.element(field)?;
                 self.element(value)?;
-                self.put(&deadline.map_or(-1, |at| at.0).to_le_bytes())
+                self.put(&expire_at.map_or(-1, |at| at.0).to_le_bytes())
             });
         }
         if let Some(first) = first {
             self.put(&first.0.to_le_bytes())?;
         }
         self.length(hash.len() as u64)?;
-        hash.iter_with_deadlines().try_for_each(|(field, value, deadline)| {
+        hash.iter_with_deadlines().try_for_each(|(field, value, expire_at)| {
             if let Some(first) = first {
-                self.length(deadline.map_or(0, |at| at.since(first) as u64 + 1))?;
+                self.length(expire_at.map_or(0, |at| at.since(first) as u64 + 1))?;
             }
             self.element(field)?;
             self.element(value)
@@ -148,7 +148,7 @@ impl<W: Write> Output<W> {
         let log = stream.log();
         self.length(log.node_count() as u64)?;
         for node in log.nodes() {
-            self.text(&node.first().to_bytes())?;
+            self.string(&node.first().to_bytes())?;
             self.listpack(|listpack| node.write_listpack(listpack))?;
         }
         self.length(log.len())?;
@@ -166,7 +166,7 @@ impl<W: Write> Output<W> {
     }
 
     fn group(&mut self, name: &[u8], group: &Group) -> io::Result<()> {
-        self.text(name)?;
+        self.string(name)?;
         self.id(group.last_id)?;
         self.length(group.entries_read as u64)?;
         self.length(group.pending().len() as u64)?;
@@ -177,7 +177,7 @@ impl<W: Write> Output<W> {
         }
         self.length(group.consumer_count() as u64)?;
         for consumer in group.consumers() {
-            self.text(consumer.name())?;
+            self.string(consumer.name())?;
             self.put(&consumer.seen_time.to_le_bytes())?;
             self.length(consumer.pending().len() as u64)?;
             consumer.pending().iter().try_for_each(|id| self.put(&id.to_bytes()))?;

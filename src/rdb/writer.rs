@@ -80,20 +80,20 @@ impl<W: Write> Writer<W> {
     /// One more field. Readers skip those they do not know.
     pub fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
         self.out.byte(op::AUX)?;
-        self.out.text(name)?;
-        self.out.text(value)
+        self.out.string(name)?;
+        self.out.string(value)
     }
 
     pub fn aux_int(&mut self, name: &[u8], value: i64) -> io::Result<()> {
         self.out.byte(op::AUX)?;
-        self.out.text(name)?;
+        self.out.string(name)?;
         self.out.int(value)
     }
 
     /// The source of a function library. Libraries stand before the first database.
     pub fn function(&mut self, source: &[u8]) -> io::Result<()> {
         self.out.byte(op::FUNCTION)?;
-        self.out.text(source)
+        self.out.string(source)
     }
 
     /// The entries that follow belong to database `id`, which has `keys` keys of which `expires` expire. A database
@@ -130,7 +130,7 @@ impl<W: Write> Writer<W> {
             None => {}
         }
         self.out.kind(value)?;
-        self.out.text(key)?;
+        self.out.string(key)?;
         self.out.value(value)?;
         self.keys += 1;
         Ok(())

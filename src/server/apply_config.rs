@@ -83,7 +83,7 @@ const FILE_LOCKS: Rule<()> = on_change(&["dir", "dbfilename", "save", "file-lock
 const APPEND_ONLY: Rule<()> = on_change(&["appendonly"], ());
 
 const APPLY_RULES: &[Rule<ApplyFn>] = &[
-    on_change(&["dir", "dbfilename"], Server::discount_save_under_way),
+    on_change(&["dir", "dbfilename"], Server::invalidate_running_bgsave),
     rule(&["loglevel"], set_log_level),
     on_change(&["crash-log-enabled"], |srv| {
         crash::set_enabled(srv.config.crash_log_enabled);
@@ -377,7 +377,7 @@ fn reschedule_cron(srv: &mut Server) {
 }
 
 fn update_disk_flag(srv: &mut Server) {
-    srv.refresh_disk_alarm();
+    srv.update_disk_error_flag();
 }
 
 /// `requirepass` is the one password of `default`.

@@ -17,7 +17,7 @@ use super::Server;
 use super::acl::no_permission;
 use super::client::Flags;
 use super::dispatch::apply_reply_mode;
-use super::persistence::aof::Promise;
+use super::persistence::aof::PendingAck;
 use super::propagate::Wrap;
 use super::registry::CommandId;
 use crate::acl::log::Context;
@@ -202,7 +202,7 @@ impl Server {
         self.clients.park(client_ref.slot as usize);
         let client = &mut self.clients[client_ref.slot as usize];
         let argv = on.rerun.unwrap_or_else(|| args.to_argv());
-        let to_monotonic = |at| self.clock.steadily(at);
+        let to_monotonic = |at| self.clock.to_steady(at);
         let (wait_for, deadline, retry_at) =
             (on.wait_for, on.deadline.map(to_monotonic), on.retry_at.map(to_monotonic));
         let blocked = Blocked { ticket, command_id, argv, db: caller.db, wait_for, keys, deadline, retry_at };
@@ -300,7 +300,7 @@ impl Server {
         self.call_or_rerun(blocked.command_id, Args::of(&blocked.argv), &caller, Some(key), &mut reply, &mut fx);
         let wait = fx.block.take();
         let still_waits = wait.is_some();
-        let retry_at = wait.and_then(|wait| wait.retry_at).map(|at| self.clock.steadily(at));
+        let retry_at = wait.and_then(|wait| wait.retry_at).map(|at| self.clock.to_steady(at));
         self.blocking.set_retry_time(client_ref, &mut blocked, retry_at);
         self.clients[slot].blocked = Some(blocked);
         if !still_waits {
@@ -308,7 +308,7 @@ impl Server {
         }
         apply_reply_mode(self, slot, start, &mut reply);
         if self.exec.tracks_write_acks && !fx.ops.is_empty() {
-            self.pending_ack(Promise { client: client_ref, start, end: reply.len() });
+            self.pending_ack(PendingAck { client: client_ref, start, end: reply.len() });
         }
         self.restore_reply(slot, reply);
         self.flush_counts(&mut fx);

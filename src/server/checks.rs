@@ -195,7 +195,7 @@ pub(super) fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
         return Ok(());
     }
     match srv.persistence.aof.error() {
-        _ if srv.snapshots_fail() => Err(CmdError::MisconfRdb),
+        _ if srv.snapshot_error_blocks_writes() => Err(CmdError::MisconfRdb),
         Some(errno) => Err(CmdError::MisconfAof(reason(&errno.into()))),
         None => Ok(()),
     }

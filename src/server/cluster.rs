@@ -174,7 +174,7 @@ impl Server {
             return Ok(());
         }
         bus_port(&self.config)?;
-        file::ConfigFile::check(&self.data_folder(), &self.config)
+        file::ConfigFile::check(&self.data_dir(), &self.config)
     }
 
     /// At a start: reads nodes.conf, or makes it, and listens for other nodes.
@@ -184,7 +184,7 @@ impl Server {
         }
         let bus_port = bus_port(&self.config)?;
         let (now, seed) = (self.mono_ms(), self.ks.rng.next_u64());
-        let (file, core) = file::ConfigFile::open(&self.data_folder(), &self.config, seed, now)?;
+        let (file, core) = file::ConfigFile::open(&self.data_dir(), &self.config, seed, now)?;
         let mut listeners = Vec::new();
         for mut listener in startup::open_tcp(&Config { port: bus_port, tls_port: 0, ..self.config.clone() })? {
             let token = bus::register_listener(&mut self.net, &mut listener, listeners.len());

@@ -41,7 +41,7 @@ impl Server {
             self.huge_pages_cron();
             self.start_defrag_if_needed();
         }
-        notify::remind();
+        notify::retry_ready();
         self.close_idle_clients();
         self.clients_cron();
         if self.exec.has_flag(SlowPathFlags::TRACKING) {
@@ -66,7 +66,7 @@ impl Server {
             0 => 0,
             ms => ms.max(2 * 1000 / self.config.hz.max(1)),
         };
-        crash::watchdog::alive(period);
+        crash::watchdog::rearm(period);
     }
 
     /// `hz`, raised with the number of clients when `dynamic-hz` says so.

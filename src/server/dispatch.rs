@@ -12,7 +12,7 @@ use crate::server::acl::context_of;
 use crate::server::checks::{self, SlowPathFlags};
 use crate::server::client::{Flags, Transaction};
 use crate::server::cluster::is_redirect_error;
-use crate::server::persistence::aof::Promise;
+use crate::server::persistence::aof::PendingAck;
 use crate::server::prefetch::Prefetched;
 use crate::server::registry::{CommandId, Unknown};
 
@@ -195,7 +195,7 @@ pub(super) fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, rep
     if flags.has(Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0)) {
         reply.truncate(before);
         let client_ref = srv.clients[slot].reference(slot);
-        srv.persistence.aof.withdraw_promises(client_ref, before);
+        srv.persistence.aof.discard_pending_acks(client_ref, before);
     }
     // Who waits has no answer yet: the one that comes is the one to skip.
     let flags = &mut srv.clients[slot].flags;
@@ -318,9 +318,9 @@ impl Server {
     }
 
     /// A reply tells of a change.
-    pub fn pending_ack(&mut self, pending_ack: Promise) {
+    pub fn pending_ack(&mut self, pending_ack: PendingAck) {
         if self.replies_need_fsync() {
-            self.persistence.aof.promise(pending_ack);
+            self.persistence.aof.track_ack(pending_ack);
         }
         self.record_writer(pending_ack.client);
     }
@@ -338,7 +338,7 @@ impl Server {
         let start = reply.len();
         self.call(command_id, args, caller, reply, fx);
         if self.exec.tracks_write_acks && !fx.ops.is_empty() {
-            self.pending_ack(Promise { client: caller.client, start, end: reply.len() });
+            self.pending_ack(PendingAck { client: caller.client, start, end: reply.len() });
         }
         if !fx.touched.is_empty() && fx.bulk_refs.bytes() > 0 {
             // Those who wait for these keys run next, and remove what is overdue.

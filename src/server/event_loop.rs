@@ -251,7 +251,7 @@ impl Server {
         if let Some(us) = self.next_expiry_us() {
             sleep = sleep.min(us);
         }
-        if let Some(at) = self.persistence.aof.turn_due() {
+        if let Some(at) = self.persistence.aof.next_wakeup() {
             sleep = sleep.min(at.saturating_sub(monotonic_ns()) / 1000);
         }
         sleep
@@ -276,7 +276,7 @@ impl Server {
             self.broadcast_invalidations();
         }
         // What replies promise is on disk before they leave.
-        let replies_wait = self.flush_turn();
+        let replies_wait = self.flush_aof_before_sleep();
         self.serve_replicas();
         if !replies_wait && self.check_lease_before_replies() {
             self.write_replies();

@@ -299,12 +299,12 @@ impl Server {
     }
 
     fn free(&mut self, garbage: Garbage) {
-        let Garbage { what, objects, bytes, timed } = garbage;
+        let Garbage { what: value, objects, bytes, timed } = garbage;
         if !timed {
-            return self.bio.submit(Job::Drop { what, objects, bytes });
+            return self.bio.submit(Job::Drop { value, objects, bytes });
         }
         let began = ticks();
-        drop(what);
+        drop(value);
         self.record_latency(latency::EXPIRE_DEL, ns_since(began) / 1000);
     }
 

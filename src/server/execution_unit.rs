@@ -129,7 +129,7 @@ impl Server {
                 Deferred::ReplicateFrom(master) => _ = self.follow_master(master),
                 Deferred::Promote => _ = self.stop_following(),
                 Deferred::OwnersChanged => self.owners_changed(),
-                Deferred::SaveAfterFlush => self.save_emptied(),
+                Deferred::SaveAfterFlush => self.save_after_flushall(),
             }
         }
     }

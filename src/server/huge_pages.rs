@@ -47,10 +47,10 @@ impl Server {
         if self.huge_pages.given_up || !self.config.huge_pages || !self.huge_pages.is_due(used, forks) || !can_start {
             return;
         }
-        if let Some(error) = huge_pages::refusal() {
+        if let Some(error) = huge_pages::last_error() {
             log::info!("Memory stays in small pages: {}", reason(&error));
             self.huge_pages.given_up = true;
-        } else if !huge_pages::is_gathering() && huge_pages::gather().is_ok() {
+        } else if !huge_pages::is_collapsing() && huge_pages::start_collapse().is_ok() {
             (self.huge_pages.used_at_pass, self.huge_pages.forks_at_pass) = (used, forks);
         }
     }

@@ -114,7 +114,7 @@ impl Console for Terminal {
             }
             match self.stream.read(&mut buffer).ok()? {
                 Moved::Bytes(count) => self.input.extend_from_slice(&buffer[..count]),
-                Moved::WouldBlock if !signals::end_is_asked() => self.stream.wait(false, POLL_INTERVAL),
+                Moved::WouldBlock if !signals::shutdown_requested() => self.stream.wait(false, POLL_INTERVAL),
                 Moved::WouldBlock | Moved::Closed => return None,
             }
         }
@@ -168,7 +168,7 @@ impl Server {
         let (server, began) = (unistd::getpid(), clock::monotonic_ns());
         let mut terminal = Some(terminal);
         let forked = fork::fork_child(|| {
-            let orphan = !fork::die_with(server);
+            let orphan = !fork::exit_with_parent(server);
             let Some(terminal) = terminal.take().filter(|_| !orphan) else { return 1 };
             self.close_sockets_in_child();
             // The server's own child is none of this one's: FLUSHALL would end it.

@@ -433,7 +433,7 @@ impl Links {
         for id in std::mem::take(&mut self.lookups) {
             let Some(link) = self.find(id) else { continue };
             let State::LookingUp(lookup, _) = &link.state else { continue };
-            let Some(answer) = lookup.answer() else {
+            let Some(answer) = lookup.try_result() else {
                 self.lookups.push(id);
                 continue;
             };

@@ -77,7 +77,7 @@ impl Server {
     /// Whether anybody replays operations. Under a lease they tell which replies promise something, also if no replica has
     /// ever been there.
     pub(super) fn propagates(&self) -> bool {
-        self.persistence.aof.is_fed() || self.replication.is_propagating() || self.replication.lease.is_on()
+        self.persistence.aof.is_open() || self.replication.is_propagating() || self.replication.lease.is_on()
     }
 
     /// Hands a unit's operations on, and forgets them. What a script has done until SHUTDOWN NOSAVE ended it is half of
@@ -90,7 +90,7 @@ impl Server {
             ops.clear();
             return;
         }
-        if self.persistence.aof.is_fed() {
+        if self.persistence.aof.is_open() {
             self.persistence.aof.feed(ops, wrap, self.clock.now(), self.config.aof_timestamp_enabled);
         }
         if self.replication.is_propagating() {

@@ -223,7 +223,7 @@ impl Server {
         // Who finds its connection closed shall not find somebody who listens.
         self.withdraw();
         if saved {
-            self.leave_equal_snapshot();
+            self.record_equal_snapshot();
         }
         super::startup::tell_manager("STOPPING=1\n");
         log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });
@@ -256,9 +256,9 @@ impl Server {
             self.kill_child();
         }
         // The timer would outlive its handler.
-        crash::watchdog::alive(0);
+        crash::watchdog::rearm(0);
         std::thread::sleep(delay);
-        let error = process::become_program(&program, &self.identity.argv);
+        let error = process::exec_program(&program, &self.identity.argv);
         // After a shutdown there is no way back.
         log::warn!("Starting {} again failed: {}", program.display(), reason(&error));
         crate::sys::fork::exit_now(1)
@@ -269,7 +269,7 @@ impl Server {
         let pending = signals::take_pending();
         if pending.child {
             self.reap_child();
-            fork::collect_strangers(|pid| self.is_child(pid));
+            fork::reap_unknown_children(|pid| self.is_child(pid));
         }
         let Some(signal) = pending.terminate else { return };
         self.event_loop.stop_signal = Some(signal);

@@ -235,8 +235,8 @@ impl Server {
         }
         if !self.tracking.keys.is_empty() {
             let objects = self.tracking.keys.len();
-            let what = Box::new(self.tracking.keys.clear());
-            self.bio.submit(Job::Drop { what, objects, bytes: objects * KEY_BYTES });
+            let value = Box::new(self.tracking.keys.clear());
+            self.bio.submit(Job::Drop { value, objects, bytes: objects * KEY_BYTES });
             self.refresh_effect_mask();
         }
         self.refresh_tracking_flag();

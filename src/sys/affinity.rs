@@ -13,10 +13,10 @@ use crate::base::errors::reason;
 use crate::sys::{fork, kernel};
 
 /// Processors that the kernel's set has room for.
-const PROCESSORS: usize = libc::CPU_SETSIZE as usize;
+const MAX_CPUS: usize = libc::CPU_SETSIZE as usize;
 
 /// What is said of a list that could not be used, whoever it was for.
-pub fn refusal(directive: &str, list: &str, error: &io::Error) -> String {
+pub fn failure_message(directive: &str, list: &str, error: &io::Error) -> String {
     format!("Unable to keep to the processors of {directive} '{list}': {}", reason(error))
 }
 
@@ -25,7 +25,7 @@ pub fn bind_thread(list: &str) -> io::Result<()> {
     if list.is_empty() {
         return Ok(());
     }
-    let processors = parse(list).ok_or_else(|| io::Error::from_raw_os_error(libc::EINVAL))?;
+    let cpus = parse(list).ok_or_else(|| io::Error::from_raw_os_error(libc::EINVAL))?;
     if !is_allowed() {
         return Err(io::Error::from_raw_os_error(libc::EPERM));
     }
@@ -33,7 +33,7 @@ pub fn bind_thread(list: &str) -> io::Result<()> {
     // the kernel only reads it.
     let status = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
-        processors.iter().for_each(|&processor| libc::CPU_SET(processor, &mut set));
+        cpus.iter().for_each(|&processor| libc::CPU_SET(processor, &mut set));
         libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set)
     };
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -44,13 +44,13 @@ fn is_allowed() -> bool {
     static ALLOWED: OnceLock<bool> = OnceLock::new();
     // SAFETY: no set at all, which the kernel refuses.
     let harmless = || _ = unsafe { libc::sched_setaffinity(0, 0, std::ptr::null()) };
-    *ALLOWED.get_or_init(|| !kernel::calls_are_filtered() || fork::outlives(harmless))
+    *ALLOWED.get_or_init(|| !kernel::has_seccomp_filter() || fork::survives_syscall(harmless))
 }
 
 /// The processors of a list.
 fn parse(list: &str) -> Option<Vec<usize>> {
-    let number = |text: &str| text.trim().parse::<usize>().ok().filter(|&n| n < PROCESSORS);
-    let mut processors = Vec::new();
+    let number = |text: &str| text.trim().parse::<usize>().ok().filter(|&n| n < MAX_CPUS);
+    let mut cpus = Vec::new();
     for part in list.split(',') {
         let (range, step) = match part.split_once(':') {
             Some((range, step)) => (range, number(step).filter(|&step| step > 0)?),
@@ -63,9 +63,9 @@ fn parse(list: &str) -> Option<Vec<usize>> {
         if first > last {
             return None;
         }
-        processors.extend((first..=last).step_by(step));
+        cpus.extend((first..=last).step_by(step));
     }
-    Some(processors)
+    Some(cpus)
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read() {
+    fn cpu_lists_are_parsed() {
         assert_eq!(parse("3"), Some(vec![3]));
         assert_eq!(parse("0,2,5-7"), Some(vec![0, 2, 5, 6, 7]));
         assert_eq!(parse("1-8:3, 10"), Some(vec![1, 4, 7, 10]));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_runs_where_it_was_bound_and_others_do_not_care() {
+    fn bind_thread_affects_only_the_calling_thread() {
         let allowed = || {
             let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
             let line = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();

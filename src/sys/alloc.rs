@@ -27,7 +27,7 @@ static GLOBAL: Counting = Counting;
 /// Options that jemalloc reads before `main`; `_RJEM_MALLOC_CONF` in the environment overrides them.
 ///
 /// One arena: one thread allocates, the other only frees, and a second arena is a second set of half-empty slabs.
-/// No jemalloc thread until the configuration is known ([`purge_beside`]): a thread would not outlive the fork of a
+/// No jemalloc thread until the configuration is known ([`set_background_purge`]): a thread would not outlive the fork of a
 /// daemon. Unused pages go back to the
 /// kernel within 5 s (jemalloc's own default is 10), at once and for good (no "muzzy" stage that hides in RSS).
 /// No page beside each large block, by which jemalloc shifts its start: it left gaps of 68 KiB in 512, and what has gaps
@@ -277,8 +277,8 @@ pub fn purge() -> bool {
 
 /// `jemalloc-bg-thread`: whether a thread of jemalloc gives unused pages back, or whoever allocates. False when
 /// jemalloc refuses.
-pub fn purge_beside(beside: bool) -> bool {
-    control_number(c"background_thread", Some(beside.into())).is_ok()
+pub fn set_background_purge(enabled: bool) -> bool {
+    control_number(c"background_thread", Some(enabled.into())).is_ok()
 }
 
 /// jemalloc's own report, some ten thousand bytes of tables for people.
@@ -307,7 +307,7 @@ pub fn allocator_name() -> String {
 /// Reads a control that is a number of 64 or 32 bits or a truth value, and sets it when there is a new value. Returns
 /// what it was before; an error is the kernel's number for it.
 pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
-    let mut refused = 0;
+    let mut errno = 0;
     for size in [size_of::<u64>(), size_of::<u32>(), size_of::<bool>()] {
         let (mut old, mut old_len, mut value) = (0u64, size, new.unwrap_or_default() as u64);
         let (new, new_len) = match new {
@@ -316,18 +316,18 @@ pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
         };
         // SAFETY: both values have room for 8 bytes, of which jemalloc uses the first `size` (this machine is little
         // endian); it refuses when the control has another size.
-        refused = unsafe { _rjem_mallctl(name.as_ptr(), (&raw mut old).cast(), &mut old_len, new, new_len) };
-        match refused {
+        errno = unsafe { _rjem_mallctl(name.as_ptr(), (&raw mut old).cast(), &mut old_len, new, new_len) };
+        match errno {
             0 => return Ok(old as i64),
             libc::EINVAL => {}
-            _ => return Err(refused),
+            _ => return Err(errno),
         }
     }
-    Err(refused)
+    Err(errno)
 }
 
 /// Reads a control that is a text.
-pub fn control_text(name: &CStr) -> Result<Option<String>, c_int> {
+pub fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
     // Numbers have the size of a pointer as well, and are not to be followed: only those known to be texts are.
     let known = name == c"version" || name == c"thread.prof.name" || name.to_bytes().starts_with(b"config.malloc_conf");
     if !known {
@@ -339,12 +339,12 @@ pub fn control_text(name: &CStr) -> Result<Option<String>, c_int> {
 }
 
 /// Carries out a control that neither takes nor gives a value.
-pub fn control_order(name: &CStr) -> Result<(), c_int> {
+pub fn control_action(name: &CStr) -> Result<(), c_int> {
     let nothing = std::ptr::null_mut::<c_void>();
     // SAFETY: no value is read or written.
     match unsafe { _rjem_mallctl(name.as_ptr(), nothing, std::ptr::null_mut(), nothing, 0) } {
         0 => Ok(()),
-        refused => Err(refused),
+        errno => Err(errno),
     }
 }
 
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_are_those_of_jemalloc() {
+    fn size_classes_match_jemalloc() {
         let sizes = (1..70_000).chain((17..40).flat_map(|log2| {
             let power = 1usize << log2;
             [power - 1, power, power + 1, power + power / 4 + 1, power * 3 / 2 + 1]
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn options_have_reached_jemalloc() {
+    fn jemalloc_options_are_applied() {
         assert_eq!(control::<u32>(c"opt.narenas"), Some(1));
         assert_eq!(control::<isize>(c"opt.dirty_decay_ms"), Some(5000));
         assert_eq!(control::<bool>(c"opt.background_thread"), Some(false));
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn every_block_is_counted_and_taken_back() {
+    fn used_memory_tracks_alloc_realloc_and_free() {
         // Other tests allocate meanwhile, so the block is large enough to stand out.
         const SIZE: usize = 256 << 20;
         let before = used_memory();
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_threaded_process_counts_to_the_byte() {
+    fn used_memory_is_exact_in_single_threaded_process() {
         // In a child there is one thread, so nothing disturbs the sum, and jemalloc's own figure can be compared.
         let status = crate::sys::fork::tests::in_child(|| {
             claim_main_thread();
@@ -444,28 +444,28 @@ mod tests {
     }
 
     #[test]
-    fn controls_are_read_by_their_kind() {
+    fn mallctl_helpers_handle_each_control_type() {
         assert_eq!(control_number(c"opt.narenas", None), Ok(1));
         assert_eq!(control_number(c"arenas.page", None), Ok(page() as i64));
         assert_eq!(control_number(c"arenas.page", Some(1)), Err(libc::EPERM));
         assert_eq!(control_number(c"opt.background_thread", None), Ok(0));
         assert_eq!(control_number(c"no.such", None), Err(libc::ENOENT));
-        assert!(control_text(c"version").unwrap().unwrap().starts_with("5."));
-        assert_eq!(control_text(c"stats.allocated"), Err(libc::EINVAL));
-        assert_eq!(control_order(c"thread.tcache.flush"), Ok(()));
-        assert_eq!(control_order(c"no.such"), Err(libc::ENOENT));
+        assert!(control_string(c"version").unwrap().unwrap().starts_with("5."));
+        assert_eq!(control_string(c"stats.allocated"), Err(libc::EINVAL));
+        assert_eq!(control_action(c"thread.tcache.flush"), Ok(()));
+        assert_eq!(control_action(c"no.such"), Err(libc::ENOENT));
     }
 
     #[test]
-    fn a_thread_purges_where_it_is_asked_for() {
+    fn background_purge_thread_can_be_toggled() {
         // In a child, so that no other test meets the thread.
         let status = crate::sys::fork::tests::in_child(|| {
             let is_on = || control_number(c"background_thread", None) == Ok(1);
             let threads = || std::fs::read_dir("/proc/self/task").map_or(0, Iterator::count);
             let before = (is_on(), threads());
             // Where other tests have used several arenas, one thread starts more.
-            let during = (purge_beside(true), is_on(), threads() > 1);
-            let after = (purge_beside(false), is_on());
+            let during = (set_background_purge(true), is_on(), threads() > 1);
+            let after = (set_background_purge(false), is_on());
             i32::from((before, during, after) != ((false, 1), (true, true, true), (true, false)))
         });
         assert_eq!(status, 0);

@@ -23,7 +23,7 @@ use super::{clock, crash};
 
 /// Bytes on their way.
 #[derive(Debug)]
-pub struct Group {
+pub struct AppendRequest {
     /// A descriptor of its own, opened to append.
     pub file: File,
     pub bytes: Vec<u8>,
@@ -32,7 +32,7 @@ pub struct Group {
 
 /// What became of a group.
 #[derive(Debug)]
-pub struct Landed {
+pub struct AppendResult {
     pub file: File,
     pub bytes: Vec<u8>,
     /// Of these, so many are in the file; fewer than all only with an error.
@@ -46,8 +46,8 @@ pub struct Landed {
 
 #[derive(Debug)]
 pub struct Appender {
-    groups: Sender<Group>,
-    landed: Receiver<Landed>,
+    requests: Sender<AppendRequest>,
+    results: Receiver<AppendResult>,
     wake: OwnedFd,
 }
 
@@ -56,16 +56,16 @@ impl Appender {
     pub fn start() -> io::Result<Appender> {
         // If it is refused, they end a little later.
         let _ = nix::sys::prctl::set_timerslack(1);
-        let (groups, queue) = channel();
-        let (done, landed) = channel();
+        let (requests, queue) = channel();
+        let (done, results) = channel();
         let wake = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         let wake = OwnedFd::from(wake);
-        let bell = File::from(wake.try_clone()?);
+        let notifier = File::from(wake.try_clone()?);
         let blocked = SignalsBlocked::now();
-        let work = move || work(&queue, &done, &bell);
+        let work = move || work(&queue, &done, &notifier);
         std::thread::Builder::new().name("aof".to_owned()).stack_size(256 << 10).spawn(work)?;
         drop(blocked);
-        Ok(Appender { groups, landed, wake })
+        Ok(Appender { requests, results, wake })
     }
 
     /// Becomes readable, edge by edge, whenever a group has landed. It need not be read.
@@ -74,42 +74,42 @@ impl Appender {
     }
 
     /// Hands a group over; `Err`: the thread is gone.
-    pub fn submit(&self, group: Group) -> Result<(), Box<Group>> {
-        self.groups.send(group).map_err(|refused| Box::new(refused.0))
+    pub fn submit(&self, request: AppendRequest) -> Result<(), Box<AppendRequest>> {
+        self.requests.send(request).map_err(|error| Box::new(error.0))
     }
 
     /// The group that has landed, if it has.
-    pub fn landed(&self) -> Option<Landed> {
-        self.landed.try_recv().ok()
+    pub fn try_wait(&self) -> Option<AppendResult> {
+        self.results.try_recv().ok()
     }
 
     /// Waits so long for the group that was handed over.
-    pub fn landed_within(&self, most: Duration) -> Option<Landed> {
-        self.landed.recv_timeout(most).ok()
+    pub fn wait_timeout(&self, timeout: Duration) -> Option<AppendResult> {
+        self.results.recv_timeout(timeout).ok()
     }
 
     /// Waits for the group that was handed over. `None`: the thread is gone.
-    pub fn wait(&self) -> Option<Landed> {
-        self.landed.recv().ok()
+    pub fn wait(&self) -> Option<AppendResult> {
+        self.results.recv().ok()
     }
 }
 
-fn work(queue: &Receiver<Group>, done: &Sender<Landed>, mut bell: &File) {
+fn work(queue: &Receiver<AppendRequest>, done: &Sender<AppendResult>, mut notifier: &File) {
     crash::use_alternate_stack();
-    for Group { mut file, bytes, sync } in queue {
-        let (written, failure) = write_whole(&mut file, &bytes);
+    for AppendRequest { mut file, bytes, sync } in queue {
+        let (written, failure) = write_all_counted(&mut file, &bytes);
         let began = clock::monotonic_ns();
         let synced = if sync && failure.is_none() { file.sync_data() } else { Ok(()) };
         let sync_ns = clock::monotonic_ns() - began;
         // If the loop is gone, so is everybody who waited.
-        let _ = done.send(Landed { file, bytes, written, failure, synced, sync_ns });
+        let _ = done.send(AppendResult { file, bytes, written, failure, synced, sync_ns });
         // A counter that is full has woken the loop.
-        let _ = bell.write(&1u64.to_ne_bytes());
+        let _ = notifier.write(&1u64.to_ne_bytes());
     }
 }
 
 /// Writes everything, or says how much was written before the error.
-pub fn write_whole(file: &mut impl Write, bytes: &[u8]) -> (usize, Option<io::Error>) {
+pub fn write_all_counted(file: &mut impl Write, bytes: &[u8]) -> (usize, Option<io::Error>) {
     let mut written = 0;
     while written < bytes.len() {
         match file.write(&bytes[written..]) {
@@ -127,17 +127,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_land_in_order_and_what_travelled_comes_back() {
+    fn requests_complete_in_order_and_return_file_and_buffer() {
         let path = std::env::temp_dir().join(format!("redstart-appender-{}", std::process::id()));
         let mut file = File::options().create_new(true).append(true).open(&path).unwrap();
         let appender = Appender::start().unwrap();
-        assert!(appender.landed().is_none() && appender.landed_within(Duration::from_nanos(1)).is_none());
+        assert!(appender.try_wait().is_none() && appender.wait_timeout(Duration::from_nanos(1)).is_none());
         for (n, sync) in [(1u8, false), (2, true), (3, true)] {
-            appender.submit(Group { file, bytes: vec![n; 1000], sync }).unwrap();
-            let landed = if sync { appender.wait() } else { appender.landed_within(Duration::from_secs(60)) }.unwrap();
-            assert_eq!((landed.written, landed.bytes.len()), (1000, 1000));
-            assert!(landed.failure.is_none() && landed.synced.is_ok());
-            file = landed.file;
+            appender.submit(AppendRequest { file, bytes: vec![n; 1000], sync }).unwrap();
+            let result = if sync { appender.wait() } else { appender.wait_timeout(Duration::from_secs(60)) }.unwrap();
+            assert_eq!((result.written, result.bytes.len()), (1000, 1000));
+            assert!(result.failure.is_none() && result.synced.is_ok());
+            file = result.file;
         }
         let expected: Vec<u8> = [1u8, 2, 3].iter().flat_map(|&n| vec![n; 1000]).collect();
         assert_eq!(std::fs::read(&path).unwrap(), expected);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_how_far_it_came() {
+    fn write_error_reports_bytes_written() {
         struct Small(usize);
         impl Write for Small {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -160,13 +160,13 @@ mod tests {
                 Ok(())
             }
         }
-        assert!(matches!(write_whole(&mut Small(10), &[0; 10]), (10, None)));
-        let (written, failure) = write_whole(&mut Small(7), &[0; 10]);
+        assert!(matches!(write_all_counted(&mut Small(10), &[0; 10]), (10, None)));
+        let (written, failure) = write_all_counted(&mut Small(7), &[0; 10]);
         assert_eq!((written, failure.unwrap().raw_os_error()), (7, Some(libc::EIO)));
         let readable = File::open("/dev/null").unwrap();
         let appender = Appender::start().unwrap();
-        appender.submit(Group { file: readable, bytes: vec![0; 10], sync: true }).unwrap();
-        let landed = appender.wait().unwrap();
-        assert_eq!((landed.written, landed.failure.unwrap().raw_os_error()), (0, Some(libc::EBADF)));
+        appender.submit(AppendRequest { file: readable, bytes: vec![0; 10], sync: true }).unwrap();
+        let result = appender.wait().unwrap();
+        assert_eq!((result.written, result.failure.unwrap().raw_os_error()), (0, Some(libc::EBADF)));
     }
 }

@@ -24,11 +24,11 @@ pub enum Job {
     /// Close a file, after flushing it when asked to.
     Close { fd: OwnedFd, fsync: bool },
     /// Free memory: how many objects, and how many bytes as far as that is known.
-    Drop { what: Box<dyn Send>, objects: usize, bytes: usize },
+    Drop { value: Box<dyn Send>, objects: usize, bytes: usize },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum JobKind {
     Fsync,
     Close,
     Drop,
@@ -39,7 +39,7 @@ pub enum Kind {
 pub struct FsyncState {
     /// The `upto` of the last fsync that succeeded.
     pub synced_upto: u64,
-    /// The errno of the last fsync that failed since [`Bio::forget_fsync_error`], 0 when none did; and its `upto`.
+    /// The errno of the last fsync that failed since [`Bio::clear_fsync_error`], 0 when none did; and its `upto`.
     pub errno: i32,
     pub failed_upto: u64,
 }
@@ -55,7 +55,7 @@ static FAILED_UPTO: AtomicU64 = AtomicU64::new(0);
 
 enum Message {
     Job(Job),
-    Reached(SyncSender<()>),
+    Barrier(SyncSender<()>),
 }
 
 /// The least favoured there is.
@@ -69,21 +69,21 @@ pub struct Bio {
 impl Bio {
     /// Starts the thread, on these processors. If they are refused it runs where it likes, and `unbound` hears why. Call
     /// it after daemonizing: threads do not survive a fork.
-    pub fn start(processors: &str, unbound: impl FnOnce(std::io::Error)) -> std::io::Result<Bio> {
+    pub fn start(cpu_list: &str, on_bind_error: impl FnOnce(std::io::Error)) -> std::io::Result<Bio> {
         let (queue, jobs) = channel();
-        let (tell, bound) = channel();
-        let list = processors.to_owned();
+        let (bind_tx, bind_rx) = channel();
+        let list = cpu_list.to_owned();
         let blocked = SignalsBlocked::now();
         std::thread::Builder::new().name("bio".to_string()).stack_size(256 << 10).spawn(move || {
             // Nobody listens if there is no list.
-            let _ = tell.send(affinity::bind_thread(&list));
+            let _ = bind_tx.send(affinity::bind_thread(&list));
             work(jobs);
         })?;
         drop(blocked);
-        if !processors.is_empty()
-            && let Ok(Err(error)) = bound.recv()
+        if !cpu_list.is_empty()
+            && let Ok(Err(error)) = bind_rx.recv()
         {
-            unbound(error);
+            on_bind_error(error);
         }
         Ok(Bio { queue })
     }
@@ -97,19 +97,19 @@ impl Bio {
             PENDING_BYTES.fetch_add(*bytes, Ordering::Relaxed);
         }
         // In a forked child there is no thread to take the job. Its memory and descriptors end with the child.
-        if let Err(refused) = self.queue.send(Message::Job(job)) {
+        if let Err(unsent) = self.queue.send(Message::Job(job)) {
             PENDING[kind as usize].fetch_sub(1, Ordering::Relaxed);
-            drop(refused);
+            drop(unsent);
         }
     }
 
     /// Jobs of a kind that are waiting or running.
-    pub fn pending(&self, kind: Kind) -> usize {
+    pub fn pending(&self, kind: JobKind) -> usize {
         PENDING[kind as usize].load(Ordering::Acquire)
     }
 
     /// Jobs of a kind done since start.
-    pub fn completed(&self, kind: Kind) -> u64 {
+    pub fn completed(&self, kind: JobKind) -> u64 {
         COMPLETED[kind as usize].load(Ordering::Relaxed)
     }
 
@@ -137,14 +137,14 @@ impl Bio {
     }
 
     /// The error has been dealt with.
-    pub fn forget_fsync_error(&self) {
+    pub fn clear_fsync_error(&self) {
         FSYNC_ERRNO.store(0, Ordering::Release);
     }
 
     /// Waits until everything handed over so far is done. For shutdown, and before an AOF file is replaced.
     pub fn drain(&self) {
         let (reached, wait) = sync_channel(1);
-        if self.queue.send(Message::Reached(reached)).is_ok() {
+        if self.queue.send(Message::Barrier(reached)).is_ok() {
             // An error means that the thread is gone, and with it all there was to wait for.
             let _ = wait.recv();
         }
@@ -152,11 +152,11 @@ impl Bio {
 }
 
 impl Job {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> JobKind {
         match self {
-            Job::Fsync { .. } => Kind::Fsync,
-            Job::Close { .. } => Kind::Close,
-            Job::Drop { .. } => Kind::Drop,
+            Job::Fsync { .. } => JobKind::Fsync,
+            Job::Close { .. } => JobKind::Close,
+            Job::Drop { .. } => JobKind::Drop,
         }
     }
 
@@ -178,8 +178,8 @@ impl Job {
                     FSYNC_ERRNO.store(errno, Ordering::Release);
                 }
             }
-            Job::Drop { what, objects, bytes } => {
-                drop(what);
+            Job::Drop { value, objects, bytes } => {
+                drop(value);
                 PENDING_BYTES.fetch_sub(bytes, Ordering::Release);
                 DROPPED_OBJECTS.fetch_add(objects as u64, Ordering::Release);
                 PENDING_OBJECTS.fetch_sub(objects, Ordering::Release);
@@ -191,7 +191,7 @@ impl Job {
 fn work(jobs: Receiver<Message>) {
     // On a core that it shares with the loop, this thread must not take a whole time slice while a client waits.
     // If it is refused, or must not be tried, the thread merely competes.
-    if !kernel::calls_are_filtered() {
+    if !kernel::has_seccomp_filter() {
         // SAFETY: a call with numbers only; on Linux a `who` of 0 is the calling thread.
         unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, BIO_NICE) };
     }
@@ -205,7 +205,7 @@ fn work(jobs: Receiver<Message>) {
                 PENDING[kind].fetch_sub(1, Ordering::Release);
             }
             // The waiter may have gone; nothing depends on it.
-            Message::Reached(waiter) => drop(waiter.send(())),
+            Message::Barrier(waiter) => drop(waiter.send(())),
         }
     }
 }
@@ -232,7 +232,7 @@ pub(super) struct SignalsBlocked {
 }
 
 /// A thread that blocked these would end the process without a crash report.
-const CRASHES: [libc::c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGABRT];
+const CRASH_SIGNALS: [libc::c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGABRT];
 
 impl SignalsBlocked {
     pub(super) fn now() -> SignalsBlocked {
@@ -242,7 +242,7 @@ impl SignalsBlocked {
         // arguments none of the calls can fail.
         unsafe {
             libc::sigfillset(all.as_mut_ptr());
-            for crash in CRASHES {
+            for crash in CRASH_SIGNALS {
                 libc::sigdelset(all.as_mut_ptr(), crash);
             }
             libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
@@ -272,11 +272,11 @@ mod tests {
         bio.drain();
         assert_eq!(mask_of("thread-self"), before, "the starting thread has its mask back");
         // 1 to 31 but KILL (9) and STOP (19), which cannot be blocked, and the five of a crash.
-        let crashes = CRASHES.iter().fold(0u64, |mask, signal| mask | 1 << (signal - 1));
+        let crashes = CRASH_SIGNALS.iter().fold(0u64, |mask, signal| mask | 1 << (signal - 1));
         assert_eq!(mask_of(&bio_task()) & 0x7fff_ffff, 0x7fff_ffff & !(1 << 8 | 1 << 18 | crashes));
 
-        struct Tell(mpsc::Sender<(u32, Option<String>)>, u32);
-        impl Drop for Tell {
+        struct NotifyOnDrop(mpsc::Sender<(u32, Option<String>)>, u32);
+        impl Drop for NotifyOnDrop {
             fn drop(&mut self) {
                 let name = std::thread::current().name().map(str::to_string);
                 self.0.send((self.1, name)).unwrap();
@@ -284,12 +284,12 @@ mod tests {
         }
         let (tx, rx) = mpsc::channel();
         for n in 0..3 {
-            bio.submit(Job::Drop { what: Box::new(Tell(tx.clone(), n)), objects: 2, bytes: 100 });
+            bio.submit(Job::Drop { value: Box::new(NotifyOnDrop(tx.clone(), n)), objects: 2, bytes: 100 });
         }
         bio.drain();
         let seen: Vec<_> = rx.try_iter().collect();
         assert_eq!(seen, [0, 1, 2].map(|n| (n, Some("bio".to_string()))));
-        assert_eq!((bio.pending(Kind::Drop), bio.completed(Kind::Drop)), (0, 3));
+        assert_eq!((bio.pending(JobKind::Drop), bio.completed(JobKind::Drop)), (0, 3));
         assert_eq!((bio.pending_objects(), bio.pending_bytes(), bio.dropped_objects()), (0, 0, 6));
 
         let path = std::env::temp_dir().join(format!("redstart-bio-{}", std::process::id()));
@@ -304,7 +304,7 @@ mod tests {
         // Only the close of the last writer ends this read.
         assert_eq!(std::fs::File::from(reader).read(&mut [0]).unwrap(), 0);
         bio.drain();
-        assert_eq!(bio.completed(Kind::Close), 1);
+        assert_eq!(bio.completed(JobKind::Close), 1);
         assert_eq!(bio.fsync_state().errno, 0);
     }
 

@@ -125,7 +125,7 @@ impl Clock {
 
     /// This moment of the wall clock by the [steady](Clock::steady) one, for who waits until then: however the former is
     /// set meanwhile, the wait is no longer and no shorter.
-    pub fn steadily(&self, at: Millis) -> Millis {
+    pub fn to_steady(&self, at: Millis) -> Millis {
         self.steady().plus(at.since(self.wall))
     }
 
@@ -221,7 +221,7 @@ impl Calibration {
         if !tsc_is_steady() {
             return Calibration { start_ticks: 0, start_ns: 0, next_ns: u64::MAX };
         }
-        let (start_ticks, start_ns) = both();
+        let (start_ticks, start_ns) = sample_tsc_and_clock();
         let mut calibration = Calibration { start_ticks, start_ns, next_ns: start_ns + FIRST_SPIN_NS };
         while monotonic_ns() < calibration.next_ns {
             std::hint::spin_loop();
@@ -232,7 +232,7 @@ impl Calibration {
     }
 
     fn refine(&mut self) {
-        let (ticks, ns) = both();
+        let (ticks, ns) = sample_tsc_and_clock();
         let (span_ticks, span_ns) = (ticks.wrapping_sub(self.start_ticks), ns - self.start_ns);
         if span_ticks > 0 {
             let rate = ((u128::from(span_ns) << 32) / u128::from(span_ticks)) as u64;
@@ -248,7 +248,7 @@ impl Calibration {
 
 /// Tick counter and clock at the same moment: of three tries the one with the least time between its two tick
 /// readings, so that being scheduled away in the middle does not spoil the pair.
-fn both() -> (u64, u64) {
+fn sample_tsc_and_clock() -> (u64, u64) {
     let mut best = (u64::MAX, 0, 0);
     for _ in 0..3 {
         let before = tsc();
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_stands_still_until_the_next_refresh() {
+    fn cached_time_is_constant_until_refresh() {
         let mut clock = Clock::new();
         let (wall, mono) = (clock.now(), clock.mono_us());
         std::thread::sleep(std::time::Duration::from_millis(3));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_clock_is_the_systems() {
+    fn wall_clock_matches_system_time() {
         let system = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
         let clock = Clock::new();
         assert!((clock.now().0 - system.as_millis() as i64).abs() < 1000);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_measure_what_the_clock_measures() {
+    fn ticks_agree_with_monotonic_clock() {
         let mut clock = Clock::new();
         let (ns, t) = (monotonic_ns(), ticks());
         std::thread::sleep(std::time::Duration::from_millis(20));

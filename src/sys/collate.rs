@@ -23,7 +23,7 @@ pub fn is_known(locale: &str) -> bool {
 
 /// Orders texts by this locale from now on; by their bytes if it is not known. Whether their order is another one
 /// than that of their bytes.
-pub fn choose(locale: &str) -> bool {
+pub fn set_locale(locale: &str) -> bool {
     let chosen = CString::new(locale).ok().and_then(|name| set(&name)).or_else(|| set(c"C"));
     chosen.is_some_and(|name| name != "C" && name != "POSIX" && !name.starts_with("C."))
 }

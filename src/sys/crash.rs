@@ -24,7 +24,7 @@ use crate::sys::stack_text::StackText;
 
 mod dump;
 pub mod memory;
-mod names;
+mod symbols;
 pub mod watchdog;
 
 const SIGNALS: [libc::c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGABRT];
@@ -60,7 +60,7 @@ pub fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, SeqCst);
     for signal in SIGNALS {
         if enabled {
-            handle(signal, on_signal);
+            install_handler(signal, on_signal);
         } else {
             reset(signal);
         }
@@ -80,8 +80,8 @@ pub fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T)
     // SAFETY: `state` is where it was. It may be half changed, as whoever was at it has stopped there or is still at it:
     // what that leads to is a second fault, which closes the report.
     let text = Box::new(move || text(unsafe { &*(at as *const T) }));
-    let free = SECTIONS.iter().find(|place| place.get().is_none());
-    free.and_then(|place| place.set(Section { title, text }).ok()).expect("a fixed, small number of sections");
+    let free = SECTIONS.iter().find(|slot| slot.get().is_none());
+    free.and_then(|slot| slot.set(Section { title, text }).ok()).expect("a fixed, small number of sections");
 }
 
 /// The pid file to remove when a daemon crashes; None: leave it.
@@ -116,7 +116,7 @@ pub fn use_alternate_stack() {
 
 type Handler = extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void);
 
-fn handle(signal: libc::c_int, handler: Handler) {
+fn install_handler(signal: libc::c_int, handler: Handler) {
     // SAFETY: an all-zero sigaction is valid; the handler has the signature that SA_SIGINFO asks for.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
@@ -141,7 +141,7 @@ extern "C" fn on_signal(signal: libc::c_int, info: *mut libc::siginfo_t, context
         _ => die(FIRST_SIGNAL.load(SeqCst)),
     }
     FIRST_SIGNAL.store(signal, SeqCst);
-    limit_time();
+    start_report_timeout();
     start();
     // SAFETY: the kernel passes valid pointers to a handler installed with SA_SIGINFO.
     let (info, context) = unsafe { (&*info, &*context.cast::<libc::ucontext_t>()) };
@@ -176,7 +176,7 @@ fn on_panic(info: &PanicHookInfo<'_>) {
         give_up();
     }
     FIRST_SIGNAL.store(libc::SIGABRT, SeqCst);
-    limit_time();
+    start_report_timeout();
     start();
     let text = info.payload().downcast_ref::<&str>().copied();
     let text = text.or_else(|| info.payload().downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
@@ -208,7 +208,7 @@ fn sections() {
         }
     }
     // What people need is there by now; the test has its time to itself.
-    limit_time();
+    start_report_timeout();
     memory::test();
 }
 
@@ -241,12 +241,12 @@ fn die(signal: libc::c_int) -> ! {
     exit_now(128 + signal)
 }
 
-fn limit_time() {
+fn start_report_timeout() {
     extern "C" fn on_time_out(_: libc::c_int, _: *mut libc::siginfo_t, _: *mut libc::c_void) {
         line(Level::Warning, format_args!("This report could not be completed in {SECONDS_TO_REPORT} seconds"));
         give_up();
     }
-    handle(libc::SIGALRM, on_time_out);
+    install_handler(libc::SIGALRM, on_time_out);
     // SAFETY: alarm has no preconditions.
     unsafe { libc::alarm(SECONDS_TO_REPORT) };
 }

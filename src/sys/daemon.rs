@@ -28,12 +28,12 @@ use crate::sys::fork::{ExitStatus, wait};
 const TAIL_LINES: usize = 12;
 const TAIL_BYTES: u64 = 8192;
 
-const LOADS: u8 = b'L';
+const LOADING: u8 = b'L';
 const READY: u8 = b'R';
 const FAILED: u8 = b'F';
 
 /// Damage at the beginning of a file is found by then, and small files are loaded.
-const LOADS_PATIENCE: Duration = Duration::from_secs(2);
+const LOADING_WAIT: Duration = Duration::from_secs(2);
 
 /// The child's duty to tell its parent. Dropping it untold means: died.
 pub struct Daemon {
@@ -42,14 +42,14 @@ pub struct Daemon {
 
 impl Daemon {
     /// All is well so far, and what comes now may take long: the parent does not wait for its end.
-    pub fn loads(&mut self) {
+    pub fn loading(&mut self) {
         // If the parent is gone there is nobody to tell.
-        let _ = self.parent.write_all(&[LOADS]);
+        let _ = self.parent.write_all(&[LOADING]);
     }
 
     /// The server serves: the parent exits with 0, and output from now on goes nowhere.
     pub fn ready(mut self) -> io::Result<()> {
-        let silenced = nowhere().and_then(|nowhere| redirect_output(&nowhere));
+        let silenced = null_output().and_then(|null| redirect_output(&null));
         // Untold it would wait for the end of the server. One that was killed while waiting is no reason not to run.
         let _ = self.parent.write_all(&[READY]);
         silenced
@@ -89,15 +89,15 @@ pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
 
 /// The parent's part: waits, prints what there is to print, answers its exit code.
 fn report(child: Pid, mut from_child: File, mut output: File, log: Option<(PathBuf, u64)>) -> i32 {
-    let text = match listen(&mut from_child) {
-        Heard::Ready => return 0,
-        Heard::Loads => {
+    let text = match read_status(&mut from_child) {
+        StartupStatus::Ready => return 0,
+        StartupStatus::Loading => {
             // Whether somebody reads it or not.
             let _ = writeln!(io::stdout(), "The server runs as process {child}, and is still loading its data.");
             return 0;
         }
-        Heard::Failed(reason) => format!("{reason}\n"),
-        Heard::Nothing => last_words(wait(child), &mut output, log),
+        StartupStatus::Failed(reason) => format!("{reason}\n"),
+        StartupStatus::Died => describe_early_exit(wait(child), &mut output, log),
     };
     // There is no other place to complain at.
     let _ = io::stderr().write_all(text.as_bytes());
@@ -105,20 +105,20 @@ fn report(child: Pid, mut from_child: File, mut output: File, log: Option<(PathB
 }
 
 /// What a child had to say.
-enum Heard {
+enum StartupStatus {
     Ready,
     /// It will take longer than anybody should wait.
-    Loads,
+    Loading,
     Failed(String),
     /// It died.
-    Nothing,
+    Died,
 }
 
-fn listen(from_child: &mut File) -> Heard {
+fn read_status(from_child: &mut File) -> StartupStatus {
     let (mut message, mut piece, mut deadline) = (Vec::new(), [0; 1024], None);
     loop {
         if deadline.is_some_and(|end| !readable_until(from_child, end)) {
-            return Heard::Loads;
+            return StartupStatus::Loading;
         }
         match from_child.read(&mut piece) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -126,17 +126,17 @@ fn listen(from_child: &mut File) -> Heard {
             Ok(0) | Err(_) => break,
             Ok(len) => message.extend_from_slice(&piece[..len]),
         }
-        if message.first() == Some(&LOADS) {
+        if message.first() == Some(&LOADING) {
             message.remove(0);
-            deadline = Some(Instant::now() + LOADS_PATIENCE);
+            deadline = Some(Instant::now() + LOADING_WAIT);
         }
         if message.first() == Some(&READY) {
-            return Heard::Ready;
+            return StartupStatus::Ready;
         }
     }
     match message.split_first() {
-        Some((&FAILED, reason)) => Heard::Failed(String::from_utf8_lossy(reason).into_owned()),
-        _ => Heard::Nothing,
+        Some((&FAILED, reason)) => StartupStatus::Failed(String::from_utf8_lossy(reason).into_owned()),
+        _ => StartupStatus::Died,
     }
 }
 
@@ -154,7 +154,7 @@ fn readable_until(file: &File, end: Instant) -> bool {
     }
 }
 
-fn last_words(status: ExitStatus, output: &mut File, log: Option<(PathBuf, u64)>) -> String {
+fn describe_early_exit(status: ExitStatus, output: &mut File, log: Option<(PathBuf, u64)>) -> String {
     let mut text = match status {
         ExitStatus::Code(code) => format!("The server ended while starting, with status {code}.\n"),
         ExitStatus::Signal(signal) => format!("The server was ended by signal {signal} while starting.\n"),
@@ -195,7 +195,7 @@ fn memory_file() -> io::Result<File> {
 }
 
 /// A file that forgets what is written: in a bare root folder, which has no /dev/null, a pipe that nobody reads.
-fn nowhere() -> io::Result<File> {
+fn null_output() -> io::Result<File> {
     let null = File::options().read(true).write(true).open("/dev/null");
     null.or_else(|_| io::pipe().map(|(_, writer)| OwnedFd::from(writer).into()))
 }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_child_leads_a_session_without_the_old_output() {
+    fn child_is_session_leader_with_redirected_output() {
         let path = std::env::temp_dir().join(format!("redstart-daemon-facts-{}", std::process::id()));
         let (code, _) = started("session", None, |daemon| {
             // SAFETY: plain questions.
@@ -267,29 +267,29 @@ mod tests {
     fn the_parent_does_not_wait_for_a_long_load() {
         let (mut reader, writer) = std::io::pipe().unwrap();
         let mut daemon = Daemon { parent: OwnedFd::from(writer).into() };
-        daemon.loads();
+        daemon.loading();
         let mut byte = [0];
         reader.read_exact(&mut byte).unwrap();
-        assert_eq!(byte, [LOADS]);
+        assert_eq!(byte, [LOADING]);
         let file = File::from(OwnedFd::from(reader));
         assert!(!readable_until(&file, Instant::now() + Duration::from_millis(20)), "it loads still");
         drop(daemon);
         assert!(readable_until(&file, Instant::now() + Duration::from_secs(60)), "the end is something to read");
         let result = started("loads", None, |mut daemon| {
-            daemon.loads();
+            daemon.loading();
             daemon.failed("Bad file format");
         });
         assert_eq!(result, (1, "Bad file format\n".to_string()));
     }
 
     #[test]
-    fn a_reason_is_printed() {
+    fn parent_prints_failure_reason() {
         let result = started("failed", None, |daemon| daemon.failed("Could not bind to port 6379"));
         assert_eq!(result, (1, "Could not bind to port 6379\n".to_string()));
     }
 
     #[test]
-    fn the_last_words_of_a_child_that_died_are_printed() {
+    fn parent_prints_last_output_of_dead_child() {
         let log = std::env::temp_dir().join(format!("redstart-daemon-log-{}", std::process::id()));
         std::fs::write(&log, "from an earlier run\n").unwrap();
         let (code, text) = started("died", Some(&log), |_daemon| {

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 
 use crate::base::errors::reason;
-use crate::sys::files::folder_of;
+use crate::sys::files::parent_dir;
 
 /// Who holds a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +37,8 @@ pub struct LockInfo {
 
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
-    Alone,
+pub enum LockMode {
+    Exclusive,
     /// Together with others that hold it so.
     Shared,
 }
@@ -71,32 +71,32 @@ impl std::error::Error for LockError {}
 /// A held lock. Dropping it removes the side file and gives the lock back.
 #[derive(Debug)]
 pub struct FileLock {
-    grip: Grip,
+    guard: FlockGuard,
     path: PathBuf,
-    hold: Hold,
+    mode: LockMode,
 }
 
 /// An open file under a lock that ends with this process, even if a child lives on.
 #[derive(Debug)]
-pub struct Grip(File);
+pub struct FlockGuard(File);
 
 /// Descriptors that a child must close. A handful: RDB, AOF (two while `dir` changes), nodes.conf, pid file.
 static HELD: [AtomicI32; 16] = [const { AtomicI32::new(-1) }; 16];
 
 const ATTEMPTS_MAX: u32 = 1000;
 
-impl Grip {
+impl FlockGuard {
     /// Locks the file of this name, which is made if it is not there. `WouldBlock`: another process has it.
-    pub fn take(path: &Path, hold: Hold) -> io::Result<Grip> {
+    pub fn acquire(path: &Path, mode: LockMode) -> io::Result<FlockGuard> {
         let mut attempts = 0;
         loop {
             attempts += 1;
             let file = open(path, false)?;
-            let file = match try_lock(&file, hold) {
+            let file = match try_lock(&file, mode) {
                 // NFS gives a lock that excludes others only to those who may write.
                 Err(error) if error.raw_os_error() == Some(libc::EBADF) => {
                     let file = open(path, true)?;
-                    try_lock(&file, hold)?;
+                    try_lock(&file, mode)?;
                     file
                 }
                 other => other.map(|()| file)?,
@@ -104,35 +104,35 @@ impl Grip {
             // Else the former holder has removed the file between our open and our lock: ours is on a file without a
             // name, while somebody else may be locking a new one. There are file systems that never say the same twice.
             if has_name(&file, path) || attempts > ATTEMPTS_MAX {
-                remember(file.as_raw_fd());
-                return Ok(Grip(file));
+                register_fd(file.as_raw_fd());
+                return Ok(FlockGuard(file));
             }
         }
     }
 
     /// Locks a folder itself.
-    pub fn on_folder(folder: &Path) -> io::Result<Grip> {
-        let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(folder)?;
-        try_lock(&file, Hold::Alone)?;
-        remember(file.as_raw_fd());
-        Ok(Grip(file))
+    pub fn acquire_dir(dir: &Path) -> io::Result<FlockGuard> {
+        let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
+        try_lock(&file, LockMode::Exclusive)?;
+        register_fd(file.as_raw_fd());
+        Ok(FlockGuard(file))
     }
 }
 
-impl Drop for Grip {
+impl Drop for FlockGuard {
     fn drop(&mut self) {
-        forget(self.0.as_raw_fd());
+        unregister_fd(self.0.as_raw_fd());
     }
 }
 
 impl FileLock {
     /// Takes the lock of a data file, which need not exist; its folder must.
-    pub fn acquire(data_file: &Path, hold: Hold, info: &LockInfo) -> Result<FileLock, LockError> {
+    pub fn acquire(data_file: &Path, mode: LockMode, info: &LockInfo) -> Result<FileLock, LockError> {
         let io_error = |error, lock_file: &Path| LockError::Io { error, lock_file: lock_file.to_path_buf() };
-        let path = side_file(data_file).map_err(|error| io_error(error, data_file))?;
-        match Grip::take(&path, hold) {
-            Ok(grip) => {
-                let lock = FileLock { grip, path, hold };
+        let path = lock_file_path(data_file).map_err(|error| io_error(error, data_file))?;
+        match FlockGuard::acquire(&path, mode) {
+            Ok(guard) => {
+                let lock = FileLock { guard, path, mode };
                 lock.update(info);
                 Ok(lock)
             }
@@ -144,10 +144,10 @@ impl FileLock {
     }
 
     /// Returns [`LockError::Held`] if [`FileLock::acquire`] would return it now. Creates and changes no file.
-    pub fn probe(data_file: &Path, hold: Hold) -> Result<(), LockError> {
-        let Ok(path) = side_file(data_file) else { return Ok(()) };
+    pub fn probe(data_file: &Path, mode: LockMode) -> Result<(), LockError> {
+        let Ok(path) = lock_file_path(data_file) else { return Ok(()) };
         let file = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
-        match file.and_then(|file| try_lock(&file, hold)) {
+        match file.and_then(|file| try_lock(&file, mode)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 Err(LockError::Held { holder: read_info(&path), lock_file: path })
             }
@@ -162,22 +162,22 @@ impl FileLock {
     }
 
     /// Holds the lock in another way from now on.
-    pub fn change(&mut self, hold: Hold) -> Result<(), LockError> {
-        if hold == self.hold {
+    pub fn set_mode(&mut self, mode: LockMode) -> Result<(), LockError> {
+        if mode == self.mode {
             return Ok(());
         }
-        if try_lock(&self.grip.0, hold).is_err() {
+        if try_lock(&self.guard.0, mode).is_err() {
             // A change that fails has given the lock back. Those who share it let nobody else in meanwhile.
-            let _ = try_lock(&self.grip.0, self.hold);
+            let _ = try_lock(&self.guard.0, self.mode);
             return Err(LockError::Held { holder: None, lock_file: self.path.clone() });
         }
-        self.hold = hold;
+        self.mode = mode;
         Ok(())
     }
 
     /// The side file that stands for a data file.
     pub fn path_for(data_file: &Path) -> io::Result<PathBuf> {
-        side_file(data_file)
+        lock_file_path(data_file)
     }
 
     /// Writes who holds it; for a port or configuration that has changed.
@@ -197,7 +197,7 @@ impl FileLock {
 impl Drop for FileLock {
     fn drop(&mut self) {
         // In this order: while the name is there, the lock is. Whoever shares it leaves the name to the others.
-        if try_lock(&self.grip.0, Hold::Alone).is_ok() {
+        if try_lock(&self.guard.0, LockMode::Exclusive).is_ok() {
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -205,8 +205,8 @@ impl Drop for FileLock {
 
 /// Closes a child's copies. A lock is the parent's alone: it ends with the parent, not with the last copy.
 pub fn close_in_child() {
-    for place in &HELD {
-        let fd = place.swap(-1, SeqCst);
+    for slot in &HELD {
+        let fd = slot.swap(-1, SeqCst);
         if fd >= 0 {
             // SAFETY: the child's copy of the descriptor is used by nobody: children end without dropping the owner.
             unsafe { libc::close(fd) };
@@ -214,24 +214,24 @@ pub fn close_in_child() {
     }
 }
 
-fn remember(fd: i32) {
-    let free = |place: &&AtomicI32| place.compare_exchange(-1, fd, SeqCst, SeqCst).is_ok();
+fn register_fd(fd: i32) {
+    let free = |slot: &&AtomicI32| slot.compare_exchange(-1, fd, SeqCst, SeqCst).is_ok();
     HELD.iter().find(free).expect("a server holds a handful of locks");
 }
 
-fn forget(fd: i32) {
-    for place in &HELD {
-        let _ = place.compare_exchange(fd, -1, SeqCst, SeqCst);
+fn unregister_fd(fd: i32) {
+    for slot in &HELD {
+        let _ = slot.compare_exchange(fd, -1, SeqCst, SeqCst);
     }
 }
 
-fn side_file(data_file: &Path) -> io::Result<PathBuf> {
-    let folder = folder_of(data_file).canonicalize()?;
+fn lock_file_path(data_file: &Path) -> io::Result<PathBuf> {
+    let dir = parent_dir(data_file).canonicalize()?;
     let name = data_file.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
-    let mut side = std::ffi::OsString::from(".");
-    side.push(name);
-    side.push(".lock");
-    Ok(folder.join(side))
+    let mut lock_name = std::ffi::OsString::from(".");
+    lock_name.push(name);
+    lock_name.push(".lock");
+    Ok(dir.join(lock_name))
 }
 
 /// Others may read it, as far as the umask lets them: servers of two users must meet here, too.
@@ -242,10 +242,10 @@ fn open(path: &Path, write: bool) -> io::Result<File> {
 }
 
 /// `WouldBlock`: another process has it.
-pub(super) fn try_lock(file: &File, hold: Hold) -> io::Result<()> {
-    let kind = match hold {
-        Hold::Alone => libc::LOCK_EX,
-        Hold::Shared => libc::LOCK_SH,
+pub(super) fn try_lock(file: &File, mode: LockMode) -> io::Result<()> {
+    let kind = match mode {
+        LockMode::Exclusive => libc::LOCK_EX,
+        LockMode::Shared => libc::LOCK_SH,
     };
     flock(file, kind | libc::LOCK_NB)
 }
@@ -298,45 +298,45 @@ mod tests {
     }
 
     #[test]
-    fn a_second_one_is_refused_and_told_who_has_it() {
+    fn second_lock_attempt_fails_and_reports_holder() {
         let dir = temp_dir("held");
         let first = info(6379, "/etc/redis/my redis.conf");
-        let lock = FileLock::acquire(&dir.join("dump.rdb"), Hold::Alone, &first).unwrap();
-        let held = format!("/proc/self/fdinfo/{}", lock.grip.0.as_raw_fd());
+        let lock = FileLock::acquire(&dir.join("dump.rdb"), LockMode::Exclusive, &first).unwrap();
+        let held = format!("/proc/self/fdinfo/{}", lock.guard.0.as_raw_fd());
         let flags = std::fs::read_to_string(held).unwrap();
         let flags = flags.lines().find_map(|line| line.strip_prefix("flags:")).unwrap().trim().to_owned();
         assert!(flags.ends_with('0'), "held open for reading only: {flags}");
 
         // Another way to write the same folder.
         let other_way = dir.join("..").join(dir.file_name().unwrap()).join("dump.rdb");
-        let error = FileLock::acquire(&other_way, Hold::Alone, &info(6380, "")).unwrap_err();
+        let error = FileLock::acquire(&other_way, LockMode::Exclusive, &info(6380, "")).unwrap_err();
         let pid = std::process::id();
         let text = format!("held by process {pid}, port 6379, configured by /etc/redis/my redis.conf");
         assert_eq!(error.to_string(), text);
 
         lock.update(&info(7, ""));
-        let error = FileLock::acquire(&other_way, Hold::Alone, &info(6380, "")).unwrap_err();
+        let error = FileLock::acquire(&other_way, LockMode::Exclusive, &info(6380, "")).unwrap_err();
         assert_eq!(error.to_string(), format!("held by process {pid}, port 7"));
 
-        let neighbour = FileLock::acquire(&dir.join("dump-6380.rdb"), Hold::Alone, &info(6380, "")).unwrap();
+        let neighbour = FileLock::acquire(&dir.join("dump-6380.rdb"), LockMode::Exclusive, &info(6380, "")).unwrap();
         drop((lock, neighbour));
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0, "nothing stays behind");
-        FileLock::acquire(&dir.join("dump.rdb"), Hold::Alone, &first).unwrap();
+        FileLock::acquire(&dir.join("dump.rdb"), LockMode::Exclusive, &first).unwrap();
         std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn those_who_could_do_without_it_share_it() {
+    fn shared_locks_coexist_and_block_exclusive_locks() {
         let dir = temp_dir("shared");
         let data = dir.join("dump.rdb");
-        let mut first = FileLock::acquire(&data, Hold::Shared, &info(1, "")).unwrap();
-        let second = FileLock::acquire(&data, Hold::Shared, &info(2, "")).unwrap();
-        assert!(FileLock::acquire(&data, Hold::Alone, &info(3, "")).is_err());
-        assert!(first.change(Hold::Alone).is_err());
+        let mut first = FileLock::acquire(&data, LockMode::Shared, &info(1, "")).unwrap();
+        let second = FileLock::acquire(&data, LockMode::Shared, &info(2, "")).unwrap();
+        assert!(FileLock::acquire(&data, LockMode::Exclusive, &info(3, "")).is_err());
+        assert!(first.set_mode(LockMode::Exclusive).is_err());
         drop(second);
         assert!(first.path().exists(), "it is still held");
-        first.change(Hold::Alone).unwrap();
-        assert!(FileLock::acquire(&data, Hold::Shared, &info(3, "")).is_err());
+        first.set_mode(LockMode::Exclusive).unwrap();
+        assert!(FileLock::acquire(&data, LockMode::Shared, &info(3, "")).is_err());
         let path = first.path().to_owned();
         drop(first);
         assert!(!path.exists());
@@ -344,19 +344,19 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_holder_holds_nothing_even_if_its_child_lives() {
+    fn lock_ends_with_killed_holder_even_if_its_child_lives() {
         let dir = temp_dir("killed");
         let data = dir.join("dump.rdb");
-        let (mut grandchild, mut tell) = report_pipe().unwrap();
+        let (mut grandchild, mut writer) = report_pipe().unwrap();
         let code = in_child(|| {
-            let _lock = FileLock::acquire(&data, Hold::Alone, &info(6379, "")).unwrap();
+            let _lock = FileLock::acquire(&data, LockMode::Exclusive, &info(6379, "")).unwrap();
             let saver = fork_child(|| {
                 std::thread::sleep(std::time::Duration::from_secs(60));
                 0
             });
             let report =
                 crate::sys::fork::ChildReport { keys_total: saver.unwrap().as_raw() as u64, ..Default::default() };
-            tell.send(&report).unwrap();
+            writer.send(&report).unwrap();
             crate::sys::fork::exit_now(9)
         });
         let saver = crate::sys::fork::Pid::from_raw(grandchild.latest().unwrap().keys_total as i32);
@@ -365,7 +365,7 @@ mod tests {
         // The saver closes its copy at its start, which may be a moment away.
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
         let lock = loop {
-            match FileLock::acquire(&data, Hold::Alone, &info(6380, "")) {
+            match FileLock::acquire(&data, LockMode::Exclusive, &info(6380, "")) {
                 Ok(lock) => break lock,
                 Err(error) => assert!(std::time::Instant::now() < deadline, "{error}"),
             }
@@ -376,25 +376,25 @@ mod tests {
     }
 
     #[test]
-    fn a_saving_child_does_not_give_the_lock_back() {
+    fn child_exit_does_not_release_parent_lock() {
         let dir = temp_dir("child");
         let data = dir.join("dump.rdb");
-        let lock = FileLock::acquire(&data, Hold::Alone, &info(6379, "")).unwrap();
+        let lock = FileLock::acquire(&data, LockMode::Exclusive, &info(6379, "")).unwrap();
         wait(fork_child(|| 0).unwrap());
-        assert!(matches!(FileLock::acquire(&data, Hold::Alone, &info(6380, "")), Err(LockError::Held { .. })));
+        assert!(matches!(FileLock::acquire(&data, LockMode::Exclusive, &info(6380, "")), Err(LockError::Held { .. })));
         drop(lock);
         std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn of_many_that_start_at_once_one_wins_at_a_time() {
+    fn concurrent_lockers_are_mutually_exclusive() {
         let dir = temp_dir("race");
         let (data, inside) = (dir.join("dump.rdb"), dir.join("inside"));
         let racers: Vec<_> = (0..4)
             .map(|_| {
                 fork_child(|| {
                     for _ in 0..300 {
-                        let Ok(lock) = FileLock::acquire(&data, Hold::Alone, &info(1, "")) else {
+                        let Ok(lock) = FileLock::acquire(&data, LockMode::Exclusive, &info(1, "")) else {
                             continue;
                         };
                         // Two holders at once would meet here.
@@ -416,8 +416,9 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_an_error_of_its_own() {
-        let error = FileLock::acquire(Path::new("/nonexistent/dump.rdb"), Hold::Alone, &info(1, "")).unwrap_err();
+    fn missing_directory_is_an_io_error() {
+        let error =
+            FileLock::acquire(Path::new("/nonexistent/dump.rdb"), LockMode::Exclusive, &info(1, "")).unwrap_err();
         assert!(matches!(error, LockError::Io { .. }), "{error}");
     }
 }

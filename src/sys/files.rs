@@ -32,19 +32,19 @@ pub fn may_write(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
         Ok(meta) if meta.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
         Ok(_) => Ok(access(path, AccessFlags::W_OK)?),
-        Err(_) => may_make(path),
+        Err(_) => may_create(path),
     }
 }
 
 /// Whether a new file, folder or socket can have this name.
-pub fn may_make(path: &Path) -> io::Result<()> {
-    Ok(access(folder_of(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
+pub fn may_create(path: &Path) -> io::Result<()> {
+    Ok(access(parent_dir(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
 }
 
 /// Writes a folder's entries to disk: what makes a new name or a rename survive a power cut.
-pub fn fsync_dir(folder: &Path) -> io::Result<()> {
-    let folder = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(folder)?;
-    match folder.sync_all() {
+pub fn fsync_dir(dir: &Path) -> io::Result<()> {
+    let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
+    match dir.sync_all() {
         // Some file systems cannot do this, and keep entries safe by themselves.
         Err(e) if matches!(e.raw_os_error(), Some(libc::EINVAL | libc::EBADF)) => Ok(()),
         other => other,
@@ -54,7 +54,7 @@ pub fn fsync_dir(folder: &Path) -> io::Result<()> {
 /// Renames and makes it durable. The file's own contents must have been fsynced before.
 pub fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
-    fsync_dir(folder_of(to))
+    fsync_dir(parent_dir(to))
 }
 
 /// Puts `text` in the place of a file, wholly or not at all: it is written beside it and takes its name when it is on
@@ -67,21 +67,21 @@ pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no regular file"));
     }
     let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}.tmp", std::process::id()));
-    let beside = PathBuf::from(beside);
+    let mut temp = path.as_os_str().to_owned();
+    temp.push(format!(".{}.tmp", std::process::id()));
+    let temp = PathBuf::from(temp);
     // A leftover of an earlier process with our id; another instance has another id.
-    let _ = std::fs::remove_file(&beside);
-    let mut file = create_new_private(&beside)?;
+    let _ = std::fs::remove_file(&temp);
+    let mut file = create_new_private(&temp)?;
     let written = file
         .write_all(text)
-        .and_then(|()| before.map_or(Ok(()), |before| give_to_owner_of(&before, &file)))
+        .and_then(|()| before.map_or(Ok(()), |before| copy_ownership(&before, &file)))
         .and_then(|()| file.set_permissions(std::fs::Permissions::from_mode(mode)))
         .and_then(|()| file.sync_all())
-        .and_then(|()| rename_durable(&beside, &path));
+        .and_then(|()| rename_durable(&temp, &path));
     if written.is_err() {
         // The first error is what matters.
-        let _ = std::fs::remove_file(&beside);
+        let _ = std::fs::remove_file(&temp);
     }
     written
 }
@@ -89,7 +89,7 @@ pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
 /// As [`replace_file`], for a file that people edit and give: where no other can take its place, as that of a single file
 /// which a container was given, it is written in place.
 pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    replace_file(path, text, mode).or_else(|error| match only_stays_in_place(&error) && path.is_file() {
+    replace_file(path, text, mode).or_else(|error| match requires_in_place_write(&error) && path.is_file() {
         true => write_in_place(path, text),
         false => Err(error),
     })
@@ -97,7 +97,7 @@ pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
 
 /// Whether a file can be written although no other can take its place: its folder is somebody else's, or the file was
 /// given to a container by itself. A full disk is no reason to touch it.
-pub fn only_stays_in_place(error: &io::Error) -> bool {
+pub fn requires_in_place_write(error: &io::Error) -> bool {
     let reasons = [Errno::EBUSY, Errno::EXDEV, Errno::EACCES, Errno::EPERM, Errno::EROFS];
     error.raw_os_error().is_some_and(|errno| reasons.contains(&Errno::from_raw(errno)))
 }
@@ -117,10 +117,10 @@ fn write_in_place(path: &Path, text: &[u8]) -> io::Result<()> {
 }
 
 /// Only root can give files away. Whoever replaces another's file without being root owns the new one.
-fn give_to_owner_of(before: &Metadata, file: &File) -> io::Result<()> {
+fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
     let ours = file.metadata()?;
     // A filter of system calls may end the process for a call of this kind, even where it would be in vain.
-    if (ours.uid(), ours.gid()) != (before.uid(), before.gid()) && !kernel::calls_are_filtered() {
+    if (ours.uid(), ours.gid()) != (before.uid(), before.gid()) && !kernel::has_seccomp_filter() {
         let given = fchown(file, Some(before.uid()), Some(before.gid()));
         // The group alone may be one of ours.
         let _ = given.or_else(|_| fchown(file, None, Some(before.gid())));
@@ -129,8 +129,8 @@ fn give_to_owner_of(before: &Metadata, file: &File) -> io::Result<()> {
 }
 
 /// The folder a path names a file in; the current one for a bare name.
-pub fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+pub fn parent_dir(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_stays_in_its_place_is_written_whole() {
+    fn write_in_place_replaces_whole_contents() {
         let path = std::env::temp_dir().join(format!("redstart-in-place-{}", std::process::id()));
         std::fs::write(&path, "before").unwrap();
         for text in ["longer than before", "short", ""] {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_is_private_and_new() {
+    fn create_new_private_sets_mode_and_rejects_existing_path() {
         let dir = temp_dir("private");
         let path = dir.join("a");
         let file = create_new_private(&path).unwrap();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_replaces_and_the_folder_can_be_synced() {
+    fn rename_durable_replaces_target_and_syncs_directory() {
         let dir = temp_dir("rename");
         std::fs::write(dir.join("old"), "old").unwrap();
         std::fs::write(dir.join("new"), "new").unwrap();
@@ -178,13 +178,13 @@ mod tests {
         assert_eq!(std::fs::metadata(dir.join("old")).unwrap().ino(), inode);
         assert!(rename_durable(&dir.join("new"), &dir.join("old")).is_err());
         assert!(fsync_dir(&dir.join("old")).is_err(), "a file is not a folder");
-        assert_eq!(folder_of(Path::new("dump.rdb")), Path::new("."));
-        assert_eq!(folder_of(Path::new("/var/dump.rdb")), Path::new("/var"));
+        assert_eq!(parent_dir(Path::new("dump.rdb")), Path::new("."));
+        assert_eq!(parent_dir(Path::new("/var/dump.rdb")), Path::new("/var"));
         std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn a_file_is_replaced_wholly_or_not_at_all() {
+    fn replace_file_keeps_metadata_and_rejects_special_files() {
         let dir = temp_dir("replace");
         let path = dir.join("a.conf");
         replace_file(&path, b"one", 0o640).unwrap();

@@ -53,14 +53,14 @@ pub fn exit_now(status: i32) -> ! {
 }
 
 /// In a child: has the kernel end it when `server` ends. `false`: that has ended already.
-pub fn die_with(server: Pid) -> bool {
+pub fn exit_with_parent(server: Pid) -> bool {
     // Where this cannot be asked for, a child that saves ends with its next report.
     let _ = prctl::set_pdeathsig(Signal::SIGKILL);
     getppid() == server
 }
 
 /// Whether a process of ours outlives a system call: where a filter ends it for that, it is a child that ends.
-pub fn outlives(call: fn()) -> bool {
+pub fn survives_syscall(call: fn()) -> bool {
     // SAFETY: the child makes system calls only, and then leaves.
     match unsafe { nix::unistd::fork() } {
         Ok(nix::unistd::ForkResult::Parent { child }) => wait(child) == ExitStatus::Code(0),
@@ -103,9 +103,9 @@ pub fn wait(pid: Pid) -> ExitStatus {
 
 /// Collects the children that this process has not made: those whose parents are gone, for the first process of a
 /// container, and those of the script that the server has taken the place of.
-pub fn collect_strangers(is_ours: impl Fn(Pid) -> bool) {
-    let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-    let ended = || waitid(Id::All, look).ok().and_then(|status| status.pid());
+pub fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    let ended = || waitid(Id::All, flags).ok().and_then(|status| status.pid());
     // One of ours that ends at this moment stands in front, and wakes the loop once more.
     while let Some(pid) = ended().filter(|pid| !is_ours(*pid)) {
         wait_nohang(pid);
@@ -147,8 +147,8 @@ impl ChildReport {
     fn encode(&self) -> [u8; REPORT_SIZE] {
         let words = [self.cow_bytes, self.keys_processed, self.keys_total, u64::from(self.finished)];
         let mut bytes = [0; REPORT_SIZE];
-        for (place, word) in bytes.chunks_exact_mut(8).zip(words) {
-            place.copy_from_slice(&word.to_ne_bytes());
+        for (chunk, word) in bytes.chunks_exact_mut(8).zip(words) {
+            chunk.copy_from_slice(&word.to_ne_bytes());
         }
         bytes
     }
@@ -256,13 +256,13 @@ pub mod tests {
     }
 
     #[test]
-    fn the_exit_code_arrives() {
+    fn child_exit_code_is_returned() {
         assert_eq!(in_child(|| 0), 0);
         assert_eq!(in_child(|| 77), 77);
     }
 
     #[test]
-    fn a_child_sees_a_copy() {
+    fn child_changes_do_not_affect_parent_memory() {
         let mut value = 1;
         let code = in_child(|| {
             value += 41;
@@ -272,7 +272,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_panic_in_a_child_ends_it_there() {
+    fn panic_in_child_exits_without_unwinding_further() {
         let code = in_child(|| {
             std::panic::set_hook(Box::new(|_| ()));
             panic!("not to be seen by the harness")
@@ -281,7 +281,7 @@ pub mod tests {
     }
 
     #[test]
-    fn waiting_does_not_hang_and_a_killed_child_is_told_from_a_crashed_one() {
+    fn wait_nohang_does_not_block_and_killed_child_reports_sigusr1() {
         let pid = fork_child(|| {
             std::thread::sleep(std::time::Duration::from_secs(60));
             0
@@ -294,7 +294,7 @@ pub mod tests {
     }
 
     #[test]
-    fn reports_travel_and_the_newest_wins() {
+    fn latest_returns_newest_child_report() {
         let (mut reader, mut writer) = report_pipe().unwrap();
         assert_eq!(reader.latest(), None);
         let code = in_child(|| {
@@ -313,7 +313,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_parent_that_does_not_read_does_not_stop_the_child() {
+    fn full_report_pipe_does_not_block_child() {
         let (mut reader, mut writer) = report_pipe().unwrap();
         for n in 0..10_000 {
             writer.send(&ChildReport { keys_processed: n, ..ChildReport::default() }).unwrap();

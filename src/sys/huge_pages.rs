@@ -23,35 +23,35 @@ use crate::sys::bio::SignalsBlocked;
 use crate::sys::{crash, kernel};
 
 /// Bytes of a range that may be missing: by so many the process grows.
-const MISSING_MOST: usize = 32 << 10;
+const MAX_MISSING_BYTES: usize = 32 << 10;
 /// Where pages are larger, huge ones are so large that hardly any would be full, and moving one would take too long.
-const HUGE_MOST: usize = 2 << 20;
+const MAX_HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Bytes by which the kernel describes a page.
-const ENTRY: usize = 8;
+const PAGEMAP_ENTRY_BYTES: usize = 8;
 /// A move that took less has found a huge page in place.
-const MOVED: Duration = Duration::from_micros(50);
+const MIN_COLLAPSE_TIME: Duration = Duration::from_micros(50);
 /// Rest after a move, as a multiple of its length.
-const REST: u32 = 2;
-const REST_MOST: Duration = Duration::from_millis(20);
+const SLEEP_FACTOR: u32 = 2;
+const MAX_SLEEP: Duration = Duration::from_millis(20);
 
-static RUNS: AtomicBool = AtomicBool::new(false);
+static RUNNING: AtomicBool = AtomicBool::new(false);
 static STOP: AtomicBool = AtomicBool::new(false);
-static GATHERED: AtomicUsize = AtomicUsize::new(0);
-static REFUSED: AtomicI32 = AtomicI32::new(0);
+static COLLAPSED_BYTES: AtomicUsize = AtomicUsize::new(0);
+static FAILURE_ERRNO: AtomicI32 = AtomicI32::new(0);
 
 /// A pass is under way.
-pub fn is_gathering() -> bool {
-    RUNS.load(Relaxed)
+pub fn is_collapsing() -> bool {
+    RUNNING.load(Relaxed)
 }
 
 /// Bytes that the last whole pass found or put in huge pages.
-pub fn gathered_bytes() -> usize {
-    GATHERED.load(Relaxed)
+pub fn collapsed_bytes() -> usize {
+    COLLAPSED_BYTES.load(Relaxed)
 }
 
 /// Why this kernel gives none, once a pass has met that.
-pub fn refusal() -> Option<io::Error> {
-    Some(REFUSED.load(Relaxed)).filter(|&errno| errno != 0).map(io::Error::from_raw_os_error)
+pub fn last_error() -> Option<io::Error> {
+    Some(FAILURE_ERRNO.load(Relaxed)).filter(|&errno| errno != 0).map(io::Error::from_raw_os_error)
 }
 
 /// Ends a pass after the range it is at.
@@ -60,8 +60,8 @@ pub fn stop() {
 }
 
 /// Starts a pass, unless one is under way.
-pub fn gather() -> io::Result<()> {
-    if RUNS.swap(true, Relaxed) {
+pub fn start_collapse() -> io::Result<()> {
+    if RUNNING.swap(true, Relaxed) {
         return Ok(());
     }
     STOP.store(false, Relaxed);
@@ -69,14 +69,14 @@ pub fn gather() -> io::Result<()> {
     let started = std::thread::Builder::new().name("huge-pages".to_owned()).stack_size(256 << 10).spawn(|| {
         crash::use_alternate_stack();
         match pass() {
-            Ok(Some(bytes)) => GATHERED.store(bytes, Relaxed),
+            Ok(Some(bytes)) => COLLAPSED_BYTES.store(bytes, Relaxed),
             Ok(None) => {}
-            Err(error) => REFUSED.store(error.raw_os_error().unwrap_or(libc::EIO), Relaxed),
+            Err(error) => FAILURE_ERRNO.store(error.raw_os_error().unwrap_or(libc::EIO), Relaxed),
         }
-        RUNS.store(false, Relaxed);
+        RUNNING.store(false, Relaxed);
     });
     drop(blocked);
-    started.map(drop).inspect_err(|_| RUNS.store(false, Relaxed))
+    started.map(drop).inspect_err(|_| RUNNING.store(false, Relaxed))
 }
 
 /// The bytes that are in huge pages after it. `None`: it was stopped.
@@ -85,31 +85,31 @@ fn pass() -> io::Result<Option<usize>> {
         return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
     }
     let huge = read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")?;
-    let huge = huge.trim().parse().ok().filter(|size| (1..=HUGE_MOST).contains(size));
+    let huge = huge.trim().parse().ok().filter(|size| (1..=MAX_HUGE_PAGE_BYTES).contains(size));
     let huge = huge.ok_or_else(|| io::Error::from_raw_os_error(libc::EOPNOTSUPP))?;
     let pagemap = File::open("/proc/self/pagemap")?;
     let page = kernel::page_size();
-    let mut entries = vec![0; huge / page * ENTRY];
-    let (mut gathered, mut refused) = (0, 0);
+    let mut entries = vec![0; huge / page * PAGEMAP_ENTRY_BYTES];
+    let (mut collapsed, mut last_errno) = (0, 0);
     for area in anonymous_areas(&read_to_string("/proc/self/maps")?, huge) {
         for range in area.step_by(huge) {
             if STOP.load(Relaxed) {
                 return Ok(None);
             }
-            if !is_whole(&pagemap, range, page, &mut entries)? {
+            if !is_mostly_resident(&pagemap, range, page, &mut entries)? {
                 continue;
             }
             match collapse(range, huge) {
-                0 => gathered += huge,
+                0 => collapsed += huge,
                 // One alone may have changed hands meanwhile, or there is no free huge page.
-                errno => refused = errno,
+                errno => last_errno = errno,
             }
         }
     }
     // An older kernel, or one that was built without huge pages, refuses them all in this way.
-    match refused {
-        libc::EINVAL | libc::ENOSYS if gathered == 0 => Err(io::Error::from_raw_os_error(refused)),
-        _ => Ok(Some(gathered)),
+    match last_errno {
+        libc::EINVAL | libc::ENOSYS if collapsed == 0 => Err(io::Error::from_raw_os_error(last_errno)),
+        _ => Ok(Some(collapsed)),
     }
 }
 
@@ -118,21 +118,25 @@ fn pass() -> io::Result<Option<usize>> {
 fn anonymous_areas(maps: &str, huge: usize) -> Vec<std::ops::Range<usize>> {
     let areas = maps.lines().filter_map(|line| {
         let mut fields = line.split_ascii_whitespace();
-        let (bounds, rights, name) = (fields.next()?, fields.next()?, fields.nth(3));
+        let (bounds, permissions, name) = (fields.next()?, fields.next()?, fields.nth(3));
         let (start, end) = bounds.split_once('-')?;
         let (start, end) = (usize::from_str_radix(start, 16).ok()?, usize::from_str_radix(end, 16).ok()?);
         let area = start.next_multiple_of(huge)..end / huge * huge;
-        (rights == "rw-p" && name.is_none_or(|name| name.starts_with("[anon:")) && !area.is_empty()).then_some(area)
+        (permissions == "rw-p" && name.is_none_or(|name| name.starts_with("[anon:")) && !area.is_empty())
+            .then_some(area)
     });
     areas.collect()
 }
 
 /// Nearly every page of the range is in memory. Of what the kernel tells of each, the highest bit says so.
-fn is_whole(pagemap: &File, range: usize, page: usize, entries: &mut [u8]) -> io::Result<bool> {
-    match pagemap.read_exact_at(entries, (range / page * ENTRY) as u64) {
+fn is_mostly_resident(pagemap: &File, range: usize, page: usize, entries: &mut [u8]) -> io::Result<bool> {
+    match pagemap.read_exact_at(entries, (range / page * PAGEMAP_ENTRY_BYTES) as u64) {
         Ok(()) => {
-            let missing = entries.chunks_exact(ENTRY).filter(|entry| entry[ENTRY - 1] & 0x80 == 0).count();
-            Ok(missing * page <= MISSING_MOST)
+            let missing = entries
+                .chunks_exact(PAGEMAP_ENTRY_BYTES)
+                .filter(|entry| entry[PAGEMAP_ENTRY_BYTES - 1] & 0x80 == 0)
+                .count();
+            Ok(missing * page <= MAX_MISSING_BYTES)
         }
         // The range is gone.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
@@ -158,8 +162,8 @@ fn collapse(range: usize, huge: usize) -> i32 {
         errno
     };
     let took = began.elapsed();
-    if took > MOVED {
-        std::thread::sleep((took * REST).min(REST_MOST));
+    if took > MIN_COLLAPSE_TIME {
+        std::thread::sleep((took * SLEEP_FACTOR).min(MAX_SLEEP));
     }
     errno
 }
@@ -172,7 +176,7 @@ mod tests {
     const PAGE: usize = 4096;
 
     #[test]
-    fn areas_are_private_writable_and_nobodys() {
+    fn anonymous_areas_selects_private_writable_unnamed_mappings() {
         let maps = "00400000-00e00000 rw-p 00000000 00:00 0 \n\
             10100000-10500000 rw-p 00000000 00:00 0 [anon:jemalloc_pg]\n\
             20000000-20400000 r--p 00000000 00:00 0 \n\
@@ -183,29 +187,30 @@ mod tests {
     }
 
     #[test]
-    fn whole_ranges_move_and_keep_what_they_hold() {
+    fn resident_ranges_are_collapsed_and_keep_contents() {
         let code = crate::sys::fork::tests::in_child(|| {
             crate::sys::kernel::disable_transparent_hugepages().unwrap();
             let data: Vec<u8> = (0..8 * HUGE).map(|at| (at / PAGE) as u8).collect();
             let sparse: Vec<u8> = Vec::with_capacity(8 * HUGE);
-            gather().unwrap();
-            while is_gathering() {
+            start_collapse().unwrap();
+            while is_collapsing() {
                 std::thread::yield_now();
             }
-            if let Some(error) = refusal() {
+            if let Some(error) = last_error() {
                 println!("this kernel gathers nothing: {error}");
                 return 0;
             }
             // Memory of other tests may have come along.
-            assert!(gathered_bytes() >= 7 * HUGE, "{}", gathered_bytes());
+            assert!(collapsed_bytes() >= 7 * HUGE, "{}", collapsed_bytes());
             let rollup = read_to_string("/proc/self/smaps_rollup").unwrap();
             let line = rollup.lines().find(|line| line.starts_with("AnonHugePages:")).unwrap();
             let kilobytes: usize = line.split_ascii_whitespace().nth(1).unwrap().parse().unwrap();
             assert!(kilobytes << 10 >= 7 * HUGE, "{line}");
             assert!(data.iter().enumerate().all(|(at, byte)| *byte == (at / PAGE) as u8));
             let pagemap = File::open("/proc/self/pagemap").unwrap();
-            let (range, mut entries) = (sparse.as_ptr().addr().next_multiple_of(HUGE), [0; HUGE / PAGE * ENTRY]);
-            assert!(!is_whole(&pagemap, range, PAGE, &mut entries).unwrap(), "it stays sparse");
+            let (range, mut entries) =
+                (sparse.as_ptr().addr().next_multiple_of(HUGE), [0; HUGE / PAGE * PAGEMAP_ENTRY_BYTES]);
+            assert!(!is_mostly_resident(&pagemap, range, PAGE, &mut entries).unwrap(), "it stays sparse");
             i32::from(!read_to_string("/proc/self/status").unwrap().contains("THP_enabled:\t0"))
         });
         assert_eq!(code, 0);

@@ -51,7 +51,7 @@ pub fn disable_transparent_hugepages() -> io::Result<()> {
 
 /// Whether a filter decides about the system calls of this process. That of a service manager may end the process for
 /// a call that it does not expect, so what one can do without is not tried then.
-pub fn calls_are_filtered() -> bool {
+pub fn has_seccomp_filter() -> bool {
     // Asking by prctl could be such a call. A kernel without filters has no such line; without /proc nothing is known.
     read_to_string("/proc/self/status").map_or(true, |status| {
         status.lines().filter_map(|line| line.strip_prefix("Seccomp:")).any(|mode| mode.trim() != "0")
@@ -103,13 +103,13 @@ fn cgroup_limit(groups: &str, mount: &Path) -> Option<u64> {
 /// The smallest limit from a group up to the root. Inside a container the path may be one of the host, which does not
 /// exist here; then the root is the container's own group.
 fn smallest(root: &Path, group: &str, file: &str) -> Option<u64> {
-    let mut folder = PathBuf::from(group);
+    let mut dir = PathBuf::from(group);
     let mut found: Option<u64> = None;
     loop {
         // `max` is not a number: no limit.
-        let limit = read_to_string(root.join(&folder).join(file)).ok().and_then(|text| text.trim().parse().ok());
+        let limit = read_to_string(root.join(&dir).join(file)).ok().and_then(|text| text.trim().parse().ok());
         found = [found, limit].into_iter().flatten().min();
-        if !folder.pop() {
+        if !dir.pop() {
             return found;
         }
     }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_limit_above_a_group_counts() {
+    fn cgroup_limit_is_lowest_among_ancestors() {
         let tree = Tree::new(
             "cgroup",
             &[
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_has_memory_and_a_name() {
+    fn total_ram_and_uname_are_plausible() {
         assert!(total_ram() > 64 << 20);
         assert!(cgroup_memory_limit().is_none_or(|limit| limit < total_ram()));
         assert!(uname().starts_with("Linux "), "{}", uname());

@@ -114,9 +114,9 @@ pub fn init(options: LogOptions) -> io::Result<()> {
             let level = Level::from(record.level());
             to_syslog(level, record.args());
             if level == Level::Warning {
-                keep(record.args());
+                capture(record.args());
             }
-            writeln!(line, "{}{}", prefix(level, Offset::Ask).as_str(), record.args())
+            writeln!(line, "{}{}", prefix(level, Offset::Refresh).as_str(), record.args())
         })
         .write_style(env_logger::WriteStyle::Never)
         .target(env_logger::Target::Pipe(Box::new(Sink)))
@@ -133,30 +133,30 @@ fn known_facility(name: &str) -> io::Result<libc::c_int> {
 }
 
 thread_local! {
-    static KEPT: Cell<Option<Vec<String>>> = const { Cell::new(None) };
+    static CAPTURED: Cell<Option<Vec<String>>> = const { Cell::new(None) };
 }
 
 /// So many warnings are kept at most, the last ones.
-const KEPT_MAX: usize = 12;
+const MAX_CAPTURED: usize = 12;
 
 /// Keeps what this thread warns of from now on, for somebody who does not see the log: why a start fails is said in
 /// the lines before its last one.
-pub fn keep_warnings() {
-    KEPT.set(Some(Vec::new()));
+pub fn capture_warnings() {
+    CAPTURED.set(Some(Vec::new()));
 }
 
 /// What was kept; nothing is kept any more.
-pub fn kept_warnings() -> Vec<String> {
-    KEPT.take().unwrap_or_default()
+pub fn take_captured_warnings() -> Vec<String> {
+    CAPTURED.take().unwrap_or_default()
 }
 
-fn keep(text: &fmt::Arguments<'_>) {
-    if let Some(mut kept) = KEPT.take() {
-        if kept.len() == KEPT_MAX {
-            kept.remove(0);
+fn capture(text: &fmt::Arguments<'_>) {
+    if let Some(mut captured) = CAPTURED.take() {
+        if captured.len() == MAX_CAPTURED {
+            captured.remove(0);
         }
-        kept.push(text.to_string());
-        KEPT.set(Some(kept));
+        captured.push(text.to_string());
+        CAPTURED.set(Some(captured));
     }
 }
 
@@ -182,7 +182,7 @@ pub fn log_raw(level: Level, text: &str) {
     if (level as u8) < LEVEL.load(Relaxed) || level == Level::Nothing {
         return;
     }
-    let prefix = prefix(level, Offset::AsKnown);
+    let prefix = prefix(level, Offset::Cached);
     write_parts(&mut [IoSlice::new(prefix.as_str().as_bytes()), IoSlice::new(text.as_bytes()), IoSlice::new(b"\n")]);
     if !syslog::busy() {
         syslog::write(priority(level), text);
@@ -306,8 +306,8 @@ fn open_append(path: &std::path::Path) -> io::Result<File> {
 /// Whether the time zone may be asked again (which takes glibc's lock) or the last answer must do.
 #[derive(Clone, Copy, PartialEq)]
 enum Offset {
-    Ask,
-    AsKnown,
+    Refresh,
+    Cached,
 }
 
 /// `pid:R DD Mon YYYY HH:MM:SS.mmm L `; the longest possible one has 49 bytes.
@@ -316,7 +316,7 @@ type Prefix = StackText<64>;
 fn prefix(level: Level, offset: Offset) -> Prefix {
     let us = clock::wall_us();
     let secs = us.div_euclid(1_000_000);
-    let offset = if offset == Offset::Ask { local_offset(secs) } else { UTC_OFFSET.load(Relaxed) };
+    let offset = if offset == Offset::Refresh { local_offset(secs) } else { UTC_OFFSET.load(Relaxed) };
     let (pid, role, date) = (std::process::id(), ROLE.load(Relaxed) as char, Date::of(secs + offset));
     let (ms, mark) = (us.rem_euclid(1_000_000) / 1000, level.mark());
     Prefix::of(format_args!("{pid}:{role} {date}.{ms:03} {mark} "))

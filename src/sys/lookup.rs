@@ -14,33 +14,33 @@ use super::signals;
 
 /// A question that is under way.
 #[derive(Debug)]
-pub struct Question<T> {
-    answer: Receiver<T>,
+pub struct BackgroundTask<T> {
+    result: Receiver<T>,
 }
 
 /// A name that is looked up.
-pub type Lookup = Question<io::Result<Vec<SocketAddr>>>;
+pub type Lookup = BackgroundTask<io::Result<Vec<SocketAddr>>>;
 
 /// The resolver of libc uses a good part of it.
 const STACK: usize = 512 << 10;
 
-impl<T: Send + 'static> Question<T> {
+impl<T: Send + 'static> BackgroundTask<T> {
     /// Has `work` done in a thread of this name.
-    pub fn ask(name: &str, work: impl FnOnce() -> T + Send + 'static) -> io::Result<Question<T>> {
-        let (tell, answer) = channel();
+    pub fn spawn(name: &str, work: impl FnOnce() -> T + Send + 'static) -> io::Result<BackgroundTask<T>> {
+        let (sender, result) = channel();
         let blocked = SignalsBlocked::now();
         std::thread::Builder::new().name(name.to_owned()).stack_size(STACK).spawn(move || {
             // Whoever asked may have lost interest.
-            let _ = tell.send(work());
+            let _ = sender.send(work());
             signals::wake();
         })?;
         drop(blocked);
-        Ok(Question { answer })
+        Ok(BackgroundTask { result })
     }
 
     /// None: there is no answer yet. Some(None): there never will be one.
-    pub fn answer(&self) -> Option<Option<T>> {
-        match self.answer.try_recv() {
+    pub fn try_result(&self) -> Option<Option<T>> {
+        match self.result.try_recv() {
             Ok(answer) => Some(Some(answer)),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Disconnected) => Some(None),
@@ -52,7 +52,7 @@ impl Lookup {
     /// The addresses of a host.
     pub fn begin(host: &str, port: u16) -> io::Result<Lookup> {
         let host = host.to_owned();
-        Question::ask("lookup", move || addresses(&host, port))
+        BackgroundTask::spawn("lookup", move || addresses(&host, port))
     }
 }
 
@@ -66,10 +66,10 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::time::{Duration, Instant};
 
-    fn wait_for<T: Send + 'static>(question: Question<T>) -> T {
+    fn wait_for<T: Send + 'static>(task: BackgroundTask<T>) -> T {
         let end = Instant::now() + Duration::from_secs(30);
         loop {
-            if let Some(answer) = question.answer() {
+            if let Some(answer) = task.try_result() {
                 return answer.unwrap();
             }
             assert!(Instant::now() < end, "no answer");
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_errors_arrive_later() {
+    fn lookup_returns_addresses_or_error_asynchronously() {
         let found = wait_for(Lookup::begin("127.0.0.9", 7).unwrap()).unwrap();
         assert_eq!(found, [(Ipv4Addr::new(127, 0, 0, 9), 7).into()]);
         assert!(wait_for(Lookup::begin("no such name", 7).unwrap()).is_err());

@@ -48,7 +48,7 @@ pub fn supervise() {
 }
 
 /// Sends a state such as `READY=1` or `STATUS=...` (several in one go, by lines), if somebody is to hear it.
-pub fn tell(state: &str) -> io::Result<()> {
+pub fn send_state(state: &str) -> io::Result<()> {
     if !SUPERVISED.load(Relaxed) {
         return Ok(());
     }
@@ -64,10 +64,10 @@ pub fn tell(state: &str) -> io::Result<()> {
 }
 
 /// To be called now and then: says once more that the server is ready, if that was not taken.
-pub fn remind() {
+pub fn retry_ready() {
     if READY_DUE.load(Relaxed) {
         // The first refusal was told; there will be another time.
-        let _ = tell(READY);
+        let _ = send_state(READY);
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
         unsafe { std::env::set_var("NOTIFY_SOCKET", name) };
     }
 
-    fn said(socket: &UnixDatagram) -> String {
+    fn received(socket: &UnixDatagram) -> String {
         let mut buffer = [0; 256];
         socket.set_nonblocking(true).unwrap();
         let len = socket.recv(&mut buffer).unwrap_or(0);
@@ -131,62 +131,62 @@ mod tests {
     }
 
     #[test]
-    fn states_arrive_at_a_path_and_at_an_abstract_name() {
+    fn states_are_sent_to_path_and_abstract_sockets() {
         let path = std::env::temp_dir().join(format!("redstart-notify-{}", std::process::id()));
         let socket = UnixDatagram::bind(&path).unwrap();
-        supervised(path.to_str().unwrap(), || tell("STATUS=Ready\nREADY=1\n").unwrap());
-        assert_eq!(said(&socket), "STATUS=Ready\nREADY=1\n");
+        supervised(path.to_str().unwrap(), || send_state("STATUS=Ready\nREADY=1\n").unwrap());
+        assert_eq!(received(&socket), "STATUS=Ready\nREADY=1\n");
         std::fs::remove_file(&path).unwrap();
 
         let name = format!("redstart-notify-{}", std::process::id());
         let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-        supervised(&format!("@{name}"), || tell("STATUS=Loading\n").unwrap());
-        assert_eq!(said(&socket), "STATUS=Loading\n");
+        supervised(&format!("@{name}"), || send_state("STATUS=Loading\n").unwrap());
+        assert_eq!(received(&socket), "STATUS=Loading\n");
     }
 
     #[test]
-    fn readiness_is_said_until_it_is_taken_and_nothing_after_the_end() {
+    fn ready_is_retried_and_nothing_is_sent_after_stopping() {
         let path = std::env::temp_dir().join(format!("redstart-notify-late-{}", std::process::id()));
         supervised(path.to_str().unwrap(), || {
-            assert!(tell("READY=1\n").is_err(), "nobody listens yet");
+            assert!(send_state("READY=1\n").is_err(), "nobody listens yet");
             let socket = UnixDatagram::bind(&path).unwrap();
-            remind();
-            assert_eq!(said(&socket), "READY=1");
-            remind();
-            assert_eq!(said(&socket), "", "once is enough");
-            tell("STOPPING=1\n").unwrap();
-            assert_eq!(said(&socket), "STOPPING=1\n");
-            tell("READY=1\n").unwrap();
-            tell("STATUS=Ready\n").unwrap();
-            assert_eq!(said(&socket), "");
+            retry_ready();
+            assert_eq!(received(&socket), "READY=1");
+            retry_ready();
+            assert_eq!(received(&socket), "", "once is enough");
+            send_state("STOPPING=1\n").unwrap();
+            assert_eq!(received(&socket), "STOPPING=1\n");
+            send_state("READY=1\n").unwrap();
+            send_state("STATUS=Ready\n").unwrap();
+            assert_eq!(received(&socket), "");
         });
         std::fs::remove_file(&path).unwrap();
     }
 
     #[test]
-    fn more_time_is_asked_for_now_and_then() {
+    fn timeout_extensions_are_rate_limited() {
         let path = std::env::temp_dir().join(format!("redstart-notify-extend-{}", std::process::id()));
         let socket = UnixDatagram::bind(&path).unwrap();
         supervised(path.to_str().unwrap(), || {
             extend_timeout();
             extend_timeout();
-            assert_eq!(said(&socket), EXTENSION);
-            assert_eq!(said(&socket), "", "the second came too soon to be sent");
+            assert_eq!(received(&socket), EXTENSION);
+            assert_eq!(received(&socket), "", "the second came too soon to be sent");
             EXTENDED_NS.fetch_sub(EXTEND_EVERY_NS, Relaxed);
             extend_timeout();
-            assert_eq!(said(&socket), EXTENSION);
+            assert_eq!(received(&socket), EXTENSION);
         });
         std::fs::remove_file(&path).unwrap();
     }
 
     #[test]
-    fn who_is_not_supervised_says_nothing() {
+    fn nothing_is_sent_unless_supervised() {
         let code = in_child(|| {
             set_notify_socket("/nonexistent/socket");
             assert!(is_supervised_systemd());
-            tell("READY=1\n").unwrap();
+            send_state("READY=1\n").unwrap();
             supervise();
-            assert!(tell("READY=1\n").is_err());
+            assert!(send_state("READY=1\n").is_err());
             set_notify_socket("");
             i32::from(is_supervised_systemd())
         });

@@ -30,8 +30,8 @@ impl PathSlot {
             return;
         }
         compiler_fence(Release);
-        for (place, byte) in self.0.iter().zip(bytes.iter().chain(&[0])).skip(1) {
-            place.store(*byte, Release);
+        for (cell, byte) in self.0.iter().zip(bytes.iter().chain(&[0])).skip(1) {
+            cell.store(*byte, Release);
         }
         compiler_fence(Release);
         self.0[0].store(bytes[0], Release);

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 
-use super::file_lock::{Grip, Hold};
+use super::file_lock::{FlockGuard, LockMode};
 use super::kernel;
 use crate::base::num;
 
@@ -58,7 +58,7 @@ pub fn may_execute(program: &Path) -> bool {
 /// The working directory in which the process was started.
 static START_DIR: std::sync::OnceLock<std::path::PathBuf> = std::sync::OnceLock::new();
 
-/// Records the working directory for [`become_program`]. Must be called before the process changes it.
+/// Records the working directory for [`exec_program`]. Must be called before the process changes it.
 pub fn remember_start_dir() {
     if let Ok(dir) = std::env::current_dir() {
         let _ = START_DIR.set(dir);
@@ -67,7 +67,7 @@ pub fn remember_start_dir() {
 
 /// Replaces this process by a program that is called as `argv` says. Returns only with the reason why not. Every
 /// descriptor of ours is closed by the kernel, save the three standard ones.
-pub fn become_program(program: &Path, argv: &[OsString]) -> io::Error {
+pub fn exec_program(program: &Path, argv: &[OsString]) -> io::Error {
     // Relative paths in the arguments and in the configuration start there. Absolute ones work even if it is gone.
     if let Some(dir) = START_DIR.get() {
         let _ = std::env::set_current_dir(dir);
@@ -104,7 +104,7 @@ pub struct CpuTime {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CpuOf {
+pub enum CpuScope {
     /// All threads of this process.
     Process,
     /// The calling thread.
@@ -113,14 +113,14 @@ pub enum CpuOf {
     Children,
 }
 
-pub fn cpu_time(of: CpuOf) -> CpuTime {
-    let who = match of {
-        CpuOf::Process => UsageWho::RUSAGE_SELF,
-        CpuOf::Thread => UsageWho::RUSAGE_THREAD,
-        CpuOf::Children => UsageWho::RUSAGE_CHILDREN,
+pub fn cpu_time(scope: CpuScope) -> CpuTime {
+    let target = match scope {
+        CpuScope::Process => UsageWho::RUSAGE_SELF,
+        CpuScope::Thread => UsageWho::RUSAGE_THREAD,
+        CpuScope::Children => UsageWho::RUSAGE_CHILDREN,
     };
     let us = |time: nix::sys::time::TimeVal| time.tv_sec() as u64 * 1_000_000 + time.tv_usec() as u64;
-    getrusage(who).map_or_else(
+    getrusage(target).map_or_else(
         |_| CpuTime::default(),
         |usage| CpuTime { user_us: us(usage.user_time()), sys_us: us(usage.system_time()) },
     )
@@ -140,14 +140,14 @@ pub fn user_name() -> String {
 pub struct PidFile {
     path: PathBuf,
     /// Missing where the file system has no locks.
-    _grip: Option<Grip>,
+    _lock: Option<FlockGuard>,
 }
 
 impl PidFile {
     /// Writes it. `WouldBlock`: it belongs to another running server. A link is refused, because somebody else may
     /// have put it there.
     pub fn write(path: &Path) -> io::Result<PidFile> {
-        let grip = match Grip::take(path, Hold::Alone) {
+        let lock = match FlockGuard::acquire(path, LockMode::Exclusive) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
             other => other.ok(),
         };
@@ -155,7 +155,7 @@ impl PidFile {
         options.write(true).create(true).truncate(true).mode(0o644).custom_flags(libc::O_NOFOLLOW);
         options.open(path)?.write_all(format!("{}\n", std::process::id()).as_bytes())?;
         // The working folder may change.
-        Ok(PidFile { path: std::path::absolute(path)?, _grip: grip })
+        Ok(PidFile { path: std::path::absolute(path)?, _lock: lock })
     }
 
     pub fn path(&self) -> &Path {
@@ -164,7 +164,7 @@ impl PidFile {
 
     /// Removes it, unless somebody else has put another id there meanwhile.
     pub fn remove(self) {
-        if pid_in(&self.path) == Some(std::process::id()) {
+        if read_pid_file(&self.path) == Some(std::process::id()) {
             // A file that cannot be removed does no harm: the next start overwrites it.
             let _ = std::fs::remove_file(&self.path);
         }
@@ -172,7 +172,7 @@ impl PidFile {
 }
 
 /// The id that stands in a pid file.
-pub fn pid_in(path: &Path) -> Option<u32> {
+pub fn read_pid_file(path: &Path) -> Option<u32> {
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn root_is_held_by_the_kernels_ceiling_only() {
+    fn nofile_limit_of_root_is_capped_by_nr_open() {
         if !nix::unistd::geteuid().is_root() {
             return;
         }
@@ -207,24 +207,24 @@ mod tests {
     }
 
     #[test]
-    fn size_and_time_are_plausible() {
+    fn rss_and_cpu_time_are_plausible() {
         let rss = rss_bytes();
         assert!(rss > 1 << 20 && rss < 1 << 40, "{rss}");
-        let before = cpu_time(CpuOf::Thread);
+        let before = cpu_time(CpuScope::Thread);
         let start = std::time::Instant::now();
         while start.elapsed().as_millis() < 20 {
             std::hint::black_box(rss_bytes());
         }
-        let after = cpu_time(CpuOf::Thread);
+        let after = cpu_time(CpuScope::Thread);
         assert!(after.user_us + after.sys_us > before.user_us + before.sys_us);
-        let all = cpu_time(CpuOf::Process);
+        let all = cpu_time(CpuScope::Process);
         assert!(all.user_us + all.sys_us >= after.user_us + after.sys_us);
         assert!(!user_name().is_empty());
     }
 
     #[test]
-    fn the_time_of_children_is_told_apart() {
-        let before = cpu_time(CpuOf::Children);
+    fn cpu_time_of_children_is_counted_separately() {
+        let before = cpu_time(CpuScope::Children);
         in_child(|| {
             let start = std::time::Instant::now();
             while start.elapsed().as_millis() < 30 {
@@ -232,11 +232,11 @@ mod tests {
             }
             0
         });
-        assert!(cpu_time(CpuOf::Children).user_us > before.user_us);
+        assert!(cpu_time(CpuScope::Children).user_us > before.user_us);
     }
 
     #[test]
-    fn the_pid_file_is_ours_to_remove_only_while_it_is_ours() {
+    fn pid_file_is_removed_only_if_it_holds_own_pid() {
         let path = std::env::temp_dir().join(format!("redstart-pidfile-{}", std::process::id()));
         let file = PidFile::write(&path).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{}\n", std::process::id()));

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_bytes_are_new_each_time() {
+    fn fill_returns_different_bytes_each_time() {
         let (mut first, mut second) = ([0; 512], [0; 512]);
         fill(&mut first).unwrap();
         fill(&mut second).unwrap();

@@ -44,7 +44,7 @@ pub fn install() -> io::Result<()> {
         // The descriptor lives as long as the process: a handler may write to it at any time.
         WAKE_FD.store(OwnedFd::from(wake).into_raw_fd(), SeqCst);
     }
-    let handler = SigHandler::Handler(note);
+    let handler = SigHandler::Handler(on_signal);
     set(&[Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD], handler, SaFlags::SA_RESTART | SaFlags::SA_NOCLDSTOP)?;
     set(&[Signal::SIGHUP, Signal::SIGPIPE, Signal::SIGXFSZ], SigHandler::SigIgn, SaFlags::empty())?;
     Ok(SigSet::empty().thread_set_mask()?)
@@ -74,7 +74,7 @@ pub fn wake() {
 }
 
 /// Whether SIGTERM or SIGINT has come and nobody has taken note yet.
-pub fn end_is_asked() -> bool {
+pub fn shutdown_requested() -> bool {
     TERMINATE.load(SeqCst) != 0
 }
 
@@ -114,7 +114,7 @@ pub fn reset_in_child() {
     TEMP_FILE.clear();
 }
 
-extern "C" fn note(signal: libc::c_int) {
+extern "C" fn on_signal(signal: libc::c_int) {
     // SAFETY: the address of this thread's errno is always valid.
     let errno = unsafe { *libc::__errno_location() };
     if signal == libc::SIGCHLD {
@@ -139,7 +139,7 @@ mod tests {
     use nix::sys::signal::{kill, raise};
 
     /// Signals belong to the process, so each test has its own.
-    fn alone(test: impl FnOnce()) {
+    fn in_own_process(test: impl FnOnce()) {
         let code = in_child(|| {
             install().unwrap();
             test();
@@ -156,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_noted_once_and_wakes_the_loop() {
-        alone(|| {
+    fn signal_is_reported_once_and_wakes_event_loop() {
+        in_own_process(|| {
             assert!(!readable());
             assert_eq!(take_pending(), Pending::default());
             raise(Signal::SIGTERM).unwrap();
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn hangup_broken_pipes_and_full_files_are_ignored() {
-        alone(|| {
+        in_own_process(|| {
             raise(Signal::SIGHUP).unwrap();
             raise(Signal::SIGPIPE).unwrap();
             raise(Signal::SIGXFSZ).unwrap();
@@ -190,8 +190,8 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_child_is_noted() {
-        alone(|| {
+    fn child_exit_is_reported() {
+        in_own_process(|| {
             let pid = fork_child(|| 3).unwrap();
             while !readable() {
                 std::thread::sleep(std::time::Duration::from_millis(1));
@@ -218,8 +218,8 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_that_was_called_off_can_be_asked_for_again() {
-        alone(|| {
+    fn shutdown_can_be_requested_again_after_abort() {
+        in_own_process(|| {
             raise(Signal::SIGINT).unwrap();
             assert!(take_pending().terminate.is_some());
             set_stopping(false);
@@ -229,8 +229,8 @@ mod tests {
     }
 
     #[test]
-    fn children_die_of_what_they_are_sent() {
-        alone(|| {
+    fn child_dies_on_sigterm_and_sigusr1_but_ignores_sigint() {
+        in_own_process(|| {
             for (signal, dies) in [(Signal::SIGTERM, true), (Signal::SIGUSR1, true), (Signal::SIGINT, false)] {
                 let (mut reports, mut started) = crate::sys::fork::report_pipe().unwrap();
                 let pid = fork_child(move || {

@@ -16,15 +16,15 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 pub fn recv(fd: RawFd, buf: &mut [u8]) -> io::Result<usize> {
     // SAFETY: the kernel writes to `buf` alone, and not beyond its length; no address is asked for.
     let n = unsafe { libc::syscall(libc::SYS_recvfrom, fd, buf.as_mut_ptr(), buf.len(), 0, 0, 0) };
-    moved(n)
+    syscall_result(n)
 }
 
 /// The same, into the room behind what `buf` holds, `max` bytes at most. That room need not be written before.
-pub fn recv_behind(fd: RawFd, buf: &mut Vec<u8>, max: usize) -> io::Result<usize> {
-    let room = buf.spare_capacity_mut();
-    let len = room.len().min(max);
+pub fn recv_append(fd: RawFd, buf: &mut Vec<u8>, max: usize) -> io::Result<usize> {
+    let spare = buf.spare_capacity_mut();
+    let len = spare.len().min(max);
     // SAFETY: the kernel writes to `room` alone, and not beyond `len`; no address is asked for.
-    let n = moved(unsafe { libc::syscall(libc::SYS_recvfrom, fd, room.as_mut_ptr(), len, 0, 0, 0) })?;
+    let n = syscall_result(unsafe { libc::syscall(libc::SYS_recvfrom, fd, spare.as_mut_ptr(), len, 0, 0, 0) })?;
     // SAFETY: the kernel has written `n` bytes of the room.
     unsafe { buf.set_len(buf.len() + n) };
     Ok(n)
@@ -35,7 +35,7 @@ pub fn recv_behind(fd: RawFd, buf: &mut Vec<u8>, max: usize) -> io::Result<usize
 pub fn send(fd: RawFd, buf: &[u8]) -> io::Result<usize> {
     // SAFETY: the kernel reads from `buf` alone, and not beyond its length; no address is given.
     let n = unsafe { libc::syscall(libc::SYS_sendto, fd, buf.as_ptr(), buf.len(), libc::MSG_NOSIGNAL, 0, 0) };
-    moved(n)
+    syscall_result(n)
 }
 
 /// Begins to listen. A backlog beyond `net.core.somaxconn` is cut to that by the kernel, whatever it is; nix refuses
@@ -53,13 +53,13 @@ pub fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
     let len = size_of_val(&bytes) as libc::socklen_t;
     // SAFETY: the kernel reads `len` bytes, which are those of `bytes`.
     let outcome = unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, (&raw const bytes).cast(), len) };
-    moved(outcome.into()).map(drop)
+    syscall_result(outcome.into()).map(drop)
 }
 
 /// A socket whose connection may take several paths at once, where the other side knows that too (Multipath TCP). It does
 /// not wait. nix has no name for this protocol.
-pub fn multipath(of_v6: bool) -> io::Result<OwnedFd> {
-    let family = if of_v6 { libc::AF_INET6 } else { libc::AF_INET };
+pub fn multipath(ipv6: bool) -> io::Result<OwnedFd> {
+    let family = if ipv6 { libc::AF_INET6 } else { libc::AF_INET };
     let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: a call with numbers only.
     let fd = unsafe { libc::socket(family, kind, libc::IPPROTO_MPTCP) };
@@ -71,7 +71,7 @@ pub fn multipath(of_v6: bool) -> io::Result<OwnedFd> {
 }
 
 #[inline]
-fn moved(n: libc::c_long) -> io::Result<usize> {
+fn syscall_result(n: libc::c_long) -> io::Result<usize> {
     usize::try_from(n).map_err(|_| io::Error::last_os_error())
 }
 
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_go_both_ways_and_an_end_is_told() {
+    fn send_and_recv_transfer_bytes_and_report_close() {
         let (mut ours, mut theirs) = UnixStream::pair().expect("a pair of sockets");
         ours.set_nonblocking(true).expect("no waiting");
         let (fd, mut buf) = (ours.as_raw_fd(), [0; 8]);
@@ -94,8 +94,8 @@ mod tests {
         let mut own = Vec::with_capacity(100);
         own.extend_from_slice(b"we ");
         theirs.write_all(b"say hello").expect("room");
-        assert_eq!(recv_behind(fd, &mut own, 3).expect("three bytes"), 3);
-        assert_eq!((recv_behind(fd, &mut own, 90).expect("the rest"), own.as_slice()), (6, b"we say hello".as_slice()));
+        assert_eq!(recv_append(fd, &mut own, 3).expect("three bytes"), 3);
+        assert_eq!((recv_append(fd, &mut own, 90).expect("the rest"), own.as_slice()), (6, b"we say hello".as_slice()));
         assert_eq!(send(fd, b"yes").expect("room"), 3);
         theirs.read_exact(&mut buf[..3]).expect("three bytes");
         assert_eq!(&buf[..3], b"yes");

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facility_names_are_those_of_the_directive() {
+    fn facility_names_match_syslog_facility_directive() {
         assert_eq!(facility("local0"), Some(libc::LOG_LOCAL0));
         assert_eq!(facility("LOCAL7"), Some(libc::LOG_LOCAL7));
         assert_eq!(facility("user"), Some(libc::LOG_USER));

@@ -17,32 +17,32 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-use super::file_lock::{Grip, Hold, has_name, lock, try_lock};
+use super::file_lock::{FlockGuard, LockMode, has_name, lock, try_lock};
 use super::files::create_new;
-use super::lookup::Question;
+use super::lookup::BackgroundTask;
 
 /// How this process names its temporary files.
 #[derive(Debug, Default)]
 pub struct TempNames {
     /// The folder whose plain names are ours.
-    plain: Option<(PathBuf, Grip)>,
+    plain: Option<(PathBuf, FlockGuard)>,
     /// Between the plain name and the process id everywhere else.
     number: u32,
 }
 
 impl TempNames {
     /// Takes the plain names of a folder, unless another server has them. `number`: drawn at random.
-    pub fn claim(folder: &Path, number: u32) -> TempNames {
+    pub fn claim(dir: &Path, number: u32) -> TempNames {
         // Where folders cannot be locked the other names are as good.
-        let grip = Grip::on_folder(folder).ok();
-        TempNames { plain: grip.map(|grip| (folder.to_owned(), grip)), number }
+        let lock = FlockGuard::acquire_dir(dir).ok();
+        TempNames { plain: lock.map(|lock| (dir.to_owned(), lock)), number }
     }
 
     /// The file that process `pid` of this server writes in `folder`: `temp-` and `.rdb` stand around the id.
-    pub fn path(&self, folder: &Path, (before, after): (&str, &str), pid: u32) -> PathBuf {
-        let plain = self.plain.as_ref().is_some_and(|(ours, _)| ours == folder);
+    pub fn path(&self, dir: &Path, (before, after): (&str, &str), pid: u32) -> PathBuf {
+        let plain = self.plain.as_ref().is_some_and(|(ours, _)| ours == dir);
         let number = if plain { String::new() } else { format!("{}.", self.number) };
-        folder.join(format!("{before}{number}{pid}{after}"))
+        dir.join(format!("{before}{number}{pid}{after}"))
     }
 }
 
@@ -59,7 +59,7 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
         other => other?,
     };
     // Without a lock its process id must tell that it is in use.
-    let _ = try_lock(&file, Hold::Alone);
+    let _ = try_lock(&file, LockMode::Exclusive);
     Ok(file)
 }
 
@@ -73,18 +73,20 @@ pub struct Cleared {
 
 /// Removes the temporary files of killed processes at startup, but never the file named `snapshot`. A file that is still
 /// locked, perhaps by a killed save that waits for its disk, is removed when the lock is released.
-pub fn clear(folder: &Path, snapshot: &str) -> io::Result<Cleared> {
+pub fn clear(dir: &Path, snapshot: &str) -> io::Result<Cleared> {
     let mut cleared = Cleared::default();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        let Some(pid) = entry.file_name().to_str().filter(|name| *name != snapshot).and_then(writer) else { continue };
+        let Some(pid) = entry.file_name().to_str().filter(|name| *name != snapshot).and_then(writer_pid) else {
+            continue;
+        };
         let path = entry.path();
         if !entry.file_type()?.is_file() {
             continue;
         }
         match open(&path) {
             Ok(file) if is_held(&file) => remove_later(file, path),
-            _ if is_written_by(pid) => {}
+            _ if may_be_other_server(pid) => {}
             Ok(file) if is_disposable(&file, &path) && std::fs::remove_file(&path).is_ok() => {
                 cleared.removed.push(path)
             }
@@ -121,7 +123,7 @@ fn is_disposable(file: &File, path: &Path) -> bool {
 
 /// Whether somebody writes it. If not, it is ours until `file` is closed.
 fn is_held(file: &File) -> bool {
-    try_lock(file, Hold::Alone).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    try_lock(file, LockMode::Exclusive).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
 fn remove_later(file: File, path: PathBuf) {
@@ -132,7 +134,7 @@ fn remove_later(file: File, path: PathBuf) {
         }
     };
     // Without a thread it is left to the next start. Nobody waits for the answer.
-    let _ = Question::ask("leftovers", wait_and_remove);
+    let _ = BackgroundTask::spawn("leftovers", wait_and_remove);
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -141,7 +143,7 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// The process that wrote a file of one of these names: `temp-PID.rdb` (a save), `temp-TIME.PID.rdb` (a transfer),
 /// `temp-rewriteaof-PID.aof` and `temp-rewriteaof-bg-PID.aof`, each with or without a number before the id.
-fn writer(name: &str) -> Option<i32> {
+fn writer_pid(name: &str) -> Option<i32> {
     // Beside a base of commands lie its sums.
     let name = name.strip_suffix(".aof.sum").map_or(name, |stem| &name[..stem.len() + ".aof".len()]);
     let (stem, kind) = name.strip_prefix("temp-")?.rsplit_once('.')?;
@@ -159,7 +161,7 @@ fn writer(name: &str) -> Option<i32> {
 
 /// Whether a server that holds no locks may be writing this: another one than Redstart. Process ids repeat, in
 /// containers even with each start.
-fn is_written_by(pid: i32) -> bool {
+fn may_be_other_server(pid: i32) -> bool {
     // Numbers below 1 mean groups of processes to kill(2), and nobody's file.
     let is_there = pid > 0 && pid as u32 != std::process::id() && kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
     // A process that tells nothing of itself may be one.
@@ -186,7 +188,7 @@ mod tests {
     const RDB: (&str, &str) = ("temp-", ".rdb");
 
     #[test]
-    fn one_server_has_the_plain_names() {
+    fn only_one_server_gets_pid_only_names() {
         let dir = temp_dir("names");
         let first = TempNames::claim(&dir, 1111);
         let second = TempNames::claim(&dir, 2222);
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn only_redis_own_names_have_a_writer() {
+    fn writer_pid_is_parsed_only_from_redis_temp_names() {
         let own = [
             "temp-123.rdb",
             "temp-1700000000.123.rdb",
@@ -209,21 +211,21 @@ mod tests {
             "temp-rewriteaof-bg-123.aof",
             "temp-rewriteaof-bg-99.123.aof.sum",
         ];
-        own.iter().for_each(|name| assert_eq!(writer(name), Some(123), "{name}"));
+        own.iter().for_each(|name| assert_eq!(writer_pid(name), Some(123), "{name}"));
         for other in ["dump.rdb", "temp-.rdb", "temp-12x.rdb", "temp-x.12.rdb", "temp-7.aof", "temp-1.tmp", "temp-"] {
-            assert_eq!(writer(other), None, "{other}");
+            assert_eq!(writer_pid(other), None, "{other}");
         }
     }
 
     #[test]
-    fn servers_are_known_by_their_name() {
+    fn is_server_checks_process_name_and_state() {
         assert!(is_server("Name:\tredis-server\nUmask:\t0022\nState:\tS (sleeping)\n"));
         assert!(!is_server("Name:\tredis-server\nUmask:\t0022\nState:\tZ (zombie)\n"));
         assert!(!is_server("Name:\tbash\nUmask:\t0022\nState:\tS (sleeping)\n"));
     }
 
     #[test]
-    fn what_a_dead_process_left_goes_and_the_rest_stays() {
+    fn clear_removes_only_leftovers_of_dead_servers() {
         let dir = temp_dir("stale");
         let dead = fork_child(|| 0).unwrap();
         wait(dead);
@@ -252,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_stays_until_its_writer_is_gone() {
+    fn locked_temp_file_is_removed_after_its_writer_exits() {
         let dir = temp_dir("held");
         let path = dir.join("temp-1.rdb");
-        let (mut made, mut tell) = report_pipe().unwrap();
+        let (mut made, mut notify) = report_pipe().unwrap();
         let writing = fork_child(|| {
             let _file = create(&path, 0o644).unwrap();
-            tell.send(&Default::default()).unwrap();
+            notify.send(&Default::default()).unwrap();
             std::thread::sleep(std::time::Duration::from_secs(60));
             0
         })

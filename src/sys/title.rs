@@ -23,7 +23,7 @@ struct Area {
 impl Area {
     /// The arguments stand here. Under an emulator (valgrind) the kernel tells where the emulator's own stand, and
     /// those are nothing that we may write over.
-    fn holds(&self, args: &[OsString]) -> bool {
+    fn starts_with_args(&self, args: &[OsString]) -> bool {
         let mut expected: Vec<u8> = Vec::new();
         for arg in args {
             expected.extend_from_slice(arg.as_bytes());
@@ -40,7 +40,7 @@ static AREA: OnceLock<Area> = OnceLock::new();
 /// Finds the place, moves the environment out of it, and answers a copy of the arguments. Call it first of all.
 pub fn init() -> Vec<OsString> {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if let (None, Some(area)) = (AREA.get(), find().filter(|area| area.holds(&args))) {
+    if let (None, Some(area)) = (AREA.get(), find().filter(|area| area.starts_with_args(&args))) {
         move_environment();
         // The place was empty a line ago and there is one thread.
         let _ = AREA.set(area);

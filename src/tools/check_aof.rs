@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use super::{LibraryCheck, reason, shown, version_line};
 use crate::aof::{self, Manifest};
 use crate::rdb;
-use crate::sys::files::folder_of;
+use crate::sys::files::parent_dir;
 use judge::Judge;
 
 const LONGEST_ANSWER: u64 = 1000;
@@ -154,7 +154,7 @@ impl Check<'_> {
 
     fn multi_part(&mut self, manifest_path: &Path) -> Result<(), Stop> {
         writeln!(self.out, "Start checking Multi Part AOF")?;
-        let (manifest, folder) = (self.manifest(manifest_path)?, folder_of(manifest_path));
+        let (manifest, folder) = (self.manifest(manifest_path)?, parent_dir(manifest_path));
         let beside = |file: &aof::File| -> PathBuf { folder.join(OsStr::from_bytes(&file.name)) };
         if let Some(base) = &manifest.base {
             let path = beside(base);
@@ -206,7 +206,7 @@ impl Check<'_> {
                 if let Some(line) = &error.line {
                     writeln!(self.out, ">>> '{}'", shown(line))?;
                 }
-                self.fail(format_args!("{}", error.what))
+                self.fail(format_args!("{}", error.message))
             }
         }
     }

@@ -18,7 +18,7 @@ use std::path::Path;
 
 use super::{LibraryCheck, shown, version_line};
 use crate::base::millis::Millis;
-use crate::rdb::{self, Checked, Checksum, Failure, Key, Note, Passed, RdbErrorKind, ReadOptions};
+use crate::rdb::{self, CheckEvent, CheckFailure, CheckNote, CheckStats, Checksum, KeyInfo, RdbErrorKind, ReadOptions};
 use crate::sys::clock;
 use loadable::LoadCheck;
 use stats::{Format, Stats};
@@ -198,7 +198,7 @@ pub(super) fn examine(
             complain(&failure, out)?;
             if extra.opcodes {
                 let bytes = failure.error.offset.saturating_sub(HEADER_BYTES);
-                centered(&format!("Processed {} valid opcodes (in {bytes} bytes)", failure.checked.items), out)?;
+                centered(&format!("Processed {} valid opcodes (in {bytes} bytes)", failure.stats.items), out)?;
                 writeln!(out, "\nTotal unprocessable opcodes: 1")?;
             }
             Ok(None)
@@ -222,9 +222,9 @@ struct Report<'o> {
 }
 
 impl Report<'_> {
-    fn take(&mut self, offset: u64, passed: Passed<'_>) {
+    fn take(&mut self, offset: u64, passed: CheckEvent<'_>) {
         let line = match passed {
-            Passed::Key(key) => {
+            CheckEvent::Key(key) => {
                 if self.extra.summary {
                     self.totals.add(&key);
                 }
@@ -233,10 +233,10 @@ impl Report<'_> {
                 }
                 self.extra.keys.then(|| key_line(&key))
             }
-            Passed::Note(note) => {
+            CheckEvent::Note(note) => {
                 match note {
-                    Note::Checksum(checksum) => self.checksum = Some(checksum),
-                    Note::SelectDb(id) => self.stats.database(id),
+                    CheckNote::Checksum(checksum) => self.checksum = Some(checksum),
+                    CheckNote::SelectDb(id) => self.stats.database(id),
                     _ => {}
                 }
                 note_line(&note).map(|text| format!("[offset {offset}] {text}"))
@@ -248,29 +248,31 @@ impl Report<'_> {
     }
 }
 
-fn note_line(note: &Note) -> Option<String> {
+fn note_line(note: &CheckNote) -> Option<String> {
     Some(match note {
-        Note::Aux { name, value } => format!("AUX FIELD {} = '{}'", shown(name), shown(value)),
-        Note::SelectDb(id) => format!("Selecting DB ID {id}"),
-        Note::ModuleAux { module, .. } => format!("MODULE AUX for: {}", shown(module)),
-        Note::EmptyKey { key } => format!("Key '{}' has no elements: it is not loaded", shown(key)),
-        Note::Checksum(Checksum::Verified) => "Checksum OK".to_owned(),
-        Note::Checksum(Checksum::NotWritten) => {
+        CheckNote::Aux { name, value } => format!("AUX FIELD {} = '{}'", shown(name), shown(value)),
+        CheckNote::SelectDb(id) => format!("Selecting DB ID {id}"),
+        CheckNote::ModuleAux { module, .. } => format!("MODULE AUX for: {}", shown(module)),
+        CheckNote::EmptyKey { key } => format!("Key '{}' has no elements: it is not loaded", shown(key)),
+        CheckNote::Checksum(Checksum::Verified) => "Checksum OK".to_owned(),
+        CheckNote::Checksum(Checksum::NotWritten) => {
             "RDB file was saved with checksum disabled: no check performed.".to_owned()
         }
-        Note::Checksum(Checksum::NotCompared | Checksum::NotInThisVersion) | Note::Function(_) => return None,
+        CheckNote::Checksum(Checksum::NotCompared | Checksum::NotInThisVersion) | CheckNote::Function(_) => {
+            return None;
+        }
     })
 }
 
 /// The key comes last, since it may hold anything.
-fn key_line(key: &Key<'_>) -> String {
+fn key_line(key: &KeyInfo<'_>) -> String {
     let expire = key.expire.map_or("none".to_owned(), |at| at.0.to_string());
     format!(
         "[key] db={} offset={} bytes={} type={} stored={} elements={} expire={expire} key={}",
         key.db,
         key.offset,
         key.bytes,
-        key.of,
+        key.type_name,
         stored(key.code),
         key.elements,
         shown(key.name)
@@ -281,14 +283,14 @@ fn stored(code: u8) -> &'static str {
     rdb::type_name(code).unwrap_or("unknown")
 }
 
-fn generic_info(checked: &Checked, keys: u64, out: &mut dyn Write) -> io::Result<()> {
+fn generic_info(checked: &CheckStats, keys: u64, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "[info] {keys} keys read")?;
     writeln!(out, "[info] {} expires", checked.expires)?;
     writeln!(out, "[info] {} already expired", checked.already_expired)
 }
 
 /// What is wrong, in the frame and, where it had words for it, in the words of redis-check-rdb.
-fn complain(failure: &Failure, out: &mut dyn Write) -> io::Result<()> {
+fn complain(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> {
     let kind = &failure.error.kind;
     let known = match kind {
         RdbErrorKind::BadSignature(_) => Some("Wrong signature trying to load DB from file".to_owned()),
@@ -300,7 +302,7 @@ fn complain(failure: &Failure, out: &mut dyn Write) -> io::Result<()> {
     };
     writeln!(out, "--- RDB ERROR DETECTED ---")?;
     writeln!(out, "[offset {}] {}", failure.error.offset, known.clone().unwrap_or_else(|| kind.to_string()))?;
-    writeln!(out, "[additional info] While doing: {}", failure.doing.name())?;
+    writeln!(out, "[additional info] While doing: {}", failure.phase.name())?;
     if let Some(key) = &failure.key {
         writeln!(out, "[additional info] Reading key '{}'", shown(key))?;
     }
@@ -311,7 +313,7 @@ fn complain(failure: &Failure, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "[additional info] Which means: {kind}")?;
     }
     // The damaged key has been read too.
-    generic_info(&failure.checked, failure.checked.keys + u64::from(failure.key.is_some()), out)
+    generic_info(&failure.stats, failure.stats.keys + u64::from(failure.key.is_some()), out)
 }
 
 /// One type, or one database.
@@ -331,14 +333,14 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, key: &Key<'_>) {
-        self.types.entry(key.of).or_default().add(key);
+    fn add(&mut self, key: &KeyInfo<'_>) {
+        self.types.entry(key.type_name).or_default().add(key);
         self.databases.entry(key.db).or_default().add(key);
     }
 }
 
 impl Total {
-    fn add(&mut self, key: &Key<'_>) {
+    fn add(&mut self, key: &KeyInfo<'_>) {
         self.keys += 1;
         self.expires += u64::from(key.expire.is_some());
         self.elements += key.elements;
@@ -351,7 +353,7 @@ impl Total {
     }
 }
 
-fn summary(checked: &Checked, totals: &Totals, size: Option<u64>, out: &mut dyn Write) -> io::Result<()> {
+fn summary(checked: &CheckStats, totals: &Totals, size: Option<u64>, out: &mut dyn Write) -> io::Result<()> {
     for (id, total) in &totals.databases {
         let Total { keys, expires, bytes, .. } = total;
         writeln!(out, "[summary] DB {id}: {keys} keys, {expires} expires, {bytes} bytes")?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use redstart::aof::sums::{Chain, HEADER};
+use redstart::aof::checksum::{HEADER, RunningChecksum};
 use redstart::base::rng::Rng;
 
 use crate::bench::{CHECK_AOF, CHECK_DUMP, Folder, Said, command, commands, snapshot};
@@ -80,7 +80,7 @@ fn what_the_tool_calls_good_the_server_loads_and_nothing_else() {
 fn a_file_that_the_server_refuses_for_its_checksums_is_mended_and_loads() {
     let mut bytes = increment();
     let folder = data(b"", &bytes);
-    let mut chain = Chain::new();
+    let mut chain = RunningChecksum::new();
     let mut records = HEADER.to_vec();
     let half = bytes.windows(4).position(|w| w == b"#TS:").unwrap();
     for group in [&bytes[..half], &bytes[half..]] {

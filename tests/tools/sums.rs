@@ -1,12 +1,13 @@
 //! redis-check-aof and the checksums beside a file.
 
-use redstart::aof::sums::{Chain, HEADER};
+use redstart::aof::checksum::{HEADER, RunningChecksum};
 
 use crate::bench::{CHECK_AOF, Folder, command};
 
 /// A file of three groups of two commands, sealed.
 fn sealed() -> (Folder, Vec<u8>, Vec<usize>) {
-    let (mut bytes, mut records, mut chain, mut ends) = (Vec::new(), HEADER.to_vec(), Chain::new(), Vec::new());
+    let (mut bytes, mut records, mut chain, mut ends) =
+        (Vec::new(), HEADER.to_vec(), RunningChecksum::new(), Vec::new());
     for n in 0..3 {
         let group =
             [command(&["set", &format!("key:{n}"), "value"]), command(&["incr", &format!("count:{n}")])].concat();

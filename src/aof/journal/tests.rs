@@ -16,18 +16,18 @@ const NAME: &str = "a.aof";
 const MANIFEST: &[u8] = b"manifest";
 
 #[derive(Clone, Debug, Default)]
-struct Content {
+struct SimFile {
     bytes: Vec<u8>,
     synced: usize,
     /// A sync has failed: what lies between may be lost for good.
-    holed: bool,
+    has_hole: bool,
 }
 
 /// A folder's names, each for a file's number.
 type Names = BTreeMap<Vec<u8>, usize>;
 
 #[derive(Clone, Debug, Default)]
-struct Place {
+struct SimDir {
     names: Names,
     /// As they were when the folder was synced last.
     synced: Names,
@@ -35,32 +35,32 @@ struct Place {
 
 #[derive(Clone, Debug)]
 struct Disk {
-    files: Vec<Content>,
-    places: [Place; 2],
+    files: Vec<SimFile>,
+    dirs: [SimDir; 2],
     /// The folder in use, and the one before it, which is the one to start from until this one is synced.
-    at: usize,
-    left: Option<usize>,
+    current_dir: usize,
+    previous_dir: Option<usize>,
     /// Files that grow no more, to be synced in this order.
-    closing: Vec<(usize, Point)>,
+    closing: Vec<(usize, AofOffset)>,
     /// Where the child's base is, until it has a name.
     base: Option<usize>,
     /// Of 100 attempts, so many fail.
-    fails: u64,
+    failure_percent: u64,
     rng: Rng,
 }
 
 impl Disk {
     fn attempt(&mut self) -> io::Result<()> {
-        if self.rng.below(100) < self.fails { Err(io::Error::other("the disk refuses")) } else { Ok(()) }
+        if self.rng.below(100) < self.failure_percent { Err(io::Error::other("the disk refuses")) } else { Ok(()) }
     }
 
     fn add(&mut self, bytes: Vec<u8>) -> usize {
-        self.files.push(Content { synced: bytes.len(), bytes, holed: false });
+        self.files.push(SimFile { synced: bytes.len(), bytes, has_hole: false });
         self.files.len() - 1
     }
 
     fn names(&mut self) -> &mut Names {
-        &mut self.places[self.at].names
+        &mut self.dirs[self.current_dir].names
     }
 
     /// Appends, or a part of it: what cannot be taken back stays.
@@ -78,45 +78,45 @@ impl Disk {
         let attempt = self.attempt();
         let content = &mut self.files[file];
         match attempt {
-            Ok(()) if !content.holed => content.synced = content.bytes.len(),
+            Ok(()) if !content.has_hole => content.synced = content.bytes.len(),
             Ok(()) => {}
-            Err(_) => content.holed |= content.synced < content.bytes.len(),
+            Err(_) => content.has_hole |= content.synced < content.bytes.len(),
         }
         attempt
     }
 
     /// What a start finds. Without power only what was synced is sure; of the rest the disk got the beginning, in the
     /// order in which it was written. `false`: a sync has failed, and something may be missing in between.
-    fn after(&self, power_fails: bool, rng: &mut Rng) -> (Vec<Change>, bool) {
-        let place = &self.places[self.left.filter(|_| power_fails).unwrap_or(self.at)];
-        let names = if power_fails && rng.below(2) == 0 { &place.synced } else { &place.names };
+    fn recover(&self, power_fails: bool, rng: &mut Rng) -> (Vec<Change>, bool) {
+        let dir = &self.dirs[self.previous_dir.filter(|_| power_fails).unwrap_or(self.current_dir)];
+        let names = if power_fails && rng.below(2) == 0 { &dir.synced } else { &dir.names };
         let Some(&manifest) = names.get(MANIFEST) else { return (Vec::new(), true) };
         let manifest = Manifest::parse(&self.files[manifest].bytes).expect("a whole manifest");
         let mut parts = Vec::new();
-        let (mut cut, mut sound) = (false, true);
+        let (mut cut, mut intact) = (false, true);
         for file in manifest.to_load() {
             let number = names.get(&file.name).unwrap_or_else(|| panic!("{} is missing", file.name.escape_ascii()));
-            let Content { bytes, synced, holed } = &self.files[*number];
+            let SimFile { bytes, synced, has_hole } = &self.files[*number];
             let kept = match power_fails {
                 true if cut => *synced,
                 true => synced + rng.index(bytes.len() - synced + 1),
                 false => bytes.len(),
             };
             cut |= kept < bytes.len();
-            sound &= !power_fails || !holed;
+            intact &= !power_fails || !has_hole;
             parts.push((file.kind, &bytes[..kept]));
         }
         let mut changes = Vec::new();
         for (i, (kind, bytes)) in parts.iter().enumerate() {
             let whole = read(bytes, &mut changes);
             let is_last = parts[i + 1..].iter().all(|(_, later)| later.is_empty());
-            assert!(!sound || whole || is_last && *kind == FileKind::Incr, "torn in the middle: {manifest:?}");
+            assert!(!intact || whole || is_last && *kind == FileKind::Incr, "torn in the middle: {manifest:?}");
         }
-        (changes, sound)
+        (changes, intact)
     }
 }
 
-impl Folder for Disk {
+impl AofDir for Disk {
     type File = usize;
 
     fn create(&mut self, name: &[u8]) -> io::Result<usize> {
@@ -134,7 +134,7 @@ impl Folder for Disk {
         Ok(())
     }
 
-    fn bring(&mut self, file: &mut usize, name: &[u8]) -> io::Result<usize> {
+    fn link_or_copy(&mut self, file: &mut usize, name: &[u8]) -> io::Result<usize> {
         self.attempt()?;
         // As to another file system: a copy.
         let copy = self.add(self.files[*file].bytes.clone());
@@ -142,34 +142,34 @@ impl Folder for Disk {
         Ok(copy)
     }
 
-    fn name_base(&mut self, name: &[u8]) -> io::Result<()> {
+    fn rename_base(&mut self, name: &[u8]) -> io::Result<()> {
         self.attempt()?;
         let base = self.base.take().expect("the child has written one");
         self.names().insert(name.to_vec(), base);
         Ok(())
     }
 
-    fn put_manifest(&mut self, manifest: &Manifest) -> io::Result<()> {
+    fn write_manifest(&mut self, manifest: &Manifest) -> io::Result<()> {
         self.attempt()?;
         let file = self.add(manifest.to_text());
         self.names().insert(MANIFEST.to_vec(), file);
         Ok(())
     }
 
-    fn sync_names(&mut self) -> io::Result<()> {
+    fn sync_dir(&mut self) -> io::Result<()> {
         self.attempt()?;
-        self.places[self.at].synced = self.places[self.at].names.clone();
-        self.left = None;
+        self.dirs[self.current_dir].synced = self.dirs[self.current_dir].names.clone();
+        self.previous_dir = None;
         Ok(())
     }
 
-    fn close(&mut self, file: usize, upto: Point) {
+    fn close(&mut self, file: usize, upto: AofOffset) {
         self.closing.push((file, upto));
     }
 
     fn discard(&mut self, file: usize) {
-        for place in &mut self.places {
-            place.names.retain(|_, known| *known != file);
+        for dir in &mut self.dirs {
+            dir.names.retain(|_, known| *known != file);
         }
     }
 }
@@ -193,46 +193,46 @@ fn read(mut bytes: &[u8], changes: &mut Vec<Change>) -> bool {
     }
 }
 
-struct World {
+struct Simulation {
     journal: Journal<usize>,
     disk: Disk,
     /// What is in memory, and for each change the point that its client waits for.
     memory: Vec<Change>,
-    points: Vec<Point>,
+    offsets: Vec<AofOffset>,
     selected: Option<u8>,
     /// The child: so many changes are in its base, which is for this folder.
     child: Option<usize>,
     /// Where `dir` says that the files are.
-    wanted: usize,
+    configured_dir: usize,
     /// So many changes were acknowledged, and so many are said to be on disk.
     acknowledged: usize,
-    held: usize,
+    durable: usize,
     rng: Rng,
 }
 
-impl World {
-    fn new(seed: u64) -> World {
+impl Simulation {
+    fn new(seed: u64) -> Simulation {
         let mut rng = Rng::new(seed);
         let disk = Disk {
             files: Vec::new(),
-            places: Default::default(),
-            at: 0,
-            left: None,
+            dirs: Default::default(),
+            current_dir: 0,
+            previous_dir: None,
             closing: Vec::new(),
             base: None,
-            fails: 0,
+            failure_percent: 0,
             rng: Rng::new(rng.next_u64()),
         };
-        World {
+        Simulation {
             journal: Journal::default(),
             disk,
             memory: Vec::new(),
-            points: Vec::new(),
+            offsets: Vec::new(),
             selected: None,
             child: None,
-            wanted: 0,
+            configured_dir: 0,
             acknowledged: 0,
-            held: 0,
+            durable: 0,
             rng,
         }
     }
@@ -240,12 +240,12 @@ impl World {
     fn change(&mut self) {
         let change = (self.rng.below(3) as u8, self.memory.len() as u16);
         self.memory.push(change);
-        if self.journal.growing().is_some() {
-            if self.journal.takes_new_reader() {
+        if self.journal.current_incr().is_some() {
+            if self.journal.take_needs_select() {
                 self.selected = None;
             }
             let selected = &mut self.selected;
-            self.journal.take_in(|buffer| {
+            self.journal.append(|buffer| {
                 if selected.replace(change.0) != Some(change.0) {
                     buffer.extend([b's', change.0]);
                 }
@@ -253,26 +253,26 @@ impl World {
                 buffer.extend(change.1.to_le_bytes());
             });
         }
-        self.points.push(self.journal.here());
+        self.offsets.push(self.journal.end_offset());
     }
 
     /// What is to be written is, unless the disk refuses. Then replies leave.
     fn flush(&mut self) {
-        if self.journal.owes_names() && self.disk.sync_names().is_ok() {
-            self.journal.names_synced(&mut self.disk);
+        if self.journal.needs_dir_sync() && self.disk.sync_dir().is_ok() {
+            self.journal.on_dir_synced(&mut self.disk);
         }
-        if let Some((file, bytes)) = self.journal.rest() {
+        if let Some((file, bytes)) = self.journal.previous_tail() {
             let whole = bytes.len();
             let written = self.disk.append(*file, bytes);
-            self.journal.rest_written(written, &mut self.disk);
+            self.journal.on_previous_tail_written(written, &mut self.disk);
             if written < whole {
                 return;
             }
         }
-        let Some(&file) = self.journal.growing() else { return };
+        let Some(&file) = self.journal.current_incr() else { return };
         let bytes = self.journal.take_buffer(Vec::new());
         let written = self.disk.append(file, &bytes);
-        self.journal.appended(&bytes, written);
+        self.journal.on_appended(&bytes, written);
         if written == bytes.len() && self.journal.state() == State::On {
             self.acknowledged = self.memory.len();
         }
@@ -283,12 +283,12 @@ impl World {
         while !self.disk.closing.is_empty() {
             self.sync_closed();
         }
-        let Some(&file) = self.journal.growing() else { return };
-        let upto = self.journal.written();
+        let Some(&file) = self.journal.current_incr() else { return };
+        let upto = self.journal.written_offset();
         match self.disk.sync(file) {
-            Ok(()) if !self.journal.has_rest() => self.journal.synced(upto),
+            Ok(()) if !self.journal.has_previous_tail() => self.journal.on_synced(upto),
             Ok(()) => {}
-            Err(_) => drop(self.journal.refused(upto)),
+            Err(_) => drop(self.journal.on_sync_failed(upto)),
         }
     }
 
@@ -298,8 +298,8 @@ impl World {
         }
         let (file, upto) = self.disk.closing.remove(0);
         match self.disk.sync(file) {
-            Ok(()) => self.journal.synced_elsewhere(upto),
-            Err(_) => drop(self.journal.refused(upto)),
+            Ok(()) => self.journal.on_background_synced(upto),
+            Err(_) => drop(self.journal.on_sync_failed(upto)),
         }
     }
 
@@ -316,7 +316,7 @@ impl World {
     fn end_rewrite(&mut self) {
         let Some(changes) = self.child.take() else { return };
         if self.disk.attempt().is_err() {
-            return self.journal.give_up_rewrite(&mut self.disk);
+            return self.journal.abort_rewrite(&mut self.disk);
         }
         let mut bytes = Vec::new();
         for (db, number) in &self.memory[..changes] {
@@ -324,17 +324,17 @@ impl World {
             bytes.extend(number.to_le_bytes());
         }
         self.disk.base = Some(self.disk.add(bytes));
-        let before = self.disk.at;
-        let moves = before != self.wanted && self.journal.state() != State::Off;
-        self.disk.at = if moves { self.wanted } else { before };
+        let before = self.disk.current_dir;
+        let moves = before != self.configured_dir && self.journal.state() != State::Off;
+        self.disk.current_dir = if moves { self.configured_dir } else { before };
         let finished = self.journal.finish_rewrite((NAME, false, moves), &mut self.disk);
         if !matches!(finished, Ok(true)) {
-            self.disk.at = before;
-        } else if moves && self.journal.owes_names() {
-            self.disk.left = Some(before);
+            self.disk.current_dir = before;
+        } else if moves && self.journal.needs_dir_sync() {
+            self.disk.previous_dir = Some(before);
         }
         if finished.is_err() {
-            self.journal.give_up_rewrite(&mut self.disk);
+            self.journal.abort_rewrite(&mut self.disk);
         }
     }
 
@@ -357,7 +357,7 @@ impl World {
             80..86 => self.begin_rewrite(),
             86..92 => self.end_rewrite(),
             92..94 => self.switch(),
-            94 => self.wanted = 1 - self.wanted,
+            94 => self.configured_dir = 1 - self.configured_dir,
             95 => {
                 if let Ok(history) = self.journal.take_history(&mut self.disk) {
                     history.iter().for_each(|file| {
@@ -365,56 +365,59 @@ impl World {
                     });
                 }
             }
-            _ => self.disk.fails = [0, 0, 0, 20, 60][self.rng.index(5)],
+            _ => self.disk.failure_percent = [0, 0, 0, 20, 60][self.rng.index(5)],
         }
-        let held = self.points.iter().take_while(|point| self.journal.holds(**point)).count();
-        self.held = self.held.max(held);
+        let durable = self.offsets.iter().take_while(|offset| self.journal.is_durable(**offset)).count();
+        self.durable = self.durable.max(durable);
     }
 
     /// What a start finds is the history up to some point, and not less than was promised.
     fn check(&mut self, seed: u64, step: usize) {
-        for (power_fails, promised) in [(false, self.acknowledged), (true, self.held)] {
-            let (found, sound) = self.disk.after(power_fails, &mut self.rng);
-            let place = format!("seed {seed}, step {step}, power fails: {power_fails}");
-            assert!(found.len() >= promised, "{place}: {} of {promised} changes are there", found.len());
-            let sure = if sound { found.len() } else { promised };
-            assert!(sure <= self.memory.len() && found[..sure] == self.memory[..sure], "{place}: {found:?}");
+        for (power_fails, guaranteed) in [(false, self.acknowledged), (true, self.durable)] {
+            let (found, intact) = self.disk.recover(power_fails, &mut self.rng);
+            let context = format!("seed {seed}, step {step}, power fails: {power_fails}");
+            assert!(found.len() >= guaranteed, "{context}: {} of {guaranteed} changes are there", found.len());
+            let sure = if intact { found.len() } else { guaranteed };
+            assert!(sure <= self.memory.len() && found[..sure] == self.memory[..sure], "{context}: {found:?}");
         }
     }
 }
 
 #[test]
-fn whatever_happens_a_start_has_what_was_acknowledged() {
-    let worlds = std::env::var("REDSTART_JOURNAL_WORLDS").map_or(500, |text| text.parse().expect("a number"));
-    let (mut acknowledged, mut held) = (0, 0);
-    for seed in 0..worlds {
-        let mut world = World::new(seed);
-        let file = world.disk.create(b"first").unwrap();
+fn journal_recovers_acknowledged_changes_under_random_faults() {
+    let seeds = std::env::var("REDSTART_JOURNAL_WORLDS").map_or(500, |text| text.parse().expect("a number"));
+    let (mut acknowledged, mut durable) = (0, 0);
+    for seed in 0..seeds {
+        let mut sim = Simulation::new(seed);
+        let file = sim.disk.create(b"first").unwrap();
         let mut manifest = Manifest::default();
         let name = manifest.new_incr(NAME).name.clone();
-        world.disk.names().insert(name, file);
-        world.journal.open(manifest, file, &mut world.disk).unwrap();
+        sim.disk.names().insert(name, file);
+        sim.journal.open(manifest, file, &mut sim.disk).unwrap();
         for step in 0..200 {
-            world.step();
-            world.check(seed, step);
+            sim.step();
+            sim.check(seed, step);
         }
         // When the disk works again everything comes in order by itself.
-        world.disk.fails = 0;
-        if world.journal.state() == State::Off {
-            world.switch();
+        sim.disk.failure_percent = 0;
+        if sim.journal.state() == State::Off {
+            sim.switch();
         }
-        world.end_rewrite();
-        world.begin_rewrite();
-        world.end_rewrite();
-        world.flush();
-        world.sync();
-        world.change();
-        world.flush();
-        world.sync();
-        acknowledged += world.acknowledged;
-        held += world.held;
-        assert!(world.journal.holds(world.journal.here()), "seed {seed}: {:?}", world.journal);
-        world.check(seed, 200);
+        sim.end_rewrite();
+        sim.begin_rewrite();
+        sim.end_rewrite();
+        sim.flush();
+        sim.sync();
+        sim.change();
+        sim.flush();
+        sim.sync();
+        acknowledged += sim.acknowledged;
+        durable += sim.durable;
+        assert!(sim.journal.is_durable(sim.journal.end_offset()), "seed {seed}: {:?}", sim.journal);
+        sim.check(seed, 200);
     }
-    assert!(held > 40 * worlds as usize && acknowledged > held, "{held} of {acknowledged}: too little was promised");
+    assert!(
+        durable > 40 * seeds as usize && acknowledged > durable,
+        "{durable} of {acknowledged}: too little was promised"
+    );
 }

@@ -13,12 +13,12 @@ fn text(manifest: &Manifest) -> String {
     String::from_utf8(manifest.to_text()).unwrap()
 }
 
-fn what(text: &[u8]) -> &'static str {
-    Manifest::parse(text).unwrap_err().what
+fn error_message(text: &[u8]) -> &'static str {
+    Manifest::parse(text).unwrap_err().message
 }
 
 #[test]
-fn a_text_comes_back() {
+fn manifest_round_trips() {
     let manifest = Manifest::parse(FULL).unwrap();
     assert_eq!(manifest.to_text(), FULL);
     assert_eq!(manifest.base.as_ref().map(|f| f.seq), Some(2));
@@ -29,7 +29,7 @@ fn a_text_comes_back() {
 }
 
 #[test]
-fn comments_case_order_blanks_and_unknown_words() {
+fn parse_ignores_comments_case_order_whitespace_and_unknown_keys() {
     let written = b"# a comment\n \t TYPE i FILE a.1.incr.aof color red Seq +1x \r\n#\n";
     let manifest = Manifest::parse(written).unwrap();
     assert_eq!(text(&manifest), "file a.1.incr.aof seq 1 type i\n");
@@ -41,8 +41,8 @@ fn comments_case_order_blanks_and_unknown_words() {
 }
 
 #[test]
-fn each_way_to_be_wrong_has_the_words_of_the_reference() {
-    assert_eq!(what(b""), "Found an empty AOF manifest");
+fn parse_errors_match_redis_messages() {
+    assert_eq!(error_message(b""), "Found an empty AOF manifest");
     for invalid in [
         &b"\n"[..],
         b"  \t\r\n",
@@ -56,20 +56,20 @@ fn each_way_to_be_wrong_has_the_words_of_the_reference() {
         b"name a seq 1 type b\n",
         b"seq 1 seq 1 type b\n",
     ] {
-        assert_eq!(what(invalid), "Invalid AOF manifest file format", "{}", invalid.escape_ascii());
+        assert_eq!(error_message(invalid), "Invalid AOF manifest file format", "{}", invalid.escape_ascii());
     }
-    assert_eq!(what(b"file a/b seq 1 type b\n"), "File can't be a path, just a filename");
-    assert_eq!(what(b"file \"a\\\\b\" seq 1 type b\n"), "File can't be a path, just a filename");
-    assert_eq!(what(b"file a seq 1 type x\n"), "Unknown AOF file type");
-    assert_eq!(what(b"file a seq 1 type b\nfile b seq 2 type b\n"), "Found duplicate base file information");
+    assert_eq!(error_message(b"file a/b seq 1 type b\n"), "File can't be a path, just a filename");
+    assert_eq!(error_message(b"file \"a\\\\b\" seq 1 type b\n"), "File can't be a path, just a filename");
+    assert_eq!(error_message(b"file a seq 1 type x\n"), "Unknown AOF file type");
+    assert_eq!(error_message(b"file a seq 1 type b\nfile b seq 2 type b\n"), "Found duplicate base file information");
     for seqs in [("1", "1"), ("2", "1"), ("-1", "1"), ("9223372036854775807", "99999999999999999999")] {
         let lines = format!("file a seq {} type i\nfile b seq {} type i\n", seqs.0, seqs.1);
-        assert_eq!(what(lines.as_bytes()), "Found a non-monotonic sequence number", "{lines}");
+        assert_eq!(error_message(lines.as_bytes()), "Found a non-monotonic sequence number", "{lines}");
     }
 }
 
 #[test]
-fn an_error_shows_its_line_where_the_reference_does() {
+fn parse_error_includes_line_when_redis_does() {
     let error = Manifest::parse(b"# c\nfile a seq 1 type b\n  file b seq 2 type q \r\n").unwrap_err();
     assert_eq!((error.line_number, error.line.as_deref()), (3, Some(&b"file b seq 2 type q"[..])));
     let error = Manifest::parse(b"file a seq 1 type b").unwrap_err();
@@ -77,19 +77,19 @@ fn an_error_shows_its_line_where_the_reference_does() {
 }
 
 #[test]
-fn lines_end_at_1024_bytes() {
+fn lines_are_limited_to_1024_bytes() {
     let line = |len: usize| {
         let tail = " seq 1 type b\n";
         format!("file {}{tail}", "n".repeat(len - 5 - tail.len())).into_bytes()
     };
     assert!(Manifest::parse(&line(1024)).is_ok());
     let long = "The AOF manifest file contains too long line";
-    assert_eq!(what(&line(1025)), long);
-    assert_eq!(what(b"file a seq 1 type b"), long);
-    assert_eq!(what(b"file a\0 seq 1 type b\n"), long);
+    assert_eq!(error_message(&line(1025)), long);
+    assert_eq!(error_message(b"file a seq 1 type b"), long);
+    assert_eq!(error_message(b"file a\0 seq 1 type b\n"), long);
     // What is too long for a comment is a line of its own.
     let comment = |tail: &str| format!("#{}{tail}", "c".repeat(1023)).into_bytes();
-    assert_eq!(what(&comment("\n")), "Invalid AOF manifest file format");
+    assert_eq!(error_message(&comment("\n")), "Invalid AOF manifest file format");
     assert_eq!(text(&Manifest::parse(&comment("file a seq 1 type b\n")).unwrap()), "file a seq 1 type b\n");
 }
 
@@ -112,7 +112,7 @@ fn names_with_special_characters_are_quoted() {
 
 /// The steps of a server that starts empty, is rewritten twice and switched off in between.
 #[test]
-fn the_steps_of_a_rewrite() {
+fn rewrite_marks_old_files_as_history() {
     let mut manifest = Manifest::default();
     assert!(manifest.is_empty());
     assert_eq!(manifest.new_base("a.aof", true).name, b"a.aof.1.base.rdb");
@@ -137,7 +137,7 @@ file a.aof.3.incr.aof seq 3 type i
 }
 
 #[test]
-fn a_single_file_becomes_the_base() {
+fn single_file_aof_becomes_the_base() {
     let mut manifest = Manifest::default();
     manifest.adopt_single_file("appendonly.aof");
     assert_eq!(text(&manifest), "file appendonly.aof seq 1 type b\n");
@@ -147,7 +147,7 @@ fn a_single_file_becomes_the_base() {
 }
 
 #[test]
-fn a_new_name_is_never_one_that_waits_for_its_deletion() {
+fn new_names_do_not_collide_with_history_files() {
     let history = b"file a.1.incr.aof seq 1 type h\nfile a.1.base.rdb seq 1 type h\n";
     let mut manifest = Manifest::parse(history).unwrap();
     assert_eq!(manifest.new_incr("a").name, b"a.2.incr.aof");
@@ -155,7 +155,7 @@ fn a_new_name_is_never_one_that_waits_for_its_deletion() {
 }
 
 #[test]
-fn the_names_beside_it() {
+fn manifest_and_temp_file_names() {
     assert_eq!(manifest_name("a.aof"), "a.aof.manifest");
     assert_eq!(temp_manifest_name("a.aof"), "temp-a.aof.manifest");
     assert_eq!(temp_incr_name("a.aof"), "temp-a.aof.incr");
@@ -163,7 +163,7 @@ fn the_names_beside_it() {
 }
 
 #[test]
-fn names_that_leave_no_doubt_are_a_manifest() {
+fn from_names_rebuilds_manifest_only_if_unambiguous() {
     let of = |names: &[&str]| Manifest::from_names("a.aof", names.iter().map(|name| name.as_bytes()));
     let clear =
         of(&["a.aof.3.incr.aof", "a.aof.3.incr.aof.sum", "b.aof.1.base.rdb", "a.aof.2.base.rdb", "a.aof.2.incr.aof"]);
@@ -178,26 +178,26 @@ file a.aof.3.incr.aof seq 3 type i
         "file a.aof seq 1 type b\nfile a.aof.1.incr.aof seq 1 type i\n"
     );
     assert_eq!(of(&["temp-a.aof.incr", "a.aof.manifest", "a.aof.x.incr.aof"]), Ok(Manifest::default()));
-    for doubtful in [
+    for ambiguous in [
         &["a.aof.1.base.rdb", "a.aof.2.base.rdb", "a.aof.2.incr.aof"][..],
         &["a.aof.1.base.rdb", "a.aof.1.incr.aof", "a.aof.3.incr.aof"],
         &["a.aof.1.incr.aof"],
     ] {
-        let mut numbers = of(doubtful).unwrap_err();
+        let mut numbers = of(ambiguous).unwrap_err();
         assert!(numbers.is_empty());
         let next = [numbers.new_base("a.aof", true).name.clone(), numbers.new_incr("a.aof").name.clone()];
-        assert!(next.iter().all(|name| !doubtful.contains(&std::str::from_utf8(name).unwrap())), "{doubtful:?}");
+        assert!(next.iter().all(|name| !ambiguous.contains(&std::str::from_utf8(name).unwrap())), "{ambiguous:?}");
     }
 }
 
 #[test]
-fn a_manifest_may_name_nothing() {
+fn manifest_without_files_round_trips() {
     let text = Manifest::default().to_text();
     assert_eq!(Manifest::parse(&text), Ok(Manifest::default()));
 }
 
 #[test]
-fn a_newer_snapshot_is_named_in_a_comment_until_there_is_a_new_base() {
+fn snapshot_fingerprint_is_kept_in_comment_until_new_base() {
     let mut manifest = Manifest::default();
     manifest.new_base("a", true);
     manifest.newer_snapshot = Some(0xab);

@@ -1,15 +1,15 @@
 //! Commands with their offsets, files cut at every byte, and bytes that are wrong.
 
-use super::super::sums::{self, Chain, Sealed, Sums};
+use super::super::checksum::{self, Checksums, Coverage, RunningChecksum};
 use super::*;
 
 /// Gives out at most `piece` bytes at a time.
-struct Slowly<'a> {
+struct ShortReader<'a> {
     bytes: &'a [u8],
     piece: usize,
 }
 
-impl Read for Slowly<'_> {
+impl Read for ShortReader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let n = self.piece.min(buf.len());
         self.bytes.read(&mut buf[..n])
@@ -18,39 +18,39 @@ impl Read for Slowly<'_> {
 
 /// A file, read: its commands as (start, end, words), its annotations, and how it ended.
 #[derive(Default)]
-struct Seen {
+struct Parsed {
     commands: Vec<(u64, u64, Vec<Vec<u8>>)>,
     annotations: Vec<(u64, Vec<u8>)>,
     error: Option<ReadError>,
-    sealed: Option<Sealed>,
+    coverage: Option<Coverage>,
 }
 
-fn read(mut reader: Reader<impl Read>) -> Seen {
-    let mut seen = Seen::default();
+fn read(mut reader: Reader<impl Read>) -> Parsed {
+    let mut parsed = Parsed::default();
     loop {
         match reader.next() {
             Ok(Chunk::Commands(commands)) => {
                 assert!(!commands.is_empty() && commands.len() <= 32);
                 for i in 0..commands.len() {
                     let words = commands.spans(i).iter().map(|span| span.of(commands.buf()).to_vec()).collect();
-                    seen.commands.push((commands.start(i), commands.end(i), words));
+                    parsed.commands.push((commands.start(i), commands.end(i), words));
                 }
             }
-            Ok(Chunk::Annotation(annotation)) => seen.annotations.push((annotation.offset, annotation.line.to_vec())),
+            Ok(Chunk::Annotation(annotation)) => parsed.annotations.push((annotation.offset, annotation.line.to_vec())),
             Ok(Chunk::End) => break,
             Err(error) => {
                 let again = reader.next().err().map(|again| again.to_string());
                 assert_eq!(again, Some(error.to_string()), "an error stays");
-                seen.error = Some(error);
+                parsed.error = Some(error);
                 break;
             }
         }
     }
-    seen.sealed = reader.verifier().map(|v| v.sealed());
-    seen
+    parsed.coverage = reader.verifier().map(|v| v.coverage());
+    parsed
 }
 
-fn read_bytes(bytes: &[u8]) -> Seen {
+fn read_bytes(bytes: &[u8]) -> Parsed {
     read(Reader::new(bytes, 0))
 }
 
@@ -89,11 +89,11 @@ fn sample() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn commands_and_annotations_have_their_offsets() {
+fn reader_reports_offsets_of_commands_and_annotations() {
     let parts = sample();
     let (bytes, starts) = file(&parts);
     for piece in [1, 7, bytes.len()] {
-        let mut reader = Reader::new(Slowly { bytes: &bytes, piece }, 1000);
+        let mut reader = Reader::new(ShortReader { bytes: &bytes, piece }, 1000);
         let mut at = 0;
         while at < parts.len() {
             let is_annotation = parts[at][0] == b'#';
@@ -124,14 +124,14 @@ fn commands_and_annotations_have_their_offsets() {
 
 /// Every cut is a truncation at the last part that is whole, and all before it is given out.
 #[test]
-fn a_file_cut_at_every_byte() {
+fn reader_detects_truncation_at_every_byte() {
     let parts = sample();
     let (bytes, starts) = file(&parts);
     for cut in 0..=bytes.len() {
-        let seen = read(Reader::new(Slowly { bytes: &bytes[..cut], piece: 50 }, 0));
+        let parsed = read(Reader::new(ShortReader { bytes: &bytes[..cut], piece: 50 }, 0));
         let whole = starts.iter().rposition(|start| *start <= cut as u64).unwrap();
-        assert_eq!(seen.commands.len() + seen.annotations.len(), whole, "{cut}");
-        match seen.error {
+        assert_eq!(parsed.commands.len() + parsed.annotations.len(), whole, "{cut}");
+        match parsed.error {
             None => assert_eq!(starts[whole], cut as u64),
             Some(ReadError::Truncated(fault)) => {
                 assert_eq!(fault.offset, starts[whole], "{cut}");
@@ -144,7 +144,7 @@ fn a_file_cut_at_every_byte() {
 }
 
 #[test]
-fn what_is_wrong_is_told_in_the_words_of_the_tool() {
+fn format_errors_match_redis_check_aof_messages() {
     let good = command(&[b"set", b"foo", b"hello"]);
     let cases: [(&[u8], u64, &str, u64); 13] = [
         (b"!!!", 0, "Expected prefix '*' or '#', got: '!'", 0),
@@ -162,15 +162,15 @@ fn what_is_wrong_is_told_in_the_words_of_the_tool() {
         (b"*2147483648\r\n", 0, "The length 2147483648 is not in the suitable range", 0),
     ];
     for (wrong, at, words, lines) in cases {
-        let seen = read_bytes(&[&good[..], wrong].concat());
-        let Some(ReadError::Format(fault)) = seen.error else { panic!("{}", wrong.escape_ascii()) };
+        let parsed = read_bytes(&[&good[..], wrong].concat());
+        let Some(ReadError::Format(fault)) = parsed.error else { panic!("{}", wrong.escape_ascii()) };
         let offset = good.len() as u64;
         assert_eq!((fault.offset, fault.at, fault.lines), (offset, offset + at, 7 + lines), "{}", wrong.escape_ascii());
-        assert_eq!(fault.what.to_string(), words);
-        assert_eq!(seen.commands.len(), 1, "what is before it is given out");
+        assert_eq!(fault.kind.to_string(), words);
+        assert_eq!(parsed.commands.len(), 1, "what is before it is given out");
     }
     let fault = |bytes: &[u8]| match read_bytes(bytes).error {
-        Some(ReadError::Truncated(fault)) => (fault.at, fault.what.to_string(), fault.lines),
+        Some(ReadError::Truncated(fault)) => (fault.at, fault.kind.to_string(), fault.lines),
         _ => panic!("{}", bytes.escape_ascii()),
     };
     assert_eq!(fault(&good[..good.len() - 1]), (26, "Expected to read 7 bytes, got 6 bytes".into(), 6));
@@ -179,28 +179,28 @@ fn what_is_wrong_is_told_in_the_words_of_the_tool() {
 }
 
 #[test]
-fn an_annotation_ends_in_time() {
+fn annotation_length_is_limited() {
     let line = |len: usize| [&b"#"[..], &vec![b'a'; len - 2], b"\n"].concat();
     assert_eq!(read_bytes(&line(MAX_ANNOTATION)).annotations.len(), 1);
-    let seen = read_bytes(&line(MAX_ANNOTATION + 1));
-    assert!(matches!(seen.error, Some(ReadError::Format(Fault { what: What::LongAnnotation, .. }))));
+    let parsed = read_bytes(&line(MAX_ANNOTATION + 1));
+    assert!(matches!(parsed.error, Some(ReadError::Format(Fault { kind: FaultKind::LongAnnotation, .. }))));
 }
 
 /// Any byte anywhere: either the same parts come out, or others of the same shape, or an error; never a panic, and
 /// what lies before the byte is always the same.
 #[test]
-fn any_byte_may_be_any_other() {
+fn reader_handles_any_single_byte_change() {
     let parts = sample();
     let (bytes, starts) = file(&parts);
-    let sound = read_bytes(&bytes);
+    let original = read_bytes(&bytes);
     for at in (0..bytes.len()).filter(|at| !(100..350).contains(at)) {
         for value in [0, b'\n', b'\r', b'#', b'$', b'*', b'0', b'9', b'z', 255] {
             let mut changed = bytes.clone();
             changed[at] = value;
-            let seen = read_bytes(&changed);
-            let before = sound.commands.iter().take_while(|(_, end, _)| *end <= at as u64).count();
-            assert_eq!(seen.commands[..before], sound.commands[..before]);
-            if let Some(ReadError::Truncated(fault) | ReadError::Format(fault)) = seen.error {
+            let parsed = read_bytes(&changed);
+            let before = original.commands.iter().take_while(|(_, end, _)| *end <= at as u64).count();
+            assert_eq!(parsed.commands[..before], original.commands[..before]);
+            if let Some(ReadError::Truncated(fault) | ReadError::Format(fault)) = parsed.error {
                 assert!(fault.at as usize <= changed.len() && fault.offset <= fault.at);
                 assert!(starts.contains(&fault.offset) || fault.offset > at as u64);
             }
@@ -217,7 +217,7 @@ fn large_files_and_large_commands() {
     parts.insert(20_000, command(&[b"APPEND", b"k", &large, b"tail"]));
     parts.insert(30_000, command(&vec![&b"x"[..]; 300_000]));
     let (bytes, starts) = file(&parts);
-    let mut reader = Reader::new(Slowly { bytes: &bytes, piece: 300_000 }, 0);
+    let mut reader = Reader::new(ShortReader { bytes: &bytes, piece: 300_000 }, 0);
     let (mut n, mut most) = (0, 0);
     while let Chunk::Commands(commands) = reader.next().unwrap() {
         for i in 0..commands.len() {
@@ -231,83 +231,84 @@ fn large_files_and_large_commands() {
     assert_eq!((n, most), (parts.len(), 8 * CHUNK_BYTES));
     assert_eq!(reader.buf.len(), CHUNK_BYTES, "it shrinks again");
 
-    let seen = read_bytes(b"*2147483647\r\n$2147483647\r\nabc");
-    let Some(ReadError::Truncated(fault)) = seen.error else { panic!() };
-    assert_eq!(fault.what, What::ShortArgument { expected: 2_147_483_649, got: 3 });
+    let parsed = read_bytes(b"*2147483647\r\n$2147483647\r\nabc");
+    let Some(ReadError::Truncated(fault)) = parsed.error else { panic!() };
+    assert_eq!(fault.kind, FaultKind::ShortArgument { expected: 2_147_483_649, got: 3 });
 }
 
 /// Each part is a group with its record.
-fn seal(parts: &[Vec<u8>]) -> Sums {
-    let (mut chain, mut file) = (Chain::new(), sums::HEADER.to_vec());
+fn checksums_for(parts: &[Vec<u8>]) -> Checksums {
+    let (mut checksum, mut file) = (RunningChecksum::new(), checksum::HEADER.to_vec());
     for part in parts {
-        chain.update(part);
-        file.extend(chain.record());
+        checksum.update(part);
+        file.extend(checksum.record());
     }
-    Sums::parse(&file).unwrap()
+    Checksums::parse(&file).unwrap()
 }
 
 /// Nothing that lies in or behind the damage is given out, and the damage is named rather than its consequences.
 #[test]
-fn each_flipped_bit_is_told_as_damage() {
+fn reader_reports_each_flipped_bit_as_checksum_mismatch() {
     let parts = sample();
     let (bytes, starts) = file(&parts);
-    let sealed = seal(&parts);
+    let checksums = checksums_for(&parts);
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let group = starts.iter().rposition(|start| *start <= (bit / 8) as u64).unwrap();
         let damage = Damage { from: starts[group], to: starts[group + 1] };
         for piece in [3, 100, bytes.len()] {
-            let reader = Reader::new(Slowly { bytes: &flipped, piece }, 0);
-            let seen = read(reader.verified(Verifier::new(sealed.clone())));
-            let told = matches!(seen.error, Some(ReadError::Damaged(told)) if told == damage);
-            assert!(told, "bit {bit}: {:?}", seen.error.map(|e| e.to_string()));
-            assert!(seen.commands.len() + seen.annotations.len() >= group);
+            let reader = Reader::new(ShortReader { bytes: &flipped, piece }, 0);
+            let parsed = read(reader.verified(Verifier::new(checksums.clone())));
+            let reported = matches!(parsed.error, Some(ReadError::Damaged(reported)) if reported == damage);
+            assert!(reported, "bit {bit}: {:?}", parsed.error.map(|e| e.to_string()));
+            assert!(parsed.commands.len() + parsed.annotations.len() >= group);
             if piece == bytes.len() {
-                assert_eq!(seen.commands.len() + seen.annotations.len(), group, "bit {bit}");
+                assert_eq!(parsed.commands.len() + parsed.annotations.len(), group, "bit {bit}");
             }
         }
     }
 }
 
 #[test]
-fn a_file_and_its_sums_part_at_the_tail() {
+fn reader_reports_coverage_when_file_and_checksums_differ_in_length() {
     let parts = sample();
     let (bytes, starts) = file(&parts);
-    let all = seal(&parts);
+    let all = checksums_for(&parts);
     let len = bytes.len() as u64;
-    let with = |bytes: &[u8], sums: &Sums| read(Reader::new(bytes, 0).verified(Verifier::new(sums.clone())));
-    assert_eq!(with(&bytes, &all).sealed, Some(Sealed::Whole));
-    assert_eq!(with(&bytes, &seal(&parts[..5])).sealed, Some(Sealed::UpTo(starts[5])));
+    let with =
+        |bytes: &[u8], checksums: &Checksums| read(Reader::new(bytes, 0).verified(Verifier::new(checksums.clone())));
+    assert_eq!(with(&bytes, &all).coverage, Some(Coverage::Complete));
+    assert_eq!(with(&bytes, &checksums_for(&parts[..5])).coverage, Some(Coverage::UpTo(starts[5])));
     // Cut between two commands: without the sums nobody would know.
     let cut = with(&bytes[..starts[6] as usize], &all);
     assert!(cut.error.is_none());
-    assert_eq!(cut.sealed, Some(Sealed::Lost { sound: starts[6], written: len }));
+    assert_eq!(cut.coverage, Some(Coverage::Truncated { verified: starts[6], written: len }));
     let cut = with(&bytes[..bytes.len() - 3], &all);
     assert!(matches!(cut.error, Some(ReadError::Truncated(fault)) if fault.offset == starts[7]));
-    assert_eq!(cut.sealed, Some(Sealed::Lost { sound: starts[7], written: len }));
+    assert_eq!(cut.coverage, Some(Coverage::Truncated { verified: starts[7], written: len }));
 }
 
 /// Behind a preamble the sums have taken its bytes before.
 #[test]
-fn a_preamble_is_summed_up_too() {
+fn checksums_cover_rdb_preamble() {
     let parts = [b"REDIS0011 and so on".to_vec(), command(&[b"PING"])];
     let (bytes, starts) = file(&parts);
-    let mut verifier = Verifier::new(seal(&parts));
+    let mut verifier = Verifier::new(checksums_for(&parts));
     verifier.feed(&parts[0]).unwrap();
-    let seen = read(Reader::new(&bytes[starts[1] as usize..], starts[1]).verified(verifier));
-    assert_eq!(seen.sealed, Some(Sealed::Whole));
-    assert_eq!(seen.commands, [(starts[1], starts[2], vec![b"PING".to_vec()])]);
+    let parsed = read(Reader::new(&bytes[starts[1] as usize..], starts[1]).verified(verifier));
+    assert_eq!(parsed.coverage, Some(Coverage::Complete));
+    assert_eq!(parsed.commands, [(starts[1], starts[2], vec![b"PING".to_vec()])]);
 }
 
 #[test]
-fn an_io_error_is_passed_on() {
+fn reader_propagates_io_errors() {
     struct Failing;
     impl Read for Failing {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
             Err(io::Error::other("the disk is gone"))
         }
     }
-    let seen = read(Reader::new((&b"*1\r\n$4\r\nPING\r\n*"[..]).chain(Failing), 0));
-    assert_eq!((seen.commands.len(), seen.error.unwrap().to_string()), (1, "the disk is gone".into()));
+    let parsed = read(Reader::new((&b"*1\r\n$4\r\nPING\r\n*"[..]).chain(Failing), 0));
+    assert_eq!((parsed.commands.len(), parsed.error.unwrap().to_string()), (1, "the disk is gone".into()));
 }

@@ -34,7 +34,7 @@ fn write(key: &[u8], value: &Value, expire: Option<Millis>) -> String {
 }
 
 #[test]
-fn the_frame() {
+fn writer_emits_timestamp_functions_select_and_keys() {
     let mut writer = Writer::new(Vec::new());
     writer.timestamp(1_700_000_000).unwrap();
     writer.function(b"#!lua name=l\n").unwrap();
@@ -50,7 +50,7 @@ fn the_frame() {
 }
 
 #[test]
-fn deadlines_of_fields_follow_their_hash() {
+fn hash_field_ttls_are_written_after_the_hash() {
     let mut hash = Hash::default();
     for field in [&b"1"[..], b"two"] {
         hash.set(field, b"v", &limits());
@@ -63,13 +63,13 @@ fn deadlines_of_fields_follow_their_hash() {
 }
 
 #[test]
-fn a_stream_of_nothing_is_there_again() {
+fn empty_stream_is_recreated() {
     let written = write(b"s", &Value::Stream(Stream::new()), None);
     assert_eq!(written, "XADD s MAXLEN 0 0-1 x y\nXSETID s 0-0 ENTRIESADDED 0 MAXDELETEDID 0-0\n");
 }
 
 #[test]
-fn elements_come_in_batches_and_alone_when_they_may_be_huge() {
+fn elements_are_batched_unless_collection_is_huge() {
     let heads = |elements: usize, bytes: usize| {
         let mut out = Output { out: Buffered::new(Vec::new(), BUFFER_BYTES), number: Vec::new() };
         let mut batches = Batches::new(b"RPUSH", b"k", elements, 1, bytes);
@@ -88,7 +88,7 @@ fn elements_come_in_batches_and_alone_when_they_may_be_huge() {
 
 /// Texts around the buffer's size, whatever is in the buffer before them.
 #[test]
-fn large_texts_pass_the_buffer_by() {
+fn large_strings_bypass_the_buffer() {
     let mut writer = Writer::new(Vec::new());
     let mut expected = String::new();
     for len in [BUFFER_BYTES - 40, 1, BUFFER_BYTES, BUFFER_BYTES - 1, 3 * BUFFER_BYTES, 0, BUFFER_BYTES - 25] {
@@ -102,7 +102,7 @@ fn large_texts_pass_the_buffer_by() {
 }
 
 #[test]
-fn progress_is_told_every_so_often() {
+fn progress_is_reported_at_intervals() {
     let mut writer = Writer::new(Vec::new());
     for _ in 0..3 {
         writer.entry(b"k", View::Int(1), None).unwrap();
@@ -117,7 +117,7 @@ fn progress_is_told_every_so_often() {
 }
 
 #[test]
-fn a_sink_that_refuses_is_told() {
+fn writer_propagates_sink_errors() {
     struct Full;
     impl Write for Full {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {

@@ -10,7 +10,7 @@ use crate::base::millis::Millis;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Expire, Keyspace, New, View, discard, event};
-use crate::rdb::{self, PayloadError, Retold, ValueOwned};
+use crate::rdb::{self, DowngradedPayload, PayloadError, ValueOwned};
 use crate::resp::Argv;
 use crate::value::{HashRef, ValueRef};
 
@@ -219,10 +219,10 @@ fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, deadline: Option<Millis>) {
         return;
     }
     let mut expiring = ExpiringFields::new();
-    let payload = match rdb::retold(call.arg(3)) {
-        Retold::AsItIs => None,
-        Retold::Renumbered(payload) => Some(payload),
-        Retold::Anew => {
+    let payload = match rdb::downgrade_payload(call.arg(3)) {
+        DowngradedPayload::Unchanged => None,
+        DowngradedPayload::NewFooter(payload) => Some(payload),
+        DowngradedPayload::NeedsRedump => {
             let compress = ks.settings.compress_dumps;
             ks.inspect_in(call.db(), call.arg(1), call).map(|entry| match entry.view() {
                 View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some() => {

@@ -14,13 +14,16 @@
 
 use std::io::Read;
 
-use super::{Form, HALF_A_PAIR, TWICE, element, expected, listpack, once, packed_groups, packed_pairs};
+use super::{
+    DUPLICATE_ELEMENTS, ODD_ELEMENT_COUNT, PackedEncoding, check_element, initial_capacity, listpack, packed_groups,
+    packed_pairs, require_unique,
+};
 use crate::base::millis::Millis;
 use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
-use crate::rdb::packed::Checked;
+use crate::rdb::packed::ParseResult;
 use crate::rdb::source::{Result, Source};
 use crate::value::hash::Filling;
 use crate::value::{Hash, Limits, Seen};
@@ -29,29 +32,29 @@ const VALUE: &str = "Hash";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Hash> {
     if code == kind::HASH_LISTPACK {
-        return of_listpack(source, limits);
+        return from_listpack(source, limits);
     }
-    let form = match code {
+    let encoding = match code {
         kind::HASH => {
             let (count, mut field, mut digits) = (source.count()?, Vec::new(), [0; MAX_DECIMAL_LEN]);
-            let mut hash = Filling::new(expected(count), limits);
+            let mut hash = Filling::new(initial_capacity(count), limits);
             for _ in 0..count {
-                source.text()?.store(&mut field);
-                let is_new = hash.add(Elem::Str(&field), Elem::Str(source.text()?.bytes(&mut digits)), None, limits);
-                element(source, VALUE, once(is_new))?;
+                source.string()?.store(&mut field);
+                let is_new = hash.add(Elem::Str(&field), Elem::Str(source.string()?.bytes(&mut digits)), None, limits);
+                check_element(source, VALUE, require_unique(is_new))?;
             }
             return Ok(hash.finish());
         }
-        kind::HASH_ZIPMAP => Form::Zipmap,
-        _ => Form::Ziplist(VALUE),
+        kind::HASH_ZIPMAP => PackedEncoding::Zipmap,
+        _ => PackedEncoding::Ziplist(VALUE),
     };
     let mut hash = Filling::new(0, limits);
-    packed_pairs(source, form, |field, value| once(hash.add(field, value, None, limits)))?;
+    packed_pairs(source, encoding, |field, value| require_unique(hash.add(field, value, None, limits)))?;
     Ok(hash.finish())
 }
 
-fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
-    let (form, mut all_differ) = (Form::Listpack(VALUE), true);
+fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
+    let (encoding, mut all_differ) = (PackedEncoding::Listpack(VALUE), true);
     let pack = listpack(source, VALUE, |reader| {
         let mut seen = Seen::new(reader.promised() / 2);
         reader.into_pack(|number, coded| {
@@ -61,13 +64,13 @@ fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash>
         })
     })?;
     if !pack.len().is_multiple_of(2) {
-        return form.damaged(source, HALF_A_PAIR);
+        return encoding.corrupt(source, ODD_ELEMENT_COUNT);
     }
-    Hash::from_pairs(pack, all_differ, limits).map_or_else(|| form.bad_element(source, TWICE), Ok)
+    Hash::from_pairs(pack, all_differ, limits).map_or_else(|| encoding.bad_element(source, DUPLICATE_ELEMENTS), Ok)
 }
 
 /// What was packed stays so, however long its values: only their number is held against the limits.
-fn packed_before(limits: &Limits) -> Limits {
+fn listpack_limits(limits: &Limits) -> Limits {
     Limits { hash_max_listpack_value: usize::MAX, ..*limits }
 }
 
@@ -78,23 +81,27 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
         _ => 1,
     };
     if matches!(code, kind::HASH_EXPIRING_LISTPACK | kind::HASH_EXPIRING_ABSOLUTE_LISTPACK) {
-        return triples(source, &packed_before(limits));
+        return from_listpack_ex(source, &listpack_limits(limits));
     }
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut field = Vec::new();
     let count = source.count()?;
-    let mut hash = Filling::new(expected(count), limits);
+    let mut hash = Filling::new(initial_capacity(count), limits);
     for _ in 0..count {
         let ttl = source.length()?;
-        source.text()?.store(&mut field);
-        let deadline = match ttl {
+        source.string()?.store(&mut field);
+        let expire_at = match ttl {
             0 => Ok(None),
-            _ => i64::try_from(ttl - 1).ok().and_then(|later| first.checked_add(later)).map(Some).ok_or(NO_TIME),
+            _ => i64::try_from(ttl - 1)
+                .ok()
+                .and_then(|later| first.checked_add(later))
+                .map(Some)
+                .ok_or(INVALID_EXPIRE_TIME),
         };
-        let value = source.text()?;
-        let fault = deadline.and_then(|at| add(&mut hash, &field, value.bytes(&mut digits), at, limits));
+        let value = source.string()?;
+        let fault = expire_at.and_then(|at| add(&mut hash, &field, value.bytes(&mut digits), at, limits));
         drop(value);
-        element(source, VALUE, fault)?;
+        check_element(source, VALUE, fault)?;
     }
     Ok(hash.finish())
 }
@@ -102,28 +109,28 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
 pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
     let (mut field, mut value) = (Vec::new(), Vec::new());
     let count = source.count()?;
-    let mut hash = Filling::new(expected(count), limits);
+    let mut hash = Filling::new(initial_capacity(count), limits);
     for _ in 0..count {
-        source.text()?.store(&mut field);
-        source.text()?.store(&mut value);
-        let deadline = match i64::from_le_bytes(source.array()?) {
+        source.string()?.store(&mut field);
+        source.string()?.store(&mut value);
+        let expire_at = match i64::from_le_bytes(source.array()?) {
             -1 => Ok(None),
             at @ 0.. => Ok(Some(at)),
-            _ => Err(NO_TIME),
+            _ => Err(INVALID_EXPIRE_TIME),
         };
-        let fault = deadline.and_then(|at| add(&mut hash, &field, &value, at, limits));
+        let fault = expire_at.and_then(|at| add(&mut hash, &field, &value, at, limits));
         fault.or_else(|reason| source.fail(Kind::BadValue(reason)))?;
     }
     Ok(hash.finish())
 }
 
-const NO_TIME: &str = "a deadline that is no time";
+const INVALID_EXPIRE_TIME: &str = "a deadline that is no time";
 
-fn triples<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
+fn from_listpack_ex<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
     let mut hash = Filling::new(0, limits);
-    let is_whole = packed_groups(source, Form::Listpack(VALUE), |[field, value, at]| {
-        let at = at.canonical().as_int().filter(|&at| at >= 0).ok_or(NO_TIME)?;
-        once(hash.add(field, value, (at > 0).then_some(Millis(at)), limits))
+    let is_whole = packed_groups(source, PackedEncoding::Listpack(VALUE), |[field, value, at]| {
+        let at = at.canonical().as_int().filter(|&at| at >= 0).ok_or(INVALID_EXPIRE_TIME)?;
+        require_unique(hash.add(field, value, (at > 0).then_some(Millis(at)), limits))
     })?;
     if is_whole {
         return Ok(hash.finish());
@@ -131,6 +138,6 @@ fn triples<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
     source.fail(Kind::BadValue("the last field of a hash has no deadline"))
 }
 
-fn add(hash: &mut Filling, field: &[u8], value: &[u8], deadline: Option<i64>, limits: &Limits) -> Checked<()> {
-    once(hash.add(Elem::Str(field), Elem::Str(value), deadline.map(Millis), limits))
+fn add(hash: &mut Filling, field: &[u8], value: &[u8], expire_at: Option<i64>, limits: &Limits) -> ParseResult<()> {
+    require_unique(hash.add(Elem::Str(field), Elem::Str(value), expire_at.map(Millis), limits))
 }

@@ -5,7 +5,7 @@
 
 use std::io::Read;
 
-use super::{Form, listpack, packed_text, texts};
+use super::{PackedEncoding, each_string, listpack, packed_elements};
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::{kind, node};
 use crate::rdb::source::{Result, Source};
@@ -19,7 +19,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     match code {
         kind::LIST => {
             let count = source.count()?;
-            texts(source, count, VALUE, |element| {
+            each_string(source, count, VALUE, |element| {
                 list.push(End::Right, element, limits);
                 Ok(())
             })?;
@@ -38,7 +38,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
                         let pack = listpack(source, VALUE, |reader| reader.into_pack(|_, _| ()))?;
                         list.append(pack.as_ref(), limits);
                     }
-                    other => return source.fail(Kind::BadNodeForm(other)),
+                    other => return source.fail(Kind::BadNodeContainer(other)),
                 }
             }
         }
@@ -47,14 +47,14 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
 }
 
 fn ziplist_node<R: Read>(source: &mut Source<R>, list: &mut List, limits: &Limits) -> Result<()> {
-    packed_text(source, Form::Ziplist(VALUE), |element| {
+    packed_elements(source, PackedEncoding::Ziplist(VALUE), |element| {
         list.push_elem(End::Right, element.canonical(), limits);
         Ok(())
     })
 }
 
 fn plain_node<R: Read>(source: &mut Source<R>, list: &mut List, limits: &Limits) -> Result<()> {
-    texts(source, 1, VALUE, |element| {
+    each_string(source, 1, VALUE, |element| {
         if element.is_empty() {
             return Err("an empty node");
         }

@@ -72,75 +72,75 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, dialect: Dialect
 
 /// The forms of a text that holds many elements, with the type of the value.
 #[derive(Clone, Copy)]
-enum Form {
+enum PackedEncoding {
     Ziplist(&'static str),
     Listpack(&'static str),
     Zipmap,
 }
 
-impl Form {
+impl PackedEncoding {
     /// The type and the form as messages name them.
     fn names(self) -> (&'static str, &'static str) {
         match self {
-            Form::Ziplist(value) => (value, "ziplist"),
-            Form::Listpack(value) => (value, "listpack"),
-            Form::Zipmap => ("Hash", "Zipmap"),
+            PackedEncoding::Ziplist(value) => (value, "ziplist"),
+            PackedEncoding::Listpack(value) => (value, "listpack"),
+            PackedEncoding::Zipmap => ("Hash", "Zipmap"),
         }
     }
 
-    fn damaged<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
-        let (value, form) = self.names();
-        source.fail(Kind::BadForm { value, form, reason })
+    fn corrupt<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
+        let (value, encoding) = self.names();
+        source.fail(Kind::CorruptEncoding { value, encoding, reason })
     }
 
     fn bad_element<R: Read, T>(self, source: &Source<R>, reason: &'static str) -> Result<T> {
-        let (value, form) = self.names();
-        source.fail(Kind::BadElements { value, form, reason })
+        let (value, encoding) = self.names();
+        source.fail(Kind::BadElements { value, encoding, reason })
     }
 }
 
-const TWICE: &str = "dup elements";
-const HALF_A_PAIR: &str = "the last of its pairs has one element";
+const DUPLICATE_ELEMENTS: &str = "dup elements";
+const ODD_ELEMENT_COUNT: &str = "the last of its pairs has one element";
 
 /// Finds fault with an element that is there twice.
-fn once(is_new: bool) -> packed::Checked<()> {
-    if is_new { Ok(()) } else { Err(TWICE) }
+fn require_unique(is_new: bool) -> packed::ParseResult<()> {
+    if is_new { Ok(()) } else { Err(DUPLICATE_ELEMENTS) }
 }
 
 /// Room is made for so many elements at most before they have come: some 80 kB of a table.
-const EXPECTED_MAX: u64 = 8192;
+const MAX_PREALLOC: u64 = 8192;
 
 /// How many elements to make room for, of so many that are promised.
-fn expected(count: u64) -> usize {
-    count.min(EXPECTED_MAX) as usize
+fn initial_capacity(count: u64) -> usize {
+    count.min(MAX_PREALLOC) as usize
 }
 
 /// Reads a text of elements and hands them to `each`, `N` at a time; `each` may find fault with them.
 /// `false`: some were left over.
 fn packed_groups<R: Read, const N: usize>(
     source: &mut Source<R>,
-    form: Form,
-    mut each: impl FnMut([Elem<'_>; N]) -> packed::Checked<()>,
+    encoding: PackedEncoding,
+    mut each: impl FnMut([Elem<'_>; N]) -> packed::ParseResult<()>,
 ) -> Result<bool> {
     let mut digits = [0; MAX_DECIMAL_LEN];
-    let text = source.text()?;
+    let text = source.string()?;
     let bytes = text.bytes(&mut digits);
     let (mut group, mut filled, mut fault) = ([Elem::Int(0); N], 0, Ok(()));
-    let note = |element| {
+    let push = |element| {
         group[filled] = element;
         filled = (filled + 1) % N;
         if filled == 0 && fault.is_ok() {
             fault = each(group);
         }
     };
-    let result = match form {
-        Form::Ziplist(_) => packed::ziplist(bytes, note),
-        Form::Listpack(_) => packed::listpack(bytes, note),
-        Form::Zipmap => packed::zipmap(bytes, note),
+    let result = match encoding {
+        PackedEncoding::Ziplist(_) => packed::ziplist(bytes, push),
+        PackedEncoding::Listpack(_) => packed::listpack(bytes, push),
+        PackedEncoding::Zipmap => packed::zipmap(bytes, push),
     };
     drop(text);
-    result.or_else(|reason| form.damaged(source, reason))?;
-    fault.or_else(|reason| form.bad_element(source, reason))?;
+    result.or_else(|reason| encoding.corrupt(source, reason))?;
+    fault.or_else(|reason| encoding.bad_element(source, reason))?;
     Ok(filled == 0)
 }
 
@@ -149,49 +149,49 @@ fn packed_groups<R: Read, const N: usize>(
 fn listpack<R: Read, T>(
     source: &mut Source<R>,
     value: &'static str,
-    read: impl FnOnce(Reader<'_>) -> packed::Checked<T>,
+    read: impl FnOnce(Reader<'_>) -> packed::ParseResult<T>,
 ) -> Result<T> {
-    let result = Reader::new(source.text()?.bytes(&mut [0; MAX_DECIMAL_LEN])).and_then(read);
-    result.or_else(|reason| Form::Listpack(value).damaged(source, reason))
+    let result = Reader::new(source.string()?.bytes(&mut [0; MAX_DECIMAL_LEN])).and_then(read);
+    result.or_else(|reason| PackedEncoding::Listpack(value).corrupt(source, reason))
 }
 
 /// [`packed_groups`] for single elements.
-fn packed_text<R: Read>(
+fn packed_elements<R: Read>(
     source: &mut Source<R>,
-    form: Form,
-    mut each: impl FnMut(Elem<'_>) -> packed::Checked<()>,
+    encoding: PackedEncoding,
+    mut each: impl FnMut(Elem<'_>) -> packed::ParseResult<()>,
 ) -> Result<()> {
-    packed_groups(source, form, |[element]| each(element)).map(drop)
+    packed_groups(source, encoding, |[element]| each(element)).map(drop)
 }
 
 /// [`packed_groups`] for elements that come in pairs.
 fn packed_pairs<R: Read>(
     source: &mut Source<R>,
-    form: Form,
-    mut each: impl FnMut(Elem<'_>, Elem<'_>) -> packed::Checked<()>,
+    encoding: PackedEncoding,
+    mut each: impl FnMut(Elem<'_>, Elem<'_>) -> packed::ParseResult<()>,
 ) -> Result<()> {
-    if packed_groups(source, form, |[first, second]| each(first, second))? {
+    if packed_groups(source, encoding, |[first, second]| each(first, second))? {
         return Ok(());
     }
-    form.damaged(source, HALF_A_PAIR)
+    encoding.corrupt(source, ODD_ELEMENT_COUNT)
 }
 
 /// Reads so many texts and hands each to `each`.
-fn texts<R: Read>(
+fn each_string<R: Read>(
     source: &mut Source<R>,
     count: u64,
     value: &'static str,
-    mut each: impl FnMut(&[u8]) -> packed::Checked<()>,
+    mut each: impl FnMut(&[u8]) -> packed::ParseResult<()>,
 ) -> Result<()> {
     let mut digits = [0; MAX_DECIMAL_LEN];
     for _ in 0..count {
-        let fault = each(source.text()?.bytes(&mut digits));
-        element(source, value, fault)?;
+        let fault = each(source.string()?.bytes(&mut digits));
+        check_element(source, value, fault)?;
     }
     Ok(())
 }
 
 /// The error for an element of a value that is stored as one element after the other.
-fn element<R: Read>(source: &Source<R>, value: &'static str, fault: packed::Checked<()>) -> Result<()> {
-    fault.or_else(|reason| source.fail(Kind::BadElements { value, form: "value", reason }))
+fn check_element<R: Read>(source: &Source<R>, value: &'static str, fault: packed::ParseResult<()>) -> Result<()> {
+    fault.or_else(|reason| source.fail(Kind::BadElements { value, encoding: "value", reason }))
 }

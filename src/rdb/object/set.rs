@@ -4,7 +4,7 @@
 
 use std::io::Read;
 
-use super::{Form, expected, once, packed_text, texts};
+use super::{PackedEncoding, each_string, initial_capacity, packed_elements, require_unique};
 use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
 use crate::ds::intset::Intset;
@@ -18,22 +18,24 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     match code {
         kind::SET => {
             let count = source.count()?;
-            let mut seen = Seen::new(expected(count).min(limits.set_max_listpack_entries));
-            set = Set::sized(expected(count), limits);
-            texts(source, count, "Set", |member| once(set.fill(Elem::Str(member), &mut seen, limits)))?;
+            let mut seen = Seen::new(initial_capacity(count).min(limits.set_max_listpack_entries));
+            set = Set::sized(initial_capacity(count), limits);
+            each_string(source, count, "Set", |member| require_unique(set.fill(Elem::Str(member), &mut seen, limits)))?;
         }
         kind::SET_LISTPACK => {
             let mut seen = Seen::new(0);
-            packed_text(source, Form::Listpack("Set"), |member| once(set.fill(member, &mut seen, limits)))?
+            packed_elements(source, PackedEncoding::Listpack("Set"), |member| {
+                require_unique(set.fill(member, &mut seen, limits))
+            })?
         }
         _ => {
             let mut digits = [0; MAX_DECIMAL_LEN];
-            let ints = Intset::from_wire(source.text()?.bytes(&mut digits));
+            let ints = Intset::from_wire(source.string()?.bytes(&mut digits));
             match ints {
                 Some(ints) => return Ok(Set::from_ints(ints, limits)),
                 None => {
                     let reason = "it is damaged";
-                    return source.fail(Kind::BadForm { value: "Set", form: "intset", reason });
+                    return source.fail(Kind::CorruptEncoding { value: "Set", encoding: "intset", reason });
                 }
             }
         }

@@ -33,12 +33,12 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Strea
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut first = Vec::new();
     for _ in 0..source.count()? {
-        source.text()?.store(&mut first);
+        source.string()?.store(&mut first);
         let Ok(first) = <&[u8; 16]>::try_from(&first[..]) else {
             return source.fail(Kind::BadValue("a stream's node has no id"));
         };
-        let fault = loading.node(StreamId::from_bytes(first), source.text()?.bytes(&mut digits));
-        fault.or_else(|reason| source.fail(Kind::BadForm { value: "Stream", form: "listpack", reason }))?;
+        let fault = loading.node(StreamId::from_bytes(first), source.string()?.bytes(&mut digits));
+        fault.or_else(|reason| source.fail(Kind::CorruptEncoding { value: "Stream", encoding: "listpack", reason }))?;
     }
     let (stored_length, length) = (source.length()?, loading.entry_count());
     let last_id = id(source)?;
@@ -63,9 +63,9 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Strea
 fn skip_producers<R: Read>(source: &mut Source<R>) -> Result<()> {
     let (_seconds, _kept) = (source.length()?, source.length()?);
     for _ in 0..source.count()? {
-        source.skip_text()?;
+        source.skip_string()?;
         for _ in 0..source.count()? {
-            source.skip_text()?;
+            source.skip_string()?;
             id(source)?;
         }
     }
@@ -87,7 +87,7 @@ fn time<R: Read>(source: &mut Source<R>) -> Result<i64> {
 
 fn group<R: Read>(source: &mut Source<R>, code: u8, loading: &mut Loading) -> Result<()> {
     let mut name = Vec::new();
-    source.text()?.store(&mut name);
+    source.string()?.store(&mut name);
     let last_id = id(source)?;
     // -1, "not known", is stored as the length of all ones.
     let entries_read = if code == kind::STREAM { None } else { Some(source.length()? as i64) };
@@ -99,7 +99,7 @@ fn group<R: Read>(source: &mut Source<R>, code: u8, loading: &mut Loading) -> Re
         checked(source, group.pending(id, delivered, count))?;
     }
     for _ in 0..source.count()? {
-        source.text()?.store(&mut name);
+        source.string()?.store(&mut name);
         let seen = time(source)?;
         let active = if code >= kind::STREAM_3 { Some(time(source)?) } else { None };
         let consumer = checked(source, group.consumer(&name, seen, active))?;

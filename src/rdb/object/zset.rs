@@ -4,29 +4,31 @@
 
 use std::io::Read;
 
-use super::{Form, HALF_A_PAIR, element, expected, listpack, once, packed_pairs};
+use super::{
+    ODD_ELEMENT_COUNT, PackedEncoding, check_element, initial_capacity, listpack, packed_pairs, require_unique,
+};
 use crate::base::float;
 use crate::ds::element::Elem;
 use crate::ds::pack::Pack;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
-use crate::rdb::packed::Checked;
+use crate::rdb::packed::ParseResult;
 use crate::rdb::source::{Result, Source};
 use crate::value::zset::Filling;
 use crate::value::{Limits, Zset};
 
 const VALUE: &str = "Zset";
-const NO_NUMBER: &str = "a score that is no number";
+const INVALID_SCORE: &str = "a score that is no number";
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Zset> {
     if matches!(code, kind::ZSET | kind::ZSET_2) {
         let (count, mut member) = (source.count()?, Vec::new());
         // As in the reference, which shows in scores of -0: in the small form they are 0.
-        let mut filling = Filling::new(Zset::ranked(expected(count), limits), 0);
+        let mut filling = Filling::new(Zset::ranked(initial_capacity(count), limits), 0);
         for _ in 0..count {
-            source.text()?.store(&mut member);
-            let score = if code == kind::ZSET_2 { f64::from_le_bytes(source.array()?) } else { printed_score(source)? };
-            element(source, VALUE, add(&mut filling, Elem::Str(&member), score, limits))?;
+            source.string()?.store(&mut member);
+            let score = if code == kind::ZSET_2 { f64::from_le_bytes(source.array()?) } else { decimal_score(source)? };
+            check_element(source, VALUE, add(&mut filling, Elem::Str(&member), score, limits))?;
         }
         let mut zset = filling.finish();
         zset.pack_if_small(limits);
@@ -35,16 +37,18 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     // What was packed stays so, however long its members: only their number is held against the limits.
     let limits = &Limits { zset_max_listpack_value: usize::MAX, ..*limits };
     if code == kind::ZSET_LISTPACK {
-        return of_listpack(source, limits);
+        return from_listpack(source, limits);
     }
     let mut filling = Filling::new(Zset::new(), 0);
-    packed_pairs(source, Form::Ziplist(VALUE), |member, score| add_printed(&mut filling, member, score, limits))?;
+    packed_pairs(source, PackedEncoding::Ziplist(VALUE), |member, score| {
+        add_printed(&mut filling, member, score, limits)
+    })?;
     Ok(filling.finish())
 }
 
 /// The form of today. Its pairs are handed on in registers, which takes an eighth less than [`packed_pairs`].
-fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset> {
-    let (form, mut fault) = (Form::Listpack(VALUE), Ok(()));
+fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset> {
+    let (encoding, mut fault) = (PackedEncoding::Listpack(VALUE), Ok(()));
     let (filling, are_pairs) = listpack(source, VALUE, |mut reader| {
         let mut filling = Filling::new(Zset::Packed(Pack::with_capacity(reader.bytes_left())), reader.promised() / 2);
         while let Some(member) = reader.read()? {
@@ -53,21 +57,21 @@ fn of_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset>
         }
         Ok((filling, true))
     })?;
-    fault.or_else(|reason| form.bad_element(source, reason))?;
-    if are_pairs { Ok(filling.finish()) } else { form.damaged(source, HALF_A_PAIR) }
+    fault.or_else(|reason| encoding.bad_element(source, reason))?;
+    if are_pairs { Ok(filling.finish()) } else { encoding.corrupt(source, ODD_ELEMENT_COUNT) }
 }
 
-fn add(filling: &mut Filling, member: Elem<'_>, score: f64, limits: &Limits) -> Checked<()> {
-    if score.is_nan() { Err(NO_NUMBER) } else { once(filling.add(member, score, limits)) }
+fn add(filling: &mut Filling, member: Elem<'_>, score: f64, limits: &Limits) -> ParseResult<()> {
+    if score.is_nan() { Err(INVALID_SCORE) } else { require_unique(filling.add(member, score, limits)) }
 }
 
 #[inline(always)]
-fn add_printed(filling: &mut Filling, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Checked<()> {
-    once(filling.add_printed(member, score, limits).ok_or(NO_NUMBER)?)
+fn add_printed(filling: &mut Filling, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> ParseResult<()> {
+    require_unique(filling.add_printed(member, score, limits).ok_or(INVALID_SCORE)?)
 }
 
 /// A byte of length and digits; 253 is "not a number", 254 and 255 are the infinities.
-fn printed_score<R: Read>(source: &mut Source<R>) -> Result<f64> {
+fn decimal_score<R: Read>(source: &mut Source<R>) -> Result<f64> {
     let score = match source.byte()? {
         253 => None,
         254 => Some(f64::INFINITY),
@@ -76,6 +80,6 @@ fn printed_score<R: Read>(source: &mut Source<R>) -> Result<f64> {
     };
     match score {
         Some(score) => Ok(score),
-        None => source.fail(Kind::BadElements { value: VALUE, form: "value", reason: NO_NUMBER }),
+        None => source.fail(Kind::BadElements { value: VALUE, encoding: "value", reason: INVALID_SCORE }),
     }
 }

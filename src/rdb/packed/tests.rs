@@ -47,19 +47,19 @@ fn ziplist_of(elements: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-type Walk = fn(&[u8], &mut dyn FnMut(&[u8])) -> Checked<()>;
+type Walk = fn(&[u8], &mut dyn FnMut(&[u8])) -> ParseResult<()>;
 
 const LISTPACK: Walk = |bytes, each| listpack(bytes, |element| each(&element.to_vec()));
 const ZIPLIST: Walk = |bytes, each| ziplist(bytes, |element| each(&element.to_vec()));
 
-fn elements(walk: Walk, bytes: &[u8]) -> Checked<Vec<String>> {
+fn elements(walk: Walk, bytes: &[u8]) -> ParseResult<Vec<String>> {
     let mut elements = Vec::new();
     walk(bytes, &mut |element| elements.push(element.escape_ascii().to_string()))?;
     Ok(elements)
 }
 
 #[test]
-fn every_form_of_a_listpack_element() {
+fn listpack_decodes_every_element_encoding() {
     let (text_64, text_4096) = ([&[0xe0, 64][..], &[b'x'; 64]].concat(), vec![b'y'; 4096]);
     let text_4096 = [&[0xf0, 0, 0x10, 0, 0][..], &text_4096].concat();
     let bytes = listpack_of(&[
@@ -98,7 +98,7 @@ fn every_form_of_a_listpack_element() {
 }
 
 #[test]
-fn every_form_of_a_ziplist_element() {
+fn ziplist_decodes_every_element_encoding() {
     let text_300 = [&[0x41, 0x2c][..], &[b'x'; 300]].concat();
     let text_20000 = [&[0x80, 0, 0, 0x4e, 0x20][..], &[b'y'; 20_000]].concat();
     let bytes = ziplist_of(&[
@@ -131,13 +131,13 @@ fn every_form_of_a_ziplist_element() {
 }
 
 #[test]
-fn empty_ones_and_long_counts() {
+fn empty_lists_and_saturated_counts_are_parsed() {
     assert_eq!(elements(LISTPACK, &listpack_of(&[])), Ok(vec![]));
     assert_eq!(elements(ZIPLIST, &ziplist_of(&[])), Ok(vec![]));
     type Pack = fn(&[&[u8]]) -> Vec<u8>;
-    let forms: [(Walk, Pack, &[u8], usize); 2] =
+    let encodings: [(Walk, Pack, &[u8], usize); 2] =
         [(LISTPACK, listpack_of, b"\x05", 4), (ZIPLIST, ziplist_of, b"\xf6", 8)];
-    for (walk, pack, element, count_at) in forms {
+    for (walk, pack, element, count_at) in encodings {
         let mut many = pack(&vec![element; 70_000]);
         many[count_at..count_at + 2].copy_from_slice(&[0xff, 0xff]);
         assert_eq!(elements(walk, &many).unwrap().len(), 70_000);
@@ -149,7 +149,7 @@ fn empty_ones_and_long_counts() {
 }
 
 #[test]
-fn damage_outside_the_elements_bytes_is_refused() {
+fn structural_corruption_is_rejected() {
     let listpack = listpack_of(&[b"\x83abc", b"\xf1\x34\x12"]);
     let ziplist = ziplist_of(&[b"\x03abc", b"\xc0\x34\x12"]);
     for (walk, intact) in [(LISTPACK, &listpack), (ZIPLIST, &ziplist)] {

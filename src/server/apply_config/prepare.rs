@@ -98,7 +98,9 @@ pub fn locale(_: &Server, new_config: &mut Config) -> Result<PreparedChange, Str
     if !name.is_empty() && !collate::is_known(&name) {
         return Err("Invalid locale name".to_owned());
     }
-    Ok(PreparedChange::new(move |srv| srv.ks.settings.sort_key = collate::choose(&name).then_some(collate::sort_key)))
+    Ok(PreparedChange::new(move |srv| {
+        srv.ks.settings.sort_key = collate::set_locale(&name).then_some(collate::sort_key)
+    }))
 }
 
 /// Each line of the log opens the file anew, so opening it once more changes nothing.
@@ -219,11 +221,11 @@ impl Server {
 /// A thread of the allocator's own gives pages back, or none.
 pub fn allocator_thread(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let before = srv.config.jemalloc_bg_thread;
-    if !alloc::purge_beside(new_config.jemalloc_bg_thread) {
+    if !alloc::set_background_purge(new_config.jemalloc_bg_thread) {
         return Err("The allocator refuses".to_owned());
     }
     let undo = UndoGuard(Some(move || {
-        alloc::purge_beside(before);
+        alloc::set_background_purge(before);
     }));
     Ok(PreparedChange::new(move |_| undo.keep()))
 }

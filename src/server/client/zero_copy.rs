@@ -106,7 +106,7 @@ impl Server {
 
     /// Whether replies may leave before the end of the turn: that has nothing to do for the disk or for replicas.
     fn can_reply_immediately(&self) -> bool {
-        self.persistence.aof.is_settled()
+        self.persistence.aof.is_idle()
             && !self.has_pending_replica_writes()
             && self.cluster.as_ref().is_none_or(|node| node.holds_no_reply())
             && self.replication.lease.holds_no_reply()

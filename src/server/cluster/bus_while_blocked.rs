@@ -13,7 +13,7 @@ use crate::command::generic::dump;
 use crate::rdb::{self, PayloadError, ValueOwned};
 use crate::server::Server;
 use crate::server::registry::Handler;
-use crate::sys::lookup::Question;
+use crate::sys::lookup::BackgroundTask;
 
 /// Between two looks at the bus.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -54,9 +54,9 @@ impl Server {
             (call.arg(3), self.ks.settings.limits, dump::verifies_checksum(&self.ks, call));
         if payload.len() >= LARGE_PAYLOAD && call.caller.origin == Origin::Client && self.may_serve_bus() {
             let copy = payload.to_vec();
-            let task = Question::ask("restore", move || rdb::parse_payload(&copy, &limits, checksums));
+            let task = BackgroundTask::spawn("restore", move || rdb::parse_payload(&copy, &limits, checksums));
             while let Ok(task) = &task {
-                match task.answer() {
+                match task.try_result() {
                     Some(Some(value)) => return value,
                     Some(None) => break,
                     None => self.serve_bus(POLL_INTERVAL),

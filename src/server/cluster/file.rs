@@ -17,13 +17,13 @@ use crate::base::rng::Rng;
 use crate::cluster::Cluster;
 use crate::cluster::voters::VoterFileError;
 use crate::config::Config;
-use crate::sys::file_lock::{Grip, Hold};
+use crate::sys::file_lock::{FlockGuard, LockMode};
 use crate::sys::files;
 
 pub struct ConfigFile {
     path: PathBuf,
     /// Missing where the file system has no locks.
-    lock: Option<Grip>,
+    lock: Option<FlockGuard>,
     /// What is in the file is whole. Else the copy beside it is worth more.
     is_good: bool,
     /// What the file of votes has.
@@ -110,7 +110,7 @@ impl ConfigFile {
     pub fn open(dir: &Path, config: &Config, seed: u64, now: Millis) -> Result<(ConfigFile, Cluster), String> {
         let path = dir.join(&config.cluster_config_file);
         let (shown, was_there) = (path.display(), path.exists());
-        let lock = match Grip::take(&path, Hold::Alone) {
+        let lock = match FlockGuard::acquire(&path, LockMode::Exclusive) {
             Ok(lock) => Some(lock),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 return Err(format!(
@@ -218,7 +218,7 @@ impl ConfigFile {
             file.sync_all()?;
         }
         // Who finds it under its name finds it locked.
-        let lock = Grip::take(temp_path, Hold::Alone).ok();
+        let lock = FlockGuard::acquire(temp_path, LockMode::Exclusive).ok();
         self.keep_manual_edit();
         // The last one stays, for the case that this one is damaged one day.
         if self.is_good {
@@ -230,6 +230,6 @@ impl ConfigFile {
         self.is_good = true;
         self.contents = Some(text.into());
         self.lock = lock;
-        if sync { files::fsync_dir(files::folder_of(&self.path)) } else { Ok(()) }
+        if sync { files::fsync_dir(files::parent_dir(&self.path)) } else { Ok(()) }
     }
 }

@@ -39,7 +39,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         ("mem_aof_buffer", srv.persistence.aof.buffer_memory() as u64),
     ]);
     out.line("mem_allocator", alloc::allocator_name());
-    out.line("mem_huge_pages", huge_pages::gathered_bytes());
+    out.line("mem_huge_pages", huge_pages::collapsed_bytes());
     out.numbers(&[
         ("active_defrag_running", srv.defrag.running_percent()),
         ("lazyfree_pending_objects", srv.bio.pending_objects() as u64),

@@ -5,7 +5,7 @@
 
 use super::InfoWriter;
 use crate::server::Server;
-use crate::sys::bio::Kind;
+use crate::sys::bio::JobKind;
 
 /// What is known of loading, snapshots and the append only file.
 #[derive(Clone, Debug, Default)]
@@ -113,12 +113,12 @@ fn append_only_file(srv: &Server, out: &mut InfoWriter) {
         ("aof_rewrite_in_progress", state.aof_rewrite_in_progress() as u64),
         ("aof_rewrite_scheduled", aof.rewrites.scheduled as u64),
     ]);
-    out.line("aof_last_rewrite_time_sec", aof.rewrites.last_took_s.unwrap_or(-1));
+    out.line("aof_last_rewrite_time_sec", aof.rewrites.last_duration_secs.unwrap_or(-1));
     out.line("aof_current_rewrite_time_sec", state.aof_current_rewrite_time_sec(srv.clock.now()));
     out.line("aof_last_bgrewrite_status", if aof.rewrites.last_failed { "err" } else { "ok" });
     out.numbers(&[
-        ("aof_rewrites", aof.rewrites.begun),
-        ("aof_rewrites_consecutive_failures", aof.rewrites.failures_in_a_row),
+        ("aof_rewrites", aof.rewrites.started),
+        ("aof_rewrites_consecutive_failures", aof.rewrites.consecutive_failures),
     ]);
     out.line("aof_last_write_status", if aof.error().is_some() { "err" } else { "ok" });
     out.line("aof_last_cow_size", aof.rewrites.last_cow_bytes);
@@ -135,7 +135,7 @@ fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
         ("aof_base_size", aof.aof_base_size),
         ("aof_pending_rewrite", aof.rewrites.scheduled as u64),
         ("aof_buffer_length", aof.buffer_len() as u64),
-        ("aof_pending_bio_fsync", srv.bio.pending(Kind::Fsync) as u64),
+        ("aof_pending_bio_fsync", srv.bio.pending(JobKind::Fsync) as u64),
         ("aof_delayed_fsync", aof.aof_delayed_fsync),
         ("aof_bootstrapped_from_rdb", aof.aof_bootstrapped_from_rdb as u64),
     ]);

@@ -8,7 +8,7 @@ use crate::base::crc64;
 use crate::config::Supervised;
 use crate::server::Server;
 use crate::server::version::{REDIS_VERSION, REDSTART_VERSION};
-use crate::sys::process::{CpuOf, CpuTime, cpu_time};
+use crate::sys::process::{CpuScope, CpuTime, cpu_time};
 use crate::sys::{kernel, notify};
 
 /// Of the release the whole of which is `REDSTART_VERSION`, whatever the working copy's state: set by who builds.
@@ -117,7 +117,7 @@ pub fn cpu(_: &Server, out: &mut InfoWriter) {
         out.line(format_args!("used_cpu_sys{suffix}"), seconds(time.sys_us));
         out.line(format_args!("used_cpu_user{suffix}"), seconds(time.user_us));
     };
-    both("", cpu_time(CpuOf::Process));
-    both("_children", cpu_time(CpuOf::Children));
-    both("_main_thread", cpu_time(CpuOf::Thread));
+    both("", cpu_time(CpuScope::Process));
+    both("_children", cpu_time(CpuScope::Children));
+    both("_main_thread", cpu_time(CpuScope::Thread));
 }

@@ -13,8 +13,8 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use nix::unistd;
 
-use super::aof::Predecessor;
-use super::child::{Purpose, Reporter, Trade, signal_in_words};
+use super::aof::PreviousRdb;
+use super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::rdb::Snapshot;
 use crate::base::errors::reason;
 use crate::base::ids::RunId;
@@ -26,7 +26,7 @@ use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
 
-const TRADE: Trade = Trade { title: "redis-rdb-bgsave", noun: "RDB" };
+const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-rdb-bgsave", noun: "RDB" };
 
 impl Server {
     /// Starts a background save. An error has been logged and noted as a failed save.
@@ -34,26 +34,30 @@ impl Server {
         if self.persistence.child.is_some() {
             return Err("Background save already in progress".to_owned());
         }
-        let Some(between) = self.between_units() else {
+        let Some(no_open_unit) = self.between_units() else {
             self.persistence.bgsave_scheduled = true;
             return Ok(());
         };
         self.persistence.rdb_saves += 1;
         self.persistence.last_bgsave_try = super::monotonic_secs();
-        let replaces = self.predecessor();
-        match self.fork_child(&between, TRADE, save) {
+        let replaces = self.previous_rdb();
+        match self.fork_child(&no_open_unit, CHILD_LABELS, save) {
             Ok((pid, reports)) => {
                 log::info!("Background saving started by pid {pid}");
                 self.persistence.bgsave_scheduled = false;
                 let temp = self.temp_file(pid.as_raw() as u32);
-                self.adopt_child(pid, reports, Purpose::Snapshot { temp, dirty_at_start: self.exec.dirty, replaces });
+                self.register_child(
+                    pid,
+                    reports,
+                    ChildPurpose::Snapshot { temp, dirty_at_start: self.exec.dirty, replaces },
+                );
                 Ok(())
             }
             Err(error) => {
                 let text = format!("Can't save in background: fork: {}", reason(&error));
                 log::warn!("{text}");
-                self.persistence.note_failed();
-                self.refresh_disk_alarm();
+                self.persistence.record_save_failure();
+                self.update_disk_error_flag();
                 Err(text)
             }
         }
@@ -62,7 +66,7 @@ impl Server {
     pub(super) fn snapshot_ended(
         &mut self,
         status: ExitStatus,
-        (temp, dirty_at_start, replaces): (&Path, u64, Option<Predecessor>),
+        (temp, dirty_at_start, replaces): (&Path, u64, Option<PreviousRdb>),
         started: i64,
     ) {
         let now = clock::wall_us() / 1_000_000;
@@ -71,17 +75,17 @@ impl Server {
             ExitStatus::Code(0) => {
                 log::info!("Background saving terminated with success");
                 self.exec.dirty = self.exec.dirty.saturating_sub(dirty_at_start);
-                state.note_saved();
+                state.record_save_success();
             }
             ExitStatus::Code(_) | ExitStatus::Lost => {
                 log::warn!("Background saving error");
-                state.note_failed();
+                state.record_save_failure();
             }
             ExitStatus::Signal(signal) => {
-                log::warn!("Background saving terminated by {}", signal_in_words(signal));
+                log::warn!("Background saving terminated by {}", describe_signal(signal));
                 // This one asks a child to stop; that it did is no failure.
                 if signal != Signal::SIGUSR1 as i32 {
-                    state.note_failed();
+                    state.record_save_failure();
                 }
             }
         }
@@ -92,7 +96,7 @@ impl Server {
             self.record_latency(latency::RDB_UNLINK_TEMP_FILE, (clock::monotonic_ns() - began) / 1000);
         }
         if let Some(before) = replaces {
-            self.child_saved(&before);
+            self.record_snapshot_if_replaced(&before);
         }
         self.sync_child_done(status == ExitStatus::Code(0), Target::Disk);
     }
@@ -101,20 +105,20 @@ impl Server {
     /// itself. When all is written it waits for the end of `until`.
     pub(in crate::server) fn bgsave_to_pipe(
         &mut self,
-        between: &NoOpenUnit,
+        no_open_unit: &NoOpenUnit,
         (mut out, mut until): (File, File),
-        not_childs: [RawFd; 2],
+        parent_fds: [RawFd; 2],
         mark: RunId,
         filter: Filter,
     ) -> Result<(), String> {
         self.persistence.rdb_saves += 1;
         let work = move |srv: &Server, mut reporter: Reporter| {
-            for fd in not_childs {
+            for fd in parent_fds {
                 // It is open, and the child never uses it again.
                 let _ = unistd::close(fd);
             }
             let snapshot = Snapshot::of(srv);
-            match snapshot.write_marked(&mut out, mark.as_bytes(), filter, |keys| reporter.progress(keys)) {
+            match snapshot.write_with_eof_mark(&mut out, mark.as_bytes(), filter, |keys| reporter.progress(keys)) {
                 Ok(()) => {
                     reporter.finish();
                     drop(out);
@@ -128,14 +132,15 @@ impl Server {
                 }
             }
         };
-        let (pid, reports) =
-            self.fork_child(between, Trade { title: "redis-rdb-to-slaves", noun: "RDB" }, work).map_err(|error| {
+        let (pid, reports) = self
+            .fork_child(no_open_unit, ChildLabels { title: "redis-rdb-to-slaves", noun: "RDB" }, work)
+            .map_err(|error| {
                 let text = format!("Can't save in background: fork: {}", reason(&error));
                 log::warn!("{text}");
                 text
             })?;
         log::info!("Background RDB transfer started by pid {pid}");
-        self.adopt_child(pid, reports, Purpose::Replicas);
+        self.register_child(pid, reports, ChildPurpose::Replicas);
         Ok(())
     }
 
@@ -143,7 +148,7 @@ impl Server {
         match status {
             ExitStatus::Code(0) => log::info!("Background RDB transfer terminated with success"),
             ExitStatus::Code(_) | ExitStatus::Lost => log::warn!("Background transfer error"),
-            ExitStatus::Signal(signal) => log::warn!("Background transfer terminated by {}", signal_in_words(signal)),
+            ExitStatus::Signal(signal) => log::warn!("Background transfer terminated by {}", describe_signal(signal)),
         }
         self.persistence.rdb_last_bgsave_time_sec = clock::wall_us() / 1_000_000 - started;
         self.sync_child_done(status == ExitStatus::Code(0), Target::Sockets);

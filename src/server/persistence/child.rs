@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::Signal;
 use nix::unistd::{self, Pid};
 
-use super::aof::{Predecessor, RewriteChild};
+use super::aof::{PreviousRdb, RewriteChild};
 use crate::base::errors::reason;
 use crate::config::Config;
 use crate::config::values::OomScoreAdj;
@@ -37,13 +37,13 @@ const COW_DUTY_CYCLE: u64 = 100;
 
 /// What a child is for, and what its end needs to know.
 #[derive(Debug)]
-pub enum Purpose {
+pub enum ChildPurpose {
     /// BGSAVE: the temporary file, and the unsaved changes at the fork, which its success makes up for.
     Snapshot {
         temp: PathBuf,
         dirty_at_start: u64,
         /// For one that goes on from an append only file which had been switched off.
-        replaces: Option<Predecessor>,
+        replaces: Option<PreviousRdb>,
     },
     /// A data set for replicas, by way of a pipe.
     Replicas,
@@ -53,16 +53,16 @@ pub enum Purpose {
 
 /// How the two purposes differ for people.
 #[derive(Clone, Copy)]
-pub(super) struct Trade {
+pub(super) struct ChildLabels {
     /// The child's process title.
     pub title: &'static str,
     /// In the lines about copies.
     pub noun: &'static str,
 }
 
-impl Trade {
+impl ChildLabels {
     /// Where the child may run, and which directive says so: who writes a snapshot, for a file or for replicas, and who writes a log anew.
-    fn processors(self, config: &Config) -> (&'static str, &str) {
+    fn cpu_list(self, config: &Config) -> (&'static str, &str) {
         match self.noun {
             SNAPSHOT => ("bgsave_cpulist", &config.bgsave_cpulist),
             _ => ("aof_rewrite_cpulist", &config.aof_rewrite_cpulist),
@@ -73,7 +73,7 @@ impl Trade {
 const SNAPSHOT: &str = "RDB";
 
 /// How the log names the signal that has ended a child.
-pub(super) fn signal_in_words(signal: i32) -> String {
+pub(super) fn describe_signal(signal: i32) -> String {
     let hint = match Signal::try_from(signal) {
         Ok(Signal::SIGKILL) => ". Unless somebody has sent it, the kernel was out of memory (see dmesg)",
         _ => "",
@@ -88,7 +88,7 @@ pub struct SavingChild {
     pub started: i64,
     /// It was told to stop. What it has done all the same counts for nothing: the data set has gone on.
     is_stopped: bool,
-    pub purpose: Purpose,
+    pub purpose: ChildPurpose,
     reports: Option<(ReportReader, mio::Token)>,
 }
 
@@ -103,7 +103,7 @@ impl Server {
     pub(super) fn fork_child(
         &mut self,
         _: &NoOpenUnit,
-        trade: Trade,
+        labels: ChildLabels,
         work: impl FnOnce(&Server, Reporter) -> i32,
     ) -> std::io::Result<(Pid, ReportReader)> {
         let (reader, writer) = fork::report_pipe()?;
@@ -111,11 +111,11 @@ impl Server {
         huge_pages::stop();
         let began = clock::monotonic_ns();
         let pid = fork::fork_child(|| {
-            if !fork::die_with(server) {
+            if !fork::exit_with_parent(server) {
                 return 1;
             }
-            self.prepare_child(reader_fd, trade);
-            let reporter = Reporter::new(writer, self.ks.total_keys() as u64, trade.noun);
+            self.prepare_child(reader_fd, labels);
+            let reporter = Reporter::new(writer, self.ks.total_keys() as u64, labels.noun);
             work(self, reporter)
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
@@ -126,7 +126,7 @@ impl Server {
     }
 
     /// A child was born: from now on its reports and its end are heard.
-    pub(super) fn adopt_child(&mut self, pid: Pid, reader: ReportReader, purpose: Purpose) {
+    pub(super) fn register_child(&mut self, pid: Pid, reader: ReportReader, purpose: ChildPurpose) {
         // Without events its reports are read when it ends.
         let token = self.net.add_fd(reader.fd().as_raw_fd(), Route::ChildPipe);
         let keys = self.ks.total_keys() as u64;
@@ -153,17 +153,17 @@ impl Server {
     }
 
     /// In the child: lets go of what is the server's alone.
-    fn prepare_child(&mut self, reader: RawFd, trade: Trade) {
+    fn prepare_child(&mut self, reader: RawFd, labels: ChildLabels) {
         self.close_sockets_in_child();
         // As those.
         let _ = unistd::close(reader);
         if self.config.set_proc_title {
-            self.identity.program = trade.title.to_owned();
+            self.identity.program = labels.title.to_owned();
             crate::sys::title::set(&self.process_title());
         }
-        let (directive, list) = trade.processors(&self.config);
+        let (directive, list) = labels.cpu_list(&self.config);
         if let Err(error) = affinity::bind_thread(list) {
-            log_raw(Level::Warning, &affinity::refusal(directive, list, &error));
+            log_raw(Level::Warning, &affinity::failure_message(directive, list, &error));
         }
         // Where memory runs out the kernel ends whoever has most of it, which is the server. The child is the lesser loss:
         // it offers itself, also where the server's own score is to stay what it is.
@@ -189,7 +189,7 @@ impl Server {
         state.current_save_keys_processed = report.keys_processed;
         if report.finished {
             match state.child.as_ref().map(|child| &child.purpose) {
-                Some(Purpose::Rewrite(_)) => state.aof.rewrites.last_cow_bytes = state.current_cow_peak,
+                Some(ChildPurpose::Rewrite(_)) => state.aof.rewrites.last_cow_bytes = state.current_cow_peak,
                 _ => state.rdb_last_cow_size = state.current_cow_peak,
             }
         } else {
@@ -224,16 +224,16 @@ impl Server {
             status => status,
         };
         match child.purpose {
-            Purpose::Snapshot { temp, dirty_at_start, replaces } => {
+            ChildPurpose::Snapshot { temp, dirty_at_start, replaces } => {
                 self.snapshot_ended(status, (&temp, dirty_at_start, replaces), started);
             }
-            Purpose::Replicas => self.transfer_ended(status, started),
-            Purpose::Rewrite(rewrite) => self.rewrite_ended(status, rewrite, started),
+            ChildPurpose::Replicas => self.transfer_ended(status, started),
+            ChildPurpose::Rewrite(rewrite) => self.rewrite_ended(status, rewrite, started),
         }
         if self.persistence.child.is_none() {
             self.ks.spare_shared_memory(false);
         }
-        self.refresh_disk_alarm();
+        self.update_disk_error_flag();
         self.start_due_sync();
     }
 
@@ -241,8 +241,10 @@ impl Server {
     pub fn kill_child(&mut self) {
         let Some(child) = &self.persistence.child else { return };
         match child.purpose {
-            Purpose::Snapshot { .. } | Purpose::Replicas => log::warn!("There is a child saving an .rdb. Killing it!"),
-            Purpose::Rewrite(_) => log::info!("Killing running AOF rewrite child: {}", child.pid),
+            ChildPurpose::Snapshot { .. } | ChildPurpose::Replicas => {
+                log::warn!("There is a child saving an .rdb. Killing it!")
+            }
+            ChildPurpose::Rewrite(_) => log::info!("Killing running AOF rewrite child: {}", child.pid),
         }
         let pid = child.pid;
         self.stop_child();
@@ -255,7 +257,7 @@ impl Server {
         let Some(child) = &mut self.persistence.child else { return };
         child.is_stopped = true;
         fork::kill_child(child.pid);
-        if let Purpose::Snapshot { temp, .. } = &child.purpose {
+        if let ChildPurpose::Snapshot { temp, .. } = &child.purpose {
             let temp = temp.clone();
             // It may be about to rename its file. Without a temporary file that fails, and a rename that was quicker
             // is overwritten by whatever is saved from now on.
@@ -281,13 +283,13 @@ pub(super) struct Reporter {
     keys: u64,
     total: u64,
     sent_ns: u64,
-    cow: Copies,
+    cow: CowStats,
     noun: &'static str,
 }
 
 /// What copy-on-write has cost so far, measured now and then.
 #[derive(Default)]
-struct Copies {
+struct CowStats {
     bytes: u64,
     peak: u64,
     sum: u64,
@@ -297,7 +299,7 @@ struct Copies {
     cost_ns: u64,
 }
 
-impl Copies {
+impl CowStats {
     fn measure(&mut self, level: Level, noun: &str) {
         let began = clock::monotonic_ns();
         self.bytes = fork::private_dirty_bytes();
@@ -318,7 +320,7 @@ impl Copies {
 
 impl Reporter {
     fn new(pipe: ReportWriter, total: u64, noun: &'static str) -> Reporter {
-        Reporter { pipe, keys: 0, total, sent_ns: 0, cow: Copies::default(), noun }
+        Reporter { pipe, keys: 0, total, sent_ns: 0, cow: CowStats::default(), noun }
     }
 
     pub fn progress(&mut self, keys: u64) {

@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::aof::Found;
+use super::aof::AofLoadOutcome;
 use super::rdb::KeyDelay;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
@@ -41,45 +41,45 @@ pub struct Loading {
 }
 
 /// What ended a load before its end.
-pub(super) enum Stop {
-    Damage(RdbError),
+pub(super) enum LoadAbort {
+    Corrupt(RdbError),
     /// The file cannot be believed, and the log says why.
     Reported,
     /// The file is whole, but this server cannot hold what is in it.
-    Unfit(String),
+    Unloadable(String),
     /// The server is to end; [`EventLoop::exit`](crate::server::event_loop::Loop::exit) is set.
     Exit,
 }
 
-impl From<RdbError> for Stop {
-    fn from(error: RdbError) -> Stop {
-        Stop::Damage(error)
+impl From<RdbError> for LoadAbort {
+    fn from(error: RdbError) -> LoadAbort {
+        LoadAbort::Corrupt(error)
     }
 }
 
-impl Stop {
+impl LoadAbort {
     /// What is to be said of it, unless that has been said.
-    pub fn text(self) -> Option<String> {
+    pub fn into_message(self) -> Option<String> {
         match self {
-            Stop::Damage(error) => Some(error.to_string()),
-            Stop::Unfit(text) => Some(text),
-            Stop::Reported | Stop::Exit => None,
+            LoadAbort::Corrupt(error) => Some(error.to_string()),
+            LoadAbort::Unloadable(text) => Some(text),
+            LoadAbort::Reported | LoadAbort::Exit => None,
         }
     }
 
     /// `file`: where the bytes came from, if it was a file.
     pub(super) fn report<R: Read>(&self, file: Option<&Path>, reader: &Reader<R>) {
         match self {
-            Stop::Damage(error) => report_damage(file, reader, error),
-            Stop::Unfit(text) => log::warn!("{text}"),
-            Stop::Reported | Stop::Exit => {}
+            LoadAbort::Corrupt(error) => report_damage(file, reader, error),
+            LoadAbort::Unloadable(text) => log::warn!("{text}"),
+            LoadAbort::Reported | LoadAbort::Exit => {}
         }
     }
 }
 
 /// How this file is to be taken in.
 #[derive(Clone, Copy)]
-pub(super) struct Manner {
+pub(super) struct LoadMode {
     /// Keys replace those that are there already; else such a key is damage.
     pub merge: bool,
     /// Clients are served meanwhile. Not where a client's command is what loads.
@@ -87,12 +87,12 @@ pub(super) struct Manner {
     /// Keys whose time is over are taken in all the same.
     pub keep_expired: bool,
     /// The end of each key that is not taken in goes to replicas, who may have it.
-    pub tell_expired: bool,
+    pub propagate_expired: bool,
 }
 
 /// What a file tells of the stream, as it stands there.
 #[derive(Default)]
-struct StreamFields {
+struct ReplAuxFields {
     id: Option<Vec<u8>>,
     offset: Option<Vec<u8>>,
     db: Option<Vec<u8>>,
@@ -100,12 +100,12 @@ struct StreamFields {
 
 /// A load under way.
 pub(super) struct Loader {
-    manner: Manner,
+    mode: LoadMode,
     /// Databases to be filled in the place of the server's.
-    pub spare: Option<Vec<Db>>,
+    pub temp_dbs: Option<Vec<Db>>,
     /// As are the libraries then.
-    pub spare_functions: Option<Functions>,
-    stream: StreamFields,
+    pub temp_functions: Option<Functions>,
+    repl_aux: ReplAuxFields,
     /// Keys whose deadline is before this have expired.
     now: Millis,
     db: usize,
@@ -121,7 +121,7 @@ pub(super) struct Loader {
 impl Server {
     /// Returns true if the start will load an existing AOF.
     pub fn has_aof_to_load(&self) -> bool {
-        let directory = self.data_folder().join(&self.config.appenddirname);
+        let directory = self.data_dir().join(&self.config.appenddirname);
         self.config.appendonly && std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
     }
 
@@ -132,25 +132,25 @@ impl Server {
         self.remove_leftovers();
         if self.config.appendonly {
             self.read_manifest()?;
-            return self.load_history();
+            return self.load_aof_or_snapshot();
         }
         self.read_unused_manifest();
         self.load_snapshot().map(|_| ())
     }
 
     /// The append only file, or a snapshot where there is none: then that is what it begins with.
-    fn load_history(&mut self) -> Result<(), String> {
+    fn load_aof_or_snapshot(&mut self) -> Result<(), String> {
         self.adopt_single_file()?;
         let began = clock::monotonic_ns();
-        let sums = match self.load_append_only_files(true)? {
-            Found::CutShort => return Ok(()),
-            Found::Empty => None,
-            Found::Loaded(sums) => {
+        let checksums = match self.load_append_only_files(true)? {
+            AofLoadOutcome::Interrupted => return Ok(()),
+            AofLoadOutcome::Empty => None,
+            AofLoadOutcome::Loaded(checksums) => {
                 let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;
                 log::info!("DB loaded from append only file: {seconds:.3} seconds");
-                sums
+                checksums
             }
-            Found::Nothing => {
+            AofLoadOutcome::NoFiles => {
                 let found = self.load_snapshot()?;
                 if self.event_loop.exit.is_some() {
                     return Ok(());
@@ -165,7 +165,7 @@ impl Server {
                 None
             }
         };
-        self.open_aof(sums)
+        self.open_aof(checksums)
     }
 
     /// `false`: there is no snapshot.
@@ -173,12 +173,12 @@ impl Server {
         let began = clock::monotonic_ns();
         let path = self.snapshot_path();
         let replica = self.replication.is_replica();
-        let manner = Manner { merge: false, serve: true, keep_expired: replica, tell_expired: !replica };
+        let mode = LoadMode { merge: false, serve: true, keep_expired: replica, propagate_expired: !replica };
         if !replica {
             // For the ends of keys that have expired meanwhile.
             self.replication.backlog.activate();
         }
-        let found = self.load_file(&path, manner)?;
+        let found = self.load_file(&path, mode)?;
         if self.persistence.loading.is_some() {
             return Ok(true);
         }
@@ -194,15 +194,15 @@ impl Server {
     pub(super) fn reload(&mut self, merge: bool) -> Result<(), String> {
         let path = self.snapshot_path();
         // Overdue keys go a moment later, with the DEL that others must hear of.
-        let manner = Manner { merge, serve: false, keep_expired: true, tell_expired: false };
-        match self.load_file(&path, manner)? {
+        let mode = LoadMode { merge, serve: false, keep_expired: true, propagate_expired: false };
+        match self.load_file(&path, mode)? {
             Some(_) => Ok(()),
             None => Err(format!("there is no file {}", path.display())),
         }
     }
 
     fn remove_leftovers(&mut self) {
-        match temp_files::clear(&self.data_folder(), &self.config.dbfilename) {
+        match temp_files::clear(&self.data_dir(), &self.config.dbfilename) {
             Ok(cleared) => {
                 for path in cleared.removed {
                     log::info!("Removed {}, left behind by a save that was cut off", path.display());
@@ -219,7 +219,7 @@ impl Server {
     }
 
     /// `None`: there is no such file. Else what it tells of the stream.
-    fn load_file(&mut self, path: &Path, manner: Manner) -> Result<Option<Option<RdbReplInfo>>, String> {
+    fn load_file(&mut self, path: &Path, mode: LoadMode) -> Result<Option<Option<RdbReplInfo>>, String> {
         let fatal = |error: io::Error| format!("Fatal error loading the DB: {}. Exiting.", reason(&error));
         let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -227,16 +227,16 @@ impl Server {
         };
         let size = file.metadata().map_err(fatal)?.len();
         self.begin_loading(size);
-        let mut loader = self.new_loader(manner);
+        let mut loader = self.new_loader(mode);
         let mut reader = Reader::new(file, self.read_options(Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
                 self.end_loading(&loader);
                 Ok(Some(loader.saved()))
             }
-            Err(Stop::Exit) => Ok(Some(None)),
+            Err(LoadAbort::Exit) => Ok(Some(None)),
             Err(stop) => {
-                self.abandon_loading();
+                self.clear_loading_state();
                 stop.report(Some(path), &reader);
                 Err("Terminating server after rdb file reading failure.".to_owned())
             }
@@ -245,31 +245,32 @@ impl Server {
 
     /// Loads the snapshot that an append only file begins with, as a part of a load that is under way. Answers where
     /// it ends.
-    pub(super) fn load_preamble(&mut self, path: &Path, file: File, serve: bool) -> Result<u64, Stop> {
-        let size = file.metadata().map_err(|error| Stop::Unfit(reason(&error)))?.len();
+    pub(super) fn load_preamble(&mut self, path: &Path, file: File, serve: bool) -> Result<u64, LoadAbort> {
+        let size = file.metadata().map_err(|error| LoadAbort::Unloadable(reason(&error)))?.len();
         // The commands behind it may still need a key whose time is over by now.
-        let mut loader = self.new_loader(Manner { merge: false, serve, keep_expired: true, tell_expired: false });
+        let mut loader =
+            self.new_loader(LoadMode { merge: false, serve, keep_expired: true, propagate_expired: false });
         let mut reader = Reader::new(file, self.read_options(Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
-                self.tell_loaded(&loader);
+                self.report_load_stats(&loader);
                 Ok(reader.offset())
             }
-            Err(Stop::Exit) => Err(Stop::Exit),
+            Err(LoadAbort::Exit) => Err(LoadAbort::Exit),
             Err(stop) => {
                 stop.report(Some(path), &reader);
-                Err(Stop::Reported)
+                Err(LoadAbort::Reported)
             }
         }
     }
 
-    pub(super) fn new_loader(&self, manner: Manner) -> Loader {
+    pub(super) fn new_loader(&self, mode: LoadMode) -> Loader {
         let serve_every = self.config.loading_process_events_interval_bytes.max(1);
         Loader {
-            manner,
-            spare: None,
-            spare_functions: None,
-            stream: StreamFields::default(),
+            mode,
+            temp_dbs: None,
+            temp_functions: None,
+            repl_aux: ReplAuxFields::default(),
             now: self.clock.now(),
             db: 0,
             loaded: 0,
@@ -291,7 +292,7 @@ impl Server {
     }
 
     /// Ends the state of loading, however far it came.
-    pub(super) fn abandon_loading(&mut self) {
+    pub(super) fn clear_loading_state(&mut self) {
         self.persistence.loading = None;
         self.persistence.async_loading = false;
         self.exec.set_flag(SlowPathFlags::LOADING, false);
@@ -300,7 +301,7 @@ impl Server {
     }
 
     /// So many bytes are loaded: notes it, and answers clients.
-    pub(super) fn loading_progress(&mut self, loaded: u64, serve: bool) -> Result<(), Stop> {
+    pub(super) fn loading_progress(&mut self, loaded: u64, serve: bool) -> Result<(), LoadAbort> {
         notify::extend_timeout();
         if let Some(loading) = &mut self.persistence.loading {
             loading.loading_loaded_bytes = loaded;
@@ -310,7 +311,7 @@ impl Server {
         if serve {
             self.serve_while_loading();
             if self.event_loop.exit.is_some() {
-                return Err(Stop::Exit);
+                return Err(LoadAbort::Exit);
             }
         }
         Ok(())
@@ -329,11 +330,11 @@ impl Server {
     }
 
     pub(super) fn end_loading(&mut self, loader: &Loader) {
-        self.tell_loaded(loader);
-        self.abandon_loading();
+        self.report_load_stats(loader);
+        self.clear_loading_state();
     }
 
-    fn tell_loaded(&mut self, loader: &Loader) {
+    fn report_load_stats(&mut self, loader: &Loader) {
         let (loaded, expired, empty) = (loader.loaded, loader.expired, loader.empty);
         self.persistence.rdb_last_load_keys_loaded = loaded;
         self.persistence.rdb_last_load_keys_expired = expired;
@@ -357,7 +358,7 @@ impl Server {
 }
 
 /// Why a server with so many databases cannot hold this.
-pub(super) fn unfit(item: &Item<'_>, databases: usize) -> Option<String> {
+pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<String> {
     match item {
         Item::SelectDb(id) => (*id >= databases as u64).then(|| {
             format!(
@@ -377,7 +378,7 @@ pub(super) fn unfit(item: &Item<'_>, databases: usize) -> Option<String> {
 }
 
 impl Loader {
-    pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), Stop> {
+    pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         reader.header()?;
         let mut migrations = AtomicMigrations::default();
         loop {
@@ -389,7 +390,7 @@ impl Loader {
                             "The stored length of the stream '{key}' is wrong. Using the number of its entries."
                         );
                     }
-                    if let Some(key) = self.take_in(srv, entry) {
+                    if let Some(key) = self.insert_entry(srv, entry) {
                         return Err(reader.duplicate_key(self.db as u64, &key).into());
                     }
                     self.delay.pause();
@@ -407,11 +408,11 @@ impl Loader {
                     log::warn!("Loading the RDB, skipping empty key: {}", key.escape_ascii());
                 }
                 Item::Function(code) => {
-                    let merge = self.manner.merge;
-                    srv.load_saved_library(code, merge, self.spare_functions.as_mut()).map_err(|error| {
+                    let merge = self.mode.merge;
+                    srv.load_saved_library(code, merge, self.temp_functions.as_mut()).map_err(|error| {
                         let why = error.message();
                         let why = why.strip_prefix(b"ERR ").unwrap_or(&why);
-                        Stop::Unfit(format!("Failed loading a function library: {}", why.escape_ascii()))
+                        LoadAbort::Unloadable(format!("Failed loading a function library: {}", why.escape_ascii()))
                     })?;
                 }
                 Item::Eof(checksum) => {
@@ -425,7 +426,7 @@ impl Loader {
                     log::info!("Skipping the empty RDB record of the module type '{}'", module.escape_ascii());
                 }
                 item @ (Item::SelectDb(_) | Item::Unsupported { .. } | Item::ModuleAux { .. }) => {
-                    return Err(Stop::Unfit(unfit(&item, srv.ks.databases).unwrap_or_default()));
+                    return Err(LoadAbort::Unloadable(unloadable_reason(&item, srv.ks.databases).unwrap_or_default()));
                 }
             }
             self.serve_if_due(srv, reader.offset())?;
@@ -434,34 +435,34 @@ impl Loader {
 
     /// What the file told of the stream, if a stream can be continued from it.
     pub fn saved(&self) -> Option<RdbReplInfo> {
-        let StreamFields { id, offset, db } = &self.stream;
+        let ReplAuxFields { id, offset, db } = &self.repl_aux;
         RdbReplInfo::parse(id.as_deref(), offset.as_deref(), db.as_deref())
     }
 
     /// The database that the stream has selected where the file ends.
     pub fn stream_db(&self) -> Option<u32> {
-        self.stream.db.as_deref().and_then(num::parse_u64).and_then(|db| u32::try_from(db).ok())
+        self.repl_aux.db.as_deref().and_then(num::parse_u64).and_then(|db| u32::try_from(db).ok())
     }
 
     fn select(&mut self, srv: &mut Server, db: DbId) {
         self.db = db.0 as usize;
-        if let Some(spare) = &mut self.spare {
-            spare.extend(srv.ks.dbs.iter().skip(spare.len()).map(Db::fresh));
+        if let Some(temp_dbs) = &mut self.temp_dbs {
+            temp_dbs.extend(srv.ks.dbs.iter().skip(temp_dbs.len()).map(Db::fresh));
         }
     }
 
     /// The database that is being filled.
     #[inline]
     fn target<'s>(&'s mut self, srv: &'s mut Server) -> &'s mut Db {
-        match &mut self.spare {
-            Some(spare) => &mut spare[self.db],
+        match &mut self.temp_dbs {
+            Some(temp_dbs) => &mut temp_dbs[self.db],
             None => &mut srv.ks.dbs[self.db],
         }
     }
 
-    fn note_expired(&mut self, srv: &mut Server, key: &[u8]) {
+    fn on_expired_key(&mut self, srv: &mut Server, key: &[u8]) {
         self.expired += 1;
-        if self.manner.tell_expired {
+        if self.mode.propagate_expired {
             let name: &[u8] = if srv.config.lazyfree_lazy_expire { b"UNLINK" } else { b"DEL" };
             let mut ops = PropagationBuffer::default();
             ops.push(DbId(self.db as u32), Targets::REPLICAS, [name, key].into_iter());
@@ -471,9 +472,9 @@ impl Loader {
 
     /// Puts an entry into its database. Some: the key was there already, and may not be.
     #[inline]
-    fn take_in(&mut self, srv: &mut Server, entry: Entry<'_>) -> Option<Vec<u8>> {
-        if !self.manner.keep_expired && entry.expire.is_some_and(|at| at < self.now) {
-            self.note_expired(srv, entry.key);
+    fn insert_entry(&mut self, srv: &mut Server, entry: Entry<'_>) -> Option<Vec<u8>> {
+        if !self.mode.keep_expired && entry.expire.is_some_and(|at| at < self.now) {
+            self.on_expired_key(srv, entry.key);
             return None;
         }
         let access = match (entry.frequency, entry.idle) {
@@ -493,18 +494,18 @@ impl Loader {
         let db = self.target(srv);
         match db.set(db.entries.hash(entry.key), entry.key, value, expire, |_| access, now) {
             Met::Nothing => None,
-            Met::Live(_) | Met::Overdue(_) if self.manner.merge => None,
+            Met::Live(_) | Met::Overdue(_) if self.mode.merge => None,
             Met::Live(_) | Met::Overdue(_) => Some(entry.key.to_vec()),
         }
     }
 
     #[inline]
-    fn serve_if_due(&mut self, srv: &mut Server, offset: u64) -> Result<(), Stop> {
+    fn serve_if_due(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
         if offset < self.serve_at {
             return Ok(());
         }
         self.serve_at = offset + self.serve_every;
-        srv.loading_progress(offset, self.manner.serve)
+        srv.loading_progress(offset, self.mode.serve)
     }
 }
 
@@ -525,9 +526,9 @@ impl Loader {
                 }
             }
             b"aof-base" if number() != 0 => log::info!("RDB is base AOF"),
-            b"repl-stream-db" => self.stream.db = Some(value.to_vec()),
-            b"repl-id" => self.stream.id = Some(value.to_vec()),
-            b"repl-offset" => self.stream.offset = Some(value.to_vec()),
+            b"repl-stream-db" => self.repl_aux.db = Some(value.to_vec()),
+            b"repl-id" => self.repl_aux.id = Some(value.to_vec()),
+            b"repl-offset" => self.repl_aux.offset = Some(value.to_vec()),
             b"redis-bits" | b"aof-base" => {}
             _ => log::trace!("Unrecognized RDB AUX field: '{}'", name.escape_ascii()),
         }
@@ -551,8 +552,8 @@ fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbEr
     log::warn!("Internal error in RDB reading offset {}: {}", error.offset, error.kind);
     log::warn!("--- RDB ERROR DETECTED ---");
     log::warn!("[offset {}] {}", error.offset, error.kind);
-    log::warn!("[additional info] While doing: {}", reader.doing().name());
-    if let Some((code, key)) = reader.reading() {
+    log::warn!("[additional info] While doing: {}", reader.phase().name());
+    if let Some((code, key)) = reader.current_entry() {
         if let Some(key) = key {
             log::warn!("[additional info] Reading key '{}'", key.escape_ascii());
         }

@@ -15,7 +15,7 @@ mod load;
 mod rdb;
 pub(in crate::server) mod sync;
 
-pub use child::{Purpose, SavingChild};
+pub use child::{ChildPurpose, SavingChild};
 pub use load::Loading;
 
 use super::Server;
@@ -29,7 +29,7 @@ use crate::sys::fork::Pid;
 /// After a failed snapshot, seconds until the next attempt by itself if a save point is due.
 const RETRY_DELAY: u64 = 5;
 /// If none is, changes are refused all the same, and attempts follow at twice the distance each time, so often at most.
-const DOUBLINGS: u32 = 6;
+const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 fn monotonic_secs() -> u64 {
     clock::monotonic_ns() / 1_000_000_000
@@ -106,23 +106,23 @@ impl Persistence {
     }
 
     /// The data set has just been saved.
-    fn note_saved(&mut self) {
+    fn record_save_success(&mut self) {
         self.rdb_last_save_time = clock::wall_us() / 1_000_000;
         self.last_save = monotonic_secs();
         (self.last_bgsave_ok, self.failures) = (true, 0);
     }
 
     /// A background save has failed.
-    fn note_failed(&mut self) {
+    fn record_save_failure(&mut self) {
         (self.last_bgsave_ok, self.failures) = (false, self.failures + 1);
     }
 
     pub fn rdb_bgsave_in_progress(&self) -> bool {
-        matches!(&self.child, Some(child) if !matches!(child.purpose, Purpose::Rewrite(_)))
+        matches!(&self.child, Some(child) if !matches!(child.purpose, ChildPurpose::Rewrite(_)))
     }
 
     pub fn aof_rewrite_in_progress(&self) -> bool {
-        matches!(&self.child, Some(child) if matches!(child.purpose, Purpose::Rewrite(_)))
+        matches!(&self.child, Some(child) if matches!(child.purpose, ChildPurpose::Rewrite(_)))
     }
 
     /// Seconds since the background save began; -1 when there is none.
@@ -157,7 +157,7 @@ impl Server {
             return;
         }
         self.reap_child();
-        self.refresh_disk_alarm();
+        self.update_disk_error_flag();
         self.aof_cron();
         if self.persistence.child.is_none() {
             self.save_if_due();
@@ -167,15 +167,18 @@ impl Server {
     fn save_if_due(&mut self) {
         let now = monotonic_secs();
         let state = &self.persistence;
-        let rested = now - state.last_bgsave_try;
-        if !state.last_bgsave_ok && rested <= RETRY_DELAY {
+        let since_last_try = now - state.last_bgsave_try;
+        if !state.last_bgsave_ok && since_last_try <= RETRY_DELAY {
             return;
         }
-        let unsaved = now - state.last_save;
-        let due = self.config.save.iter().find(|point| self.exec.dirty >= point.changes && unsaved > point.seconds);
+        let since_last_save = now - state.last_save;
+        let due =
+            self.config.save.iter().find(|point| self.exec.dirty >= point.changes && since_last_save > point.seconds);
         if let Some(point) = due {
             log::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-        } else if self.snapshots_fail() && rested > RETRY_DELAY << state.failures.min(DOUBLINGS) {
+        } else if self.snapshot_error_blocks_writes()
+            && since_last_try > RETRY_DELAY << state.failures.min(MAX_BACKOFF_DOUBLINGS)
+        {
             log::info!("Changes are refused since the last snapshot failed. Saving again...");
         } else if !state.bgsave_scheduled {
             return;
@@ -187,13 +190,14 @@ impl Server {
     /// Raises or ends the alarm that refuses writes because snapshots fail, or the append only file. To be called also
     /// when `save` or `stop-writes-on-bgsave-error` were changed, to take effect at once rather than with the next
     /// cron.
-    pub fn refresh_disk_alarm(&mut self) {
-        let on = self.snapshots_fail() || self.persistence.aof.refuses_changes(self.replication.is_replica());
+    pub fn update_disk_error_flag(&mut self) {
+        let on =
+            self.snapshot_error_blocks_writes() || self.persistence.aof.rejects_writes(self.replication.is_replica());
         self.exec.set_flag(SlowPathFlags::DISK_ERROR, on);
     }
 
     /// Whether writes are refused because snapshots fail.
-    pub(super) fn snapshots_fail(&self) -> bool {
+    pub(super) fn snapshot_error_blocks_writes(&self) -> bool {
         let failing = !self.persistence.last_bgsave_ok;
         failing && self.config.stop_writes_on_bgsave_error && !self.config.save.is_empty()
     }
@@ -219,21 +223,21 @@ impl Server {
         self.stop_save_child();
         if !self.config.save.is_empty() {
             match self.between_units() {
-                Some(_) => self.save_emptied(),
+                Some(_) => self.save_after_flushall(),
                 None => self.defer(Deferred::SaveAfterFlush),
             }
         }
     }
 
     /// The snapshot takes the place of the one from before FLUSHALL, which would bring back what is gone.
-    pub(super) fn save_emptied(&mut self) {
+    pub(super) fn save_after_flushall(&mut self) {
         // Why it failed has been logged; the changes stay unsaved then.
         let _ = self.save_now();
     }
 
     /// DEBUG LOADAOF: empties, and loads the append only file.
     pub fn debug_load_aof(&mut self) -> Result<(), CmdError> {
-        self.aof_for_reading();
+        self.flush_aof_for_reading();
         let mut fx = Effects::default();
         self.empty_databases(0..self.ks.dbs.len(), false, &mut fx);
         self.flush_functions();

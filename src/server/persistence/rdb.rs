@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::child::Purpose;
+use super::child::ChildPurpose;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
@@ -34,7 +34,7 @@ pub(super) const REPORT_BYTES: u64 = 256 << 10;
 
 /// Which access times go into the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kept {
+enum SavedAccess {
     Nothing,
     Idle,
     Frequency,
@@ -44,10 +44,10 @@ enum Kept {
 pub(super) struct Snapshot<'a> {
     pub ks: &'a Keyspace,
     pub libraries: &'a Libraries,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     name: String,
     options: WriteOptions,
-    kept: Kept,
+    saved_access: SavedAccess,
     /// `rdb-key-save-delay`: microseconds; below zero: one microsecond for one key in so many.
     pub key_delay: i32,
     pub sync_every: u64,
@@ -57,33 +57,33 @@ pub(super) struct Snapshot<'a> {
     sync_base: bool,
     /// `aof-timestamp-enabled`.
     pub annotate: bool,
-    base: Base,
+    base_format: BaseFormat,
     /// Where in the replication stream it stands.
     saved: Option<RdbReplInfo>,
 }
 
 /// What the base of an append only file is.
 #[derive(Clone, Copy, Debug)]
-enum Base {
+enum BaseFormat {
     Snapshot,
     /// `seal`: with a file of sums beside it. A snapshot ends with a sum of its own.
     Commands {
-        seal: bool,
+        with_checksums: bool,
     },
 }
 
 impl<'a> Snapshot<'a> {
     pub fn of(srv: &'a Server) -> Snapshot<'a> {
         let config = &srv.config;
-        let kept = match config.maxmemory_policy {
-            policy if policy.is_lfu() => Kept::Frequency,
-            policy if policy.is_lru() => Kept::Idle,
-            _ => Kept::Nothing,
+        let saved_access = match config.maxmemory_policy {
+            policy if policy.is_lfu() => SavedAccess::Frequency,
+            policy if policy.is_lru() => SavedAccess::Idle,
+            _ => SavedAccess::Nothing,
         };
         Snapshot {
             ks: &srv.ks,
             libraries: srv.functions.libraries(),
-            folder: srv.data_folder(),
+            dir: srv.data_dir(),
             name: config.dbfilename.clone(),
             options: WriteOptions {
                 compress: config.rdbcompression,
@@ -91,7 +91,7 @@ impl<'a> Snapshot<'a> {
                 // A reader that does not know what is inside says so at once, by the version.
                 version: if srv.ks.has_expiring_hashes() { EXPIRING_VERSION } else { VERSION },
             },
-            kept,
+            saved_access,
             key_delay: config.rdb_key_save_delay,
             sync_every: if config.rdb_save_incremental_fsync { SYNC_EVERY } else { 0 },
             created: Millis(clock::wall_us() / 1000),
@@ -99,9 +99,9 @@ impl<'a> Snapshot<'a> {
             saved: srv.rdb_repl_info(),
             sync_base: config.aof_rewrite_incremental_fsync,
             annotate: config.aof_timestamp_enabled,
-            base: match config.aof_use_rdb_preamble {
-                true => Base::Snapshot,
-                false => Base::Commands { seal: config.aof_checksum },
+            base_format: match config.aof_use_rdb_preamble {
+                true => BaseFormat::Snapshot,
+                false => BaseFormat::Commands { with_checksums: config.aof_checksum },
             },
         }
     }
@@ -113,9 +113,11 @@ impl<'a> Snapshot<'a> {
         let open = |error| SaveError::Open { temp: path.to_owned(), error };
         let file = temp_files::create(path, LOG_MODE).map_err(open)?;
         let step = |step| move |error| SaveError::Write { step, error };
-        let written = match self.base {
-            Base::Snapshot => self.write_items(file, true, &mut progress).map_err(step("rdbSaveRio")),
-            Base::Commands { seal } => self.write_commands(file, path, seal, &mut progress).map_err(step("write")),
+        let written = match self.base_format {
+            BaseFormat::Snapshot => self.write_items(file, true, &mut progress).map_err(step("rdbSaveRio")),
+            BaseFormat::Commands { with_checksums } => {
+                self.write_commands(file, path, with_checksums, &mut progress).map_err(step("write"))
+            }
         };
         let synced = written.and_then(|file| file.sync_all().map_err(step("fsync")));
         if synced.is_err() {
@@ -141,7 +143,7 @@ impl<'a> Snapshot<'a> {
         let step = |step| move |error| SaveError::Write { step, error };
         let file = self.write_items(file, false, progress).map_err(step("rdbSaveRio"))?;
         file.sync_all().map_err(step("fsync"))?;
-        let target = self.folder.join(&self.name);
+        let target = self.dir.join(&self.name);
         // The file stays open until it has its name: a temporary file that nobody holds may be cleared away.
         let renamed = files::rename_durable(temp, &target);
         drop(file);
@@ -156,7 +158,7 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Writes it for replicas, between a line that announces `mark` and the mark itself.
-    pub fn write_marked(
+    pub fn write_with_eof_mark(
         &self,
         out: &mut File,
         mark: &[u8],
@@ -219,10 +221,10 @@ impl<'a> Snapshot<'a> {
 
     fn access_of(&self, entry: EntryRef<'_>) -> Option<Access> {
         let bits = entry.access();
-        match self.kept {
-            Kept::Nothing => None,
-            Kept::Idle => Some(Access::Idle(self.ks.access.idle_seconds(bits) as u64)),
-            Kept::Frequency => Some(Access::Frequency(self.ks.access.frequency(bits).min(255) as u8)),
+        match self.saved_access {
+            SavedAccess::Nothing => None,
+            SavedAccess::Idle => Some(Access::Idle(self.ks.access.idle_seconds(bits) as u64)),
+            SavedAccess::Frequency => Some(Access::Frequency(self.ks.access.frequency(bits).min(255) as u8)),
         }
     }
 }
@@ -327,7 +329,7 @@ impl fmt::Display for SaveError {
                 f,
                 "Failed opening the temp RDB file {} (in server root dir {}) for saving: {}",
                 name(temp),
-                files::folder_of(temp).display(),
+                files::parent_dir(temp).display(),
                 reason(error)
             ),
             SaveError::Write { step, error } => write!(f, "Write error saving DB on disk({step}): {}", reason(error)),
@@ -336,7 +338,7 @@ impl fmt::Display for SaveError {
                 "Error moving temp DB file {} on the final destination {} (in server root dir {}): {}",
                 name(temp),
                 name(target),
-                files::folder_of(target).display(),
+                files::parent_dir(target).display(),
                 reason(error)
             ),
             SaveError::Loading => write!(f, "Nothing is saved before everything is loaded"),
@@ -350,7 +352,7 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
 
 impl Server {
     /// `dir`.
-    pub(in crate::server) fn data_folder(&self) -> PathBuf {
+    pub(in crate::server) fn data_dir(&self) -> PathBuf {
         match self.config.dir.as_str() {
             "" => PathBuf::from("."),
             dir => PathBuf::from(dir),
@@ -361,7 +363,7 @@ impl Server {
     pub(in crate::server) fn snapshot_path(&self) -> PathBuf {
         match self.config.dbfilename.as_str() {
             "" => PathBuf::new(),
-            name => self.data_folder().join(name),
+            name => self.data_dir().join(name),
         }
     }
 
@@ -372,13 +374,13 @@ impl Server {
 
     /// The same for another purpose, whose name stands around the process id.
     pub(in crate::server) fn temp_path(&self, before: &str, pid: u32, after: &str) -> PathBuf {
-        self.identity.temp_names.path(&self.data_folder(), (before, after), pid)
+        self.identity.temp_names.path(&self.data_dir(), (before, after), pid)
     }
 
     /// A child that saves makes up for no unsaved changes any more: those that it knows have been saved since, or its
     /// file goes where the next start will not look. Nor would replicas that wait for it get that one.
-    pub(in crate::server) fn discount_save_under_way(&mut self) {
-        if let Some(Purpose::Snapshot { dirty_at_start, .. }) =
+    pub(in crate::server) fn invalidate_running_bgsave(&mut self) {
+        if let Some(ChildPurpose::Snapshot { dirty_at_start, .. }) =
             self.persistence.child.as_mut().map(|child| &mut child.purpose)
         {
             *dirty_at_start = 0;
@@ -404,10 +406,10 @@ impl Server {
         }
         log::info!("DB saved on disk");
         self.exec.dirty = 0;
-        self.discount_save_under_way();
-        self.persistence.note_saved();
-        self.refresh_disk_alarm();
-        self.snapshot_saved();
+        self.invalidate_running_bgsave();
+        self.persistence.record_save_success();
+        self.update_disk_error_flag();
+        self.record_snapshot_in_manifest();
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
-use super::load::{Manner, Stop, unfit};
+use super::load::{LoadAbort, LoadMode, unloadable_reason};
 use crate::base::errors::reason;
 use crate::keyspace::Db;
 use crate::rdb::{Item, RdbErrorKind, ReadOptions, Reader};
@@ -21,36 +21,36 @@ use crate::server::functions::Functions;
 
 /// Where a data set goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum LoadTarget {
     /// Into the databases, which have been emptied.
-    Place,
+    InPlace,
     /// Into spare ones. `serve`: what is in the others is shown meanwhile.
-    Spare { serve: bool },
+    TempDbs { serve: bool },
 }
 
 /// A data set that was loaded.
-pub struct Arrived {
+pub struct LoadedDataset {
     /// How many bytes it was.
     pub len: u64,
     /// The database that the stream has selected.
     pub stream_db: Option<u32>,
     /// Where it is, if not in place.
-    pub spare: Option<Vec<Db>>,
-    pub spare_functions: Option<Functions>,
+    pub temp_dbs: Option<Vec<Db>>,
+    pub temp_functions: Option<Functions>,
 }
 
 /// Why one was not.
-pub type NotLoaded = (LoadFailure, String);
+pub type SyncLoadError = (LoadFailure, String);
 
 /// A data set that can be loaded, as far as can be seen without loading it.
-pub struct Examined {
+pub struct ValidatedRdb {
     pub len: u64,
     /// The sources of its function libraries, which only the engine can judge.
     pub libraries: Vec<Vec<u8>>,
 }
 
 /// Reads a data set to its end and keeps nothing of it.
-pub fn examine<R: Read>(input: R, options: ReadOptions, databases: usize) -> Result<Examined, NotLoaded> {
+pub fn validate_rdb<R: Read>(input: R, options: ReadOptions, databases: usize) -> Result<ValidatedRdb, SyncLoadError> {
     let mut reader = Reader::new(input, options);
     let mut libraries = Vec::new();
     let mut walk = || loop {
@@ -58,51 +58,51 @@ pub fn examine<R: Read>(input: R, options: ReadOptions, databases: usize) -> Res
             Item::Eof(_) => return Ok(()),
             Item::Function(code) => libraries.push(code.to_vec()),
             item => {
-                if let Some(text) = unfit(&item, databases) {
-                    return Err(Stop::Unfit(text));
+                if let Some(text) = unloadable_reason(&item, databases) {
+                    return Err(LoadAbort::Unloadable(text));
                 }
             }
         }
     };
-    walk().map_err(|stop| why(stop, true))?;
-    Ok(Examined { len: reader.offset(), libraries })
+    walk().map_err(|stop| classify_error(stop, true))?;
+    Ok(ValidatedRdb { len: reader.offset(), libraries })
 }
 
 /// How long clients wait at most for an answer while a data set settles.
-const SETTLING: Duration = Duration::from_millis(1);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-const MANNER: Manner = Manner { merge: false, serve: true, keep_expired: true, tell_expired: false };
+const LOAD_MODE: LoadMode = LoadMode { merge: false, serve: true, keep_expired: true, propagate_expired: false };
 
 impl Server {
     /// Loads a data set that was received as a file. Loading ends only when `is_ready` returns true.
-    pub(in crate::server) fn load_received(
+    pub(in crate::server) fn load_sync_file(
         &mut self,
         path: &Path,
         mut is_ready: impl FnMut() -> bool,
-    ) -> Result<Arrived, NotLoaded> {
+    ) -> Result<LoadedDataset, SyncLoadError> {
         let unreadable = |error: io::Error| {
             let text = format!("Failed to open the RDB file {}: {}", path.display(), reason(&error));
             (LoadFailure::Storage, text)
         };
         let file = File::open(path).map_err(unreadable)?;
         let size = file.metadata().map_err(unreadable)?.len();
-        self.load_arriving(file, (Some(size), Some(path)), Target::Place, |_| is_ready()).1
+        self.load_sync_stream(file, (Some(size), Some(path)), LoadTarget::InPlace, |_| is_ready()).1
     }
 
     /// Loads a data set from `input`, of `size` bytes if that is known; gives the input back. When all is loaded it counts
     /// as soon as `is_settled` says so; until then clients are answered as before.
-    pub(in crate::server) fn load_arriving<R: Read>(
+    pub(in crate::server) fn load_sync_stream<R: Read>(
         &mut self,
         input: R,
         (size, path): (Option<u64>, Option<&Path>),
-        target: Target,
-        mut is_settled: impl FnMut(&mut R) -> bool,
-    ) -> (R, Result<Arrived, NotLoaded>) {
+        target: LoadTarget,
+        mut is_ready: impl FnMut(&mut R) -> bool,
+    ) -> (R, Result<LoadedDataset, SyncLoadError>) {
         self.begin_loading(size.unwrap_or(0));
-        let mut loader = self.new_loader(MANNER);
-        if let Target::Spare { serve } = target {
-            loader.spare = Some(self.ks.dbs.iter().map(Db::fresh).collect());
-            loader.spare_functions = Some(Functions::default());
+        let mut loader = self.new_loader(LOAD_MODE);
+        if let LoadTarget::TempDbs { serve } = target {
+            loader.temp_dbs = Some(self.ks.dbs.iter().map(Db::fresh).collect());
+            loader.temp_functions = Some(Functions::default());
             if serve {
                 self.persistence.async_loading = true;
                 self.exec.set_flag(SlowPathFlags::LOADING, false);
@@ -111,48 +111,48 @@ impl Server {
         }
         let mut reader = Reader::new(input, self.read_options(size));
         let mut outcome = loader.run(self, &mut reader);
-        while outcome.is_ok() && !is_settled(reader.input()) {
-            std::thread::sleep(SETTLING);
+        while outcome.is_ok() && !is_ready(reader.input()) {
+            std::thread::sleep(READY_POLL_INTERVAL);
             outcome = self.loading_progress(reader.offset(), true);
         }
         let result = match outcome {
             Ok(()) => {
                 self.end_loading(&loader);
-                if loader.spare.is_none() {
+                if loader.temp_dbs.is_none() {
                     // Blocked readers may stay connected through a change of master, and their keys may have arrived.
                     self.signal_dataset_replaced();
                 }
-                let (spare, spare_functions) = (loader.spare.take(), loader.spare_functions.take());
-                Ok(Arrived { len: reader.offset(), stream_db: loader.stream_db(), spare, spare_functions })
+                let (temp_dbs, temp_functions) = (loader.temp_dbs.take(), loader.temp_functions.take());
+                Ok(LoadedDataset { len: reader.offset(), stream_db: loader.stream_db(), temp_dbs, temp_functions })
             }
             Err(stop) => {
-                if !matches!(stop, Stop::Exit) {
-                    self.abandon_loading();
+                if !matches!(stop, LoadAbort::Exit) {
+                    self.clear_loading_state();
                 }
                 stop.report(path, &reader);
-                Err(why(stop, path.is_some()))
+                Err(classify_error(stop, path.is_some()))
             }
         };
         (reader.into_parts().0, result)
     }
 }
 
-fn why(stop: Stop, from_file: bool) -> NotLoaded {
+fn classify_error(stop: LoadAbort, from_file: bool) -> SyncLoadError {
     match stop {
-        Stop::Damage(error) => {
+        LoadAbort::Corrupt(error) => {
             let failure = match &error.kind {
                 RdbErrorKind::Io(_) if from_file => LoadFailure::Storage,
                 RdbErrorKind::Io(_) => LoadFailure::ConnectionLost,
                 RdbErrorKind::ShortRead if !from_file => LoadFailure::ConnectionLost,
                 _ => LoadFailure::Corrupt,
             };
-            let place = format!("{} at byte {}", error.kind, error.offset);
-            (failure, format!("Failed trying to load the MASTER synchronization DB: {place}"))
+            let detail = format!("{} at byte {}", error.kind, error.offset);
+            (failure, format!("Failed trying to load the MASTER synchronization DB: {detail}"))
         }
-        Stop::Unfit(text) => {
+        LoadAbort::Unloadable(text) => {
             (LoadFailure::Corrupt, format!("Failed trying to load the MASTER synchronization DB: {text}"))
         }
-        Stop::Reported | Stop::Exit => {
+        LoadAbort::Reported | LoadAbort::Exit => {
             (LoadFailure::ConnectionLost, "The load of the MASTER's data set was cut short".to_owned())
         }
     }

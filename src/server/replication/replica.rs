@@ -194,7 +194,7 @@ impl Server {
             self.replication.local_expires.clear();
         }
         self.refresh_replica_slow_path_flags();
-        self.refresh_disk_alarm();
+        self.update_disk_error_flag();
         self.refresh_hide_expired();
         self.refresh_effect_mask();
     }

@@ -44,7 +44,7 @@ fn read(path: &Path) -> io::Result<(String, bool)> {
 impl Server {
     /// The name has the port because servers may share a directory.
     fn lease_file_path(&self) -> PathBuf {
-        self.data_folder().join(format!("sentinel-lease-{}", self.config.main_port()))
+        self.data_dir().join(format!("sentinel-lease-{}", self.config.main_port()))
     }
 
     /// Applies the lease file after the dataset has been loaded.
@@ -122,7 +122,7 @@ impl Server {
         let mut file = files::create_new_private(&temporary)?;
         file.write_all((first_line(&file)? + text).as_bytes())?;
         std::fs::rename(&temporary, path)?;
-        for fd in [file, File::open(files::folder_of(path))?] {
+        for fd in [file, File::open(files::parent_dir(path))?] {
             self.bio.submit(Job::Close { fd: fd.into(), fsync: true });
         }
         Ok(())

@@ -74,7 +74,7 @@ impl Resolver {
                 self.0.push(query);
                 continue;
             };
-            match lookup.answer() {
+            match lookup.try_result() {
                 None => self.0.push(query),
                 Some(answer) => {
                     let first = |found: Vec<SocketAddr>| found.first().map(|address| address.ip().to_canonical());

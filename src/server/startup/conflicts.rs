@@ -120,7 +120,7 @@ impl ConflictCheck<'_> {
         if config_file.as_deref().is_some_and(|file| self.is_checked_file(file)) {
             Relation::SameFile
         } else if dir.as_deref().is_some_and(|dir| is_same_file(dir, Path::new(&self.config.dir)))
-            || process::pid_in(Path::new(&self.config.pidfile)) == Some(pid)
+            || process::read_pid_file(Path::new(&self.config.pidfile)) == Some(pid)
         {
             Relation::SameInstance
         } else if config_file.is_some() && dir.is_some() {
@@ -196,7 +196,7 @@ impl ConflictCheck<'_> {
     /// Reports only a warning, because a server starts even if another server holds its pid file.
     fn pid_file(&mut self) {
         let path = &self.config.pidfile;
-        let Some(pid) = process::pid_in(Path::new(path)).filter(|pid| is_server(*pid)) else { return };
+        let Some(pid) = process::read_pid_file(Path::new(path)).filter(|pid| is_server(*pid)) else { return };
         let may_be_own = self.own_server_listens && self.own_pids.is_empty();
         if !may_be_own && pid != std::process::id() && self.severity_for_holder(pid).is_some() {
             let holder = describe(pid);

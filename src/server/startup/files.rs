@@ -20,8 +20,8 @@ use crate::config::parse::{self, Include, Loader, Mode};
 use crate::config::{Config, Finding, Severity, finding, fix, repair};
 use crate::net::listener;
 use crate::server::{sentinel, version::REDIS_VERSION};
-use crate::sys::file_lock::{FileLock, Hold, LockError, LockInfo};
-use crate::sys::files::{may_make, may_write};
+use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
+use crate::sys::files::{may_create, may_write};
 use crate::sys::process;
 
 /// Reads all sources of a configuration. The text of a refusal is what belongs on standard error.
@@ -193,8 +193,8 @@ pub fn find_places(config: &Config) -> Result<(), Refusal> {
     let had = match fs::metadata(&folder) {
         Ok(meta) if !meta.is_dir() => Err(io::Error::from_raw_os_error(libc::ENOTDIR)),
         Ok(_) if manifest.exists() => Ok(()),
-        Ok(_) => may_make(&manifest),
-        Err(_) => may_make(&folder),
+        Ok(_) => may_create(&manifest),
+        Err(_) => may_create(&folder),
     };
     had.map_err(|error| {
         let (dir, why, user) = (&config.appenddirname, reason(&error), process::user_name());
@@ -256,7 +256,7 @@ pub fn lock_data(
         let side = FileLock::path_for(&data).ok();
         let known = held.iter_mut().find(|lock| Some(lock.path()) == side.as_deref());
         let locked = match known {
-            Some(lock) => lock.change(hold).map(|()| kept.push(lock.path().to_owned())),
+            Some(lock) => lock.set_mode(hold).map(|()| kept.push(lock.path().to_owned())),
             None => FileLock::acquire(&data, hold, &info).map(|lock| fresh.push(lock)),
         };
         match locked {
@@ -287,16 +287,16 @@ pub fn lock_data(
 }
 
 /// Folder, name and directive of each file that is this instance's alone, or shared with others that could do without.
-pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, Hold)> {
+pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, LockMode)> {
     let dir = Path::new(&config.dir);
     let mut wanted = Vec::new();
     if config.file_lock && config.appendonly {
         let folder = dir.join(&config.appenddirname);
-        wanted.push((folder, config.appendfilename.as_str(), "appendfilename", Hold::Alone));
+        wanted.push((folder, config.appendfilename.as_str(), "appendfilename", LockMode::Exclusive));
     }
     if config.file_lock && !config.save.is_empty() && !config.dbfilename.is_empty() {
         // With an append only file the snapshot is not what the next start loads.
-        let hold = if config.appendonly { Hold::Shared } else { Hold::Alone };
+        let hold = if config.appendonly { LockMode::Shared } else { LockMode::Exclusive };
         wanted.push((dir.to_owned(), config.dbfilename.as_str(), "dbfilename", hold));
     }
     wanted

@@ -35,7 +35,7 @@ fn missing(manager: &str, variable: &str) -> bool {
 
 /// Sends a state such as `READY=1` or `STATUS=...` to systemd, if that has started this process.
 pub fn tell_manager(state: &str) {
-    if let Err(error) = notify::tell(state) {
+    if let Err(error) = notify::send_state(state) {
         log::warn!("Telling the service manager failed: {}", reason(&error));
     }
 }

@@ -73,7 +73,7 @@ fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
         }
         Err(reason) => {
             // What led to it stands in the log alone, where somebody who starts a server may not look.
-            let mut told = server_log::kept_warnings();
+            let mut told = server_log::take_captured_warnings();
             log::warn!("{reason}");
             told.push(reason);
             match daemon.take() {
@@ -126,7 +126,7 @@ fn start(argv: &[OsString], source: &Source, daemon: &mut Option<Daemon>) -> Res
             *daemon = Some(go_to_background(config)?);
         }
         if background || !config.logfile.is_empty() {
-            server_log::keep_warnings();
+            server_log::capture_warnings();
         }
         let clock = begin(config, source)?;
         locks = files::lock_data_at_start(config, source.file.as_deref())?;
@@ -136,12 +136,12 @@ fn start(argv: &[OsString], source: &Source, daemon: &mut Option<Daemon>) -> Res
     srv.event_loop.locks = locks;
     if source.mode == Mode::Server {
         let number = srv.ks.rng.next_u64() as u32;
-        srv.identity.temp_names = TempNames::claim(&srv.data_folder(), number);
+        srv.identity.temp_names = TempNames::claim(&srv.data_dir(), number);
     }
     match come_up(&mut srv, background, daemon) {
         Ok(()) => {
             // Of one that ended before there was a handler no signal tells.
-            fork::collect_strangers(|pid| srv.is_child(pid));
+            fork::reap_unknown_children(|pid| srv.is_child(pid));
             Ok(srv)
         }
         Err(reason) => {
@@ -192,7 +192,7 @@ fn come_up(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> R
     }
     tell_manager("STATUS=Loading the data set\n");
     if let Some(daemon) = daemon {
-        daemon.loads();
+        daemon.loading();
     }
     srv.join_cluster()?;
     srv.replication.expect_role(srv.config.replicaof.is_some());
@@ -226,7 +226,7 @@ fn watch_masters(srv: &mut Server) -> Result<(), Refusal> {
 /// Last: what was started before, the background thread, has a list of its own.
 fn bind_processors(config: &Config) {
     if let Err(error) = affinity::bind_thread(&config.server_cpulist) {
-        log::warn!("{}", affinity::refusal("server_cpulist", &config.server_cpulist, &error));
+        log::warn!("{}", affinity::failure_message("server_cpulist", &config.server_cpulist, &error));
     }
 }
 

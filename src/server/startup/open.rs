@@ -62,7 +62,7 @@ pub fn build(
     };
     let tls = Tls::read(&config).map_err(|reason| format!("Failed to configure TLS: {reason}"))?.with_warnings();
     let list = &config.bio_cpulist;
-    let bio = Bio::start(list, |error| log::warn!("{}", affinity::refusal("bio_cpulist", list, &error)))
+    let bio = Bio::start(list, |error| log::warn!("{}", affinity::failure_message("bio_cpulist", list, &error)))
         .map_err(|e| format!("Can't start the background thread: {}", reason(&e)))?;
     let mut srv = Box::new(Server {
         ks,
@@ -313,7 +313,7 @@ pub fn announce_process(srv: &mut Server, background: bool) {
 
 /// The file stays as it is, because scripts find the other server by it.
 fn warn_of_shared_pidfile(path: &str) {
-    let holder = process::pid_in(Path::new(path)).map_or_else(String::new, |pid| format!(" (process {pid})"));
+    let holder = process::read_pid_file(Path::new(path)).map_or_else(String::new, |pid| format!(" (process {pid})"));
     log::warn!(
         "The PID file {path} belongs to another running server{holder}, and this one writes none. Give each server a \
          'pidfile' of its own."

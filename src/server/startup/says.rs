@@ -139,7 +139,7 @@ const ROUNDS: u32 = 50;
 /// `--test-memory`: the exit code.
 pub fn test_memory(megabytes: usize) -> i32 {
     let told = |round| println!("Round {round} of {ROUNDS} over {megabytes} MB");
-    match memory_test::free_memory(megabytes.saturating_mul(1 << 20), ROUNDS, told) {
+    match memory_test::test_free_memory(megabytes.saturating_mul(1 << 20), ROUNDS, told) {
         None => {
             eprintln!("This machine does not give {megabytes} MB.");
             1

@@ -72,7 +72,7 @@ fn obstacle(argv: &[OsString], source: &Source, file: &str) -> Option<Finding> {
     // What a start says on its way is part of the reason, and nothing else of it is to be seen.
     let silent = LogOptions { file: Some("/dev/null".into()), ..LogOptions::default() };
     let prepared = server_log::init(silent).map_err(|error| error.to_string()).and_then(|()| {
-        server_log::keep_warnings();
+        server_log::capture_warnings();
         prepare(argv, source, |_| Ok(Clock::new()))
     });
     // Only the addresses are tried here. `conflicts` reports ports that are in use.
@@ -83,7 +83,7 @@ fn obstacle(argv: &[OsString], source: &Source, file: &str) -> Option<Finding> {
         open::at_each_address(&srv.config, srv.config.tls_port, listener::try_address)
     });
     let origin = Origin { source: file.to_owned(), ..Origin::default() };
-    let reason = [server_log::kept_warnings(), vec![tried.err()?]].concat().join(" ");
+    let reason = [server_log::take_captured_warnings(), vec![tried.err()?]].concat().join(" ");
     Some(Finding::new(Severity::Error, &origin, reason))
 }
 

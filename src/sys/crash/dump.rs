@@ -81,12 +81,14 @@ fn compact(trace: &str) -> String {
     for line in trace.lines() {
         let line = line.trim();
         match line.strip_prefix("at ") {
-            Some(place) if place.contains("sys/crash.rs:") || place.contains("sys/crash/dump.rs:") => lines.clear(),
-            Some(place) if place.starts_with("/rustc/") => drop(lines.pop()),
-            Some(place) => {
+            Some(location) if location.contains("sys/crash.rs:") || location.contains("sys/crash/dump.rs:") => {
+                lines.clear()
+            }
+            Some(location) if location.starts_with("/rustc/") => drop(lines.pop()),
+            Some(location) => {
                 if let Some(frame) = lines.last_mut() {
                     // Writing to a String cannot fail.
-                    let _ = write!(frame, " at {place}");
+                    let _ = write!(frame, " at {location}");
                 }
             }
             None => lines.push(line.split_once(": ").map_or(line, |(_, name)| name).to_string()),
@@ -175,7 +177,7 @@ mod tests {
     use super::compact;
 
     #[test]
-    fn frames_become_lines_and_the_reports_own_go() {
+    fn compact_joins_frames_and_drops_handler_and_std_frames() {
         let trace = "   0: capture\n             at /rustc/lib.rs:1:2\n   1: on_signal\n\
                      \x20            at ./src/sys/crash.rs:9:9\n\
                      \x20  2: <unknown>\n   3: black_box<usize>\n             at /rustc/1/hint.rs:1:1\n\

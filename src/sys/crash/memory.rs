@@ -12,8 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use super::{handle, raw, text};
-use crate::sys::memory_test::{PAGE, Sum};
+use super::{install_handler, raw, text};
+use crate::sys::memory_test::{PAGE, PageChecksum};
 use crate::sys::{alloc, kernel};
 
 static ENABLED: AtomicBool = AtomicBool::new(true);
@@ -22,14 +22,14 @@ static STOPPED: AtomicUsize = AtomicUsize::new(0);
 /// Bytes that are turned over at a time: more than fits into most caches.
 const CHUNK: usize = 32 << 20;
 /// What the kernel tells of a page, in so many bytes, of which the last has this bit: there is memory behind it.
-const ENTRY: usize = 8;
+const PAGEMAP_ENTRY_BYTES: usize = 8;
 const PRESENT: u8 = 0x80;
-const LONGEST: Duration = Duration::from_secs(3);
-const LONGEST_STOP: Duration = Duration::from_secs(1);
+const TEST_TIMEOUT: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// What is left out around a place in use: a stack made by `use_alternate_stack`, a thread's variables.
-const AROUND: usize = super::STACK_SIZE;
+const SKIP_MARGIN: usize = super::STACK_SIZE;
 /// More regions than this are not looked at.
-const REGIONS: usize = 1024;
+const MAX_REGIONS: usize = 1024;
 /// Threads of this program block all signals but those of a crash.
 const STOP_SIGNAL: libc::c_int = libc::SIGFPE;
 
@@ -44,39 +44,39 @@ pub(super) fn test() {
     }
     raw("\n------ FAST MEMORY TEST ------\n");
     // The allocator's own thread hears no signals.
-    alloc::purge_beside(false);
+    alloc::set_background_purge(false);
     let regions = regions();
     if !stop_others() {
         return raw("Another thread could not be stopped: the memory was not tested.\n");
     }
-    let (began, mut tested, mut sound) = (Instant::now(), 0, true);
+    let (began, mut tested, mut passed) = (Instant::now(), 0, true);
     let Ok(pagemap) = File::open("/proc/self/pagemap") else {
         return raw("The kernel does not tell which pages are in use: the memory was not tested.\n");
     };
     let page_size = kernel::page_size();
-    let mut resident = [0u8; CHUNK / PAGE * ENTRY];
+    let mut resident = [0u8; CHUNK / PAGE * PAGEMAP_ENTRY_BYTES];
     for (from, to) in regions {
         for chunk in (from..to).step_by(CHUNK) {
-            if began.elapsed() > LONGEST {
-                text(format_args!("Not all could be tested within {} seconds.\n", LONGEST.as_secs()));
-                return verdict(tested, sound);
+            if began.elapsed() > TEST_TIMEOUT {
+                text(format_args!("Not all could be tested within {} seconds.\n", TEST_TIMEOUT.as_secs()));
+                return report_result(tested, passed);
             }
             let to = to.min(chunk + CHUNK);
-            let entries = &mut resident[..(to - chunk) / page_size * ENTRY];
-            if pagemap.read_exact_at(entries, (chunk / page_size * ENTRY) as u64).is_err() {
+            let entries = &mut resident[..(to - chunk) / page_size * PAGEMAP_ENTRY_BYTES];
+            if pagemap.read_exact_at(entries, (chunk / page_size * PAGEMAP_ENTRY_BYTES) as u64).is_err() {
                 continue;
             }
             let (pages, good) = test_chunk(chunk, page_size, entries);
             tested += pages * page_size;
-            sound &= good;
+            passed &= good;
         }
     }
-    verdict(tested, sound);
+    report_result(tested, passed);
 }
 
-fn verdict(tested: usize, sound: bool) {
+fn report_result(tested: usize, passed: bool) {
     text(format_args!("{} MB of this process' memory were tested.\n", tested >> 20));
-    raw(match sound {
+    raw(match passed {
         true => "Fast memory test PASSED, however your memory can still be broken: test it for some hours.\n",
         false => "!!! MEMORY ERROR DETECTED! Check your memory ASAP !!!\n",
     });
@@ -93,7 +93,7 @@ fn regions() -> Vec<(usize, usize)> {
         let address = |text| usize::from_str_radix(text, 16).ok();
         (own && matches!(name, "" | "[heap]")).then_some((address(from)?, address(to)?))
     };
-    maps.lines().filter_map(region).take(REGIONS).collect()
+    maps.lines().filter_map(region).take(MAX_REGIONS).collect()
 }
 
 /// Makes every other thread wait in a signal handler, for good.
@@ -109,17 +109,18 @@ fn stop_others() -> bool {
             }
         }
     }
-    handle(STOP_SIGNAL, stop);
+    install_handler(STOP_SIGNAL, stop);
     // SAFETY: neither call has preconditions.
     let (pid, me) = unsafe { (libc::getpid(), libc::gettid()) };
     let Ok(tasks) = std::fs::read_dir("/proc/self/task") else { return false };
     let ids = tasks.flatten().filter_map(|task| task.file_name().to_str()?.parse::<libc::pid_t>().ok());
     // SAFETY: a signal to a thread of this process, for which there is a handler.
-    let tell = |id: &libc::pid_t| *id != me && unsafe { libc::syscall(libc::SYS_tgkill, pid, *id, STOP_SIGNAL) } == 0;
-    let told = ids.filter(tell).count();
+    let send_stop =
+        |id: &libc::pid_t| *id != me && unsafe { libc::syscall(libc::SYS_tgkill, pid, *id, STOP_SIGNAL) } == 0;
+    let signalled = ids.filter(send_stop).count();
     let began = Instant::now();
-    while STOPPED.load(SeqCst) < told {
-        if began.elapsed() > LONGEST_STOP {
+    while STOPPED.load(SeqCst) < signalled {
+        if began.elapsed() > STOP_TIMEOUT {
             return false;
         }
         std::thread::sleep(Duration::from_millis(1));
@@ -138,19 +139,23 @@ fn test_chunk(from: usize, page_size: usize, entries: &[u8]) -> (usize, bool) {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
     }
-    let mut sums = [Sum::default(); 3];
+    let mut sums = [PageChecksum::default(); 3];
     let mut pages = 0;
-    for (turn, sum) in sums.iter_mut().enumerate() {
+    for (pass, sum) in sums.iter_mut().enumerate() {
         pages = 0;
-        for (i, _) in entries.chunks_exact(ENTRY).enumerate().filter(|(_, entry)| entry[ENTRY - 1] & PRESENT != 0) {
+        for (i, _) in entries
+            .chunks_exact(PAGEMAP_ENTRY_BYTES)
+            .enumerate()
+            .filter(|(_, entry)| entry[PAGEMAP_ENTRY_BYTES - 1] & PRESENT != 0)
+        {
             let page = from + i * page_size;
-            if in_use.iter().any(|place| place.abs_diff(page) < AROUND) {
+            if in_use.iter().any(|address| address.abs_diff(page) < SKIP_MARGIN) {
                 continue;
             }
             pages += 1;
             // SAFETY: the page is mapped for writing, every other thread is stopped, signals are blocked, and until the
             // second turn has put everything back nothing runs that looks at it.
-            (page..page + page_size).step_by(PAGE).for_each(|part| unsafe { sum.turn_over(part as *mut u64, turn) });
+            (page..page + page_size).step_by(PAGE).for_each(|part| unsafe { sum.test_page(part as *mut u64, pass) });
         }
     }
     // SAFETY: the set was filled by the call above.

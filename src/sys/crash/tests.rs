@@ -36,7 +36,7 @@ fn write_to_a_bad_address() {
 }
 
 #[test]
-fn a_fault_is_reported_and_then_happens() {
+fn segfault_is_reported_and_then_reraised() {
     let (code, report) = report_of("segv", true, write_to_a_bad_address);
     assert_eq!(code, 1000 + libc::SIGSEGV, "{report}");
     assert_in_order(
@@ -63,7 +63,7 @@ fn a_fault_is_reported_and_then_happens() {
 }
 
 #[test]
-fn a_signal_from_a_process_names_it() {
+fn report_names_the_sender_of_a_signal() {
     let (code, report) = report_of("kill", true, || {
         // SAFETY: a plain system call.
         unsafe { libc::kill(libc::getpid(), libc::SIGABRT) };
@@ -79,7 +79,7 @@ fn fails_an_assertion(value: u32) {
 }
 
 #[test]
-fn a_panic_is_an_assertion_that_failed() {
+fn panic_is_reported_as_failed_assertion() {
     let (code, report) = report_of("panic", true, || fails_an_assertion(2));
     assert_eq!(code, 1000 + libc::SIGABRT, "{report}");
     assert_in_order(
@@ -99,7 +99,7 @@ fn a_panic_is_an_assertion_that_failed() {
 }
 
 #[test]
-fn without_the_crash_log_a_fault_is_silent_and_a_panic_short() {
+fn disabled_crash_log_omits_fault_report_and_shortens_panic_report() {
     assert_eq!(report_of("off", false, write_to_a_bad_address), (1000 + libc::SIGSEGV, String::new()));
     let (code, report) = report_of("off", false, || fails_an_assertion(3));
     assert_eq!(code, 1000 + libc::SIGABRT);
@@ -144,7 +144,7 @@ fn running_out_of_stack_is_reported() {
 }
 
 #[test]
-fn the_pid_file_of_a_daemon_goes_with_it() {
+fn crash_removes_pid_file() {
     let path = std::env::temp_dir().join(format!("redstart-crash-{}.pid", std::process::id()));
     std::fs::write(&path, "1\n").unwrap();
     report_of("pidfile", true, || {
@@ -155,7 +155,7 @@ fn the_pid_file_of_a_daemon_goes_with_it() {
 }
 
 #[test]
-fn the_memory_is_tested_unless_that_is_switched_off() {
+fn crash_runs_memory_test_unless_disabled() {
     let tested = |name, enabled| {
         report_of(name, true, || {
             memory::set_enabled(enabled);

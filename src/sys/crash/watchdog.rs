@@ -7,8 +7,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-use super::names::Names;
-use super::{Level, dump, handle, line, raw, text};
+use super::symbols::SymbolTable;
+use super::{Level, dump, install_handler, line, raw, text};
 
 static ON: AtomicBool = AtomicBool::new(false);
 
@@ -18,13 +18,13 @@ const FRAMES: usize = 64;
 static STACK: [AtomicUsize; FRAMES] = [const { AtomicUsize::new(0) }; FRAMES];
 
 /// The program is alive: the alarm goes off when it was not told so for `period_ms`. 0 switches it off.
-pub fn alive(period_ms: u32) {
+pub fn rearm(period_ms: u32) {
     if STACK[0].load(SeqCst) != 0 {
-        tell_names();
+        log_function_names();
     }
     let on = period_ms > 0;
     if ON.swap(on, SeqCst) != on && on {
-        handle(libc::SIGALRM, on_alarm);
+        install_handler(libc::SIGALRM, on_alarm);
     }
     let period = libc::timeval {
         tv_sec: libc::time_t::from(period_ms / 1000),
@@ -35,15 +35,15 @@ pub fn alive(period_ms: u32) {
     unsafe { libc::setitimer(libc::ITIMER_REAL, &once, std::ptr::null_mut()) };
     if !on {
         // The handler stays: an alarm that is under way would end the process without it.
-        handle(libc::SIGALRM, on_alarm);
+        install_handler(libc::SIGALRM, on_alarm);
     }
 }
 
 /// Says what was running when the alarm went off.
-fn tell_names() {
-    let stack = STACK.iter().map(|place| place.swap(0, SeqCst)).take_while(|&at| at != 0);
+fn log_function_names() {
+    let stack = STACK.iter().map(|slot| slot.swap(0, SeqCst)).take_while(|&at| at != 0);
     let stack: Vec<usize> = stack.collect();
-    match Names::of_this_program() {
+    match SymbolTable::load() {
         Ok(names) => {
             line(Level::Warning, format_args!("The watchdog's timer had expired in, innermost first:"));
             for at in stack {
@@ -69,10 +69,10 @@ extern "C" fn on_alarm(_: libc::c_int, info: *mut libc::siginfo_t, context: *mut
     match unsafe { info.si_pid() } {
         0 => {
             raw("\n------ STACK TRACE ------\n");
-            let mut places = STACK.iter();
+            let mut slots = STACK.iter();
             dump::each_address(dump::instruction_pointer(context), |at| {
-                if let Some(place) = places.next() {
-                    place.store(at, SeqCst);
+                if let Some(slot) = slots.next() {
+                    slot.store(at, SeqCst);
                 }
             });
         }

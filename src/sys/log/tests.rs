@@ -48,13 +48,13 @@ fn every_level() {
 }
 
 #[test]
-fn lines_have_the_form_of_redis() {
+fn lines_use_redis_log_format() {
     let lines = logged("form", |o| LogOptions { level: Level::Debug, ..o }, |_| every_level());
     assert_eq!(lines.iter().map(|l| parts(l)).collect::<Vec<_>>(), ["M . a 1", "M - b", "M * c", "M # d", "M # e"]);
 }
 
 #[test]
-fn the_level_holds_back_and_can_change() {
+fn level_filters_lines_and_can_change_at_runtime() {
     let lines = logged(
         "level",
         |o| o,
@@ -92,7 +92,7 @@ fn roles_and_raw_lines() {
 }
 
 #[test]
-fn other_crates_speak_only_of_trouble() {
+fn other_crates_log_only_warnings() {
     let lines = logged(
         "crates",
         |o| LogOptions { level: Level::Debug, ..o },
@@ -142,7 +142,7 @@ fn a_full_file_is_rotated_but_not_by_a_child() {
 }
 
 #[test]
-fn the_file_is_readable_by_others_and_writable_by_us_only() {
+fn log_file_has_mode_0644() {
     use std::os::unix::fs::PermissionsExt;
     logged(
         "mode",
@@ -155,7 +155,7 @@ fn the_file_is_readable_by_others_and_writable_by_us_only() {
 }
 
 #[test]
-fn a_bad_file_or_facility_is_told() {
+fn init_rejects_bad_file_or_facility() {
     let missing = LogOptions { file: Some("/nonexistent/redis.log".into()), ..LogOptions::default() };
     assert_eq!(init(missing).unwrap_err().kind(), io::ErrorKind::NotFound);
     let syslog = SyslogOptions { ident: "redis".into(), facility: "local9".into() };
@@ -164,7 +164,7 @@ fn a_bad_file_or_facility_is_told() {
 }
 
 #[test]
-fn dates_are_those_of_the_c_library() {
+fn dates_match_strftime() {
     for secs in (-3_000_000_000i64..8_000_000_000).step_by(9_999_991) {
         let mut tm = std::mem::MaybeUninit::<libc::tm>::zeroed();
         let mut text = [0u8; 64];
@@ -178,7 +178,7 @@ fn dates_are_those_of_the_c_library() {
 }
 
 #[test]
-fn the_time_is_local() {
+fn local_offset_follows_time_zone() {
     let code = in_child(|| {
         // SAFETY: one thread in this child.
         unsafe { std::env::set_var("TZ", "XST-5:30") };

@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use crate::sys::file_lock::{FileLock, Hold, LockError, LockInfo};
+use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use crate::sys::{clock, files};
 
 /// Keeps servers away from the AOF that this file is a part of, until the lock is dropped. An error: one runs with it.
 pub fn claim(part: &Path) -> Result<Option<FileLock>, LockError> {
     let info = LockInfo { pid: std::process::id() as i32, port: 0, config: "redis-check-aof".to_owned() };
-    match FileLock::acquire(&whole(part), Hold::Alone, &info) {
+    match FileLock::acquire(&whole(part), LockMode::Exclusive, &info) {
         Ok(lock) => Ok(Some(lock)),
         // Where there can be no locks, no server has one.
         Err(LockError::Io { .. }) => Ok(None),
@@ -57,7 +57,7 @@ pub fn keep_tail(path: &Path, file: &mut File, from: u64) -> io::Result<PathBuf>
     file.seek(SeekFrom::Start(from))?;
     let copied = io::copy(file, &mut copy)
         .and_then(|_| copy.sync_all())
-        .and_then(|()| files::fsync_dir(files::folder_of(&kept)));
+        .and_then(|()| files::fsync_dir(files::parent_dir(&kept)));
     if let Err(error) = copied {
         // A part of it is of no use; the first error is what matters.
         let _ = std::fs::remove_file(&kept);

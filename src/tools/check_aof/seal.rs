@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use crate::aof;
-use crate::aof::sums::{self, Chain, Damage, Sealed, Sums, SumsError, Verifier};
+use crate::aof::checksum::{self, ChecksumFileError, Checksums, Coverage, Damage, RunningChecksum, Verifier};
 use crate::sys::files;
 
 /// Only the owner reads data files.
@@ -25,13 +25,13 @@ pub enum Seal {
     /// There are none.
     Absent,
     /// The file beside is none of checksums.
-    Unusable(SumsError),
+    Unusable(ChecksumFileError),
     Damaged(Damage),
     /// From this offset on stands what another program has written, which knows no checksums.
     Others(u64),
     /// The checksums do not match, and `--accept` says that the file is right.
     Overruled,
-    Intact(Sealed),
+    Intact(Coverage),
 }
 
 impl Seal {
@@ -55,7 +55,7 @@ impl Seal {
     /// Returns the state in which `--accept` checks the file.
     pub fn overruled(self) -> Seal {
         match self {
-            Seal::Absent | Seal::Intact(Sealed::Whole | Sealed::UpTo(_)) => self,
+            Seal::Absent | Seal::Intact(Coverage::Complete | Coverage::UpTo(_)) => self,
             _ => Seal::Overruled,
         }
     }
@@ -64,7 +64,7 @@ impl Seal {
 /// The file of checksums beside `aof`.
 pub fn beside(aof: &Path) -> PathBuf {
     let mut name = OsString::from(aof);
-    name.push(aof::SUMS_SUFFIX);
+    name.push(aof::CHECKSUM_SUFFIX);
     PathBuf::from(name)
 }
 
@@ -78,7 +78,7 @@ fn records(aof: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// Reads `file`, which is the AOF `path`, from its beginning to its end.
 pub fn inspect(path: &Path, file: &mut File) -> io::Result<Seal> {
-    let sums = match records(path)?.as_deref().map(Sums::parse) {
+    let sums = match records(path)?.as_deref().map(Checksums::parse) {
         None => return Ok(Seal::Absent),
         Some(Err(error)) => return Ok(Seal::Unusable(error)),
         Some(Ok(sums)) => sums,
@@ -90,10 +90,10 @@ pub fn inspect(path: &Path, file: &mut File) -> io::Result<Seal> {
             damage = verifier.feed(piece).err();
         }
     })?;
-    let Some(damage) = damage else { return Ok(Seal::Intact(verifier.sealed())) };
+    let Some(damage) = damage else { return Ok(Seal::Intact(verifier.coverage())) };
     // As the server decides it.
     file.seek(SeekFrom::Start(damage.from))?;
-    let is_others = !sums.goes_on_behind(damage, file)?;
+    let is_others = !sums.matches_after(damage, file)?;
     Ok(if is_others { Seal::Others(damage.from) } else { Seal::Damaged(damage) })
 }
 
@@ -101,12 +101,12 @@ pub fn inspect(path: &Path, file: &mut File) -> io::Result<Seal> {
 /// nothing bad; those behind `holds` are about another file. Nothing is made where there were none.
 pub fn renew(path: &Path, file: &mut File, len: u64, holds: u64) -> io::Result<()> {
     let Some(mut records) = records(path)? else { return Ok(()) };
-    match Sums::parse(&records) {
+    match Checksums::parse(&records) {
         Ok(sums) => records.truncate(usize::try_from(sums.bytes_up_to(len.min(holds))).unwrap_or(usize::MAX)),
-        Err(_) => records = sums::HEADER.to_vec(),
+        Err(_) => records = checksum::HEADER.to_vec(),
     }
-    if Sums::parse(&records).map_or(0, |sums| sums.end()) < len {
-        let mut chain = Chain::new();
+    if Checksums::parse(&records).map_or(0, |sums| sums.end()) < len {
+        let mut chain = RunningChecksum::new();
         pieces(file, len, |piece| chain.update(piece))?;
         records.extend_from_slice(&chain.record());
     }
@@ -138,7 +138,7 @@ mod tests {
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
         let path = folder.join("a.incr.aof");
-        let (mut chain, mut records) = (Chain::new(), sums::HEADER.to_vec());
+        let (mut chain, mut records) = (RunningChecksum::new(), checksum::HEADER.to_vec());
         for group in groups {
             chain.update(group);
             records.extend_from_slice(&chain.record());
@@ -153,13 +153,13 @@ mod tests {
     fn what_is_cut_behind_sound_groups_is_sealed_again() {
         for (len, records) in [(9, 4), (6, 3), (5, 3), (3, 2), (1, 2), (0, 1)] {
             let (path, mut file) = sealed(&format!("cut-{len}"), &[b"abc", b"def", b"ghi"]);
-            assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Sealed::Whole));
+            assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Coverage::Complete));
             file.set_len(len).unwrap();
             let lost = inspect(&path, &mut file).unwrap();
-            assert_eq!(matches!(lost, Seal::Intact(Sealed::Lost { written: 9, .. })), len < 9, "{lost:?}");
+            assert_eq!(matches!(lost, Seal::Intact(Coverage::Truncated { written: 9, .. })), len < 9, "{lost:?}");
             renew(&path, &mut file, len, u64::MAX).unwrap();
-            assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Sealed::Whole), "{len}");
-            assert_eq!(fs::read(beside(&path)).unwrap().len(), records * sums::RECORD_BYTES, "{len}");
+            assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Coverage::Complete), "{len}");
+            assert_eq!(fs::read(beside(&path)).unwrap().len(), records * checksum::RECORD_BYTES, "{len}");
             fs::remove_dir_all(path.parent().unwrap()).unwrap();
         }
     }
@@ -171,9 +171,9 @@ mod tests {
         let seal = inspect(&path, &mut file).unwrap();
         assert_eq!((&seal, seal.trusted()), (&Seal::Damaged(Damage { from: 3, to: 6 }), 3));
         fs::write(beside(&path), b"something else altogether").unwrap();
-        assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Unusable(SumsError::NoHeader));
+        assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Unusable(ChecksumFileError::NoHeader));
         renew(&path, &mut file, 9, u64::MAX).unwrap();
-        assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Sealed::Whole));
+        assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Coverage::Complete));
         fs::remove_file(beside(&path)).unwrap();
         renew(&path, &mut file, 9, u64::MAX).unwrap();
         assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Absent);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::scan::{Command, Event, Scan, leading_number};
 use super::seal::{self, Seal};
 use super::{Check, Mode, Stop, Verdict, cut};
-use crate::aof::sums::{Damage, Sealed};
+use crate::aof::checksum::{Coverage, Damage};
 use crate::sys::file_lock::FileLock;
 use crate::tools::check_dump::{self, Extra, Intact};
 use crate::tools::{reason, shown};
@@ -48,7 +48,7 @@ impl Check<'_> {
     /// Checks the file `path`, which messages call `name`.
     pub(super) fn single(&mut self, name: &[u8], path: &Path, last: bool, preamble: bool) -> Result<Verdict, Stop> {
         let mut subject = self.open(name, path, last, preamble)?;
-        if subject.size == 0 && !matches!(subject.seal, Seal::Intact(Sealed::Lost { .. }) | Seal::Overruled) {
+        if subject.size == 0 && !matches!(subject.seal, Seal::Intact(Coverage::Truncated { .. }) | Seal::Overruled) {
             return Ok(Verdict::Empty);
         }
         let rdb = if preamble { self.preamble(&mut subject, name)? } else { Intact { end: 0, is_loadable: true } };
@@ -230,12 +230,12 @@ impl Check<'_> {
     fn whole(&mut self, subject: &mut Subject<'_>, walk: &Walk) -> Result<Verdict, Stop> {
         let name = subject.name.clone();
         match &subject.seal {
-            Seal::Intact(Sealed::UpTo(sound)) => {
+            Seal::Intact(Coverage::UpTo(sound)) => {
                 let rest = subject.size - sound;
                 writeln!(self.out, "Checksums of AOF {name} are right; its last {rest} bytes have none yet")?;
             }
-            Seal::Intact(Sealed::Whole) => writeln!(self.out, "Checksums of AOF {name} are right")?,
-            Seal::Intact(Sealed::Lost { written, .. }) => {
+            Seal::Intact(Coverage::Complete) => writeln!(self.out, "Checksums of AOF {name} are right")?,
+            Seal::Intact(Coverage::Truncated { written, .. }) => {
                 let missing = written - subject.size;
                 writeln!(
                     self.out,

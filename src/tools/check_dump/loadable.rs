@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
 use crate::base::millis::Millis;
-use crate::rdb::{Note, Passed};
+use crate::rdb::{CheckEvent, CheckNote};
 use crate::tools::{LibraryCheck, shown};
 
 /// The default of the `databases` directive.
@@ -32,27 +32,27 @@ impl LoadCheck {
         LoadCheck { expired_before, ..LoadCheck::default() }
     }
 
-    pub fn record(&mut self, passed: &Passed<'_>) {
+    pub fn record(&mut self, passed: &CheckEvent<'_>) {
         match passed {
-            Passed::Key(key) if key.of == "module" => {
+            CheckEvent::Key(key) if key.type_name == "module" => {
                 self.add_error(format!("Key '{}' in DB {} has a module type", shown(key.name), key.db));
             }
-            Passed::Key(key) => {
+            CheckEvent::Key(key) => {
                 let is_dropped = key.expire.zip(self.expired_before).is_some_and(|(expire, now)| expire < now);
                 let hash = self.hashers.each_ref().map(|hasher| hasher.hash_one((key.db, key.name)));
                 if !is_dropped && !self.seen_keys.insert(hash) {
                     self.add_error(format!("Key '{}' occurs twice in DB {}", shown(key.name), key.db));
                 }
             }
-            Passed::Note(Note::ModuleAux { module, is_empty: false }) => {
+            CheckEvent::Note(CheckNote::ModuleAux { module, is_empty: false }) => {
                 self.add_error(format!("The file contains data of the module type '{}'", shown(module)));
             }
-            Passed::Note(Note::Function(code)) => self.libraries.push(code.clone()),
-            Passed::Note(Note::SelectDb(db)) if *db >= i32::MAX as u64 => {
+            CheckEvent::Note(CheckNote::Function(code)) => self.libraries.push(code.clone()),
+            CheckEvent::Note(CheckNote::SelectDb(db)) if *db >= i32::MAX as u64 => {
                 self.add_error(format!("DB {db} is beyond the largest value of 'databases'"));
             }
-            Passed::Note(Note::SelectDb(db)) => self.highest_db = self.highest_db.max(*db),
-            Passed::Note(_) => {}
+            CheckEvent::Note(CheckNote::SelectDb(db)) => self.highest_db = self.highest_db.max(*db),
+            CheckEvent::Note(_) => {}
         }
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use crate::base::millis::Millis;
-use crate::rdb::Key;
+use crate::rdb::KeyInfo;
 
 const TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "module", "stream"];
 
@@ -66,8 +66,8 @@ impl Stats {
         self.0.entry(id).or_default();
     }
 
-    pub fn add(&mut self, key: &Key<'_>, now: Millis) {
-        let Some(of) = TYPES.iter().position(|name| *name == key.of) else { return };
+    pub fn add(&mut self, key: &KeyInfo<'_>, now: Millis) {
+        let Some(of) = TYPES.iter().position(|name| *name == key.type_name) else { return };
         let counts = &mut self.0.entry(key.db).or_default()[of];
         counts.keys += 1;
         counts.expires += u64::from(key.expire.is_some());
@@ -75,7 +75,7 @@ impl Stats {
         counts.names += key.name.len() as u64;
         counts.bytes += key.bytes;
         // A string is one element, whose length is told in the place of a number.
-        let elements = if key.of == "string" { 1 } else { key.elements };
+        let elements = if key.type_name == "string" { 1 } else { key.elements };
         counts.elements += elements;
         counts.most_elements = counts.most_elements.max(elements);
     }
@@ -117,7 +117,16 @@ mod tests {
     #[test]
     fn keys_are_counted_in_each_format() {
         let mut stats = Stats::default();
-        let key = |name, of, elements, expire| Key { db: 3, name, code: 0, of, expire, offset: 0, bytes: 20, elements };
+        let key = |name, type_name, elements, expire| KeyInfo {
+            db: 3,
+            name,
+            code: 0,
+            type_name,
+            expire,
+            offset: 0,
+            bytes: 20,
+            elements,
+        };
         stats.add(&key(b"a", "string", 500, None), Millis(10));
         stats.add(&key(b"bc", "list", 5, Some(Millis(9))), Millis(10));
         stats.add(&key(b"d", "list", 2, Some(Millis(11))), Millis(10));

@@ -75,7 +75,7 @@ impl Target {
         part.push(format!(".{}.part", std::process::id()));
         let part = PathBuf::from(part);
         match files::create_new(&part, 0o644) {
-            Err(error) if files::only_stays_in_place(&error) && path.exists() => {
+            Err(error) if files::requires_in_place_write(&error) && path.exists() => {
                 Ok(Target { file: overwrite(&path)?, names: None })
             }
             file => Ok(Target { file: file?, names: Some((part, path)) }),
@@ -91,7 +91,7 @@ impl Target {
         let Some((part, path)) = &self.names else { return Ok(()) };
         match files::rename_durable(part, path) {
             // The file is a mount of its own, as containers have them.
-            Err(error) if files::only_stays_in_place(&error) => {
+            Err(error) if files::requires_in_place_write(&error) => {
                 let mut file = overwrite(path)?;
                 io::copy(&mut File::open(part)?, &mut file)?;
                 file.sync_all()

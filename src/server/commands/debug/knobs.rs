@@ -96,11 +96,11 @@ pub(super) fn mallctl_str(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     match call.args.opt(3) {
         // A control that is an order and not a value.
         Some(word) if word.eq_ignore_ascii_case(b"VOID") => {
-            alloc::control_order(&name).map_err(mallctl_error)?;
+            alloc::control_action(&name).map_err(mallctl_error)?;
             call.reply.ok();
         }
         Some(_) => return Err(CmdError::Fixed("ERR Only VOID can be given to a control of texts")),
-        None => match alloc::control_text(&name).map_err(mallctl_error)? {
+        None => match alloc::control_string(&name).map_err(mallctl_error)? {
             Some(text) => call.reply.bulk(text.as_bytes()),
             None => call.reply.null(),
         },

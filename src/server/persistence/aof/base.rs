@@ -8,12 +8,12 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use super::super::rdb::{KeyDelay, REPORT_BYTES, REPORT_KEYS, Sink, Snapshot, create};
-use super::increment::seals_path;
-use crate::aof::Sealing;
+use super::incr_file::checksum_path;
+use crate::aof::ChecksumWriter;
 use crate::aof::rewrite::Writer;
 
 /// A sum for so many bytes.
-const SEAL_EVERY: u64 = 1 << 20;
+const CHECKSUM_INTERVAL: u64 = 1 << 20;
 
 impl Snapshot<'_> {
     /// Writes the data set as commands into `file`, and if asked to the file of sums for `path`.
@@ -21,16 +21,16 @@ impl Snapshot<'_> {
         &self,
         file: File,
         path: &Path,
-        seal: bool,
+        with_checksums: bool,
         progress: &mut dyn FnMut(u64),
     ) -> io::Result<File> {
         let sink = Sink::new(file, self.sync_every);
-        if !seal {
+        if !with_checksums {
             return Ok(self.put_commands(sink, progress)?.into_file());
         }
-        let (sink, sums) = self.put_commands(Sealing::new(sink, SEAL_EVERY), progress)?.finish();
-        let mut beside = create(&seals_path(path))?;
-        beside.write_all(&sums)?;
+        let (sink, checksums) = self.put_commands(ChecksumWriter::new(sink, CHECKSUM_INTERVAL), progress)?.finish();
+        let mut checksum_file = create(&checksum_path(path))?;
+        checksum_file.write_all(&checksums)?;
         Ok(sink.into_file())
     }
 

@@ -12,11 +12,11 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use super::super::load::Stop;
+use super::super::load::LoadAbort;
 use super::super::rdb::create;
-use super::increment::{LoadedSums, seals_path};
+use super::incr_file::{LoadedChecksums, checksum_path};
 use super::replay::Replay;
-use crate::aof::{Chain, Chunk, Damage, Fault, ReadError, Reader, Sealed, Sums, Verifier};
+use crate::aof::{Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier};
 use crate::base::errors::reason;
 use crate::rdb;
 use crate::server::Server;
@@ -24,26 +24,29 @@ use crate::sys::{clock, files};
 
 /// What an append only file turned out to be.
 #[derive(Debug)]
-pub(in crate::server::persistence) enum Found {
+pub(in crate::server::persistence) enum AofLoadOutcome {
     /// The manifest names nothing.
-    Nothing,
+    NoFiles,
     /// What it names holds no byte.
     Empty,
     /// With what is known of the last file's sums.
-    Loaded(Option<LoadedSums>),
+    Loaded(Option<LoadedChecksums>),
     /// The server was told to end meanwhile.
-    CutShort,
+    Interrupted,
 }
 
 /// Bytes of a damaged place that are shown.
-const SHOWN: usize = 64;
+const EXCERPT_BYTES: usize = 64;
 
 impl Server {
     /// Loads what the manifest names. Details of an error have been logged.
-    pub(in crate::server::persistence) fn load_append_only_files(&mut self, serve: bool) -> Result<Found, String> {
+    pub(in crate::server::persistence) fn load_append_only_files(
+        &mut self,
+        serve: bool,
+    ) -> Result<AofLoadOutcome, String> {
         let manifest = self.persistence.aof.journal.manifest();
         if manifest.base.is_none() && manifest.incr.is_empty() {
-            return Ok(Found::Nothing);
+            return Ok(AofLoadOutcome::NoFiles);
         }
         if self.config.appendonly && !self.persistence.aof.is_on() && self.has_newer_snapshot() {
             log::warn!(
@@ -51,15 +54,15 @@ impl Server {
                  load the older files instead, remove the line '#newer-snapshot' from the manifest.)",
                 self.config.dbfilename
             );
-            self.persistence.aof.journal.outlived();
-            return Ok(Found::Nothing);
+            self.persistence.aof.journal.mark_superseded();
+            return Ok(AofLoadOutcome::NoFiles);
         }
         let has_base = manifest.base.is_some();
         let names: Vec<Vec<u8>> = manifest.to_load().map(|file| file.name.clone()).collect();
         let mut sizes = Vec::new();
         for name in &names {
-            let path = self.append_file(name);
-            let size = self.append_file_size(&path);
+            let path = self.aof_file_path(name);
+            let size = self.aof_file_size(&path);
             sizes.push(size.map_err(|error| {
                 log::warn!("Unable to obtain the AOF file {} length. stat: {}", name.escape_ascii(), reason(&error));
                 UNREADABLE.to_owned()
@@ -67,22 +70,22 @@ impl Server {
         }
         let total: u64 = sizes.iter().sum();
         if total == 0 {
-            return Ok(Found::Empty);
+            return Ok(AofLoadOutcome::Empty);
         }
         self.begin_loading(total);
-        let mut sums = None;
+        let mut checksums = None;
         let mut before = 0;
         for (i, name) in names.iter().enumerate() {
             let is_base = has_base && i == 0;
             // Behind an increment that the disk did not take to its end there may be others, but then they are empty.
             let is_last = i + 1 == names.len() || !is_base && sizes[i + 1..].iter().all(|size| *size == 0);
             let part = Part { name, is_base, is_last, before, serve };
-            match self.load_part(part) {
-                Ok(known) => sums = known,
-                Err(Stop::Exit) => return Ok(Found::CutShort),
+            match self.load_aof_file(part) {
+                Ok(known) => checksums = known,
+                Err(LoadAbort::Exit) => return Ok(AofLoadOutcome::Interrupted),
                 Err(stop) => {
-                    self.abandon_loading();
-                    return Err(stop.text().unwrap_or_else(|| UNREADABLE.to_owned()));
+                    self.clear_loading_state();
+                    return Err(stop.into_message().unwrap_or_else(|| UNREADABLE.to_owned()));
                 }
             }
             before += sizes[i];
@@ -90,16 +93,19 @@ impl Server {
         let aof = &mut self.persistence.aof;
         aof.aof_current_size = total;
         aof.aof_base_size = if has_base { sizes[0] } else { 0 };
-        self.abandon_loading();
-        Ok(Found::Loaded(sums))
+        self.clear_loading_state();
+        Ok(AofLoadOutcome::Loaded(checksums))
     }
 
-    fn load_part(&mut self, part: Part<'_>) -> Result<Option<LoadedSums>, Stop> {
+    fn load_aof_file(&mut self, part: Part<'_>) -> Result<Option<LoadedChecksums>, LoadAbort> {
         let began = clock::monotonic_ns();
-        let path = self.append_file(part.name);
+        let path = self.aof_file_path(part.name);
         let shown = part.name.escape_ascii().to_string();
         let fatal = |error: io::Error| {
-            Stop::Unfit(format!("Fatal error: can't open the append log file {shown} for reading: {}", reason(&error)))
+            LoadAbort::Unloadable(format!(
+                "Fatal error: can't open the append log file {shown} for reading: {}",
+                reason(&error)
+            ))
         };
         let mut file = File::open(&path).map_err(fatal)?;
         let mut magic = [0; 6];
@@ -113,8 +119,8 @@ impl Server {
                 false => log::info!("Reading RDB base file on AOF loading..."),
             }
             begin = self.load_preamble(&path, file, part.serve).map_err(|stop| match stop {
-                Stop::Exit => Stop::Exit,
-                _ => Stop::Unfit(format!("Error reading the RDB base file {shown}, AOF loading aborted")),
+                LoadAbort::Exit => LoadAbort::Exit,
+                _ => LoadAbort::Unloadable(format!("Error reading the RDB base file {shown}, AOF loading aborted")),
             })?;
             if old_style {
                 log::info!("Reading the remaining AOF tail...");
@@ -122,27 +128,27 @@ impl Server {
             file = File::open(&path).map_err(fatal)?;
             file.seek(SeekFrom::Start(begin)).map_err(fatal)?;
         }
-        let sums = self.replay_part(&part, &path, file, begin)?;
+        let checksums = self.replay_aof_file(&part, &path, file, begin)?;
         let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;
         let kind = if part.is_base { "base" } else { "incr" };
         log::info!("DB loaded from {kind} file {shown}: {seconds:.3} seconds");
-        Ok(sums)
+        Ok(checksums)
     }
 
     /// Runs the commands of a file from the offset `begin` on.
-    fn replay_part(
+    fn replay_aof_file(
         &mut self,
         part: &Part<'_>,
         path: &Path,
         file: File,
         begin: u64,
-    ) -> Result<Option<LoadedSums>, Stop> {
-        let side = if begin == 0 { self.read_sums(path) } else { None };
+    ) -> Result<Option<LoadedChecksums>, LoadAbort> {
+        let stored = if begin == 0 { self.read_aof_checksums(path) } else { None };
         // Up to where the sums are those of this file, if another program has written to it.
-        let mut own = None;
+        let mut modified_at = None;
         let mut reader = Reader::new(file, begin);
-        if let Some(sums) = &side {
-            reader = reader.verified(Verifier::new(sums.clone()));
+        if let Some(checksums) = &stored {
+            reader = reader.verified(Verifier::new(checksums.clone()));
         }
         let mut replay = Replay::new(self, part.before, begin, part.serve);
         let end = loop {
@@ -152,7 +158,7 @@ impl Server {
                 Ok(Chunk::Annotation(_)) => {}
                 Ok(Chunk::End) => break None,
                 Err(ReadError::Truncated(fault)) => break Some(fault),
-                Err(ReadError::Damaged(damage)) if is_others_work(path, side.as_ref(), damage) => {
+                Err(ReadError::Damaged(damage)) if is_externally_modified(path, stored.as_ref(), damage) => {
                     log::warn!(
                         "{} is not what this server wrote from byte {} on: another program has written to it, or \
                          its end is damaged. It is loaded as it is, without its checksums.",
@@ -162,13 +168,13 @@ impl Server {
                     let mut file = File::open(path).map_err(|error| unreadable(path, &error))?;
                     file.seek(SeekFrom::Start(at)).map_err(|error| unreadable(path, &error))?;
                     reader = Reader::new(file, at);
-                    own = Some(damage.from);
+                    modified_at = Some(damage.from);
                 }
-                Err(error) => return Err(Stop::Unfit(report(part, path, &error))),
+                Err(error) => return Err(LoadAbort::Unloadable(report(part, path, &error))),
             }
         };
-        let sealed = reader.verifier().map(Verifier::sealed);
-        if let Some(Sealed::Lost { written, .. }) = sealed {
+        let coverage = reader.verifier().map(Verifier::coverage);
+        if let Some(Coverage::Truncated { written, .. }) = coverage {
             log::warn!(
                 "{} is shorter than its checksums say: they reach to byte {written}, the file to byte {}. That is normal \
                  for a backup; otherwise the last writes are lost.",
@@ -180,57 +186,65 @@ impl Server {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {}", part.name.escape_ascii());
         }
         let torn = end.map(|fault: Fault| fault.offset).or_else(|| replay.open_transaction().map(|_| reader.offset()));
-        let is_cut = matches!(sealed, Some(Sealed::Lost { .. }));
-        if torn.is_none() && !is_cut && own.is_none() {
+        let is_cut = matches!(coverage, Some(Coverage::Truncated { .. }));
+        if torn.is_none() && !is_cut && modified_at.is_none() {
             let end = reader.offset();
-            let known = side.zip(reader.into_verifier());
-            return Ok(
-                known.map(|(sums, verifier)| LoadedSums { chain: verifier.chain(), side_bytes: sums.bytes_up_to(end) })
-            );
+            let known = stored.zip(reader.into_verifier());
+            return Ok(known.map(|(checksums, verifier)| LoadedChecksums {
+                checksum: verifier.running_checksum(),
+                valid_len: checksums.bytes_up_to(end),
+            }));
         }
         let valid = replay.open_transaction().or(torn).unwrap_or(reader.offset());
         if torn.is_some() {
-            self.cut_tail(part, path, valid)?;
+            self.truncate_aof_tail(part, path, valid)?;
         }
-        let Some(sums) = side else { return Ok(None) };
-        let chain = chain_over(path).map_err(|error| unreadable(path, &error))?;
-        let sound = own.map_or(valid, |own: u64| own.min(valid));
-        let chain = chain.recorded_to(sums.end_up_to(sound));
-        Ok(Some(LoadedSums { chain, side_bytes: sums.bytes_up_to(sound) }))
+        let Some(checksums) = stored else { return Ok(None) };
+        let checksum = checksum_file_contents(path).map_err(|error| unreadable(path, &error))?;
+        let verified = modified_at.map_or(valid, |modified_at: u64| modified_at.min(valid));
+        let checksum = checksum.recorded_to(checksums.end_up_to(verified));
+        Ok(Some(LoadedChecksums { checksum, valid_len: checksums.bytes_up_to(verified) }))
     }
 
     /// The sums beside a file, where they are to be looked at and are there.
-    fn read_sums(&self, path: &Path) -> Option<Sums> {
+    fn read_aof_checksums(&self, path: &Path) -> Option<Checksums> {
         if !self.config.aof_checksum {
             return None;
         }
-        let beside = seals_path(path);
-        let bytes = match std::fs::read(&beside) {
+        let checksum_file = checksum_path(path);
+        let bytes = match std::fs::read(&checksum_file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             other => other.map_err(|error| reason(&error)),
         };
-        match bytes.and_then(|bytes| Sums::parse(&bytes).map_err(|error| error.to_string())) {
+        match bytes.and_then(|bytes| Checksums::parse(&bytes).map_err(|error| error.to_string())) {
             Ok(sums) => {
                 if sums.damaged() > 0 {
-                    log::warn!("{} of the checksums in {} are damaged themselves.", sums.damaged(), beside.display());
+                    log::warn!(
+                        "{} of the checksums in {} are damaged themselves.",
+                        sums.damaged(),
+                        checksum_file.display()
+                    );
                 }
                 Some(sums)
             }
             Err(error) => {
-                log::warn!("The checksums in {} cannot be read: {error}. Loading without them.", beside.display());
+                log::warn!(
+                    "The checksums in {} cannot be read: {error}. Loading without them.",
+                    checksum_file.display()
+                );
                 None
             }
         }
     }
 
     /// The file ends in the middle of something: cuts that off, where that is allowed, and keeps it beside the file.
-    fn cut_tail(&mut self, part: &Part<'_>, path: &Path, valid: u64) -> Result<(), Stop> {
+    fn truncate_aof_tail(&mut self, part: &Part<'_>, path: &Path, valid: u64) -> Result<(), LoadAbort> {
         let name = part.name.escape_ascii();
         if !part.is_last {
-            return Err(Stop::Unfit("Fatal error: the truncated file is not the last file".to_owned()));
+            return Err(LoadAbort::Unloadable("Fatal error: the truncated file is not the last file".to_owned()));
         }
         if !self.config.aof_load_truncated {
-            return Err(Stop::Unfit(format!(
+            return Err(LoadAbort::Unloadable(format!(
                 "Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF \
                  file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
                  'aof-load-truncated' configuration option to yes and restart the server."
@@ -238,7 +252,7 @@ impl Server {
         }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
         log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
-        match keep_tail(path, valid) {
+        match save_tail(path, valid) {
             Ok(Some(kept)) => log::warn!("What was cut off is kept in {}.", kept.display()),
             Ok(None) => {}
             // A full disk is the usual cause of a torn tail, and must not prevent the start.
@@ -246,7 +260,9 @@ impl Server {
         }
         let file = File::options().write(true).open(path);
         let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| file.sync_all()));
-        truncated.map_err(|error| Stop::Unfit(format!("Error truncating the AOF file {name}: {}", reason(&error))))?;
+        truncated.map_err(|error| {
+            LoadAbort::Unloadable(format!("Error truncating the AOF file {name}: {}", reason(&error)))
+        })?;
         log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
         Ok(())
     }
@@ -267,7 +283,7 @@ struct Part<'a> {
 }
 
 /// Copies what stands behind `valid` into a file of its own.
-fn keep_tail(path: &Path, valid: u64) -> io::Result<Option<PathBuf>> {
+fn save_tail(path: &Path, valid: u64) -> io::Result<Option<PathBuf>> {
     let mut file = File::open(path)?;
     if file.metadata()?.len() <= valid {
         return Ok(None);
@@ -278,34 +294,34 @@ fn keep_tail(path: &Path, valid: u64) -> io::Result<Option<PathBuf>> {
     let kept = PathBuf::from(name);
     let mut out = create(&kept)?;
     io::copy(&mut file, &mut out).and_then(|_| out.sync_all()).inspect_err(|_| _ = std::fs::remove_file(&kept))?;
-    files::fsync_dir(files::folder_of(&kept))?;
+    files::fsync_dir(files::parent_dir(&kept))?;
     Ok(Some(kept))
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Stop {
-    Stop::Unfit(format!("{}: {}", path.display(), reason(error)))
+fn unreadable(path: &Path, error: &io::Error) -> LoadAbort {
+    LoadAbort::Unloadable(format!("{}: {}", path.display(), reason(error)))
 }
 
 /// Returns true if the checksums describe another file from `damage` on, as after a restore or an edit. Only the content
 /// decides, because copies do not preserve modification times reliably.
-fn is_others_work(path: &Path, sums: Option<&Sums>, damage: Damage) -> bool {
-    let is_there = || {
+fn is_externally_modified(path: &Path, checksums: Option<&Checksums>, damage: Damage) -> bool {
+    let original_continues = || {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(damage.from))?;
-        sums.map_or(Ok(true), |sums| sums.goes_on_behind(damage, file))
+        checksums.map_or(Ok(true), |checksums| checksums.matches_after(damage, file))
     };
     // A read error counts as damage.
-    !is_there().unwrap_or(true)
+    !original_continues().unwrap_or(true)
 }
 
-fn chain_over(path: &Path) -> io::Result<Chain> {
+fn checksum_file_contents(path: &Path) -> io::Result<RunningChecksum> {
     let mut file = File::open(path)?;
-    let mut chain = Chain::new();
+    let mut checksum = RunningChecksum::new();
     let mut buffer = vec![0; 1 << 20];
     loop {
         match file.read(&mut buffer)? {
-            0 => return Ok(chain),
-            n => chain.update(&buffer[..n]),
+            0 => return Ok(checksum),
+            n => checksum.update(&buffer[..n]),
         }
     }
 }
@@ -331,7 +347,7 @@ fn report_damage(path: &Path, damage: Damage) -> String {
     let there = File::open(path).and_then(|mut file| {
         file.seek(SeekFrom::Start(damage.from))?;
         let mut bytes = Vec::new();
-        file.take(SHOWN as u64).read_to_end(&mut bytes)?;
+        file.take(EXCERPT_BYTES as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     });
     if let Ok(bytes) = there {

@@ -12,60 +12,60 @@
 //! is written anew, as a rewrite. *Counterpart in C Redis:* `aof.c`.
 
 mod base;
-mod flight;
-mod folder;
-mod increment;
+mod commit_delay;
+mod dir;
+mod group_commit;
+mod incr_file;
 mod load;
-mod outlived;
-mod pace;
-mod promises;
+mod pending_acks;
 mod relocate;
 mod replay;
 mod rewrite;
+mod superseded;
 mod switch;
 mod write;
 
-pub(super) use load::Found;
-pub use outlived::Predecessor;
+pub(super) use load::AofLoadOutcome;
 pub use rewrite::RewriteChild;
+pub use superseded::PreviousRdb;
 
 use std::path::PathBuf;
 
 use nix::errno::Errno;
 
-pub use crate::aof::journal::{Point, State};
-pub use promises::Promise;
+pub use crate::aof::journal::{AofOffset, State};
+pub use pending_acks::PendingAck;
 
 use crate::aof::journal::Journal;
 use crate::base::millis::Millis;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::server::propagate::{Feed, Wrap};
-use increment::Increment;
-use promises::Promises;
+use incr_file::IncrFile;
+use pending_acks::PendingAcks;
 
 /// What is known about the append only file. Fields with a name of INFO's hold what INFO shows.
 #[derive(Debug, Default)]
 pub struct Aof {
     /// What was taken in, in which file it is, and what a start would find.
-    journal: Journal<Increment>,
+    journal: Journal<IncrFile>,
     /// What is in memory goes on from what the files hold, and they do not grow.
-    outlived: bool,
+    superseded: bool,
     /// Where the files are; set when they are opened. If `dir` changes they follow with the next rewrite.
-    folder: PathBuf,
+    dir: PathBuf,
     /// The directory that receives the base of the current rewrite. It is chosen when the rewrite begins.
     destination: PathBuf,
     /// The next start is expected to use the current `dir`, so the AOF must move there without waiting for a rewrite.
     move_requested: bool,
     /// From where they have come with the last rewrite.
-    left: Option<PathBuf>,
+    previous_dir: Option<PathBuf>,
     /// The directory in which the next start looks for the AOF.
-    home: Option<relocate::Home>,
+    home: Option<relocate::StartupDir>,
     feed: Feed,
-    promises: Promises,
-    flights: flight::Flights,
-    disk: Disk,
-    owed: Owed,
-    clocks: Clocks,
+    pending_acks: PendingAcks,
+    group_commit: group_commit::GroupCommit,
+    disk: DiskStatus,
+    pending_restart: PendingRestart,
+    timestamps: Timestamps,
     pub rewrites: Rewrites,
     /// Microseconds to sleep before each write: DEBUG AOF-FLUSH-SLEEP.
     pub flush_sleep_us: u64,
@@ -80,7 +80,7 @@ pub struct Aof {
 
 /// What the disk did not take.
 #[derive(Debug, Default)]
-struct Disk {
+struct DiskStatus {
     /// The error of the last attempt to write or sync, 0 when it succeeded.
     errno: i32,
     /// When a line about an error was logged last.
@@ -89,17 +89,17 @@ struct Disk {
 
 /// The file gave way to a master's data set, and there is to be one about that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Owed {
+enum PendingRestart {
     #[default]
-    Nothing,
-    File,
+    NotNeeded,
+    Needed,
     /// The last attempt to make one failed.
-    Refused(Errno),
+    Failed(Errno),
 }
 
 /// Seconds of the monotonic clock, which nobody sets back.
 #[derive(Debug, Default)]
-struct Clocks {
+struct Timestamps {
     last_fsync: u64,
     /// Since when a write waits for an fsync.
     postponed_since: Option<u64>,
@@ -112,11 +112,11 @@ struct Clocks {
 pub struct Rewrites {
     /// One is to begin when nothing stands in the way.
     pub scheduled: bool,
-    pub begun: u64,
-    pub failures_in_a_row: u64,
+    pub started: u64,
+    pub consecutive_failures: u64,
     pub last_failed: bool,
     /// `None`: there was no rewrite.
-    pub last_took_s: Option<i64>,
+    pub last_duration_secs: Option<i64>,
     pub last_cow_bytes: u64,
     backoff: rewrite::Backoff,
 }
@@ -128,8 +128,8 @@ impl Aof {
 
     /// Whether operations are taken in.
     #[inline]
-    pub fn is_fed(&self) -> bool {
-        self.journal.growing().is_some()
+    pub fn is_open(&self) -> bool {
+        self.journal.current_incr().is_some()
     }
 
     pub fn is_on(&self) -> bool {
@@ -137,22 +137,22 @@ impl Aof {
     }
 
     /// What has happened so far: who waits for this waits for all of it.
-    pub fn here(&self) -> Point {
-        self.journal.here()
+    pub fn end_offset(&self) -> AofOffset {
+        self.journal.end_offset()
     }
 
     /// Whether a start would find all up to this point, even after a power failure.
-    pub fn holds(&self, point: Point) -> bool {
-        self.journal.holds(point)
+    pub fn is_durable(&self, offset: AofOffset) -> bool {
+        self.journal.is_durable(offset)
     }
 
     /// Takes a unit's operations in.
     pub fn feed(&mut self, ops: &PropagationBuffer, wrap: Wrap, now: Millis, annotate: bool) {
-        if self.journal.takes_new_reader() {
+        if self.journal.take_needs_select() {
             self.feed.restart();
         }
-        let (feed, annotated) = (&mut self.feed, &mut self.clocks.annotated);
-        self.journal.take_in(|buffer| {
+        let (feed, annotated) = (&mut self.feed, &mut self.timestamps.annotated);
+        self.journal.append(|buffer| {
             if !annotate || *annotated == now.secs() {
                 return feed.write(ops, wrap, Targets::AOF, buffer);
             }
@@ -171,28 +171,30 @@ impl Aof {
     /// BGREWRITEAOF where no child can start now. Who asks need not wait for earlier failures to be forgotten.
     pub fn schedule_rewrite(&mut self) {
         self.rewrites.scheduled = true;
-        self.rewrites.failures_in_a_row = 0;
+        self.rewrites.consecutive_failures = 0;
     }
 
     pub fn buffer_len(&self) -> usize {
-        self.journal.buffer().len() + self.flights.bytes()
+        self.journal.buffer().len() + self.group_commit.bytes()
     }
 
     /// Monotonic nanoseconds at which a turn is due although nothing may have happened.
-    pub fn turn_due(&self) -> Option<u64> {
-        self.flights.due()
+    pub fn next_wakeup(&self) -> Option<u64> {
+        self.group_commit.next_wakeup()
     }
 
     /// Whatever was answered or may be is where it belongs.
     #[inline]
-    pub fn is_settled(&self) -> bool {
-        self.nothing_to_flush() && self.flights.are_none() && self.promises.is_empty()
+    pub fn is_idle(&self) -> bool {
+        self.nothing_to_flush() && self.group_commit.is_idle() && self.pending_acks.is_empty()
     }
 
     /// Neither bytes that are not in the file nor any that are not known to be synced.
     #[inline]
     fn nothing_to_flush(&self) -> bool {
-        self.journal.growing().is_none_or(|file| self.journal.buffer().is_empty() && file.sync_asked == file.size)
+        self.journal
+            .current_incr()
+            .is_none_or(|file| self.journal.buffer().is_empty() && file.sync_requested == file.size)
     }
 
     pub fn buffer_memory(&self) -> usize {
@@ -201,8 +203,8 @@ impl Aof {
 
     /// The error that keeps changes from the disk at present.
     pub fn error(&self) -> Option<Errno> {
-        match self.owed {
-            Owed::Refused(errno) if self.is_on() => Some(errno),
+        match self.pending_restart {
+            PendingRestart::Failed(errno) if self.is_on() => Some(errno),
             _ => self.disk_error(),
         }
     }
@@ -213,12 +215,12 @@ impl Aof {
     }
 
     /// Whether changes must be refused. What a replica without a file is told its master has.
-    pub fn refuses_changes(&self, is_replica: bool) -> bool {
+    pub fn rejects_writes(&self, is_replica: bool) -> bool {
         if is_replica { self.disk_error().is_some() } else { self.error().is_some() }
     }
 
     /// CONFIG RESETSTAT.
     pub fn reset_stats(&mut self) {
-        (self.rewrites.begun, self.aof_delayed_fsync) = (0, 0);
+        (self.rewrites.started, self.aof_delayed_fsync) = (0, 0);
     }
 }

@@ -15,7 +15,7 @@ use crate::server::Server;
 
 /// The AOF directory of the configuration file or the command line.
 #[derive(Debug)]
-pub(super) struct Home {
+pub(super) struct StartupDir {
     directory: PathBuf,
     /// The inode and modification time of the manifest that the AOF left behind there.
     left_manifest: Option<(u64, SystemTime)>,
@@ -29,9 +29,9 @@ impl Server {
 
     /// Records that the AOF is in `directory` from now on.
     pub(super) fn record_aof_directory(&mut self, directory: PathBuf) {
-        let old = std::mem::replace(&mut self.persistence.aof.folder, directory.clone());
+        let old = std::mem::replace(&mut self.persistence.aof.dir, directory.clone());
         let left_manifest = self.manifest_identity(&old).ok();
-        let home = self.persistence.aof.home.get_or_insert(Home { directory, left_manifest: None });
+        let home = self.persistence.aof.home.get_or_insert(StartupDir { directory, left_manifest: None });
         if home.directory == old {
             home.left_manifest = left_manifest;
         }
@@ -44,7 +44,7 @@ impl Server {
         };
         match self.manifest_identity(directory) {
             // The AOF may still be there, while a rewrite is about to move it away.
-            Ok(identity) => home.left_manifest == Some(identity) || self.persistence.aof.folder == directory,
+            Ok(identity) => home.left_manifest == Some(identity) || self.persistence.aof.dir == directory,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
     }
@@ -54,35 +54,35 @@ impl Server {
         let aof = &self.persistence.aof;
         let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
         // One directory may have two names.
-        aof.is_fed() && aof.folder != directory && id(&aof.folder) != id(directory)
+        aof.is_open() && aof.dir != directory && id(&aof.dir) != id(directory)
     }
 
     /// Returns true if a requested move of the AOF to `dir` is not complete yet.
     pub(in crate::server) fn aof_must_move(&self) -> bool {
-        self.persistence.aof.move_requested && self.aof_is_outside(&self.append_folder())
+        self.persistence.aof.move_requested && self.aof_is_outside(&self.configured_aof_dir())
     }
 
     /// Handles a change of `dir`. The AOF follows at once if it has no base yet, or if `dir` returns to the directory of
     /// the next start.
     pub(in crate::server) fn aof_dir_changed(&mut self) {
-        let new = self.append_folder();
+        let new = self.configured_aof_dir();
         self.persistence.aof.move_requested =
             self.may_return_to(&new) || self.persistence.aof.state() == State::WaitRewrite;
         if self.aof_must_move() {
             self.schedule_aof_move();
         } else if self.aof_is_outside(&new) {
-            let (old, new) = (self.persistence.aof.folder.display(), new.display());
+            let (old, new) = (self.persistence.aof.dir.display(), new.display());
             log::info!("The AOF stays in {old} until it is rewritten. BGREWRITEAOF moves it to {new} now.");
         }
     }
 
     /// Moves the AOF to `dir` after CONFIG REWRITE, because the next start looks for it there.
     pub(in crate::server) fn aof_dir_saved(&mut self) {
-        if self.aof_is_outside(&self.append_folder()) && !self.aof_move_is_blocked() {
+        if self.aof_is_outside(&self.configured_aof_dir()) && !self.aof_move_is_blocked() {
             self.request_aof_move();
             self.schedule_aof_move();
         }
-        self.persistence.aof.home = Some(Home { directory: self.append_folder(), left_manifest: None });
+        self.persistence.aof.home = Some(StartupDir { directory: self.configured_aof_dir(), left_manifest: None });
     }
 
     /// Makes the next rewrite move the AOF to `dir`, even if that replaces another AOF, as BGREWRITEAOF does in Redis.
@@ -91,7 +91,7 @@ impl Server {
     }
 
     fn schedule_aof_move(&mut self) {
-        let (old, new) = (self.persistence.aof.folder.clone(), self.append_folder());
+        let (old, new) = (self.persistence.aof.dir.clone(), self.configured_aof_dir());
         log::info!("The AOF stays in {} until a rewrite has completed in {}.", old.display(), new.display());
         // A rewrite that is in progress schedules the next one when it ends, if one is still needed.
         if !self.persistence.aof_rewrite_in_progress() {
@@ -101,19 +101,19 @@ impl Server {
 
     /// Chooses the directory for the base of the rewrite that begins now.
     pub(super) fn choose_rewrite_destination(&mut self) {
-        let stays = self.aof_is_outside(&self.append_folder()) && self.aof_move_is_blocked();
+        let stays = self.aof_is_outside(&self.configured_aof_dir()) && self.aof_move_is_blocked();
         self.persistence.aof.destination =
-            if stays { self.persistence.aof.folder.clone() } else { self.append_folder() };
+            if stays { self.persistence.aof.dir.clone() } else { self.configured_aof_dir() };
     }
 
     /// Returns true, and logs a warning, if an unrequested move would overwrite a backup or the AOF of another server.
     fn aof_move_is_blocked(&self) -> bool {
-        let (aof, new) = (&self.persistence.aof, self.append_folder());
+        let (aof, new) = (&self.persistence.aof, self.configured_aof_dir());
         if aof.move_requested {
             return false;
         }
         let is_blocked = match std::fs::read(new.join(manifest::manifest_name(&self.config.appendfilename))) {
-            Ok(text) => !manifest::stands_for_nothing(&text),
+            Ok(text) => !manifest::is_placeholder(&text),
             Err(error) => error.kind() != io::ErrorKind::NotFound,
         };
         if is_blocked {
@@ -121,7 +121,7 @@ impl Server {
                 "{} holds another AOF, so this server's AOF stays in {}. A start with the current 'dir' would load the \
                  other AOF. Run BGREWRITEAOF to replace it, or set 'dir' back.",
                 new.display(),
-                aof.folder.display()
+                aof.dir.display()
             );
         }
         is_blocked

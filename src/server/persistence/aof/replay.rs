@@ -5,7 +5,7 @@
 //! told of it: no watcher, no subscriber, no replica. *Counterpart in C Redis:* the fake client of
 //! `loadSingleAppendOnlyFile`.
 
-use super::super::load::Stop;
+use super::super::load::LoadAbort;
 use super::super::rdb::KeyDelay;
 use crate::aof::Commands;
 use crate::base::num;
@@ -19,7 +19,7 @@ use crate::spec::table::is_needless;
 pub(super) struct Replay {
     db: DbId,
     transaction: Option<Transaction>,
-    ahead: Prefetcher,
+    prefetcher: Prefetcher,
     fx: Effects,
     reply: ReplyBuf,
     delay: KeyDelay,
@@ -29,7 +29,7 @@ pub(super) struct Replay {
     serve_every: u64,
     serve_at: u64,
     /// Commands that answered with an error.
-    refused: u64,
+    errors: u64,
 }
 
 struct Transaction {
@@ -39,7 +39,7 @@ struct Transaction {
 }
 
 /// Errors of replayed commands that are logged one by one.
-const REFUSED_SHOWN: u64 = 10;
+const MAX_LOGGED_ERRORS: u64 = 10;
 
 impl Replay {
     pub fn new(srv: &Server, before: u64, begin: u64, serve: bool) -> Replay {
@@ -47,7 +47,7 @@ impl Replay {
         Replay {
             db: DbId(0),
             transaction: None,
-            ahead: Prefetcher::default(),
+            prefetcher: Prefetcher::default(),
             fx: Effects::default(),
             reply: ReplyBuf::new(Proto::Resp2),
             delay: KeyDelay::new(srv.config.key_load_delay),
@@ -55,7 +55,7 @@ impl Replay {
             serve,
             serve_every,
             serve_at: begin + serve_every,
-            refused: 0,
+            errors: 0,
         }
     }
 
@@ -64,24 +64,24 @@ impl Replay {
         self.transaction.as_ref().map(|transaction| transaction.start)
     }
 
-    pub fn run(&mut self, srv: &mut Server, file: &[u8], commands: Commands<'_>) -> Result<(), Stop> {
-        self.ahead.prepare(&srv.registry, &srv.ks.db(self.db).entries, commands.buf(), commands.batch());
+    pub fn run(&mut self, srv: &mut Server, file: &[u8], commands: Commands<'_>) -> Result<(), LoadAbort> {
+        self.prefetcher.prepare(&srv.registry, &srv.ks.db(self.db).entries, commands.buf(), commands.batch());
         for i in 0..commands.len() {
             let args = Args::new(commands.buf(), commands.spans(i));
             let start = commands.start(i);
-            let known = self.ahead.get(i).command_id(&srv.registry, args);
+            let known = self.prefetcher.get(i).command_id(&srv.registry, args);
             if known.is_err() && is_needless(args.get(0)) {
                 continue;
             }
-            let (row, args) = known.map_err(|_| {
-                Stop::Unfit(format!(
+            let (command_id, args) = known.map_err(|_| {
+                LoadAbort::Unloadable(format!(
                     "Unknown command '{}' reading the append only file {} at offset {start}",
                     args.get(0).escape_ascii(),
                     file.escape_ascii()
                 ))
             })?;
-            self.one(srv, row, args, start).map_err(|why| {
-                Stop::Unfit(format!(
+            self.process_command(srv, command_id, args, start).map_err(|why| {
+                LoadAbort::Unloadable(format!(
                     "Command '{}' at offset {start} of the append only file {}: {why}",
                     args.get(0).escape_ascii(),
                     file.escape_ascii()
@@ -92,8 +92,14 @@ impl Replay {
         self.serve_if_due(srv, commands.end(commands.len() - 1))
     }
 
-    fn one(&mut self, srv: &mut Server, row: CommandId, args: Args<'_>, start: u64) -> Result<(), String> {
-        let spec = srv.registry.entry(row).spec;
+    fn process_command(
+        &mut self,
+        srv: &mut Server,
+        command_id: CommandId,
+        args: Args<'_>,
+        start: u64,
+    ) -> Result<(), String> {
+        let spec = srv.registry.entry(command_id).spec;
         if !spec.arity_fits(args.len()) {
             return Err("wrong number of arguments".to_owned());
         }
@@ -103,20 +109,20 @@ impl Replay {
             ("exec", Some(_)) => self.exec(srv)?,
             ("discard", Some(_)) => self.transaction = None,
             ("exec" | "discard", None) => return Err("no transaction is open".to_owned()),
-            (_, Some(transaction)) => transaction.queue.push((row, args.to_argv())),
-            _ => self.call(srv, row, args)?,
+            (_, Some(transaction)) => transaction.queue.push((command_id, args.to_argv())),
+            _ => self.call(srv, command_id, args)?,
         }
         Ok(())
     }
 
     fn exec(&mut self, srv: &mut Server) -> Result<(), String> {
         let queue = self.transaction.take().map(|transaction| transaction.queue).unwrap_or_default();
-        queue.iter().try_for_each(|(row, argv)| self.call(srv, *row, Args::of(argv)))
+        queue.iter().try_for_each(|(command_id, argv)| self.call(srv, *command_id, Args::of(argv)))
     }
 
     #[inline]
-    fn call(&mut self, srv: &mut Server, row: CommandId, args: Args<'_>) -> Result<(), String> {
-        let entry = srv.registry.entry(row);
+    fn call(&mut self, srv: &mut Server, command_id: CommandId, args: Args<'_>) -> Result<(), String> {
+        let entry = srv.registry.entry(command_id);
         let spec = entry.spec;
         if !entry.belongs_in_aof() || spec.name == "select" {
             if spec.name == "select" {
@@ -125,10 +131,10 @@ impl Replay {
             return Err("this is no command that changes data".to_owned());
         }
         let caller = Caller { db: self.db, origin: Origin::Aof, ..Caller::default() };
-        srv.replay(row, args, &caller, &mut self.reply, &mut self.fx);
+        srv.replay(command_id, args, &caller, &mut self.reply, &mut self.fx);
         if self.reply.bytes().first() == Some(&b'-') {
-            self.refused += 1;
-            if self.refused <= REFUSED_SHOWN {
+            self.errors += 1;
+            if self.errors <= MAX_LOGGED_ERRORS {
                 let line = self.reply.bytes().trim_ascii_end().escape_ascii();
                 log::warn!("A command of the append only file was answered with an error: {} {line}", spec.name);
             }
@@ -144,7 +150,7 @@ impl Replay {
         Ok(())
     }
 
-    fn serve_if_due(&mut self, srv: &mut Server, offset: u64) -> Result<(), Stop> {
+    fn serve_if_due(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
         if offset < self.serve_at {
             return Ok(());
         }

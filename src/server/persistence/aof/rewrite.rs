@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
-use super::super::child::{Purpose, Reporter, Trade, signal_in_words};
+use super::super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::super::rdb::{SaveError, Snapshot};
-use super::increment::seals_path;
-use super::{Owed, Rewrites, State};
+use super::incr_file::checksum_path;
+use super::{PendingRestart, Rewrites, State};
 use crate::base::errors::reason;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
@@ -25,10 +25,10 @@ use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
 use crate::sys::{files, notify};
 
-const TRADE: Trade = Trade { title: "redis-aof-rewrite", noun: "AOF rewrite" };
+const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-aof-rewrite", noun: "AOF rewrite" };
 
 /// After so many failures in a row, rewrites that begin by themselves wait.
-const PATIENCE: u64 = 3;
+const BACKOFF_THRESHOLD: u64 = 3;
 const DELAY_MAX_MINUTES: u64 = 60;
 /// Seconds between attempts to write everything anew after a failed fsync.
 const RETRY_DELAY: u64 = 1;
@@ -42,20 +42,20 @@ pub struct RewriteChild {
 }
 
 /// Why there is no rewrite, or none that could be used.
-struct NoRewrite {
-    text: String,
+struct RewriteError {
+    message: String,
     errno: Errno,
 }
 
-impl NoRewrite {
-    fn new(text: String, error: &io::Error) -> NoRewrite {
-        NoRewrite { text, errno: error.raw_os_error().map_or(Errno::EIO, Errno::from_raw) }
+impl RewriteError {
+    fn new(message: String, error: &io::Error) -> RewriteError {
+        RewriteError { message, errno: error.raw_os_error().map_or(Errno::EIO, Errno::from_raw) }
     }
 }
 
-impl From<String> for NoRewrite {
-    fn from(text: String) -> NoRewrite {
-        NoRewrite { text, errno: Errno::EIO }
+impl From<String> for RewriteError {
+    fn from(message: String) -> RewriteError {
+        RewriteError { message, errno: Errno::EIO }
     }
 }
 
@@ -74,8 +74,8 @@ impl Backoff {
     }
 
     /// Whether a rewrite that is due must wait all the same.
-    fn holds(&mut self, failures: u64, now: u64) -> bool {
-        if failures < PATIENCE {
+    fn should_delay(&mut self, failures: u64, now: u64) -> bool {
+        if failures < BACKOFF_THRESHOLD {
             (self.delay_minutes, self.until) = (0, None);
             return false;
         }
@@ -99,44 +99,44 @@ impl Server {
         if self.persistence.child.is_some() {
             return Err("Another child is saving".to_owned());
         }
-        let Some(between) = self.between_units() else {
+        let Some(no_open_unit) = self.between_units() else {
             self.persistence.aof.rewrites.scheduled = true;
             return Ok(());
         };
         self.persistence.aof.rewrites.backoff.last_try = Some(self.aof_seconds());
-        self.start_rewrite(&between).map_err(|NoRewrite { text, errno }| {
-            log::warn!("{text}");
+        self.start_rewrite(&no_open_unit).map_err(|RewriteError { message, errno }| {
+            log::warn!("{message}");
             self.persistence.aof.rewrites.last_failed = true;
-            self.give_up_rewrite();
-            self.refuse_without_file(errno);
-            text
+            self.clean_up_rewrite();
+            self.record_aof_restart_failure(errno);
+            message
         })
     }
 
-    fn start_rewrite(&mut self, between: &NoOpenUnit) -> Result<(), NoRewrite> {
-        self.begin_increment()?;
-        self.persistence.aof.rewrites.begun += 1;
-        let forked = self.fork_child(between, TRADE, write_base);
+    fn start_rewrite(&mut self, no_open_unit: &NoOpenUnit) -> Result<(), RewriteError> {
+        self.begin_incr_file()?;
+        self.persistence.aof.rewrites.started += 1;
+        let forked = self.fork_child(no_open_unit, CHILD_LABELS, write_base);
         let (pid, reports) = forked.map_err(|error| {
-            NoRewrite::new(format!("Can't rewrite append only file in background: fork: {}", reason(&error)), &error)
+            RewriteError::new(format!("Can't rewrite append only file in background: fork: {}", reason(&error)), &error)
         })?;
         log::info!("Background append only file rewriting started by pid {pid}");
         self.persistence.aof.rewrites.scheduled = false;
         let temp = self.temp_base(pid.as_raw() as u32);
         let rdb = self.config.aof_use_rdb_preamble;
-        self.adopt_child(pid, reports, Purpose::Rewrite(RewriteChild { temp, rdb }));
+        self.register_child(pid, reports, ChildPurpose::Rewrite(RewriteChild { temp, rdb }));
         Ok(())
     }
 
     fn temp_base(&self, pid: u32) -> PathBuf {
         // The base is renamed into its destination, so it must be on the same file system.
-        let directory = files::folder_of(&self.persistence.aof.destination);
+        let directory = files::parent_dir(&self.persistence.aof.destination);
         self.identity.temp_names.path(directory, ("temp-rewriteaof-bg-", ".aof"), pid)
     }
 
     /// The changes from here on go to a new file.
-    fn begin_increment(&mut self) -> Result<(), NoRewrite> {
-        if !self.persistence.aof.is_fed() && self.persistence.aof.folder != self.append_folder() {
+    fn begin_incr_file(&mut self) -> Result<(), RewriteError> {
+        if !self.persistence.aof.is_open() && self.persistence.aof.dir != self.configured_aof_dir() {
             // There may be files already, whose names are taken.
             self.read_manifest()?;
         }
@@ -148,53 +148,53 @@ impl Server {
         self.flush_aof(true);
         let (journal, mut files) = self.journal();
         let begun = journal.begin_rewrite(files.filename, &mut files);
-        begun.map_err(|failure| NoRewrite::new(files.text(&failure), &failure.error))?;
-        self.persistence.aof.clocks.last_fsync = self.aof_seconds();
+        begun.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error))?;
+        self.persistence.aof.timestamps.last_fsync = self.aof_seconds();
         self.refresh_effect_mask();
         Ok(())
     }
 
     /// A rewrite that was to switch the append only file on leaves nothing: the next one begins anew.
-    fn give_up_rewrite(&mut self) {
-        self.land_flight();
+    fn clean_up_rewrite(&mut self) {
+        self.wait_for_batch();
         let (journal, mut files) = self.journal();
-        journal.give_up_rewrite(&mut files);
+        journal.abort_rewrite(&mut files);
         if self.persistence.aof.state() == State::WaitRewrite {
             self.persistence.aof.rewrites.scheduled = true;
             // It was about a file that is gone.
-            self.forget_disk_error();
+            self.clear_aof_error();
         }
         self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
         self.refresh_effect_mask();
     }
 
     /// A file that is owed could not be made. A master's clients are told, as after a write that failed.
-    fn refuse_without_file(&mut self, errno: Errno) {
-        if self.persistence.aof.owed == Owed::Nothing {
+    fn record_aof_restart_failure(&mut self, errno: Errno) {
+        if self.persistence.aof.pending_restart == PendingRestart::NotNeeded {
             return;
         }
-        let told = matches!(self.persistence.aof.owed, Owed::Refused(_));
-        self.persistence.aof.owed = Owed::Refused(errno);
-        if !told {
+        let already_logged = matches!(self.persistence.aof.pending_restart, PendingRestart::Failed(_));
+        self.persistence.aof.pending_restart = PendingRestart::Failed(errno);
+        if !already_logged {
             log::warn!(
                 "There is no append only file for the data of the last synchronization yet. It is tried again; a master \
                  refuses changes (MISCONF) until there is one."
             );
         }
-        self.refresh_disk_alarm();
+        self.update_disk_error_flag();
     }
 
     /// The first base, by the server itself: it is about to end, and nothing else has what happened so far, unless a
     /// master has.
     pub(in crate::server) fn write_first_base(&mut self) -> Result<(), String> {
-        let is_elsewhere = self.persistence.aof.owed != Owed::Nothing
+        let master_has_data = self.persistence.aof.pending_restart != PendingRestart::NotNeeded
             && self.replication.replica_state.as_ref().is_some_and(|follow| follow.is_up());
         let rdb = self.config.aof_use_rdb_preamble;
         let write = |srv: &Server, base: &Path| {
             Snapshot::of(srv).write_base(base, |_| notify::extend_timeout()).map_err(|error| error.to_string())
         };
         match self.make_first_base(rdb, write) {
-            Err(error) if is_elsewhere => {
+            Err(error) if master_has_data => {
                 log::warn!("{error}. There will be no append only file of what the master has.");
                 Ok(())
             }
@@ -208,13 +208,13 @@ impl Server {
         rdb: bool,
         write: impl FnOnce(&Server, &Path) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.begin_increment().map_err(|failed| failed.text)?;
+        self.begin_incr_file().map_err(|failed| failed.message)?;
         let rewrite = RewriteChild { temp: self.temp_base(std::process::id()), rdb };
         let written = write(self, &rewrite.temp);
-        let installed = written.and_then(|()| self.install_base(&rewrite).map(drop).map_err(|failed| failed.text));
+        let installed = written.and_then(|()| self.install_base(&rewrite).map(drop).map_err(|failed| failed.message));
         if installed.is_err() {
             self.remove_in_background(&rewrite.temp);
-            self.give_up_rewrite();
+            self.clean_up_rewrite();
         }
         installed
     }
@@ -231,10 +231,10 @@ impl Server {
                 match self.install_base(&rewrite) {
                     Ok(true) => self.rewrite_succeeded(),
                     Ok(false) => log::info!("Nobody waits for the new base any more: it is dropped."),
-                    Err(NoRewrite { text, errno }) => {
-                        log::warn!("{text}");
+                    Err(RewriteError { message, errno }) => {
+                        log::warn!("{message}");
                         self.rewrite_failed();
-                        self.refuse_without_file(errno);
+                        self.record_aof_restart_failure(errno);
                     }
                 }
             }
@@ -242,28 +242,28 @@ impl Server {
                 log::warn!("Background AOF rewrite terminated with error");
                 self.rewrite_failed();
                 let errno = if let ExitStatus::Code(errno) = status { errno } else { libc::EIO };
-                self.refuse_without_file(Errno::from_raw(errno));
+                self.record_aof_restart_failure(Errno::from_raw(errno));
             }
             ExitStatus::Signal(signal) => {
-                log::warn!("Background AOF rewrite terminated by {}", signal_in_words(signal));
+                log::warn!("Background AOF rewrite terminated by {}", describe_signal(signal));
                 // This one asks a child to stop; that it did is no failure.
                 if signal != Signal::SIGUSR1 as i32 {
                     self.rewrite_failed();
-                    self.refuse_without_file(Errno::EINTR);
+                    self.record_aof_restart_failure(Errno::EINTR);
                 }
             }
         }
-        for path in [seals_path(&rewrite.temp), rewrite.temp] {
+        for path in [checksum_path(&rewrite.temp), rewrite.temp] {
             self.remove_in_background(&path);
         }
-        self.persistence.aof.rewrites.last_took_s = Some(clock::wall_us() / 1_000_000 - started);
+        self.persistence.aof.rewrites.last_duration_secs = Some(clock::wall_us() / 1_000_000 - started);
         // Whatever has come of it, it is over.
-        self.give_up_rewrite();
+        self.clean_up_rewrite();
     }
 
     fn rewrite_failed(&mut self) {
         self.persistence.aof.rewrites.last_failed = true;
-        self.persistence.aof.rewrites.failures_in_a_row += 1;
+        self.persistence.aof.rewrites.consecutive_failures += 1;
         // What was to follow into a new folder has not yet.
         self.persistence.aof.rewrites.scheduled |= self.aof_must_move();
     }
@@ -271,20 +271,20 @@ impl Server {
     fn rewrite_succeeded(&mut self) {
         let aof = &mut self.persistence.aof;
         aof.rewrites.last_failed = false;
-        aof.rewrites.failures_in_a_row = 0;
-        let nothing_waits = aof.journal.buffer().is_empty();
+        aof.rewrites.consecutive_failures = 0;
+        let buffer_is_empty = aof.journal.buffer().is_empty();
         self.remove_history();
         log::info!("Background AOF rewrite finished successfully");
-        if nothing_waits {
-            self.takes_again();
+        if buffer_is_empty {
+            self.on_aof_io_success();
         }
     }
 
     /// The child's file becomes the base, and what it replaces becomes history. `false`: nobody waits for it.
-    fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, NoRewrite> {
-        self.land_flight();
+    fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
+        self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();
-        let old = self.aof_is_outside(&destination).then(|| self.persistence.aof.folder.clone());
+        let old = self.aof_is_outside(&destination).then(|| self.persistence.aof.dir.clone());
         if old.is_some() {
             self.use_append_directory(destination)?;
         }
@@ -293,21 +293,21 @@ impl Server {
         files.base = Some(&rewrite.temp);
         files.move_here = old.is_some();
         let finished = journal.finish_rewrite((files.filename, rewrite.rdb, old.is_some()), &mut files);
-        let named = files.named.take();
-        let finished = finished.map_err(|failure| NoRewrite::new(files.text(&failure), &failure.error));
+        let renamed_base = files.renamed_base.take();
+        let finished = finished.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error));
         self.record_latency(latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
         if let Ok(true) = finished {
-            self.base_installed(rewrite, &named.unwrap_or_default());
-            self.release_left_folder(old);
+            self.base_installed(rewrite, &renamed_base.unwrap_or_default());
+            self.unlock_previous_aof_dir(old);
             return finished;
         }
-        if let Some(base) = named {
-            self.remove_in_background(&seals_path(&base));
+        if let Some(base) = renamed_base {
+            self.remove_in_background(&checksum_path(&base));
             self.remove_in_background(&base);
         }
         if let Some(old) = old {
-            let new = std::mem::replace(&mut self.persistence.aof.folder, old);
-            self.withdraw_first_manifest(&new);
+            let new = std::mem::replace(&mut self.persistence.aof.dir, old);
+            self.remove_placeholder_manifest(&new);
         }
         finished
     }
@@ -319,14 +319,14 @@ impl Server {
             base.file_name().unwrap_or_default().display()
         );
         if self.persistence.aof.is_on() {
-            self.persistence.aof.owed = Owed::Nothing;
-            self.refresh_disk_alarm();
-            let base_size = self.append_file_size(base).unwrap_or(0);
+            self.persistence.aof.pending_restart = PendingRestart::NotNeeded;
+            self.update_disk_error_flag();
+            let base_size = self.aof_file_size(base).unwrap_or(0);
             let aof = &mut self.persistence.aof;
-            aof.aof_current_size = base_size + aof.journal.growing().map_or(0, |increment| increment.size);
+            aof.aof_current_size = base_size + aof.journal.current_incr().map_or(0, |incr| incr.size);
             aof.aof_base_size = aof.aof_current_size;
         } else {
-            self.persistence.aof.outlived = true;
+            self.persistence.aof.superseded = true;
         }
     }
 
@@ -359,12 +359,12 @@ impl Server {
     /// After failures.
     fn rewrite_must_wait(&mut self) -> bool {
         let (now, is_replica) = (self.aof_seconds(), self.replication.is_replica());
-        let Rewrites { failures_in_a_row, backoff, .. } = &mut self.persistence.aof.rewrites;
-        match self.persistence.aof.owed {
-            Owed::Refused(_) if !backoff.retry_due(now) => true,
+        let Rewrites { consecutive_failures, backoff, .. } = &mut self.persistence.aof.rewrites;
+        match self.persistence.aof.pending_restart {
+            PendingRestart::Failed(_) if !backoff.retry_due(now) => true,
             // Clients are refused until it succeeds.
-            Owed::Refused(_) if !is_replica => false,
-            _ => backoff.holds(*failures_in_a_row, now),
+            PendingRestart::Failed(_) if !is_replica => false,
+            _ => backoff.should_delay(*consecutive_failures, now),
         }
     }
 }

@@ -9,8 +9,8 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::increment::{Increment, LoadedSums, remove_if_there};
-use super::{Owed, State};
+use super::incr_file::{IncrFile, LoadedChecksums, remove_if_exists};
+use super::{PendingRestart, State};
 use crate::aof::Manifest;
 use crate::base::errors::reason;
 use crate::rdb;
@@ -19,9 +19,9 @@ use crate::server::checks::SlowPathFlags;
 
 impl Server {
     /// At a start, when everything is loaded: opens the file that grows. `loaded` is what is known of it.
-    pub(in crate::server::persistence) fn open_aof(&mut self, loaded: Option<LoadedSums>) -> Result<(), String> {
-        self.make_append_folder()?;
-        self.remove_append_leftovers();
+    pub(in crate::server::persistence) fn open_aof(&mut self, loaded: Option<LoadedChecksums>) -> Result<(), String> {
+        self.create_aof_dir()?;
+        self.remove_aof_temp_files();
         let mut manifest = self.persistence.aof.journal.manifest().clone();
         if manifest.is_empty() {
             self.write_base_at_start(&mut manifest)?;
@@ -29,7 +29,8 @@ impl Server {
         manifest.forget_snapshot();
         let last = manifest.last_incr().map(|file| file.name.clone());
         // A file with a second name also belongs to a backup, or to the directory that the AOF has left.
-        let is_own = |name: &Vec<u8>| std::fs::metadata(self.append_file(name)).map_or(true, |file| file.nlink() == 1);
+        let is_own =
+            |name: &Vec<u8>| std::fs::metadata(self.aof_file_path(name)).map_or(true, |file| file.nlink() == 1);
         let own = last.clone().filter(is_own);
         let unchanged = self.persistence.aof.journal.manifest().clone();
         let needs_space = own.is_none() || manifest != unchanged;
@@ -40,7 +41,7 @@ impl Server {
             }
             opened => opened?,
         }
-        self.persistence.aof.clocks.last_fsync = self.aof_seconds();
+        self.persistence.aof.timestamps.last_fsync = self.aof_seconds();
         self.remove_history();
         self.refresh_effect_mask();
         if self.base_is_linked_to_snapshot() {
@@ -55,21 +56,21 @@ impl Server {
         &mut self,
         mut manifest: Manifest,
         existing: Option<Vec<u8>>,
-        loaded: Option<LoadedSums>,
+        loaded: Option<LoadedChecksums>,
     ) -> Result<(), String> {
-        let seal = self.config.aof_checksum;
+        let with_checksums = self.config.aof_checksum;
         let (name, opened) = match &existing {
-            Some(name) => (name.clone(), Increment::reopen(self.append_file(name), loaded, seal)),
+            Some(name) => (name.clone(), IncrFile::reopen(self.aof_file_path(name), loaded, with_checksums)),
             None => {
                 let name = manifest.new_incr(&self.config.appendfilename).name.clone();
-                let path = self.append_file(&name);
-                (name, Increment::create(path, seal))
+                let path = self.aof_file_path(&name);
+                (name, IncrFile::create(path, with_checksums))
             }
         };
         let failed = |error| format!("Can't open the append-only file {}: {}", name.escape_ascii(), reason(&error));
         let opened = opened.map_err(failed)?;
         let (journal, mut files) = self.journal();
-        journal.open(manifest, opened, &mut files).map_err(|failure| files.text(&failure))?;
+        journal.open(manifest, opened, &mut files).map_err(|failure| files.error_message(&failure))?;
         let verb = if existing.is_some() { "Opening" } else { "Creating" };
         log::info!("{verb} AOF incr file {} on server start", name.escape_ascii());
         Ok(())
@@ -79,7 +80,7 @@ impl Server {
     fn base_is_linked_to_snapshot(&self) -> bool {
         let id = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
         let base = self.persistence.aof.journal.manifest().base.as_ref();
-        base.and_then(|base| id(&self.append_file(&base.name)))
+        base.and_then(|base| id(&self.aof_file_path(&base.name)))
             .is_some_and(|base| id(&self.snapshot_path()) == Some(base))
     }
 
@@ -87,7 +88,7 @@ impl Server {
     pub(in crate::server) fn switch_aof(&mut self) -> Result<(), String> {
         match (self.config.appendonly, self.persistence.aof.state()) {
             // It comes with the master's data set: what is in memory until then is none.
-            (true, State::Off) if self.persistence.aof.owed != Owed::Nothing => Ok(()),
+            (true, State::Off) if self.persistence.aof.pending_restart != PendingRestart::NotNeeded => Ok(()),
             (true, State::Off) => {
                 self.await_first_base();
                 let begun = self.begin_first_base();
@@ -100,13 +101,13 @@ impl Server {
             (true, State::WaitRewrite) => self.begin_first_base(),
             (true, State::On) => Ok(()),
             (false, State::Off) => {
-                self.persistence.aof.owed = Owed::Nothing;
+                self.persistence.aof.pending_restart = PendingRestart::NotNeeded;
                 Ok(())
             }
             (false, State::On | State::WaitRewrite) => {
-                let goes_on = self.persistence.aof.state() == State::On || self.persistence.aof.outlived;
+                let descends_from_aof = self.persistence.aof.state() == State::On || self.persistence.aof.superseded;
                 self.stop_aof();
-                self.persistence.aof.outlived = goes_on;
+                self.persistence.aof.superseded = descends_from_aof;
                 Ok(())
             }
         }
@@ -119,25 +120,25 @@ impl Server {
             return;
         }
         self.await_first_base();
-        self.persistence.aof.owed = Owed::File;
-        let mut is_common = false;
+        self.persistence.aof.pending_restart = PendingRestart::Needed;
+        let mut is_redis7_compatible = false;
         let begun = self.make_first_base(true, |_, base| {
             let mut head = [0; 9];
-            let named = File::open(received).and_then(|mut file| file.read_exact(&mut head)).and_then(|()| {
-                is_common = rdb::is_read_by_7_0(&head);
+            let linked = File::open(received).and_then(|mut file| file.read_exact(&mut head)).and_then(|()| {
+                is_redis7_compatible = rdb::is_redis7_compatible(&head);
                 // Somebody with our process id may have left one.
-                remove_if_there(base)?;
+                remove_if_exists(base)?;
                 std::fs::hard_link(received, base)
             });
-            named.map_err(|error| format!("Can't give {} a second name: {}", received.display(), reason(&error)))
+            linked.map_err(|error| format!("Can't give {} a second name: {}", received.display(), reason(&error)))
         });
         match begun {
             Ok(()) => {
                 log::info!("The RDB file of the master is the base of the append only file");
                 self.remove_history();
                 let rewrites = &mut self.persistence.aof.rewrites;
-                rewrites.failures_in_a_row = 0;
-                rewrites.scheduled |= !is_common || !self.config.aof_use_rdb_preamble;
+                rewrites.consecutive_failures = 0;
+                rewrites.scheduled |= !is_redis7_compatible || !self.config.aof_use_rdb_preamble;
             }
             Err(error) => log::info!("{error}. A child writes a base of the append only file."),
         }
@@ -151,10 +152,10 @@ impl Server {
             State::WaitRewrite => {}
             State::Off => {
                 self.await_first_base();
-                self.persistence.aof.owed = Owed::File;
+                self.persistence.aof.pending_restart = PendingRestart::Needed;
             }
         }
-        self.persistence.aof.rewrites.failures_in_a_row = 0;
+        self.persistence.aof.rewrites.consecutive_failures = 0;
         if let Err(error) = self.begin_first_base() {
             log::warn!("Failed enabling the AOF after successful master synchronization: {error}");
         }
@@ -199,7 +200,7 @@ impl Server {
         let _ = self.finish_aof();
         self.drop_aof();
         if self.config.appendonly {
-            self.persistence.aof.owed = Owed::File;
+            self.persistence.aof.pending_restart = PendingRestart::Needed;
         }
         if self.persistence.aof_rewrite_in_progress() {
             // Nobody waits for its base any more, even if it is whole by now.
@@ -212,16 +213,16 @@ impl Server {
         let (journal, mut files) = self.journal();
         journal.switch_off(&mut files);
         let aof = &mut self.persistence.aof;
-        aof.promises.clear();
-        aof.owed = Owed::Nothing;
+        aof.pending_acks.clear();
+        aof.pending_restart = PendingRestart::NotNeeded;
         aof.rewrites.scheduled = false;
-        self.forget_disk_error();
+        self.clear_aof_error();
         self.refresh_effect_mask();
     }
 
     /// The end: all that is in the file is in a final snapshot too. So a start without the file goes on from what it
     /// holds, and what that one saves is newer.
-    pub(in crate::server) fn leave_equal_snapshot(&mut self) {
+    pub(in crate::server) fn record_equal_snapshot(&mut self) {
         // Of a script that was cut off the snapshot may have a part.
         if self.persistence.aof.state() != State::On || self.exec.has_flag(SlowPathFlags::BUSY) {
             return;
@@ -230,9 +231,9 @@ impl Server {
         journal.switch_off(&mut files);
         let mut manifest = journal.manifest().clone();
         manifest.is_snapshot_equal = true;
-        journal.found(manifest);
-        self.persistence.aof.outlived = true;
-        self.snapshot_saved();
+        journal.set_manifest(manifest);
+        self.persistence.aof.superseded = true;
+        self.record_snapshot_in_manifest();
     }
 
     /// Writes and syncs what is left, as the last thing that happens to the file. `Err`: the disk did not take it.
@@ -240,14 +241,14 @@ impl Server {
         self.flush_aof(true);
         let aof = &mut self.persistence.aof;
         let waiting = aof.journal.buffer().len();
-        let Some(increment) = aof.journal.growing_mut() else { return Ok(()) };
-        let synced = increment.sync();
-        increment.write_seals();
-        if !aof.journal.is_unbroken() {
+        let Some(incr) = aof.journal.current_incr_mut() else { return Ok(()) };
+        let synced = incr.sync();
+        incr.flush_checksums();
+        if !aof.journal.earlier_files_synced() {
             // What was closed before it is with the other thread still.
             self.bio.drain();
         }
-        self.hear_of_syncs();
+        self.poll_background_fsyncs();
         if let Err(error) = synced {
             return Err(format!("Fail to fsync the AOF file: {}", reason(&error)));
         }

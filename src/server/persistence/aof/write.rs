@@ -9,14 +9,14 @@
 
 use std::io;
 
-use super::increment::AppendError;
-use super::{Aof, Disk, Point, State};
-use crate::aof::journal::Folder;
+use super::incr_file::AppendError;
+use super::{Aof, AofOffset, DiskStatus, State};
+use crate::aof::journal::AofDir;
 use crate::base::errors::reason;
 use crate::config::AppendFsync;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
-use crate::sys::bio::{Job, Kind};
+use crate::sys::bio::{Job, JobKind};
 use crate::sys::clock::{ns_since, ticks};
 
 /// Seconds between two lines about errors.
@@ -24,20 +24,20 @@ const ERROR_LOG_EVERY: u64 = 30;
 /// A write waits so many seconds for an fsync.
 const POSTPONE_SECONDS: u64 = 2;
 /// The buffer is kept for the next turn up to this size.
-pub(super) const BUFFER_KEPT: usize = 1 << 20;
+pub(super) const MAX_REUSED_BUFFER: usize = 1 << 20;
 
 impl Server {
     /// Brings changes to the file and, as `appendfsync` says, to the disk. `force`: at once, even if an fsync or a
     /// group on its way must be waited for.
     pub(in crate::server) fn flush_aof(&mut self, force: bool) {
-        if self.persistence.aof.flights.under_way() {
+        if self.persistence.aof.group_commit.in_progress() {
             if !force {
                 return;
             }
-            self.land_flight();
+            self.wait_for_batch();
         }
         if !self.persistence.aof.nothing_to_flush() {
-            self.flush_what_waits(force);
+            self.flush_pending_aof(force);
         }
     }
 
@@ -47,11 +47,11 @@ impl Server {
     }
 
     #[cold]
-    fn flush_what_waits(&mut self, force: bool) {
-        if !self.settle_past() {
+    fn flush_pending_aof(&mut self, force: bool) {
+        if !self.complete_earlier_aof_io() {
             return;
         }
-        let syncing = self.bio.pending(Kind::Fsync) > 0;
+        let syncing = self.bio.pending(JobKind::Fsync) > 0;
         let now = self.aof_seconds();
         if !self.persistence.aof.journal.buffer().is_empty() {
             let everysec = self.config.appendfsync == AppendFsync::Everysec;
@@ -59,9 +59,9 @@ impl Server {
                 if self.persistence.aof.postpone(now) {
                     return;
                 }
-                self.tell_slow_fsync();
+                self.report_slow_fsync();
             }
-            if !self.write_buffer(syncing) {
+            if !self.write_aof_buffer(syncing) {
                 return;
             }
         }
@@ -70,12 +70,12 @@ impl Server {
             return;
         }
         match self.config.appendfsync {
-            AppendFsync::Always => self.sync_now(),
-            AppendFsync::Everysec if now > self.persistence.aof.clocks.last_fsync => {
+            AppendFsync::Always => self.fsync_aof_now(),
+            AppendFsync::Everysec if now > self.persistence.aof.timestamps.last_fsync => {
                 if !syncing {
-                    self.sync_in_background();
+                    self.fsync_aof_in_background();
                 }
-                self.persistence.aof.clocks.last_fsync = now;
+                self.persistence.aof.timestamps.last_fsync = now;
             }
             AppendFsync::Everysec | AppendFsync::No => {}
         }
@@ -83,50 +83,50 @@ impl Server {
 
     /// What must be on disk before anything new: the folder's names, and the rest of the increment before this one.
     /// `false`: the disk does not take it.
-    fn settle_past(&mut self) -> bool {
+    fn complete_earlier_aof_io(&mut self) -> bool {
         let (journal, mut files) = self.journal();
-        if journal.owes_names() {
-            if let Err(error) = files.sync_names() {
-                self.disk_failed("Error syncing the folder of the AOF file", &error);
+        if journal.needs_dir_sync() {
+            if let Err(error) = files.sync_dir() {
+                self.record_aof_error("Error syncing the folder of the AOF file", &error);
                 return false;
             }
-            journal.names_synced(&mut files);
-            self.takes_again();
+            journal.on_dir_synced(&mut files);
+            self.on_aof_io_success();
         }
         let (journal, mut files) = self.journal();
-        let Some((file, rest)) = journal.rest() else { return true };
-        let (whole, appended) = (rest.len(), file.append(rest));
+        let Some((file, tail)) = journal.previous_tail() else { return true };
+        let (whole, appended) = (tail.len(), file.append(tail));
         let written = appended.as_ref().map_or_else(|failed| failed.kept, |()| whole);
-        journal.rest_written(written, &mut files);
+        journal.on_previous_tail_written(written, &mut files);
         self.persistence.aof.aof_current_size += written as u64;
         if let Err(failed) = appended {
-            self.disk_failed("Error writing to the AOF file", &failed.error);
+            self.record_aof_error("Error writing to the AOF file", &failed.error);
             return false;
         }
-        self.takes_again();
+        self.on_aof_io_success();
         true
     }
 
     /// `false`: the disk did not take it.
-    fn write_buffer(&mut self, syncing: bool) -> bool {
+    fn write_aof_buffer(&mut self, syncing: bool) -> bool {
         let aof = &mut self.persistence.aof;
         if aof.flush_sleep_us > 0 {
             std::thread::sleep(std::time::Duration::from_micros(aof.flush_sleep_us));
         }
         let began = ticks();
         let mut bytes = aof.journal.take_buffer(Vec::new());
-        let Some(increment) = aof.journal.growing_mut() else { return false };
-        let appended = increment.append(&bytes);
+        let Some(incr) = aof.journal.current_incr_mut() else { return false };
+        let appended = incr.append(&bytes);
         let spent_us = ns_since(began) / 1000;
-        let how = match (syncing, self.persistence.child.is_some()) {
+        let event = match (syncing, self.persistence.child.is_some()) {
             (true, _) => latency::AOF_WRITE_PENDING_FSYNC,
             (_, true) => latency::AOF_WRITE_ACTIVE_CHILD,
             _ => latency::AOF_WRITE_ALONE,
         };
-        self.record_latency(how, spent_us);
+        self.record_latency(event, spent_us);
         self.record_latency(latency::AOF_WRITE, spent_us);
-        let whole = self.note_appended(&bytes, appended);
-        if whole && bytes.capacity() <= BUFFER_KEPT {
+        let whole = self.on_aof_appended(&bytes, appended);
+        if whole && bytes.capacity() <= MAX_REUSED_BUFFER {
             bytes.clear();
             self.persistence.aof.journal.reuse(bytes);
         }
@@ -135,68 +135,68 @@ impl Server {
 
     /// Bytes that were taken out of the buffer have been appended, or not: then what is missing of them is put back in
     /// front of what came since. `false`: the disk did not take them.
-    pub(super) fn note_appended(&mut self, bytes: &[u8], appended: Result<(), AppendError>) -> bool {
+    pub(super) fn on_aof_appended(&mut self, bytes: &[u8], appended: Result<(), AppendError>) -> bool {
         let aof = &mut self.persistence.aof;
-        aof.clocks.postponed_since = None;
+        aof.timestamps.postponed_since = None;
         let written = match &appended {
             Ok(()) => bytes.len(),
             Err(failed) => failed.kept,
         };
         aof.aof_current_size += written as u64;
-        aof.journal.appended(bytes, written);
+        aof.journal.on_appended(bytes, written);
         match appended {
             Ok(()) => {
-                self.takes_again();
+                self.on_aof_io_success();
                 true
             }
             Err(failed) => {
-                self.disk_failed("Error writing to the AOF file", &failed.error);
+                self.record_aof_error("Error writing to the AOF file", &failed.error);
                 false
             }
         }
     }
 
-    fn sync_now(&mut self) {
-        if !self.persistence.aof.journal.is_unbroken() {
+    fn fsync_aof_now(&mut self) {
+        if !self.persistence.aof.journal.earlier_files_synced() {
             // The increment before this one is with the other thread still.
             self.bio.drain();
-            self.hear_of_syncs();
+            self.poll_background_fsyncs();
         }
         let began = ticks();
         let aof = &mut self.persistence.aof;
-        let upto = aof.journal.written();
-        let Some(increment) = aof.journal.growing_mut() else { return };
-        let synced = increment.sync();
-        let (size, spent_ns) = (increment.size, ns_since(began));
-        self.note_synced(synced, (size, upto), spent_ns);
-        self.note_pace(spent_ns);
+        let upto = aof.journal.written_offset();
+        let Some(incr) = aof.journal.current_incr_mut() else { return };
+        let synced = incr.sync();
+        let (size, spent_ns) = (incr.size, ns_since(began));
+        self.on_aof_synced(synced, (size, upto), spent_ns);
+        self.record_inline_fsync(spent_ns);
     }
 
     /// The file was synced up to a size, and so to a point in history, or not.
-    pub(super) fn note_synced(&mut self, synced: io::Result<()>, (size, upto): (u64, Point), spent_ns: u64) {
+    pub(super) fn on_aof_synced(&mut self, synced: io::Result<()>, (size, upto): (u64, AofOffset), spent_ns: u64) {
         let now = self.aof_seconds();
         let aof = &mut self.persistence.aof;
-        let Some(increment) = aof.journal.growing_mut() else { return };
-        increment.write_seals();
+        let Some(incr) = aof.journal.current_incr_mut() else { return };
+        incr.flush_checksums();
         match synced {
             Ok(()) => {
-                increment.sync_asked = size;
-                aof.journal.synced(upto);
-                aof.clocks.last_fsync = now;
+                incr.sync_requested = size;
+                aof.journal.on_synced(upto);
+                aof.timestamps.last_fsync = now;
                 self.record_latency(latency::AOF_FSYNC_ALWAYS, spent_ns / 1000);
             }
-            Err(error) => self.sync_failed(&error, upto),
+            Err(error) => self.on_aof_sync_failed(&error, upto),
         }
     }
 
-    fn sync_in_background(&mut self) {
+    fn fsync_aof_in_background(&mut self) {
         let aof = &mut self.persistence.aof;
-        let upto = aof.journal.written().0;
-        let Some(increment) = aof.journal.growing_mut() else { return };
-        increment.write_seals();
-        match increment.descriptor() {
+        let upto = aof.journal.written_offset().0;
+        let Some(incr) = aof.journal.current_incr_mut() else { return };
+        incr.flush_checksums();
+        match incr.descriptor() {
             Ok(fd) => {
-                increment.sync_asked = increment.size;
+                incr.sync_requested = incr.size;
                 self.bio.submit(Job::Fsync { fd, upto });
             }
             Err(error) => log::warn!("The AOF file cannot be synced in the background: {}", reason(&error)),
@@ -204,25 +204,25 @@ impl Server {
     }
 
     /// What has come of the syncs of the other thread.
-    pub(in crate::server) fn hear_of_syncs(&mut self) {
+    pub(in crate::server) fn poll_background_fsyncs(&mut self) {
         let fsync = self.bio.fsync_state();
         if fsync.errno != 0 {
-            if self.bio.pending(Kind::Fsync) == 0 {
-                self.bio.forget_fsync_error();
+            if self.bio.pending(JobKind::Fsync) == 0 {
+                self.bio.clear_fsync_error();
             }
-            self.sync_failed(&io::Error::from_raw_os_error(fsync.errno), Point(fsync.failed_upto));
+            self.on_aof_sync_failed(&io::Error::from_raw_os_error(fsync.errno), AofOffset(fsync.failed_upto));
         }
-        self.persistence.aof.journal.synced_elsewhere(Point(fsync.synced_upto));
+        self.persistence.aof.journal.on_background_synced(AofOffset(fsync.synced_upto));
     }
 
     /// What the kernel could not write may be gone from its memory too: only writing everything anew helps.
-    pub(super) fn sync_failed(&mut self, error: &io::Error, upto: Point) {
-        if self.persistence.aof.journal.refused(upto) {
-            self.disk_failed("Error syncing the AOF file", error);
+    pub(super) fn on_aof_sync_failed(&mut self, error: &io::Error, upto: AofOffset) {
+        if self.persistence.aof.journal.on_sync_failed(upto) {
+            self.record_aof_error("Error syncing the AOF file", error);
         }
     }
 
-    fn disk_failed(&mut self, what: &str, error: &io::Error) {
+    fn record_aof_error(&mut self, context: &str, error: &io::Error) {
         let now = self.aof_seconds();
         let aof = &mut self.persistence.aof;
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
@@ -230,29 +230,29 @@ impl Server {
             || aof.disk.error_logged.is_none_or(|logged| now.saturating_sub(logged) > ERROR_LOG_EVERY)
         {
             aof.disk.error_logged = Some(now);
-            log::warn!("{what}: {}", reason(error));
+            log::warn!("{context}: {}", reason(error));
             log::warn!("Changes are refused (MISCONF) until the disk takes them.");
         }
         aof.disk.errno = errno;
-        self.refresh_disk_alarm();
+        self.update_disk_error_flag();
     }
 
     /// The disk has taken something. That ends an error, unless what it lost before is still to be written anew.
-    pub(super) fn takes_again(&mut self) {
-        if self.persistence.aof.disk.errno != 0 && !self.persistence.aof.journal.is_distrusted() {
+    pub(super) fn on_aof_io_success(&mut self) {
+        if self.persistence.aof.disk.errno != 0 && !self.persistence.aof.journal.needs_rewrite() {
             log::warn!("AOF write error looks solved, Redis can write again.");
-            self.forget_disk_error();
+            self.clear_aof_error();
         }
     }
 
     /// The file that the error was about is gone, or takes changes again.
-    pub(super) fn forget_disk_error(&mut self) {
-        self.persistence.aof.disk = Disk::default();
-        self.refresh_disk_alarm();
+    pub(super) fn clear_aof_error(&mut self) {
+        self.persistence.aof.disk = DiskStatus::default();
+        self.update_disk_error_flag();
     }
 
     /// A write waited for an fsync for as long as it may.
-    pub(super) fn tell_slow_fsync(&mut self) {
+    pub(super) fn report_slow_fsync(&mut self) {
         self.persistence.aof.aof_delayed_fsync += 1;
         log::info!(
             "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
@@ -261,10 +261,10 @@ impl Server {
     }
 
     /// What was fed can be read from the files.
-    pub(in crate::server::persistence) fn aof_for_reading(&mut self) {
+    pub(in crate::server::persistence) fn flush_aof_for_reading(&mut self) {
         self.flush_aof(true);
-        if let Some(increment) = self.persistence.aof.journal.growing_mut() {
-            increment.write_seals();
+        if let Some(incr) = self.persistence.aof.journal.current_incr_mut() {
+            incr.flush_checksums();
         }
     }
 
@@ -274,26 +274,26 @@ impl Server {
             // BGREWRITEAOF may have been put off all the same.
             return self.rewrite_if_due();
         }
-        self.hear_of_syncs();
-        if let Some(increment) = self.persistence.aof.journal.growing_mut() {
-            increment.write_seals();
+        self.poll_background_fsyncs();
+        if let Some(incr) = self.persistence.aof.journal.current_incr_mut() {
+            incr.flush_checksums();
         }
         // Waits for an fsync, or for a disk that takes it.
         let force = self.persistence.aof.disk.errno != 0;
         self.flush_aof(force);
-        if self.persistence.aof.journal.owes_names() {
+        if self.persistence.aof.journal.needs_dir_sync() {
             // What still stands in the way has been noted, and is tried again.
-            let _ = self.settle_past();
+            let _ = self.complete_earlier_aof_io();
         }
-        self.regain_trust();
+        self.rewrite_after_failed_fsync();
         self.rewrite_if_due();
     }
 
     /// Writes everything anew after a failed fsync, as soon as nothing stands in the way.
-    fn regain_trust(&mut self) {
+    fn rewrite_after_failed_fsync(&mut self) {
         let now = self.aof_seconds();
         let aof = &self.persistence.aof;
-        if !aof.journal.is_distrusted() || self.persistence.child.is_some() || !aof.rewrites.backoff.retry_due(now) {
+        if !aof.journal.needs_rewrite() || self.persistence.child.is_some() || !aof.rewrites.backoff.retry_due(now) {
             return;
         }
         log::info!("Writing the append only file anew, as the disk has refused a part of it.");
@@ -305,6 +305,6 @@ impl Server {
 impl Aof {
     /// Whether a write waits for the fsync that is under way.
     fn postpone(&mut self, now: u64) -> bool {
-        now.saturating_sub(*self.clocks.postponed_since.get_or_insert(now)) < POSTPONE_SECONDS
+        now.saturating_sub(*self.timestamps.postponed_since.get_or_insert(now)) < POSTPONE_SECONDS
     }
 }

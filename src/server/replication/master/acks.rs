@@ -14,7 +14,7 @@ use crate::server::Server;
 use crate::server::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
 use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
-use crate::server::persistence::aof::Point;
+use crate::server::persistence::aof::AofOffset;
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -41,7 +41,7 @@ struct WaitCondition {
 #[derive(Clone, Copy, Debug)]
 struct LocalFsync {
     /// In the history of the append only file.
-    aof_offset: Point,
+    aof_offset: AofOffset,
     needed: bool,
 }
 
@@ -90,7 +90,7 @@ impl Server {
             return Err(CmdError::Fixed(AOF_DISABLED));
         }
         let offset = self.replication.last_write_offset();
-        let disk = Some(LocalFsync { aof_offset: self.persistence.aof.here(), needed: local > 0 });
+        let disk = Some(LocalFsync { aof_offset: self.persistence.aof.end_offset(), needed: local > 0 });
         self.block_for_acks(call, WaitCondition { offset, replicas, disk }, deadline)
     }
 
@@ -117,7 +117,7 @@ impl Server {
             all.count_acks(condition.offset)
         };
         let replicas = replicas as i64;
-        (replicas, condition.disk.is_some_and(|disk| self.persistence.aof.holds(disk.aof_offset)))
+        (replicas, condition.disk.is_some_and(|disk| self.persistence.aof.is_durable(disk.aof_offset)))
     }
 
     fn is_wait_satisfied(&self, condition: &WaitCondition) -> bool {
@@ -157,7 +157,7 @@ impl Server {
         }
         let disk_waits = self.replication.master.waiters.iter().any(|waiter| waiter.condition.disk.is_some());
         if disk_waits && self.persistence.aof.is_on() {
-            self.hear_of_syncs();
+            self.poll_background_fsyncs();
         }
         if std::mem::take(&mut self.replication.master.acked) || disk_waits {
             self.unblock_satisfied_waiters();

@@ -12,7 +12,7 @@ use crate::repl::{Level, LogLine};
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::persistence::Purpose;
+use crate::server::persistence::ChildPurpose;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -115,9 +115,9 @@ impl Server {
     pub(super) fn running_child(&self) -> Child {
         match self.persistence.child.as_ref().map(|child| &child.purpose) {
             None => Child::None,
-            Some(Purpose::Snapshot { .. }) => Child::Disk,
-            Some(Purpose::Replicas) => Child::Sockets,
-            Some(Purpose::Rewrite(_)) => Child::Other,
+            Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
+            Some(ChildPurpose::Replicas) => Child::Sockets,
+            Some(ChildPurpose::Rewrite(_)) => Child::Other,
         }
     }
 

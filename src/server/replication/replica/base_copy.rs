@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::base::errors::reason;
-use crate::sys::lookup::Question;
+use crate::sys::lookup::BackgroundTask;
 use crate::sys::temp_files;
 
 const FILE_MODE: u32 = 0o644;
@@ -19,7 +19,7 @@ pub(super) struct BaseCopy {
     path: PathBuf,
     /// Holds the lock that keeps other servers from removing the file.
     _file: File,
-    thread: Question<io::Result<()>>,
+    thread: BackgroundTask<io::Result<()>>,
     /// `None` while the thread runs.
     succeeded: Option<bool>,
 }
@@ -30,7 +30,9 @@ impl BaseCopy {
         let mut source = File::open(source)?;
         let file = temp_files::create(&path, FILE_MODE)?;
         let thread = file.try_clone().and_then(|mut target| {
-            Question::ask("base-copy", move || io::copy(&mut source, &mut target).and_then(|_| target.sync_all()))
+            BackgroundTask::spawn("base-copy", move || {
+                io::copy(&mut source, &mut target).and_then(|_| target.sync_all())
+            })
         });
         let thread = thread.inspect_err(|_| _ = std::fs::remove_file(&path))?;
         Ok(BaseCopy { path, _file: file, thread, succeeded: None })
@@ -39,7 +41,7 @@ impl BaseCopy {
     /// Returns true if the thread has ended, with or without success.
     pub fn poll(&mut self) -> bool {
         if self.succeeded.is_none()
-            && let Some(result) = self.thread.answer()
+            && let Some(result) = self.thread.try_result()
         {
             if let Some(Err(error)) = &result {
                 log_failure(error);

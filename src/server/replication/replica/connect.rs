@@ -13,7 +13,7 @@ use crate::repl::Consumed;
 use crate::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFailure};
 use crate::server::Server;
 use crate::server::links::{Event, LinkId, Owner, Target};
-use crate::server::persistence::sync::NotLoaded;
+use crate::server::persistence::sync::SyncLoadError;
 
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {
@@ -124,7 +124,7 @@ impl Server {
     }
 
     /// The data set before it stays. The last piece comes when the link waits for the load already.
-    pub(super) fn reject_received_rdb(&mut self, (why, text): NotLoaded) {
+    pub(super) fn reject_received_rdb(&mut self, (why, text): SyncLoadError) {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
         let error = LoadError { why, text, old_data_kept: true };

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use crate::server::Server;
-use crate::server::persistence::aof::{Point, State};
+use crate::server::persistence::aof::{AofOffset, State};
 
 /// Marks that are kept; of more, those in between are left out.
 const MAX_MARKS: usize = 4096;
@@ -23,7 +23,7 @@ pub(super) struct FsyncTracker {
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     /// In the history of the append only file.
-    aof_offset: Point,
+    aof_offset: AofOffset,
     /// In the stream.
     offset: u64,
 }
@@ -38,7 +38,7 @@ impl FsyncTracker {
     }
 
     /// The stream's offset up to which all is on disk, if that has become more.
-    fn advance(&mut self, is_fsynced: impl Fn(Point) -> bool) -> Option<u64> {
+    fn advance(&mut self, is_fsynced: impl Fn(AofOffset) -> bool) -> Option<u64> {
         let mut reached = None;
         while let Some(mark) = self.marks.front().filter(|mark| is_fsynced(mark.aof_offset)) {
             reached = Some(mark.offset);
@@ -51,7 +51,7 @@ impl FsyncTracker {
 impl Server {
     /// The stream has been applied, and fed to the append only file, up to here.
     pub(super) fn record_applied_offset(&mut self) {
-        let aof_offset = self.persistence.aof.here();
+        let aof_offset = self.persistence.aof.end_offset();
         if let Some(replica) = &mut self.replication.replica_state
             && self.persistence.aof.is_on()
             && let Some(offset) = replica.link.offset()
@@ -83,7 +83,7 @@ impl Server {
                 return;
             }
         }
-        if let Some(reached) = replica.on_disk.advance(|point| self.persistence.aof.holds(point)) {
+        if let Some(reached) = replica.on_disk.advance(|point| self.persistence.aof.is_durable(point)) {
             replica.link.on_disk = Some(reached);
             if replica.on_disk.pending_ack.is_some_and(|offset| offset <= reached) {
                 replica.on_disk.pending_ack = None;
@@ -95,7 +95,7 @@ impl Server {
 
     /// Another data set takes the place of the one that is on disk.
     pub(super) fn reset_fsynced_repl_offset(&mut self) {
-        self.persistence.aof.leaves_history();
+        self.persistence.aof.on_dataset_replaced();
         if let Some(replica) = &mut self.replication.replica_state {
             replica.on_disk = FsyncTracker::default();
             replica.link.on_disk = None;
@@ -111,15 +111,15 @@ mod tests {
     fn fsynced_repl_offset_follows_the_aof_offset() {
         let mut on_disk = FsyncTracker::default();
         for (fed, offset) in [(10, 100), (20, 200), (20, 214), (30, 300)] {
-            on_disk.record(Mark { aof_offset: Point(fed), offset });
+            on_disk.record(Mark { aof_offset: AofOffset(fed), offset });
         }
-        let upto = |end: u64| move |point: Point| point.0 <= end;
+        let upto = |end: u64| move |point: AofOffset| point.0 <= end;
         assert_eq!(on_disk.advance(upto(9)), None);
         assert_eq!(on_disk.advance(upto(20)), Some(214), "a PING is on disk as soon as what stood before it");
         assert_eq!(on_disk.advance(upto(29)), None);
         assert_eq!(on_disk.advance(upto(35)), Some(300));
         for at in 0..2 * MAX_MARKS as u64 {
-            on_disk.record(Mark { aof_offset: Point(at), offset: at });
+            on_disk.record(Mark { aof_offset: AofOffset(at), offset: at });
         }
         assert_eq!(on_disk.marks.len(), MAX_MARKS);
         assert_eq!(on_disk.advance(upto(2 * MAX_MARKS as u64)), Some(2 * MAX_MARKS as u64 - 1));

@@ -25,7 +25,7 @@ use crate::repl::replica::{LoadError, LoadFailure};
 use crate::server::Server;
 use crate::server::functions::Functions;
 use crate::server::links::Released;
-use crate::server::persistence::sync::{Arrived, Examined, NotLoaded, Target};
+use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
 use crate::sys::{files, temp_files};
 
 /// As 7.0.15 makes the file; the umask says who may read it.
@@ -51,7 +51,7 @@ impl IncomingRdb {
     }
 
     /// All has come. `None`: it is still being read, or brought to disk.
-    pub fn poll_complete(&mut self) -> Option<Result<Examined, NotLoaded>> {
+    pub fn poll_complete(&mut self) -> Option<Result<ValidatedRdb, SyncLoadError>> {
         // Heard more than once, this changes nothing.
         self.validator.on_complete(self.len);
         self.validator.poll_result()
@@ -74,15 +74,15 @@ impl Server {
     }
 
     /// Where a data set goes that is loaded as it comes; `None`: to a file first.
-    fn diskless_target(&self) -> Option<Target> {
+    fn diskless_target(&self) -> Option<LoadTarget> {
         match self.config.repl_diskless_load {
             ReplDisklessLoad::Disabled => None,
-            ReplDisklessLoad::OnEmptyDb => (self.ks.total_keys() == 0).then_some(Target::Place),
+            ReplDisklessLoad::OnEmptyDb => (self.ks.total_keys() == 0).then_some(LoadTarget::InPlace),
             ReplDisklessLoad::Swapdb => {
                 // What is here is an older state of the same history: as good as what a stale replica shows.
                 let link = self.replication.replica_state.as_ref().map(|replica| &replica.link);
                 let same = link.and_then(|link| link.transfer_id()) == Some(self.replication.ids.id);
-                Some(Target::Spare { serve: same })
+                Some(LoadTarget::TempDbs { serve: same })
             }
         }
     }
@@ -151,7 +151,7 @@ impl Server {
         self.process_master_link_input();
     }
 
-    fn load_received_file(&mut self, validated: &Examined) {
+    fn load_received_file(&mut self, validated: &ValidatedRdb) {
         let Some(receiving) = self.replication.replica_state.as_mut().and_then(|replica| replica.receiving.take())
         else {
             return;
@@ -167,7 +167,7 @@ impl Server {
         }
     }
 
-    fn load_master_rdb(&mut self, file: &IncomingRdb, validated: &Examined) -> Result<Option<u32>, LoadError> {
+    fn load_master_rdb(&mut self, file: &IncomingRdb, validated: &ValidatedRdb) -> Result<Option<u32>, LoadError> {
         let mut spare = Functions::default();
         for code in &validated.libraries {
             self.load_saved_library(code, false, Some(&mut spare)).map_err(|error| {
@@ -187,7 +187,7 @@ impl Server {
         if let Some(copy) = copy.as_mut().filter(|_| file.len < self.config.loading_process_events_interval_bytes) {
             copy.wait();
         }
-        let arrived = self.load_received(&file.path, || copy.as_mut().is_none_or(BaseCopy::poll));
+        let arrived = self.load_sync_file(&file.path, || copy.as_mut().is_none_or(BaseCopy::poll));
         let arrived = arrived.map_err(|failed| self.flush_after_failed_load(failed))?;
         self.install_received_rdb(&file.path);
         if let Some(base) = copy.as_ref().and_then(BaseCopy::completed) {
@@ -249,13 +249,13 @@ impl Server {
     }
 
     /// What was loaded of a data set that is not whole goes too.
-    fn flush_after_failed_load(&mut self, (why, text): NotLoaded) -> LoadError {
+    fn flush_after_failed_load(&mut self, (why, text): SyncLoadError) -> LoadError {
         self.flush_data_and_functions();
         LoadError { why, text, old_data_kept: false }
     }
 
     /// Loads the payload as it comes.
-    fn load_rdb_from_socket(&mut self, kind: Kind, target: Target) {
+    fn load_rdb_from_socket(&mut self, kind: Kind, target: LoadTarget) {
         let timeout_ms = u64::from(self.config.repl_timeout) * 1000;
         let Some(replica) = &mut self.replication.replica_state else { return };
         let Some(transfer) = replica.link.begin_diskless_load() else { return };
@@ -264,13 +264,13 @@ impl Server {
         replica.link_state = LinkState::None;
         let source = SocketPayloadReader::new(stream, unread, transfer, timeout_ms, self.start_aof_base_copy());
         let size = kind.size();
-        if target == Target::Place {
+        if target == LoadTarget::InPlace {
             self.flush_for_full_sync();
         } else {
             log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
         }
         let (mut source, mut loaded) =
-            self.load_arriving(source, (size, None), target, SocketPayloadReader::poll_copy_done);
+            self.load_sync_stream(source, (size, None), target, SocketPayloadReader::poll_copy_done);
         if loaded.is_ok()
             && let Err(error) = source.finish()
         {
@@ -299,25 +299,25 @@ impl Server {
     /// What was loaded as it came becomes the data set. `None`: nobody asks for it any more.
     fn finish_diskless_load(
         &mut self,
-        loaded: Result<Arrived, NotLoaded>,
-        target: Target,
+        loaded: Result<LoadedDataset, SyncLoadError>,
+        target: LoadTarget,
         copy: Option<&IncomingRdb>,
     ) -> Option<Result<Option<u32>, LoadError>> {
-        if self.replication.replica_state.is_none() && matches!(target, Target::Spare { .. }) {
+        if self.replication.replica_state.is_none() && matches!(target, LoadTarget::TempDbs { .. }) {
             // A promotion meanwhile: what has been written since must not go.
             log::info!("MASTER <-> REPLICA sync: Discarding temporary DB, as this server follows nobody any more");
             return None;
         }
         let arrived = match (loaded, target) {
             (Ok(arrived), _) => arrived,
-            (Err(failed), Target::Place) => return Some(Err(self.flush_after_failed_load(failed))),
-            (Err((why, text)), Target::Spare { .. }) => {
+            (Err(failed), LoadTarget::InPlace) => return Some(Err(self.flush_after_failed_load(failed))),
+            (Err((why, text)), LoadTarget::TempDbs { .. }) => {
                 log::info!("MASTER <-> REPLICA sync: Discarding temporary DB in background");
                 return Some(Err(LoadError { why, text, old_data_kept: true }));
             }
         };
         let (len, stream_db) = (arrived.len, arrived.stream_db);
-        if let Target::Spare { .. } = target {
+        if let LoadTarget::TempDbs { .. } = target {
             self.swap_in(arrived);
         }
         if let Some(copy) = copy.filter(|copy| copy.len == len) {
@@ -327,16 +327,16 @@ impl Server {
     }
 
     /// The new data set takes the place of the old one.
-    fn swap_in(&mut self, arrived: Arrived) {
+    fn swap_in(&mut self, arrived: LoadedDataset) {
         self.discard_repl_history();
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
-        let spare: Vec<Db> = arrived.spare.unwrap_or_default();
+        let spare: Vec<Db> = arrived.temp_dbs.unwrap_or_default();
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         self.empty_databases(0..self.ks.dbs.len(), true, &mut fx);
         for (db, new) in self.ks.dbs.iter_mut().zip(spare) {
             *db = new;
         }
-        self.functions = arrived.spare_functions.unwrap_or_default();
+        self.functions = arrived.temp_functions.unwrap_or_default();
         fx.ops.clear();
         self.drain_server_side(&mut fx);
         self.signal_dataset_replaced();

@@ -16,8 +16,8 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use crate::base::errors::reason;
 use crate::rdb::ReadOptions;
 use crate::repl::replica::LoadFailure;
-use crate::server::persistence::sync::{Examined, NotLoaded, examine};
-use crate::sys::lookup::Question;
+use crate::server::persistence::sync::{SyncLoadError, ValidatedRdb, validate_rdb};
+use crate::sys::lookup::BackgroundTask;
 
 /// Bytes after which the thread hears of what has come.
 const NOTIFY_EVERY: u64 = 1 << 20;
@@ -34,14 +34,14 @@ enum FileProgress {
 pub(super) struct RdbValidator {
     sender: Sender<FileProgress>,
     notified_len: u64,
-    thread: Question<Result<Examined, NotLoaded>>,
+    thread: BackgroundTask<Result<ValidatedRdb, SyncLoadError>>,
 }
 
 impl RdbValidator {
     /// Begins with the file at `path`, for a server with so many databases.
     pub fn start(path: &Path, options: ReadOptions, databases: usize) -> io::Result<RdbValidator> {
         RdbValidator::spawn(path, move |reader| {
-            let validated = examine(&mut *reader, options, databases)?;
+            let validated = validate_rdb(&mut *reader, options, databases)?;
             reader.wait_and_fsync(validated.len)?;
             if reader.len != validated.len {
                 let more = reader.len - validated.len;
@@ -55,17 +55,17 @@ impl RdbValidator {
     pub fn start_fsync_only(path: &Path) -> io::Result<RdbValidator> {
         RdbValidator::spawn(path, |reader| {
             reader.wait_and_fsync(0)?;
-            Ok(Examined { len: reader.len, libraries: Vec::new() })
+            Ok(ValidatedRdb { len: reader.len, libraries: Vec::new() })
         })
     }
 
     fn spawn(
         path: &Path,
-        work: impl FnOnce(&mut GrowingFileReader) -> Result<Examined, NotLoaded> + Send + 'static,
+        work: impl FnOnce(&mut GrowingFileReader) -> Result<ValidatedRdb, SyncLoadError> + Send + 'static,
     ) -> io::Result<RdbValidator> {
         let file = File::open(path)?;
         let (sender, receiver) = channel();
-        let thread = Question::ask("examiner", move || {
+        let thread = BackgroundTask::spawn("examiner", move || {
             work(&mut GrowingFileReader { file, at: 0, synced: 0, len: 0, is_complete: false, receiver })
         })?;
         Ok(RdbValidator { sender, notified_len: 0, thread })
@@ -86,9 +86,9 @@ impl RdbValidator {
         let _ = self.sender.send(FileProgress::Complete);
     }
 
-    pub fn poll_result(&self) -> Option<Result<Examined, NotLoaded>> {
+    pub fn poll_result(&self) -> Option<Result<ValidatedRdb, SyncLoadError>> {
         let aborted = || Err((LoadFailure::Storage, "The look at the MASTER's data set was cut short".to_owned()));
-        self.thread.answer().map(|answer| answer.unwrap_or_else(aborted))
+        self.thread.try_result().map(|answer| answer.unwrap_or_else(aborted))
     }
 }
 
@@ -122,7 +122,7 @@ impl GrowingFileReader {
     }
 
     /// Nothing behind `end` is of interest: waits until the file has ended, and until the disk has it.
-    fn wait_and_fsync(&mut self, end: u64) -> Result<(), NotLoaded> {
+    fn wait_and_fsync(&mut self, end: u64) -> Result<(), SyncLoadError> {
         self.at = end;
         let mut wait = || {
             while !self.is_complete {

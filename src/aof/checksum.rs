@@ -1,6 +1,6 @@
 //! Sums beside an append only file: what was written, group by group, so that a changed bit is told.
 //!
-//! *Duty:* make the records ([`Chain`], [`Sealing`]), read them ([`Sums`]), and hold the bytes of the AOF against them
+//! *Duty:* make the records ([`Chain`], [`ChecksumWriter`]), read them ([`Checksums`]), and hold the bytes of the AOF against them
 //! ([`Verifier`]). *Does not know:* files, when a group is flushed, what becomes of a start that finds damage.
 //! *Invariants:* a bit that differs before the end of the last sound record is told, always; bytes behind it are not
 //! judged. A record that is itself damaged is known as such and accuses nobody: the next one covers its bytes too.
@@ -40,42 +40,42 @@ const CHECK_SEED: u64 = 0x5253_4153_554d_3031;
 
 /// The sum of an AOF's bytes from its first on, as they are written or read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Chain {
+pub struct RunningChecksum {
     end: u64,
-    sum: u64,
+    crc: u64,
     /// The end of the last record made.
     recorded: u64,
 }
 
-impl Chain {
-    pub fn new() -> Chain {
-        Chain::default()
+impl RunningChecksum {
+    pub fn new() -> RunningChecksum {
+        RunningChecksum::default()
     }
 
     /// The sum of the first bytes of a file that is there already; an error if there are fewer. As nothing says which
     /// of them have records, all count as having none.
-    pub fn over(source: impl Read, bytes: u64) -> io::Result<Chain> {
-        let (mut chain, mut source, mut piece) = (Chain::new(), source.take(bytes), vec![0; 64 * 1024]);
-        while chain.end < bytes {
+    pub fn from_reader(source: impl Read, bytes: u64) -> io::Result<RunningChecksum> {
+        let (mut checksum, mut source, mut piece) = (RunningChecksum::new(), source.take(bytes), vec![0; 64 * 1024]);
+        while checksum.end < bytes {
             match source.read(&mut piece) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(read) => chain.update(&piece[..read]),
+                Ok(read) => checksum.update(&piece[..read]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(chain)
+        Ok(checksum)
     }
 
     pub fn update(&mut self, bytes: &[u8]) {
-        self.sum = crc64::update(self.sum, bytes);
+        self.crc = crc64::update(self.crc, bytes);
         self.end += bytes.len() as u64;
     }
 
     /// The same sum, where a record of the bytes up to `end` is there already.
-    pub fn recorded_to(self, end: u64) -> Chain {
+    pub fn recorded_to(self, end: u64) -> RunningChecksum {
         debug_assert!(end <= self.end, "a record of bytes that were not summed up");
-        Chain { recorded: end, ..self }
+        RunningChecksum { recorded: end, ..self }
     }
 
     /// Bytes summed up so far.
@@ -91,39 +91,39 @@ impl Chain {
     /// The record for all bytes so far.
     pub fn record(&mut self) -> [u8; RECORD_BYTES] {
         self.recorded = self.end;
-        Record { end: self.end, chain: self.sum }.to_bytes()
+        Record { end: self.end, crc: self.crc }.to_bytes()
     }
 }
 
 /// A sink that is summed up on the way: for a file that is written in one go, such as a base.
-pub struct Sealing<W> {
+pub struct ChecksumWriter<W> {
     sink: W,
-    chain: Chain,
+    checksum: RunningChecksum,
     /// A record is made whenever so many bytes have none.
     every: u64,
     file: Vec<u8>,
 }
 
-impl<W: Write> Sealing<W> {
-    pub fn new(sink: W, every: u64) -> Sealing<W> {
-        Sealing { sink, chain: Chain::new(), every, file: HEADER.to_vec() }
+impl<W: Write> ChecksumWriter<W> {
+    pub fn new(sink: W, every: u64) -> ChecksumWriter<W> {
+        ChecksumWriter { sink, checksum: RunningChecksum::new(), every, file: HEADER.to_vec() }
     }
 
     /// Gives the sink back, with what is to lie beside it.
     pub fn finish(mut self) -> (W, Vec<u8>) {
-        if self.chain.unrecorded() > 0 {
-            self.file.extend(self.chain.record());
+        if self.checksum.unrecorded() > 0 {
+            self.file.extend(self.checksum.record());
         }
         (self.sink, self.file)
     }
 }
 
-impl<W: Write> Write for Sealing<W> {
+impl<W: Write> Write for ChecksumWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.sink.write(bytes)?;
-        self.chain.update(&bytes[..written]);
-        if self.chain.unrecorded() >= self.every {
-            self.file.extend(self.chain.record());
+        self.checksum.update(&bytes[..written]);
+        if self.checksum.unrecorded() >= self.every {
+            self.file.extend(self.checksum.record());
         }
         Ok(written)
     }
@@ -136,12 +136,12 @@ impl<W: Write> Write for Sealing<W> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Record {
     end: u64,
-    chain: u64,
+    crc: u64,
 }
 
 impl Record {
     fn check(self) -> u16 {
-        let sum = crc64::update(crc64::update(CHECK_SEED, &self.end.to_le_bytes()), &self.chain.to_le_bytes());
+        let sum = crc64::update(crc64::update(CHECK_SEED, &self.end.to_le_bytes()), &self.crc.to_le_bytes());
         (sum ^ sum >> 16 ^ sum >> 32 ^ sum >> 48) as u16
     }
 
@@ -149,22 +149,22 @@ impl Record {
         debug_assert!(self.end <= MAX_END, "an AOF of more than 256 TiB");
         let mut bytes = [0; RECORD_BYTES];
         bytes[..8].copy_from_slice(&(self.end & MAX_END | u64::from(self.check()) << 48).to_le_bytes());
-        bytes[8..].copy_from_slice(&self.chain.to_le_bytes());
+        bytes[8..].copy_from_slice(&self.crc.to_le_bytes());
         bytes
     }
 
     /// None: the record is damaged.
     fn from_bytes(bytes: &[u8]) -> Option<Record> {
         let half = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("half of a record"));
-        let (head, chain) = (half(0), half(8));
-        let record = Record { end: head & MAX_END, chain };
+        let (head, crc) = (half(0), half(8));
+        let record = Record { end: head & MAX_END, crc };
         (record.check() == (head >> 48) as u16).then_some(record)
     }
 }
 
 /// Why a file is not one of sums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SumsError {
+pub enum ChecksumFileError {
     NoHeader,
     UnknownVersion(u32),
     /// A sound record that does not end behind the one before it; counted from zero.
@@ -173,12 +173,12 @@ pub enum SumsError {
     },
 }
 
-impl fmt::Display for SumsError {
+impl fmt::Display for ChecksumFileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SumsError::NoHeader => write!(f, "it does not begin as a file of checksums does"),
-            SumsError::UnknownVersion(version) => write!(f, "its version {version} is not known here"),
-            SumsError::OutOfOrder { record } => {
+            ChecksumFileError::NoHeader => write!(f, "it does not begin as a file of checksums does"),
+            ChecksumFileError::UnknownVersion(version) => write!(f, "its version {version} is not known here"),
+            ChecksumFileError::OutOfOrder { record } => {
                 let at = (record + 1) * RECORD_BYTES;
                 write!(f, "its record at byte {at} ends before the one ahead of it does")
             }
@@ -186,29 +186,31 @@ impl fmt::Display for SumsError {
     }
 }
 
-impl std::error::Error for SumsError {}
+impl std::error::Error for ChecksumFileError {}
 
 /// The records of one AOF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sums {
+pub struct Checksums {
     /// In the order of the file; none where a record is damaged.
     records: Vec<Option<Record>>,
     /// The header has reached the disk.
     has_header: bool,
 }
 
-impl Sums {
+impl Checksums {
     /// Reads the file. A record that was not written whole is left out. As nobody waits for these bytes to reach the
     /// disk, a power failure may leave the file empty, or full of zeros: then there are no records.
-    pub fn parse(file: &[u8]) -> Result<Sums, SumsError> {
+    pub fn parse(file: &[u8]) -> Result<Checksums, ChecksumFileError> {
         let (header, records) = file.split_at(file.len().min(RECORD_BYTES));
         if header.iter().all(|b| *b == 0) || header.len() < RECORD_BYTES && HEADER.starts_with(header) {
-            return Ok(Sums::default());
+            return Ok(Checksums::default());
         }
         if *header != HEADER {
             return Err(match header.strip_prefix(MAGIC).and_then(|rest| rest.first_chunk()) {
-                Some(version) if *version != [1, 0, 0, 0] => SumsError::UnknownVersion(u32::from_le_bytes(*version)),
-                _ => SumsError::NoHeader,
+                Some(version) if *version != [1, 0, 0, 0] => {
+                    ChecksumFileError::UnknownVersion(u32::from_le_bytes(*version))
+                }
+                _ => ChecksumFileError::NoHeader,
             });
         }
         let records: Vec<_> = records.chunks_exact(RECORD_BYTES).map(Record::from_bytes).collect();
@@ -216,22 +218,22 @@ impl Sums {
         for (i, record) in records.iter().enumerate() {
             let Some(record) = record else { continue };
             if record.end <= last {
-                return Err(SumsError::OutOfOrder { record: i });
+                return Err(ChecksumFileError::OutOfOrder { record: i });
             }
             last = record.end;
         }
-        Ok(Sums { records, has_header: true })
+        Ok(Checksums { records, has_header: true })
     }
 
     /// Whether what was written is still there behind `damage`, but for the bytes that differ; `rest` reads the file from
     /// `damage.from` on. If not, another program has cut the file there and gone on in its own way, or put another one
     /// in its place: no later group of bytes fits its record, taken by itself.
-    pub fn goes_on_behind(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
-        let mut before = Record { end: 0, chain: 0 };
+    pub fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
+        let mut before = Record { end: 0, crc: 0 };
         let mut piece = vec![0; 64 * 1024];
         for record in self.records.iter().flatten() {
             if record.end > damage.from {
-                let (mut sum, mut left) = (before.chain, record.end - before.end);
+                let (mut sum, mut left) = (before.crc, record.end - before.end);
                 while left > 0 {
                     let wanted = piece.len().min(usize::try_from(left).unwrap_or(usize::MAX));
                     match rest.read(&mut piece[..wanted]) {
@@ -241,9 +243,9 @@ impl Sums {
                         Err(error) => return Err(error),
                     }
                 }
-                let difference = sum ^ record.chain;
+                let difference = sum ^ record.crc;
                 let is_first = before.end == damage.from;
-                if difference == 0 || is_first && is_of_few_bytes(difference, record.end - before.end) {
+                if difference == 0 || is_first && is_short_burst_error(difference, record.end - before.end) {
                     return Ok(true);
                 }
             }
@@ -289,7 +291,7 @@ impl Sums {
 
 /// Whether two texts of this length whose sums differ so may differ in four bytes in a row, or fewer. The sum is linear: a
 /// difference that came from so few bytes is again as small when the bytes behind them are taken back.
-fn is_of_few_bytes(mut difference: u64, length: u64) -> bool {
+fn is_short_burst_error(mut difference: u64, length: u64) -> bool {
     (0..length).any(|_| {
         difference = crc64::before_zero(difference);
         difference >> 32 == 0
@@ -311,51 +313,51 @@ impl fmt::Display for Damage {
 
 /// How an AOF that ended stands to its sums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sealed {
+pub enum Coverage {
     /// All bytes are those that were written.
-    Whole,
+    Complete,
     /// Those before this offset are. There is no record of the others.
     UpTo(u64),
     /// The file was longer once: it was written up to `written`, and is known to be sound up to `sound`.
-    Lost { sound: u64, written: u64 },
+    Truncated { verified: u64, written: u64 },
 }
 
 /// Holds the bytes of an AOF, in order, against its sums.
 #[derive(Clone, Debug)]
 pub struct Verifier {
-    sums: Sums,
+    checksums: Checksums,
     next: usize,
-    chain: Chain,
+    checksum: RunningChecksum,
 }
 
 impl Verifier {
     /// Without records it judges nothing, but its chain can be carried on from the end.
-    pub fn new(sums: Sums) -> Verifier {
-        Verifier { sums, next: 0, chain: Chain::new() }
+    pub fn new(checksums: Checksums) -> Verifier {
+        Verifier { checksums, next: 0, checksum: RunningChecksum::new() }
     }
 
     /// Takes the next bytes. After damage was told there is nothing more to learn.
     pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Damage> {
         while let Some(record) = self.expected() {
-            let left = record.end - self.chain.end;
+            let left = record.end - self.checksum.end;
             let Some((group, rest)) = usize::try_from(left).ok().and_then(|left| bytes.split_at_checked(left)) else {
                 break;
             };
-            self.chain.update(group);
-            if self.chain.sum != record.chain {
-                return Err(Damage { from: self.sound(), to: record.end });
+            self.checksum.update(group);
+            if self.checksum.crc != record.crc {
+                return Err(Damage { from: self.verified_offset(), to: record.end });
             }
-            self.chain.recorded = record.end;
+            self.checksum.recorded = record.end;
             self.next += 1;
             bytes = rest;
         }
-        self.chain.update(bytes);
+        self.checksum.update(bytes);
         Ok(())
     }
 
     fn expected(&mut self) -> Option<Record> {
         loop {
-            match self.sums.records.get(self.next)? {
+            match self.checksums.records.get(self.next)? {
                 Some(record) => return Some(*record),
                 None => self.next += 1,
             }
@@ -364,34 +366,34 @@ impl Verifier {
 
     /// Bytes taken so far.
     pub fn offset(&self) -> u64 {
-        self.chain.end
+        self.checksum.end
     }
 
     /// Up to where the bytes are known to be sound.
-    pub fn sound(&self) -> u64 {
-        self.chain.recorded
+    pub fn verified_offset(&self) -> u64 {
+        self.checksum.recorded
     }
 
     /// Is there a record that has not been reached?
-    pub fn is_waiting(&mut self) -> bool {
+    pub fn has_pending_record(&mut self) -> bool {
         self.expected().is_some()
     }
 
     /// What is known if the file ends here.
-    pub fn sealed(&self) -> Sealed {
-        let (sound, written) = (self.sound(), self.sums.end());
-        if written > self.chain.end {
-            Sealed::Lost { sound, written }
-        } else if sound < self.chain.end {
-            Sealed::UpTo(sound)
+    pub fn coverage(&self) -> Coverage {
+        let (verified, written) = (self.verified_offset(), self.checksums.end());
+        if written > self.checksum.end {
+            Coverage::Truncated { verified, written }
+        } else if verified < self.checksum.end {
+            Coverage::UpTo(verified)
         } else {
-            Sealed::Whole
+            Coverage::Complete
         }
     }
 
     /// The sum of all bytes taken, to be carried on by whoever appends to the file.
-    pub fn chain(&self) -> Chain {
-        self.chain
+    pub fn running_checksum(&self) -> RunningChecksum {
+        self.checksum
     }
 }
 

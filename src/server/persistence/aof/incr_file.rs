@@ -1,4 +1,4 @@
-//! [`Increment`]: the file that grows, and the sums beside it.
+//! [`IncrFile`]: the file that grows, and the sums beside it.
 //!
 //! *Duty:* append, undo an append that the disk took only half, hand the descriptor to whoever syncs, follow into another
 //! folder; keep the side file with the sums (`aof-checksum`), whose format is `aof::sums`. *Does not know:* when to
@@ -14,33 +14,33 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use super::super::rdb::create;
-use crate::aof::SUMS_SUFFIX;
-use crate::aof::sums::{Chain, HEADER, RECORD_BYTES};
+use crate::aof::CHECKSUM_SUFFIX;
+use crate::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
 use crate::base::errors::reason;
-use crate::sys::appender::write_whole;
+use crate::sys::appender::write_all_counted;
 
 /// While much is written there is a sum for so many bytes; beyond that there is one whenever sums are written out.
-const SEAL_EVERY: u64 = 64 << 10;
+const CHECKSUM_INTERVAL: u64 = 64 << 10;
 /// Sums wait in memory up to this many bytes.
-const SEALS_BUFFERED: usize = 4 << 10;
+const CHECKSUM_BUFFER_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
-pub(super) struct Increment {
+pub(super) struct IncrFile {
     file: File,
     pub path: PathBuf,
     /// Bytes in the file.
     pub size: u64,
     /// Of these, for how many an fsync was asked for.
-    pub sync_asked: u64,
-    seals: Option<Seals>,
+    pub sync_requested: u64,
+    checksums: Option<ChecksumFile>,
     /// A second descriptor, for groups that another thread writes; with one of them while that is under way.
-    lent: Option<File>,
+    writer_handle: Option<File>,
 }
 
 #[derive(Debug)]
-struct Seals {
+struct ChecksumFile {
     file: File,
-    chain: Chain,
+    checksum: RunningChecksum,
     /// Records that are not written yet.
     pending: Vec<u8>,
     /// Bytes in the side file.
@@ -49,128 +49,130 @@ struct Seals {
 
 /// What loading found out about the file that is to grow on.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server::persistence) struct LoadedSums {
+pub(in crate::server::persistence) struct LoadedChecksums {
     /// The sum over all of its bytes.
-    pub chain: Chain,
+    pub checksum: RunningChecksum,
     /// Bytes of the side file that hold.
-    pub side_bytes: u64,
+    pub valid_len: u64,
 }
 
 /// The side file of an append only file.
-pub(super) fn seals_path(path: &Path) -> PathBuf {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(SUMS_SUFFIX);
-    PathBuf::from(beside)
+pub(super) fn checksum_path(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(CHECKSUM_SUFFIX);
+    PathBuf::from(name)
 }
 
-impl Increment {
+impl IncrFile {
     /// A new file. Whatever has its name stands in no manifest: it was left behind.
-    pub fn create(path: PathBuf, seal: bool) -> io::Result<Increment> {
+    pub fn create(path: PathBuf, with_checksums: bool) -> io::Result<IncrFile> {
         let file = create(&path)?;
-        let mut increment = Increment { file, path, size: 0, sync_asked: 0, seals: None, lent: None };
+        let mut incr = IncrFile { file, path, size: 0, sync_requested: 0, checksums: None, writer_handle: None };
         // What was left of an older file of this name would contradict the new one.
-        remove_if_there(&seals_path(&increment.path))?;
-        if seal {
-            let mut file = create(&seals_path(&increment.path))?;
+        remove_if_exists(&checksum_path(&incr.path))?;
+        if with_checksums {
+            let mut file = create(&checksum_path(&incr.path))?;
             file.write_all(&HEADER)?;
             let size = HEADER.len() as u64;
-            increment.seals = Some(Seals { file, chain: Chain::new(), pending: Vec::new(), size });
+            incr.checksums = Some(ChecksumFile { file, checksum: RunningChecksum::new(), pending: Vec::new(), size });
         }
-        Ok(increment)
+        Ok(incr)
     }
 
     /// Goes on with a file that was loaded.
-    pub fn reopen(path: PathBuf, loaded: Option<LoadedSums>, seal: bool) -> io::Result<Increment> {
+    pub fn reopen(path: PathBuf, loaded: Option<LoadedChecksums>, with_checksums: bool) -> io::Result<IncrFile> {
         let open = |path: &Path| OpenOptions::new().append(true).custom_flags(libc::O_NOFOLLOW).open(path);
         let file = open(&path)?;
         let size = file.metadata()?.len();
-        let mut increment = Increment { file, path, size, sync_asked: size, seals: None, lent: None };
+        let mut incr = IncrFile { file, path, size, sync_requested: size, checksums: None, writer_handle: None };
         // A file without sums was written by somebody else, who may come back to it. The next rewrite begins one with.
-        let Some(LoadedSums { chain, side_bytes }) = loaded.filter(|sums| seal && sums.chain.offset() == size) else {
+        let Some(LoadedChecksums { checksum, valid_len }) =
+            loaded.filter(|loaded| with_checksums && loaded.checksum.offset() == size)
+        else {
             // Sums that nobody carries on would accuse what is written now.
-            remove_if_there(&seals_path(&increment.path))?;
-            return Ok(increment);
+            remove_if_exists(&checksum_path(&incr.path))?;
+            return Ok(incr);
         };
-        let file = open(&seals_path(&increment.path))?;
+        let file = open(&checksum_path(&incr.path))?;
         // A record that was cut off would put those behind it in the wrong place.
-        file.set_len(side_bytes)?;
+        file.set_len(valid_len)?;
         // A process that was killed early, or a power failure, may have left none of the header.
-        let pending = if side_bytes == 0 { HEADER.to_vec() } else { Vec::new() };
-        increment.seals = Some(Seals { file, chain, pending, size: side_bytes });
-        increment.write_seals();
-        Ok(increment)
+        let pending = if valid_len == 0 { HEADER.to_vec() } else { Vec::new() };
+        incr.checksums = Some(ChecksumFile { file, checksum, pending, size: valid_len });
+        incr.flush_checksums();
+        Ok(incr)
     }
 
     /// Appends a group of whole commands. On an error nothing of it is in the file, or `Half` says how much is.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), AppendError> {
-        let (written, failure) = write_whole(&mut self.file, bytes);
-        self.appended(bytes, written, failure)
+        let (written, failure) = write_all_counted(&mut self.file, bytes);
+        self.on_appended(bytes, written, failure)
     }
 
     /// Takes note of a group of which `written` bytes were appended, by whomever; takes back a part of one.
-    pub fn appended(&mut self, bytes: &[u8], written: usize, failure: Option<io::Error>) -> Result<(), AppendError> {
+    pub fn on_appended(&mut self, bytes: &[u8], written: usize, failure: Option<io::Error>) -> Result<(), AppendError> {
         if let Some(error) = failure {
             return Err(self.undo(&bytes[..written], error));
         }
         self.size += bytes.len() as u64;
-        if let Some(seals) = &mut self.seals {
-            seals.chain.update(bytes);
-            self.seal();
+        if let Some(checksums) = &mut self.checksums {
+            checksums.checksum.update(bytes);
+            self.checksum_if_due();
         }
         Ok(())
     }
 
     /// Takes back what a failed append left in the file.
-    fn undo(&mut self, partly: &[u8], error: io::Error) -> AppendError {
-        if partly.is_empty() || cut(&mut self.file, self.size).is_ok() {
+    fn undo(&mut self, partial: &[u8], error: io::Error) -> AppendError {
+        if partial.is_empty() || truncate(&mut self.file, self.size).is_ok() {
             return AppendError { error, kept: 0 };
         }
-        self.size += partly.len() as u64;
-        if let Some(seals) = &mut self.seals {
-            seals.chain.update(partly);
+        self.size += partial.len() as u64;
+        if let Some(checksums) = &mut self.checksums {
+            checksums.checksum.update(partial);
         }
-        AppendError { error, kept: partly.len() }
+        AppendError { error, kept: partial.len() }
     }
 
-    fn seal(&mut self) {
-        let Some(seals) = &mut self.seals else { return };
-        if seals.chain.unrecorded() >= SEAL_EVERY {
-            seals.pending.extend_from_slice(&seals.chain.record());
+    fn checksum_if_due(&mut self) {
+        let Some(checksums) = &mut self.checksums else { return };
+        if checksums.checksum.unrecorded() >= CHECKSUM_INTERVAL {
+            checksums.pending.extend_from_slice(&checksums.checksum.record());
         }
-        if seals.pending.len() >= SEALS_BUFFERED {
-            self.write_seals();
+        if checksums.pending.len() >= CHECKSUM_BUFFER_BYTES {
+            self.flush_checksums();
         }
     }
 
     /// Writes the sums that wait, up to the last byte. What the disk does not take waits on. If a part of it cannot be
     /// taken back there are none from here on: half a record would spoil those behind it.
-    pub fn write_seals(&mut self) {
-        let Some(seals) = &mut self.seals else { return };
-        if seals.chain.unrecorded() > 0 {
-            seals.pending.extend_from_slice(&seals.chain.record());
+    pub fn flush_checksums(&mut self) {
+        let Some(checksums) = &mut self.checksums else { return };
+        if checksums.checksum.unrecorded() > 0 {
+            checksums.pending.extend_from_slice(&checksums.checksum.record());
         }
-        if seals.pending.is_empty() {
+        if checksums.pending.is_empty() {
             return;
         }
-        match seals.file.write_all(&seals.pending) {
+        match checksums.file.write_all(&checksums.pending) {
             Ok(()) => {
-                seals.size += seals.pending.len() as u64;
-                seals.pending.clear();
+                checksums.size += checksums.pending.len() as u64;
+                checksums.pending.clear();
             }
-            Err(error) if cut(&mut seals.file, seals.size).is_err() => {
+            Err(error) if truncate(&mut checksums.file, checksums.size).is_err() => {
                 log::warn!(
                     "Writing the checksums of {} failed: {}. What follows in this file is not covered by them.",
                     self.path.display(),
                     reason(&error)
                 );
-                self.seals = None;
+                self.checksums = None;
             }
             Err(_) => {
                 // The last one covers what the others do.
-                let header = if seals.size == 0 { HEADER.len() } else { 0 };
-                let last = seals.pending.len() - RECORD_BYTES;
+                let header = if checksums.size == 0 { HEADER.len() } else { 0 };
+                let last = checksums.pending.len() - RECORD_BYTES;
                 if last > header {
-                    seals.pending.drain(header..last);
+                    checksums.pending.drain(header..last);
                 }
             }
         }
@@ -181,33 +183,33 @@ impl Increment {
         Ok(self.file.try_clone()?.into())
     }
 
-    /// A descriptor for a group that another thread writes; [`Increment::take_back`] when it has.
-    pub fn lend(&mut self) -> io::Result<File> {
-        self.lent.take().map_or_else(|| self.file.try_clone(), Ok)
+    /// A descriptor for a group that another thread writes; [`IncrFile::take_back`] when it has.
+    pub fn take_writer_handle(&mut self) -> io::Result<File> {
+        self.writer_handle.take().map_or_else(|| self.file.try_clone(), Ok)
     }
 
-    pub fn take_back(&mut self, file: File) {
-        self.lent = Some(file);
+    pub fn return_writer_handle(&mut self, file: File) {
+        self.writer_handle = Some(file);
     }
 
     /// Brings everything to disk.
     pub fn sync(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
-        self.sync_asked = self.size;
+        self.sync_requested = self.size;
         Ok(())
     }
 
     /// Gives the file up; the caller syncs and closes it.
     pub fn into_descriptor(mut self) -> OwnedFd {
-        self.write_seals();
+        self.flush_checksums();
         self.file.into()
     }
 
     /// Gives the file another name.
     pub fn rename(&mut self, path: PathBuf) -> io::Result<()> {
         std::fs::rename(&self.path, &path)?;
-        if self.seals.is_some() {
-            std::fs::rename(seals_path(&self.path), seals_path(&path))?;
+        if self.checksums.is_some() {
+            std::fs::rename(checksum_path(&self.path), checksum_path(&path))?;
         }
         self.path = path;
         Ok(())
@@ -215,28 +217,35 @@ impl Increment {
 
     /// The same file in another folder too, so that both hold the whole history. On another file system it is a copy,
     /// for which the loop waits: what has come since the rewrite began.
-    pub fn bring(&mut self, to: PathBuf) -> io::Result<Increment> {
-        self.write_seals();
-        let file = bring_file(&self.file, &self.path, &to)?;
-        let beside = seals_path(&to);
-        let seals = match &self.seals {
-            Some(seals) => Some(Seals {
-                file: bring_file(&seals.file, &seals_path(&self.path), &beside)?,
-                chain: seals.chain,
-                pending: seals.pending.clone(),
-                size: seals.size,
+    pub fn link_or_copy(&mut self, to: PathBuf) -> io::Result<IncrFile> {
+        self.flush_checksums();
+        let file = link_or_copy_file(&self.file, &self.path, &to)?;
+        let checksum_target = checksum_path(&to);
+        let checksums = match &self.checksums {
+            Some(checksums) => Some(ChecksumFile {
+                file: link_or_copy_file(&checksums.file, &checksum_path(&self.path), &checksum_target)?,
+                checksum: checksums.checksum,
+                pending: checksums.pending.clone(),
+                size: checksums.size,
             }),
             None => {
-                remove_if_there(&beside)?;
+                remove_if_exists(&checksum_target)?;
                 None
             }
         };
-        Ok(Increment { file, path: to, size: self.size, sync_asked: self.sync_asked, seals, lent: None })
+        Ok(IncrFile {
+            file,
+            path: to,
+            size: self.size,
+            sync_requested: self.sync_requested,
+            checksums,
+            writer_handle: None,
+        })
     }
 }
 
-fn bring_file(file: &File, from: &Path, to: &Path) -> io::Result<File> {
-    remove_if_there(to)?;
+fn link_or_copy_file(file: &File, from: &Path, to: &Path) -> io::Result<File> {
+    remove_if_exists(to)?;
     match std::fs::hard_link(from, to) {
         Ok(()) => file.try_clone(),
         // Another file system, or one without links.
@@ -258,12 +267,12 @@ pub(super) struct AppendError {
 }
 
 /// Shortens a file, and goes on writing there.
-fn cut(file: &mut File, size: u64) -> io::Result<()> {
+fn truncate(file: &mut File, size: u64) -> io::Result<()> {
     file.set_len(size)?;
     file.seek(SeekFrom::Start(size)).map(drop)
 }
 
-pub(super) fn remove_if_there(path: &Path) -> io::Result<()> {
+pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

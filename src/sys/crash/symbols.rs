@@ -22,7 +22,7 @@ struct Function {
     name: u64,
 }
 
-pub(super) struct Names {
+pub(super) struct SymbolTable {
     file: File,
     functions: Vec<Function>,
     /// Where in the file the names begin.
@@ -39,8 +39,8 @@ fn unexpected() -> io::Error {
     io::Error::other("the program has no table of names")
 }
 
-impl Names {
-    pub fn of_this_program() -> io::Result<Names> {
+impl SymbolTable {
+    pub fn load() -> io::Result<SymbolTable> {
         let file = File::open("/proc/self/exe")?;
         let mut header = [0; 64];
         file.read_exact_at(&mut header, 0)?;
@@ -59,7 +59,7 @@ impl Names {
             let begin = number(s, 8, 8);
             Function { begin, end: begin.saturating_add(number(s, 16, 8)), name: number(s, 0, 4) }
         });
-        Ok(Names { functions: functions.collect(), strings: number(strings, 0x18, 8), file })
+        Ok(SymbolTable { functions: functions.collect(), strings: number(strings, 0x18, 8), file })
     }
 
     /// The function that holds the instruction so many bytes into the program.
@@ -68,7 +68,7 @@ impl Names {
         let mut bytes = [0; NAME_MAX];
         let read = self.file.read_at(&mut bytes, self.strings + function.name).ok()?;
         let name = bytes[..read].split(|&byte| byte == 0).next()?;
-        Some(readable(&String::from_utf8_lossy(name)))
+        Some(demangle(&String::from_utf8_lossy(name)))
     }
 }
 
@@ -83,7 +83,7 @@ fn read(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
 }
 
 /// `_ZN4base3numE` as `base::num`; what is spelled in another way stays as it is.
-fn readable(name: &str) -> String {
+fn demangle(name: &str) -> String {
     let parts = || {
         let mut rest = name.strip_prefix("_ZN")?;
         let mut parts = Vec::new();
@@ -111,21 +111,21 @@ mod tests {
     }
 
     #[test]
-    fn a_function_of_this_program_is_found_by_its_address() {
-        let names = Names::of_this_program().unwrap();
+    fn symbol_table_resolves_function_address() {
+        let names = SymbolTable::load().unwrap();
         let begin = &raw const __executable_start as u64;
-        let here = readable as fn(&str) -> String as usize as u64 - begin;
+        let here = demangle as fn(&str) -> String as usize as u64 - begin;
         let name = names.at(here + 1).unwrap();
         assert!(name.contains("readable"), "{name}");
         assert_eq!(names.at(u64::MAX), None);
     }
 
     #[test]
-    fn names_are_taken_apart() {
+    fn legacy_symbols_are_demangled() {
         let name = "_ZN8redstart6server12debugCommand17h0123456789abcdefE";
-        assert_eq!(readable(name), "redstart::server::debugCommand");
+        assert_eq!(demangle(name), "redstart::server::debugCommand");
         for strange in ["main", "_ZN", "_ZN9shortE", "_ZNxE", "_RNvC8redstart4main"] {
-            assert_eq!(readable(strange), strange);
+            assert_eq!(demangle(strange), strange);
         }
     }
 }

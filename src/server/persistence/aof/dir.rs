@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 
 use super::super::rdb::{Snapshot, create};
 use super::Aof;
-use super::increment::{Increment, remove_if_there, seals_path};
-use crate::aof::SUMS_SUFFIX;
-use crate::aof::journal::{Failure, Folder, Journal, Point, Step};
+use super::incr_file::{IncrFile, checksum_path, remove_if_exists};
+use crate::aof::CHECKSUM_SUFFIX;
+use crate::aof::checksum::HEADER;
+use crate::aof::journal::{AofDir, AofOffset, Journal, JournalError, Step};
 use crate::aof::manifest::{self, Manifest, ManifestError};
-use crate::aof::sums::HEADER;
 use crate::base::errors::reason;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
@@ -36,33 +36,33 @@ impl Server {
     pub(in crate::server) fn aof_directories_in_use(&self) -> Vec<PathBuf> {
         let aof = &self.persistence.aof;
         let destination = self.persistence.aof_rewrite_in_progress().then_some(&aof.destination);
-        let directories = [&aof.folder].into_iter().chain(&aof.left).chain(destination);
-        if aof.is_fed() { directories.cloned().collect() } else { Vec::new() }
+        let directories = [&aof.dir].into_iter().chain(&aof.previous_dir).chain(destination);
+        if aof.is_open() { directories.cloned().collect() } else { Vec::new() }
     }
 
     /// A rewrite has begun new files. Nothing that grows is in the folder from which they came before, so others may
     /// start there.
-    pub(super) fn release_left_folder(&mut self, old: Option<PathBuf>) {
-        let Some(left) = std::mem::replace(&mut self.persistence.aof.left, old) else { return };
-        let here = self.persistence.aof.folder.canonicalize().ok();
-        if let Ok(left) = left.canonicalize()
-            && Some(&left) != here.as_ref()
+    pub(super) fn unlock_previous_aof_dir(&mut self, old: Option<PathBuf>) {
+        let Some(previous) = std::mem::replace(&mut self.persistence.aof.previous_dir, old) else { return };
+        let current = self.persistence.aof.dir.canonicalize().ok();
+        if let Ok(previous) = previous.canonicalize()
+            && Some(&previous) != current.as_ref()
         {
-            self.event_loop.locks.retain(|lock| lock.path().parent() != Some(&left));
+            self.event_loop.locks.retain(|lock| lock.path().parent() != Some(&previous));
         }
     }
 
     /// Where `dir` and `appenddirname` put the append only file.
-    pub(super) fn append_folder(&self) -> PathBuf {
-        self.data_folder().join(&self.config.appenddirname)
+    pub(super) fn configured_aof_dir(&self) -> PathBuf {
+        self.data_dir().join(&self.config.appenddirname)
     }
 
-    pub(super) fn append_file(&self, name: &[u8]) -> PathBuf {
-        self.persistence.aof.folder.join(file_name(name))
+    pub(super) fn aof_file_path(&self, name: &[u8]) -> PathBuf {
+        self.persistence.aof.dir.join(file_name(name))
     }
 
     /// How large a file is. On a slow disk the answer may take its time.
-    pub(super) fn append_file_size(&mut self, path: &Path) -> io::Result<u64> {
+    pub(super) fn aof_file_size(&mut self, path: &Path) -> io::Result<u64> {
         let began = clock::monotonic_ns();
         let size = std::fs::metadata(path).map(|meta| meta.len());
         self.record_latency(latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
@@ -70,16 +70,19 @@ impl Server {
     }
 
     /// The journal, and the folder that it asks.
-    pub(super) fn journal(&mut self) -> (&mut Journal<Increment>, Files<'_>) {
-        let Aof { journal, folder, .. } = &mut self.persistence.aof;
-        let (filename, seal) = (self.config.appendfilename.as_str(), self.config.aof_checksum);
-        (journal, Files { folder, filename, seal, bio: &self.bio, base: None, named: None, move_here: false })
+    pub(super) fn journal(&mut self) -> (&mut Journal<IncrFile>, DiskDir<'_>) {
+        let Aof { journal, dir, .. } = &mut self.persistence.aof;
+        let (filename, with_checksums) = (self.config.appendfilename.as_str(), self.config.aof_checksum);
+        (
+            journal,
+            DiskDir { dir, filename, with_checksums, bio: &self.bio, base: None, renamed_base: None, move_here: false },
+        )
     }
 
     /// The files have not come here after all.
-    pub(super) fn withdraw_first_manifest(&self, folder: &Path) {
-        let path = folder.join(manifest::manifest_name(&self.config.appendfilename));
-        if std::fs::read(&path).is_ok_and(|text| text == manifest::UNDER_WAY)
+    pub(super) fn remove_placeholder_manifest(&self, dir: &Path) {
+        let path = dir.join(manifest::manifest_name(&self.config.appendfilename));
+        if std::fs::read(&path).is_ok_and(|text| text == manifest::MOVE_IN_PROGRESS)
             && let Err(error) = std::fs::remove_file(&path)
         {
             log::warn!("Removing {} failed: {}", path.display(), reason(&error));
@@ -87,8 +90,8 @@ impl Server {
     }
 
     /// Makes the folder if it is missing.
-    pub(super) fn make_append_folder(&mut self) -> Result<(), String> {
-        self.use_append_directory(self.append_folder())
+    pub(super) fn create_aof_dir(&mut self) -> Result<(), String> {
+        self.use_append_directory(self.configured_aof_dir())
     }
 
     /// Creates the directory if it is missing, and keeps the AOF in it from now on.
@@ -100,8 +103,8 @@ impl Server {
         let dir = &self.config.appenddirname;
         made.map_err(|error| format!("Can't open or create append-only dir {dir}: {}", reason(&error)))?;
         // The directory entry may not be on disk yet, even if the directory already existed.
-        if self.persistence.aof.folder != directory || !self.persistence.aof.is_on() {
-            let parent = files::folder_of(&directory);
+        if self.persistence.aof.dir != directory || !self.persistence.aof.is_on() {
+            let parent = files::parent_dir(&directory);
             if let Err(error) = files::fsync_dir(parent) {
                 log::warn!("Failed to fsync the directory {}: {}", parent.display(), reason(&error));
             }
@@ -112,25 +115,25 @@ impl Server {
 
     /// Reads the manifest, if there is one, unless the files grow: then it is known.
     pub(in crate::server::persistence) fn read_manifest(&mut self) -> Result<(), String> {
-        if self.persistence.aof.is_fed() {
+        if self.persistence.aof.is_open() {
             return Ok(());
         }
-        self.persistence.aof.folder = self.append_folder();
-        self.persistence.aof.journal.found(Manifest::default());
+        self.persistence.aof.dir = self.configured_aof_dir();
+        self.persistence.aof.journal.set_manifest(Manifest::default());
         let name = manifest::manifest_name(&self.config.appendfilename);
-        let path = self.persistence.aof.folder.join(&name);
+        let path = self.persistence.aof.dir.join(&name);
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 log::debug!("The AOF manifest file {name} doesn't exist");
-                return self.do_without_manifest(&path);
+                return self.handle_missing_manifest(&path);
             }
             other => other.map_err(|error| {
                 format!("Fatal error: can't open the AOF manifest file {name} for reading: {}", reason(&error))
             })?,
         };
-        self.persistence.aof.journal.found(Manifest::parse(&text).map_err(|error| bad_manifest(&error))?);
-        self.recognize_successor();
-        self.note_equal_snapshot();
+        self.persistence.aof.journal.set_manifest(Manifest::parse(&text).map_err(|error| bad_manifest(&error))?);
+        self.detect_superseded_aof();
+        self.resolve_equal_snapshot();
         Ok(())
     }
 
@@ -139,41 +142,41 @@ impl Server {
         if let Err(error) = self.read_manifest() {
             log::warn!("{error}. Starting anyway, because appendonly is no.");
             // Enabling the AOF reads the manifest again, so that files which could not be read are not overwritten.
-            self.persistence.aof.folder = PathBuf::new();
+            self.persistence.aof.dir = PathBuf::new();
         }
     }
 
     /// With the files, an equal snapshot is of no use; the mark on disk ends by itself when they grow. Without them, what
     /// is saved from here on is newer.
-    fn note_equal_snapshot(&mut self) {
+    fn resolve_equal_snapshot(&mut self) {
         let mut manifest = self.persistence.aof.journal.manifest().clone();
         if manifest.is_snapshot_equal {
             match self.config.appendonly {
                 true => manifest.forget_snapshot(),
                 false => manifest.is_snapshot_equal = false,
             }
-            self.persistence.aof.journal.found(manifest);
+            self.persistence.aof.journal.set_manifest(manifest);
         }
     }
 
     /// There may be files all the same, which nobody must write over. At a start they are loaded, if their names tell
     /// in which order.
-    fn do_without_manifest(&mut self, path: &Path) -> Result<(), String> {
-        let told = match manifest_by_names(&self.persistence.aof.folder, &self.config.appendfilename) {
+    fn handle_missing_manifest(&mut self, path: &Path) -> Result<(), String> {
+        let inferred = match infer_manifest(&self.persistence.aof.dir, &self.config.appendfilename) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(format!("Can't read the folder of {}: {}", path.display(), reason(&error))),
-            Ok(told) => told,
+            Ok(inferred) => inferred,
         };
-        if told.as_ref().is_ok_and(|manifest| self.is_first_base_cut_off(manifest)) {
+        if inferred.as_ref().is_ok_and(|manifest| self.has_only_empty_base(manifest)) {
             return Ok(());
         }
         let starts = self.config.appendonly && !self.persistence.aof.is_on();
-        match told {
+        match inferred {
             Ok(manifest) if starts && !manifest.is_empty() => {
                 log::warn!("{} is missing. The files beside it leave no doubt, so it is made anew:", path.display());
                 manifest.to_load().for_each(|file| log::warn!("  {}", file.name.escape_ascii()));
                 let (journal, mut files) = self.journal();
-                journal.put_manifest(manifest, &mut files).map_err(|failure| files.text(&failure))
+                journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))
             }
             Err(_) if starts => Err(format!(
                 "{} is missing, and the files beside it may belong together in more than one way. Nothing was changed. \
@@ -181,17 +184,18 @@ impl Server {
                  i' for each file that follows it. To begin without these files move them elsewhere.",
                 path.display()
             )),
-            told => {
-                let numbers = told.map_or_else(|doubtful| doubtful.numbers(), |manifest| manifest.numbers());
-                self.persistence.aof.journal.found(numbers);
+            inferred => {
+                let numbers =
+                    inferred.map_or_else(|ambiguous| ambiguous.without_files(), |manifest| manifest.without_files());
+                self.persistence.aof.journal.set_manifest(numbers);
                 Ok(())
             }
         }
     }
 
     /// Versions that wrote the first base under its own name have left an empty one if they were killed meanwhile.
-    fn is_first_base_cut_off(&self, manifest: &Manifest) -> bool {
-        let is_empty = |name: &[u8]| std::fs::metadata(self.append_file(name)).is_ok_and(|file| file.len() == 0);
+    fn has_only_empty_base(&self, manifest: &Manifest) -> bool {
+        let is_empty = |name: &[u8]| std::fs::metadata(self.aof_file_path(name)).is_ok_and(|file| file.len() == 0);
         manifest.incr.is_empty() && manifest.base.as_ref().is_some_and(|base| is_empty(&base.name))
     }
 
@@ -200,14 +204,16 @@ impl Server {
         let filename = self.config.appendfilename.clone();
         let name = manifest.new_base(&filename, self.config.aof_use_rdb_preamble).name.clone();
         log::info!("Creating AOF base file {} on server start", name.escape_ascii());
-        let temp = self.append_file(manifest::temp_base_name(&filename).as_bytes());
+        let temp = self.aof_file_path(manifest::temp_base_name(&filename).as_bytes());
         let written = Snapshot::of(self).write_base(&temp, |_| notify::extend_timeout());
         written.map_err(|error| error.to_string())?;
         let (_, mut files) = self.journal();
         files.base = Some(&temp);
-        let named = files.name_base(&name);
-        named.map_err(|error| files.text(&Failure { step: Step::NameBase, name: name.clone(), error }))?;
-        let size = self.append_file_size(&self.append_file(&name)).unwrap_or(0);
+        let named = files.rename_base(&name);
+        named.map_err(|error| {
+            files.error_message(&JournalError { step: Step::RenameBase, name: name.clone(), error })
+        })?;
+        let size = self.aof_file_size(&self.aof_file_path(&name)).unwrap_or(0);
         (self.persistence.aof.aof_base_size, self.persistence.aof.aof_current_size) = (size, size);
         Ok(())
     }
@@ -215,21 +221,21 @@ impl Server {
     /// An append only file of before 7.0 moves into the folder and becomes its base.
     pub(in crate::server::persistence) fn adopt_single_file(&mut self) -> Result<(), String> {
         let name = self.config.appendfilename.clone();
-        let old = self.data_folder().join(&name);
-        let (known, folder) = (self.persistence.aof.journal.manifest(), &self.persistence.aof.folder);
+        let old = self.data_dir().join(&name);
+        let (known, aof_dir) = (self.persistence.aof.journal.manifest(), &self.persistence.aof.dir);
         let unfinished = known.incr.is_empty()
             && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())
-            && !folder.join(&name).exists();
+            && !aof_dir.join(&name).exists();
         if !old.is_file() || !(known.is_empty() || unfinished) {
             return Ok(());
         }
-        self.make_append_folder()?;
+        self.create_aof_dir()?;
         let mut manifest = Manifest::default();
         manifest.adopt_single_file(&name);
         let (journal, mut files) = self.journal();
-        journal.put_manifest(manifest, &mut files).map_err(|failure| files.text(&failure))?;
+        journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))?;
         let dir = self.config.appenddirname.clone();
-        files::rename_durable(&old, &self.persistence.aof.folder.join(&name)).map_err(|error| {
+        files::rename_durable(&old, &self.persistence.aof.dir.join(&name)).map_err(|error| {
             format!("Error trying to move the old AOF file {name} into dir {dir}: {}", reason(&error))
         })?;
         log::info!("Successfully migrated an old-style AOF file ({name}) into the AOF directory ({dir}).");
@@ -244,34 +250,34 @@ impl Server {
         let (journal, mut files) = self.journal();
         let history = journal.take_history(&mut files).unwrap_or_else(|failure| {
             // It is done after the next rewrite.
-            log::warn!("{}", files.text(&failure));
+            log::warn!("{}", files.error_message(&failure));
             Vec::new()
         });
         for file in history {
             log::info!("Removing the history file {} in the background", file.name.escape_ascii());
-            let path = self.append_file(&file.name);
-            self.remove_in_background(&seals_path(&path));
+            let path = self.aof_file_path(&file.name);
+            self.remove_in_background(&checksum_path(&path));
             self.remove_in_background(&path);
         }
     }
 
     /// What a rewrite or a change of the manifest left half done.
-    pub(super) fn remove_append_leftovers(&mut self) {
+    pub(super) fn remove_aof_temp_files(&mut self) {
         let name = &self.config.appendfilename;
         let temps =
             [manifest::temp_base_name(name), manifest::temp_incr_name(name), manifest::temp_manifest_name(name)];
         for temp in temps {
-            let path = self.persistence.aof.folder.join(temp);
+            let path = self.persistence.aof.dir.join(temp);
             if path.exists() {
                 log::info!("Removed {}, left behind by a rewrite that was cut off", path.display());
             }
-            for path in [seals_path(&path), path] {
-                if let Err(error) = remove_if_there(&path) {
+            for path in [checksum_path(&path), path] {
+                if let Err(error) = remove_if_exists(&path) {
                     log::warn!("Removing {} failed: {}", path.display(), reason(&error));
                 }
             }
         }
-        for path in lonely_sums(&self.persistence.aof.folder, name) {
+        for path in orphaned_checksum_files(&self.persistence.aof.dir, name) {
             // It costs room and nothing else if it stays.
             let _ = std::fs::remove_file(path);
         }
@@ -279,14 +285,14 @@ impl Server {
 }
 
 /// Sums whose file is gone: other servers remove their old files, and know nothing of what lies beside them.
-fn lonely_sums(folder: &Path, filename: &str) -> Vec<PathBuf> {
+fn orphaned_checksum_files(dir: &Path, filename: &str) -> Vec<PathBuf> {
     let first = format!("{filename}.");
-    let is_lonely = |name: &[u8]| {
-        let file = name.strip_suffix(SUMS_SUFFIX.as_bytes()).filter(|file| file.starts_with(first.as_bytes()));
-        file.is_some_and(|file| folder.join(file_name(file)).try_exists().is_ok_and(|is_there| !is_there))
+    let is_orphaned = |name: &[u8]| {
+        let file = name.strip_suffix(CHECKSUM_SUFFIX.as_bytes()).filter(|file| file.starts_with(first.as_bytes()));
+        file.is_some_and(|file| dir.join(file_name(file)).try_exists().is_ok_and(|is_there| !is_there))
     };
-    let names = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let paths = names.filter(|name| is_lonely(name.as_bytes())).map(|name| folder.join(name));
+    let names = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let paths = names.filter(|name| is_orphaned(name.as_bytes())).map(|name| dir.join(name));
     // The operator may keep the output of a tool such as sha256sum under a similar name.
     paths.filter(|path| has_checksum_header(path)).collect()
 }
@@ -297,120 +303,120 @@ fn has_checksum_header(path: &Path) -> bool {
 }
 
 /// The folder as the journal knows it.
-pub(super) struct Files<'a> {
-    pub folder: &'a Path,
+pub(super) struct DiskDir<'a> {
+    pub dir: &'a Path,
     /// `appendfilename`.
     pub filename: &'a str,
-    seal: bool,
+    with_checksums: bool,
     bio: &'a Bio,
     /// What a rewrite has made, and where it is when it has a name.
     pub base: Option<&'a Path>,
-    pub named: Option<PathBuf>,
+    pub renamed_base: Option<PathBuf>,
     /// The files come from another folder.
     pub move_here: bool,
 }
 
 /// What the names of the files in a folder tell: see [`Manifest::from_names`].
-fn manifest_by_names(folder: &Path, filename: &str) -> io::Result<Result<Manifest, Box<Manifest>>> {
-    let names: Vec<Vec<u8>> = std::fs::read_dir(folder)?.flatten().map(|entry| entry.file_name().into_vec()).collect();
+fn infer_manifest(dir: &Path, filename: &str) -> io::Result<Result<Manifest, Box<Manifest>>> {
+    let names: Vec<Vec<u8>> = std::fs::read_dir(dir)?.flatten().map(|entry| entry.file_name().into_vec()).collect();
     Ok(Manifest::from_names(filename, names.iter().map(Vec::as_slice)))
 }
 
-impl Files<'_> {
+impl DiskDir<'_> {
     /// Where there is no manifest a start goes by the names, and would take a base for the whole history before what
     /// belongs to it is there. One that names nothing prevents that.
-    fn put_first_manifest(&mut self) -> io::Result<()> {
-        let is_there = self.folder.join(manifest::manifest_name(self.filename)).exists();
-        if is_there || manifest_by_names(self.folder, self.filename)? != Ok(Manifest::default()) {
+    fn write_placeholder_manifest(&mut self) -> io::Result<()> {
+        let is_there = self.dir.join(manifest::manifest_name(self.filename)).exists();
+        if is_there || infer_manifest(self.dir, self.filename)? != Ok(Manifest::default()) {
             return Ok(());
         }
         // In a new folder there is nothing else to start from: a start must not be an empty one.
-        let text = if self.move_here { manifest::UNDER_WAY.to_vec() } else { Manifest::default().to_text() };
-        self.put_manifest_text(&text)?;
+        let text = if self.move_here { manifest::MOVE_IN_PROGRESS.to_vec() } else { Manifest::default().to_text() };
+        self.write_manifest_bytes(&text)?;
         // If that fails, it is done with the manifest that follows.
-        let _ = self.sync_names();
+        let _ = self.sync_dir();
         Ok(())
     }
 
-    fn put_manifest_text(&self, text: &[u8]) -> io::Result<()> {
-        let temp = self.folder.join(manifest::temp_manifest_name(self.filename));
+    fn write_manifest_bytes(&self, text: &[u8]) -> io::Result<()> {
+        let temp = self.dir.join(manifest::temp_manifest_name(self.filename));
         let mut file = create(&temp)?;
         file.write_all(text)?;
         file.sync_all()?;
-        std::fs::rename(&temp, self.folder.join(manifest::manifest_name(self.filename)))
+        std::fs::rename(&temp, self.dir.join(manifest::manifest_name(self.filename)))
     }
 
     /// What could not be done, as people are told.
-    pub fn text(&self, failure: &Failure) -> String {
-        let Failure { step, name, error } = failure;
+    pub fn error_message(&self, failure: &JournalError) -> String {
+        let JournalError { step, name, error } = failure;
         let (shown, why) = (name.escape_ascii(), reason(error));
-        let target = self.folder.join(file_name(name));
+        let target = self.dir.join(file_name(name));
         let target = target.display();
         match step {
             Step::Create => format!("Can't open the append-only file {shown}: {why}"),
-            Step::NameBase => {
+            Step::RenameBase => {
                 let temp = self.base.unwrap_or(Path::new("")).display();
                 format!("Error trying to rename the temporary AOF base file {temp} into {target}: {why}")
             }
-            Step::NameIncrement => format!("Error trying to rename the temporary AOF incr file into {target}: {why}"),
-            Step::Bring => format!("Error trying to take the AOF file {shown} to the new folder: {why}"),
+            Step::RenameIncr => format!("Error trying to rename the temporary AOF incr file into {target}: {why}"),
+            Step::MoveIncr => format!("Error trying to take the AOF file {shown} to the new folder: {why}"),
             Step::Manifest => {
-                let target = self.folder.join(manifest::manifest_name(self.filename));
+                let target = self.dir.join(manifest::manifest_name(self.filename));
                 format!("Error trying to write the AOF manifest file {}: {why}", target.display())
             }
         }
     }
 }
 
-impl Folder for Files<'_> {
-    type File = Increment;
+impl AofDir for DiskDir<'_> {
+    type File = IncrFile;
 
-    fn create(&mut self, name: &[u8]) -> io::Result<Increment> {
-        let increment = Increment::create(self.folder.join(file_name(name)), self.seal)?;
+    fn create(&mut self, name: &[u8]) -> io::Result<IncrFile> {
+        let incr = IncrFile::create(self.dir.join(file_name(name)), self.with_checksums)?;
         log::info!("Creating AOF incr file {} on background rewrite", name.escape_ascii());
-        Ok(increment)
+        Ok(incr)
     }
 
-    fn rename(&mut self, file: &mut Increment, name: &[u8]) -> io::Result<()> {
+    fn rename(&mut self, file: &mut IncrFile, name: &[u8]) -> io::Result<()> {
         let before = file.path.clone();
-        file.rename(self.folder.join(file_name(name)))?;
+        file.rename(self.dir.join(file_name(name)))?;
         let (before, name) = (before.file_name().unwrap_or_default().display(), name.escape_ascii());
         log::info!("Successfully renamed the temporary AOF incr file {before} into {name}");
         Ok(())
     }
 
-    fn bring(&mut self, file: &mut Increment, name: &[u8]) -> io::Result<Increment> {
-        file.bring(self.folder.join(file_name(name)))
+    fn link_or_copy(&mut self, file: &mut IncrFile, name: &[u8]) -> io::Result<IncrFile> {
+        file.link_or_copy(self.dir.join(file_name(name)))
     }
 
-    fn name_base(&mut self, name: &[u8]) -> io::Result<()> {
-        self.put_first_manifest()?;
-        let (from, to) = (self.base.unwrap_or(Path::new("")), self.folder.join(file_name(name)));
-        match std::fs::rename(seals_path(from), seals_path(&to)) {
+    fn rename_base(&mut self, name: &[u8]) -> io::Result<()> {
+        self.write_placeholder_manifest()?;
+        let (from, to) = (self.base.unwrap_or(Path::new("")), self.dir.join(file_name(name)));
+        match std::fs::rename(checksum_path(from), checksum_path(&to)) {
             // What an interrupted rewrite left under the new name would contradict the new base.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => remove_if_there(&seals_path(&to))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => remove_if_exists(&checksum_path(&to))?,
             renamed => renamed?,
         }
         std::fs::rename(from, &to)?;
-        self.named = Some(to);
+        self.renamed_base = Some(to);
         Ok(())
     }
 
-    fn put_manifest(&mut self, manifest: &Manifest) -> io::Result<()> {
-        self.put_manifest_text(&manifest.to_text())
+    fn write_manifest(&mut self, manifest: &Manifest) -> io::Result<()> {
+        self.write_manifest_bytes(&manifest.to_text())
     }
 
-    fn sync_names(&mut self) -> io::Result<()> {
-        files::fsync_dir(self.folder)
+    fn sync_dir(&mut self) -> io::Result<()> {
+        files::fsync_dir(self.dir)
     }
 
-    fn close(&mut self, file: Increment, upto: Point) {
+    fn close(&mut self, file: IncrFile, upto: AofOffset) {
         self.bio.submit(Job::Fsync { fd: file.into_descriptor(), upto: upto.0 });
     }
 
-    fn discard(&mut self, file: Increment) {
+    fn discard(&mut self, file: IncrFile) {
         log::info!("Removing the temp incr aof file {} in the background", file.path.display());
-        for path in [seals_path(&file.path), file.path.clone()] {
+        for path in [checksum_path(&file.path), file.path.clone()] {
             // It costs room and nothing else if it stays.
             let _ = std::fs::remove_file(path);
         }
@@ -425,5 +431,5 @@ fn bad_manifest(error: &ManifestError) -> String {
         log::warn!("Reading the manifest file, at line {}", error.line_number);
         log::warn!(">>> '{}'", line.escape_ascii());
     }
-    error.what.to_owned()
+    error.message.to_owned()
 }
