@@ -20,10 +20,10 @@ use redstart::ds::dict::Dict;
 use redstart::ds::element::Elem;
 use redstart::ds::intset::Intset;
 use redstart::ds::listpack::Listpack;
-use redstart::ds::pack::Pack;
-use redstart::ds::quicklist::{End, Quicklist, Shape};
-use redstart::ds::ranked::Ranked;
+use redstart::ds::pack::ForwardListpack;
+use redstart::ds::quicklist::{End, NodeLimits, Quicklist};
 use redstart::ds::wheel::Wheel;
+use redstart::ds::zset_tree::ZsetTree;
 
 /// Processor time of this thread.
 fn worked() -> Duration {
@@ -73,7 +73,7 @@ fn intset(_: usize) {
 }
 
 fn packs(_: usize) {
-    let (mut pack, mut list, mut rng) = (Pack::new(), Listpack::new(), Rng::new(1));
+    let (mut pack, mut list, mut rng) = (ForwardListpack::new(), Listpack::new(), Rng::new(1));
     measure("pack push, up to 128", 128, |i| pack.push(&key(i)));
     measure("pack find", 100_000, |_| pack.as_ref().find(&key(rng.index(128)), 1));
     measure("listpack push, up to 128", 128, |i| list.push(&key(i)));
@@ -82,7 +82,7 @@ fn packs(_: usize) {
 
 /// Long elements, so that there are many nodes.
 fn quicklist(large: usize) {
-    let (mut list, mut rng) = (Quicklist::new(Shape::default()), Rng::new(1));
+    let (mut list, mut rng) = (Quicklist::new(NodeLimits::default()), Rng::new(1));
     let long = [b'x'; 200];
     measure("quicklist push right, 200 bytes", large, |_| list.push(End::Right, Elem::parse(&long)));
     measure("quicklist element in the middle", 1000, |_| {
@@ -102,11 +102,11 @@ fn quicklist(large: usize) {
     });
     measure("quicklist memory", 1000, |_| list.memory());
     let left = list.len();
-    measure("quicklist pop left", left, |_| list.pop(End::Left, |elem| elem.text_len()));
+    measure("quicklist pop left", left, |_| list.pop(End::Left, |elem| elem.str_len()));
 }
 
 fn ranked(large: usize) {
-    let (mut ranked, mut rng) = (Ranked::new(HashSeed::new(1)), Rng::new(1));
+    let (mut ranked, mut rng) = (ZsetTree::new(HashSeed::new(1)), Rng::new(1));
     measure("ranked insert", large, |i| ranked.insert(&key(i), (i * 7919 % large) as f64));
     measure("ranked rank", large, |_| ranked.rank(&key(rng.index(large))));
     measure("ranked new score", large, |i| ranked.insert(&key(i), (i * 104_729 % large) as f64));
@@ -121,7 +121,7 @@ fn wheel(large: usize) {
     let (mut wheel, mut rng, mut fired) = (Wheel::new(), Rng::new(1), Vec::new());
     let start = 1_700_000_000_000;
     measure("wheel file, within a day", large, |i| {
-        wheel.file(Millis(start), i as u64, Millis(start + rng.below(86_400_000) as i64))
+        wheel.schedule(Millis(start), i as u64, Millis(start + rng.below(86_400_000) as i64))
     });
     let mut now = start;
     measure("wheel advance by 100 ms, budget 200", 10_000, |_| {

@@ -81,11 +81,11 @@ fn rows(value: ValueRef<'_>) -> Vec<Vec<u8>> {
 }
 
 fn stream_rows(stream: &Stream) -> Vec<Vec<u8>> {
-    let id = |id: StreamId| String::from_utf8(id.to_text()).unwrap();
+    let id = |id: StreamId| String::from_utf8(id.to_formatted()).unwrap();
     let log = stream.log();
     let mut rows = Vec::new();
     for entry in log.range(StreamId::MIN, StreamId::MAX) {
-        let mut row = entry.id.to_text();
+        let mut row = entry.id.to_formatted();
         for (field, value) in entry.pairs() {
             row = [row, field.to_vec(), value.to_vec()].join(&b' ');
         }

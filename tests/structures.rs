@@ -21,10 +21,10 @@ use redstart::ds::dict::Dict;
 use redstart::ds::element::Elem;
 use redstart::ds::intset::Intset;
 use redstart::ds::listpack::{Listpack, ListpackRef};
-use redstart::ds::pack::{Pack, PackRef};
-use redstart::ds::quicklist::{End, Quicklist, Shape};
-use redstart::ds::ranked::Ranked;
+use redstart::ds::pack::{ForwardListpack, ForwardListpackRef};
+use redstart::ds::quicklist::{End, NodeLimits, Quicklist};
 use redstart::ds::wheel::Wheel;
+use redstart::ds::zset_tree::ZsetTree;
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
@@ -84,7 +84,7 @@ fn dicts_are_maps() {
                 _ => assert_eq!(dict.get(&key), model.get(&key).map(Vec::as_slice)),
             }
             if i % 97 == 0 {
-                dict.hold_back_resize(rng.below(2) == 0);
+                dict.set_resize_paused(rng.below(2) == 0);
                 dict.rebalance(index(rng, 8));
             }
         }
@@ -135,7 +135,7 @@ fn intsets_are_sets_of_integers() {
 #[test]
 fn packs_are_rows_of_texts() {
     hunt("pack", |rng| {
-        let (mut pack, mut model) = (Pack::new(), Vec::<Vec<u8>>::new());
+        let (mut pack, mut model) = (ForwardListpack::new(), Vec::<Vec<u8>>::new());
         let count = rng.below(120);
         for _ in 0..count {
             let (text, i) = (text(rng), rng.index(model.len() + 1));
@@ -161,7 +161,7 @@ fn packs_are_rows_of_texts() {
                 }
             }
         }
-        let texts = |pack: PackRef<'_>| pack.iter().map(|(_, elem)| elem.to_vec()).collect::<Vec<_>>();
+        let texts = |pack: ForwardListpackRef<'_>| pack.iter().map(|(_, elem)| elem.to_vec()).collect::<Vec<_>>();
         assert_eq!((pack.len(), texts(pack.as_ref())), (model.len(), model));
         let mut bytes = pack.into_bytes();
         for _ in 0..4 {
@@ -169,8 +169,8 @@ fn packs_are_rows_of_texts() {
             if let Some(byte) = bytes.get_mut(at) {
                 *byte = rng.next_u64() as u8;
             }
-            if Pack::validate(&bytes) {
-                let pack = PackRef::new(&bytes);
+            if ForwardListpack::validate(&bytes) {
+                let pack = ForwardListpackRef::new(&bytes);
                 assert_eq!(texts(pack).len(), pack.len());
             }
         }
@@ -230,8 +230,8 @@ fn listpacks_are_rows_of_texts_that_can_be_walked_both_ways() {
 fn quicklists_are_lists() {
     hunt("quicklist", |rng| {
         let fill = [-2, -1, 1, 3, 16][rng.index(5)];
-        let alone = [Shape::ALONE, 100][rng.index(2)];
-        let mut list = Quicklist::new(Shape { fill, depth: rng.index(3), alone });
+        let plain_threshold = [NodeLimits::PLAIN_THRESHOLD, 100][rng.index(2)];
+        let mut list = Quicklist::new(NodeLimits { fill, depth: rng.index(3), plain_threshold });
         let mut model = VecDeque::<Vec<u8>>::new();
         let most = if rng.below(8) == 0 { 20_000 } else { 400 };
         let count = rng.below(most);
@@ -290,7 +290,7 @@ fn ordered(score: f64) -> i64 {
 #[test]
 fn ranked_members_are_in_the_order_of_scores_and_names() {
     hunt("ranked", |rng| {
-        let mut ranked = Ranked::new(HashSeed::new(rng.next_u64()));
+        let mut ranked = ZsetTree::new(HashSeed::new(rng.next_u64()));
         let (mut scores, mut order) = (HashMap::<Vec<u8>, f64>::new(), BTreeSet::new());
         let (count, members, spread) = (rng.below(3000), 1 + rng.below(1500), 1 + rng.below(200));
         for _ in 0..count {
@@ -349,7 +349,7 @@ fn wheels_fire_what_is_due_in_time_and_early_only_what_was_rounded() {
         for number in 0..count {
             if rng.below(3) > 0 {
                 let deadline = now + (rng.next_u64() >> (63 - rng.below(furthest))) as i64;
-                wheel.file(Millis(now), number, Millis(deadline));
+                wheel.schedule(Millis(now), number, Millis(deadline));
                 model.insert(number, (deadline, now));
                 continue;
             }
@@ -364,7 +364,7 @@ fn wheels_fire_what_is_due_in_time_and_early_only_what_was_rounded() {
                 let (deadline, filed) = model.remove(&record.hash40).expect("a record fires once");
                 if deadline > now {
                     assert!(deadline - now <= rounding(deadline - filed), "{} ms early", deadline - now);
-                    wheel.file(Millis(now), record.hash40, Millis(deadline));
+                    wheel.schedule(Millis(now), record.hash40, Millis(deadline));
                     model.insert(record.hash40, (deadline, now));
                 }
             }

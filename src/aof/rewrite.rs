@@ -148,7 +148,7 @@ impl<W: Write> Output<W> {
     }
 
     fn id(&mut self, id: StreamId) -> io::Result<()> {
-        self.bulk(id.text(&mut [0; 41]))
+        self.bulk(id.format(&mut [0; 41]))
     }
 
     fn score(&mut self, score: f64) -> io::Result<()> {
@@ -175,11 +175,11 @@ impl<W: Write> Output<W> {
     }
 
     fn list(&mut self, key: &[u8], list: ListRef<'_>) -> io::Result<()> {
-        let mut batches = Batches::new(b"RPUSH", key, list.len(), 1, list.coded_len());
+        let mut batches = Batches::new(b"RPUSH", key, list.len(), 1, list.encoded_len());
         list.each_node(|run| {
             run.iter().try_for_each(|element| {
                 batches.next(self)?;
-                self.bulk(element.text(&mut Default::default()))
+                self.bulk(element.to_bytes(&mut Default::default()))
             })
         })
     }
@@ -188,7 +188,7 @@ impl<W: Write> Output<W> {
         let mut batches = Batches::new(b"SADD", key, set.len(), 1, set.memory());
         set.iter().try_for_each(|member| {
             batches.next(self)?;
-            self.bulk(member.text(&mut Default::default()))
+            self.bulk(member.to_bytes(&mut Default::default()))
         })
     }
 
@@ -197,7 +197,7 @@ impl<W: Write> Output<W> {
         zset.iter().try_for_each(|(member, score)| {
             batches.next(self)?;
             self.score(score)?;
-            self.bulk(member.text(&mut Default::default()))
+            self.bulk(member.to_bytes(&mut Default::default()))
         })
     }
 
@@ -205,19 +205,19 @@ impl<W: Write> Output<W> {
         let mut batches = Batches::new(b"HMSET", key, hash.len(), 2, hash.memory());
         hash.iter().try_for_each(|(field, value)| {
             batches.next(self)?;
-            self.bulk(field.text(&mut Default::default()))?;
-            self.bulk(value.text(&mut Default::default()))
+            self.bulk(field.to_bytes(&mut Default::default()))?;
+            self.bulk(value.to_bytes(&mut Default::default()))
         })?;
-        if hash.first_deadline().is_none() {
+        if hash.first_expire().is_none() {
             return Ok(());
         }
-        hash.iter_with_deadlines().try_for_each(|(field, _, expire_at)| {
+        hash.iter_with_expires().try_for_each(|(field, _, expire_at)| {
             let Some(at) = expire_at else { return Ok(()) };
             self.head(6, b"HPEXPIREAT", key)?;
             self.int(at.0)?;
             self.bulk(b"FIELDS")?;
             self.bulk(b"1")?;
-            self.bulk(field.text(&mut Default::default()))
+            self.bulk(field.to_bytes(&mut Default::default()))
         })
     }
 
@@ -227,8 +227,8 @@ impl<W: Write> Output<W> {
             self.head(3 + 2 * entry.fields, b"XADD", key)?;
             self.id(entry.id)?;
             for (field, value) in entry.pairs() {
-                self.bulk(field.text(&mut Default::default()))?;
-                self.bulk(value.text(&mut Default::default()))?;
+                self.bulk(field.to_bytes(&mut Default::default()))?;
+                self.bulk(value.to_bytes(&mut Default::default()))?;
             }
         }
         if log.is_empty() {

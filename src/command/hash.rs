@@ -10,7 +10,7 @@
 use super::spec::*;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
-use crate::keyspace::{EntryRef, Keyspace, Typing, View, event};
+use crate::keyspace::{EntryRef, Keyspace, ValueGuard, View, event};
 use crate::resp::ReplyBuf;
 use crate::value::{Hash, HashRef, ValueRef};
 
@@ -49,7 +49,7 @@ fn read<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Result<Option<HashRef<
 
 /// Takes out those of `fields` whose time has passed, with the operation and the event that belong to it.
 fn drop_overdue<'f>(
-    hash: &mut Typing<'_, Hash>,
+    hash: &mut ValueGuard<'_, Hash>,
     key: &[u8],
     fields: impl Iterator<Item = &'f [u8]>,
     call: &mut Call<'_>,
@@ -60,7 +60,7 @@ fn drop_overdue<'f>(
     }
     let mut any = false;
     for field in fields {
-        if hash.remove_overdue(field, now) {
+        if hash.remove_if_expired(field, now) {
             call.fx.propagate_deletion(call.caller.db, &[b"HDEL", key, field]);
             call.fx.counts.expired_fields += 1;
             any = true;
@@ -70,7 +70,7 @@ fn drop_overdue<'f>(
         call.modified(key, event::FIELD_EXPIRED, 0);
         // Who repeats the removal of the last field has no key then, and no deadline of it.
         if hash.is_empty() {
-            hash.forget_deadline();
+            hash.clear_expire();
         }
     }
 }
@@ -80,7 +80,7 @@ fn drop_overdue<'f>(
 pub(super) fn settle_field(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &mut Call<'_>) {
     let now = Keyspace::field_clock(call);
     let is_overdue = match ks.inspect_in(call.db(), key, call).map(EntryRef::view) {
-        Some(View::Object(ValueRef::Hash(hash))) => hash.is_overdue(field, now),
+        Some(View::Object(ValueRef::Hash(hash))) => hash.is_expired(field, now),
         _ => false,
     };
     if is_overdue && let Ok(Some(mut hash)) = ks.write_typed::<Hash>(key, call) {

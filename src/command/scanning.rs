@@ -69,7 +69,7 @@ impl<'a> Filter<'a> {
     }
 
     pub fn matches_elem(&self, name: Elem<'_>) -> bool {
-        self.pattern.is_none() || self.matches(name.text(&mut Default::default()))
+        self.pattern.is_none() || self.matches(name.to_bytes(&mut Default::default()))
     }
 
     /// Repeats `step`, which visits one bucket, adds to the number of elements visited and returns the next cursor,

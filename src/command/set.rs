@@ -9,7 +9,7 @@
 use super::spec::*;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
-use crate::keyspace::{EntryRef, Expire, Keyspace, New, Taken, View, discard, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, RemovedValue, View, discard, event};
 use crate::resp::ReplyBuf;
 use crate::value::{Set, SetRef, Typed, ValueRef};
 
@@ -85,7 +85,7 @@ fn read_sets<'a>(
 fn store(ks: &mut Keyspace, call: &mut Call<'_>, target: &[u8], result: Set, stored: Event) {
     call.reply.len_of(result.len());
     if !result.is_empty() {
-        ks.set(target, New::Object(Box::new(result.into_value())), Expire::Clear, call);
+        ks.set(target, NewValue::Object(Box::new(result.into_value())), Expire::Clear, call);
         call.modified(target, stored, 1);
     } else if ks.delete(target, call) {
         call.modified(target, event::DEL, 1);
@@ -94,5 +94,5 @@ fn store(ks: &mut Keyspace, call: &mut Call<'_>, target: &[u8], result: Set, sto
 
 /// Frees a set that no key holds any more.
 fn drop_set(set: Set, call: &mut Call<'_>) {
-    discard(Taken::Object(Box::new(set.into_value())), true, call.fx);
+    discard(RemovedValue::Object(Box::new(set.into_value())), true, call.fx);
 }

@@ -7,11 +7,11 @@
 
 use std::ptr::NonNull;
 
-use super::blocks::{Blocks, Border, SMALL_MAX};
+use super::blocks::{Blocks, EvacuationBoundary, SMALL_MAX};
 use super::table::{Handle, Table};
 
 /// A collection that has shrunk below so many records gives its arena up: it has a page for each size.
-const FEW: usize = 512;
+const MIN_RECORDS: usize = 512;
 
 #[derive(Default)]
 pub struct Arena {
@@ -20,14 +20,14 @@ pub struct Arena {
     peak: usize,
     pass: Option<Pass>,
     /// Spare bytes that the last pass could do nothing about, as far as they have not been used since.
-    left: usize,
+    unreclaimed: usize,
 }
 
 /// Twice through the table: first pages are filled, then chunks are emptied.
 struct Pass {
     /// Of SCAN. `None`: the last bucket has been handed out.
     cursor: Option<u64>,
-    border: Border,
+    boundary: EvacuationBoundary,
     /// Bytes in use when it began.
     used: usize,
     /// Many records have come or gone since. Those that went have left room that has not had its chance, and those that
@@ -37,7 +37,7 @@ struct Pass {
 
 impl Pass {
     #[inline]
-    fn note_used(&mut self, used: usize) {
+    fn record_usage(&mut self, used: usize) {
         // The block more is the copy of one that moves.
         self.is_disturbed |= self.used.abs_diff(used) > self.used / 16 + SMALL_MAX;
     }
@@ -45,20 +45,20 @@ impl Pass {
 
 /// What all passes share.
 #[derive(Default)]
-pub struct Moves {
+pub struct DefragContext {
     /// The records of one bucket.
     pub bucket: Vec<Handle>,
     /// Records that were met, and of these those that moved.
-    pub met: u64,
+    pub scanned: u64,
     pub moved: u64,
 }
 
-impl Moves {
+impl DefragContext {
     /// Takes the bucket at this SCAN cursor, and returns the next cursor.
-    pub fn take_bucket(&mut self, table: &Table, cursor: u64) -> u64 {
+    pub fn load_bucket(&mut self, table: &Table, cursor: u64) -> u64 {
         self.bucket.clear();
         let next = table.scan(cursor, |handle| self.bucket.push(handle));
-        self.met += self.bucket.len() as u64;
+        self.scanned += self.bucket.len() as u64;
         next
     }
 }
@@ -66,9 +66,9 @@ impl Moves {
 /// What the owner is to do next.
 pub(super) enum Step {
     /// Take all records out, and drop the arena.
-    Leave,
-    /// Ask for better places for the records of [`Moves::bucket`].
-    Bucket,
+    DropArena,
+    /// Ask for better places for the records of [`DefragContext::bucket`].
+    RelocateBucket,
 }
 
 impl Arena {
@@ -83,9 +83,9 @@ impl Arena {
     #[inline]
     pub(super) unsafe fn free(&mut self, block: NonNull<u8>, size: usize) {
         self.peak = self.peak.max(self.blocks.used_bytes());
-        self.left = self.left.min(self.spare_bytes());
+        self.unreclaimed = self.unreclaimed.min(self.spare_bytes());
         if let Some(pass) = &mut self.pass {
-            pass.note_used(self.blocks.used_bytes());
+            pass.record_usage(self.blocks.used_bytes());
         }
         // SAFETY: handed on to the caller.
         unsafe { self.blocks.free(block, size) }
@@ -94,12 +94,14 @@ impl Arena {
     /// A copy of a block that stands badly; the caller frees the old one. `None`: it can stay.
     ///
     /// # Safety
-    /// As for [`Blocks::better_place`].
-    pub(super) unsafe fn better_copy(&mut self, block: NonNull<u8>, size: usize) -> Option<NonNull<u8>> {
-        let border = &mut self.pass.as_mut()?.border;
+    /// As for [`Blocks::alloc_for_relocation`].
+    pub(super) unsafe fn relocate(&mut self, block: NonNull<u8>, size: usize) -> Option<NonNull<u8>> {
+        let boundary = &mut self.pass.as_mut()?.boundary;
         // SAFETY: handed on to the caller; the new block is fresh and as large.
         unsafe {
-            self.blocks.better_place(block, size, border).inspect(|new| new.copy_from_nonoverlapping(block, size))
+            self.blocks
+                .alloc_for_relocation(block, size, boundary)
+                .inspect(|new| new.copy_from_nonoverlapping(block, size))
         }
     }
 
@@ -115,32 +117,32 @@ impl Arena {
     }
 
     /// `None`: less than this share of what is in use is spare, in hundredths, or nothing more can be done about it.
-    pub(super) fn next_step(&mut self, table: &Table, percent: usize, moves: &mut Moves) -> Option<Step> {
+    pub(super) fn next_step(&mut self, table: &Table, percent: usize, moves: &mut DefragContext) -> Option<Step> {
         let spare = self.spare_bytes();
-        if table.len() < FEW && spare > 0 {
-            moves.met += table.len() as u64;
+        if table.len() < MIN_RECORDS && spare > 0 {
+            moves.scanned += table.len() as u64;
             moves.moved += table.len() as u64;
-            return Some(Step::Leave);
+            return Some(Step::DropArena);
         }
         let used = self.blocks.used_bytes();
-        if self.pass.is_none() && spare > self.left + self.left / 4 && spare * 100 >= used * percent {
-            self.pass = Some(Pass { cursor: Some(0), border: Border::NONE, used, is_disturbed: false });
+        if self.pass.is_none() && spare > self.unreclaimed + self.unreclaimed / 4 && spare * 100 >= used * percent {
+            self.pass = Some(Pass { cursor: Some(0), boundary: EvacuationBoundary::NONE, used, is_disturbed: false });
         }
         let pass = self.pass.as_mut()?;
         let Some(cursor) = pass.cursor else {
-            pass.note_used(used);
-            self.left = if pass.is_disturbed { 0 } else { spare };
+            pass.record_usage(used);
+            self.unreclaimed = if pass.is_disturbed { 0 } else { spare };
             self.pass = None;
             return self.next_step(table, percent, moves);
         };
-        pass.cursor = match moves.take_bucket(table, cursor) {
-            0 if pass.border == Border::NONE => {
-                pass.border = self.blocks.border();
+        pass.cursor = match moves.load_bucket(table, cursor) {
+            0 if pass.boundary == EvacuationBoundary::NONE => {
+                pass.boundary = self.blocks.evacuation_boundary();
                 Some(0)
             }
             0 => None,
             next => Some(next),
         };
-        Some(Step::Bucket)
+        Some(Step::RelocateBucket)
     }
 }

@@ -34,7 +34,7 @@ mod compact;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
-pub use compact::Border;
+pub use compact::EvacuationBoundary;
 
 /// The largest block that comes from a page.
 pub const SMALL_MAX: usize = 512;
@@ -48,7 +48,7 @@ const ALIGN: usize = 8;
 /// Size classes are numbered by their size in units of 8 bytes; the first two do not exist.
 const CLASSES: usize = SMALL_MAX / 8 + 1;
 const SMALLEST_CLASS: usize = 2;
-const HEAD: usize = size_of::<Head>();
+const HEAD: usize = size_of::<PageHeader>();
 const _: () = assert!(HEAD == 32 && PAGE <= 1 << 16);
 
 /// See the module's header.
@@ -209,7 +209,7 @@ impl Blocks {
             self.set_room(number, false);
         }
         self.free_pages -= 1;
-        let head = Head {
+        let head = PageHeader {
             next: Page(base.cast()),
             prev: Page(base.cast()),
             chunk: number as u32,
@@ -312,7 +312,7 @@ impl Blocks {
 
     #[inline(never)]
     fn unlink(&mut self, class: usize, page: Page) {
-        let Head { next, prev, .. } = page.head();
+        let PageHeader { next, prev, .. } = page.head();
         if next == page {
             self.pages[class] = None;
             return;
@@ -434,7 +434,7 @@ fn linked_layout(size: usize) -> Layout {
 /// The first bytes of a page.
 #[derive(Clone, Copy)]
 #[repr(C)]
-struct Head {
+struct PageHeader {
     next: Page,
     prev: Page,
     chunk: u32,
@@ -453,7 +453,7 @@ struct Head {
 /// which writes the head at once, or of a block in it, and is not kept after `release_page`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(transparent)]
-struct Page(NonNull<Head>);
+struct Page(NonNull<PageHeader>);
 
 impl Page {
     /// # Safety
@@ -466,13 +466,13 @@ impl Page {
     }
 
     #[inline]
-    fn head(self) -> Head {
+    fn head(self) -> PageHeader {
         // SAFETY: see the type.
         unsafe { self.0.read() }
     }
 
     #[inline]
-    fn set_head(self, head: Head) {
+    fn set_head(self, head: PageHeader) {
         // SAFETY: see the type.
         unsafe { self.0.write(head) }
     }

@@ -28,7 +28,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
-use super::arena::{Arena, Moves, Step};
+use super::arena::{Arena, DefragContext, Step};
 use super::blocks::{Blocks, LargeBlocks, SMALL_MAX};
 use super::table::{self, Handle, Slot, Table, TableStats};
 use crate::base::bytes::is_same;
@@ -70,7 +70,7 @@ impl Dict {
     }
 
     /// An empty dict of the same kind and seed.
-    pub fn fresh(&self) -> Dict {
+    pub fn empty_like(&self) -> Dict {
         Dict::of_kind(self.seed, self.has_payloads)
     }
 
@@ -126,12 +126,12 @@ impl Dict {
     }
 
     /// The first key with this hash that `wanted` accepts: for indexes that remember hashes.
-    pub fn find_by_hash(&self, hash: u64, mut wanted: impl FnMut(&[u8], &[u8]) -> bool) -> Option<(&[u8], &[u8])> {
-        let mut is_it = |h| {
+    pub fn find_by_hash(&self, hash: u64, mut predicate: impl FnMut(&[u8], &[u8]) -> bool) -> Option<(&[u8], &[u8])> {
+        let mut is_match = |h| {
             let (key, payload) = self.record(h).parts(self.has_payloads);
-            self.hash(key) == hash && wanted(key, payload)
+            self.hash(key) == hash && predicate(key, payload)
         };
-        let slot = self.table.find(hash, &mut is_it)?;
+        let slot = self.table.find(hash, &mut is_match)?;
         Some(self.record(slot.handle()).parts(self.has_payloads))
     }
 
@@ -211,8 +211,8 @@ impl Dict {
     }
 
     /// Puts growing and shrinking off while a child process shares the memory.
-    pub fn hold_back_resize(&mut self, hold: bool) {
-        self.table.hold_back_resize(hold);
+    pub fn set_resize_paused(&mut self, paused: bool) {
+        self.table.set_resize_paused(paused);
     }
 
     /// Some due splits or merges after a time of holding back. `true`: there are more.
@@ -235,12 +235,12 @@ impl Dict {
     }
 
     /// A step towards giving that back, if it is this share of what is in use, in hundredths. `false`: there is none to do.
-    pub fn compact(&mut self, percent: usize, moves: &mut Moves) -> bool {
+    pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         let Some(arena) = &mut self.arena else { return false };
         match arena.next_step(&self.table, percent, moves) {
             None => return false,
-            Some(Step::Bucket) => {}
-            Some(Step::Leave) => {
+            Some(Step::RelocateBucket) => {}
+            Some(Step::DropArena) => {
                 self.leave_arena();
                 return true;
             }
@@ -250,7 +250,7 @@ impl Dict {
             let record = unsafe { Record::of(old) };
             let len = record.len(self.has_payloads);
             // SAFETY: with an arena every small block is of the arena; others stay where they are.
-            let Some(new) = (unsafe { arena.better_copy(record.at, len) }) else { continue };
+            let Some(new) = (unsafe { arena.relocate(record.at, len) }) else { continue };
             let slot = self.table.find(self.seed.hash(record.key()), |other| other == old);
             self.table.replace(slot.expect("the table has just shown it"), handle_of(new));
             // SAFETY: the table has forgotten it.
@@ -290,11 +290,11 @@ impl Dict {
     fn overwrite(&mut self, slot: Slot, key: &[u8], payload: &[u8]) {
         let at = pointer_of(slot.handle());
         let old_len = self.record(slot.handle()).len(true);
-        let key_len = counted_len(key);
-        if Blocks::class_size(old_len) == Blocks::class_size(key_len + counted_len(payload)) {
+        let key_len = prefixed_len(key);
+        if Blocks::class_size(old_len) == Blocks::class_size(key_len + prefixed_len(payload)) {
             // SAFETY: the record is ours and borrowed for writing; the new payload ends within the same block and,
             // being somebody else's borrowed bytes, does not overlap it.
-            unsafe { write_counted(at.add(key_len), payload) };
+            unsafe { write_prefixed(at.add(key_len), payload) };
             return;
         }
         let moved = self.add_record(key, payload);
@@ -305,7 +305,7 @@ impl Dict {
     /// A block with a new record in it.
     fn add_record(&mut self, key: &[u8], payload: &[u8]) -> NonNull<u8> {
         let payload = self.has_payloads.then_some(payload);
-        let len = counted_len(key) + payload.map_or(0, counted_len);
+        let len = prefixed_len(key) + payload.map_or(0, prefixed_len);
         let at = self.allocate(len);
         // SAFETY: a fresh block of this length overlaps nothing.
         unsafe { write_record(at, key, payload) };
@@ -404,7 +404,7 @@ impl Drop for Dict {
 
 impl Clone for Dict {
     fn clone(&self) -> Dict {
-        let mut copy = self.fresh();
+        let mut copy = self.empty_like();
         copy.reserve(self.len());
         self.iter().for_each(|(key, payload)| _ = copy.insert(key, payload));
         copy
@@ -508,19 +508,19 @@ fn pointer_of(handle: Handle) -> NonNull<u8> {
 
 /// Bytes of a length field and what it counts.
 #[inline]
-fn counted_len(bytes: &[u8]) -> usize {
+fn prefixed_len(bytes: &[u8]) -> usize {
     bytes.len() + if bytes.len() < LONG as usize { 1 } else { 5 }
 }
 
 /// # Safety
-/// `at` is writable for `counted_len` of each part and overlaps neither.
+/// `at` is writable for `prefixed_len` of each part and overlaps neither.
 #[inline]
 unsafe fn write_record(at: NonNull<u8>, key: &[u8], payload: Option<&[u8]>) {
     // SAFETY: the caller's promise.
     unsafe {
-        let end = write_counted(at, key);
+        let end = write_prefixed(at, key);
         if let Some(payload) = payload {
-            write_counted(end, payload);
+            write_prefixed(end, payload);
         }
     }
 }
@@ -528,9 +528,9 @@ unsafe fn write_record(at: NonNull<u8>, key: &[u8], payload: Option<&[u8]>) {
 /// Writes a length and the bytes; returns where they end.
 ///
 /// # Safety
-/// `at` is writable for `counted_len(bytes)` bytes, which do not overlap `bytes`.
+/// `at` is writable for `prefixed_len(bytes)` bytes, which do not overlap `bytes`.
 #[inline]
-unsafe fn write_counted(at: NonNull<u8>, bytes: &[u8]) -> NonNull<u8> {
+unsafe fn write_prefixed(at: NonNull<u8>, bytes: &[u8]) -> NonNull<u8> {
     // SAFETY: the caller's promise.
     unsafe {
         let mut end = if bytes.len() < LONG as usize {

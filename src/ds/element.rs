@@ -44,7 +44,7 @@ impl Pos {
 }
 
 /// Room for the text of any integer.
-pub type TextBuf = [u8; 24];
+pub type DigitBuf = [u8; 24];
 
 /// An element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,20 +56,20 @@ pub enum Elem<'a> {
 impl<'a> Elem<'a> {
     /// The element that stands for this text.
     #[inline(always)]
-    pub fn parse(text: &'a [u8]) -> Elem<'a> {
+    pub fn parse(string: &'a [u8]) -> Elem<'a> {
         // The longest integer has 20 characters, and none begins with anything but a digit or a minus.
-        match text.first() {
-            Some(b'0'..=b'9' | b'-') if text.len() <= num::MAX_DECIMAL_LEN => {
-                num::parse_i64(text).map_or(Elem::Str(text), Elem::Int)
+        match string.first() {
+            Some(b'0'..=b'9' | b'-') if string.len() <= num::MAX_DECIMAL_LEN => {
+                num::parse_i64(string).map_or(Elem::Str(string), Elem::Int)
             }
-            _ => Elem::Str(text),
+            _ => Elem::Str(string),
         }
     }
 
     /// As [`Elem::parse`] gives it: tables have integers as texts, and so may files.
     #[inline(always)]
     pub fn canonical(self) -> Elem<'a> {
-        if let Elem::Str(text) = self { Elem::parse(text) } else { self }
+        if let Elem::Str(string) = self { Elem::parse(string) } else { self }
     }
 
     /// The same for equal elements; not that of an integer's text.
@@ -77,21 +77,21 @@ impl<'a> Elem<'a> {
     pub fn hash(self, seed: &HashSeed) -> u64 {
         match self {
             Elem::Int(value) => seed.quick_hash(&value.to_le_bytes()),
-            Elem::Str(text) => seed.quick_hash(text),
+            Elem::Str(string) => seed.quick_hash(string),
         }
     }
 
     #[inline]
-    pub fn eq_bytes(self, text: &[u8]) -> bool {
+    pub fn eq_bytes(self, string: &[u8]) -> bool {
         match self {
-            Elem::Str(own) => own == text,
-            Elem::Int(own) => num::parse_i64(text) == Some(own),
+            Elem::Str(own) => own == string,
+            Elem::Int(own) => num::parse_i64(string) == Some(own),
         }
     }
 
     /// The element's text: its own bytes, or its digits in `buf`.
     #[inline]
-    pub fn text<'b>(self, buf: &'b mut TextBuf) -> &'b [u8]
+    pub fn to_bytes<'b>(self, buf: &'b mut DigitBuf) -> &'b [u8]
     where
         'a: 'b,
     {
@@ -106,7 +106,7 @@ impl<'a> Elem<'a> {
 
     /// Appends the element's text.
     #[inline]
-    pub fn write_text(self, out: &mut Vec<u8>) {
+    pub fn write_to(self, out: &mut Vec<u8>) {
         match self {
             Elem::Str(own) => out.extend_from_slice(own),
             Elem::Int(value) => num::write_i64(out, value),
@@ -115,13 +115,13 @@ impl<'a> Elem<'a> {
 
     pub fn to_vec(self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.write_text(&mut out);
+        self.write_to(&mut out);
         out
     }
 
     /// How long the text is.
     #[inline]
-    pub fn text_len(self) -> usize {
+    pub fn str_len(self) -> usize {
         match self {
             Elem::Str(own) => own.len(),
             Elem::Int(value) => num::digits10_i64(value),
@@ -141,20 +141,20 @@ impl<'a> Elem<'a> {
 /// A text that elements are compared with: read as an integer once, not once per element.
 #[derive(Clone, Copy)]
 pub struct Needle<'a> {
-    text: &'a [u8],
+    string: &'a [u8],
     int: Option<i64>,
 }
 
 impl<'a> Needle<'a> {
     #[inline]
-    pub fn new(text: &'a [u8]) -> Needle<'a> {
-        Needle { text, int: Elem::parse(text).as_int() }
+    pub fn new(string: &'a [u8]) -> Needle<'a> {
+        Needle { string, int: Elem::parse(string).as_int() }
     }
 
     #[inline]
-    pub fn is(&self, elem: Elem<'_>) -> bool {
+    pub fn matches(&self, elem: Elem<'_>) -> bool {
         match elem {
-            Elem::Str(own) => own.len() == self.text.len() && own.last() == self.text.last() && own == self.text,
+            Elem::Str(own) => own.len() == self.string.len() && own.last() == self.string.last() && own == self.string,
             Elem::Int(own) => self.int == Some(own),
         }
     }
@@ -173,18 +173,18 @@ pub(super) type Head = [u8; 9];
 #[inline]
 pub(super) fn head(elem: Elem<'_>, head: &mut Head) -> usize {
     match elem {
-        Elem::Str(text) if text.len() < SHORT => {
-            head[0] = 0x80 | text.len() as u8;
+        Elem::Str(string) if string.len() < SHORT => {
+            head[0] = 0x80 | string.len() as u8;
             1
         }
-        Elem::Str(text) if text.len() < MIDDLE => {
-            head[0] = 0xe0 | (text.len() >> 8) as u8;
-            head[1] = text.len() as u8;
+        Elem::Str(string) if string.len() < MIDDLE => {
+            head[0] = 0xe0 | (string.len() >> 8) as u8;
+            head[1] = string.len() as u8;
             2
         }
-        Elem::Str(text) => {
+        Elem::Str(string) => {
             head[0] = 0xf0;
-            head[1..LONG_HEAD].copy_from_slice(&(text.len() as u32).to_le_bytes());
+            head[1..LONG_HEAD].copy_from_slice(&(string.len() as u32).to_le_bytes());
             LONG_HEAD
         }
         Elem::Int(value) => int_head(value, head),
@@ -218,7 +218,7 @@ fn int_head(value: i64, head: &mut Head) -> usize {
 #[inline]
 pub(super) fn short(elem: Elem<'_>) -> Option<(u8, &[u8])> {
     match elem {
-        Elem::Str(text) if text.len() < SHORT => Some((0x80 | text.len() as u8, text)),
+        Elem::Str(string) if string.len() < SHORT => Some((0x80 | string.len() as u8, string)),
         Elem::Int(value @ 0..=127) => Some((value as u8, &[])),
         _ => None,
     }
@@ -228,9 +228,9 @@ pub(super) fn short(elem: Elem<'_>) -> Option<(u8, &[u8])> {
 #[inline]
 pub fn encoded_len(elem: Elem<'_>) -> usize {
     match elem {
-        Elem::Str(text) if text.len() < SHORT => 1 + text.len(),
-        Elem::Str(text) if text.len() < MIDDLE => 2 + text.len(),
-        Elem::Str(text) => LONG_HEAD + text.len(),
+        Elem::Str(string) if string.len() < SHORT => 1 + string.len(),
+        Elem::Str(string) if string.len() < MIDDLE => 2 + string.len(),
+        Elem::Str(string) => LONG_HEAD + string.len(),
         Elem::Int(value) => int_head(value, &mut [0; 9]),
     }
 }
@@ -238,8 +238,8 @@ pub fn encoded_len(elem: Elem<'_>) -> usize {
 /// Appends an element.
 #[inline(always)]
 pub fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
-    if let Some((head, text)) = short(elem) {
-        return copy::append_short(out, head, text);
+    if let Some((head, string)) = short(elem) {
+        return copy::append_short(out, head, string);
     }
     encode_long(out, elem);
 }
@@ -255,8 +255,8 @@ fn encode_long(out: &mut Vec<u8>, elem: Elem<'_>) {
     } else {
         out.extend_from_slice(&buf[..len]);
     }
-    if let Elem::Str(text) = elem {
-        copy::append(out, text);
+    if let Elem::Str(string) = elem {
+        copy::append(out, string);
     }
 }
 
@@ -270,8 +270,8 @@ pub fn decode(bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
             Some((Elem::Str(bytes.get(1..end)?), end))
         }
         head @ 0xe0..=0xf0 => {
-            let text = long_text(head, bytes)?;
-            Some((Elem::Str(text), text.len() + if head == 0xf0 { LONG_HEAD } else { 2 }))
+            let string = long_string(head, bytes)?;
+            Some((Elem::Str(string), string.len() + if head == 0xf0 { LONG_HEAD } else { 2 }))
         }
         head => wide_int(head, bytes).map(|(value, len)| (Elem::Int(value), len.get())),
     }
@@ -279,7 +279,7 @@ pub fn decode(bytes: &[u8]) -> Option<(Elem<'_>, usize)> {
 
 // What these two give fits two registers. A whole element would come through memory, and take the common ones along.
 #[inline(never)]
-fn long_text(head: u8, bytes: &[u8]) -> Option<&[u8]> {
+fn long_string(head: u8, bytes: &[u8]) -> Option<&[u8]> {
     if head == 0xf0 {
         let (len, rest) = bytes[1..].split_first_chunk()?;
         return rest.get(..u32::from_le_bytes(*len) as usize);
@@ -340,7 +340,7 @@ fn skip_long(head: u8, bytes: &[u8]) -> usize {
 /// How many bytes the element takes that `bytes` begin with, if it is seen at a glance that it lies within them, one more
 /// byte behind it, and is coded as [`encode`] would code what [`Elem::parse`] makes of its text.
 #[inline(always)]
-pub(super) fn plain_len(bytes: &[u8; 32]) -> Option<usize> {
+pub(super) fn canonical_len(bytes: &[u8; 32]) -> Option<usize> {
     let word = i64::from_le_bytes(*bytes.first_chunk().expect("eight of them"));
     // The integer of so many bits behind the head, if fewer would not do.
     let needs = |bits: u32, fewer: u32| !matches!(word << (56 - bits) >> (64 - bits) >> (fewer - 1), 0 | -1);
@@ -380,7 +380,7 @@ mod tests {
 
     /// Codings as 7.0.15 writes them (from DUMP of lists of one element, back length cut off).
     #[test]
-    fn codings_are_those_of_the_reference() {
+    fn element_encodings_match_redis() {
         let long = [b'x'; 64];
         let cases: &[(&[u8], &[u8])] = &[
             (b"", b"\x80"),
@@ -401,10 +401,10 @@ mod tests {
             (b"-0", b"\x82-0"),
             (b"9223372036854775808", b"\x939223372036854775808"),
         ];
-        for (text, coded) in cases {
+        for (string, encoded) in cases {
             let mut out = Vec::new();
-            encode(&mut out, Elem::parse(text));
-            assert_eq!(out, *coded, "{}", text.escape_ascii());
+            encode(&mut out, Elem::parse(string));
+            assert_eq!(out, *encoded, "{}", string.escape_ascii());
         }
         let mut out = Vec::new();
         encode(&mut out, Elem::parse(&long));
@@ -415,32 +415,32 @@ mod tests {
     }
 
     #[test]
-    fn every_text_comes_back() {
+    fn element_encoding_round_trips() {
         let mut rng = Rng::new(5);
-        let mut texts: Vec<Vec<u8>> = [0, 1, 62, 63, 64, 65, 4095, 4096, 70_000].map(|n| vec![b'7'; n]).into();
+        let mut strings: Vec<Vec<u8>> = [0, 1, 62, 63, 64, 65, 4095, 4096, 70_000].map(|n| vec![b'7'; n]).into();
         for shift in 0..64 {
             for delta in [-1i64, 0, 1] {
                 let value = (1i64 << shift).wrapping_add(delta);
-                texts.extend([value.to_string().into_bytes(), value.wrapping_neg().to_string().into_bytes()]);
+                strings.extend([value.to_string().into_bytes(), value.wrapping_neg().to_string().into_bytes()]);
             }
         }
         for _ in 0..500 {
-            let mut text = vec![0; rng.index(90)];
-            rng.fill(&mut text);
-            texts.push(text);
+            let mut string = vec![0; rng.index(90)];
+            rng.fill(&mut string);
+            strings.push(string);
         }
-        for text in texts {
-            let elem = Elem::parse(&text);
+        for string in strings {
+            let elem = Elem::parse(&string);
             let mut out = Vec::new();
             encode(&mut out, elem);
             assert_eq!((out.len(), out.len()), (encoded_len(elem), skip(&out)));
             out.push(0xff);
             let (back, len) = decode(&out).unwrap();
             assert_eq!((back, len), (elem, out.len() - 1));
-            assert_eq!(back.text(&mut [0; 24]), text);
-            assert_eq!((back.to_vec(), back.text_len()), (text.clone(), text.len()));
-            assert!(back.eq_bytes(&text) && Needle::new(&text).is(back));
-            assert!(!back.eq_bytes(b"other") && !Needle::new(b"other").is(back));
+            assert_eq!(back.to_bytes(&mut [0; 24]), string);
+            assert_eq!((back.to_vec(), back.str_len()), (string.clone(), string.len()));
+            assert!(back.eq_bytes(&string) && Needle::new(&string).matches(back));
+            assert!(!back.eq_bytes(b"other") && !Needle::new(b"other").matches(back));
             // Cut short anywhere, it is refused.
             for cut in [0, len / 2, len - 1] {
                 assert_eq!(decode(&out[..cut]), None, "{cut} of {len}");
@@ -449,14 +449,14 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_decode_to_what_they_hold_or_to_nothing() {
+    fn decode_of_random_bytes_is_consistent_or_fails() {
         let mut rng = Rng::new(6);
         for _ in 0..50_000 {
             let mut bytes = vec![0; rng.index(14)];
             rng.fill(&mut bytes);
             let mut padded = [0; 32];
             padded[..bytes.len()].copy_from_slice(&bytes);
-            if let Some(len) = plain_len(&padded) {
+            if let Some(len) = canonical_len(&padded) {
                 let mut again = Vec::new();
                 encode(&mut again, decode(&padded[..31]).unwrap().0.canonical());
                 assert_eq!(again, padded[..len]);
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_made_and_taken() {
+    fn make_room_grows_and_shrinks_a_range() {
         let mut bytes = b"abcdef".to_vec();
         make_room(&mut bytes, 2, 1, 3);
         assert_eq!((&bytes[..2], &bytes[5..]), (&b"ab"[..], &b"def"[..]));

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn random_changes_agree_with_a_tree() {
+    fn intset_matches_btree_set_model() {
         let mut rng = Rng::new(3);
         for _ in 0..60 {
             let (mut set, mut model) = (Intset::new(), BTreeSet::new());
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_width_is_that_of_the_widest_value() {
+    fn intset_width_follows_the_widest_value() {
         let mut set = Intset::new();
         for (value, width, len) in
             [(5, 2, 3), (-32_768, 2, 5), (32_768, 4, 13), (i64::MIN, 8, 33), (0, 8, 41), (1 << 40, 8, 49)]
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_bytes_are_refused() {
+    fn intset_validation_rejects_malformed_bytes() {
         for bytes in [&b""[..], b"\x03", b"\x02\0", b"\x02\x01\0\x01\0", b"\x02\x02\0\x01\0", b"\x04\0\0", b"\0"] {
             assert!(!Intset::validate(bytes), "{}", bytes.escape_ascii());
         }

@@ -19,7 +19,7 @@ pub use reader::Reader;
 pub use writer::Writer;
 
 use super::element::{self, Elem, Needle, Pos, make_room};
-use super::pack::{MANY, fill};
+use super::pack::{COUNT_UNKNOWN, fill};
 use super::quicklist::PackRun;
 
 const HEADER: usize = 6;
@@ -42,7 +42,7 @@ impl Default for Listpack {
 ///
 /// The greatest number of most widths already takes the next width, as in Redis 7.0. See [`AMBIGUOUS_LENGTHS`].
 #[inline]
-fn back_width(len: usize) -> usize {
+fn backlen_width(len: usize) -> usize {
     match len {
         0..=127 => 1,
         128..16_383 => 2,
@@ -68,21 +68,21 @@ pub fn has_ambiguous_element(mut run: &[u8]) -> bool {
     false
 }
 
-/// The most that [`back_width`] says.
-pub const MAX_BACK_WIDTH: usize = 5;
+/// The most that [`backlen_width`] says.
+pub const MAX_BACKLEN_WIDTH: usize = 5;
 
 /// Elements up to this length are copied with a few bytes of what is behind them.
 const SHORT_COPY: usize = 32;
 
 #[inline]
-fn write_back(room: &mut [u8], len: usize) {
-    let width = back_width(len);
+fn write_backlen(dst: &mut [u8], len: usize) {
+    let width = backlen_width(len);
     if width == 1 {
-        room[0] = len as u8;
+        dst[0] = len as u8;
         return;
     }
     let mut rest = len;
-    for (i, byte) in room[..width].iter_mut().enumerate().rev() {
+    for (i, byte) in dst[..width].iter_mut().enumerate().rev() {
         *byte = rest as u8 & 0x7f | if i > 0 { 0x80 } else { 0 };
         rest >>= 7;
     }
@@ -92,22 +92,22 @@ fn write_back(room: &mut [u8], len: usize) {
 #[inline]
 pub fn element_len(elem: Elem<'_>) -> usize {
     let len = element::encoded_len(elem);
-    len + back_width(len)
+    len + backlen_width(len)
 }
 
 /// How many bytes the element takes that `bytes` begin with.
 #[inline]
 fn skip(bytes: &[u8]) -> usize {
     let len = element::skip(bytes);
-    len + back_width(len)
+    len + backlen_width(len)
 }
 
 /// An element and its length behind it, over the bytes that `room` begins with.
 #[inline]
-fn fill_with_back(room: &mut [u8], elem: Elem<'_>) {
+fn fill_with_backlen(dst: &mut [u8], elem: Elem<'_>) {
     let len = element::encoded_len(elem);
-    fill(room, elem);
-    write_back(&mut room[len..], len);
+    fill(dst, elem);
+    write_backlen(&mut dst[len..], len);
 }
 
 impl Listpack {
@@ -169,8 +169,8 @@ impl Listpack {
 
     /// Appends the element that stands for this text.
     #[inline]
-    pub fn push(&mut self, text: &[u8]) {
-        self.push_elem(Elem::parse(text));
+    pub fn push(&mut self, string: &[u8]) {
+        self.push_elem(Elem::parse(string));
     }
 
     #[inline]
@@ -183,44 +183,44 @@ impl Listpack {
             self.bytes.extend_from_slice(&[len as u8, END]);
         } else {
             let end = self.bytes.len();
-            let width = back_width(len);
+            let width = backlen_width(len);
             self.bytes.resize(end + width + 1, END);
-            write_back(&mut self.bytes[end..], len);
+            write_backlen(&mut self.bytes[end..], len);
         }
-        self.settle(1);
+        self.update_header(1);
     }
 
     /// Puts an element in front of all others.
     #[inline]
-    pub fn push_front(&mut self, text: &[u8]) {
-        self.insert_elem(Pos::at(HEADER), Elem::parse(text));
+    pub fn push_front(&mut self, string: &[u8]) {
+        self.insert_elem(Pos::at(HEADER), Elem::parse(string));
     }
 
     /// Puts an element in front of the one at `at`, or at the end.
     #[inline]
-    pub fn insert(&mut self, at: Pos, text: &[u8]) {
-        self.insert_elem(at, Elem::parse(text));
+    pub fn insert(&mut self, at: Pos, string: &[u8]) {
+        self.insert_elem(at, Elem::parse(string));
     }
 
     #[inline]
     pub fn insert_elem(&mut self, at: Pos, elem: Elem<'_>) {
         let at = at.offset();
         make_room(&mut self.bytes, at, 0, element_len(elem));
-        fill_with_back(&mut self.bytes[at..], elem);
-        self.settle(1);
+        fill_with_backlen(&mut self.bytes[at..], elem);
+        self.update_header(1);
     }
 
     /// Puts another element in the place of the one at `at`.
-    pub fn replace(&mut self, at: Pos, text: &[u8]) {
-        self.replace_elem(at, Elem::parse(text));
+    pub fn replace(&mut self, at: Pos, string: &[u8]) {
+        self.replace_elem(at, Elem::parse(string));
     }
 
     pub fn replace_elem(&mut self, at: Pos, elem: Elem<'_>) {
         let at = at.offset();
         let old = skip(&self.bytes[at..]);
         make_room(&mut self.bytes, at, old, element_len(elem));
-        fill_with_back(&mut self.bytes[at..], elem);
-        self.settle(0);
+        fill_with_backlen(&mut self.bytes[at..], elem);
+        self.update_header(0);
     }
 
     /// Removes the element at `at` and those behind it, `elements` in all or as many as there are.
@@ -231,7 +231,7 @@ impl Listpack {
             removed += 1;
         }
         make_room(&mut self.bytes, start, end - start, 0);
-        self.settle_removed(removed);
+        self.update_header_after_removal(removed);
     }
 
     /// Removes the element at `at` and all behind it. `kept` says how many are left.
@@ -239,7 +239,7 @@ impl Listpack {
         self.bytes.truncate(at.offset());
         self.bytes.push(END);
         self.set_count(kept);
-        self.settle(0);
+        self.update_header(0);
     }
 
     /// Takes the first element off and shows it to `take` before it goes.
@@ -249,7 +249,7 @@ impl Listpack {
         let taken = take(self.as_ref().get(first));
         let len = skip(&self.bytes[HEADER..]);
         make_room(&mut self.bytes, HEADER, len, 0);
-        self.settle_removed(1);
+        self.update_header_after_removal(1);
         Some(taken)
     }
 
@@ -260,7 +260,7 @@ impl Listpack {
         let taken = take(self.as_ref().get(last));
         self.bytes.truncate(last.offset());
         self.bytes.push(END);
-        self.settle_removed(1);
+        self.update_header_after_removal(1);
         Some(taken)
     }
 
@@ -269,49 +269,49 @@ impl Listpack {
         let more = other.len();
         self.bytes.pop();
         self.bytes.extend_from_slice(&other.bytes[HEADER..]);
-        self.settle(more);
+        self.update_header(more);
     }
 
     /// Appends elements of a pack or of a list.
     pub fn append_run(&mut self, elements: PackRun<'_>) {
-        let run = elements.coded();
-        self.append_with(run.len() + elements.count * MAX_BACK_WIDTH, |writer| _ = writer.run(run));
+        let run = elements.encoded();
+        self.append_with(run.len() + elements.count * MAX_BACKLEN_WIDTH, |writer| _ = writer.run(run));
     }
 
     /// Appends what `write` writes, which takes `room` bytes at most.
     #[inline(always)]
-    pub fn append_with(&mut self, room: usize, write: impl FnOnce(&mut Writer<'_>)) {
+    pub fn append_with(&mut self, max_bytes: usize, write: impl FnOnce(&mut Writer<'_>)) {
         let start = self.bytes.len() - 1;
-        self.bytes.resize(start + room + SHORT_COPY, 0);
+        self.bytes.resize(start + max_bytes + SHORT_COPY, 0);
         let mut writer = Writer::new(&mut self.bytes[start..]);
         write(&mut writer);
         let (len, count) = writer.written();
         self.bytes.truncate(start + len);
         self.bytes.push(END);
-        self.settle(count);
+        self.update_header(count);
     }
 
     /// Writes the size, and a count greater by `more`.
     #[inline]
-    fn settle(&mut self, more: usize) {
+    fn update_header(&mut self, more: usize) {
         let size = self.bytes.len() as u32;
         self.bytes[..4].copy_from_slice(&size.to_le_bytes());
         if more > 0 {
-            self.set_count(self.as_ref().stated() + more);
+            self.set_count(self.as_ref().header_count() + more);
         }
     }
 
     #[inline]
-    fn settle_removed(&mut self, removed: usize) {
-        let stated = self.as_ref().stated();
-        let left = if stated < MANY { stated - removed } else { self.as_ref().counted() };
+    fn update_header_after_removal(&mut self, removed: usize) {
+        let stated = self.as_ref().header_count();
+        let left = if stated < COUNT_UNKNOWN { stated - removed } else { self.as_ref().count_by_scan() };
         self.set_count(left);
-        self.settle(0);
+        self.update_header(0);
     }
 
     #[inline]
     fn set_count(&mut self, count: usize) {
-        self.bytes[4..HEADER].copy_from_slice(&(count.min(MANY) as u16).to_le_bytes());
+        self.bytes[4..HEADER].copy_from_slice(&(count.min(COUNT_UNKNOWN) as u16).to_le_bytes());
     }
 
     /// Whether these bytes are a listpack from end to end: nothing in them is believed.
@@ -362,8 +362,8 @@ impl<'a> ListpackRef<'a> {
     /// How many elements there are.
     #[inline]
     pub fn len(self) -> usize {
-        let stated = self.stated();
-        if stated < MANY { stated } else { self.counted() }
+        let stated = self.header_count();
+        if stated < COUNT_UNKNOWN { stated } else { self.count_by_scan() }
     }
 
     #[inline]
@@ -372,11 +372,11 @@ impl<'a> ListpackRef<'a> {
     }
 
     #[inline]
-    fn stated(self) -> usize {
+    fn header_count(self) -> usize {
         usize::from(u16::from_le_bytes([self.bytes[4], self.bytes[5]]))
     }
 
-    fn counted(self) -> usize {
+    fn count_by_scan(self) -> usize {
         let (mut at, mut count) = (HEADER, 0);
         while self.bytes[at] != END {
             at += skip(&self.bytes[at..]);
@@ -444,8 +444,8 @@ impl<'a> ListpackRef<'a> {
 
     /// Where the element with so many in front of it is: reached from the end that is nearer.
     pub fn nth(self, index: usize) -> Option<Pos> {
-        let stated = self.stated();
-        if stated < MANY && index > stated / 2 {
+        let stated = self.header_count();
+        if stated < COUNT_UNKNOWN && index > stated / 2 {
             return if index < stated { self.nth_back(stated - 1 - index) } else { None };
         }
         let mut at = HEADER;
@@ -469,20 +469,20 @@ impl<'a> ListpackRef<'a> {
 
     /// The first of the elements number 0, `step`, 2 `step`, … that has this text.
     #[inline]
-    pub fn find(self, text: &[u8], step: usize) -> Option<Pos> {
-        self.find_from(Pos::at(HEADER), text, step)
+    pub fn find(self, string: &[u8], step: usize) -> Option<Pos> {
+        self.find_from(Pos::at(HEADER), string, step)
     }
 
     /// [`ListpackRef::find`], the element at `from` being number 0.
-    pub fn find_from(self, from: Pos, text: &[u8], step: usize) -> Option<Pos> {
-        let needle = Needle::new(text);
+    pub fn find_from(self, from: Pos, string: &[u8], step: usize) -> Option<Pos> {
+        let needle = Needle::new(string);
         let mut at = from.offset();
         while self.bytes[at] != END {
             let (elem, len) = element::decode(&self.bytes[at..]).expect("elements follow each other to the end");
-            if needle.is(elem) {
+            if needle.matches(elem) {
                 return Some(Pos::at(at));
             }
-            at += len + back_width(len);
+            at += len + backlen_width(len);
             for _ in 1..step {
                 if self.bytes[at] != END {
                     at += skip(&self.bytes[at..]);
@@ -529,7 +529,7 @@ impl<'a> Iterator for Iter<'a> {
         }
         let (elem, len) = element::decode(&self.bytes[self.at..]).expect("elements follow each other to the end");
         let pos = Pos::at(self.at);
-        self.at += len + back_width(len);
+        self.at += len + backlen_width(len);
         Some((pos, elem))
     }
 }

@@ -17,6 +17,6 @@ pub mod intset;
 pub mod listpack;
 pub mod pack;
 pub mod quicklist;
-pub mod ranked;
 pub mod table;
 pub mod wheel;
+pub mod zset_tree;

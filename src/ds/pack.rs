@@ -2,7 +2,7 @@
 //!
 //! *Duty:* the form of small hashes (field, value, …), lists, sets (members) and sorted sets (member, score, …):
 //! smaller than a listpack, as nobody walks it backwards. *Does not know:* what its elements mean, or where its bytes
-//! lie: [`PackRef`] reads them wherever they are. *Invariants:* a count, then elements as [`element::encode`] codes
+//! lie: [`ForwardListpackRef`] reads them wherever they are. *Invariants:* a count, then elements as [`element::encode`] codes
 //! them, so that a text is found by its coding, and nothing behind them. Who has bytes of unknown origin asks
 //! [`Pack::validate`] first; on other bytes the methods may panic, but they read no others. *Counterpart in C Redis:*
 //! `listpack.c` under small hashes, sets and sorted sets.
@@ -18,51 +18,51 @@ pub use index::Index;
 use super::element::{self, Elem, Head, Pos, make_room};
 use crate::base::copy;
 
-pub(super) const MANY: usize = 0xffff;
+pub(super) const COUNT_UNKNOWN: usize = 0xffff;
 pub(super) const HEADER: usize = 2;
 const EMPTY: [u8; HEADER] = [0; HEADER];
 
 /// Elements in bytes of their own.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pack {
+pub struct ForwardListpack {
     bytes: Vec<u8>,
 }
 
-impl Default for Pack {
-    fn default() -> Pack {
-        Pack::new()
+impl Default for ForwardListpack {
+    fn default() -> ForwardListpack {
+        ForwardListpack::new()
     }
 }
 
-impl Pack {
-    pub fn new() -> Pack {
-        Pack { bytes: EMPTY.to_vec() }
+impl ForwardListpack {
+    pub fn new() -> ForwardListpack {
+        ForwardListpack { bytes: EMPTY.to_vec() }
     }
 
     /// Room for so many bytes of elements.
-    pub fn with_capacity(bytes: usize) -> Pack {
+    pub fn with_capacity(bytes: usize) -> ForwardListpack {
         let mut own = Vec::with_capacity(HEADER + bytes);
         own.extend_from_slice(&EMPTY);
-        Pack { bytes: own }
+        ForwardListpack { bytes: own }
     }
 
     /// Bytes that [`Pack::into_bytes`] gave or [`Pack::validate`] accepts.
-    pub fn from_bytes(bytes: Vec<u8>) -> Pack {
-        debug_assert!(Pack::validate(&bytes));
-        Pack { bytes }
+    pub fn from_bytes(bytes: Vec<u8>) -> ForwardListpack {
+        debug_assert!(ForwardListpack::validate(&bytes));
+        ForwardListpack { bytes }
     }
 
     /// Elements as they are coded, `count` of them.
-    pub(super) fn from_run(run: &[u8], count: usize) -> Pack {
-        let mut pack = Pack::with_capacity(run.len());
+    pub(super) fn from_run(run: &[u8], count: usize) -> ForwardListpack {
+        let mut pack = ForwardListpack::with_capacity(run.len());
         pack.bytes.extend_from_slice(run);
         pack.set_count(count);
         pack
     }
 
     /// Room for the count, and behind it so many elements as they are coded.
-    pub(super) fn with_count(bytes: Vec<u8>, count: usize) -> Pack {
-        let mut pack = Pack { bytes };
+    pub(super) fn with_count(bytes: Vec<u8>, count: usize) -> ForwardListpack {
+        let mut pack = ForwardListpack { bytes };
         pack.set_count(count);
         pack
     }
@@ -77,8 +77,8 @@ impl Pack {
     }
 
     #[inline]
-    pub fn as_ref(&self) -> PackRef<'_> {
-        PackRef { bytes: &self.bytes }
+    pub fn as_ref(&self) -> ForwardListpackRef<'_> {
+        ForwardListpackRef { bytes: &self.bytes }
     }
 
     #[inline]
@@ -103,31 +103,31 @@ impl Pack {
 
     /// Appends the element that stands for this text.
     #[inline]
-    pub fn push(&mut self, text: &[u8]) {
-        self.push_elem(Elem::parse(text));
+    pub fn push(&mut self, string: &[u8]) {
+        self.push_elem(Elem::parse(string));
     }
 
     #[inline(always)]
     pub fn push_elem(&mut self, elem: Elem<'_>) {
         element::encode(&mut self.bytes, elem);
-        self.count_up(1);
+        self.add_to_count(1);
     }
 
     #[inline(always)]
     pub fn push_pair(&mut self, [first, second]: [Elem<'_>; 2]) {
         element::encode(&mut self.bytes, first);
         element::encode(&mut self.bytes, second);
-        self.count_up(2);
+        self.add_to_count(2);
     }
 
     /// Puts an element in front of the one at `at`, or at the end.
-    pub fn insert(&mut self, at: Pos, text: &[u8]) {
-        self.insert_elem(at, Elem::parse(text));
+    pub fn insert(&mut self, at: Pos, string: &[u8]) {
+        self.insert_elem(at, Elem::parse(string));
     }
 
     pub fn insert_elem(&mut self, at: Pos, elem: Elem<'_>) {
         self.write(at.offset(), 0, elem);
-        self.count_up(1);
+        self.add_to_count(1);
     }
 
     /// Puts two elements (a field and its value, a member and its score) in front of the one at `at`, moving what is
@@ -138,12 +138,12 @@ impl Pack {
         make_room(&mut self.bytes, offset, 0, lens[0] + lens[1]);
         fill(&mut self.bytes[offset..], pair[0]);
         fill(&mut self.bytes[offset + lens[0]..], pair[1]);
-        self.count_up(2);
+        self.add_to_count(2);
     }
 
     /// Puts another element in the place of the one at `at`.
-    pub fn replace(&mut self, at: Pos, text: &[u8]) {
-        self.replace_elem(at, Elem::parse(text));
+    pub fn replace(&mut self, at: Pos, string: &[u8]) {
+        self.replace_elem(at, Elem::parse(string));
     }
 
     pub fn replace_elem(&mut self, at: Pos, elem: Elem<'_>) {
@@ -159,8 +159,8 @@ impl Pack {
             removed += 1;
         }
         make_room(&mut self.bytes, start, end - start, 0);
-        let stated = self.as_ref().stated();
-        let left = if stated < MANY { stated - removed } else { self.as_ref().counted() };
+        let stated = self.as_ref().header_count();
+        let left = if stated < COUNT_UNKNOWN { stated - removed } else { self.as_ref().count_by_scan() };
         self.set_count(left);
     }
 
@@ -170,13 +170,13 @@ impl Pack {
     }
 
     #[inline]
-    fn count_up(&mut self, more: usize) {
-        self.set_count(self.as_ref().stated() + more);
+    fn add_to_count(&mut self, more: usize) {
+        self.set_count(self.as_ref().header_count() + more);
     }
 
     #[inline]
     fn set_count(&mut self, count: usize) {
-        self.bytes[..HEADER].copy_from_slice(&(count.min(MANY) as u16).to_le_bytes());
+        self.bytes[..HEADER].copy_from_slice(&(count.min(COUNT_UNKNOWN) as u16).to_le_bytes());
     }
 
     /// Whether these bytes are a pack from end to end.
@@ -192,24 +192,24 @@ impl Pack {
             count += 1;
         }
         let stated = usize::from(u16::from_le_bytes(*header));
-        stated == count || stated == MANY && count > MANY
+        stated == count || stated == COUNT_UNKNOWN && count > COUNT_UNKNOWN
     }
 }
 
 /// Writes an element over the bytes that `room` begins with.
 #[inline]
-pub(super) fn fill(room: &mut [u8], elem: Elem<'_>) {
-    if let Some((head, text)) = element::short(elem) {
-        room[0] = head;
-        return room[1..=text.len()].copy_from_slice(text);
+pub(super) fn fill(dst: &mut [u8], elem: Elem<'_>) {
+    if let Some((head, string)) = element::short(elem) {
+        dst[0] = head;
+        return dst[1..=string.len()].copy_from_slice(string);
     }
     let mut buf: Head = [0; 9];
     let head = element::head(elem, &mut buf);
-    room[..head].copy_from_slice(&buf[..head]);
-    if let Elem::Str(text) = elem {
+    dst[..head].copy_from_slice(&buf[..head]);
+    if let Elem::Str(string) = elem {
         let mut at = head;
-        for piece in copy::pieces(text, room[head..].as_ptr()) {
-            room[at..at + piece.len()].copy_from_slice(piece);
+        for piece in copy::pieces(string, dst[head..].as_ptr()) {
+            dst[at..at + piece.len()].copy_from_slice(piece);
             at += piece.len();
         }
     }
@@ -217,15 +217,15 @@ pub(super) fn fill(room: &mut [u8], elem: Elem<'_>) {
 
 /// The bytes of a [`Pack`], wherever they lie.
 #[derive(Clone, Copy, Debug)]
-pub struct PackRef<'a> {
+pub struct ForwardListpackRef<'a> {
     bytes: &'a [u8],
 }
 
-impl<'a> PackRef<'a> {
+impl<'a> ForwardListpackRef<'a> {
     /// Bytes that [`Pack::into_bytes`] gave or [`Pack::validate`] accepts.
     #[inline]
-    pub fn new(bytes: &'a [u8]) -> PackRef<'a> {
-        PackRef { bytes }
+    pub fn new(bytes: &'a [u8]) -> ForwardListpackRef<'a> {
+        ForwardListpackRef { bytes }
     }
 
     #[inline]
@@ -248,8 +248,8 @@ impl<'a> PackRef<'a> {
     /// How many elements there are.
     #[inline(always)]
     pub fn len(self) -> usize {
-        let stated = self.stated();
-        if stated < MANY { stated } else { self.counted() }
+        let stated = self.header_count();
+        if stated < COUNT_UNKNOWN { stated } else { self.count_by_scan() }
     }
 
     #[inline]
@@ -258,17 +258,17 @@ impl<'a> PackRef<'a> {
     }
 
     #[inline]
-    fn stated(self) -> usize {
+    fn header_count(self) -> usize {
         usize::from(u16::from_le_bytes([self.bytes[0], self.bytes[1]]))
     }
 
     #[cold]
-    fn counted(self) -> usize {
-        self.number_of(self.end())
+    fn count_by_scan(self) -> usize {
+        self.index_of(self.end())
     }
 
-    pub fn to_pack(self) -> Pack {
-        Pack { bytes: self.bytes.to_vec() }
+    pub fn to_pack(self) -> ForwardListpack {
+        ForwardListpack { bytes: self.bytes.to_vec() }
     }
 
     /// The elements in order, each with its place.
@@ -324,32 +324,32 @@ impl<'a> PackRef<'a> {
     }
 
     /// How many elements are in front of the one at `at`.
-    pub fn number_of(self, at: Pos) -> usize {
-        let (mut behind, mut number) = (HEADER, 0);
-        while behind < at.offset() {
-            behind += element::skip(&self.bytes[behind..]);
+    pub fn index_of(self, at: Pos) -> usize {
+        let (mut offset, mut number) = (HEADER, 0);
+        while offset < at.offset() {
+            offset += element::skip(&self.bytes[offset..]);
             number += 1;
         }
         number
     }
 
     /// Where the elements are.
-    pub fn places(self) -> Vec<Pos> {
-        let mut places = Vec::with_capacity(self.len());
+    pub fn positions(self) -> Vec<Pos> {
+        let mut positions = Vec::with_capacity(self.len());
         let mut next = self.first();
         while let Some(at) = next {
-            places.push(at);
+            positions.push(at);
             next = self.next(at);
         }
-        places
+        positions
     }
 
     /// For how many pairs of elements, from the first on, something `holds`.
     #[inline]
-    pub fn pairs_while(self, mut holds: impl FnMut(Elem<'a>, Elem<'a>) -> bool) -> usize {
+    pub fn count_pairs_while(self, mut predicate: impl FnMut(Elem<'a>, Elem<'a>) -> bool) -> usize {
         let (mut elements, mut count) = (self.iter(), 0);
         while let (Some((_, first)), Some((_, second))) = (elements.next(), elements.next())
-            && holds(first, second)
+            && predicate(first, second)
         {
             count += 1;
         }
@@ -358,24 +358,24 @@ impl<'a> PackRef<'a> {
 
     /// The first of the elements number 0, `step`, 2 `step`, … that has this text.
     #[inline]
-    pub fn find(self, text: &[u8], step: usize) -> Option<Pos> {
-        self.find_from(Pos::at(HEADER), text, step)
+    pub fn find(self, string: &[u8], step: usize) -> Option<Pos> {
+        self.find_from(Pos::at(HEADER), string, step)
     }
 
     /// The same, counted from the element at `start`.
     #[inline]
-    pub fn find_from(self, start: Pos, text: &[u8], step: usize) -> Option<Pos> {
-        element::find(self.bytes, start.offset(), text, step).map(Pos::at)
+    pub fn find_from(self, start: Pos, string: &[u8], step: usize) -> Option<Pos> {
+        element::find(self.bytes, start.offset(), string, step).map(Pos::at)
     }
 
     /// All elements that have this text.
-    pub fn find_all(self, text: &[u8]) -> impl Iterator<Item = Pos> {
-        let first = self.find(text, 1);
-        std::iter::successors(first, move |at| self.find_from(self.next(*at)?, text, 1))
+    pub fn find_all(self, string: &[u8]) -> impl Iterator<Item = Pos> {
+        let first = self.find(string, 1);
+        std::iter::successors(first, move |at| self.find_from(self.next(*at)?, string, 1))
     }
 }
 
-/// [`PackRef::iter`].
+/// [`ForwardListpackRef::iter`].
 #[derive(Clone, Debug)]
 pub struct Iter<'a> {
     bytes: &'a [u8],
@@ -402,7 +402,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    fn random_text(rng: &mut Rng) -> Vec<u8> {
+    fn random_string(rng: &mut Rng) -> Vec<u8> {
         match rng.below(4) {
             0 => (rng.next_u64() as i64 >> rng.below(64)).to_string().into_bytes(),
             1 => rng.below(20).to_string().into_bytes(),
@@ -411,59 +411,59 @@ mod tests {
         }
     }
 
-    fn texts(pack: PackRef<'_>) -> Vec<Vec<u8>> {
+    fn strings(pack: ForwardListpackRef<'_>) -> Vec<Vec<u8>> {
         pack.iter().map(|(_, elem)| elem.to_vec()).collect()
     }
 
-    fn check(pack: &Pack, model: &[Vec<u8>]) {
+    fn check(pack: &ForwardListpack, model: &[Vec<u8>]) {
         let view = pack.as_ref();
-        assert!(Pack::validate(view.bytes()));
-        assert_eq!(texts(view), model);
+        assert!(ForwardListpack::validate(view.bytes()));
+        assert_eq!(strings(view), model);
         assert_eq!((pack.len(), pack.is_empty(), view.byte_len()), (model.len(), model.is_empty(), view.bytes().len()));
         let mut at = view.first();
-        for (i, text) in model.iter().enumerate() {
+        for (i, string) in model.iter().enumerate() {
             let pos = at.unwrap();
-            assert_eq!((view.nth(i), view.get(pos).to_vec()), (Some(pos), text.clone()));
+            assert_eq!((view.nth(i), view.get(pos).to_vec()), (Some(pos), string.clone()));
             at = view.next(pos);
         }
-        let places = view.places();
-        assert!(places.iter().map(|at| view.get(*at).to_vec()).eq(model.iter().cloned()));
-        for text in model.iter().take(3) {
-            let alike = (0..model.len()).filter(|i| model[*i] == *text);
-            assert!(view.find_all(text).map(|at| view.number_of(at)).eq(alike));
+        let positions = view.positions();
+        assert!(positions.iter().map(|at| view.get(*at).to_vec()).eq(model.iter().cloned()));
+        for string in model.iter().take(3) {
+            let alike = (0..model.len()).filter(|i| model[*i] == *string);
+            assert!(view.find_all(string).map(|at| view.index_of(at)).eq(alike));
         }
         let ascending = model.chunks_exact(2).take_while(|pair| pair[0] <= pair[1]).count();
-        assert_eq!(view.pairs_while(|first, second| first.to_vec() <= second.to_vec()), ascending);
+        assert_eq!(view.count_pairs_while(|first, second| first.to_vec() <= second.to_vec()), ascending);
         assert_eq!((at, view.nth(model.len())), (None, None));
     }
 
     #[test]
-    fn random_changes_agree_with_a_vector() {
+    fn forward_listpack_matches_vector_model() {
         let mut rng = Rng::new(1);
         for _ in 0..30 {
-            let mut pack = Pack::new();
+            let mut pack = ForwardListpack::new();
             let mut model: Vec<Vec<u8>> = Vec::new();
             for _ in 0..200 {
-                let text = random_text(&mut rng);
+                let string = random_string(&mut rng);
                 let i = rng.index(model.len() + 1);
                 let pos = pack.as_ref().nth(i).unwrap_or(pack.as_ref().end());
                 match rng.below(8) {
                     0 | 1 => {
-                        pack.push(&text);
-                        model.push(text);
+                        pack.push(&string);
+                        model.push(string);
                     }
                     2 | 3 => {
-                        pack.insert(pos, &text);
-                        model.insert(i, text);
+                        pack.insert(pos, &string);
+                        model.insert(i, string);
                     }
                     4 => {
-                        let other = random_text(&mut rng);
-                        pack.insert_pair(pos, [Elem::parse(&text), Elem::parse(&other)]);
-                        model.splice(i..i, [text, other]);
+                        let other = random_string(&mut rng);
+                        pack.insert_pair(pos, [Elem::parse(&string), Elem::parse(&other)]);
+                        model.splice(i..i, [string, other]);
                     }
                     5 | 6 if i < model.len() => {
-                        pack.replace(pos, &text);
-                        model[i] = text;
+                        pack.replace(pos, &string);
+                        model[i] = string;
                     }
                     7 => {
                         let n = rng.index(4);
@@ -474,21 +474,22 @@ mod tests {
                 }
                 check(&pack, &model);
             }
-            let copy = Pack::from_bytes(pack.clone().into_bytes());
-            assert_eq!(texts(copy.as_ref()), model);
+            let copy = ForwardListpack::from_bytes(pack.clone().into_bytes());
+            assert_eq!(strings(copy.as_ref()), model);
             pack.clear();
             check(&pack, &[]);
         }
     }
 
     #[test]
-    fn find_looks_at_every_step_th_element() {
-        let mut pack = Pack::new();
-        for text in ["7", "b", "b", "7", "9223372036854775807", "b"] {
-            pack.push(text.as_bytes());
+    fn find_checks_only_every_nth_element() {
+        let mut pack = ForwardListpack::new();
+        for string in ["7", "b", "b", "7", "9223372036854775807", "b"] {
+            pack.push(string.as_bytes());
         }
         let view = pack.as_ref();
-        let find = |text: &str, step| view.find(text.as_bytes(), step).map(|p| view.iter().position(|(q, _)| q == p));
+        let find =
+            |string: &str, step| view.find(string.as_bytes(), step).map(|p| view.iter().position(|(q, _)| q == p));
         assert_eq!(find("7", 1), Some(Some(0)));
         assert_eq!(find("b", 1), Some(Some(1)));
         assert_eq!(find("b", 2), Some(Some(2)));
@@ -500,30 +501,30 @@ mod tests {
     }
 
     #[test]
-    fn more_elements_than_the_count_can_say_are_counted() {
-        let mut pack = Pack::new();
-        for i in 0..MANY + 2 {
+    fn len_is_correct_when_the_count_field_saturates() {
+        let mut pack = ForwardListpack::new();
+        for i in 0..COUNT_UNKNOWN + 2 {
             pack.push_elem(Elem::Int(i as i64 % 100));
         }
-        assert_eq!(pack.len(), MANY + 2);
-        assert!(Pack::validate(pack.as_ref().bytes()));
+        assert_eq!(pack.len(), COUNT_UNKNOWN + 2);
+        assert!(ForwardListpack::validate(pack.as_ref().bytes()));
         pack.remove(pack.as_ref().nth(5).unwrap(), 3);
-        assert_eq!(pack.len(), MANY - 1);
+        assert_eq!(pack.len(), COUNT_UNKNOWN - 1);
         pack.push(b"x");
-        assert_eq!(pack.len(), MANY);
-        assert!(Pack::validate(pack.as_ref().bytes()));
+        assert_eq!(pack.len(), COUNT_UNKNOWN);
+        assert!(ForwardListpack::validate(pack.as_ref().bytes()));
     }
 
     #[test]
-    fn hostile_bytes_are_refused_and_accepted_ones_can_be_walked() {
+    fn validate_rejects_malformed_bytes_and_accepts_only_traversable_ones() {
         for bytes in
             [&b""[..], b"\0", b"\x01\0", b"\0\0\0", b"\x01\0\x85ab", b"\x01\0\xf0\xff\xff\xff\xff", b"\x01\0\xff"]
         {
-            assert!(!Pack::validate(bytes), "{}", bytes.escape_ascii());
+            assert!(!ForwardListpack::validate(bytes), "{}", bytes.escape_ascii());
         }
         let mut rng = Rng::new(2);
-        let mut pack = Pack::new();
-        (0..12).for_each(|_| pack.push(&random_text(&mut rng)));
+        let mut pack = ForwardListpack::new();
+        (0..12).for_each(|_| pack.push(&random_string(&mut rng)));
         let good = pack.into_bytes();
         for _ in 0..20_000 {
             let mut bytes = good.clone();
@@ -532,8 +533,8 @@ mod tests {
             if rng.below(4) == 0 {
                 bytes.truncate(rng.index(bytes.len()));
             }
-            if Pack::validate(&bytes) {
-                let view = PackRef::new(&bytes);
+            if ForwardListpack::validate(&bytes) {
+                let view = ForwardListpackRef::new(&bytes);
                 assert_eq!(view.iter().count(), view.len());
                 view.find(b"no such text", 2);
             }

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use super::element::{self, Elem, Pos};
-use super::pack::{Pack, PackRef};
+use super::pack::{ForwardListpack, ForwardListpackRef};
 use node::{NEAR, Node};
 use nodes::Nodes;
 
@@ -29,28 +29,28 @@ pub enum End {
 
 /// How a list is cut into nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct NodeLimits {
     /// Above 0: so many elements per node, and [`Shape::SAFE_BYTES`]. Below: -1 to -5 are nodes of 4 to 64 KiB.
     pub fill: i32,
     /// How many nodes at either end are never compressed; 0: none is.
     pub depth: usize,
     /// Elements of so many bytes or more have a node of their own.
-    pub alone: usize,
+    pub plain_threshold: usize,
 }
 
-impl Default for Shape {
-    fn default() -> Shape {
-        Shape { fill: -2, depth: 0, alone: Shape::ALONE }
+impl Default for NodeLimits {
+    fn default() -> NodeLimits {
+        NodeLimits { fill: -2, depth: 0, plain_threshold: NodeLimits::PLAIN_THRESHOLD }
     }
 }
 
-impl Shape {
+impl NodeLimits {
     pub const SAFE_BYTES: usize = 8192;
     /// The reference's limit for elements that share a node.
-    pub const ALONE: usize = 1 << 30;
+    pub const PLAIN_THRESHOLD: usize = 1 << 30;
 
     fn bytes(&self) -> usize {
-        if self.fill < 0 { 2048 << self.fill.unsigned_abs().min(5) } else { Shape::SAFE_BYTES }
+        if self.fill < 0 { 2048 << self.fill.unsigned_abs().min(5) } else { NodeLimits::SAFE_BYTES }
     }
 
     fn count(&self) -> usize {
@@ -85,22 +85,22 @@ impl Removed {
 pub struct Quicklist {
     nodes: Nodes,
     len: usize,
-    shape: Shape,
+    limits: NodeLimits,
     tail: Vec<u32>,
 }
 
 /// Below this many elements in the last node the place of its last one is looked for and not noted.
-const NOTED_FROM: usize = 8;
+const MIN_CACHED_OFFSETS: usize = 8;
 
 impl Quicklist {
-    pub fn new(shape: Shape) -> Quicklist {
-        Quicklist { nodes: Nodes::default(), len: 0, shape, tail: Vec::new() }
+    pub fn new(limits: NodeLimits) -> Quicklist {
+        Quicklist { nodes: Nodes::default(), len: 0, limits, tail: Vec::new() }
     }
 
-    pub fn from_pack(pack: PackRef<'_>, shape: Shape) -> Quicklist {
-        let mut list = Quicklist::new(shape);
+    pub fn from_pack(pack: ForwardListpackRef<'_>, limits: NodeLimits) -> Quicklist {
+        let mut list = Quicklist::new(limits);
         let len = pack.len();
-        let fits = shape.allows(pack.byte_len(), len) && pack.byte_len() < shape.alone;
+        let fits = limits.allows(pack.byte_len(), len) && pack.byte_len() < limits.plain_threshold;
         if fits && len > 0 {
             list.nodes.push(End::Right, Node::from_run(pack.run(), len));
             list.len = len;
@@ -111,10 +111,10 @@ impl Quicklist {
     }
 
     /// The elements as a pack, if they are one node of at most so many bytes.
-    pub fn to_pack(&self, max: usize) -> Option<Pack> {
+    pub fn to_pack(&self, max: usize) -> Option<ForwardListpack> {
         match self.nodes.end(End::Left) {
             Some(node) if self.nodes.len() == 1 && node.size() <= max => {
-                Some(Pack::from_run(node.elements(&mut Vec::new()), node.count()))
+                Some(ForwardListpack::from_run(node.elements(&mut Vec::new()), node.count()))
             }
             _ => None,
         }
@@ -134,31 +134,31 @@ impl Quicklist {
         self.nodes.len()
     }
 
-    pub fn shape(&self) -> Shape {
-        self.shape
+    pub fn limits(&self) -> NodeLimits {
+        self.limits
     }
 
     /// How large the buffer of a new node may become: all at once when there are full ones already.
-    fn target(&self) -> usize {
-        self.shape.bytes()
+    fn target_node_bytes(&self) -> usize {
+        self.limits.bytes()
     }
 
     fn fresh_node(&self) -> Node {
-        let whole = self.shape.fill < 0 && !self.nodes.is_empty();
-        Node::with_capacity(if whole { self.target() } else { 0 })
+        let whole = self.limits.fill < 0 && !self.nodes.is_empty();
+        Node::with_capacity(if whole { self.target_node_bytes() } else { 0 })
     }
 
     /// The node holds one element that shares with none.
     #[inline]
-    fn is_alone(&self, node: &Node) -> bool {
-        node.size() >= self.shape.alone && node.count() == 1
+    fn is_plain(&self, node: &Node) -> bool {
+        node.size() >= self.limits.plain_threshold && node.count() == 1
     }
 
     #[inline]
     fn has_room(&self, node: &Node, elem: Elem<'_>) -> bool {
-        self.shape.allows(node.size() + element::encoded_len(elem), node.count() + 1)
-            && !self.is_alone(node)
-            && elem.text_len() < self.shape.alone
+        self.limits.allows(node.size() + element::encoded_len(elem), node.count() + 1)
+            && !self.is_plain(node)
+            && elem.str_len() < self.limits.plain_threshold
     }
 
     #[inline]
@@ -167,7 +167,7 @@ impl Quicklist {
         if !room {
             self.add_node(end, elem);
         }
-        let target = self.target();
+        let target = self.target_node_bytes();
         self.len += 1;
         match end {
             End::Left => {
@@ -177,24 +177,24 @@ impl Quicklist {
                 }
             }
             End::Right => {
-                let pushed = self.nodes.edit_end(end, |node| (node.next_place(), node.push_back(elem, target)));
-                let (place, moved) = pushed.expect("just made");
+                let pushed = self.nodes.edit_end(end, |node| (node.next_pos(), node.push_back(elem, target)));
+                let (pos, moved) = pushed.expect("just made");
                 if moved {
                     self.tail.clear();
                 } else if !self.tail.is_empty() {
-                    self.tail.push(place);
+                    self.tail.push(pos);
                 }
             }
         }
     }
 
     /// As if the elements of a pack from this one on were pushed on the right, but as many at once as a node takes.
-    pub fn append(&mut self, pack: PackRef<'_>, from: Pos) {
-        let (shape, mut run) = (self.shape, &pack.bytes()[from.offset()..]);
+    pub fn append(&mut self, pack: ForwardListpackRef<'_>, from: Pos) {
+        let (limits, mut run) = (self.limits, &pack.bytes()[from.offset()..]);
         while let Some((elem, len)) = element::decode(run) {
             self.push(End::Right, elem);
             run = &run[len..];
-            if shape.alone <= shape.bytes() {
+            if limits.plain_threshold <= limits.bytes() {
                 // Each must be asked whether it shares a node.
                 continue;
             }
@@ -202,12 +202,12 @@ impl Quicklist {
             self.nodes.edit_end(End::Right, |node| {
                 while bytes < run.len() {
                     let more = bytes + element::skip(&run[bytes..]);
-                    if !shape.allows(node.size() + more, node.count() + count + 1) {
+                    if !limits.allows(node.size() + more, node.count() + count + 1) {
                         break;
                     }
                     (bytes, count) = (more, count + 1);
                 }
-                node.push_run(&run[..bytes], count, shape.bytes());
+                node.push_run(&run[..bytes], count, limits.bytes());
             });
             self.tail.clear();
             self.len += count;
@@ -218,9 +218,10 @@ impl Quicklist {
     /// Adds an empty node for `elem` at one end; what was the end before keeps no room to grow.
     #[cold]
     fn add_node(&mut self, end: End, elem: Elem<'_>) {
-        let node = if element::encoded_len(elem) < self.target() { self.fresh_node() } else { Node::default() };
+        let node =
+            if element::encoded_len(elem) < self.target_node_bytes() { self.fresh_node() } else { Node::default() };
         // On the left the old front may be the back too, whose places have changed with it.
-        if self.nodes.edit_end(end, Node::settle).is_some() || end == End::Right {
+        if self.nodes.edit_end(end, Node::shrink).is_some() || end == End::Right {
             self.tail.clear();
         }
         self.nodes.push(end, node);
@@ -238,10 +239,10 @@ impl Quicklist {
                 (taken, node.count() == 0)
             })?,
             End::Right => {
-                let place = self.last_place()?;
+                let pos = self.pop_last_pos()?;
                 self.nodes.edit_end(end, |node| {
-                    let taken = take(node.at_place(place));
-                    node.drop_back(place);
+                    let taken = take(node.elem_at(pos));
+                    node.drop_back(pos);
                     (taken, node.count() == 0)
                 })?
             }
@@ -264,17 +265,17 @@ impl Quicklist {
 
     /// Takes the place of the last element out of `tail`, which is filled first if need be.
     #[inline]
-    fn last_place(&mut self) -> Option<usize> {
-        if let Some(place) = self.tail.pop() {
-            return Some(place as usize);
+    fn pop_last_pos(&mut self) -> Option<usize> {
+        if let Some(pos) = self.tail.pop() {
+            return Some(pos as usize);
         }
         let node = self.nodes.end(End::Right)?;
-        node.places(&mut self.tail);
+        node.positions(&mut self.tail);
         let last = self.tail.pop();
-        if self.tail.len() < NOTED_FROM {
+        if self.tail.len() < MIN_CACHED_OFFSETS {
             self.tail = Vec::new();
         }
-        last.map(|place| place as usize)
+        last.map(|pos| pos as usize)
     }
 
     /// The node of the element number `index`, and its number there. `index` is less than the length.
@@ -333,8 +334,8 @@ impl Quicklist {
     pub fn each_node<E>(&self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut scratch = Vec::new();
         for node in self.nodes.iter() {
-            let alone = self.is_alone(node);
-            visit(PackRun { elements: node.elements(&mut scratch), count: node.count(), alone })?;
+            let is_plain = self.is_plain(node);
+            visit(PackRun { elements: node.elements(&mut scratch), count: node.count(), is_plain })?;
         }
         Ok(())
     }
@@ -355,15 +356,15 @@ impl Quicklist {
         self.len += 1;
         if self.has_room(&self.nodes[at], elem) {
             self.nodes.edit(at, |node| {
-                node.unpack();
+                node.decompress();
                 node.insert(within, elem);
             });
             return self.compress_around(at, at);
         }
         if within == 0 && at > 0 && self.has_room(&self.nodes[at - 1], elem) {
-            let target = self.target();
+            let target = self.target_node_bytes();
             self.nodes.edit(at - 1, |node| {
-                node.unpack();
+                node.decompress();
                 node.push_back(elem, target);
             });
             return self.compress_around(at - 1, at - 1);
@@ -373,11 +374,11 @@ impl Quicklist {
 
     /// Cuts a full node in two and puts the element between the halves.
     fn insert_split(&mut self, at: usize, within: usize, elem: Elem<'_>) {
-        let target = self.target();
+        let target = self.target_node_bytes();
         let mut between = at;
         if within > 0 {
             let right = self.nodes.edit(at, |node| {
-                node.unpack();
+                node.decompress();
                 node.split_off(within)
             });
             self.nodes.insert(at + 1, right);
@@ -401,12 +402,12 @@ impl Quicklist {
         let mut end = (at + 3).min(self.nodes.len() - 1);
         while i < end {
             let (a, b) = (&self.nodes[i], &self.nodes[i + 1]);
-            let one = self.shape.allows(a.size() + b.size(), a.count() + b.count());
-            if one && !self.is_alone(a) && !self.is_alone(b) {
+            let one = self.limits.allows(a.size() + b.size(), a.count() + b.count());
+            if one && !self.is_plain(a) && !self.is_plain(b) {
                 let mut other = self.nodes.take(i + 1);
-                other.unpack();
+                other.decompress();
                 self.nodes.edit(i, |node| {
-                    node.unpack();
+                    node.decompress();
                     node.append(&other);
                 });
                 end -= 1;
@@ -422,18 +423,18 @@ impl Quicklist {
     pub fn replace(&mut self, index: usize, elem: Elem<'_>) {
         let (at, within) = self.locate(index);
         self.tail.clear();
-        let shape = self.shape;
+        let limits = self.limits;
         let replaced = self.nodes.edit(at, |node| {
-            node.unpack();
+            node.decompress();
             if node.count() == 1 {
                 *node = Node::default();
-                node.push_back(elem, shape.bytes());
+                node.push_back(elem, limits.bytes());
                 return true;
             }
             let offset = node.offset(within);
             let old = element::skip(&node.run()[offset..]);
             let size = node.size() - old + element::encoded_len(elem);
-            let fits = shape.allows(size, node.count()) && elem.text_len() < shape.alone;
+            let fits = limits.allows(size, node.count()) && elem.str_len() < limits.plain_threshold;
             if fits {
                 node.replace(offset, elem);
             } else {
@@ -460,9 +461,9 @@ impl Quicklist {
         self.tail.clear();
         self.len -= left;
         let cut = |node: &mut Node, from: usize, count: usize| {
-            node.unpack();
+            node.decompress();
             node.remove(from, count);
-            node.settle();
+            node.shrink();
         };
         if first == end {
             self.nodes.edit(first, |node| cut(node, within, left));
@@ -484,21 +485,21 @@ impl Quicklist {
     }
 
     /// Removes the elements with this text, at most `max` of them, searching from one end. Returns how many.
-    pub fn remove_matching(&mut self, text: &[u8], max: usize, from: End) -> usize {
+    pub fn remove_matching(&mut self, string: &[u8], max: usize, from: End) -> usize {
         let mut scratch = Vec::new();
         let mut removed = 0;
         self.nodes.edit_each(from, |node| {
             let run = node.elements(&mut scratch);
             let left = max - removed;
             let found = match from {
-                End::Left => element::find(run, 0, text, 1).map(|first| (first, 0)),
-                End::Right => node.last_matches(run, text, left),
+                End::Left => element::find(run, 0, string, 1).map(|first| (first, 0)),
+                End::Right => node.last_matches(run, string, left),
             };
             if let Some((first, skip)) = found {
                 let packed = node.is_compressed();
-                node.unpack();
-                removed += node.remove_matching(text, first, skip, left);
-                if packed { node.compress() } else { node.settle() }
+                node.decompress();
+                removed += node.remove_matching(string, first, skip, left);
+                if packed { node.compress() } else { node.shrink() }
             }
             removed >= max
         });
@@ -511,23 +512,23 @@ impl Quicklist {
     }
 
     fn is_inner(&self, at: usize) -> bool {
-        self.shape.depth > 0 && at >= self.shape.depth && at + self.shape.depth < self.nodes.len()
+        self.limits.depth > 0 && at >= self.limits.depth && at + self.limits.depth < self.nodes.len()
     }
 
     /// Brings nodes that were changed back to the state that their place asks for.
     fn compress_around(&mut self, first: usize, last: usize) {
-        if self.shape.depth == 0 || self.nodes.is_empty() {
+        if self.limits.depth == 0 || self.nodes.is_empty() {
             return;
         }
         for at in first..=last.min(self.nodes.len() - 1) {
             let inner = self.is_inner(at);
-            self.nodes.edit(at, |node| if inner { node.compress() } else { node.unpack() });
+            self.nodes.edit(at, |node| if inner { node.compress() } else { node.decompress() });
         }
     }
 
     /// The same for the nodes that changed sides when one node came or went at an end.
     fn compress_ends(&mut self) {
-        let (depth, len) = (self.shape.depth, self.nodes.len());
+        let (depth, len) = (self.limits.depth, self.nodes.len());
         if depth == 0 {
             return;
         }
@@ -540,7 +541,7 @@ impl Quicklist {
 
     /// The same after nodes came or went anywhere.
     fn compress_sides(&mut self) {
-        let (depth, len) = (self.shape.depth, self.nodes.len());
+        let (depth, len) = (self.limits.depth, self.nodes.len());
         if depth > 0 && len > 0 {
             self.compress_around(0, depth);
             self.compress_around(len.saturating_sub(depth + 1), len - 1);
@@ -573,16 +574,16 @@ pub struct PackRun<'a> {
     elements: &'a [u8],
     pub count: usize,
     /// One element that shares with no other, as it is too long.
-    pub alone: bool,
+    pub is_plain: bool,
 }
 
 impl<'a> PackRun<'a> {
     /// All elements of a pack.
-    pub fn of(pack: PackRef<'a>) -> PackRun<'a> {
-        PackRun { elements: pack.run(), count: pack.len(), alone: false }
+    pub fn of(pack: ForwardListpackRef<'a>) -> PackRun<'a> {
+        PackRun { elements: pack.run(), count: pack.len(), is_plain: false }
     }
 
-    pub(super) fn coded(self) -> &'a [u8] {
+    pub(super) fn encoded(self) -> &'a [u8] {
         self.elements
     }
 

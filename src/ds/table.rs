@@ -52,7 +52,7 @@ const LOAD_EIGHTHS: usize = 62;
 /// A table with fewer entries than this share of its splitting point merges buckets.
 const SHRINK_EIGHTHS: usize = 5;
 /// How far beyond its splitting point a table held back may go before it splits all the same.
-const HELD_BACK_FACTOR: usize = 3;
+const FORCE_RESIZE_FACTOR: usize = 3;
 /// Buckets per segment.
 const SEGMENT: usize = 1024;
 const BUCKET_BYTES: usize = 64;
@@ -98,7 +98,7 @@ pub struct Slot {
     handle: Handle,
     bucket: u32,
     /// How many nodes down the chain, shifted by four, and the lane there.
-    place: u32,
+    position: u32,
 }
 
 impl Slot {
@@ -110,7 +110,7 @@ impl Slot {
 
     #[inline]
     fn lane(self) -> usize {
-        (self.place & 15) as usize
+        (self.position & 15) as usize
     }
 }
 
@@ -127,7 +127,7 @@ pub struct Table {
     /// The smallest 2^k - 1 that is no less than N - 1.
     mask: u32,
     first_capacity: u16,
-    held_back: bool,
+    resize_paused: bool,
 }
 
 // SAFETY: the table owns its nodes and nothing else; handles are numbers to it. No access goes through `&Table`
@@ -151,7 +151,7 @@ impl Table {
             buckets: 0,
             mask: 0,
             first_capacity: 0,
-            held_back: false,
+            resize_paused: false,
         }
     }
 
@@ -199,7 +199,7 @@ impl Table {
                 let lane = matching.trailing_zeros() as usize;
                 let handle = node.handle(lane);
                 if eq(handle) {
-                    return Some(Slot { handle, bucket: bucket as u32, place: depth << 4 | lane as u32 });
+                    return Some(Slot { handle, bucket: bucket as u32, position: depth << 4 | lane as u32 });
                 }
                 matching &= matching - 1;
             }
@@ -255,7 +255,7 @@ impl Table {
             node.clear(slot.lane());
         }
         self.len -= 1;
-        if self.len < merge_point(self.buckets as usize) && !self.held_back {
+        if self.len < merge_point(self.buckets as usize) && !self.resize_paused {
             self.rebalance_down(2);
         }
         handle
@@ -263,13 +263,13 @@ impl Table {
 
     /// Forbids or allows resizing. Forbidden while a forked child shares the memory: then a table only splits when
     /// it is loaded threefold, and never merges.
-    pub fn hold_back_resize(&mut self, hold: bool) {
-        self.held_back = hold;
+    pub fn set_resize_paused(&mut self, paused: bool) {
+        self.resize_paused = paused;
     }
 
     /// Does up to `steps` splits or merges that are due (after a time of being held back, say). True if more are.
     pub fn rebalance(&mut self, steps: usize, rehash: impl Fn(Handle) -> u64) -> bool {
-        if self.held_back {
+        if self.resize_paused {
             return false;
         }
         for _ in 0..steps {
@@ -299,7 +299,7 @@ impl Table {
     /// The table with all its entries, leaving an empty one: to free or hand to another thread.
     pub fn take(&mut self) -> Table {
         let mut empty = Table::new();
-        empty.held_back = self.held_back;
+        empty.resize_paused = self.resize_paused;
         std::mem::replace(self, empty)
     }
 
@@ -352,7 +352,7 @@ impl Table {
     fn node_of(&self, slot: Slot) -> Node {
         assert!(slot.bucket < self.buckets, "stale slot");
         let mut node = self.bucket(slot.bucket as usize);
-        for _ in 0..slot.place >> 4 {
+        for _ in 0..slot.position >> 4 {
             node = node.child().expect("a slot is used before the next change");
         }
         assert!(node.used_lanes() & (1 << slot.lane()) != 0, "stale slot");
@@ -363,7 +363,8 @@ impl Table {
     /// held back catches up without ever making an insert slow.
     #[inline(never)]
     fn grow(&mut self, rehash: impl Fn(Handle) -> u64) {
-        if self.held_back && self.buckets > 0 && self.len < split_point(self.buckets as usize) * HELD_BACK_FACTOR {
+        if self.resize_paused && self.buckets > 0 && self.len < split_point(self.buckets as usize) * FORCE_RESIZE_FACTOR
+        {
             return;
         }
         self.split(&rehash);
@@ -401,7 +402,7 @@ impl Table {
             for lane in lanes(node.used_lanes()) {
                 let handle = node.handle(lane);
                 let home = if rehash(handle) as usize & bit != 0 { target } else { old };
-                self.place(home, node.tag(lane), handle);
+                self.insert_in_chain(home, node.tag(lane), handle);
             }
             next = node.child();
             self.free_node(node);
@@ -435,7 +436,7 @@ impl Table {
         let mut next = Some(self.bucket(last));
         while let Some(node) = next {
             for lane in lanes(node.used_lanes()) {
-                self.place(home, node.tag(lane), node.handle(lane));
+                self.insert_in_chain(home, node.tag(lane), node.handle(lane));
             }
             next = node.child();
             if node.0 != self.bucket(last).0 {
@@ -446,7 +447,7 @@ impl Table {
     }
 
     /// Puts an entry into a bucket's chain.
-    fn place(&mut self, bucket: Node, tag: u8, handle: Handle) {
+    fn insert_in_chain(&mut self, bucket: Node, tag: u8, handle: Handle) {
         let free = bucket.free_lanes_of_bucket();
         if free != 0 {
             bucket.set(free.trailing_zeros() as usize, tag, handle);

@@ -14,7 +14,7 @@
 //! Records cannot be found again, so a deadline is never taken back: the owner files the new one and keeps its id
 //! instead; the old record, when it fires, has another id than the key and is dropped. (Two deadlines may share an id
 //! by chance, one in 65,536. Then the old record is taken for the real one; if it comes too early, that is the
-//! ordinary case of a record that is filed again.) [`Wheel::note_stale`] counts such leftovers, so that the owner can
+//! ordinary case of a record that is filed again.) [`Wheel::mark_stale`] counts such leftovers, so that the owner can
 //! [`Wheel::compact`] when they are many.
 
 mod levels;
@@ -52,11 +52,11 @@ pub struct Wheel {
     levels: Levels,
     /// What was in the wheel when the clock was set back: filed again little by little, as its position is ahead of
     /// deadlines to come.
-    set_aside: Vec<Levels>,
+    draining: Vec<Levels>,
     stale: usize,
     sweep: Option<levels::Sweep>,
     /// Leftovers that came about since the sweep began.
-    noted: usize,
+    stale_since_sweep: usize,
 }
 
 impl Wheel {
@@ -67,7 +67,7 @@ impl Wheel {
 
     /// Records held, stale ones included.
     pub fn len(&self) -> usize {
-        self.levels.len() + self.set_aside.iter().map(Levels::len).sum::<usize>()
+        self.levels.len() + self.draining.iter().map(Levels::len).sum::<usize>()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -75,18 +75,18 @@ impl Wheel {
     }
 
     /// Remembers that the key with this hash is due at `deadline`. The id is to be kept with the key.
-    pub fn file(&mut self, now: Millis, hash: u64, deadline: Millis) -> SlotId {
+    pub fn schedule(&mut self, now: Millis, hash: u64, deadline: Millis) -> SlotId {
         let (now, deadline) = (unsigned(now), unsigned(deadline));
         if self.levels.len() == 0 {
             self.levels.restart(now);
         } else if deadline < self.levels.position() && !self.levels.step_back(now) {
-            let behind = std::mem::take(&mut self.levels);
+            let old = std::mem::take(&mut self.levels);
             self.levels.restart(now);
-            self.set_aside.push(behind);
+            self.draining.push(old);
             self.sweep = None;
         }
         let deadline = deadline.max(self.levels.position());
-        self.levels.place(Record { deadline, hash40: hash & HASH_MASK })
+        self.levels.insert(Record { deadline, hash40: hash & HASH_MASK })
     }
 
     /// Appends what is due at `now` to `fired`. `budget` bounds the work, counted in records fired, moved or looked
@@ -95,10 +95,10 @@ impl Wheel {
         let now = unsigned(now);
         let mut budget = budget;
         let mut more = self.levels.advance(now, &mut budget, fired);
-        for index in (0..self.set_aside.len()).rev() {
-            more |= refile(&mut self.levels, &mut self.set_aside[index], now, &mut budget, fired);
-            if self.set_aside[index].len() == 0 {
-                self.set_aside.swap_remove(index);
+        for index in (0..self.draining.len()).rev() {
+            more |= reschedule(&mut self.levels, &mut self.draining[index], now, &mut budget, fired);
+            if self.draining[index].len() == 0 {
+                self.draining.swap_remove(index);
             }
         }
         Progress { more }
@@ -118,13 +118,13 @@ impl Wheel {
     }
 
     /// The owner has overwritten or deleted a key whose record is still in here.
-    pub fn note_stale(&mut self) {
+    pub fn mark_stale(&mut self) {
         self.stale += 1;
-        self.noted += 1;
+        self.stale_since_sweep += 1;
     }
 
     /// A record that fired was such a leftover.
-    pub fn forget_stale(&mut self) {
+    pub fn on_stale_fired(&mut self) {
         self.stale = self.stale.saturating_sub(1);
     }
 
@@ -138,7 +138,7 @@ impl Wheel {
     /// may be missed or seen twice.
     pub fn compact(&mut self, budget: usize, mut keep: impl FnMut(u64, SlotId) -> bool) -> Progress {
         let mut sweep = self.sweep.take().unwrap_or_else(|| {
-            self.noted = 0;
+            self.stale_since_sweep = 0;
             levels::Sweep::default()
         });
         let mut dropped = 0;
@@ -150,7 +150,7 @@ impl Wheel {
         self.stale = self.stale.saturating_sub(dropped);
         if !more {
             // All have been looked at. Who sweeps while there are many must not go on for ever because of a wrong count.
-            self.stale = self.stale.min(self.noted);
+            self.stale = self.stale.min(self.stale_since_sweep);
         }
         self.sweep = more.then_some(sweep);
         Progress { more }
@@ -159,41 +159,41 @@ impl Wheel {
     /// The low 40 bits of the hash of a random record, stale ones included; each record is about as likely as the
     /// others.
     pub fn random(&self, rng: &mut Rng) -> Option<u64> {
-        let mut place = rng.index(self.len());
-        for levels in std::iter::once(&self.levels).chain(&self.set_aside) {
-            if place < levels.len() {
+        let mut index = rng.index(self.len());
+        for levels in std::iter::once(&self.levels).chain(&self.draining) {
+            if index < levels.len() {
                 return levels.random(rng);
             }
-            place -= levels.len();
+            index -= levels.len();
         }
         None
     }
 
     /// Bytes held from the allocator.
     pub fn memory_usage(&self) -> usize {
-        let aside = self.set_aside.capacity() * size_of::<Levels>();
-        self.levels.memory_usage() + aside + self.set_aside.iter().map(Levels::memory_usage).sum::<usize>()
+        let draining = self.draining.capacity() * size_of::<Levels>();
+        self.levels.memory_usage() + draining + self.draining.iter().map(Levels::memory_usage).sum::<usize>()
     }
 
     fn earliest(&self) -> Option<u64> {
-        let aside = self.set_aside.iter().filter_map(Levels::earliest);
-        self.levels.earliest().into_iter().chain(aside).min()
+        let draining = self.draining.iter().filter_map(Levels::earliest);
+        self.levels.earliest().into_iter().chain(draining).min()
     }
 }
 
 /// Moves records from `behind` to `levels`. Those that would lose their id there for being years ahead stay, and fire
 /// from where they are. True if there is more to do.
-fn refile(levels: &mut Levels, behind: &mut Levels, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) -> bool {
+fn reschedule(levels: &mut Levels, old: &mut Levels, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) -> bool {
     while *budget > 0 {
-        let Some(record) = behind.pop_any() else { return false };
+        let Some(record) = old.pop_any() else { return false };
         *budget -= 1;
         if record.deadline <= now {
             fired.push(record.fired());
         } else if levels.can_keep(record) {
-            levels.place(record);
+            levels.insert(record);
         } else {
-            behind.place(record);
-            return behind.advance(now, budget, fired);
+            old.insert(record);
+            return old.advance(now, budget, fired);
         }
     }
     true

@@ -39,13 +39,13 @@ impl AccessClock {
 
     /// The bits of a key that was just made.
     #[inline]
-    pub fn fresh(&self) -> u32 {
+    pub fn initial_bits(&self) -> u32 {
         if self.lfu { self.minutes << 8 | LFU_INIT } else { self.seconds }
     }
 
     /// The bits after one more use.
     #[inline]
-    pub fn used(&self, bits: u32, rng: &mut Rng) -> u32 {
+    pub fn after_access(&self, bits: u32, rng: &mut Rng) -> u32 {
         if !self.lfu {
             return self.seconds;
         }
@@ -91,23 +91,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_time_survives_the_wrap_of_the_clock() {
+    fn lru_idle_time_survives_clock_wraparound() {
         let mut clock = AccessClock::new();
         clock.tick(Millis(((CLOCK_MAX as i64) - 1) * 1000));
-        let bits = clock.fresh();
+        let bits = clock.initial_bits();
         clock.tick(Millis((CLOCK_MAX as i64 + 10) * 1000));
         assert_eq!(clock.idle_seconds(bits), 11);
         assert_eq!(clock.idle_seconds(clock.bits_for_idle(1000)), 1000);
     }
 
     #[test]
-    fn the_counter_grows_slowly_and_falls_with_time() {
+    fn lfu_counter_grows_logarithmically_and_decays() {
         let mut clock = AccessClock { lfu: true, ..AccessClock::new() };
         let mut rng = Rng::new(7);
         clock.tick(Millis(0));
-        let mut bits = clock.fresh();
+        let mut bits = clock.initial_bits();
         for _ in 0..1000 {
-            bits = clock.used(bits, &mut rng);
+            bits = clock.after_access(bits, &mut rng);
         }
         assert!((10..60).contains(&clock.frequency(bits)), "{}", clock.frequency(bits));
         clock.tick(Millis(5 * 60_000));

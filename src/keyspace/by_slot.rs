@@ -14,163 +14,167 @@ pub type SlotOf = fn(&[u8]) -> usize;
 
 pub const SLOTS: usize = 16_384;
 /// Bits of a hash that are remembered: enough to tell the buckets of 130 million keys apart.
-pub const PRINT_BITS: u32 = 24;
+pub const FINGERPRINT_BITS: u32 = 24;
 /// Prints of an array that is not cut, unless all their bits are used up.
 const LEAF_MAX: usize = 128;
 const LEVEL_BITS: u32 = 2;
 
 /// The low bits of a hash.
-type Print = [u8; 3];
+type Fingerprint = [u8; 3];
 
-fn print_of(hash: u64) -> Print {
+fn fingerprint_of(hash: u64) -> Fingerprint {
     let [a, b, c, ..] = hash.to_le_bytes();
     [a, b, c]
 }
 
 /// The number that a print is.
-fn bits_of([a, b, c]: Print) -> u32 {
+fn bits_of([a, b, c]: Fingerprint) -> u32 {
     u32::from_le_bytes([a, b, c, 0])
 }
 
 #[derive(Default)]
 pub struct KeysBySlot {
     /// One for each slot; none before the first key.
-    slots: Vec<Prints>,
+    slots: Vec<FingerprintTrie>,
     len: usize,
 }
 
-enum Prints {
-    Leaf(Vec<Print>),
-    Fork(Box<Fork>),
+enum FingerprintTrie {
+    Leaf(Vec<Fingerprint>),
+    Branch(Box<Branch>),
 }
 
-struct Fork {
+struct Branch {
     len: usize,
-    below: [Prints; 1 << LEVEL_BITS],
+    children: [FingerprintTrie; 1 << LEVEL_BITS],
 }
 
 impl KeysBySlot {
     pub fn insert(&mut self, slot: usize, hash: u64) {
         if self.slots.is_empty() {
-            self.slots.resize_with(SLOTS, Prints::default);
+            self.slots.resize_with(SLOTS, FingerprintTrie::default);
         }
-        self.slots[slot].insert(print_of(hash), 0);
+        self.slots[slot].insert(fingerprint_of(hash), 0);
         self.len += 1;
     }
 
     /// Forgets a key that was inserted.
     pub fn remove(&mut self, slot: usize, hash: u64) {
-        let was_there = self.slots.get_mut(slot).is_some_and(|prints| prints.remove(print_of(hash), 0));
+        let was_there =
+            self.slots.get_mut(slot).is_some_and(|fingerprints| fingerprints.remove(fingerprint_of(hash), 0));
         debug_assert!(was_there, "a key in the table has a print");
         self.len -= usize::from(was_there);
     }
 
     pub fn count(&self, slot: usize) -> usize {
-        self.slots.get(slot).map_or(0, Prints::len)
+        self.slots.get(slot).map_or(0, FingerprintTrie::len)
     }
 
     /// Calls `visit` with each print of a slot once, as long as it answers `true`.
-    pub fn prints(&self, slot: usize, mut visit: impl FnMut(u32) -> bool) {
-        if let Some(prints) = self.slots.get(slot) {
-            prints.each(&mut visit);
+    pub fn fingerprints(&self, slot: usize, mut visit: impl FnMut(u32) -> bool) {
+        if let Some(fingerprints) = self.slots.get(slot) {
+            fingerprints.each(&mut visit);
         }
     }
 
     /// About the bytes that it holds.
     pub fn memory_usage(&self) -> usize {
-        self.slots.capacity() * size_of::<Prints>() + self.len * size_of::<Print>()
+        self.slots.capacity() * size_of::<FingerprintTrie>() + self.len * size_of::<Fingerprint>()
     }
 }
 
-impl Default for Prints {
-    fn default() -> Prints {
-        Prints::Leaf(Vec::new())
+impl Default for FingerprintTrie {
+    fn default() -> FingerprintTrie {
+        FingerprintTrie::Leaf(Vec::new())
     }
 }
 
 /// Which part of a fork at this level a print belongs to.
-fn branch(print: Print, level: u32) -> usize {
-    (bits_of(print) >> (level * LEVEL_BITS)) as usize & ((1 << LEVEL_BITS) - 1)
+fn branch(fingerprint: Fingerprint, level: u32) -> usize {
+    (bits_of(fingerprint) >> (level * LEVEL_BITS)) as usize & ((1 << LEVEL_BITS) - 1)
 }
 
-impl Prints {
+impl FingerprintTrie {
     fn len(&self) -> usize {
         match self {
-            Prints::Leaf(prints) => prints.len(),
-            Prints::Fork(fork) => fork.len,
+            FingerprintTrie::Leaf(fingerprints) => fingerprints.len(),
+            FingerprintTrie::Branch(node) => node.len,
         }
     }
 
-    fn insert(&mut self, print: Print, level: u32) {
+    fn insert(&mut self, fingerprint: Fingerprint, level: u32) {
         match self {
-            Prints::Leaf(prints) if prints.len() < LEAF_MAX || level * LEVEL_BITS == PRINT_BITS => {
-                if prints.len() == prints.capacity() {
-                    prints.reserve_exact(room_for(prints.len() + 1) - prints.len());
+            FingerprintTrie::Leaf(fingerprints)
+                if fingerprints.len() < LEAF_MAX || level * LEVEL_BITS == FINGERPRINT_BITS =>
+            {
+                if fingerprints.len() == fingerprints.capacity() {
+                    fingerprints.reserve_exact(capacity_for(fingerprints.len() + 1) - fingerprints.len());
                 }
-                prints.push(print);
+                fingerprints.push(fingerprint);
             }
-            Prints::Leaf(prints) => {
-                let prints = std::mem::take(prints);
-                *self = Prints::Fork(Box::new(Fork { len: 0, below: Default::default() }));
-                prints.into_iter().chain([print]).for_each(|print| self.insert(print, level));
+            FingerprintTrie::Leaf(fingerprints) => {
+                let fingerprints = std::mem::take(fingerprints);
+                *self = FingerprintTrie::Branch(Box::new(Branch { len: 0, children: Default::default() }));
+                fingerprints.into_iter().chain([fingerprint]).for_each(|fingerprint| self.insert(fingerprint, level));
             }
-            Prints::Fork(fork) => {
-                fork.len += 1;
-                fork.below[branch(print, level)].insert(print, level + 1);
+            FingerprintTrie::Branch(node) => {
+                node.len += 1;
+                node.children[branch(fingerprint, level)].insert(fingerprint, level + 1);
             }
         }
     }
 
-    fn remove(&mut self, print: Print, level: u32) -> bool {
+    fn remove(&mut self, fingerprint: Fingerprint, level: u32) -> bool {
         match self {
-            Prints::Leaf(prints) => {
-                let Some(at) = prints.iter().position(|other| *other == print) else { return false };
-                prints.swap_remove(at);
+            FingerprintTrie::Leaf(fingerprints) => {
+                let Some(at) = fingerprints.iter().position(|other| *other == fingerprint) else { return false };
+                fingerprints.swap_remove(at);
                 // Not at once when it could: the next key may be on its way.
-                if prints.is_empty() || prints.len() + prints.len() / 2 + 8 < prints.capacity() {
-                    prints.shrink_to(room_for(prints.len()));
+                if fingerprints.is_empty() || fingerprints.len() + fingerprints.len() / 2 + 8 < fingerprints.capacity()
+                {
+                    fingerprints.shrink_to(capacity_for(fingerprints.len()));
                 }
                 true
             }
-            Prints::Fork(fork) => {
-                let was_there = fork.below[branch(print, level)].remove(print, level + 1);
-                fork.len -= usize::from(was_there);
-                if fork.len <= LEAF_MAX / 2 {
-                    let mut prints = Vec::with_capacity(room_for(fork.len));
-                    fork.below.iter().for_each(|below| below.gather(&mut prints));
-                    *self = Prints::Leaf(prints);
+            FingerprintTrie::Branch(node) => {
+                let was_there = node.children[branch(fingerprint, level)].remove(fingerprint, level + 1);
+                node.len -= usize::from(was_there);
+                if node.len <= LEAF_MAX / 2 {
+                    let mut fingerprints = Vec::with_capacity(capacity_for(node.len));
+                    node.children.iter().for_each(|child| child.gather(&mut fingerprints));
+                    *self = FingerprintTrie::Leaf(fingerprints);
                 }
                 was_there
             }
         }
     }
 
-    fn gather(&self, to: &mut Vec<Print>) {
+    fn gather(&self, to: &mut Vec<Fingerprint>) {
         match self {
-            Prints::Leaf(prints) => to.extend(prints),
-            Prints::Fork(fork) => fork.below.iter().for_each(|below| below.gather(to)),
+            FingerprintTrie::Leaf(fingerprints) => to.extend(fingerprints),
+            FingerprintTrie::Branch(node) => node.children.iter().for_each(|child| child.gather(to)),
         }
     }
 
     /// `false`: enough were seen.
     fn each(&self, visit: &mut impl FnMut(u32) -> bool) -> bool {
         match self {
-            Prints::Leaf(prints) => {
-                let mut prints: Vec<u32> = prints.iter().copied().map(bits_of).collect();
-                prints.sort_unstable();
-                prints.dedup();
-                prints.into_iter().all(visit)
+            FingerprintTrie::Leaf(fingerprints) => {
+                let mut fingerprints: Vec<u32> = fingerprints.iter().copied().map(bits_of).collect();
+                fingerprints.sort_unstable();
+                fingerprints.dedup();
+                fingerprints.into_iter().all(visit)
             }
-            Prints::Fork(fork) => fork.below.iter().all(|below| below.each(visit)),
+            FingerprintTrie::Branch(node) => node.children.iter().all(|child| child.each(visit)),
         }
     }
 }
 
 /// Prints that fit the smallest block of the allocator with room for so many: its sizes grow by a quarter or less.
-fn room_for(prints: usize) -> usize {
-    let bytes = prints * size_of::<Print>();
+fn capacity_for(fingerprints: usize) -> usize {
+    let bytes = fingerprints * size_of::<Fingerprint>();
     let step = (bytes.next_power_of_two() / 8).max(16);
-    bytes.next_multiple_of(step) / size_of::<Print>()
+    bytes.next_multiple_of(step) / size_of::<Fingerprint>()
 }
 
 #[cfg(test)]
@@ -178,10 +182,10 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    fn prints_of(keys: &KeysBySlot, slot: usize) -> Vec<u32> {
+    fn fingerprints_of(keys: &KeysBySlot, slot: usize) -> Vec<u32> {
         let mut found = Vec::new();
-        keys.prints(slot, |print| {
-            found.push(print);
+        keys.fingerprints(slot, |fingerprint| {
+            found.push(fingerprint);
             true
         });
         found.sort_unstable();
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_with_any_number_of_keys_knows_them_and_forgets_them() {
+    fn slot_index_tracks_inserts_and_removals_in_a_large_slot() {
         let (mut keys, mut rng) = (KeysBySlot::default(), Rng::new(1));
         assert_eq!((keys.count(7), keys.memory_usage()), (0, 0));
         let mut hashes: Vec<u64> = (0..20_000).map(|_| rng.next_u64()).collect();
@@ -203,25 +207,25 @@ mod tests {
             let mut expected: Vec<u32> = hashes.iter().map(|hash| *hash as u32 & 0xff_ffff).collect();
             expected.sort_unstable();
             expected.dedup();
-            assert_eq!(prints_of(&keys, 7), expected);
+            assert_eq!(fingerprints_of(&keys, 7), expected);
             for hash in hashes.split_off(hashes.len() / 3) {
                 keys.remove(7, hash);
             }
         }
-        assert!(matches!(&keys.slots[7], Prints::Leaf(prints) if prints.capacity() == 0));
+        assert!(matches!(&keys.slots[7], FingerprintTrie::Leaf(fingerprints) if fingerprints.capacity() == 0));
     }
 
     #[test]
-    fn equal_prints_are_counted_each_and_told_once() {
+    fn equal_fingerprints_are_all_counted_but_visited_once() {
         let mut keys = KeysBySlot::default();
         (0..1000).for_each(|high| keys.insert(1, high << 32 | 5));
-        assert_eq!((keys.count(1), prints_of(&keys, 1)), (1000, vec![5]));
+        assert_eq!((keys.count(1), fingerprints_of(&keys, 1)), (1000, vec![5]));
         (0..999).for_each(|high| keys.remove(1, high << 32 | 5));
-        assert_eq!((keys.count(1), prints_of(&keys, 1)), (1, vec![5]));
+        assert_eq!((keys.count(1), fingerprints_of(&keys, 1)), (1, vec![5]));
     }
 
     #[test]
-    fn arrays_fill_the_blocks_of_the_allocator() {
-        assert_eq!([0, 1, 5, 6, 42, 43, 61, 86].map(room_for), [0, 5, 5, 10, 42, 53, 64, 106]);
+    fn leaf_capacity_fills_allocator_size_classes() {
+        assert_eq!([0, 1, 5, 6, 42, 43, 61, 86].map(capacity_for), [0, 5, 5, 10, 42, 53, 64, 106]);
     }
 }

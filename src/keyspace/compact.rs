@@ -6,13 +6,13 @@
 //! `defrag.c`.
 
 use super::Keyspace;
-use crate::ds::arena::Moves;
-use crate::ds::blocks::Border;
+use crate::ds::arena::DefragContext;
+use crate::ds::blocks::EvacuationBoundary;
 
 /// When a database is worth a pass: its pages have so many bytes without use, and this share of what is in use, in
 /// hundredths.
 #[derive(Clone, Copy, Debug)]
-pub struct Worth {
+pub struct CompactionThreshold {
     pub idle_bytes: usize,
     pub percent: usize,
 }
@@ -21,15 +21,15 @@ pub struct Worth {
 pub struct Compaction {
     pass: Option<Pass>,
     /// By database: idle bytes that a pass has left, if it was of little use.
-    left: Vec<usize>,
-    pub moves: Moves,
+    unreclaimed: Vec<usize>,
+    pub moves: DefragContext,
 }
 
 struct Pass {
     db: usize,
     cursor: u64,
     /// None the first time through, which fills pages; then where the chunks begin that are emptied.
-    border: Border,
+    boundary: EvacuationBoundary,
     /// Idle bytes when it began, the fewest since, and how many it has given back.
     idle: usize,
     least: usize,
@@ -46,43 +46,44 @@ impl Compaction {
 
 impl Keyspace {
     /// Looks for a database that is worth a pass, if there is none under way.
-    pub fn begin_compacting(&mut self, worth: Worth) {
-        let Compaction { pass, left, .. } = &mut self.compaction;
-        left.resize(self.dbs.len(), 0);
-        for (db, left) in left.iter_mut().enumerate() {
+    pub fn begin_compacting(&mut self, threshold: CompactionThreshold) {
+        let Compaction { pass, unreclaimed, .. } = &mut self.compaction;
+        unreclaimed.resize(self.dbs.len(), 0);
+        for (db, unreclaimed) in unreclaimed.iter_mut().enumerate() {
             let entries = &self.dbs[db].entries;
             let (idle, used) = (entries.spare_bytes(), entries.small_bytes());
-            *left = idle.min(*left);
-            let is_new = idle > *left + *left / 4;
-            if pass.is_none() && is_new && idle >= worth.idle_bytes && idle * 100 >= used * worth.percent {
+            *unreclaimed = idle.min(*unreclaimed);
+            let is_new = idle > *unreclaimed + *unreclaimed / 4;
+            if pass.is_none() && is_new && idle >= threshold.idle_bytes && idle * 100 >= used * threshold.percent {
                 *pass = Some(Pass {
                     db,
                     cursor: 0,
-                    border: Border::NONE,
+                    boundary: EvacuationBoundary::NONE,
                     idle,
                     least: idle,
                     freed: 0,
-                    percent: worth.percent,
+                    percent: threshold.percent,
                 });
             }
         }
     }
 
     /// One more bucket: of a large collection that the pass has come to, or of the entries.
-    pub fn go_on_compacting(&mut self) {
-        let Compaction { pass, left, moves } = &mut self.compaction;
-        let Some(Pass { db, cursor, border, idle, least, freed, percent }) = pass else { return };
+    pub fn compact_step(&mut self) {
+        let Compaction { pass, unreclaimed, moves } = &mut self.compaction;
+        let Some(Pass { db, cursor, boundary, idle, least, freed, percent }) = pass else { return };
         let entries = &mut self.dbs[*db].entries;
         let before = entries.spare_bytes();
-        let next = (!entries.compact_value(*cursor, *percent, moves)).then(|| entries.compact(*cursor, border, moves));
+        let next =
+            (!entries.compact_value(*cursor, *percent, moves)).then(|| entries.compact(*cursor, boundary, moves));
         *least = before.min(*least);
         *freed += before.saturating_sub(entries.spare_bytes());
         *cursor = next.unwrap_or(*cursor);
-        if next == Some(0) && *border == Border::NONE {
-            *border = entries.border();
+        if next == Some(0) && *boundary == EvacuationBoundary::NONE {
+            *boundary = entries.evacuation_boundary();
         } else if next == Some(0) {
             // Room that has fallen idle meanwhile has not had its chance.
-            left[*db] = if *freed < *idle / 4 { (*idle - *freed).min(*least) } else { 0 };
+            unreclaimed[*db] = if *freed < *idle / 4 { (*idle - *freed).min(*least) } else { 0 };
             *pass = None;
         }
     }
@@ -94,30 +95,30 @@ mod tests {
     use crate::base::hash::HashSeed;
     use crate::base::millis::Millis;
     use crate::base::rng::Rng;
-    use crate::keyspace::{Expire, New, Typing};
+    use crate::keyspace::{Expire, NewValue, ValueGuard};
     use crate::value::{Limits, Set, Typed};
 
-    const WORTH: Worth = Worth { idle_bytes: 1 << 20, percent: 25 };
+    const THRESHOLD: CompactionThreshold = CompactionThreshold { idle_bytes: 1 << 20, percent: 25 };
 
     /// Runs all passes that are worth it; returns how many there were.
     fn compact(ks: &mut Keyspace) -> usize {
         for passes in 0..20 {
-            ks.begin_compacting(WORTH);
+            ks.begin_compacting(THRESHOLD);
             if !ks.compaction.is_running() {
                 return passes;
             }
             while ks.compaction.is_running() {
-                ks.go_on_compacting();
+                ks.compact_step();
             }
         }
         panic!("passes come to an end");
     }
 
     #[test]
-    fn two_sizes_that_take_turns_leave_no_room_idle() {
+    fn compaction_reclaims_memory_when_entry_sizes_change() {
         let (mut ks, now) = (Keyspace::new(1, 9), Millis(1_000));
         let put = |ks: &mut Keyspace, n: u32, len: usize| {
-            ks.dbs[0].put(&n.to_le_bytes(), New::Bytes(&vec![b'v'; len]), Expire::Clear, 0, now);
+            ks.dbs[0].put(&n.to_le_bytes(), NewValue::Bytes(&vec![b'v'; len]), Expire::Clear, 0, now);
         };
         (0..100_000).for_each(|n| put(&mut ks, n, 150));
         for n in 0..60_000 {
@@ -133,17 +134,17 @@ mod tests {
     }
 
     #[test]
-    fn members_that_go_at_any_point_of_a_pass_leave_no_room_idle() {
+    fn compaction_reclaims_members_removed_during_a_pass() {
         let limits = Limits::new(HashSeed::new(1));
         let member = |n: usize| format!("{n:0200}").into_bytes();
         for steps in [0, 300, 500, 600, 700, 900, 1100, 3000, 7000, 9000, 20_000] {
             let (mut ks, mut set, mut scratch) = (Keyspace::new(1, 9), Set::default(), Vec::new());
             (0..40_000).for_each(|n| _ = set.insert(&member(n), &limits));
-            ks.dbs[0].put(b"k", New::Object(Box::new(set.into_value())), Expire::Clear, 0, Millis(0));
+            ks.dbs[0].put(b"k", NewValue::Object(Box::new(set.into_value())), Expire::Clear, 0, Millis(0));
             let mut keep = |ks: &mut Keyspace, kept: fn(usize) -> bool| {
                 let hash = ks.dbs[0].entries.hash(b"k");
-                let (place, _) = ks.dbs[0].place(hash, b"k", Millis(0), Millis(0));
-                let mut set = Typing::<Set>::there(place, b"k", &mut scratch).unwrap();
+                let (key_entry, _) = ks.dbs[0].key_entry(hash, b"k", Millis(0), Millis(0));
+                let mut set = ValueGuard::<Set>::existing(key_entry, b"k", &mut scratch).unwrap();
                 (0..40_000)
                     .for_each(|n| _ = if kept(n) { set.insert(&member(n), &limits) } else { set.remove(&member(n)) });
             };
@@ -151,16 +152,16 @@ mod tests {
             for (first, refilled) in [((|n| n % 10 < 7) as fn(usize) -> bool, false), (|n| n % 20 == 7, true)] {
                 keep(&mut ks, |_| true);
                 keep(&mut ks, first);
-                ks.begin_compacting(WORTH);
+                ks.begin_compacting(THRESHOLD);
                 assert!(ks.compaction.is_running());
-                (0..steps).for_each(|_| ks.go_on_compacting());
+                (0..steps).for_each(|_| ks.compact_step());
                 if refilled {
                     keep(&mut ks, |_| true);
-                    (0..steps % 7).for_each(|_| ks.go_on_compacting());
+                    (0..steps % 7).for_each(|_| ks.compact_step());
                 }
                 keep(&mut ks, |n| n % 20 == 0);
                 compact(&mut ks);
-                assert!(ks.spare_bytes() < WORTH.idle_bytes, "{} after {steps} steps", ks.spare_bytes());
+                assert!(ks.spare_bytes() < THRESHOLD.idle_bytes, "{} after {steps} steps", ks.spare_bytes());
             }
             ks.dbs[0].remove(b"k");
             assert!(ks.spare_bytes() < 100_000);
@@ -168,11 +169,11 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_that_found_all_room_taken_again_does_not_prevent_the_next() {
+    fn compaction_runs_again_after_a_pass_on_a_refilled_database() {
         let mut ks = Keyspace::new(1, 9);
         let put = |ks: &mut Keyspace| {
             for n in 0..50_000u32 {
-                ks.dbs[0].put(&n.to_le_bytes(), New::Bytes(&[b'v'; 150]), Expire::Clear, 0, Millis(0));
+                ks.dbs[0].put(&n.to_le_bytes(), NewValue::Bytes(&[b'v'; 150]), Expire::Clear, 0, Millis(0));
             }
         };
         let thin_out = |ks: &mut Keyspace| {
@@ -180,15 +181,15 @@ mod tests {
         };
         put(&mut ks);
         thin_out(&mut ks);
-        ks.begin_compacting(WORTH);
+        ks.begin_compacting(THRESHOLD);
         assert!(ks.compaction.is_running());
         put(&mut ks);
         while ks.compaction.is_running() {
-            ks.go_on_compacting();
+            ks.compact_step();
         }
         thin_out(&mut ks);
         compact(&mut ks);
-        assert!(ks.spare_bytes() < WORTH.idle_bytes, "{}", ks.spare_bytes());
+        assert!(ks.spare_bytes() < THRESHOLD.idle_bytes, "{}", ks.spare_bytes());
     }
 
     fn value(n: u32) -> Vec<u8> {
@@ -196,12 +197,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_goes_back_and_all_else_stays_as_it_is() {
+    fn compaction_releases_memory_and_preserves_remaining_keys() {
         let (mut ks, mut rng, now) = (Keyspace::new(16, 9), Rng::new(4), Millis(1_000));
         let mut kept = Vec::new();
         for n in 0..120_000u32 {
             let expire = if n % 3 == 0 { Expire::At(Millis(5_000 + i64::from(n))) } else { Expire::Clear };
-            ks.dbs[2].put(&n.to_le_bytes(), New::Bytes(&value(n)), expire, n & 0xffff, now);
+            ks.dbs[2].put(&n.to_le_bytes(), NewValue::Bytes(&value(n)), expire, n & 0xffff, now);
         }
         let full = ks.dbs[2].entries.held_bytes();
         assert_eq!(compact(&mut ks), 0, "full pages stay");
@@ -219,15 +220,15 @@ mod tests {
         for n in kept {
             let entries = &ks.dbs[2].entries;
             let entry = entries.get(entries.hash(&n.to_le_bytes()), &n.to_le_bytes()).expect("it was kept");
-            let deadline = (n % 3 == 0).then(|| Millis(5_000 + i64::from(n)));
-            assert_eq!((entry.expires_at(), entry.access()), (deadline, n & 0xffff));
-            let mut text = Vec::new();
+            let expire_at = (n % 3 == 0).then(|| Millis(5_000 + i64::from(n)));
+            assert_eq!((entry.expires_at(), entry.access()), (expire_at, n & 0xffff));
+            let mut actual = Vec::new();
             match entry.view() {
-                crate::keyspace::View::Int(number) => crate::base::num::write_i64(&mut text, number),
-                crate::keyspace::View::Str(bytes) => text.extend_from_slice(bytes),
+                crate::keyspace::View::Int(number) => crate::base::num::write_i64(&mut actual, number),
+                crate::keyspace::View::Str(bytes) => actual.extend_from_slice(bytes),
                 crate::keyspace::View::Object(_) => panic!("a string was put there"),
             }
-            assert_eq!(text, value(n));
+            assert_eq!(actual, value(n));
         }
     }
 }

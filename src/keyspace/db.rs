@@ -11,11 +11,11 @@
 
 mod fields;
 
-pub use fields::Lapsed;
+pub use fields::FieldExpireStep;
 
 use self::fields::HashWheel;
 use super::entries::{Entries, EntryMut};
-use super::entry::{EntryRef, New, Stamp, Taken};
+use super::entry::{EntryRef, ExpireMeta, NewValue, RemovedValue};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
@@ -37,14 +37,14 @@ pub struct Db {
     /// Keys with a deadline.
     volatile: usize,
     /// Sum of all deadlines, from which INFO's average TTL follows without a sample.
-    deadline_sum: i128,
+    expire_sum: i128,
     fired: Vec<Fired>,
     hashes: HashWheel,
 }
 
 /// Which keys a question is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Among {
+pub enum KeyScope {
     All,
     /// Those with a deadline.
     Volatile,
@@ -59,18 +59,11 @@ const STALE_FLOOR: usize = 4096;
 
 impl Db {
     pub fn new(seed: HashSeed) -> Db {
-        Db::of(Entries::new(seed))
+        Db::with_entries(Entries::new(seed))
     }
 
-    fn of(entries: Entries) -> Db {
-        Db {
-            entries,
-            wheel: Wheel::new(),
-            volatile: 0,
-            deadline_sum: 0,
-            fired: Vec::new(),
-            hashes: HashWheel::default(),
-        }
+    fn with_entries(entries: Entries) -> Db {
+        Db { entries, wheel: Wheel::new(), volatile: 0, expire_sum: 0, fired: Vec::new(), hashes: HashWheel::default() }
     }
 
     pub fn len(&self) -> usize {
@@ -89,7 +82,7 @@ impl Db {
     pub fn average_ttl(&self, now: Millis) -> i64 {
         match self.volatile {
             0 => 0,
-            n => ((self.deadline_sum / n as i128) as i64).saturating_sub(now.0).max(0),
+            n => ((self.expire_sum / n as i128) as i64).saturating_sub(now.0).max(0),
         }
     }
 
@@ -113,21 +106,28 @@ impl Db {
     }
 
     /// An empty database that can take the place of this one.
-    pub fn fresh(&self) -> Db {
-        Db::of(self.entries.fresh())
+    pub fn empty_like(&self) -> Db {
+        Db::with_entries(self.entries.empty_like())
     }
 
     /// An empty database in place of this one; what was there is returned, to be freed wherever is best.
     pub fn take(&mut self) -> Db {
-        let fresh = self.fresh();
+        let fresh = self.empty_like();
         std::mem::replace(self, fresh)
     }
 
     /// Sets a key's value; returns what the old value owned, if there was one.
-    pub fn put(&mut self, key: &[u8], value: New<'_>, expire: Expire, access: u32, now: Millis) -> Option<Taken> {
+    pub fn put(
+        &mut self,
+        key: &[u8],
+        value: NewValue<'_>,
+        expire: Expire,
+        access: u32,
+        now: Millis,
+    ) -> Option<RemovedValue> {
         match self.set(self.entries.hash(key), key, value, expire, |_| access, now) {
-            Met::Nothing => None,
-            Met::Live(taken) | Met::Overdue(taken) => Some(taken),
+            Replaced::Nothing => None,
+            Replaced::Live(removed) | Replaced::Expired(removed) => Some(removed),
         }
     }
 
@@ -138,63 +138,63 @@ impl Db {
         &mut self,
         hash: u64,
         key: &[u8],
-        mut value: New<'_>,
+        mut value: NewValue<'_>,
         expire: Expire,
         access: impl FnOnce(Option<u32>) -> u32,
         now: Millis,
-    ) -> Met {
-        let Db { entries, wheel, volatile, deadline_sum, hashes, .. } = self;
+    ) -> Replaced {
+        let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
         hashes.adopt(&mut value, hash, now);
-        let mut deadlines = Deadlines { wheel, volatile, deadline_sum };
+        let mut expires = ExpireIndex { wheel, volatile, expire_sum };
         match entries.get_mut(hash, key) {
             Some(mut entry) => {
-                let old = entry.entry().stamp();
-                let stamp = match expire {
+                let old = entry.entry().expire_meta();
+                let meta = match expire {
                     Expire::Keep => old,
-                    Expire::Clear => deadlines.moved(old, None, hash, now),
-                    Expire::At(at) => deadlines.moved(old, Some(at), hash, now),
+                    Expire::Clear => expires.update(old, None, hash, now),
+                    Expire::At(at) => expires.update(old, Some(at), hash, now),
                 };
-                let overdue = entry.entry().is_expired(now);
+                let expired = entry.entry().is_expired(now);
                 let access = access(Some(entry.entry().access()));
-                hashes.leaves(entry.entry());
-                let taken = entry.replace(stamp, access, value);
-                if overdue { Met::Overdue(taken) } else { Met::Live(taken) }
+                hashes.on_remove(entry.entry());
+                let removed = entry.replace(meta, access, value);
+                if expired { Replaced::Expired(removed) } else { Replaced::Live(removed) }
             }
             None => {
-                let stamp = match expire {
-                    Expire::At(at) => deadlines.moved(None, Some(at), hash, now),
+                let meta = match expire {
+                    Expire::At(at) => expires.update(None, Some(at), hash, now),
                     _ => None,
                 };
-                entries.insert(hash, key, stamp, access(None), value);
-                Met::Nothing
+                entries.insert(hash, key, meta, access(None), value);
+                Replaced::Nothing
             }
         }
     }
 
     /// Sets or clears a key's deadline; `false` when there is no such key.
-    pub fn set_deadline(&mut self, key: &[u8], deadline: Option<Millis>, now: Millis) -> bool {
-        let (mut place, _) = self.place(self.entries.hash(key), key, Millis(i64::MIN), now);
-        place.set_deadline(deadline)
+    pub fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, now: Millis) -> bool {
+        let (mut key_entry, _) = self.key_entry(self.entries.hash(key), key, Millis(i64::MIN), now);
+        key_entry.set_expire(expire_at)
     }
 
     /// Takes a key out, whatever its deadline.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Taken> {
-        let (mut place, overdue) = self.place(self.entries.hash(key), key, Millis(i64::MIN), Millis(0));
-        overdue.or_else(|| place.take())
+    pub fn remove(&mut self, key: &[u8]) -> Option<RemovedValue> {
+        let (mut key_entry, expired) = self.key_entry(self.entries.hash(key), key, Millis(i64::MIN), Millis(0));
+        expired.or_else(|| key_entry.take())
     }
 
     /// The entry of `key`, which has this hash, or, if its deadline has passed at `now`, what is left after taking it
     /// out.
     #[inline(always)]
-    pub fn live(&mut self, hash: u64, key: &[u8], now: Millis) -> Live<'_> {
-        let Db { entries, wheel, volatile, deadline_sum, hashes, .. } = self;
+    pub fn lookup(&mut self, hash: u64, key: &[u8], now: Millis) -> LookupResult<'_> {
+        let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
         match entries.get_mut(hash, key) {
-            None => Live::Absent,
-            Some(entry) if !entry.entry().is_expired(now) => Live::Present(entry),
+            None => LookupResult::Absent,
+            Some(entry) if !entry.entry().is_expired(now) => LookupResult::Present(entry),
             Some(entry) => {
-                Deadlines { wheel, volatile, deadline_sum }.moved(entry.entry().stamp(), None, hash, now);
-                hashes.leaves(entry.entry());
-                Live::Expired(entry.remove())
+                ExpireIndex { wheel, volatile, expire_sum }.update(entry.entry().expire_meta(), None, hash, now);
+                hashes.on_remove(entry.entry());
+                LookupResult::Expired(entry.remove())
             }
         }
     }
@@ -203,27 +203,33 @@ impl Db {
     /// `deadline`, which is `now` or, for who takes no notice of deadlines, long ago.
     // A place is large, and so it is made where it is used.
     #[inline(always)]
-    pub fn place(&mut self, hash: u64, key: &[u8], deadline: Millis, now: Millis) -> (Place<'_>, Option<Taken>) {
-        let Db { entries, wheel, volatile, deadline_sum, hashes, .. } = self;
-        let mut deadlines = Deadlines { wheel, volatile, deadline_sum };
-        let mut taken = None;
-        let spot = match entries.get_or_self(hash, key) {
-            Ok(entry) if !entry.entry().is_expired(deadline) => Spot::There(entry),
+    pub fn key_entry(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        cutoff: Millis,
+        now: Millis,
+    ) -> (KeyEntry<'_>, Option<RemovedValue>) {
+        let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
+        let mut expires = ExpireIndex { wheel, volatile, expire_sum };
+        let mut removed = None;
+        let state = match entries.get_or_self(hash, key) {
+            Ok(entry) if !entry.entry().is_expired(cutoff) => KeyEntryState::Occupied(entry),
             Ok(entry) => {
-                deadlines.moved(entry.entry().stamp(), None, hash, now);
-                hashes.leaves(entry.entry());
-                let (left, entries) = entry.remove_and_lend();
-                taken = Some(left);
-                Spot::Free(entries)
+                expires.update(entry.entry().expire_meta(), None, hash, now);
+                hashes.on_remove(entry.entry());
+                let (value, entries) = entry.remove_and_release();
+                removed = Some(value);
+                KeyEntryState::Vacant(entries)
             }
-            Err(entries) => Spot::Free(entries),
+            Err(entries) => KeyEntryState::Vacant(entries),
         };
-        (Place { spot, deadlines, hashes, hash, now }, taken)
+        (KeyEntry { state, expires, hashes, hash, now }, removed)
     }
 
     /// Takes out overdue keys, at most `budget` steps of work: `expired` sees each key before it goes, and then what
     /// its value owned. `true`: there may be more.
-    pub fn expire_some(&mut self, now: Millis, budget: usize, mut expired: impl FnMut(Overdue<'_>)) -> bool {
+    pub fn expire_some(&mut self, now: Millis, budget: usize, mut expired: impl FnMut(ExpireStep<'_>)) -> bool {
         let mut fired = std::mem::take(&mut self.fired);
         let progress = self.wheel.advance(now, budget, &mut fired);
         for window in 0..fired.len().div_ceil(PREFETCH) {
@@ -239,23 +245,23 @@ impl Db {
         progress.more
     }
 
-    fn expire_one(&mut self, fired: &Fired, now: Millis, expired: &mut impl FnMut(Overdue<'_>)) {
-        let Db { entries, wheel, volatile, deadline_sum, hashes, .. } = self;
+    fn expire_one(&mut self, fired: &Fired, now: Millis, expired: &mut impl FnMut(ExpireStep<'_>)) {
+        let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
         let Some(mut entry) = entries.by_record(fired.hash40, fired.id.0) else {
-            wheel.forget_stale();
+            wheel.on_stale_fired();
             return;
         };
-        let stamp = entry.entry().stamp().expect("found by its stamp");
-        if stamp.deadline > now {
-            let record = wheel.file(now, fired.hash40, stamp.deadline).0;
-            entry.set_stamp(Some(Stamp { record, ..stamp }));
+        let meta = entry.entry().expire_meta().expect("found by its stamp");
+        if meta.expire_at > now {
+            let record = wheel.schedule(now, fired.hash40, meta.expire_at).0;
+            entry.set_expire_meta(Some(ExpireMeta { record, ..meta }));
             return;
         }
-        expired(Overdue::Key(entry.entry()));
+        expired(ExpireStep::Key(entry.entry()));
         *volatile -= 1;
-        *deadline_sum -= stamp.deadline.0 as i128;
-        hashes.leaves(entry.entry());
-        expired(Overdue::Value(entry.remove()));
+        *expire_sum -= meta.expire_at.0 as i128;
+        hashes.on_remove(entry.entry());
+        expired(ExpireStep::Value(entry.remove()));
     }
 
     /// Throws records out that no entry counts on any more, when they are the majority: some `budget` steps of work.
@@ -280,25 +286,25 @@ impl Db {
     /// wheel, so that no time is spent on the others.
     pub fn sample(
         &self,
-        who: Among,
+        scope: KeyScope,
         n: usize,
         rng: &mut Rng,
-        room: &mut Vec<Handle>,
+        scratch: &mut Vec<Handle>,
         mut visit: impl FnMut(EntryRef<'_>),
     ) {
-        if who == Among::All || self.volatile == self.len() {
-            return self.entries.sample(n, || rng.next_u64(), room, visit);
+        if scope == KeyScope::All || self.volatile == self.len() {
+            return self.entries.sample(n, || rng.next_u64(), scratch, visit);
         }
         if self.volatile * 2 < self.len() {
-            return (0..n.min(self.volatile)).filter_map(|_| self.random(who, rng)).for_each(visit);
+            return (0..n.min(self.volatile)).filter_map(|_| self.random(scope, rng)).for_each(visit);
         }
         let mut left = n;
         self.entries.sample(
             n * 2,
             || rng.next_u64(),
-            room,
+            scratch,
             |entry| {
-                if left > 0 && entry.stamp().is_some() {
+                if left > 0 && entry.expire_meta().is_some() {
                     left -= 1;
                     visit(entry);
                 }
@@ -307,15 +313,15 @@ impl Db {
     }
 
     /// A random entry, each about as likely as any other.
-    pub fn random(&self, who: Among, rng: &mut Rng) -> Option<EntryRef<'_>> {
-        if who == Among::All || self.volatile == self.len() {
+    pub fn random(&self, scope: KeyScope, rng: &mut Rng) -> Option<EntryRef<'_>> {
+        if scope == KeyScope::All || self.volatile == self.len() {
             return self.entries.random(|| rng.next_u64());
         }
-        (0..RANDOM_DRAWS).find_map(|_| self.entries.stamped(self.wheel.random(rng)?))
+        (0..RANDOM_DRAWS).find_map(|_| self.entries.find_volatile(self.wheel.random(rng)?))
     }
 
     /// When the next record that may matter fires at the earliest.
-    pub fn next_deadline(&self, now: Millis) -> Option<Millis> {
+    pub fn next_expire_time(&self, now: Millis) -> Option<Millis> {
         let keys = if self.volatile > 0 { self.wheel.next_due(now) } else { None };
         let fields = if self.hashes.is_empty() { None } else { self.hashes.next_due(now) };
         keys.into_iter().chain(fields).min()
@@ -323,10 +329,10 @@ impl Db {
 }
 
 /// One step of [`Db::sweep`] in one of the two wheels.
-fn sweep(wheel: &mut Wheel, budget: usize, counts: impl FnMut(u64, SlotId) -> bool) -> bool {
+fn sweep(wheel: &mut Wheel, budget: usize, is_live: impl FnMut(u64, SlotId) -> bool) -> bool {
     let is_due = |wheel: &Wheel| wheel.stale() > STALE_FLOOR && wheel.stale() * 2 > wheel.len();
     if is_due(wheel) {
-        wheel.compact(budget, counts);
+        wheel.compact(budget, is_live);
     }
     is_due(wheel)
 }
@@ -334,135 +340,137 @@ fn sweep(wheel: &mut Wheel, budget: usize, counts: impl FnMut(u64, SlotId) -> bo
 const PREFETCH: usize = 16;
 
 /// An overdue key on its way out.
-pub enum Overdue<'a> {
+pub enum ExpireStep<'a> {
     Key(EntryRef<'a>),
-    Value(Taken),
+    Value(RemovedValue),
 }
 
 /// What a new value met in its place, and what that owned.
-pub enum Met {
+pub enum Replaced {
     Nothing,
-    Live(Taken),
+    Live(RemovedValue),
     /// A key whose deadline had passed: for everybody but the table it was gone already.
-    Overdue(Taken),
+    Expired(RemovedValue),
 }
 
 /// What a lookup met.
-pub enum Live<'a> {
+pub enum LookupResult<'a> {
     Absent,
     Present(EntryMut<'a>),
     /// The key was overdue and is gone; this is what its value owned.
-    Expired(Taken),
+    Expired(RemovedValue),
 }
 
 /// The place of one key, borrowed together with the books of its database.
-pub struct Place<'a> {
-    pub(super) spot: Spot<'a>,
-    deadlines: Deadlines<'a>,
+pub struct KeyEntry<'a> {
+    pub(super) state: KeyEntryState<'a>,
+    expires: ExpireIndex<'a>,
     hashes: &'a mut HashWheel,
     hash: u64,
     now: Millis,
 }
 
 /// What is in a [`Place`].
-pub(super) enum Spot<'a> {
-    There(EntryMut<'a>),
-    Free(&'a mut Entries),
+pub(super) enum KeyEntryState<'a> {
+    Occupied(EntryMut<'a>),
+    Vacant(&'a mut Entries),
     /// The key was taken out; the place is of no more use.
-    Left,
+    Removed,
 }
 
-impl Place<'_> {
+impl KeyEntry<'_> {
     #[inline]
     pub fn entry(&self) -> Option<EntryRef<'_>> {
-        match &self.spot {
-            Spot::There(entry) => Some(entry.entry()),
-            Spot::Free(_) | Spot::Left => None,
+        match &self.state {
+            KeyEntryState::Occupied(entry) => Some(entry.entry()),
+            KeyEntryState::Vacant(_) | KeyEntryState::Removed => None,
         }
     }
 
     /// Gives the key the value that was copied out of it, or its first; a key that is there keeps its deadline and
-    /// access bits. The deadlines of a hash's fields were looked at by [`Place::file_fields`].
-    pub(super) fn set(&mut self, key: &[u8], access: u32, value: New<'_>) {
-        match &mut self.spot {
-            Spot::There(entry) => {
-                let (stamp, access) = (entry.entry().stamp(), entry.entry().access());
-                entry.replace(stamp, access, value);
+    /// access bits. The deadlines of a hash's fields were looked at by [`Place::schedule_field_expiry`].
+    pub(super) fn set(&mut self, key: &[u8], access: u32, value: NewValue<'_>) {
+        match &mut self.state {
+            KeyEntryState::Occupied(entry) => {
+                let (meta, access) = (entry.entry().expire_meta(), entry.entry().access());
+                entry.replace(meta, access, value);
             }
-            Spot::Free(entries) => entries.insert(self.hash, key, None, access, value),
-            Spot::Left => unreachable!("nothing is set in a place that was left"),
+            KeyEntryState::Vacant(entries) => entries.insert(self.hash, key, None, access, value),
+            KeyEntryState::Removed => unreachable!("nothing is set in a place that was left"),
         }
     }
 
     /// Gives the key a deadline or takes it from it; `false` when there is no key.
-    pub fn set_deadline(&mut self, deadline: Option<Millis>) -> bool {
-        let Spot::There(entry) = &mut self.spot else { return false };
-        let stamp = self.deadlines.moved(entry.entry().stamp(), deadline, self.hash, self.now);
-        entry.set_stamp(stamp);
+    pub fn set_expire(&mut self, expire_at: Option<Millis>) -> bool {
+        let KeyEntryState::Occupied(entry) = &mut self.state else { return false };
+        let meta = self.expires.update(entry.entry().expire_meta(), expire_at, self.hash, self.now);
+        entry.set_expire_meta(meta);
         true
     }
 
     /// Takes the key out, if it is there; returns what its value owned.
-    pub fn take(&mut self) -> Option<Taken> {
-        let Spot::There(entry) = std::mem::replace(&mut self.spot, Spot::Left) else { return None };
-        self.deadlines.moved(entry.entry().stamp(), None, self.hash, self.now);
-        self.hashes.leaves(entry.entry());
+    pub fn take(&mut self) -> Option<RemovedValue> {
+        let KeyEntryState::Occupied(entry) = std::mem::replace(&mut self.state, KeyEntryState::Removed) else {
+            return None;
+        };
+        self.expires.update(entry.entry().expire_meta(), None, self.hash, self.now);
+        self.hashes.on_remove(entry.entry());
         Some(entry.remove())
     }
 
     /// The value that lies here was changed: the key goes if it is empty now, and its fields' deadlines are looked at.
     /// It had so many spare bytes before.
-    pub(super) fn changed(&mut self, spare: usize) {
-        let Spot::There(entry) = &mut self.spot else { return };
-        entry.recount(spare);
+    pub(super) fn on_value_changed(&mut self, spare: usize) {
+        let KeyEntryState::Occupied(entry) = &mut self.state else { return };
+        entry.update_spare_bytes(spare);
         let Some(value) = entry.object_mut() else { return };
-        if value.is_gone() {
+        if value.should_delete() {
             self.take();
         } else if let Value::Hash(fields) = value {
-            self.hashes.file(fields, self.hash, self.now);
+            self.hashes.schedule(fields, self.hash, self.now);
         }
     }
 
     /// Sees to it that the fields of a hash that belongs here expire in time.
     #[inline]
-    pub(super) fn file_fields(&mut self, value: &mut Value) {
+    pub(super) fn schedule_field_expiry(&mut self, value: &mut Value) {
         if let Value::Hash(fields) = value {
-            self.hashes.file(fields, self.hash, self.now);
+            self.hashes.schedule(fields, self.hash, self.now);
         }
     }
 }
 
 /// The books of a database's deadlines, apart from its entries.
-struct Deadlines<'a> {
+struct ExpireIndex<'a> {
     wheel: &'a mut Wheel,
     volatile: &'a mut usize,
-    deadline_sum: &'a mut i128,
+    expire_sum: &'a mut i128,
 }
 
-impl Deadlines<'_> {
+impl ExpireIndex<'_> {
     /// Books a change of deadline and returns the stamp that the entry must carry.
-    fn moved(&mut self, old: Option<Stamp>, new: Option<Millis>, hash: u64, now: Millis) -> Option<Stamp> {
-        if let Some(stamp) = old {
+    fn update(&mut self, old: Option<ExpireMeta>, new: Option<Millis>, hash: u64, now: Millis) -> Option<ExpireMeta> {
+        if let Some(meta) = old {
             *self.volatile -= 1;
-            *self.deadline_sum -= stamp.deadline.0 as i128;
+            *self.expire_sum -= meta.expire_at.0 as i128;
         }
-        let Some(deadline) = new else {
+        let Some(expire_at) = new else {
             if old.is_some() {
-                self.wheel.note_stale();
+                self.wheel.mark_stale();
             }
             return None;
         };
         *self.volatile += 1;
-        *self.deadline_sum += deadline.0 as i128;
+        *self.expire_sum += expire_at.0 as i128;
         let record = match old {
-            Some(stamp) if deadline >= stamp.deadline => stamp.record,
+            Some(meta) if expire_at >= meta.expire_at => meta.record,
             _ => {
                 if old.is_some() {
-                    self.wheel.note_stale();
+                    self.wheel.mark_stale();
                 }
-                self.wheel.file(now, hash, deadline).0
+                self.wheel.schedule(now, hash, expire_at).0
             }
         };
-        Some(Stamp { deadline, record })
+        Some(ExpireMeta { expire_at, record })
     }
 }

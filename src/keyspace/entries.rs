@@ -10,12 +10,12 @@
 
 use std::ptr::NonNull;
 
-use super::by_slot::{KeysBySlot, PRINT_BITS, SlotOf};
-use super::entry::{self, EntryCell, EntryRef, New, Stamp, Taken, View};
+use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SlotOf};
+use super::entry::{self, EntryCell, EntryRef, ExpireMeta, NewValue, RemovedValue, View};
 use crate::base::bytes::is_same;
 use crate::base::hash::HashSeed;
-use crate::ds::arena::Moves;
-use crate::ds::blocks::{Blocks, Border};
+use crate::ds::arena::DefragContext;
+use crate::ds::blocks::{Blocks, EvacuationBoundary};
 use crate::ds::table::{Handle, Slot, Table};
 use crate::value::Value;
 
@@ -23,7 +23,7 @@ pub struct Entries {
     table: Table,
     blocks: Blocks,
     seed: HashSeed,
-    outside: usize,
+    external_count: usize,
     /// The sum of [`Value::spare_bytes`].
     spare_in_values: usize,
     /// On a node of a cluster.
@@ -53,20 +53,27 @@ unsafe fn entry_of<'a>(handle: Handle) -> EntryRef<'a> {
 
 impl Entries {
     pub fn new(seed: HashSeed) -> Entries {
-        Entries { table: Table::new(), blocks: Blocks::new(), seed, outside: 0, spare_in_values: 0, by_slot: None }
+        Entries {
+            table: Table::new(),
+            blocks: Blocks::new(),
+            seed,
+            external_count: 0,
+            spare_in_values: 0,
+            by_slot: None,
+        }
     }
 
     /// An empty set of entries under the same seed.
-    pub fn fresh(&self) -> Entries {
+    pub fn empty_like(&self) -> Entries {
         let mut fresh = Entries::new(self.seed);
         if let Some(by_slot) = &self.by_slot {
-            fresh.keep_by_slot(by_slot.0);
+            fresh.enable_slot_index(by_slot.0);
         }
         fresh
     }
 
     /// From now on, when there is no key yet, the keys of each slot can be told.
-    pub fn keep_by_slot(&mut self, slot_of: SlotOf) {
+    pub fn enable_slot_index(&mut self, slot_of: SlotOf) {
         assert!(self.is_empty(), "keys are counted from the first on");
         self.by_slot = Some(Box::new((slot_of, KeysBySlot::default())));
     }
@@ -82,15 +89,15 @@ impl Entries {
     }
 
     /// Up to `count` entries of a slot of a cluster.
-    pub fn some_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
+    pub fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
         let mut found = Vec::new();
         let Some((slot_of, keys)) = self.by_slot.as_deref().filter(|_| count > 0) else { return found };
-        keys.prints(slot, |print| {
-            self.table.near(print, PRINT_BITS, |handle| {
+        keys.fingerprints(slot, |fingerprint| {
+            self.table.for_each_candidate(fingerprint, FINGERPRINT_BITS, |handle| {
                 // SAFETY: handles of our own table, borrowed with `self`.
                 let entry: EntryRef<'_> = unsafe { entry_of(handle) };
-                let is_like = self.seed.hash(entry.key()) as u32 & ((1 << PRINT_BITS) - 1) == print;
-                if is_like && slot_of(entry.key()) == slot {
+                let has_fingerprint = self.seed.hash(entry.key()) as u32 & ((1 << FINGERPRINT_BITS) - 1) == fingerprint;
+                if has_fingerprint && slot_of(entry.key()) == slot {
                     found.push(entry);
                 }
             });
@@ -101,11 +108,11 @@ impl Entries {
     }
 
     /// On a node of a cluster, all entries in the slot of this key, if that is quicker than to look at those of all slots.
-    pub fn few_in_slot_of(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
+    pub fn entries_in_slot_if_few(&self, key: &[u8]) -> Option<Vec<EntryRef<'_>>> {
         /// To find a key by its slot takes as long as to pass so many.
-        const PASSED: usize = 32;
+        const LOOKUP_COST: usize = 32;
         let slot = self.by_slot.as_ref()?.0(key);
-        (PASSED * self.count_in_slot(slot) <= self.len()).then(|| self.some_in_slot(slot, usize::MAX))
+        (LOOKUP_COST * self.count_in_slot(slot) <= self.len()).then(|| self.entries_in_slot(slot, usize::MAX))
     }
 
     #[inline]
@@ -153,36 +160,36 @@ impl Entries {
     /// The entry with these low 40 bits of its hash whose stamp names `record`.
     pub fn by_record(&mut self, partial: u64, record: u16) -> Option<EntryMut<'_>> {
         // SAFETY: handles of our own table.
-        let is_it = |h| unsafe { entry_of(h) }.stamp().is_some_and(|s| s.record == record);
-        let slot = self.table.find(partial, is_it)?;
+        let predicate = |h| unsafe { entry_of(h) }.expire_meta().is_some_and(|s| s.record == record);
+        let slot = self.table.find(partial, predicate)?;
         let at = pointer_of(slot.handle());
         Some(EntryMut { entries: self, slot, at })
     }
 
     /// Some entry with a stamp whose hash begins like `partial`, as far as the table can tell: where a record of the
     /// wheel leads, whichever deadline it stands for.
-    pub fn stamped(&self, partial: u64) -> Option<EntryRef<'_>> {
+    pub fn find_volatile(&self, partial: u64) -> Option<EntryRef<'_>> {
         // SAFETY: handles of our own table.
-        let slot = self.table.find(partial, |h| unsafe { entry_of(h) }.stamp().is_some())?;
+        let slot = self.table.find(partial, |h| unsafe { entry_of(h) }.expire_meta().is_some())?;
         // SAFETY: a handle of our table, borrowed with `self`.
         Some(unsafe { entry_of(slot.handle()) })
     }
 
     /// The entry with these low 40 bits of its hash that `is_it` recognises.
-    pub fn recognise(&mut self, partial: u64, is_it: impl Fn(EntryRef<'_>) -> bool) -> Option<EntryMut<'_>> {
+    pub fn find_by_hash(&mut self, partial: u64, predicate: impl Fn(EntryRef<'_>) -> bool) -> Option<EntryMut<'_>> {
         // SAFETY: handles of our own table.
-        let slot = self.table.find(partial, |h| is_it(unsafe { entry_of(h) }))?;
+        let slot = self.table.find(partial, |h| predicate(unsafe { entry_of(h) }))?;
         let at = pointer_of(slot.handle());
         Some(EntryMut { entries: self, slot, at })
     }
 
     /// Adds a key that is not there.
-    pub fn insert(&mut self, hash: u64, key: &[u8], stamp: Option<Stamp>, access: u32, value: New<'_>) {
-        self.outside += value.owns_outside() as usize;
+    pub fn insert(&mut self, hash: u64, key: &[u8], meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
+        self.external_count += value.owns_external() as usize;
         self.spare_in_values += value.spare_bytes();
-        let at = self.blocks.alloc(entry::needed(key, stamp.is_some(), &value));
+        let at = self.blocks.alloc(entry::encoded_len(key, meta.is_some(), &value));
         // SAFETY: a fresh block of the size needed overlaps nothing.
-        unsafe { entry::write(at, key, stamp, access, value) };
+        unsafe { entry::write(at, key, meta, access, value) };
         let seed = &self.seed;
         // SAFETY: handles of our own table.
         self.table.insert(hash, handle_of(at), |h| seed.hash(unsafe { entry_of(h) }.key()));
@@ -223,13 +230,13 @@ impl Entries {
         &self,
         n: usize,
         random: impl FnMut() -> u64,
-        room: &mut Vec<Handle>,
+        scratch: &mut Vec<Handle>,
         mut visit: impl FnMut(EntryRef<'_>),
     ) {
-        room.clear();
-        self.table.sample(n, random, room);
+        scratch.clear();
+        self.table.sample(n, random, scratch);
         // SAFETY: handles of our own table, borrowed with `self`.
-        room.iter().for_each(|&h| visit(unsafe { entry_of(h) }));
+        scratch.iter().for_each(|&h| visit(unsafe { entry_of(h) }));
     }
 
     /// Room for so many keys at once, when a file of known size is about to be loaded.
@@ -245,7 +252,7 @@ impl Entries {
     }
 
     /// A step for a large collection in the bucket at this SCAN cursor; see [`Value::compact`]. `false`: none needs one.
-    pub fn compact_value(&mut self, cursor: u64, percent: usize, moves: &mut Moves) -> bool {
+    pub fn compact_value(&mut self, cursor: u64, percent: usize, moves: &mut DefragContext) -> bool {
         if self.spare_in_values == 0 {
             return false;
         }
@@ -266,16 +273,18 @@ impl Entries {
     }
 
     /// Moves entries of the bucket at this SCAN cursor out of sparse pages. Returns the next cursor.
-    pub fn compact(&mut self, cursor: u64, border: &mut Border, moves: &mut Moves) -> u64 {
-        let next = moves.take_bucket(&self.table, cursor);
+    pub fn compact(&mut self, cursor: u64, boundary: &mut EvacuationBoundary, moves: &mut DefragContext) -> u64 {
+        let next = moves.load_bucket(&self.table, cursor);
         for &handle in &moves.bucket {
             let at = pointer_of(handle);
             // SAFETY: handles of our own table. Each entry moves once, and nothing else changes meanwhile.
             let entry: EntryRef<'_> = unsafe { entry_of(handle) };
             // SAFETY: the block came from this arena for an entry of this length.
-            let Some(better) = (unsafe { self.blocks.better_place(at, entry.block_len(), border) }) else { continue };
+            let Some(better) = (unsafe { self.blocks.alloc_for_relocation(at, entry.block_len(), boundary) }) else {
+                continue;
+            };
             // SAFETY: a fresh block of the same size. The old one is freed unread, so that what lies outside is owned once.
-            unsafe { entry::write_restamped(better, entry, entry.stamp()) };
+            unsafe { entry::copy_with_expire_meta(better, entry, entry.expire_meta()) };
             let slot = self.table.find(self.seed.hash(entry.key()), |other| other == handle);
             let slot = slot.expect("the table has just shown it");
             EntryMut { entries: self, slot, at }.move_to(better);
@@ -285,8 +294,8 @@ impl Entries {
     }
 
     /// Where compacting begins to empty the arena.
-    pub fn border(&self) -> Border {
-        self.blocks.border()
+    pub fn evacuation_boundary(&self) -> EvacuationBoundary {
+        self.blocks.evacuation_boundary()
     }
 
     /// Bytes of the entries that can be moved.
@@ -295,8 +304,8 @@ impl Entries {
     }
 
     /// Tells the table to put off growing and shrinking while a child process shares the memory.
-    pub fn hold_back_resize(&mut self, hold: bool) {
-        self.table.hold_back_resize(hold);
+    pub fn set_resize_paused(&mut self, paused: bool) {
+        self.table.set_resize_paused(paused);
     }
 
     /// Bytes of table and arena held from the allocator, and what is spare in values.
@@ -320,7 +329,7 @@ impl Entries {
 
     /// Some entries own memory that does not go with the arena.
     pub fn needs_walk(&self) -> bool {
-        self.outside > 0 || self.blocks.large_blocks() > 0
+        self.external_count > 0 || self.blocks.large_blocks() > 0
     }
 }
 
@@ -335,7 +344,7 @@ impl Drop for Entries {
             // is freed here, with the length that it was asked for.
             unsafe {
                 let len = entry_of(handle).block_len();
-                drop(EntryCell::from_ptr(at).take_outside());
+                drop(EntryCell::from_ptr(at).take_external());
                 if len > crate::ds::blocks::SMALL_MAX {
                     self.blocks.free(at, len);
                 }
@@ -389,7 +398,7 @@ impl<'a> EntryMut<'a> {
 
     /// The value has been changed where it lies; it had so many [spare bytes](Value::spare_bytes) before.
     #[inline]
-    pub(super) fn recount(&mut self, before: usize) {
+    pub(super) fn update_spare_bytes(&mut self, before: usize) {
         if let Some(now) = self.entry().object().map(Value::spare_bytes) {
             self.entries.spare_in_values = self.entries.spare_in_values - before + now;
         }
@@ -403,59 +412,59 @@ impl<'a> EntryMut<'a> {
                 crate::base::num::write_i64(&mut digits, i);
                 Some(digits)
             }
-            View::Str(s) if self.entry().outside_len() == 0 => Some(s.to_vec()),
+            View::Str(s) if self.entry().external_len() == 0 => Some(s.to_vec()),
             _ => None,
         };
         if let Some(buffer) = own {
-            let (stamp, access) = (self.entry().stamp(), self.entry().access());
-            self.replace(stamp, access, New::Owned(buffer));
+            let (meta, access) = (self.entry().expire_meta(), self.entry().access());
+            self.replace(meta, access, NewValue::Owned(buffer));
         }
         self.cell().edit_buffer(edit).expect("the value was just given a buffer")
     }
 
     /// Gives the entry another value and stamp; returns what the old value owned.
-    pub fn replace(&mut self, stamp: Option<Stamp>, access: u32, value: New<'_>) -> Taken {
-        let room = Blocks::class_size(self.entry().block_len());
-        if self.entry().stamp().is_some() == stamp.is_some() {
+    pub fn replace(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
+        let capacity = Blocks::class_size(self.entry().block_len());
+        if self.entry().expire_meta().is_some() == meta.is_some() {
             // SAFETY: the entry is ours alone; a value on its way in never lies inside an entry (`New::Bytes` from
             // another entry would need a shared borrow of `entries`).
-            if unsafe { entry::overwrite_plain(self.at, room, access, &value) } {
-                if let Some(stamp) = stamp {
-                    self.cell().set_stamp(stamp);
+            if unsafe { entry::overwrite_plain(self.at, capacity, access, &value) } {
+                if let Some(meta) = meta {
+                    self.cell().set_expire_meta(meta);
                 }
-                return Taken::Plain;
+                return RemovedValue::Plain;
             }
         }
-        let taken = self.take_outside();
-        self.entries.outside += value.owns_outside() as usize;
+        let removed = self.take_external();
+        self.entries.external_count += value.owns_external() as usize;
         self.entries.spare_in_values += value.spare_bytes();
-        self.rebuild(stamp, access, value);
-        taken
+        self.rebuild(meta, access, value);
+        removed
     }
 
     /// Sets or removes the stamp; the block moves when it needs room for one, or gives it back.
-    pub fn set_stamp(&mut self, stamp: Option<Stamp>) {
-        match (self.entry().stamp(), stamp) {
-            (Some(_), Some(stamp)) => self.cell().set_stamp(stamp),
+    pub fn set_expire_meta(&mut self, meta: Option<ExpireMeta>) {
+        match (self.entry().expire_meta(), meta) {
+            (Some(_), Some(meta)) => self.cell().set_expire_meta(meta),
             (None, None) => {}
             _ => {
-                let at = self.entries.blocks.alloc(entry::restamped_len(self.entry(), stamp));
+                let at = self.entries.blocks.alloc(entry::len_with_expire_meta(self.entry(), meta));
                 // SAFETY: a fresh block of the size needed. The old one is freed unread, so that what lies outside is
                 // owned once.
-                unsafe { entry::write_restamped(at, self.entry(), stamp) };
+                unsafe { entry::copy_with_expire_meta(at, self.entry(), meta) };
                 self.move_to(at);
             }
         }
     }
 
     /// Takes the key out of the table; returns what its value owned.
-    pub fn remove(self) -> Taken {
-        self.remove_and_lend().0
+    pub fn remove(self) -> RemovedValue {
+        self.remove_and_release().0
     }
 
     /// As [`EntryMut::remove`], and gives the entries back.
-    pub(super) fn remove_and_lend(mut self) -> (Taken, &'a mut Entries) {
-        let taken = self.take_outside();
+    pub(super) fn remove_and_release(mut self) -> (RemovedValue, &'a mut Entries) {
+        let removed = self.take_external();
         let len = self.entry().block_len();
         let entries = self.entries;
         if let Some(by_slot) = &mut entries.by_slot {
@@ -466,24 +475,24 @@ impl<'a> EntryMut<'a> {
         entries.table.remove(self.slot);
         // SAFETY: the block came from this arena for an entry of this length; the table has forgotten it.
         unsafe { entries.blocks.free(self.at, len) };
-        (taken, entries)
+        (removed, entries)
     }
 
-    fn take_outside(&mut self) -> Taken {
-        let taken = self.cell().take_outside();
-        self.entries.outside -= !matches!(taken, Taken::Plain) as usize;
-        if let Taken::Object(value) = &taken {
+    fn take_external(&mut self) -> RemovedValue {
+        let removed = self.cell().take_external();
+        self.entries.external_count -= !matches!(removed, RemovedValue::Plain) as usize;
+        if let RemovedValue::Object(value) = &removed {
             self.entries.spare_in_values -= value.spare_bytes();
         }
-        taken
+        removed
     }
 
     /// Writes the entry anew in a block of the right size. The old value's outside memory is not looked at.
-    fn rebuild(&mut self, stamp: Option<Stamp>, access: u32, value: New<'_>) {
-        let needed = entry::needed(self.entry().key(), stamp.is_some(), &value);
+    fn rebuild(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
+        let needed = entry::encoded_len(self.entry().key(), meta.is_some(), &value);
         let at = self.entries.blocks.alloc(needed);
         // SAFETY: a fresh block; the key is read from the old one, which is freed afterwards.
-        unsafe { entry::write(at, self.entry().key(), stamp, access, value) };
+        unsafe { entry::write(at, self.entry().key(), meta, access, value) };
         self.move_to(at);
     }
 
@@ -508,12 +517,12 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_of_a_slot_are_found_among_all_others() {
-        let mut entries = Entries::new(HashSeed::new(3)).fresh();
-        entries.keep_by_slot(slot_of);
+    fn slot_index_finds_exactly_the_keys_of_each_slot() {
+        let mut entries = Entries::new(HashSeed::new(3)).empty_like();
+        entries.enable_slot_index(slot_of);
         let keys: Vec<Vec<u8>> = (0..5000u32).map(|n| [&[(n % 7) as u8][..], &n.to_le_bytes()].concat()).collect();
         for key in &keys {
-            entries.insert(entries.hash(key), key, None, 0, New::Bytes(key));
+            entries.insert(entries.hash(key), key, None, 0, NewValue::Bytes(key));
         }
         let is_kept = |key: &&Vec<u8>| key[0] != 2 && key[1].is_multiple_of(2);
         for key in keys.iter().filter(|key| !is_kept(key)) {
@@ -524,12 +533,12 @@ mod tests {
             expected.retain(|key| slot_of(key) == slot);
             expected.sort_unstable();
             let mut found: Vec<&[u8]> =
-                entries.some_in_slot(slot, usize::MAX).iter().map(|entry| entry.key()).collect();
+                entries.entries_in_slot(slot, usize::MAX).iter().map(|entry| entry.key()).collect();
             found.sort_unstable();
             assert_eq!((entries.count_in_slot(slot), found), (expected.len(), expected.clone()), "slot {slot}");
-            assert_eq!(entries.some_in_slot(slot, 5).len(), expected.len().min(5));
+            assert_eq!(entries.entries_in_slot(slot, 5).len(), expected.len().min(5));
         }
-        let fresh = entries.fresh();
+        let fresh = entries.empty_like();
         assert_eq!((fresh.count_in_slot(1), fresh.by_slot.is_some()), (0, true));
     }
 }

@@ -28,12 +28,12 @@ use std::ptr::NonNull;
 use crate::base::copy;
 use crate::base::millis::Millis;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
-use crate::value::{Rest, Value, ValueRef};
+use crate::value::{InlineEncoding, Value, ValueRef};
 
 pub use crate::value::View;
 
 const KIND: u8 = 0b0000_0111;
-const STAMPED: u8 = 1 << 3;
+const HAS_TTL: u8 = 1 << 3;
 const LONG_KEY: u8 = 1 << 4;
 const LONG_VALUE: u8 = 1 << 5;
 const GROWN: u8 = 1 << 6;
@@ -49,10 +49,10 @@ const ZSET: u8 = 7;
 /// In a `SET`: the bytes are an intset. Shares its bit with `GROWN`, which only Raw strings have.
 const INTS: u8 = GROWN;
 /// In a `HASH`: the bytes are field, value, deadline. The same bit again.
-const TRIPLES: u8 = GROWN;
+const FIELD_TTLS: u8 = GROWN;
 
 const HEAD: usize = 4;
-const STAMP_LEN: usize = 10;
+const EXPIRE_META_LEN: usize = 10;
 const RAW_PARTS: usize = 24;
 /// Strings up to this many bytes lie in the entry; longer ones in a buffer of their own.
 pub(super) const INLINE_MAX: usize = 4096;
@@ -60,59 +60,59 @@ pub(super) const INLINE_MAX: usize = 4096;
 const SMALL_VALUE_MAX: usize = 512;
 
 /// A value on its way into an entry.
-pub enum New<'a> {
+pub enum NewValue<'a> {
     Int(i64),
     /// A string that is copied in; becomes Raw when it is longer than an entry holds.
     Bytes(&'a [u8]),
     /// A string with a buffer of its own, which moves in.
     Owned(Vec<u8>),
     /// Bytes that lay in an entry before, or could have.
-    Small(Rest, &'a [u8]),
+    Small(InlineEncoding, &'a [u8]),
     /// Is copied into the entry if it is small enough.
     Object(Box<Value>),
 }
 
 /// What is to lie in the entry of a value, if it is small enough to.
-fn small(value: &Value) -> Option<(Rest, &[u8])> {
-    value.rest().filter(|(_, bytes)| New::fits(bytes))
+fn small(value: &Value) -> Option<(InlineEncoding, &[u8])> {
+    value.as_inline().filter(|(_, bytes)| NewValue::fits(bytes))
 }
 
-impl New<'_> {
+impl NewValue<'_> {
     /// Whether a small collection of these bytes lies in its entry.
     pub(super) fn fits(bytes: &[u8]) -> bool {
         bytes.len() <= SMALL_VALUE_MAX
     }
 
     /// Whether an entry with this value owns memory beside its block.
-    pub(super) fn owns_outside(&self) -> bool {
+    pub(super) fn owns_external(&self) -> bool {
         match self {
-            New::Int(_) | New::Small(..) => false,
-            New::Bytes(bytes) => bytes.len() > INLINE_MAX,
-            New::Owned(_) => true,
-            New::Object(value) => small(value).is_none(),
+            NewValue::Int(_) | NewValue::Small(..) => false,
+            NewValue::Bytes(bytes) => bytes.len() > INLINE_MAX,
+            NewValue::Owned(_) => true,
+            NewValue::Object(value) => small(value).is_none(),
         }
     }
 
     /// See [`Value::spare_bytes`].
     #[inline]
     pub(super) fn spare_bytes(&self) -> usize {
-        if let New::Object(value) = self { value.spare_bytes() } else { 0 }
+        if let NewValue::Object(value) = self { value.spare_bytes() } else { 0 }
     }
 }
 
-fn small_kind(form: Rest) -> u8 {
-    match form {
-        Rest::List => LIST,
-        Rest::Ints => SET | INTS,
-        Rest::Set => SET,
-        Rest::Hash => HASH,
-        Rest::Triples => HASH | TRIPLES,
-        Rest::Zset => ZSET,
+fn small_kind(encoding: InlineEncoding) -> u8 {
+    match encoding {
+        InlineEncoding::List => LIST,
+        InlineEncoding::Ints => SET | INTS,
+        InlineEncoding::Set => SET,
+        InlineEncoding::Hash => HASH,
+        InlineEncoding::ListpackEx => HASH | FIELD_TTLS,
+        InlineEncoding::Zset => ZSET,
     }
 }
 
 /// What a value was, when it is taken out of an entry.
-pub enum Taken {
+pub enum RemovedValue {
     /// Nothing outside the entry's block.
     Plain,
     Buffer(Vec<u8>),
@@ -121,15 +121,15 @@ pub enum Taken {
 
 /// When a key expires, and the timing wheel's record of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
-    pub deadline: Millis,
+pub struct ExpireMeta {
+    pub expire_at: Millis,
     pub record: u16,
 }
 
-impl Stamp {
-    fn to_bytes(self) -> [u8; STAMP_LEN] {
-        let mut bytes = [0; STAMP_LEN];
-        bytes[..8].copy_from_slice(&self.deadline.0.to_ne_bytes());
+impl ExpireMeta {
+    fn to_bytes(self) -> [u8; EXPIRE_META_LEN] {
+        let mut bytes = [0; EXPIRE_META_LEN];
+        bytes[..8].copy_from_slice(&self.expire_at.0.to_ne_bytes());
         bytes[8..].copy_from_slice(&self.record.to_ne_bytes());
         bytes
     }
@@ -173,14 +173,14 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    fn stamp_len(self) -> usize {
-        if self.flags() & STAMPED != 0 { STAMP_LEN } else { 0 }
+    fn expire_meta_len(self) -> usize {
+        if self.flags() & HAS_TTL != 0 { EXPIRE_META_LEN } else { 0 }
     }
 
     /// Where the key's bytes begin, and how many they are.
     #[inline]
     fn key_span(self) -> (usize, usize) {
-        let at = HEAD + self.stamp_len();
+        let at = HEAD + self.expire_meta_len();
         if self.flags() & LONG_KEY == 0 {
             (at + 1, self.load::<1>(at)[0] as usize)
         } else {
@@ -226,8 +226,8 @@ impl<'a> EntryRef<'a> {
             _ => View::Object(match self.object() {
                 Some(value) => value.as_ref(),
                 None => {
-                    let (form, bytes) = self.small().expect("the kinds left are small collections");
-                    ValueRef::from_rest(form, bytes)
+                    let (encoding, bytes) = self.small().expect("the kinds left are small collections");
+                    ValueRef::from_inline(encoding, bytes)
                 }
             }),
         }
@@ -242,19 +242,19 @@ impl<'a> EntryRef<'a> {
 
     /// The bytes of a small collection that lies in the entry.
     #[inline]
-    pub fn small(self) -> Option<(Rest, &'a [u8])> {
+    pub fn small(self) -> Option<(InlineEncoding, &'a [u8])> {
         let flags = self.flags();
-        let form = match flags & KIND {
-            LIST => Rest::List,
-            SET if flags & INTS != 0 => Rest::Ints,
-            SET => Rest::Set,
-            HASH if flags & TRIPLES != 0 => Rest::Triples,
-            HASH => Rest::Hash,
-            ZSET => Rest::Zset,
+        let encoding = match flags & KIND {
+            LIST => InlineEncoding::List,
+            SET if flags & INTS != 0 => InlineEncoding::Ints,
+            SET => InlineEncoding::Set,
+            HASH if flags & FIELD_TTLS != 0 => InlineEncoding::ListpackEx,
+            HASH => InlineEncoding::Hash,
+            ZSET => InlineEncoding::Zset,
             _ => return None,
         };
         let (at, len) = self.inline_span();
-        Some((form, self.slice(at, len)))
+        Some((encoding, self.slice(at, len)))
     }
 
     fn raw_parts(self) -> (*mut u8, usize, usize) {
@@ -268,21 +268,21 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    pub fn stamp(self) -> Option<Stamp> {
-        (self.flags() & STAMPED != 0).then(|| Stamp {
-            deadline: Millis(i64::from_ne_bytes(self.load(HEAD))),
+    pub fn expire_meta(self) -> Option<ExpireMeta> {
+        (self.flags() & HAS_TTL != 0).then(|| ExpireMeta {
+            expire_at: Millis(i64::from_ne_bytes(self.load(HEAD))),
             record: u16::from_ne_bytes(self.load(HEAD + 8)),
         })
     }
 
     #[inline]
     pub fn expires_at(self) -> Option<Millis> {
-        self.stamp().map(|s| s.deadline)
+        self.expire_meta().map(|s| s.expire_at)
     }
 
     #[inline]
     pub fn is_expired(self, now: Millis) -> bool {
-        self.flags() & STAMPED != 0 && self.expires_at().is_some_and(|at| at <= now)
+        self.flags() & HAS_TTL != 0 && self.expires_at().is_some_and(|at| at <= now)
     }
 
     /// The 24 access bits.
@@ -337,7 +337,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Heap bytes outside the entry's block.
-    pub fn outside_len(self) -> usize {
+    pub fn external_len(self) -> usize {
         match self.kind() {
             RAW => self.raw_parts().2,
             _ => self.object().map_or(0, Value::memory),
@@ -351,21 +351,21 @@ fn len_field(len: usize) -> usize {
 }
 
 /// Bytes that an entry of this content needs.
-pub(super) fn needed(key: &[u8], stamped: bool, value: &New<'_>) -> usize {
-    let head = HEAD + if stamped { STAMP_LEN } else { 0 } + len_field(key.len()) + key.len();
+pub(super) fn encoded_len(key: &[u8], has_ttl: bool, value: &NewValue<'_>) -> usize {
+    let head = HEAD + if has_ttl { EXPIRE_META_LEN } else { 0 } + len_field(key.len()) + key.len();
     head + match value {
-        New::Int(_) => 8,
-        New::Bytes(b) if b.len() <= INLINE_MAX => len_field(b.len()) + b.len(),
-        New::Bytes(_) | New::Owned(_) => RAW_PARTS,
-        New::Small(_, bytes) => len_field(bytes.len()) + bytes.len(),
-        New::Object(value) => small(value).map_or(8, |(_, bytes)| len_field(bytes.len()) + bytes.len()),
+        NewValue::Int(_) => 8,
+        NewValue::Bytes(b) if b.len() <= INLINE_MAX => len_field(b.len()) + b.len(),
+        NewValue::Bytes(_) | NewValue::Owned(_) => RAW_PARTS,
+        NewValue::Small(_, bytes) => len_field(bytes.len()) + bytes.len(),
+        NewValue::Object(value) => small(value).map_or(8, |(_, bytes)| len_field(bytes.len()) + bytes.len()),
     }
 }
 
 /// Writes front to back into a block.
-struct Pen(*mut u8);
+struct BlockWriter(*mut u8);
 
-impl Pen {
+impl BlockWriter {
     /// # Safety
     /// The block behind the pen has room for `bytes`, which do not overlap it.
     #[inline]
@@ -390,7 +390,7 @@ impl Pen {
     /// # Safety
     /// As for `put`, with room for the length field too.
     #[inline]
-    unsafe fn put_counted(&mut self, bytes: &[u8]) {
+    unsafe fn put_length_prefixed(&mut self, bytes: &[u8]) {
         // SAFETY: the caller's promise.
         unsafe {
             if let Ok(len) = u8::try_from(bytes.len()) {
@@ -409,71 +409,71 @@ impl Pen {
 /// # Safety
 /// `at` is writable for [`needed`] bytes and overlaps neither `key` nor the value's bytes.
 #[inline]
-pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], stamp: Option<Stamp>, access: u32, value: New<'_>) {
+pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
     let long = |bytes: &[u8]| if bytes.len() > u8::MAX as usize { LONG_VALUE } else { 0 };
     let kind = match &value {
-        New::Int(_) => INT,
-        New::Bytes(b) if b.len() <= INLINE_MAX => INLINE | long(b),
-        New::Bytes(_) => RAW,
-        New::Owned(_) => RAW | GROWN,
-        New::Small(form, bytes) => small_kind(*form) | long(bytes),
-        New::Object(value) => small(value).map_or(OBJECT, |(form, bytes)| small_kind(form) | long(bytes)),
+        NewValue::Int(_) => INT,
+        NewValue::Bytes(b) if b.len() <= INLINE_MAX => INLINE | long(b),
+        NewValue::Bytes(_) => RAW,
+        NewValue::Owned(_) => RAW | GROWN,
+        NewValue::Small(encoding, bytes) => small_kind(*encoding) | long(bytes),
+        NewValue::Object(value) => small(value).map_or(OBJECT, |(encoding, bytes)| small_kind(encoding) | long(bytes)),
     };
     let flags =
-        kind | if stamp.is_some() { STAMPED } else { 0 } | if key.len() > u8::MAX as usize { LONG_KEY } else { 0 };
-    let mut pen = Pen(at.as_ptr());
+        kind | if meta.is_some() { HAS_TTL } else { 0 } | if key.len() > u8::MAX as usize { LONG_KEY } else { 0 };
+    let mut writer = BlockWriter(at.as_ptr());
     // SAFETY: the fields together are `needed` bytes long, which the caller promises.
     unsafe {
-        pen.put(&(flags as u32 | access << 8).to_ne_bytes());
-        if let Some(stamp) = stamp {
-            pen.put(&stamp.to_bytes());
+        writer.put(&(flags as u32 | access << 8).to_ne_bytes());
+        if let Some(meta) = meta {
+            writer.put(&meta.to_bytes());
         }
-        pen.put_counted(key);
+        writer.put_length_prefixed(key);
         match value {
-            New::Int(i) => pen.put(&i.to_ne_bytes()),
-            New::Bytes(b) if b.len() <= INLINE_MAX => pen.put_counted(b),
-            New::Bytes(b) => put_vec(&mut pen, b.to_vec()),
-            New::Owned(v) => put_vec(&mut pen, v),
-            New::Small(_, bytes) => pen.put_counted(bytes),
-            New::Object(o) => match small(&o) {
-                Some((_, bytes)) => pen.put_counted(bytes),
-                None => pen.put(&(Box::into_raw(o) as u64).to_ne_bytes()),
+            NewValue::Int(i) => writer.put(&i.to_ne_bytes()),
+            NewValue::Bytes(b) if b.len() <= INLINE_MAX => writer.put_length_prefixed(b),
+            NewValue::Bytes(b) => put_vec(&mut writer, b.to_vec()),
+            NewValue::Owned(v) => put_vec(&mut writer, v),
+            NewValue::Small(_, bytes) => writer.put_length_prefixed(bytes),
+            NewValue::Object(o) => match small(&o) {
+                Some((_, bytes)) => writer.put_length_prefixed(bytes),
+                None => writer.put(&(Box::into_raw(o) as u64).to_ne_bytes()),
             },
         }
     }
 }
 
 /// Bytes of an entry whose stamp is added or taken away.
-pub(super) fn restamped_len(entry: EntryRef<'_>, stamp: Option<Stamp>) -> usize {
-    entry.block_len() - entry.stamp_len() + if stamp.is_some() { STAMP_LEN } else { 0 }
+pub(super) fn len_with_expire_meta(entry: EntryRef<'_>, meta: Option<ExpireMeta>) -> usize {
+    entry.block_len() - entry.expire_meta_len() + if meta.is_some() { EXPIRE_META_LEN } else { 0 }
 }
 
 /// Fills a block with a copy of an entry that has another stamp, or none: what is behind the stamp is the same. What
 /// the entry owned outside its block belongs to the copy.
 ///
 /// # Safety
-/// `at` is writable for [`restamped_len`] bytes and does not overlap `from`, whose block is freed afterwards.
-pub(super) unsafe fn write_restamped(at: NonNull<u8>, from: EntryRef<'_>, stamp: Option<Stamp>) {
-    let flags = from.flags() & !STAMPED | if stamp.is_some() { STAMPED } else { 0 };
-    let behind = HEAD + from.stamp_len();
-    let mut pen = Pen(at.as_ptr());
+/// `at` is writable for [`len_with_expire_meta`] bytes and does not overlap `from`, whose block is freed afterwards.
+pub(super) unsafe fn copy_with_expire_meta(at: NonNull<u8>, from: EntryRef<'_>, meta: Option<ExpireMeta>) {
+    let flags = from.flags() & !HAS_TTL | if meta.is_some() { HAS_TTL } else { 0 };
+    let key_offset = HEAD + from.expire_meta_len();
+    let mut writer = BlockWriter(at.as_ptr());
     // SAFETY: the fields together are as long as the caller promises.
     unsafe {
-        pen.put(&(flags as u32 | from.access() << 8).to_ne_bytes());
-        if let Some(stamp) = stamp {
-            pen.put(&stamp.to_bytes());
+        writer.put(&(flags as u32 | from.access() << 8).to_ne_bytes());
+        if let Some(meta) = meta {
+            writer.put(&meta.to_bytes());
         }
-        pen.put_long(from.slice(behind, from.block_len() - behind));
+        writer.put_long(from.slice(key_offset, from.block_len() - key_offset));
     }
 }
 
 /// # Safety
-/// As for [`Pen::put`], for 24 bytes.
-unsafe fn put_vec(pen: &mut Pen, vec: Vec<u8>) {
+/// As for [`BlockWriter::put`], for 24 bytes.
+unsafe fn put_vec(writer: &mut BlockWriter, vec: Vec<u8>) {
     let mut vec = std::mem::ManuallyDrop::new(vec);
     for word in [vec.as_mut_ptr() as usize, vec.len(), vec.capacity()] {
         // SAFETY: the caller's promise.
-        unsafe { pen.put(&(word as u64).to_ne_bytes()) };
+        unsafe { writer.put(&(word as u64).to_ne_bytes()) };
     }
 }
 
@@ -496,7 +496,7 @@ impl EntryCell {
     #[inline]
     fn store(&mut self, offset: usize, bytes: &[u8]) {
         // SAFETY: callers pass offsets of fields that the entry has; `self.0` is ours alone.
-        unsafe { Pen(self.0.add(offset).as_ptr()).put(bytes) };
+        unsafe { BlockWriter(self.0.add(offset).as_ptr()).put(bytes) };
     }
 
     #[inline]
@@ -507,9 +507,9 @@ impl EntryCell {
 
     /// Only on an entry that has a stamp.
     #[inline]
-    pub(super) fn set_stamp(&mut self, stamp: Stamp) {
-        assert!(self.entry().flags() & STAMPED != 0, "the entry has room for a stamp");
-        self.store(HEAD, &stamp.to_bytes());
+    pub(super) fn set_expire_meta(&mut self, meta: ExpireMeta) {
+        assert!(self.entry().flags() & HAS_TTL != 0, "the entry has room for a stamp");
+        self.store(HEAD, &meta.to_bytes());
     }
 
     /// Replaces an integer by another; `false` when the entry holds something else.
@@ -536,9 +536,9 @@ impl EntryCell {
         // in there ends the process (the release profile aborts), so they are never used twice.
         let mut vec = unsafe { Vec::from_raw_parts(ptr, len, cap) };
         let result = edit(&mut vec);
-        let mut pen = Pen(self.0.as_ptr().wrapping_add(at));
+        let mut writer = BlockWriter(self.0.as_ptr().wrapping_add(at));
         // SAFETY: the three words stand where the old ones stood.
-        unsafe { put_vec(&mut pen, vec) };
+        unsafe { put_vec(&mut writer, vec) };
         self.store(0, &[flags]);
         Some(result)
     }
@@ -550,17 +550,17 @@ impl EntryCell {
     }
 
     /// Takes what lies outside the block. The entry is dead afterwards: only its block may be freed or rewritten.
-    pub(super) fn take_outside(&mut self) -> Taken {
+    pub(super) fn take_external(&mut self) -> RemovedValue {
         let entry = self.entry();
         match entry.kind() {
             RAW => {
                 let (ptr, len, cap) = entry.raw_parts();
                 // SAFETY: the entry owned this Vec and is not read again.
-                Taken::Buffer(unsafe { Vec::from_raw_parts(ptr, len, cap) })
+                RemovedValue::Buffer(unsafe { Vec::from_raw_parts(ptr, len, cap) })
             }
             // SAFETY: likewise for the Box.
-            OBJECT => Taken::Object(unsafe { Box::from_raw(entry.object_ptr()) }),
-            _ => Taken::Plain,
+            OBJECT => RemovedValue::Object(unsafe { Box::from_raw(entry.object_ptr()) }),
+            _ => RemovedValue::Plain,
         }
     }
 }
@@ -570,38 +570,38 @@ impl EntryCell {
 /// # Safety
 /// `at` is an entry that nobody else reads, in a block of `room` bytes; `value` does not overlap it.
 #[inline]
-pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, room: usize, access: u32, value: &New<'_>) -> bool {
+pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u32, value: &NewValue<'_>) -> bool {
     // SAFETY: the caller's promise.
     let entry = unsafe { EntryRef::from_ptr(at) };
     if matches!(entry.kind(), RAW | OBJECT) {
         return false;
     }
     let value_at = entry.value_at();
-    let keep = entry.flags() & (STAMPED | LONG_KEY);
+    let keep = entry.flags() & (HAS_TTL | LONG_KEY);
     let (kind, len) = match value {
-        New::Int(_) => (INT, 8),
-        New::Bytes(b) if b.len() <= INLINE_MAX => {
+        NewValue::Int(_) => (INT, 8),
+        NewValue::Bytes(b) if b.len() <= INLINE_MAX => {
             (INLINE | if b.len() > 255 { LONG_VALUE } else { 0 }, len_field(b.len()) + b.len())
         }
-        New::Small(form, b) => {
-            (small_kind(*form) | if b.len() > 255 { LONG_VALUE } else { 0 }, len_field(b.len()) + b.len())
+        NewValue::Small(encoding, b) => {
+            (small_kind(*encoding) | if b.len() > 255 { LONG_VALUE } else { 0 }, len_field(b.len()) + b.len())
         }
         _ => return false,
     };
     let total = value_at + len;
     // The block is freed by the length that its entry has then, so the class must stay the same. A large block's
     // class is its exact size.
-    let same_class = if room <= SMALL_MAX { total <= room && total + 8 > room } else { total == room };
+    let same_class = if capacity <= SMALL_MAX { total <= capacity && total + 8 > capacity } else { total == capacity };
     if !same_class {
         return false;
     }
     // SAFETY: `total` bytes fit the block.
     unsafe {
-        Pen(at.as_ptr()).put(&((keep | kind) as u32 | access << 8).to_ne_bytes());
-        let mut pen = Pen(at.add(value_at).as_ptr());
+        BlockWriter(at.as_ptr()).put(&((keep | kind) as u32 | access << 8).to_ne_bytes());
+        let mut writer = BlockWriter(at.add(value_at).as_ptr());
         match value {
-            New::Int(i) => pen.put(&i.to_ne_bytes()),
-            New::Bytes(b) | New::Small(_, b) => pen.put_counted(b),
+            NewValue::Int(i) => writer.put(&i.to_ne_bytes()),
+            NewValue::Bytes(b) | NewValue::Small(_, b) => writer.put_length_prefixed(b),
             _ => unreachable!("refused above"),
         }
     }
@@ -612,50 +612,60 @@ pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, room: usize, access: u32, 
 mod tests {
     use super::*;
 
-    fn round_trip(key: &[u8], stamp: Option<Stamp>, value: impl Fn() -> New<'static>, check: impl Fn(View<'_>)) {
-        let size = needed(key, stamp.is_some(), &value());
+    fn round_trip(
+        key: &[u8],
+        meta: Option<ExpireMeta>,
+        value: impl Fn() -> NewValue<'static>,
+        check: impl Fn(View<'_>),
+    ) {
+        let size = encoded_len(key, meta.is_some(), &value());
         let mut block = vec![0u64; size.div_ceil(8)];
         let at = NonNull::new(block.as_mut_ptr().cast::<u8>()).unwrap();
         // SAFETY: the block is large enough and ours.
         let (entry, mut cell) = unsafe {
-            write(at, key, stamp, 0xABCDEF, value());
+            write(at, key, meta, 0xABCDEF, value());
             (EntryRef::from_ptr(at), EntryCell::from_ptr(at))
         };
-        assert_eq!((entry.key(), entry.stamp(), entry.access()), (key, stamp, 0xABCDEF));
+        assert_eq!((entry.key(), entry.expire_meta(), entry.access()), (key, meta, 0xABCDEF));
         assert_eq!(entry.block_len(), size);
         check(entry.view());
         cell.set_access(7);
-        assert_eq!((entry.access(), entry.stamp()), (7, stamp));
+        assert_eq!((entry.access(), entry.expire_meta()), (7, meta));
         // With a stamp where there was none, or the other way round, all else is the same.
-        let other = if stamp.is_some() { None } else { Some(Stamp { deadline: Millis(5), record: 9 }) };
-        let size = restamped_len(entry, other);
+        let other = if meta.is_some() { None } else { Some(ExpireMeta { expire_at: Millis(5), record: 9 }) };
+        let size = len_with_expire_meta(entry, other);
         let mut block = vec![0u64; size.div_ceil(8)];
         let at = NonNull::new(block.as_mut_ptr().cast::<u8>()).unwrap();
         // SAFETY: as above; the first block is not looked at any more.
         let (copy, mut cell) = unsafe {
-            write_restamped(at, entry, other);
+            copy_with_expire_meta(at, entry, other);
             (EntryRef::from_ptr(at), EntryCell::from_ptr(at))
         };
-        assert_eq!((copy.key(), copy.stamp(), copy.access(), copy.block_len()), (key, other, 7, size));
+        assert_eq!((copy.key(), copy.expire_meta(), copy.access(), copy.block_len()), (key, other, 7, size));
         check(copy.view());
-        drop(cell.take_outside());
+        drop(cell.take_external());
     }
 
     #[test]
-    fn every_form_comes_back_as_it_went_in() {
+    fn entry_round_trips_every_string_encoding() {
         let long_key = vec![b'k'; 300];
-        let stamp = Some(Stamp { deadline: Millis(1_795_000_000_123), record: 0xBEEF });
+        let meta = Some(ExpireMeta { expire_at: Millis(1_795_000_000_123), record: 0xBEEF });
         for key in [b"".as_slice(), b"key", &long_key] {
-            for stamp in [None, stamp, Some(Stamp { deadline: Millis(i64::MIN), record: 1 })] {
-                round_trip(key, stamp, || New::Int(i64::MIN), |v| assert!(matches!(v, View::Int(i64::MIN))));
+            for meta in [None, meta, Some(ExpireMeta { expire_at: Millis(i64::MIN), record: 1 })] {
+                round_trip(key, meta, || NewValue::Int(i64::MIN), |v| assert!(matches!(v, View::Int(i64::MIN))));
                 for len in [0usize, 1, 255, 256, INLINE_MAX, INLINE_MAX + 1] {
-                    let text: &'static [u8] = vec![b'v'; len].leak();
-                    round_trip(key, stamp, || New::Bytes(text), |v| assert!(matches!(v, View::Str(s) if s == text)));
+                    let bytes: &'static [u8] = vec![b'v'; len].leak();
                     round_trip(
                         key,
-                        stamp,
-                        || New::Owned(text.to_vec()),
-                        |v| assert!(matches!(v, View::Str(s) if s == text)),
+                        meta,
+                        || NewValue::Bytes(bytes),
+                        |v| assert!(matches!(v, View::Str(s) if s == bytes)),
+                    );
+                    round_trip(
+                        key,
+                        meta,
+                        || NewValue::Owned(bytes.to_vec()),
+                        |v| assert!(matches!(v, View::Str(s) if s == bytes)),
                     );
                 }
             }
@@ -663,10 +673,10 @@ mod tests {
     }
 
     #[test]
-    fn the_sizes_of_the_header_comment_hold() {
+    fn entry_sizes_match_the_module_docs() {
         let key = [b'k'; 16];
-        assert_eq!(needed(&key, false, &New::Int(1)), 29);
-        assert_eq!(needed(&key, false, &New::Bytes(&[0; 64])), 86);
-        assert_eq!(needed(&key, true, &New::Bytes(&[0; 64])), 96);
+        assert_eq!(encoded_len(&key, false, &NewValue::Int(1)), 29);
+        assert_eq!(encoded_len(&key, false, &NewValue::Bytes(&[0; 64])), 86);
+        assert_eq!(encoded_len(&key, true, &NewValue::Bytes(&[0; 64])), 96);
     }
 }

@@ -11,7 +11,7 @@
 //! volatile policies take no longer among keys that live for ever.
 
 use super::access::AccessClock;
-use super::db::{Among, Db};
+use super::db::{Db, KeyScope};
 use super::entry::EntryRef;
 use crate::base::rng::Rng;
 use crate::call::DbId;
@@ -32,7 +32,7 @@ pub enum Rank {
 /// A policy that evicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    pub among: Among,
+    pub scope: KeyScope,
     pub rank: Rank,
 }
 
@@ -46,7 +46,7 @@ struct Candidate {
 
 const POOL: usize = 16;
 /// Rounds of sampling without any candidate after which all keys are walked for one.
-const PATIENCE: usize = 8;
+const MAX_SAMPLING_ROUNDS: usize = 8;
 
 /// The pool, and where a random choice was made last.
 #[derive(Default)]
@@ -74,15 +74,15 @@ impl Eviction {
             self.pool.clear();
             self.policy = Some(policy);
         }
-        if policy.among == Among::Volatile {
+        if policy.scope == KeyScope::Volatile {
             dbs.iter_mut().for_each(Db::prepare_sampling);
         }
         if policy.rank == Rank::Random {
-            return self.random_victim(dbs, policy.among, rng);
+            return self.random_victim(dbs, policy.scope, rng);
         }
         for round in 0.. {
             let mut any = false;
-            for (i, db) in dbs.iter().enumerate().filter(|(_, db)| eligible(db, policy.among) > 0) {
+            for (i, db) in dbs.iter().enumerate().filter(|(_, db)| eligible(db, policy.scope) > 0) {
                 any = true;
                 self.fill(DbId(i as u32), db, policy, samples, clock, rng);
             }
@@ -90,13 +90,13 @@ impl Eviction {
                 return None;
             }
             while let Some(candidate) = self.pool.pop() {
-                if may_go(&dbs[candidate.db.0 as usize], &candidate.key, policy.among) {
+                if is_evictable(&dbs[candidate.db.0 as usize], &candidate.key, policy.scope) {
                     return Some((candidate.db, candidate.key));
                 }
                 self.names.push(candidate.key);
             }
-            if round == PATIENCE {
-                return walked_victim(dbs, policy.among);
+            if round == MAX_SAMPLING_ROUNDS {
+                return scan_for_victim(dbs, policy.scope);
             }
         }
         None
@@ -111,7 +111,7 @@ impl Eviction {
 
     fn fill(&mut self, id: DbId, db: &Db, policy: Policy, samples: usize, clock: &AccessClock, rng: &mut Rng) {
         let Eviction { pool, names, handles, .. } = self;
-        db.sample(policy.among, samples, rng, handles, |entry| {
+        db.sample(policy.scope, samples, rng, handles, |entry| {
             let score = score(entry, policy.rank, clock);
             if pool.len() == POOL {
                 if pool[0].score >= score {
@@ -119,23 +119,23 @@ impl Eviction {
                 }
                 names.push(pool.remove(0).key);
             }
-            let place = pool.partition_point(|c| c.score < score);
+            let index = pool.partition_point(|c| c.score < score);
             let mut key = names.pop().unwrap_or_default();
             key.clear();
             key.extend_from_slice(entry.key());
-            pool.insert(place, Candidate { score, db: id, key });
+            pool.insert(index, Candidate { score, db: id, key });
         });
     }
 
     /// A random key, from one database after the other.
-    fn random_victim(&mut self, dbs: &[Db], among: Among, rng: &mut Rng) -> Option<(DbId, Vec<u8>)> {
+    fn random_victim(&mut self, dbs: &[Db], scope: KeyScope, rng: &mut Rng) -> Option<(DbId, Vec<u8>)> {
         for _ in 0..dbs.len() {
             self.last_db = (self.last_db + 1) % dbs.len();
             let db = &dbs[self.last_db];
-            if eligible(db, among) == 0 {
+            if eligible(db, scope) == 0 {
                 continue;
             }
-            if let Some(entry) = db.random(among, rng).or_else(|| first_eligible(db, among)) {
+            if let Some(entry) = db.random(scope, rng).or_else(|| first_eligible(db, scope)) {
                 let mut key = self.names.pop().unwrap_or_default();
                 key.clear();
                 key.extend_from_slice(entry.key());
@@ -146,16 +146,16 @@ impl Eviction {
     }
 }
 
-fn eligible(db: &Db, among: Among) -> usize {
-    match among {
-        Among::All => db.len(),
-        Among::Volatile => db.volatile(),
+fn eligible(db: &Db, scope: KeyScope) -> usize {
+    match scope {
+        KeyScope::All => db.len(),
+        KeyScope::Volatile => db.volatile(),
     }
 }
 
-fn may_go(db: &Db, key: &[u8], among: Among) -> bool {
+fn is_evictable(db: &Db, key: &[u8], scope: KeyScope) -> bool {
     let entry = db.entries.get(db.entries.hash(key), key);
-    entry.is_some_and(|entry| among == Among::All || entry.stamp().is_some())
+    entry.is_some_and(|entry| scope == KeyScope::All || entry.expire_meta().is_some())
 }
 
 fn score(entry: EntryRef<'_>, rank: Rank, clock: &AccessClock) -> u64 {
@@ -168,13 +168,13 @@ fn score(entry: EntryRef<'_>, rank: Rank, clock: &AccessClock) -> u64 {
 }
 
 /// Scans the keyspace. This is only a guarantee of progress: sampling practically never fails.
-fn first_eligible(db: &Db, among: Among) -> Option<EntryRef<'_>> {
-    db.entries.iter().find(|entry| among == Among::All || entry.stamp().is_some())
+fn first_eligible(db: &Db, scope: KeyScope) -> Option<EntryRef<'_>> {
+    db.entries.iter().find(|entry| scope == KeyScope::All || entry.expire_meta().is_some())
 }
 
-fn walked_victim(dbs: &[Db], among: Among) -> Option<(DbId, Vec<u8>)> {
-    let mut candidates = dbs.iter().enumerate().filter(|(_, db)| eligible(db, among) > 0);
-    candidates.find_map(|(i, db)| Some((DbId(i as u32), first_eligible(db, among)?.key().to_vec())))
+fn scan_for_victim(dbs: &[Db], scope: KeyScope) -> Option<(DbId, Vec<u8>)> {
+    let mut candidates = dbs.iter().enumerate().filter(|(_, db)| eligible(db, scope) > 0);
+    candidates.find_map(|(i, db)| Some((DbId(i as u32), first_eligible(db, scope)?.key().to_vec())))
 }
 
 #[cfg(test)]
@@ -184,94 +184,94 @@ mod tests {
     use super::*;
     use crate::base::hash::HashSeed;
     use crate::base::millis::Millis;
-    use crate::keyspace::{Expire, New};
+    use crate::keyspace::{Expire, NewValue};
 
     const NOW: Millis = Millis(1_000_000_000);
 
-    struct World {
+    struct Fixture {
         dbs: Vec<Db>,
         clock: AccessClock,
         rng: Rng,
         eviction: Eviction,
     }
 
-    impl World {
-        fn new() -> World {
+    impl Fixture {
+        fn new() -> Fixture {
             let mut clock = AccessClock::new();
             clock.tick(NOW);
             let dbs = (0..2).map(|_| Db::new(HashSeed::new(7))).collect();
-            World { dbs, clock, rng: Rng::new(3), eviction: Eviction::default() }
+            Fixture { dbs, clock, rng: Rng::new(3), eviction: Eviction::default() }
         }
 
         fn put(&mut self, db: usize, key: &str, expire: Expire, access: u32) {
-            self.dbs[db].put(key.as_bytes(), New::Int(1), expire, access, NOW);
+            self.dbs[db].put(key.as_bytes(), NewValue::Int(1), expire, access, NOW);
         }
 
-        fn evict(&mut self, among: Among, rank: Rank) -> Option<(u32, String)> {
-            let World { dbs, clock, rng, eviction } = self;
-            let (db, key) = eviction.victim(dbs, Policy { among, rank }, 5, clock, rng)?;
+        fn evict(&mut self, scope: KeyScope, rank: Rank) -> Option<(u32, String)> {
+            let Fixture { dbs, clock, rng, eviction } = self;
+            let (db, key) = eviction.victim(dbs, Policy { scope, rank }, 5, clock, rng)?;
             dbs[db.0 as usize].remove(&key).expect("a victim is there");
             Some((db.0, String::from_utf8(key).unwrap()))
         }
     }
 
     /// The mean place, between 0 and 1, that the first tenth of the victims had in the true order.
-    fn mean_rank(among: Among, rank: Rank, make: impl Fn(&World, u64) -> (Expire, u32)) -> f64 {
-        let mut world = World::new();
+    fn mean_rank(scope: KeyScope, rank: Rank, make: impl Fn(&Fixture, u64) -> (Expire, u32)) -> f64 {
+        let mut fixture = Fixture::new();
         let count = 10_000;
         for i in 0..count {
-            let (expire, access) = make(&world, i);
-            world.put((i % 2) as usize, &i.to_string(), expire, access);
+            let (expire, access) = make(&fixture, i);
+            fixture.put((i % 2) as usize, &i.to_string(), expire, access);
         }
-        let sum: f64 = (0..count / 10).map(|_| world.evict(among, rank).unwrap().1.parse::<f64>().unwrap()).sum();
+        let sum: f64 = (0..count / 10).map(|_| fixture.evict(scope, rank).unwrap().1.parse::<f64>().unwrap()).sum();
         sum / (count as f64 / 10.0) / count as f64
     }
 
     #[test]
-    fn victims_come_close_to_the_true_order() {
-        let old_first = |w: &World, i: u64| (Expire::Clear, w.clock.bits_for_idle(20_000 - i));
-        let mean = mean_rank(Among::All, Rank::Lru, old_first);
+    fn eviction_approximates_the_exact_order() {
+        let old_first = |w: &Fixture, i: u64| (Expire::Clear, w.clock.bits_for_idle(20_000 - i));
+        let mean = mean_rank(KeyScope::All, Rank::Lru, old_first);
         assert!(mean < 0.12, "{mean}; the first tenth would have 0.05");
-        let soon_first = |_: &World, i: u64| (Expire::At(NOW.plus(1000 * (i as i64 + 1))), 0);
-        let mean = mean_rank(Among::Volatile, Rank::Ttl, soon_first);
+        let soon_first = |_: &Fixture, i: u64| (Expire::At(NOW.plus(1000 * (i as i64 + 1))), 0);
+        let mean = mean_rank(KeyScope::Volatile, Rank::Ttl, soon_first);
         assert!(mean < 0.12, "{mean}");
-        let mean = mean_rank(Among::All, Rank::Random, old_first);
+        let mean = mean_rank(KeyScope::All, Rank::Random, old_first);
         assert!((0.4..0.6).contains(&mean), "{mean}");
     }
 
     #[test]
-    fn the_least_used_go_first() {
-        let mut world = World::new();
-        world.clock.lfu = true;
+    fn lfu_evicts_rarely_used_keys_first() {
+        let mut fixture = Fixture::new();
+        fixture.clock.lfu = true;
         for i in 0..2000u32 {
-            let access = world.clock.bits_for_frequency(if i < 200 { 1 } else { 200 });
-            world.put(0, &i.to_string(), Expire::Clear, access);
+            let access = fixture.clock.bits_for_frequency(if i < 200 { 1 } else { 200 });
+            fixture.put(0, &i.to_string(), Expire::Clear, access);
         }
         let victims: Vec<u32> =
-            (0..100).map(|_| world.evict(Among::All, Rank::Lfu).unwrap().1.parse().unwrap()).collect();
+            (0..100).map(|_| fixture.evict(KeyScope::All, Rank::Lfu).unwrap().1.parse().unwrap()).collect();
         let rare = victims.iter().filter(|i| **i < 200).count();
         assert!(rare > 40, "{rare} of 100, where chance alone would take 10");
     }
 
     #[test]
-    fn only_keys_with_a_deadline_go_however_few_they_are() {
+    fn volatile_policies_evict_only_keys_with_a_ttl_even_if_rare() {
         for rank in [Rank::Lru, Rank::Ttl, Rank::Random] {
             for every in [1, 3, 500] {
-                let mut world = World::new();
+                let mut fixture = Fixture::new();
                 let mut volatile = 0;
                 for i in 0..5000 {
                     let at = Expire::At(NOW.plus(i64::from(i) * 70_000 + 1));
                     let expire = if i % every == 0 { at } else { Expire::Clear };
                     volatile += (i % every == 0) as usize;
-                    world.put(1, &format!("{i}"), expire, 5);
+                    fixture.put(1, &format!("{i}"), expire, 5);
                 }
                 let mut evicted = 0;
-                while let Some((db, key)) = world.evict(Among::Volatile, rank) {
+                while let Some((db, key)) = fixture.evict(KeyScope::Volatile, rank) {
                     assert_eq!((db, key.parse::<i32>().unwrap() % every), (1, 0));
                     evicted += 1;
                 }
                 assert_eq!(evicted, volatile);
-                assert_eq!(world.dbs[1].len(), 5000 - volatile);
+                assert_eq!(fixture.dbs[1].len(), 5000 - volatile);
             }
         }
     }
@@ -279,21 +279,25 @@ mod tests {
     /// The table serves the dense cases and the timing wheel the sparse ones. The last has mostly stale records.
     #[test]
     fn eviction_samples_eligible_keys_uniformly() {
-        for (among, every, stale) in
-            [(Among::All, 1, 0), (Among::Volatile, 1, 0), (Among::Volatile, 3, 0), (Among::Volatile, 100, 4_000)]
-        {
-            let mut world = World::new();
+        for (scope, every, stale) in [
+            (KeyScope::All, 1, 0),
+            (KeyScope::Volatile, 1, 0),
+            (KeyScope::Volatile, 3, 0),
+            (KeyScope::Volatile, 100, 4_000),
+        ] {
+            let mut fixture = Fixture::new();
             let ttl = |i: i64| Expire::At(NOW.plus(1 + i * 70_000));
-            (0..stale).for_each(|i| world.put(0, &format!("stale{i}"), ttl(i), 5));
-            (0..600).for_each(|i| world.put(0, &i.to_string(), if i % every == 0 { ttl(i) } else { Expire::Clear }, 5));
-            let (db, rng, eligible) = (&mut world.dbs[0], &mut world.rng, 600 / every as usize);
+            (0..stale).for_each(|i| fixture.put(0, &format!("stale{i}"), ttl(i), 5));
+            (0..600)
+                .for_each(|i| fixture.put(0, &i.to_string(), if i % every == 0 { ttl(i) } else { Expire::Clear }, 5));
+            let (db, rng, eligible) = (&mut fixture.dbs[0], &mut fixture.rng, 600 / every as usize);
             (0..stale).for_each(|i| _ = db.remove(format!("stale{i}").as_bytes()));
             db.prepare_sampling();
             let (mut sampled, mut drawn) = (BTreeMap::new(), BTreeMap::new());
             let count = |counts: &mut BTreeMap<Vec<u8>, u32>, key: &[u8]| *counts.entry(key.to_vec()).or_default() += 1;
             for _ in 0..eligible * 80 {
-                db.sample(among, 5, rng, &mut Vec::new(), |entry| count(&mut sampled, entry.key()));
-                (0..5).for_each(|_| count(&mut drawn, db.random(among, rng).unwrap().key()));
+                db.sample(scope, 5, rng, &mut Vec::new(), |entry| count(&mut sampled, entry.key()));
+                (0..5).for_each(|_| count(&mut drawn, db.random(scope, rng).unwrap().key()));
             }
             for counts in [sampled, drawn] {
                 // 400 expected, standard deviation 20.
@@ -305,48 +309,48 @@ mod tests {
 
     #[test]
     fn lfu_keeps_hot_keys_during_a_scan() {
-        let mut world = World::new();
-        world.clock.lfu = true;
-        let (hot, cold) = (world.clock.bits_for_frequency(6), world.clock.bits_for_frequency(5));
-        (0..4_000).for_each(|i| world.put(0, &format!("hot{i}"), Expire::Clear, hot));
+        let mut fixture = Fixture::new();
+        fixture.clock.lfu = true;
+        let (hot, cold) = (fixture.clock.bits_for_frequency(6), fixture.clock.bits_for_frequency(5));
+        (0..4_000).for_each(|i| fixture.put(0, &format!("hot{i}"), Expire::Clear, hot));
         for i in 0..50_000 {
-            world.put(0, &format!("cold{i}"), Expire::Clear, cold);
-            if world.dbs[0].len() > 10_000 {
-                world.evict(Among::All, Rank::Lfu);
+            fixture.put(0, &format!("cold{i}"), Expire::Clear, cold);
+            if fixture.dbs[0].len() > 10_000 {
+                fixture.evict(KeyScope::All, Rank::Lfu);
             }
         }
-        let left = world.dbs[0].entries.iter().filter(|entry| entry.key().starts_with(b"hot")).count();
+        let left = fixture.dbs[0].entries.iter().filter(|entry| entry.key().starts_with(b"hot")).count();
         assert!(left >= 3_980, "{left}");
     }
 
     #[test]
-    fn leftovers_in_the_wheel_do_not_stand_in_the_way() {
-        let mut world = World::new();
+    fn volatile_eviction_ignores_stale_wheel_records() {
+        let mut fixture = Fixture::new();
         for i in 0..3000 {
-            world.put(0, &format!("{i}"), Expire::At(NOW.plus(100_000)), 5);
-            world.put(0, &format!("{i}"), Expire::Clear, 5);
+            fixture.put(0, &format!("{i}"), Expire::At(NOW.plus(100_000)), 5);
+            fixture.put(0, &format!("{i}"), Expire::Clear, 5);
         }
-        world.put(0, "last", Expire::At(NOW.plus(100_000)), 5);
-        assert_eq!(world.evict(Among::Volatile, Rank::Ttl), Some((0, "last".to_owned())));
-        assert_eq!(world.evict(Among::Volatile, Rank::Ttl), None);
+        fixture.put(0, "last", Expire::At(NOW.plus(100_000)), 5);
+        assert_eq!(fixture.evict(KeyScope::Volatile, Rank::Ttl), Some((0, "last".to_owned())));
+        assert_eq!(fixture.evict(KeyScope::Volatile, Rank::Ttl), None);
     }
 
     #[test]
-    fn a_candidate_that_lost_its_deadline_or_is_gone_is_passed_over() {
-        let mut world = World::new();
+    fn eviction_skips_candidates_that_were_deleted_or_persisted() {
+        let mut fixture = Fixture::new();
         for i in 0..40 {
-            world.put(0, &format!("{i}"), Expire::At(NOW.plus(100_000 + i)), 5);
+            fixture.put(0, &format!("{i}"), Expire::At(NOW.plus(100_000 + i)), 5);
         }
-        world.evict(Among::Volatile, Rank::Ttl).unwrap();
-        let keys: Vec<Vec<u8>> = world.dbs[0].entries.iter().map(|e| e.key().to_vec()).collect();
+        fixture.evict(KeyScope::Volatile, Rank::Ttl).unwrap();
+        let keys: Vec<Vec<u8>> = fixture.dbs[0].entries.iter().map(|e| e.key().to_vec()).collect();
         for (i, key) in keys.iter().enumerate() {
             match i {
-                0 => assert!(world.dbs[0].entries.get(world.dbs[0].entries.hash(key), key).is_some()),
-                _ if i % 2 == 0 => assert!(world.dbs[0].set_deadline(key, None, NOW)),
-                _ => assert!(world.dbs[0].remove(key).is_some()),
+                0 => assert!(fixture.dbs[0].entries.get(fixture.dbs[0].entries.hash(key), key).is_some()),
+                _ if i % 2 == 0 => assert!(fixture.dbs[0].set_expire(key, None, NOW)),
+                _ => assert!(fixture.dbs[0].remove(key).is_some()),
             }
         }
-        assert_eq!(world.evict(Among::Volatile, Rank::Ttl).unwrap().1.into_bytes(), keys[0]);
-        assert_eq!(world.evict(Among::Volatile, Rank::Ttl), None);
+        assert_eq!(fixture.evict(KeyScope::Volatile, Rank::Ttl).unwrap().1.into_bytes(), keys[0]);
+        assert_eq!(fixture.evict(KeyScope::Volatile, Rank::Ttl), None);
     }
 }

@@ -14,13 +14,13 @@ pub mod db;
 pub mod entries;
 pub mod entry;
 pub mod evict;
-pub mod typing;
+pub mod value_guard;
 
 pub use access::AccessClock;
-pub use db::{Db, Expire, Lapsed, Live, Met, Overdue, Place};
+pub use db::{Db, Expire, ExpireStep, FieldExpireStep, KeyEntry, LookupResult, Replaced};
 pub use entries::{Entries, EntryMut};
-pub use entry::{EntryRef, New, Taken, View};
-pub use typing::Typing;
+pub use entry::{EntryRef, NewValue, RemovedValue, View};
+pub use value_guard::ValueGuard;
 
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
@@ -88,7 +88,7 @@ impl Settings {
 
 /// What a key is looked up for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
+enum LookupMode {
     Read,
     Write,
     /// Something else comes in its place: that is no use of it.
@@ -111,18 +111,18 @@ pub struct Keyspace {
 }
 
 /// So many databases are there from the beginning. Each costs some 2 KB, and a look twenty times a second.
-const DATABASES_AT_ONCE: usize = 16;
+const INITIAL_DATABASES: usize = 16;
 
 /// What takes more than so many frees is freed on the background thread: where lazy freeing is asked for, and where it
 /// is not, since nothing may stop the loop for longer than about a millisecond: a block that was not touched for a
 /// while takes up to 0.8 us.
 const LAZY_EFFORT: usize = 64;
-const PROMPT_EFFORT: usize = 1024;
+const SYNC_FREE_EFFORT: usize = 1024;
 /// The same for buffers, in bytes.
 const LAZY_BYTES: usize = 256 * 1024;
 /// Databases with more keys are never freed in the loop.
-const PROMPT_KEYS: usize = 4096;
-const PROMPT_BYTES: usize = 64 * 1024 * 1024;
+const SYNC_FREE_KEYS: usize = 4096;
+const SYNC_FREE_BYTES: usize = 64 * 1024 * 1024;
 
 pub mod event {
     //! Events that more than one command family raises.
@@ -142,7 +142,7 @@ impl Keyspace {
     pub fn new(databases: usize, seed: u64) -> Keyspace {
         let hash_seed = HashSeed::new(seed);
         Keyspace {
-            dbs: (0..databases.min(DATABASES_AT_ONCE)).map(|_| Db::new(hash_seed)).collect(),
+            dbs: (0..databases.min(INITIAL_DATABASES)).map(|_| Db::new(hash_seed)).collect(),
             databases,
             access: AccessClock::new(),
             settings: Settings::new(hash_seed),
@@ -153,9 +153,9 @@ impl Keyspace {
     }
 
     /// Once, before there are keys: this is a node of a cluster, which asks for the keys of slots.
-    pub fn serve_cluster(&mut self, slot_of: by_slot::SlotOf) {
+    pub fn enable_cluster_mode(&mut self, slot_of: by_slot::SlotOf) {
         self.settings.cluster = true;
-        self.dbs.iter_mut().for_each(|db| db.entries.keep_by_slot(slot_of));
+        self.dbs.iter_mut().for_each(|db| db.entries.enable_slot_index(slot_of));
     }
 
     /// The database of this number, if there are so many. Every [`DbId`] of a number that somebody names comes from here,
@@ -163,8 +163,8 @@ impl Keyspace {
     pub fn database(&mut self, number: u64) -> Option<DbId> {
         let index = usize::try_from(number).ok().filter(|index| *index < self.databases)?;
         while self.dbs.len() <= index {
-            let mut db = self.dbs[0].fresh();
-            db.entries.hold_back_resize(self.settings.freeze_access);
+            let mut db = self.dbs[0].empty_like();
+            db.entries.set_resize_paused(self.settings.freeze_access);
             self.dbs.push(db);
         }
         Some(DbId(index as u32))
@@ -184,7 +184,7 @@ impl Keyspace {
     // One function from here to the bucket: what it finds fits a register, what the steps between hand on does not.
     #[inline(never)]
     pub fn read(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
-        match self.lookup(call.db(), key, call, Look::Read) {
+        match self.lookup(call.db(), key, call, LookupMode::Read) {
             Some(entry) => {
                 call.fx.counts.hits += 1;
                 Some(entry.into_entry())
@@ -200,37 +200,37 @@ impl Keyspace {
     /// Looks a key up to change it: no hit or miss is counted. An overdue key is never hidden from who writes, but taken
     /// out: where his change is repeated, the old key must be gone as well.
     pub fn write(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryMut<'_>> {
-        self.lookup(call.db(), key, call, Look::Write)
+        self.lookup(call.db(), key, call, LookupMode::Write)
     }
 
     /// Looks a key up without marking a use or counting anything (OBJECT, TTL, EXISTS on behalf of the server).
     pub fn inspect(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
-        self.lookup(call.db(), key, call, Look::Inspect).map(EntryMut::into_entry)
+        self.lookup(call.db(), key, call, LookupMode::Inspect).map(EntryMut::into_entry)
     }
 
     pub fn inspect_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
-        self.lookup(db, key, call, Look::Inspect).map(EntryMut::into_entry)
+        self.lookup(db, key, call, LookupMode::Inspect).map(EntryMut::into_entry)
     }
 
     #[inline(always)]
-    fn lookup(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, look: Look) -> Option<EntryMut<'_>> {
+    fn lookup(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, mode: LookupMode) -> Option<EntryMut<'_>> {
         let Keyspace { dbs, access, settings, rng, .. } = self;
         let dbs = &mut dbs[db.0 as usize];
-        if settings.hide_expired && matches!(look, Look::Read | Look::Inspect) && !call.caller.must_obey() {
-            return hidden(dbs, key, call.now);
+        if settings.hide_expired && matches!(mode, LookupMode::Read | LookupMode::Inspect) && !call.caller.must_obey() {
+            return lookup_hiding_expired(dbs, key, call.now);
         }
         let now = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
-        match dbs.live(hash_of(dbs, key, call), key, now) {
-            Live::Absent => None,
-            Live::Present(mut entry) => {
-                if matches!(look, Look::Read | Look::Write) {
-                    mark_use(&mut entry, access, settings, rng, call);
+        match dbs.lookup(hash_of(dbs, key, call), key, now) {
+            LookupResult::Absent => None,
+            LookupResult::Present(mut entry) => {
+                if matches!(mode, LookupMode::Read | LookupMode::Write) {
+                    record_access(&mut entry, access, settings, rng, call);
                 }
                 Some(entry)
             }
-            Live::Expired(taken) => {
-                discard_overdue(taken, settings.lazy_expire, call.fx);
-                tell_expired(settings.lazy_expire, db, key, call.fx);
+            LookupResult::Expired(removed) => {
+                discard_expired(removed, settings.lazy_expire, call.fx);
+                on_key_expired(settings.lazy_expire, db, key, call.fx);
                 None
             }
         }
@@ -253,16 +253,16 @@ impl Keyspace {
         &'k mut self,
         key: &'k [u8],
         call: &mut Call<'_>,
-    ) -> Result<Option<Typing<'k, T>>, CmdError> {
-        let (place, scratch, _) = self.place(key, call);
-        match place.entry() {
+    ) -> Result<Option<ValueGuard<'k, T>>, CmdError> {
+        let (key_entry, scratch, _) = self.key_entry(key, call);
+        match key_entry.entry() {
             None => Ok(None),
-            Some(_) => Typing::there(place, key, scratch).map(Some).ok_or(CmdError::WrongType),
+            Some(_) => ValueGuard::existing(key_entry, key, scratch).map(Some).ok_or(CmdError::WrongType),
         }
     }
 
     /// Whether [`Keyspace::write_typed`] would lend a value, or `WRONGTYPE`; nothing is copied out.
-    pub fn may_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
+    pub fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
         match self.write(key, call).map(|entry| entry.into_entry().view()) {
             None => Ok(false),
             Some(View::Object(value)) if T::of(value).is_some() => Ok(true),
@@ -277,58 +277,58 @@ impl Keyspace {
         &'k mut self,
         key: &'k [u8],
         call: &mut Call<'_>,
-    ) -> Result<Typing<'k, T>, CmdError> {
-        let (place, scratch, access) = self.place(key, call);
-        match place.entry() {
-            Some(_) => Typing::there(place, key, scratch).ok_or(CmdError::WrongType),
+    ) -> Result<ValueGuard<'k, T>, CmdError> {
+        let (key_entry, scratch, access) = self.key_entry(key, call);
+        match key_entry.entry() {
+            Some(_) => ValueGuard::existing(key_entry, key, scratch).ok_or(CmdError::WrongType),
             None => {
                 call.notify(key, event::NEW);
-                Ok(Typing::new(place, key, access, T::default(), scratch))
+                Ok(ValueGuard::new(key_entry, key, access, T::default(), scratch))
             }
         }
     }
 
-    /// The place of `key` in the selected database, with what [`Typing`] needs besides; the bits are for a new key.
+    /// The place of `key` in the selected database, with what [`ValueGuard`] needs besides; the bits are for a new key.
     #[inline(always)]
-    fn place<'k>(&'k mut self, key: &[u8], call: &mut Call<'_>) -> (Place<'k>, &'k mut Vec<u8>, u32) {
+    fn key_entry<'k>(&'k mut self, key: &[u8], call: &mut Call<'_>) -> (KeyEntry<'k>, &'k mut Vec<u8>, u32) {
         let Keyspace { dbs, access, settings, rng, scratch, .. } = self;
         let db = call.db();
         let now = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
         let db = &mut dbs[db.0 as usize];
-        let (mut place, taken) = db.place(hash_of(db, key, call), key, now, call.now);
-        if let Some(taken) = taken {
-            discard_overdue(taken, settings.lazy_expire, call.fx);
-            tell_expired(settings.lazy_expire, call.db(), key, call.fx);
+        let (mut key_entry, removed) = db.key_entry(hash_of(db, key, call), key, now, call.now);
+        if let Some(removed) = removed {
+            discard_expired(removed, settings.lazy_expire, call.fx);
+            on_key_expired(settings.lazy_expire, call.db(), key, call.fx);
         }
-        if let db::Spot::There(entry) = &mut place.spot {
-            mark_use(entry, access, settings, rng, call);
+        if let db::KeyEntryState::Occupied(entry) = &mut key_entry.state {
+            record_access(entry, access, settings, rng, call);
         }
-        (place, scratch, access.fresh())
+        (key_entry, scratch, access.initial_bits())
     }
 
     /// Sets a key's value, making the key if it is not there. The caller raises the events.
     #[inline]
-    pub fn put(&mut self, key: &[u8], value: New<'_>, expire: Expire, call: &mut Call<'_>) {
+    pub fn put(&mut self, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         self.put_in(call.db(), key, value, expire, call);
     }
 
-    pub fn put_in(&mut self, db: DbId, key: &[u8], value: New<'_>, expire: Expire, call: &mut Call<'_>) {
+    pub fn put_in(&mut self, db: DbId, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         if self.settings.hide_expired {
             // Whoever looked may not have seen it.
-            self.lookup(db, key, call, Look::Replace);
+            self.lookup(db, key, call, LookupMode::Replace);
         }
-        let access = self.access.fresh();
-        if let Some(taken) = self.dbs[db.0 as usize].put(key, value, expire, access, call.now) {
-            discard(taken, self.settings.lazy_server_del, call.fx);
+        let access = self.access.initial_bits();
+        if let Some(removed) = self.dbs[db.0 as usize].put(key, value, expire, access, call.now) {
+            discard(removed, self.settings.lazy_server_del, call.fx);
         }
     }
 
     /// Sets a key's value as SET does, in one lookup: an overdue key in its place expires first, a key that was not
     /// there raises `new`, and one that was counts a use. The caller raises the event of the change itself.
     #[inline]
-    pub fn set(&mut self, key: &[u8], value: New<'_>, expire: Expire, call: &mut Call<'_>) {
+    pub fn set(&mut self, key: &[u8], value: NewValue<'_>, expire: Expire, call: &mut Call<'_>) {
         // An overdue key has no deadline to keep.
-        let lost = expire == Expire::Keep && self.lookup(call.db(), key, call, Look::Replace).is_none();
+        let lost = expire == Expire::Keep && self.lookup(call.db(), key, call, LookupMode::Replace).is_none();
         let expire = if lost { Expire::Clear } else { expire };
         let Keyspace { dbs, access, settings, rng, .. } = self;
         let frozen = settings.freeze_access;
@@ -337,19 +337,21 @@ impl Keyspace {
                 if frozen {
                     bits
                 } else {
-                    access.used(bits, rng)
+                    access.after_access(bits, rng)
                 }
             }
-            _ => access.fresh(),
+            _ => access.initial_bits(),
         };
         let db = &mut dbs[call.db().0 as usize];
         match db.set(hash_of(db, key, call), key, value, expire, bits, call.now) {
-            Met::Live(taken) => discard(taken, settings.lazy_server_del, call.fx),
-            Met::Overdue(taken) if call.caller.must_obey() => discard_overdue(taken, settings.lazy_expire, call.fx),
-            Met::Nothing => call.notify(key, event::NEW),
-            Met::Overdue(taken) => {
-                discard_overdue(taken, settings.lazy_expire, call.fx);
-                tell_expired(settings.lazy_expire, call.db(), key, call.fx);
+            Replaced::Live(removed) => discard(removed, settings.lazy_server_del, call.fx),
+            Replaced::Expired(removed) if call.caller.must_obey() => {
+                discard_expired(removed, settings.lazy_expire, call.fx)
+            }
+            Replaced::Nothing => call.notify(key, event::NEW),
+            Replaced::Expired(removed) => {
+                discard_expired(removed, settings.lazy_expire, call.fx);
+                on_key_expired(settings.lazy_expire, call.db(), key, call.fx);
                 call.notify(key, event::NEW);
             }
         }
@@ -361,54 +363,56 @@ impl Keyspace {
     }
 
     pub fn delete_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> bool {
-        self.delete_freeing(db, key, self.settings.lazy_server_del, call)
+        self.delete_with_lazyfree(db, key, self.settings.lazy_server_del, call)
     }
 
     /// As [`Keyspace::delete_in`], where another setting says whether the value is freed lazily.
-    pub fn delete_freeing(&mut self, db: DbId, key: &[u8], lazy: bool, call: &mut Call<'_>) -> bool {
-        let Some(taken) = self.there(db, key, call, false).and_then(|mut place| place.take()) else { return false };
-        discard(taken, lazy, call.fx);
+    pub fn delete_with_lazyfree(&mut self, db: DbId, key: &[u8], lazy: bool, call: &mut Call<'_>) -> bool {
+        let Some(removed) = self.existing_entry(db, key, call, false).and_then(|mut key_entry| key_entry.take()) else {
+            return false;
+        };
+        discard(removed, lazy, call.fx);
         true
     }
 
     /// Sets or clears a key's deadline. The caller raises the events.
-    pub fn set_deadline(&mut self, key: &[u8], deadline: Option<Millis>, call: &mut Call<'_>) -> bool {
-        self.dbs[call.db().0 as usize].set_deadline(key, deadline, call.now)
+    pub fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, call: &mut Call<'_>) -> bool {
+        self.dbs[call.db().0 as usize].set_expire(key, expire_at, call.now)
     }
 
     /// The place of a key that is there, to change its deadline or to take it out: a use, as with [`Keyspace::write`].
-    pub fn write_place(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<Place<'_>> {
-        self.there(call.db(), key, call, true)
+    pub fn write_entry(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<KeyEntry<'_>> {
+        self.existing_entry(call.db(), key, call, true)
     }
 
     /// As [`Keyspace::lookup`], with what it takes to change more than the value.
-    fn there(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, mark: bool) -> Option<Place<'_>> {
+    fn existing_entry(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>, touch: bool) -> Option<KeyEntry<'_>> {
         let Keyspace { dbs, access, settings, rng, .. } = self;
         let id = db;
         let db = &mut dbs[id.0 as usize];
-        let deadline = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
-        let (mut place, taken) = db.place(hash_of(db, key, call), key, deadline, call.now);
-        if let Some(taken) = taken {
-            discard_overdue(taken, settings.lazy_expire, call.fx);
-            tell_expired(settings.lazy_expire, id, key, call.fx);
+        let cutoff = if call.caller.must_obey() { Millis(i64::MIN) } else { call.now };
+        let (mut key_entry, removed) = db.key_entry(hash_of(db, key, call), key, cutoff, call.now);
+        if let Some(removed) = removed {
+            discard_expired(removed, settings.lazy_expire, call.fx);
+            on_key_expired(settings.lazy_expire, id, key, call.fx);
         }
-        let db::Spot::There(entry) = &mut place.spot else { return None };
-        if mark {
-            mark_use(entry, access, settings, rng, call);
+        let db::KeyEntryState::Occupied(entry) = &mut key_entry.state else { return None };
+        if touch {
+            record_access(entry, access, settings, rng, call);
         }
-        Some(place)
+        Some(key_entry)
     }
 
     /// Deletes a key if it has expired, also on a replica. Returns its expire time if it still has one.
     pub fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Option<Millis> {
         let lazy = self.settings.lazy_expire;
         let db_of = &mut self.dbs[db.0 as usize];
-        match db_of.live(db_of.entries.hash(key), key, now) {
-            Live::Absent => None,
-            Live::Present(entry) => entry.entry().expires_at(),
-            Live::Expired(taken) => {
-                discard_overdue(taken, lazy, fx);
-                tell_expired(lazy, db, key, fx);
+        match db_of.lookup(db_of.entries.hash(key), key, now) {
+            LookupResult::Absent => None,
+            LookupResult::Present(entry) => entry.entry().expires_at(),
+            LookupResult::Expired(removed) => {
+                discard_expired(removed, lazy, fx);
+                on_key_expired(lazy, db, key, fx);
                 None
             }
         }
@@ -432,20 +436,20 @@ impl Keyspace {
             }
             let id = DbId(i as u32);
             more |= db.expire_some(now, budget, |overdue| match overdue {
-                Overdue::Key(entry) => tell_expired(self.settings.lazy_expire, id, entry.key(), fx),
-                Overdue::Value(taken) => discard_overdue(taken, self.settings.lazy_expire, fx),
+                ExpireStep::Key(entry) => on_key_expired(self.settings.lazy_expire, id, entry.key(), fx),
+                ExpireStep::Value(removed) => discard_expired(removed, self.settings.lazy_expire, fx),
             });
-            more |= db.expire_fields(now, budget, |lapsed| match lapsed {
-                Lapsed::Field(key, field) => {
+            more |= db.expire_fields(now, budget, |step| match step {
+                FieldExpireStep::Field(key, field) => {
                     fx.counts.expired_fields += 1;
                     fx.propagate_deletion(id, &[b"HDEL", key, field]);
                 }
-                Lapsed::Hash(key) => {
+                FieldExpireStep::Hash(key) => {
                     fx.notify(id, event::FIELD_EXPIRED, key);
                     fx.touch(id, key);
                 }
-                Lapsed::Key(key) => fx.notify(id, event::DEL, key),
-                Lapsed::Value(taken) => discard(taken, self.settings.lazy_expire, fx),
+                FieldExpireStep::Key(key) => fx.notify(id, event::DEL, key),
+                FieldExpireStep::Value(removed) => discard(removed, self.settings.lazy_expire, fx),
             });
         }
         more
@@ -454,7 +458,7 @@ impl Keyspace {
     /// Throws out what deadlines that count no more have left behind, where it is much, in the first database of
     /// which that is so; `budget` bounds the work. It is nobody's business but ours, so it is done where nothing may
     /// expire, too. `true`: there is more.
-    pub fn sweep_deadlines(&mut self, budget: usize) -> bool {
+    pub fn sweep_stale_records(&mut self, budget: usize) -> bool {
         self.dbs.iter_mut().any(|db| db.sweep(budget))
     }
 
@@ -472,7 +476,7 @@ impl Keyspace {
         for db in self.dbs[which].iter_mut().filter(|db| !db.is_empty() || !db.wheel_is_empty()) {
             let gone = db.take();
             removed += gone.len() as u64;
-            if !lazy && gone.len() <= PROMPT_KEYS && !gone.entries.needs_walk() {
+            if !lazy && gone.len() <= SYNC_FREE_KEYS && !gone.entries.needs_walk() {
                 continue;
             }
             let bytes = gone.entries.held_bytes() + gone.wheel_bytes();
@@ -491,9 +495,9 @@ impl Keyspace {
     }
 
     /// Tells all tables to put off growing and shrinking, and keys to keep their access bits, while a child lives.
-    pub fn spare_shared_memory(&mut self, spare: bool) {
-        self.settings.freeze_access = spare;
-        self.dbs.iter_mut().for_each(|db| db.entries.hold_back_resize(spare));
+    pub fn set_fork_child_active(&mut self, active: bool) {
+        self.settings.freeze_access = active;
+        self.dbs.iter_mut().for_each(|db| db.entries.set_resize_paused(active));
     }
 
     /// Bytes of arenas, also of those in values, that hold nothing at the moment: to be taken off the allocator's count of
@@ -505,13 +509,13 @@ impl Keyspace {
 
 /// A string on its way in: an integer if its text is exactly how an integer prints.
 #[inline]
-pub fn string(bytes: &[u8]) -> New<'_> {
+pub fn string(bytes: &[u8]) -> NewValue<'_> {
     match bytes.first() {
         Some(b'0'..=b'9' | b'-') if bytes.len() <= 20 => match num::parse_i64(bytes) {
-            Some(i) => New::Int(i),
-            None => New::Bytes(bytes),
+            Some(i) => NewValue::Int(i),
+            None => NewValue::Bytes(bytes),
         },
-        _ => New::Bytes(bytes),
+        _ => NewValue::Bytes(bytes),
     }
 }
 
@@ -524,24 +528,24 @@ fn hash_of(db: &Db, key: &[u8], call: &Call<'_>) -> u64 {
 }
 
 #[inline]
-fn mark_use(entry: &mut EntryMut<'_>, clock: &AccessClock, settings: &Settings, rng: &mut Rng, call: &Call<'_>) {
+fn record_access(entry: &mut EntryMut<'_>, clock: &AccessClock, settings: &Settings, rng: &mut Rng, call: &Call<'_>) {
     if settings.freeze_access || call.caller.no_touch {
         return;
     }
     let old = entry.entry().access();
-    let new = clock.used(old, rng);
+    let new = clock.after_access(old, rng);
     if new != old {
         entry.set_access(new);
     }
 }
 
-fn hidden<'a>(db: &'a mut Db, key: &[u8], now: Millis) -> Option<EntryMut<'a>> {
+fn lookup_hiding_expired<'a>(db: &'a mut Db, key: &[u8], now: Millis) -> Option<EntryMut<'a>> {
     let hash = db.entries.hash(key);
     db.entries.get_mut(hash, key).filter(|e| !e.entry().is_expired(now))
 }
 
 /// What follows from a key's expiry, whoever found it: the operation, the event, the count.
-fn tell_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
+fn on_key_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
     fx.counts.expired += 1;
     fx.propagate_deletion(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, key]);
     fx.notify(db, event::EXPIRED, key);
@@ -551,36 +555,38 @@ fn tell_expired(lazy: bool, db: DbId, key: &[u8], fx: &mut Effects) {
 /// Frees what an entry owned: here if that is quick, else on the background thread. `lazy`: whether the setting that
 /// belongs to the occasion asks for the latter where there is a choice.
 #[inline]
-pub fn discard(taken: Taken, lazy: bool, fx: &mut Effects) {
-    if !matches!(taken, Taken::Plain) {
-        discard_owned(taken, lazy, false, fx);
+pub fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
+    if !matches!(removed, RemovedValue::Plain) {
+        discard_owned(removed, lazy, false, fx);
     }
 }
 
 /// The same for a value whose time was over.
 #[inline]
-fn discard_overdue(taken: Taken, lazy: bool, fx: &mut Effects) {
-    if !matches!(taken, Taken::Plain) {
-        discard_owned(taken, lazy, fx.mask.time_frees, fx);
+fn discard_expired(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
+    if !matches!(removed, RemovedValue::Plain) {
+        discard_owned(removed, lazy, fx.mask.time_frees, fx);
     }
 }
 
-fn discard_owned(taken: Taken, lazy: bool, timed: bool, fx: &mut Effects) {
-    let (effort, bytes) = if lazy { (LAZY_EFFORT, LAZY_BYTES) } else { (PROMPT_EFFORT, PROMPT_BYTES) };
-    let quick = match &taken {
-        Taken::Plain => true,
-        Taken::Buffer(buffer) => buffer.capacity() < bytes,
-        Taken::Object(object) => object.free_effort() <= effort,
+fn discard_owned(removed: RemovedValue, lazy: bool, timed: bool, fx: &mut Effects) {
+    let (effort, bytes) = if lazy { (LAZY_EFFORT, LAZY_BYTES) } else { (SYNC_FREE_EFFORT, SYNC_FREE_BYTES) };
+    let quick = match &removed {
+        RemovedValue::Plain => true,
+        RemovedValue::Buffer(buffer) => buffer.capacity() < bytes,
+        RemovedValue::Object(object) => object.free_effort() <= effort,
     };
     if quick && !timed {
         return;
     }
     let timed = quick;
-    match taken {
-        Taken::Plain => {}
-        Taken::Buffer(buffer) => {
+    match removed {
+        RemovedValue::Plain => {}
+        RemovedValue::Buffer(buffer) => {
             fx.garbage.push(Garbage { objects: 1, bytes: buffer.capacity(), what: Box::new(buffer), timed });
         }
-        Taken::Object(object) => fx.garbage.push(Garbage { objects: 1, bytes: object.memory(), what: object, timed }),
+        RemovedValue::Object(object) => {
+            fx.garbage.push(Garbage { objects: 1, bytes: object.memory(), what: object, timed })
+        }
     }
 }

@@ -83,7 +83,7 @@ pub fn dump_without_field_expiry(hash: HashRef<'_>, compress: bool) -> Vec<u8> {
 }
 
 fn has_field_ttls(value: View<'_>) -> bool {
-    matches!(value, View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some())
+    matches!(value, View::Object(ValueRef::Hash(hash)) if hash.first_expire().is_some())
 }
 
 fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {

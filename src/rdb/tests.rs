@@ -558,7 +558,7 @@ fn hash_with_field_ttls(fields: usize) -> (Value, Vec<ExpiringField>) {
         let (field, value) = (format!("f{n}").into_bytes(), n.to_string().into_bytes());
         hash.set(&field, &value, &limits);
         let at = (n % 3 != 1).then_some(Millis(1_700_000_000_000 + n * n));
-        at.map(|at| hash.set_deadline(&field, Some(at), limits.seed));
+        at.map(|at| hash.set_expire(&field, Some(at), limits.seed));
         expected.push((field, value, at));
     }
     expected.sort();
@@ -568,7 +568,7 @@ fn hash_with_field_ttls(fields: usize) -> (Value, Vec<ExpiringField>) {
 fn expiring_fields(value: &ValueOwned) -> Vec<ExpiringField> {
     let ValueOwned::Object(value) = value else { panic!("a hash is an object") };
     let hash = Hash::of((**value).as_ref()).unwrap();
-    let mut fields: Vec<_> = hash.iter().map(|(f, v)| (f.to_vec(), v.to_vec(), hash.deadline(&f.to_vec()))).collect();
+    let mut fields: Vec<_> = hash.iter().map(|(f, v)| (f.to_vec(), v.to_vec(), hash.expire_at(&f.to_vec()))).collect();
     fields.sort();
     fields
 }

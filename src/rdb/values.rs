@@ -28,7 +28,7 @@ impl<W: Write> Output<W> {
             View::Object(ValueRef::Hash(HashRef::Packed(pack))) if !has_ambiguous_element(pack.run()) => {
                 kind::HASH_LISTPACK
             }
-            View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some() => match self.dialect {
+            View::Object(ValueRef::Hash(hash)) if hash.first_expire().is_some() => match self.dialect {
                 Dialect::Redis => kind::HASH_EXPIRING,
                 Dialect::Valkey => kind::HASH_EXPIRING_ABSOLUTE,
             },
@@ -80,9 +80,9 @@ impl<W: Write> Output<W> {
         self.length(list.node_count() as u64)?;
         let mut text = Vec::new();
         list.each_node(|run| {
-            if run.alone {
+            if run.is_plain {
                 text.clear();
-                run.iter().for_each(|element| element.write_text(&mut text));
+                run.iter().for_each(|element| element.write_to(&mut text));
                 self.length(node::PLAIN)?;
                 return self.string(&text);
             }
@@ -107,10 +107,10 @@ impl<W: Write> Output<W> {
         {
             return self.listpack(|listpack| listpack.append_run(PackRun::of(pack)));
         }
-        let first = hash.first_deadline();
+        let first = hash.first_expire();
         if first.is_some() && self.dialect == Dialect::Valkey {
             self.length(hash.len() as u64)?;
-            return hash.iter_with_deadlines().try_for_each(|(field, value, expire_at)| {
+            return hash.iter_with_expires().try_for_each(|(field, value, expire_at)| {
                 self.element(field)?;
                 self.element(value)?;
                 self.put(&expire_at.map_or(-1, |at| at.0).to_le_bytes())
@@ -120,7 +120,7 @@ impl<W: Write> Output<W> {
             self.put(&first.0.to_le_bytes())?;
         }
         self.length(hash.len() as u64)?;
-        hash.iter_with_deadlines().try_for_each(|(field, value, expire_at)| {
+        hash.iter_with_expires().try_for_each(|(field, value, expire_at)| {
             if let Some(first) = first {
                 self.length(expire_at.map_or(0, |at| at.since(first) as u64 + 1))?;
             }

@@ -7,7 +7,7 @@
 use super::Server;
 use super::diagnostics::latency;
 use crate::config::Config;
-use crate::keyspace::compact::Worth;
+use crate::keyspace::compact::CompactionThreshold;
 use crate::sys::clock::{ns_since, ticks};
 
 /// What one slice takes.
@@ -87,7 +87,10 @@ impl Server {
             return;
         }
         let plan = DefragSettings::of(&self.config);
-        self.ks.begin_compacting(Worth { idle_bytes: plan.ignored_bytes, percent: plan.idle_percent.0 as usize });
+        self.ks.begin_compacting(CompactionThreshold {
+            idle_bytes: plan.ignored_bytes,
+            percent: plan.idle_percent.0 as usize,
+        });
         if self.ks.compaction.is_running() {
             let now_us = self.clock.mono_us();
             (self.defrag.due_us, self.defrag.began_us) = (now_us, now_us);
@@ -101,7 +104,7 @@ impl Server {
     }
 
     pub fn reset_defrag_stats(&mut self) {
-        (self.ks.compaction.moves.met, self.ks.compaction.moves.moved) = (0, 0);
+        (self.ks.compaction.moves.scanned, self.ks.compaction.moves.moved) = (0, 0);
         (self.defrag.spent_us, self.defrag.began_us) = (0, self.clock.mono_us());
     }
 
@@ -114,7 +117,7 @@ impl Server {
         }
         let began = ticks();
         let taken_us = loop {
-            (0..BUCKETS).for_each(|_| self.ks.go_on_compacting());
+            (0..BUCKETS).for_each(|_| self.ks.compact_step());
             let taken_us = ns_since(began) / 1000;
             if taken_us >= SLICE_US || !self.ks.compaction.is_running() {
                 break taken_us;

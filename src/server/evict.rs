@@ -37,7 +37,7 @@ use super::checks::SlowPathFlags;
 use super::diagnostics::latency;
 use crate::call::{Class, Effects, Event};
 use crate::config::MaxmemoryPolicy;
-use crate::keyspace::db::Among;
+use crate::keyspace::db::KeyScope;
 use crate::keyspace::discard;
 use crate::keyspace::evict::{Eviction, Policy, Rank};
 use crate::sys::alloc;
@@ -95,17 +95,17 @@ fn time_limit_ns(tenacity: u32) -> u64 {
 }
 
 fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
-    let (among, rank) = match configured {
-        MaxmemoryPolicy::AllkeysLru => (Among::All, Rank::Lru),
-        MaxmemoryPolicy::AllkeysLfu => (Among::All, Rank::Lfu),
-        MaxmemoryPolicy::AllkeysRandom => (Among::All, Rank::Random),
-        MaxmemoryPolicy::VolatileLru => (Among::Volatile, Rank::Lru),
-        MaxmemoryPolicy::VolatileLfu => (Among::Volatile, Rank::Lfu),
-        MaxmemoryPolicy::VolatileTtl => (Among::Volatile, Rank::Ttl),
-        MaxmemoryPolicy::VolatileRandom => (Among::Volatile, Rank::Random),
+    let (scope, rank) = match configured {
+        MaxmemoryPolicy::AllkeysLru => (KeyScope::All, Rank::Lru),
+        MaxmemoryPolicy::AllkeysLfu => (KeyScope::All, Rank::Lfu),
+        MaxmemoryPolicy::AllkeysRandom => (KeyScope::All, Rank::Random),
+        MaxmemoryPolicy::VolatileLru => (KeyScope::Volatile, Rank::Lru),
+        MaxmemoryPolicy::VolatileLfu => (KeyScope::Volatile, Rank::Lfu),
+        MaxmemoryPolicy::VolatileTtl => (KeyScope::Volatile, Rank::Ttl),
+        MaxmemoryPolicy::VolatileRandom => (KeyScope::Volatile, Rank::Random),
         MaxmemoryPolicy::Noeviction => return None,
     };
-    Some(Policy { among, rank })
+    Some(Policy { scope, rank })
 }
 
 fn us_since(began: u64) -> u64 {
@@ -286,7 +286,7 @@ mod tests {
                 assert_eq!(name, "noeviction");
                 continue;
             };
-            assert_eq!(policy.among == Among::Volatile, name.starts_with("volatile-"));
+            assert_eq!(policy.scope == KeyScope::Volatile, name.starts_with("volatile-"));
             let rank = format!("{:?}", policy.rank).to_ascii_lowercase();
             assert!(name.ends_with(&rank), "{name} {rank}");
         }

@@ -98,7 +98,7 @@ impl Server {
     fn poll_next_expiry(&mut self) {
         let now = self.clock.now();
         let idle = !self.ks.settings.active_expire || self.ks.settings.hide_expired;
-        self.expiry.next = if idle { None } else { self.ks.dbs.iter().filter_map(|db| db.next_deadline(now)).min() };
+        self.expiry.next = if idle { None } else { self.ks.dbs.iter().filter_map(|db| db.next_expire_time(now)).min() };
         let own = self.replication.local_expires.next_expiry().filter(|_| !self.pause.is_on());
         self.expiry.next = self.expiry.next.or(own);
         self.expiry.polled_ms = self.clock.mono_us() / 1000;
@@ -112,7 +112,7 @@ impl Server {
         // The more was done in this turn, the more may have been left behind.
         let limit_ns = SLICE_NS.max(self.event_loop.awake_ns() / SWEEP_SHARE).min(SWEEP_NS_MAX);
         loop {
-            self.expiry.sweeping = self.ks.sweep_deadlines(SWEEP_STEPS);
+            self.expiry.sweeping = self.ks.sweep_stale_records(SWEEP_STEPS);
             if !self.expiry.sweeping || ns_since(start) > limit_ns {
                 return;
             }
@@ -121,7 +121,7 @@ impl Server {
 
     /// The same, to its end: during a load nobody else does it.
     pub(super) fn sweep_all_stale_expires(&mut self) {
-        while self.ks.sweep_deadlines(SWEEP_STEPS) {}
+        while self.ks.sweep_stale_records(SWEEP_STEPS) {}
     }
 
     /// Returns the time that the next slice may take. A fixed time falls behind when iterations are long.

@@ -156,7 +156,7 @@ pub fn entry_bytes(db: &Db, entry: EntryRef<'_>) -> usize {
         small @ ..=SMALL_MAX => small,
         large => size_class(large),
     };
-    let own_buffer = match entry.outside_len() {
+    let own_buffer = match entry.external_len() {
         0 => 0,
         len if entry.is_string() => size_class(len),
         len => len,
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
     use crate::base::hash::HashSeed;
     use crate::base::millis::Millis;
-    use crate::keyspace::{Expire, New};
+    use crate::keyspace::{Expire, NewValue};
 
     fn report() -> MemoryReport {
         MemoryReport {
@@ -269,7 +269,7 @@ mod tests {
     fn entry_bytes_includes_block_buffer_and_table_overhead() {
         let mut db = Db::new(HashSeed::new(1));
         let mut put = |key: &str, len: usize| {
-            db.put(key.as_bytes(), New::Bytes(&vec![b'x'; len]), Expire::Clear, 0, Millis(0));
+            db.put(key.as_bytes(), NewValue::Bytes(&vec![b'x'; len]), Expire::Clear, 0, Millis(0));
             let entry = db.entries.get(db.entries.hash(key.as_bytes()), key.as_bytes()).unwrap();
             entry_bytes(&db, entry)
         };

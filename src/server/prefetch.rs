@@ -159,7 +159,7 @@ mod tests {
     use super::*;
     use crate::base::hash::HashSeed;
     use crate::config::Mode;
-    use crate::keyspace::New;
+    use crate::keyspace::NewValue;
     use crate::resp::request::{self, Limits};
 
     fn parsed(text: &mut [u8]) -> Batch {
@@ -174,7 +174,7 @@ mod tests {
         let mut entries = Entries::new(HashSeed::new(1));
         for i in 0..PREFETCH_MIN_KEYS {
             let key = i.to_string();
-            entries.insert(entries.hash(key.as_bytes()), key.as_bytes(), None, 0, New::Int(1));
+            entries.insert(entries.hash(key.as_bytes()), key.as_bytes(), None, 0, NewValue::Int(1));
         }
         let mut text = b"GET 5\r\nnone 5\r\nPING\r\nOBJECT ENCODING 7\r\nMSET 8 x 9 y\r\nGET\r\n".to_vec();
         let batch = parsed(&mut text);

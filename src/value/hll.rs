@@ -81,27 +81,27 @@ pub fn empty() -> Vec<u8> {
 }
 
 /// The estimate that was kept, unless something changed since.
-pub fn kept_estimate(hll: &[u8]) -> Option<u64> {
+pub fn cached_estimate(hll: &[u8]) -> Option<u64> {
     let bytes: [u8; 8] = hll[ESTIMATE].try_into().expect("a header has eight bytes of it");
     (bytes[7] & STALE == 0).then_some(u64::from_le_bytes(bytes))
 }
 
-pub fn keep_estimate(hll: &mut [u8], estimate: u64) {
+pub fn set_cached_estimate(hll: &mut [u8], estimate: u64) {
     hll[ESTIMATE].copy_from_slice(&estimate.to_le_bytes());
 }
 
-pub fn forget_estimate(hll: &mut [u8]) {
+pub fn invalidate_estimate(hll: &mut [u8]) {
     hll[ESTIMATE.end - 1] |= STALE;
 }
 
 /// Counts an element in. `true`: a register changed. `sparse_max`: `hll-sparse-max-bytes`.
 pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
-    let (index, value) = place_of(element);
+    let (index, value) = register_for(element);
     raise(hll, index, value, sparse_max)
 }
 
 /// The register that an element's hash chooses, and the value that it gives it.
-pub fn place_of(element: &[u8]) -> (usize, u8) {
+pub fn register_for(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, 0xadc8_3b19);
     // A bit behind the last of the run ends it at the latest.
     let run = hash >> INDEX_BITS | 1 << RUN_BITS;
@@ -110,14 +110,14 @@ pub fn place_of(element: &[u8]) -> (usize, u8) {
 
 /// Raises a register to `value`, unless it is that high already. `true`: it was lower.
 pub fn raise(hll: &mut Vec<u8>, index: usize, value: u8, sparse_max: usize) -> Result<bool, Corrupt> {
-    let mut from = sparse::Place::FIRST;
+    let mut from = sparse::RunPos::FIRST;
     raise_from(hll, &mut from, index, value, sparse_max)
 }
 
 /// [`raise`] for one register after the other, in ascending order.
 fn raise_from(
     hll: &mut Vec<u8>,
-    from: &mut sparse::Place,
+    from: &mut sparse::RunPos,
     index: usize,
     value: u8,
     sparse_max: usize,
@@ -128,7 +128,7 @@ fn raise_from(
     match sparse::raise(hll, from, index, value, sparse_max)? {
         sparse::Raised::No => Ok(false),
         sparse::Raised::Yes => {
-            forget_estimate(hll);
+            invalidate_estimate(hll);
             Ok(true)
         }
         sparse::Raised::TooLarge => {
@@ -204,26 +204,26 @@ pub fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt> {
 }
 
 /// Gives a HyperLogLog, one of those that `registers` were merged from, all of them. `dense`: in that form.
-pub fn store(hll: &mut Vec<u8>, registers: &Registers, dense_form: bool, sparse_max: usize) -> Result<(), Corrupt> {
-    if dense_form {
+pub fn store(hll: &mut Vec<u8>, registers: &Registers, force_dense: bool, sparse_max: usize) -> Result<(), Corrupt> {
+    if force_dense {
         store_dense(hll, registers);
     } else {
         raise_all(hll, registers, sparse_max)?;
     }
-    forget_estimate(hll);
+    invalidate_estimate(hll);
     Ok(())
 }
 
 /// Raises those registers that are higher in `registers`, which few are: most are zero in both.
 fn raise_all(hll: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Corrupt> {
-    const SIDE_BY_SIDE: usize = 64;
+    const CHUNK_LEN: usize = 64;
     let mut own = [0; REGISTERS];
     merge(&mut own, hll)?;
-    let mut from = sparse::Place::FIRST;
-    let pairs = registers.as_chunks::<SIDE_BY_SIDE>().0.iter().zip(own.as_chunks().0);
+    let mut from = sparse::RunPos::FIRST;
+    let pairs = registers.as_chunks::<CHUNK_LEN>().0.iter().zip(own.as_chunks().0);
     for (chunk, (new, old)) in pairs.enumerate().filter(|(_, (new, old))| new != old) {
         for (i, (&value, _)) in new.iter().zip(old).enumerate().filter(|(_, (new, old))| new > old) {
-            raise_from(hll, &mut from, chunk * SIDE_BY_SIDE + i, value, sparse_max)?;
+            raise_from(hll, &mut from, chunk * CHUNK_LEN + i, value, sparse_max)?;
         }
     }
     Ok(())

@@ -4,7 +4,7 @@
 //! directives. *Counterpart in C Redis:* `server.hash_max_listpack_entries` and its kin.
 
 use crate::base::hash::HashSeed;
-use crate::ds::quicklist::Shape;
+use crate::ds::quicklist::NodeLimits;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -42,7 +42,7 @@ impl Limits {
             zset_max_listpack_value: 64,
             list_max_listpack_size: -2,
             list_compress_depth: 0,
-            list_packed_threshold: Shape::ALONE,
+            list_packed_threshold: NodeLimits::PLAIN_THRESHOLD,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
             hll_sparse_max_bytes: 3000,

@@ -9,11 +9,11 @@
 
 use std::ops::ControlFlow;
 
-use super::{Limits, Rest};
+use super::{InlineEncoding, Limits};
 use crate::ds::element::{self, Elem, Needle};
-use crate::ds::pack::{Pack, PackRef};
+use crate::ds::pack::{ForwardListpack, ForwardListpackRef};
 pub use crate::ds::quicklist::{End, Removed};
-use crate::ds::quicklist::{PackRun, Quicklist, Shape};
+use crate::ds::quicklist::{NodeLimits, PackRun, Quicklist};
 
 /// The longest list that is one pack.
 const PACKED_BYTES: usize = 512;
@@ -22,14 +22,14 @@ const REPACKED_BYTES: usize = 128;
 
 #[derive(Clone, Debug)]
 pub enum List {
-    Packed(Pack),
+    Packed(ForwardListpack),
     Quick(Box<Quicklist>),
 }
 
 /// A list, borrowed.
 #[derive(Clone, Copy, Debug)]
 pub enum ListRef<'a> {
-    Packed(PackRef<'a>),
+    Packed(ForwardListpackRef<'a>),
     Quick(&'a Quicklist),
 }
 
@@ -39,17 +39,17 @@ impl Default for List {
     }
 }
 
-fn shape(limits: &Limits) -> Shape {
-    Shape {
+fn node_limits(limits: &Limits) -> NodeLimits {
+    NodeLimits {
         fill: limits.list_max_listpack_size,
         depth: limits.list_compress_depth as usize,
-        alone: limits.list_packed_threshold,
+        plain_threshold: limits.list_packed_threshold,
     }
 }
 
 impl List {
     pub fn new() -> List {
-        List::Packed(Pack::new())
+        List::Packed(ForwardListpack::new())
     }
 
     #[inline]
@@ -73,15 +73,15 @@ impl List {
         }
     }
 
-    pub(super) fn rest(&self) -> Option<(Rest, &[u8])> {
+    pub(super) fn as_inline(&self) -> Option<(InlineEncoding, &[u8])> {
         match self {
-            List::Packed(pack) => Some((Rest::List, pack.as_ref().bytes())),
+            List::Packed(pack) => Some((InlineEncoding::List, pack.as_ref().bytes())),
             List::Quick(_) => None,
         }
     }
 
-    pub(super) fn from_rest(bytes: Vec<u8>) -> List {
-        List::Packed(Pack::from_bytes(bytes))
+    pub(super) fn from_inline(bytes: Vec<u8>) -> List {
+        List::Packed(ForwardListpack::from_bytes(bytes))
     }
 
     pub(super) fn into_buffer(self) -> Vec<u8> {
@@ -93,18 +93,19 @@ impl List {
 
     /// Makes sure that an element can be added: a pack that would become too long becomes a quicklist.
     #[inline]
-    fn make_room(&mut self, elem: Elem<'_>, limits: &Limits) {
+    fn convert_if_full(&mut self, elem: Elem<'_>, limits: &Limits) {
         let List::Packed(pack) = self else { return };
         let (len, elem_len) = (pack.as_ref().byte_len(), element::encoded_len(elem));
         let fits = len + elem_len <= PACKED_BYTES && elem_len < limits.list_packed_threshold;
-        if !fits || (limits.list_max_listpack_size >= 0 && !shape(limits).allows(len + elem_len, pack.len() + 1)) {
-            *self = List::Quick(Box::new(Quicklist::from_pack(pack.as_ref(), shape(limits))));
+        if !fits || (limits.list_max_listpack_size >= 0 && !node_limits(limits).allows(len + elem_len, pack.len() + 1))
+        {
+            *self = List::Quick(Box::new(Quicklist::from_pack(pack.as_ref(), node_limits(limits))));
         }
     }
 
     /// Back to a pack, if there is little left.
     #[inline]
-    fn settle(&mut self) {
+    fn pack_if_small(&mut self) {
         if let List::Quick(list) = self
             && list.node_count() == 1
             && let Some(pack) = list.to_pack(REPACKED_BYTES)
@@ -114,13 +115,13 @@ impl List {
     }
 
     #[inline]
-    pub fn push(&mut self, end: End, text: &[u8], limits: &Limits) {
-        self.push_elem(end, Elem::parse(text), limits);
+    pub fn push(&mut self, end: End, string: &[u8], limits: &Limits) {
+        self.push_elem(end, Elem::parse(string), limits);
     }
 
     #[inline]
     pub fn push_elem(&mut self, end: End, elem: Elem<'_>, limits: &Limits) {
-        self.make_room(elem, limits);
+        self.convert_if_full(elem, limits);
         match (self, end) {
             (List::Quick(list), _) => list.push(end, elem),
             (List::Packed(pack), End::Right) => pack.push_elem(elem),
@@ -132,7 +133,7 @@ impl List {
     }
 
     /// As if each element were pushed on the right.
-    pub fn append(&mut self, more: PackRef<'_>, limits: &Limits) {
+    pub fn append(&mut self, more: ForwardListpackRef<'_>, limits: &Limits) {
         for (at, elem) in more.iter() {
             match self {
                 List::Quick(list) => return list.append(more, at),
@@ -147,7 +148,7 @@ impl List {
         match self {
             List::Quick(list) => {
                 let taken = list.pop(end, take);
-                self.settle();
+                self.pack_if_small();
                 taken
             }
             List::Packed(pack) => {
@@ -161,9 +162,9 @@ impl List {
     }
 
     /// Inserts an element that then has the number `index`, at most the length.
-    pub fn insert(&mut self, index: usize, text: &[u8], limits: &Limits) {
-        let elem = Elem::parse(text);
-        self.make_room(elem, limits);
+    pub fn insert(&mut self, index: usize, string: &[u8], limits: &Limits) {
+        let elem = Elem::parse(string);
+        self.convert_if_full(elem, limits);
         match self {
             List::Quick(list) => list.insert(index, elem),
             List::Packed(pack) => {
@@ -174,12 +175,12 @@ impl List {
     }
 
     /// Puts another element in the place of number `index`. `false`: there is none.
-    pub fn replace(&mut self, index: usize, text: &[u8], limits: &Limits) -> bool {
+    pub fn replace(&mut self, index: usize, string: &[u8], limits: &Limits) -> bool {
         if index >= self.len() {
             return false;
         }
-        let elem = Elem::parse(text);
-        self.make_room(elem, limits);
+        let elem = Elem::parse(string);
+        self.convert_if_full(elem, limits);
         match self {
             List::Quick(list) => list.replace(index, elem),
             List::Packed(pack) => {
@@ -195,7 +196,7 @@ impl List {
         match self {
             List::Quick(list) => {
                 let removed = list.remove(index, elements);
-                self.settle();
+                self.pack_if_small();
                 removed
             }
             List::Packed(pack) => {
@@ -208,29 +209,29 @@ impl List {
     }
 
     /// Removes the elements with this text, at most `max` of them, searching from one end. Returns how many.
-    pub fn remove_matching(&mut self, text: &[u8], max: usize, from: End) -> usize {
+    pub fn remove_matching(&mut self, string: &[u8], max: usize, from: End) -> usize {
         match self {
             List::Quick(list) => {
-                let removed = list.remove_matching(text, max, from);
-                self.settle();
+                let removed = list.remove_matching(string, max, from);
+                self.pack_if_small();
                 removed
             }
             List::Packed(pack) => {
-                let mut places: Vec<_> = pack.as_ref().find_all(text).collect();
-                let skip = if from == End::Right { places.len().saturating_sub(max) } else { 0 };
-                places.drain(..skip);
-                places.truncate(max);
+                let mut positions: Vec<_> = pack.as_ref().find_all(string).collect();
+                let skip = if from == End::Right { positions.len().saturating_sub(max) } else { 0 };
+                positions.drain(..skip);
+                positions.truncate(max);
                 // From the back, so that the places in front stay what they are.
-                places.iter().rev().for_each(|at| pack.remove(*at, 1));
-                places.len()
+                positions.iter().rev().for_each(|at| pack.remove(*at, 1));
+                positions.len()
             }
         }
     }
 }
 
 impl<'a> ListRef<'a> {
-    pub(super) fn from_rest(bytes: &'a [u8]) -> ListRef<'a> {
-        ListRef::Packed(PackRef::new(bytes))
+    pub(super) fn from_inline(bytes: &'a [u8]) -> ListRef<'a> {
+        ListRef::Packed(ForwardListpackRef::new(bytes))
     }
 
     #[inline]
@@ -247,14 +248,14 @@ impl<'a> ListRef<'a> {
     }
 
     /// The index of the first element with this text.
-    pub fn index_of(self, text: &[u8]) -> Option<usize> {
+    pub fn index_of(self, string: &[u8]) -> Option<usize> {
         if let ListRef::Packed(pack) = self {
-            return pack.find(text, 1).map(|at| pack.number_of(at));
+            return pack.find(string, 1).map(|at| pack.index_of(at));
         }
-        let needle = Needle::new(text);
+        let needle = Needle::new(string);
         let (mut index, mut found) = (0, None);
         self.walk(0, End::Right, |elem| {
-            if needle.is(elem) {
+            if needle.matches(elem) {
                 found = Some(index);
                 return ControlFlow::Break(());
             }
@@ -315,15 +316,15 @@ impl<'a> ListRef<'a> {
     }
 
     /// The shape of its nodes, or what it would be if the list became long.
-    pub fn shape(self, limits: &Limits) -> Shape {
+    pub fn node_limits(self, limits: &Limits) -> NodeLimits {
         match self {
-            ListRef::Quick(list) => list.shape(),
-            ListRef::Packed(_) => shape(limits),
+            ListRef::Quick(list) => list.limits(),
+            ListRef::Packed(_) => node_limits(limits),
         }
     }
 
     /// Bytes of all elements as they are coded, uncompressed.
-    pub fn coded_len(self) -> usize {
+    pub fn encoded_len(self) -> usize {
         match self {
             ListRef::Quick(list) => list.uncompressed(),
             ListRef::Packed(pack) => pack.byte_len(),

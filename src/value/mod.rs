@@ -9,24 +9,24 @@
 //! its owned form. A small collection has no allocation of its own: it rests as plain bytes inside the entry of its
 //! key, is read there, and becomes an owned value only while it is changed.
 
+mod dup_filter;
 pub mod hash;
 pub mod hll;
 pub mod limits;
 pub mod list;
-mod seen;
 pub mod set;
 pub mod stream;
 pub mod zset;
 
+pub use dup_filter::DupFilter;
 pub use hash::{Hash, HashRef};
 pub use limits::Limits;
 pub use list::{List, ListRef};
-pub use seen::Seen;
 pub use set::{Set, SetRef};
 pub use stream::Stream;
 pub use zset::{Zset, ZsetRef};
 
-use crate::ds::arena::Moves;
+use crate::ds::arena::DefragContext;
 
 /// A value of a type other than string.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ pub enum View<'a> {
 
 /// The forms whose content is one run of bytes, which can lie inside an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rest {
+pub enum InlineEncoding {
     /// [`crate::ds::pack`]: elements.
     List,
     /// [`crate::ds::intset`]
@@ -68,7 +68,7 @@ pub enum Rest {
     /// [`crate::ds::pack`]: field, value, field, value.
     Hash,
     /// [`crate::ds::pack`]: a hash whose fields have deadlines, as [`hash`] has it.
-    Triples,
+    ListpackEx,
     /// [`crate::ds::pack`]: member, score, member, score.
     Zset,
 }
@@ -85,23 +85,23 @@ impl Value {
     }
 
     /// The bytes that stand for this value, if it is in a form that has such.
-    pub fn rest(&self) -> Option<(Rest, &[u8])> {
+    pub fn as_inline(&self) -> Option<(InlineEncoding, &[u8])> {
         match self {
-            Value::List(list) => list.rest(),
-            Value::Set(set) => set.rest(),
-            Value::Hash(hash) => hash.rest(),
-            Value::Zset(zset) => zset.rest(),
+            Value::List(list) => list.as_inline(),
+            Value::Set(set) => set.as_inline(),
+            Value::Hash(hash) => hash.as_inline(),
+            Value::Zset(zset) => zset.as_inline(),
             Value::Stream(_) => None,
         }
     }
 
     /// The value that `bytes` stand for.
-    pub fn from_rest(form: Rest, bytes: Vec<u8>) -> Value {
-        match form {
-            Rest::List => Value::List(List::from_rest(bytes)),
-            Rest::Ints | Rest::Set => Value::Set(Set::from_rest(form, bytes)),
-            Rest::Hash | Rest::Triples => Value::Hash(Hash::from_rest(form, bytes)),
-            Rest::Zset => Value::Zset(Zset::from_rest(bytes)),
+    pub fn from_inline(encoding: InlineEncoding, bytes: Vec<u8>) -> Value {
+        match encoding {
+            InlineEncoding::List => Value::List(List::from_inline(bytes)),
+            InlineEncoding::Ints | InlineEncoding::Set => Value::Set(Set::from_inline(encoding, bytes)),
+            InlineEncoding::Hash | InlineEncoding::ListpackEx => Value::Hash(Hash::from_inline(encoding, bytes)),
+            InlineEncoding::Zset => Value::Zset(Zset::from_inline(bytes)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Value {
     }
 
     /// A collection that has become empty and whose key goes with it. Streams may be empty.
-    pub fn is_gone(&self) -> bool {
+    pub fn should_delete(&self) -> bool {
         match self {
             Value::List(list) => list.is_empty(),
             Value::Set(set) => set.is_empty(),
@@ -138,17 +138,17 @@ impl Value {
         match self {
             Value::Set(Set::Table(dict)) => dict.spare_bytes(),
             Value::Hash(Hash::Table(big)) => big.spare_bytes(),
-            Value::Zset(Zset::Ranked(ranked)) => ranked.spare_bytes(),
+            Value::Zset(Zset::Tree(tree)) => tree.spare_bytes(),
             _ => 0,
         }
     }
 
     /// A step towards giving that back; see [`Dict::compact`](crate::ds::dict::Dict::compact).
-    pub fn compact(&mut self, percent: usize, moves: &mut Moves) -> bool {
+    pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
         match self {
             Value::Set(Set::Table(dict)) => dict.compact(percent, moves),
             Value::Hash(Hash::Table(big)) => big.compact(percent, moves),
-            Value::Zset(Zset::Ranked(ranked)) => ranked.compact(percent, moves),
+            Value::Zset(Zset::Tree(tree)) => tree.compact(percent, moves),
             _ => false,
         }
     }
@@ -161,12 +161,12 @@ impl Value {
 
 impl<'a> ValueRef<'a> {
     /// A value that rests as bytes in its entry.
-    pub fn from_rest(form: Rest, bytes: &'a [u8]) -> ValueRef<'a> {
-        match form {
-            Rest::List => ValueRef::List(ListRef::from_rest(bytes)),
-            Rest::Ints | Rest::Set => ValueRef::Set(SetRef::from_rest(form, bytes)),
-            Rest::Hash | Rest::Triples => ValueRef::Hash(HashRef::from_rest(form, bytes)),
-            Rest::Zset => ValueRef::Zset(ZsetRef::from_rest(bytes)),
+    pub fn from_inline(encoding: InlineEncoding, bytes: &'a [u8]) -> ValueRef<'a> {
+        match encoding {
+            InlineEncoding::List => ValueRef::List(ListRef::from_inline(bytes)),
+            InlineEncoding::Ints | InlineEncoding::Set => ValueRef::Set(SetRef::from_inline(encoding, bytes)),
+            InlineEncoding::Hash | InlineEncoding::ListpackEx => ValueRef::Hash(HashRef::from_inline(encoding, bytes)),
+            InlineEncoding::Zset => ValueRef::Zset(ZsetRef::from_inline(bytes)),
         }
     }
 

@@ -11,24 +11,24 @@
 //! | `Packed` | hashtable | at most 128 of at most 64 bytes (`Limits`; no directive of 7.0.15) |
 //! | `Table` | hashtable | else |
 
-mod gather;
+mod batch;
 
 use std::collections::BTreeSet;
 
-pub use gather::{Gathered, Lookup};
+pub use batch::{DistinctMembers, Lookup};
 
-use super::{Limits, Rest, Seen};
+use super::{DupFilter, InlineEncoding, Limits};
 use crate::base::hash::HashSeed;
 use crate::base::rng::Rng;
 use crate::ds::dict::{self, Dict};
 use crate::ds::element::{Elem, encoded_len};
 use crate::ds::intset::{Intset, IntsetRef};
-use crate::ds::pack::{self, Pack, PackRef};
+use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
 
 /// With fewer members to add it is quicker to look for each.
-const WORTH_GATHERING: usize = 8;
+const MIN_BATCH: usize = 8;
 /// More members than this are not gathered for a set: it will be a table, and find them itself.
-pub const MOST_GATHERED: usize = 1024;
+pub const MAX_BATCH: usize = 1024;
 /// Above this many the reference has no sets of integers, whatever the limit says.
 const INTS_MAX: usize = 1 << 30;
 
@@ -36,7 +36,7 @@ const INTS_MAX: usize = 1 << 30;
 #[derive(Clone, Debug)]
 pub enum Set {
     Ints(Intset),
-    Packed(Pack),
+    Packed(ForwardListpack),
     Table(Box<Dict>),
 }
 
@@ -44,7 +44,7 @@ pub enum Set {
 #[derive(Clone, Copy, Debug)]
 pub enum SetRef<'a> {
     Ints(IntsetRef<'a>),
-    Packed(PackRef<'a>),
+    Packed(ForwardListpackRef<'a>),
     Table(&'a Dict),
 }
 
@@ -101,41 +101,41 @@ impl Set {
             (Set::Ints(ints), Elem::Int(value)) => {
                 let added = ints.insert(value);
                 if added && ints.len() > limits.set_max_intset_entries.min(INTS_MAX) {
-                    self.leave_ints(0, limits);
+                    self.convert_from_intset(0, limits);
                 }
                 added
             }
-            (Set::Ints(_), Elem::Str(text)) => match Elem::parse(text) {
+            (Set::Ints(_), Elem::Str(string)) => match Elem::parse(string) {
                 Elem::Str(_) => {
-                    self.leave_ints(text.len(), limits);
+                    self.convert_from_intset(string.len(), limits);
                     self.insert_elem(member, limits)
                 }
                 int => self.insert_elem(int, limits),
             },
             (Set::Packed(pack), member) => {
                 let mut digits = Default::default();
-                let text = member.text(&mut digits);
-                if pack.as_ref().find(text, 1).is_some() {
+                let string = member.to_bytes(&mut digits);
+                if pack.as_ref().find(string, 1).is_some() {
                     return false;
                 }
-                if has_room(pack, text.len(), limits) {
-                    pack.push(text);
+                if has_room(pack, string.len(), limits) {
+                    pack.push(string);
                     return true;
                 }
-                self.become_table(limits);
+                self.convert_to_table(limits);
                 self.insert_elem(member, limits)
             }
-            (Set::Table(dict), member) => dict.insert(member.text(&mut Default::default()), b""),
+            (Set::Table(dict), member) => dict.insert(member.to_bytes(&mut Default::default()), b""),
         }
     }
 
     /// [`insert`](Set::insert) for a set that has all its members from here, with this `seen`.
     #[inline(always)]
-    pub fn fill(&mut self, member: Elem<'_>, seen: &mut Seen, limits: &Limits) -> bool {
+    pub fn fill(&mut self, member: Elem<'_>, seen: &mut DupFilter, limits: &Limits) -> bool {
         if !matches!(self, Set::Table(_))
-            && seen.is_first(member.canonical(), &limits.seed)
+            && seen.insert(member.canonical(), &limits.seed)
             && let Set::Packed(pack) = self
-            && has_room(pack, member.text_len(), limits)
+            && has_room(pack, member.str_len(), limits)
         {
             pack.push_elem(member.canonical());
             return true;
@@ -152,13 +152,13 @@ impl Set {
                 Set::Ints(_) => Elem::parse(member).as_int().is_none(),
                 Set::Packed(_) => true,
             };
-            if searches && members.len() >= WORTH_GATHERING && self.len() <= MOST_GATHERED / 2 {
+            if searches && members.len() >= MIN_BATCH && self.len() <= MAX_BATCH / 2 {
                 // So many make a table, if they are new.
-                let some = (limits.set_max_listpack_entries + 1).saturating_sub(self.len());
-                let some = some.clamp(WORTH_GATHERING, MOST_GATHERED / 2).min(members.len() + 1);
-                let room = self.len() + members.len() + 1;
-                let first = std::iter::once(member).chain(members.by_ref().take(some - 1));
-                added += self.insert_gathered(first, some, room, limits);
+                let batch_len = (limits.set_max_listpack_entries + 1).saturating_sub(self.len());
+                let batch_len = batch_len.clamp(MIN_BATCH, MAX_BATCH / 2).min(members.len() + 1);
+                let capacity = self.len() + members.len() + 1;
+                let first = std::iter::once(member).chain(members.by_ref().take(batch_len - 1));
+                added += self.insert_batch(first, batch_len, capacity, limits);
             } else {
                 added += usize::from(self.insert(member, limits));
             }
@@ -168,22 +168,22 @@ impl Set {
 
     /// Adds `some` members at once, which takes a step for each, where looking for each in a pack takes a step for each
     /// pair. `room`: how many members the set may have soon.
-    fn insert_gathered<'a>(
+    fn insert_batch<'a>(
         &mut self,
         members: impl Iterator<Item = &'a [u8]>,
-        some: usize,
-        room: usize,
+        batch_len: usize,
+        capacity: usize,
         limits: &Limits,
     ) -> usize {
         let before = self.len();
-        let mut gathered = Gathered::new(before + some, limits.seed);
-        self.as_ref().iter().for_each(|member| _ = gathered.insert(member));
-        members.for_each(|member| _ = gathered.insert(Elem::Str(member)));
-        let all = gathered.into_members();
+        let mut distinct = DistinctMembers::new(before + batch_len, limits.seed);
+        self.as_ref().iter().for_each(|member| _ = distinct.insert(member));
+        members.for_each(|member| _ = distinct.insert(Elem::Str(member)));
+        let all = distinct.into_members();
         let added = all.len() - before;
         if added > 0 {
             // Where most are there already, the rest may be so too.
-            *self = Set::of_texts(&all, if 2 * added >= some { room } else { all.len() }, limits);
+            *self = Set::from_strings(&all, if 2 * added >= batch_len { capacity } else { all.len() }, limits);
         }
         added
     }
@@ -191,7 +191,7 @@ impl Set {
     /// The set of these members, of which none comes twice, in the form that it has when they are inserted in turn.
     pub fn from_distinct(members: &[Elem<'_>], limits: &Limits) -> Set {
         if members.iter().any(|member| member.as_int().is_none()) {
-            return Set::of_texts(members, members.len(), limits);
+            return Set::from_strings(members, members.len(), limits);
         }
         let mut set = Set::default();
         members.iter().for_each(|member| _ = set.insert_elem(*member, limits));
@@ -199,36 +199,36 @@ impl Set {
     }
 
     /// The same in a form that can hold texts; a table gets room for so many members.
-    fn of_texts(members: &[Elem<'_>], room: usize, limits: &Limits) -> Set {
+    fn from_strings(members: &[Elem<'_>], capacity: usize, limits: &Limits) -> Set {
         let fit = members.len() <= limits.set_max_listpack_entries
-            && members.iter().all(|member| member.text_len() <= limits.set_max_listpack_value);
+            && members.iter().all(|member| member.str_len() <= limits.set_max_listpack_value);
         if fit {
-            let mut pack = Pack::with_capacity(members.iter().map(|member| encoded_len(*member)).sum());
+            let mut pack = ForwardListpack::with_capacity(members.iter().map(|member| encoded_len(*member)).sum());
             members.iter().for_each(|member| pack.push_elem(*member));
             return Set::Packed(pack);
         }
         let mut dict = Dict::keys_only(limits.seed);
-        dict.reserve(room);
-        members.iter().for_each(|member| _ = dict.insert(member.text(&mut Default::default()), b""));
+        dict.reserve(capacity);
+        members.iter().for_each(|member| _ = dict.insert(member.to_bytes(&mut Default::default()), b""));
         Set::Table(Box::new(dict))
     }
 
     /// Gives up the form of integers, for the packed one if that will also hold a text of so many bytes.
-    fn leave_ints(&mut self, text_len: usize, limits: &Limits) {
-        let fits = self.len() < limits.set_max_listpack_entries && text_len <= limits.set_max_listpack_value;
+    fn convert_from_intset(&mut self, member_len: usize, limits: &Limits) {
+        let fits = self.len() < limits.set_max_listpack_entries && member_len <= limits.set_max_listpack_value;
         if !fits {
-            return self.become_table(limits);
+            return self.convert_to_table(limits);
         }
-        let mut pack = Pack::new();
+        let mut pack = ForwardListpack::new();
         self.as_ref().iter().for_each(|member| pack.push_elem(member));
         *self = Set::Packed(pack);
     }
 
-    fn become_table(&mut self, limits: &Limits) {
+    fn convert_to_table(&mut self, limits: &Limits) {
         let mut dict = Dict::keys_only(limits.seed);
         dict.reserve(self.len() + 1);
         for member in self.as_ref().iter() {
-            dict.insert(member.text(&mut Default::default()), b"");
+            dict.insert(member.to_bytes(&mut Default::default()), b"");
         }
         *self = Set::Table(Box::new(dict));
     }
@@ -254,34 +254,34 @@ impl Set {
         if let Set::Packed(pack) = self
             && let Some(mut index) = pack::Index::<1>::new(pack.as_ref(), members.len(), seed)
         {
-            let mut places: Vec<_> = members.filter_map(|member| index.find(Elem::parse(member))).collect();
-            places.sort_unstable();
-            places.dedup();
+            let mut positions: Vec<_> = members.filter_map(|member| index.find(Elem::parse(member))).collect();
+            positions.sort_unstable();
+            positions.dedup();
             // From the back, so that the other places stay what they are.
-            places.iter().rev().for_each(|at| pack.remove(*at, 1));
-            return places.len();
+            positions.iter().rev().for_each(|at| pack.remove(*at, 1));
+            return positions.len();
         }
         members.filter(|member| self.remove(member)).count()
     }
 
     /// Takes a random member out, which `taken` sees.
-    pub fn pop<R>(&mut self, rng: &mut Rng, taken: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
+    pub fn pop<R>(&mut self, rng: &mut Rng, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         match self {
             Set::Ints(ints) => {
                 let index = rng.index(ints.len());
                 let value = ints.as_ref().get(index)?;
                 ints.remove_at(index);
-                Some(taken(Elem::Int(value)))
+                Some(take(Elem::Int(value)))
             }
             Set::Packed(pack) => {
                 let at = pack.as_ref().nth(rng.index(pack.len()))?;
-                let result = taken(pack.as_ref().get(at));
+                let result = take(pack.as_ref().get(at));
                 pack.remove(at, 1);
                 Some(result)
             }
             Set::Table(dict) => {
                 let member = dict.random(rng)?.0;
-                let result = taken(Elem::Str(member));
+                let result = take(Elem::Str(member));
                 // The record goes while its own bytes say which: so they are copied.
                 let mut small = [0; 64];
                 match small.get_mut(..member.len()) {
@@ -304,23 +304,23 @@ impl Set {
     pub fn from_ints(ints: Intset, limits: &Limits) -> Set {
         let mut set = Set::Ints(ints);
         if set.len() > limits.set_max_intset_entries.min(INTS_MAX) {
-            set.leave_ints(0, limits);
+            set.convert_from_intset(0, limits);
         }
         set
     }
 
-    pub(super) fn rest(&self) -> Option<(Rest, &[u8])> {
+    pub(super) fn as_inline(&self) -> Option<(InlineEncoding, &[u8])> {
         match self {
-            Set::Ints(ints) => Some((Rest::Ints, ints.as_ref().bytes())),
-            Set::Packed(pack) => Some((Rest::Set, pack.as_ref().bytes())),
+            Set::Ints(ints) => Some((InlineEncoding::Ints, ints.as_ref().bytes())),
+            Set::Packed(pack) => Some((InlineEncoding::Set, pack.as_ref().bytes())),
             Set::Table(_) => None,
         }
     }
 
-    pub(super) fn from_rest(form: Rest, bytes: Vec<u8>) -> Set {
-        match form {
-            Rest::Ints => Set::Ints(Intset::from_bytes(bytes)),
-            _ => Set::Packed(Pack::from_bytes(bytes)),
+    pub(super) fn from_inline(encoding: InlineEncoding, bytes: Vec<u8>) -> Set {
+        match encoding {
+            InlineEncoding::Ints => Set::Ints(Intset::from_bytes(bytes)),
+            _ => Set::Packed(ForwardListpack::from_bytes(bytes)),
         }
     }
 
@@ -334,10 +334,10 @@ impl Set {
 }
 
 impl<'a> SetRef<'a> {
-    pub(super) fn from_rest(form: Rest, bytes: &'a [u8]) -> SetRef<'a> {
-        match form {
-            Rest::Ints => SetRef::Ints(IntsetRef::new(bytes)),
-            _ => SetRef::Packed(PackRef::new(bytes)),
+    pub(super) fn from_inline(encoding: InlineEncoding, bytes: &'a [u8]) -> SetRef<'a> {
+        match encoding {
+            InlineEncoding::Ints => SetRef::Ints(IntsetRef::new(bytes)),
+            _ => SetRef::Packed(ForwardListpackRef::new(bytes)),
         }
     }
 
@@ -355,7 +355,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Whether both are one set, and not two that are alike.
-    pub fn is(self, other: SetRef<'_>) -> bool {
+    pub fn ptr_eq(self, other: SetRef<'_>) -> bool {
         match (self, other) {
             (SetRef::Ints(one), SetRef::Ints(other)) => std::ptr::eq(one.bytes(), other.bytes()),
             (SetRef::Packed(one), SetRef::Packed(other)) => std::ptr::eq(one.bytes(), other.bytes()),
@@ -409,18 +409,18 @@ impl<'a> SetRef<'a> {
             }
             // To pass over a member takes less than to read it.
             SetRef::Packed(pack) => {
-                let mut places = pack.places();
-                draw(&mut places, count, rng);
-                places.into_iter().map(|at| pack.get(at)).collect()
+                let mut positions = pack.positions();
+                keep_random(&mut positions, count, rng);
+                positions.into_iter().map(|at| pack.get(at)).collect()
             }
             SetRef::Ints(ints) => {
                 let mut numbers: Vec<u32> = (0..len as u32).collect();
-                draw(&mut numbers, count, rng);
+                keep_random(&mut numbers, count, rng);
                 numbers.into_iter().filter_map(|number| ints.get(number as usize)).map(Elem::Int).collect()
             }
             SetRef::Table(_) => {
                 let mut members: Vec<Elem<'a>> = self.iter().collect();
-                draw(&mut members, count, rng);
+                keep_random(&mut members, count, rng);
                 members
             }
         }
@@ -458,12 +458,12 @@ impl<'a> SetRef<'a> {
     }
 }
 
-fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
+fn has_room(pack: &ForwardListpack, member_len: usize, limits: &Limits) -> bool {
     pack.len() < limits.set_max_listpack_entries && member_len <= limits.set_max_listpack_value
 }
 
 /// Leaves so many of them, by lot; or all, in their order.
-fn draw<T>(all: &mut Vec<T>, count: usize, rng: &mut Rng) {
+fn keep_random<T>(all: &mut Vec<T>, count: usize, rng: &mut Rng) {
     let len = all.len();
     if count < len {
         (0..count).for_each(|i| all.swap(i, i + rng.index(len - i)));
@@ -496,15 +496,15 @@ impl<'a> Iterator for Members<'a> {
 }
 
 /// A member to be looked for in several sets: read as an integer and hashed at most once.
-pub struct Wanted<'a> {
+pub struct MemberProbe<'a> {
     member: Elem<'a>,
     hash: Option<u64>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> MemberProbe<'a> {
     #[inline]
-    pub fn new(member: Elem<'a>) -> Wanted<'a> {
-        Wanted { member: member.canonical(), hash: None }
+    pub fn new(member: Elem<'a>) -> MemberProbe<'a> {
+        MemberProbe { member: member.canonical(), hash: None }
     }
 
     /// As an integer, if it is one.
@@ -517,11 +517,11 @@ impl<'a> Wanted<'a> {
         match (set, self.member) {
             (SetRef::Ints(ints), Elem::Int(value)) => ints.contains(value),
             (SetRef::Ints(_), Elem::Str(_)) => false,
-            (SetRef::Packed(pack), member) => pack.find(member.text(&mut digits), 1).is_some(),
+            (SetRef::Packed(pack), member) => pack.find(member.to_bytes(&mut digits), 1).is_some(),
             (SetRef::Table(dict), member) => {
-                let text = member.text(&mut digits);
-                let hash = *self.hash.get_or_insert_with(|| dict.hash(text));
-                dict.contains_hashed(hash, text)
+                let string = member.to_bytes(&mut digits);
+                let hash = *self.hash.get_or_insert_with(|| dict.hash(string));
+                dict.contains_hashed(hash, string)
             }
         }
     }

@@ -13,12 +13,12 @@ mod tests;
 use std::iter::Rev;
 use std::ops::Range;
 
-use super::{Limits, Rest, Seen};
+use super::{DupFilter, InlineEncoding, Limits};
 use crate::base::rng::Rng;
-use crate::ds::element::{self, Elem, Pos, TextBuf};
+use crate::ds::element::{self, DigitBuf, Elem, Pos};
 use crate::ds::listpack::{self, Listpack};
-use crate::ds::pack::{self, Pack, PackRef};
-use crate::ds::ranked::{self, Ranked};
+use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
+use crate::ds::zset_tree::{self, ZsetTree};
 
 /// A pack stays below this size whatever the thresholds are.
 const PACK_BYTES_MAX: usize = 1 << 30;
@@ -26,15 +26,15 @@ const PACK_BYTES_MAX: usize = 1 << 30;
 /// A sorted set.
 #[derive(Clone, Debug)]
 pub enum Zset {
-    Packed(Pack),
-    Ranked(Box<Ranked>),
+    Packed(ForwardListpack),
+    Tree(Box<ZsetTree>),
 }
 
 /// A sorted set, borrowed.
 #[derive(Clone, Copy, Debug)]
 pub enum ZsetRef<'a> {
-    Packed(PackRef<'a>),
-    Ranked(&'a Ranked),
+    Packed(ForwardListpackRef<'a>),
+    Tree(&'a ZsetTree),
 }
 
 impl Default for Zset {
@@ -45,7 +45,7 @@ impl Default for Zset {
 
 impl Zset {
     pub fn new() -> Zset {
-        Zset::Packed(Pack::new())
+        Zset::Packed(ForwardListpack::new())
     }
 
     /// An empty one in the form that so many members, the longest of so many bytes, will have.
@@ -53,33 +53,33 @@ impl Zset {
         if members <= limits.zset_max_listpack_entries && longest <= limits.zset_max_listpack_value {
             return Zset::new();
         }
-        Zset::ranked(members, limits)
+        Zset::new_tree(members, limits)
     }
 
     /// An empty one in the big form, with room for so many members.
-    pub fn ranked(members: usize, limits: &Limits) -> Zset {
-        let mut ranked = Ranked::new(limits.seed);
-        ranked.reserve(members);
-        Zset::Ranked(Box::new(ranked))
+    pub fn new_tree(members: usize, limits: &Limits) -> Zset {
+        let mut tree = ZsetTree::new(limits.seed);
+        tree.reserve(members);
+        Zset::Tree(Box::new(tree))
     }
 
     /// Of members that come in order, none twice, in the form that they need.
     pub fn from_sorted(members: &[(Elem<'_>, f64)], limits: &Limits) -> Zset {
-        let lens = members.iter().map(|(member, _)| member.text(&mut TextBuf::default()).len());
+        let lens = members.iter().map(|(member, _)| member.to_bytes(&mut DigitBuf::default()).len());
         let longest = lens.take(limits.zset_max_listpack_entries).max().unwrap_or(0);
-        let mut filling = Filling::new(Zset::sized(members.len(), longest, limits), members.len());
-        members.iter().for_each(|&(member, score)| _ = filling.add(member, score, limits));
-        filling.finish()
+        let mut builder = ZsetBuilder::new(Zset::sized(members.len(), longest, limits), members.len());
+        members.iter().for_each(|&(member, score)| _ = builder.add(member, score, limits));
+        builder.finish()
     }
 
     /// Takes the small form, if the limits allow it.
     pub fn pack_if_small(&mut self, limits: &Limits) {
-        let Zset::Ranked(ranked) = self else { return };
-        if !ZsetRef::Ranked(ranked).is_small(limits) {
+        let Zset::Tree(tree) = self else { return };
+        if !ZsetRef::Tree(tree).is_small(limits) {
             return;
         }
-        let mut packed = Filling::new(Zset::new(), ranked.len());
-        ranked.iter().for_each(|(member, score)| _ = packed.add(Elem::Str(member), score, limits));
+        let mut packed = ZsetBuilder::new(Zset::new(), tree.len());
+        tree.iter().for_each(|(member, score)| _ = packed.add(Elem::Str(member), score, limits));
         *self = packed.finish();
     }
 
@@ -87,7 +87,7 @@ impl Zset {
     pub fn as_ref(&self) -> ZsetRef<'_> {
         match self {
             Zset::Packed(pack) => ZsetRef::Packed(pack.as_ref()),
-            Zset::Ranked(ranked) => ZsetRef::Ranked(ranked),
+            Zset::Tree(tree) => ZsetRef::Tree(tree),
         }
     }
 
@@ -99,21 +99,21 @@ impl Zset {
         self.as_ref().len()
     }
 
-    pub(super) fn rest(&self) -> Option<(Rest, &[u8])> {
+    pub(super) fn as_inline(&self) -> Option<(InlineEncoding, &[u8])> {
         match self {
-            Zset::Packed(pack) => Some((Rest::Zset, pack.as_ref().bytes())),
-            Zset::Ranked(_) => None,
+            Zset::Packed(pack) => Some((InlineEncoding::Zset, pack.as_ref().bytes())),
+            Zset::Tree(_) => None,
         }
     }
 
-    pub(super) fn from_rest(bytes: Vec<u8>) -> Zset {
-        Zset::Packed(Pack::from_bytes(bytes))
+    pub(super) fn from_inline(bytes: Vec<u8>) -> Zset {
+        Zset::Packed(ForwardListpack::from_bytes(bytes))
     }
 
     pub(super) fn into_buffer(self) -> Vec<u8> {
         match self {
             Zset::Packed(pack) => pack.into_bytes(),
-            Zset::Ranked(_) => Vec::new(),
+            Zset::Tree(_) => Vec::new(),
         }
     }
 
@@ -126,11 +126,11 @@ impl Zset {
         decide: impl FnOnce(Option<f64>) -> Option<f64>,
     ) -> (Option<f64>, Option<f64>) {
         let pack = match self {
-            Zset::Ranked(ranked) => return ranked.update(member, decide),
+            Zset::Tree(tree) => return tree.update(member, decide),
             Zset::Packed(pack) => pack,
         };
         let found = pack.as_ref().find(member, 2);
-        let old = found.map(|at| score_behind(pack.as_ref(), at));
+        let old = found.map(|at| score_at(pack.as_ref(), at));
         let new = decide(old);
         match (found, new) {
             (_, None) => {}
@@ -155,30 +155,30 @@ impl Zset {
             if has_room(pack, member.len(), limits) {
                 return insert_in_pack(pack, member, score);
             }
-            self.rank_all(limits);
+            self.convert_to_tree(limits);
         }
-        let Zset::Ranked(ranked) = self else { unreachable!("just made so") };
-        ranked.insert(member, score);
+        let Zset::Tree(tree) = self else { unreachable!("just made so") };
+        tree.insert(member, score);
     }
 
     /// Takes the big form.
-    pub fn rank_all(&mut self, limits: &Limits) {
+    pub fn convert_to_tree(&mut self, limits: &Limits) {
         if let Zset::Packed(pack) = self {
-            let mut ranked = Box::new(Ranked::new(limits.seed));
+            let mut tree = Box::new(ZsetTree::new(limits.seed));
             for (member, score) in ZsetRef::Packed(pack.as_ref()).iter() {
-                ranked.insert(member.text(&mut TextBuf::default()), score);
+                tree.insert(member.to_bytes(&mut DigitBuf::default()), score);
             }
-            *self = Zset::Ranked(ranked);
+            *self = Zset::Tree(tree);
         }
     }
 
     /// Takes a member out. Returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match self {
-            Zset::Ranked(ranked) => ranked.remove(member),
+            Zset::Tree(tree) => tree.remove(member),
             Zset::Packed(pack) => {
                 let at = pack.as_ref().find(member, 2)?;
-                let score = score_behind(pack.as_ref(), at);
+                let score = score_at(pack.as_ref(), at);
                 pack.remove(at, 2);
                 Some(score)
             }
@@ -188,7 +188,7 @@ impl Zset {
     /// Takes the members of these ranks out, each shown to `removed` first, the lowest first.
     pub fn remove_range(&mut self, ranks: Range<usize>, mut removed: impl FnMut(Elem<'_>, f64)) {
         match self {
-            Zset::Ranked(ranked) => ranked.remove_range(ranks, |member, score| removed(Elem::Str(member), score)),
+            Zset::Tree(tree) => tree.remove_range(ranks, |member, score| removed(Elem::Str(member), score)),
             Zset::Packed(pack) => {
                 let count = ranks.len();
                 let items = ZsetRef::Packed(pack.as_ref()).range(ranks.clone(), false);
@@ -202,57 +202,57 @@ impl Zset {
 }
 
 /// A sorted set that gets all its members in a row. Where they come in order, none is searched for in a pack.
-pub struct Filling {
+pub struct ZsetBuilder {
     zset: Zset,
-    seen: Seen,
+    seen: DupFilter,
     /// Where the last member of the pack is, and its score.
     last: Option<(Pos, f64)>,
     in_order: bool,
 }
 
-impl Filling {
+impl ZsetBuilder {
     /// More members than are `expected` may come, or fewer.
-    pub fn new(empty: Zset, expected: usize) -> Filling {
+    pub fn new(empty: Zset, expected: usize) -> ZsetBuilder {
         debug_assert!(empty.is_empty());
-        Filling { zset: empty, seen: Seen::new(expected), last: None, in_order: true }
+        ZsetBuilder { zset: empty, seen: DupFilter::new(expected), last: None, in_order: true }
     }
 
     /// Adds a member. `false`: it was there.
     pub fn add(&mut self, member: Elem<'_>, score: f64, limits: &Limits) -> bool {
         match &mut self.zset {
-            Zset::Ranked(ranked) => ranked.insert(member.text(&mut TextBuf::default()), score).is_none(),
-            Zset::Packed(_) => self.add_coded(member, (score, score::element(score, &mut [0; 8])), limits),
+            Zset::Tree(tree) => tree.insert(member.to_bytes(&mut DigitBuf::default()), score).is_none(),
+            Zset::Packed(_) => self.add_encoded(member, (score, score::element(score, &mut [0; 8])), limits),
         }
     }
 
     /// The same for a score as a listpack has it. `None`: it is no number.
     #[inline(always)]
-    pub fn add_printed(&mut self, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Option<bool> {
-        let mut room = [0; 8];
+    pub fn add_serialized(&mut self, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Option<bool> {
+        let mut buf = [0; 8];
         let score = match score {
-            Elem::Int(whole) => (whole as f64, score::element(whole as f64, &mut room)),
-            Elem::Str(text) => score::parse(text, &mut room)?,
+            Elem::Int(whole) => (whole as f64, score::element(whole as f64, &mut buf)),
+            Elem::Str(string) => score::parse(string, &mut buf)?,
         };
-        Some(self.add_coded(member, score, limits))
+        Some(self.add_encoded(member, score, limits))
     }
 
     #[inline(always)]
-    fn add_coded(&mut self, member: Elem<'_>, (score, coded): (f64, Elem<'_>), limits: &Limits) -> bool {
-        let mut digits = TextBuf::default();
-        let (text, member) = (member.text(&mut digits), member.canonical());
+    fn add_encoded(&mut self, member: Elem<'_>, (score, encoded): (f64, Elem<'_>), limits: &Limits) -> bool {
+        let mut digits = DigitBuf::default();
+        let (string, member) = (member.to_bytes(&mut digits), member.canonical());
         if let Zset::Packed(pack) = &mut self.zset
             && self.in_order
-            && has_room(pack, text.len(), limits)
+            && has_room(pack, string.len(), limits)
             && !matches!(self.last, Some((at, last))
-                if last >= score && is_behind((pack.as_ref().get(at), last), text, score))
-            && (self.seen.is_first(member, &limits.seed) || pack.as_ref().find(text, 2).is_none())
+                if last >= score && sorts_after((pack.as_ref().get(at), last), string, score))
+            && (self.seen.insert(member, &limits.seed) || pack.as_ref().find(string, 2).is_none())
         {
             self.last = Some((pack.as_ref().end(), score));
-            pack.push_pair([member, coded]);
+            pack.push_pair([member, encoded]);
             return true;
         }
         self.in_order = false;
-        self.zset.insert(text, score, limits).is_none()
+        self.zset.insert(string, score, limits).is_none()
     }
 
     pub fn finish(mut self) -> Zset {
@@ -264,23 +264,23 @@ impl Filling {
 }
 
 /// Appends a small sorted set as files have it, with scores that are not whole as texts.
-pub fn write_listpack(pack: PackRef<'_>, listpack: &mut Listpack) {
-    let (mut run, mut room) = (pack.run(), score::TextRoom::default());
-    let for_each_pair = 2 * listpack::MAX_BACK_WIDTH + size_of::<TextBuf>();
-    listpack.append_with(run.len() + pack.len() / 2 * for_each_pair, |out| {
+pub fn write_listpack(pack: ForwardListpackRef<'_>, listpack: &mut Listpack) {
+    let (mut run, mut buf) = (pack.run(), score::FormatBuf::default());
+    let extra_per_pair = 2 * listpack::MAX_BACKLEN_WIDTH + size_of::<DigitBuf>();
+    listpack.append_with(run.len() + pack.len() / 2 * extra_per_pair, |out| {
         while !run.is_empty() {
-            run = out.first_of(run);
+            run = out.push_first(run);
             if let Some((Elem::Str(bytes), len)) = element::decode(run) {
-                out.push(Elem::Str(score::text(bytes, &mut room)));
+                out.push(Elem::Str(score::format(bytes, &mut buf)));
                 run = &run[len..];
             } else {
-                run = out.first_of(run);
+                run = out.push_first(run);
             }
         }
     });
 }
 
-fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
+fn has_room(pack: &ForwardListpack, member_len: usize, limits: &Limits) -> bool {
     pack.len() / 2 < limits.zset_max_listpack_entries
         && member_len <= limits.zset_max_listpack_value
         && pack.as_ref().byte_len() + member_len < PACK_BYTES_MAX
@@ -288,65 +288,67 @@ fn has_room(pack: &Pack, member_len: usize, limits: &Limits) -> bool {
 
 /// The score of the member at `at`.
 #[inline(always)]
-pub fn score_behind(pack: PackRef<'_>, at: Pos) -> f64 {
+pub fn score_at(pack: ForwardListpackRef<'_>, at: Pos) -> f64 {
     score::read(pack.get(pack.next(at).expect("a member is followed by its score")))
 }
 
-fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
-    let (_, at) = first_far(pack.as_ref(), |other| is_behind(other, member, score));
+fn insert_in_pack(pack: &mut ForwardListpack, member: &[u8], score: f64) {
+    let (_, at) = partition_point(pack.as_ref(), |other| sorts_after(other, member, score));
     pack.insert_pair(at, [Elem::parse(member), score::element(score, &mut [0; 8])]);
 }
 
 /// Whether the other one stands behind a member of this score.
 #[inline(always)]
-fn is_behind((other, other_score): (Elem<'_>, f64), member: &[u8], score: f64) -> bool {
-    other_score > score || other_score == score && other.text(&mut TextBuf::default()) > member
+fn sorts_after((other, other_score): (Elem<'_>, f64), member: &[u8], score: f64) -> bool {
+    other_score > score || other_score == score && other.to_bytes(&mut DigitBuf::default()) > member
 }
 
 /// The rank and the place of the first member that `is_far` holds for, with its score; it holds for all behind that one.
 /// To read a score takes longer than to pass it, so most are passed.
 #[inline]
-fn first_far(pack: PackRef<'_>, is_far: impl Fn((Elem<'_>, f64)) -> bool) -> (usize, Pos) {
-    const LEAP: usize = 5;
-    let is_far = |at| is_far((pack.get(at), score_behind(pack, at)));
-    let Some(mut near) = pack.first().filter(|at| !is_far(*at)) else { return (0, pack.first().unwrap_or(pack.end())) };
+fn partition_point(pack: ForwardListpackRef<'_>, is_after: impl Fn((Elem<'_>, f64)) -> bool) -> (usize, Pos) {
+    const STRIDE: usize = 5;
+    let is_after = |at| is_after((pack.get(at), score_at(pack, at)));
+    let Some(mut near) = pack.first().filter(|at| !is_after(*at)) else {
+        return (0, pack.first().unwrap_or(pack.end()));
+    };
     let mut rank = 0;
-    while let Some(at) = pack.nth_from(near, 2 * LEAP).filter(|at| !is_far(*at)) {
-        (rank, near) = (rank + LEAP, at);
+    while let Some(at) = pack.nth_from(near, 2 * STRIDE).filter(|at| !is_after(*at)) {
+        (rank, near) = (rank + STRIDE, at);
     }
     loop {
         match pack.nth_from(near, 2) {
-            Some(at) if !is_far(at) => (rank, near) = (rank + 1, at),
+            Some(at) if !is_after(at) => (rank, near) = (rank + 1, at),
             far => return (rank + 1, far.unwrap_or(pack.end())),
         }
     }
 }
 
 impl<'a> ZsetRef<'a> {
-    pub(super) fn from_rest(bytes: &'a [u8]) -> ZsetRef<'a> {
-        ZsetRef::Packed(PackRef::new(bytes))
+    pub(super) fn from_inline(bytes: &'a [u8]) -> ZsetRef<'a> {
+        ZsetRef::Packed(ForwardListpackRef::new(bytes))
     }
 
     #[inline]
     pub fn len(self) -> usize {
         match self {
             ZsetRef::Packed(pack) => pack.len() / 2,
-            ZsetRef::Ranked(ranked) => ranked.len(),
+            ZsetRef::Tree(tree) => tree.len(),
         }
     }
 
     pub fn is_empty(self) -> bool {
         match self {
             ZsetRef::Packed(pack) => pack.is_empty(),
-            ZsetRef::Ranked(ranked) => ranked.is_empty(),
+            ZsetRef::Tree(tree) => tree.is_empty(),
         }
     }
 
     /// Whether both are one sorted set, and not two that are alike.
-    pub fn is(self, other: ZsetRef<'_>) -> bool {
+    pub fn ptr_eq(self, other: ZsetRef<'_>) -> bool {
         match (self, other) {
             (ZsetRef::Packed(one), ZsetRef::Packed(other)) => std::ptr::eq(one.bytes(), other.bytes()),
-            (ZsetRef::Ranked(one), ZsetRef::Ranked(other)) => std::ptr::eq(one, other),
+            (ZsetRef::Tree(one), ZsetRef::Tree(other)) => std::ptr::eq(one, other),
             _ => false,
         }
     }
@@ -354,23 +356,23 @@ impl<'a> ZsetRef<'a> {
     /// Whether the limits allow the small form.
     pub fn is_small(self, limits: &Limits) -> bool {
         self.len() <= limits.zset_max_listpack_entries
-            && self.iter().all(|(member, _)| member.text_len() <= limits.zset_max_listpack_value)
+            && self.iter().all(|(member, _)| member.str_len() <= limits.zset_max_listpack_value)
     }
 
     pub fn score(self, member: &[u8]) -> Option<f64> {
         match self {
-            ZsetRef::Packed(pack) => pack.find(member, 2).map(|at| score_behind(pack, at)),
-            ZsetRef::Ranked(ranked) => ranked.score(member),
+            ZsetRef::Packed(pack) => pack.find(member, 2).map(|at| score_at(pack, at)),
+            ZsetRef::Tree(tree) => tree.score(member),
         }
     }
 
     /// The rank of a member, counted from the lowest score, and its score.
     pub fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
         match self {
-            ZsetRef::Ranked(ranked) => ranked.rank(member),
+            ZsetRef::Tree(tree) => tree.rank(member),
             ZsetRef::Packed(pack) => {
                 let at = pack.find(member, 2)?;
-                Some((pack.number_of(at) / 2, score_behind(pack, at)))
+                Some((pack.index_of(at) / 2, score_at(pack, at)))
             }
         }
     }
@@ -378,11 +380,11 @@ impl<'a> ZsetRef<'a> {
     /// How many members have a score below `bound`, or at most `bound` if `inclusive`.
     pub fn count_below(self, bound: f64, inclusive: bool) -> usize {
         match self {
-            ZsetRef::Ranked(ranked) => ranked.count_below(bound, inclusive),
+            ZsetRef::Tree(tree) => tree.count_below(bound, inclusive),
             ZsetRef::Packed(pack) if inclusive && bound == f64::INFINITY => pack.len() / 2,
             ZsetRef::Packed(pack) => {
                 let bound = if inclusive { bound.next_up() } else { bound };
-                first_far(pack, |(_, score)| score >= bound).0
+                partition_point(pack, |(_, score)| score >= bound).0
             }
         }
     }
@@ -390,8 +392,10 @@ impl<'a> ZsetRef<'a> {
     /// How many members, from the first on, `below` holds for. Whether it holds for a later one is not asked.
     pub fn partition(self, mut below: impl FnMut(&[u8]) -> bool) -> usize {
         match self {
-            ZsetRef::Ranked(ranked) => ranked.partition(|_, member| below(member)),
-            ZsetRef::Packed(pack) => pack.pairs_while(|member, _| below(member.text(&mut TextBuf::default()))),
+            ZsetRef::Tree(tree) => tree.partition(|_, member| below(member)),
+            ZsetRef::Packed(pack) => {
+                pack.count_pairs_while(|member, _| below(member.to_bytes(&mut DigitBuf::default())))
+            }
         }
     }
 
@@ -400,8 +404,8 @@ impl<'a> ZsetRef<'a> {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
         match self {
-            ZsetRef::Ranked(ranked) if reverse => Items::Back(ranked.range(ranks).rev()),
-            ZsetRef::Ranked(ranked) => Items::Ranked(ranked.range(ranks)),
+            ZsetRef::Tree(tree) if reverse => Items::Back(tree.range(ranks).rev()),
+            ZsetRef::Tree(tree) => Items::Tree(tree.range(ranks)),
             ZsetRef::Packed(pack) => {
                 let at = pack.nth(2 * ranks.start).unwrap_or(pack.end());
                 let forward = Items::Packed(pack.iter_from(at), ranks.len());
@@ -426,7 +430,7 @@ impl<'a> ZsetRef<'a> {
     /// One step of ZSCAN; a small set is handed out whole.
     pub fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>, f64)) -> u64 {
         match self {
-            ZsetRef::Ranked(ranked) => ranked.scan(cursor, |member, score| visit(Elem::Str(member), score)),
+            ZsetRef::Tree(tree) => tree.scan(cursor, |member, score| visit(Elem::Str(member), score)),
             ZsetRef::Packed(_) => {
                 self.iter().for_each(|(member, score)| visit(member, score));
                 0
@@ -437,7 +441,7 @@ impl<'a> ZsetRef<'a> {
     pub fn encoding(self) -> &'static str {
         match self {
             ZsetRef::Packed(_) => "listpack",
-            ZsetRef::Ranked(_) => "skiplist",
+            ZsetRef::Tree(_) => "skiplist",
         }
     }
 
@@ -445,14 +449,14 @@ impl<'a> ZsetRef<'a> {
     pub fn memory(self) -> usize {
         match self {
             ZsetRef::Packed(pack) => pack.byte_len(),
-            ZsetRef::Ranked(ranked) => size_of::<Ranked>() + ranked.memory(),
+            ZsetRef::Tree(tree) => size_of::<ZsetTree>() + tree.memory(),
         }
     }
 
     pub fn free_effort(self) -> usize {
         match self {
             ZsetRef::Packed(_) => 1,
-            ZsetRef::Ranked(ranked) => ranked.free_effort(),
+            ZsetRef::Tree(tree) => tree.free_effort(),
         }
     }
 }
@@ -463,8 +467,8 @@ pub enum Items<'a> {
     /// Elements, and how many pairs of them are still wanted.
     Packed(pack::Iter<'a>, usize),
     Listed(Rev<std::vec::IntoIter<(Elem<'a>, f64)>>),
-    Ranked(ranked::Iter<'a>),
-    Back(Rev<ranked::Iter<'a>>),
+    Tree(zset_tree::Iter<'a>),
+    Back(Rev<zset_tree::Iter<'a>>),
 }
 
 impl<'a> Iterator for Items<'a> {
@@ -473,7 +477,7 @@ impl<'a> Iterator for Items<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<(Elem<'a>, f64)> {
         let (member, score) = match self {
-            Items::Ranked(items) => items.next()?,
+            Items::Tree(items) => items.next()?,
             Items::Back(items) => items.next()?,
             Items::Listed(items) => return items.next(),
             Items::Packed(_, 0) => return None,
@@ -490,7 +494,7 @@ impl<'a> Iterator for Items<'a> {
         let left = match self {
             Items::Packed(_, left) => *left,
             Items::Listed(items) => items.len(),
-            Items::Ranked(items) => items.len(),
+            Items::Tree(items) => items.len(),
             Items::Back(items) => items.len(),
         };
         (left, Some(left))

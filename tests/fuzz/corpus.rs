@@ -68,7 +68,7 @@ fn values(limits: &Limits) -> Vec<Value> {
             ints.insert(num::format_i64((i as i64) << (count / 4), &mut [0; 20]), limits);
             timed.set(text, b"value", limits);
             if i % 2 == 0 {
-                timed.set_deadline(text, Some(Millis(4_102_444_800_000 + i as i64)), limits.seed);
+                timed.set_expire(text, Some(Millis(4_102_444_800_000 + i as i64)), limits.seed);
             }
         }
         values.extend([list.into_value(), set.into_value(), hash.into_value(), zset.into_value()]);

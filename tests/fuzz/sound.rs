@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use redstart::base::rng::Rng;
 use redstart::rdb::{ValueOwned, dump_payload, parse_payload};
 use redstart::value::list::End;
-use redstart::value::stream::{Bound, StreamId};
+use redstart::value::stream::{StreamId, TrimThreshold};
 use redstart::value::{Limits, Stream, Value, ValueRef};
 
 /// Panics if the value is not sound.
@@ -16,7 +16,7 @@ pub fn check(mut value: ValueOwned, limits: &Limits, rng: &mut Rng) {
     comes_back(&value, limits);
     if let ValueOwned::Object(object) = &mut value {
         change(object, limits, rng);
-        if !object.is_gone() {
+        if !object.should_delete() {
             comes_back(&value, limits);
         }
     }
@@ -67,7 +67,7 @@ fn elements(value: ValueRef<'_>) -> Vec<Vec<u8>> {
                 let field = field.to_vec();
                 assert_eq!(hash.get(&field).map(|value| value.to_vec()), Some(value.to_vec()));
                 rows.push(
-                    [&field, &b"="[..], &value.to_vec(), format!("{:?}", hash.deadline(&field)).as_bytes()].concat(),
+                    [&field, &b"="[..], &value.to_vec(), format!("{:?}", hash.expire_at(&field)).as_bytes()].concat(),
                 );
             }
             assert_eq!(rows.len(), hash.len());
@@ -98,7 +98,7 @@ fn stream_rows(stream: &Stream) -> Vec<Vec<u8>> {
         assert!(last < Some(entry.id), "ids ascend");
         last = Some(entry.id);
         let pairs = entry.pairs().map(|(field, value)| [field.to_vec(), value.to_vec()].concat());
-        rows.push([entry.id.to_text(), pairs.collect::<Vec<_>>().concat()].concat());
+        rows.push([entry.id.to_formatted(), pairs.collect::<Vec<_>>().concat()].concat());
     }
     let back = log.range_back(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
     assert_eq!((back.count(), rows.len() as u64), (rows.len(), log.len()));
@@ -107,13 +107,13 @@ fn stream_rows(stream: &Stream) -> Vec<Vec<u8>> {
         let _ = stream.lag(group);
         let owned: usize = group.consumers().map(|consumer| consumer.pending().len()).sum();
         assert_eq!(owned, group.pending().len());
-        rows.push([name, &group.last_id.to_text()[..], &group.entries_read.to_le_bytes()].concat());
+        rows.push([name, &group.last_id.to_formatted()[..], &group.entries_read.to_le_bytes()].concat());
         for consumer in group.consumers() {
-            let pending: Vec<Vec<u8>> = consumer.pending().iter().map(|id| id.to_text()).collect();
+            let pending: Vec<Vec<u8>> = consumer.pending().iter().map(|id| id.to_formatted()).collect();
             rows.push([consumer.name(), &pending.join(&b' ')].concat());
         }
     }
-    rows.push([log.last_id().to_text(), log.max_deleted_id().to_text()].join(&b' '));
+    rows.push([log.last_id().to_formatted(), log.max_deleted_id().to_formatted()].join(&b' '));
     rows.push(log.entries_added().to_le_bytes().to_vec());
     rows
 }
@@ -164,7 +164,7 @@ fn change_stream(stream: &mut Stream, limits: &Limits, rng: &mut Rng) {
     let ids: Vec<StreamId> = log.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id).collect();
     if !ids.is_empty() {
         assert!(log.delete(ids[rng.index(ids.len())]));
-        log.trim(Bound::MaxLen(ids.len() as u64 / 2), rng.below(2) == 0, u64::MAX);
+        log.trim(TrimThreshold::MaxLen(ids.len() as u64 / 2), rng.below(2) == 0, u64::MAX);
     }
     for group in stream.groups_mut().values_mut() {
         let pending: Vec<StreamId> = group.pending().keys().copied().collect();

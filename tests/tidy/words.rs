@@ -15,7 +15,7 @@ pub const UNSAFE: &[&str] = &[
     "src/ds/blocks.rs",
     "src/ds/blocks/compact.rs",
     "src/ds/dict.rs",
-    "src/ds/ranked/records.rs",
+    "src/ds/zset_tree/records.rs",
     "src/keyspace/entries.rs",
     "src/keyspace/entry.rs",
     // Short strings are written in one go.

@@ -55,7 +55,7 @@ fn hash_field_ttls_are_written_after_the_hash() {
     for field in [&b"1"[..], b"two"] {
         hash.set(field, b"v", &limits());
     }
-    hash.set_deadline(b"1", Some(Millis(4_102_444_800_123)), limits().seed);
+    hash.set_expire(b"1", Some(Millis(4_102_444_800_123)), limits().seed);
     let written = write(b"h", &Value::Hash(hash), Some(Millis(5)));
     let (values, rest) = written.split_once('\n').unwrap();
     assert!(["HMSET h 1 v two v", "HMSET h two v 1 v"].contains(&values), "{values}");

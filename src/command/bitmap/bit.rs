@@ -8,7 +8,7 @@ use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{bytes_of, make_room};
-use crate::keyspace::{Expire, Keyspace, New};
+use crate::keyspace::{Expire, Keyspace, NewValue};
 
 pub const SETBIT: DataCommand = Command::new(
     setbit,
@@ -48,7 +48,7 @@ fn setbit(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         None => {
             let mut bytes = vec![0; at + 1];
             bytes[at] = if on { mask } else { 0 };
-            ks.set(key, New::Owned(bytes), Expire::Clear, call);
+            ks.set(key, NewValue::Owned(bytes), Expire::Clear, call);
             (false, true)
         }
     };

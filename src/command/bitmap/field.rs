@@ -9,7 +9,7 @@ use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{bytes_of, make_room};
-use crate::keyspace::{Expire, Keyspace, New};
+use crate::keyspace::{Expire, Keyspace, NewValue};
 use crate::resp::ReplyBuf;
 
 const FIELD_SPEC: Spec = Spec { arity: -2, complexity: "O(1) for each subcommand specified", ..BITMAP_SPEC };
@@ -100,7 +100,7 @@ fn bitfield(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResul
         None => {
             let mut bytes = vec![0; len];
             let changes = run(&operations, &mut bytes, call.reply);
-            ks.set(key, New::Owned(bytes), Expire::Clear, call);
+            ks.set(key, NewValue::Owned(bytes), Expire::Clear, call);
             (changes, true)
         }
     };

@@ -9,7 +9,7 @@ use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{SET_EVENT, bytes_of};
-use crate::keyspace::{Expire, Keyspace, New, event};
+use crate::keyspace::{Expire, Keyspace, NewValue, event};
 
 pub const BITOP: DataCommand = Command::new(
     bitop,
@@ -182,7 +182,7 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.reply.len_of(result.len());
     if !result.is_empty() {
         let told = (operation.is_new() && call.needs_propagation()).then(|| result.clone());
-        ks.set(target, New::Owned(result), Expire::Clear, call);
+        ks.set(target, NewValue::Owned(result), Expire::Clear, call);
         call.modified(target, SET_EVENT, 1);
         if let Some(result) = told {
             call.replicate_as(&[b"SET", target, &result]);

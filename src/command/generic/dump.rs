@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::base::millis::Millis;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Expire, Keyspace, New, View, discard, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, discard, event};
 use crate::rdb::{self, DowngradedPayload, PayloadError, ValueOwned};
 use crate::resp::Argv;
 use crate::value::{HashRef, ValueRef};
@@ -127,7 +127,7 @@ impl Options {
         match (ks.access.lfu, self.frequency, self.idle) {
             (true, Some(frequency), _) => ks.access.bits_for_frequency(frequency),
             (false, _, Some(seconds)) => ks.access.bits_for_idle(seconds),
-            _ => ks.access.fresh(),
+            _ => ks.access.initial_bits(),
         }
     }
 }
@@ -194,10 +194,10 @@ pub fn store(
     }
     let access = options.access(ks);
     let value = match value {
-        ValueOwned::Int(int) => New::Int(int),
-        ValueOwned::Bytes(ref bytes) if bytes.len() <= rdb::OWNED_FROM => New::Bytes(bytes),
-        ValueOwned::Bytes(bytes) => New::Owned(bytes),
-        ValueOwned::Object(object) => New::Object(object),
+        ValueOwned::Int(int) => NewValue::Int(int),
+        ValueOwned::Bytes(ref bytes) if bytes.len() <= rdb::OWNED_FROM => NewValue::Bytes(bytes),
+        ValueOwned::Bytes(bytes) => NewValue::Owned(bytes),
+        ValueOwned::Object(object) => NewValue::Object(object),
     };
     ks.db_mut(db).put(key, value, deadline.map_or(Expire::Clear, Expire::At), access, call.now);
     call.notify(key, event::NEW);
@@ -225,7 +225,7 @@ fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, deadline: Option<Millis>) {
         DowngradedPayload::NeedsRedump => {
             let compress = ks.settings.compress_dumps;
             ks.inspect_in(call.db(), call.arg(1), call).map(|entry| match entry.view() {
-                View::Object(ValueRef::Hash(hash)) if hash.first_deadline().is_some() => {
+                View::Object(ValueRef::Hash(hash)) if hash.first_expire().is_some() => {
                     expiring = expiring_fields(hash);
                     rdb::dump_without_field_expiry(hash, compress)
                 }
@@ -262,10 +262,10 @@ type ExpiringFields = BTreeMap<Millis, Vec<Vec<u8>>>;
 
 fn expiring_fields(hash: HashRef<'_>) -> ExpiringFields {
     let mut expiring = ExpiringFields::new();
-    for (field, _, at) in hash.iter_with_deadlines() {
+    for (field, _, at) in hash.iter_with_expires() {
         if let Some(at) = at {
             let mut name = Vec::new();
-            field.write_text(&mut name);
+            field.write_to(&mut name);
             expiring.entry(at).or_default().push(name);
         }
     }

@@ -10,7 +10,7 @@ use crate::base::num;
 use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Keyspace, Place, discard, event};
+use crate::keyspace::{EntryRef, KeyEntry, Keyspace, discard, event};
 
 const SET_DEADLINE: Spec = Spec {
     arity: -3,
@@ -116,13 +116,13 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     let deadline = unit.expire_at(call.args.int(2)?, call.now, true, name)?;
     let key = call.arg(1);
     let (passed, lazy) = (has_passed(deadline, ks, call), ks.settings.lazy_expire);
-    let allowed = |place: &Place<'_>| condition.allows(place.entry().and_then(EntryRef::expires_at), deadline);
-    let Some(mut place) = ks.write_place(key, call).filter(allowed) else {
+    let allowed = |place: &KeyEntry<'_>| condition.allows(place.entry().and_then(EntryRef::expires_at), deadline);
+    let Some(mut place) = ks.write_entry(key, call).filter(allowed) else {
         call.reply.int(0);
         return Ok(());
     };
     if !passed {
-        place.set_deadline(Some(deadline));
+        place.set_expire(Some(deadline));
         call.modified(key, event::EXPIRE, 1);
         propagate(call, unit, deadline);
     } else if let Some(taken) = place.take() {

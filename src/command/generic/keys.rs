@@ -66,7 +66,7 @@ fn unlink(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 fn delete_each(ks: &mut Keyspace, lazy: bool, call: &mut Call<'_>) -> CmdResult {
     let mut deleted = 0;
     for_each_key(ks, call, |ks, key, call| {
-        if ks.delete_freeing(call.db(), key, lazy, call) {
+        if ks.delete_with_lazyfree(call.db(), key, lazy, call) {
             call.modified(key, event::DEL, 1);
             deleted += 1;
         }

@@ -9,8 +9,8 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, DbId, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Expire, Keyspace, New, Taken, View, discard, event};
-use crate::value::{Rest, Value, ValueRef};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, RemovedValue, View, discard, event};
+use crate::value::{InlineEncoding, Value, ValueRef};
 
 const RENAME_FROM: Event = Event::new(Class::GENERIC, "rename_from");
 const RENAME_TO: Event = Event::new(Class::GENERIC, "rename_to");
@@ -127,11 +127,11 @@ fn carry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &mut C
     let (access, expire) = (entry.access(), deadline_of(entry));
     // What lies in the entry is copied; what lies outside moves.
     let mut text = Vec::new();
-    let plain = if entry.outside_len() == 0 { duplicate(entry, &mut text) } else { New::Bytes(b"") };
+    let plain = if entry.external_len() == 0 { duplicate(entry, &mut text) } else { NewValue::Bytes(b"") };
     let value = match source.remove(from.1).expect("just looked up") {
-        Taken::Plain => plain,
-        Taken::Buffer(buffer) => New::Owned(buffer),
-        Taken::Object(object) => New::Object(object),
+        RemovedValue::Plain => plain,
+        RemovedValue::Buffer(buffer) => NewValue::Owned(buffer),
+        RemovedValue::Object(object) => NewValue::Object(object),
     };
     if let Some(old) = ks.db_mut(to.0).put(to.1, value, expire, access, call.now) {
         discard(old, ks.settings.lazy_server_del, call.fx);
@@ -210,22 +210,24 @@ fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdE
 }
 
 /// A second value like the entry's; `text` holds its bytes when they will lie in the new entry.
-fn duplicate<'t>(entry: EntryRef<'_>, text: &'t mut Vec<u8>) -> New<'t> {
+fn duplicate<'t>(entry: EntryRef<'_>, text: &'t mut Vec<u8>) -> NewValue<'t> {
     match entry.view() {
-        View::Int(i) => New::Int(i),
-        View::Str(s) if entry.outside_len() == 0 => {
+        View::Int(i) => NewValue::Int(i),
+        View::Str(s) if entry.external_len() == 0 => {
             text.extend_from_slice(s);
-            New::Bytes(text)
+            NewValue::Bytes(text)
         }
-        View::Str(s) => New::Owned(s.to_vec()),
+        View::Str(s) => NewValue::Owned(s.to_vec()),
         View::Object(_) => match entry.small() {
             // As an object it gets a record of its own for the deadlines of its fields.
-            Some((form @ Rest::Triples, bytes)) => New::Object(Box::new(Value::from_rest(form, bytes.to_vec()))),
+            Some((form @ InlineEncoding::ListpackEx, bytes)) => {
+                NewValue::Object(Box::new(Value::from_inline(form, bytes.to_vec())))
+            }
             Some((form, bytes)) => {
                 text.extend_from_slice(bytes);
-                New::Small(form, text)
+                NewValue::Small(form, text)
             }
-            None => New::Object(Box::new(entry.object().expect("not small, so outside").clone())),
+            None => NewValue::Object(Box::new(entry.object().expect("not small, so outside").clone())),
         },
     }
 }

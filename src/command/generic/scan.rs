@@ -39,7 +39,7 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
         return Ok(());
     }
-    match tagged_prefix(pattern).and_then(|prefix| entries.few_in_slot_of(prefix)) {
+    match tagged_prefix(pattern).and_then(|prefix| entries.entries_in_slot_if_few(prefix)) {
         Some(few) => reply_matching(call, pattern, few.into_iter()),
         None => reply_matching(call, pattern, entries.iter()),
     }

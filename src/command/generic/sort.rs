@@ -18,7 +18,7 @@ use crate::call::{Args, Call, Class, CmdError, CmdResult, Event, Origin};
 use crate::command::hash::settle_field;
 use crate::command::spec::*;
 use crate::ds::element::Elem;
-use crate::keyspace::{EntryRef, Expire, Keyspace, New, View, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, event};
 use crate::value::list::End;
 use crate::value::{List, Typed, ValueRef, Zset};
 
@@ -111,7 +111,7 @@ impl<'a> Pattern<'a> {
             _ => None,
         };
         if let Some(value) = found {
-            value.write_text(out);
+            value.write_to(out);
         }
         found.is_some()
     }
@@ -211,7 +211,7 @@ struct Item {
 impl Elements {
     fn push(&mut self, element: Elem<'_>) {
         let start = self.bytes.len();
-        element.write_text(&mut self.bytes);
+        element.write_to(&mut self.bytes);
         let int = element.as_int();
         let (weight, is_int) = (int.unwrap_or(0) as f64, int.is_some());
         self.items.push(Item { element: start..self.bytes.len(), weight, is_int, by: None });
@@ -412,7 +412,7 @@ fn load(
         // Quirk: a sorted set that was sorted has its large form from then on.
         if let Some(mut zset) = ks.write_typed::<Zset>(key, call)?.filter(|zset| zset.as_ref().encoding() == "listpack")
         {
-            zset.rank_all(&limits);
+            zset.convert_to_tree(&limits);
         }
     }
     let whole = 0..elements.items.len();
@@ -423,7 +423,7 @@ fn load(
 fn store(ks: &mut Keyspace, call: &mut Call<'_>, target: &[u8], result: List) {
     let len = result.len();
     if len > 0 {
-        ks.set(target, New::Object(Box::new(result.into_value())), Expire::Clear, call);
+        ks.set(target, NewValue::Object(Box::new(result.into_value())), Expire::Clear, call);
         call.modified(target, STORED, len as u64);
     } else if ks.delete(target, call) {
         call.modified(target, event::DEL, 1);

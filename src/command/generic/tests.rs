@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::COMMANDS;
 use crate::base::millis::Millis;
 use crate::call::{Args, Call, Caller, DbId, EffectMask, Effects, Origin};
-use crate::keyspace::{Expire, Keyspace, New};
+use crate::keyspace::{Expire, Keyspace, NewValue};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::value::list::End;
 use crate::value::{Limits, List, Typed};
@@ -59,8 +59,8 @@ impl World {
         self.run(line).0
     }
 
-    fn put(&mut self, key: &str, value: New<'_>, expire: Expire) {
-        self.ks.dbs[0].put(key.as_bytes(), value, expire, self.ks.access.fresh(), self.now);
+    fn put(&mut self, key: &str, value: NewValue<'_>, expire: Expire) {
+        self.ks.dbs[0].put(key.as_bytes(), value, expire, self.ks.access.initial_bits(), self.now);
     }
 
     /// A list with a node for each element.
@@ -68,7 +68,7 @@ impl World {
         let mut list = List::new();
         let limits = Limits { list_max_listpack_size: 1, ..self.ks.settings.limits };
         (0..len).for_each(|i| list.push(End::Right, &[i as u8], &limits));
-        self.put(key, New::Object(Box::new(list.into_value())), Expire::Clear);
+        self.put(key, NewValue::Object(Box::new(list.into_value())), Expire::Clear);
     }
 }
 
@@ -79,7 +79,7 @@ fn elements(reply: &str) -> Vec<String> {
 #[test]
 fn swapdb_tells_who_watches_unless_nothing_moved() {
     let mut world = World::new();
-    world.put("k", New::Int(1), Expire::Clear);
+    world.put("k", NewValue::Int(1), Expire::Clear);
     assert_eq!(world.run("SWAPDB 3 0").1.swapped, [(DbId(3), DbId(0))]);
     assert_eq!((world.ks.dbs[0].len(), world.ks.dbs[3].len()), (0, 1));
     let (_, fx) = world.run("SWAPDB 3 3");
@@ -90,7 +90,7 @@ fn swapdb_tells_who_watches_unless_nothing_moved() {
 fn long_lists_of_keys_are_worked_off_in_windows() {
     let mut world = World::new();
     for i in 0..10_000 {
-        world.put(&format!("key:{i}"), New::Int(i), Expire::Clear);
+        world.put(&format!("key:{i}"), NewValue::Int(i), Expire::Clear);
     }
     let keys: Vec<String> = (9_950..10_050).map(|i| format!("key:{i}")).collect();
     let request = |name: &'static str| {
@@ -108,7 +108,7 @@ fn long_lists_of_keys_are_worked_off_in_windows() {
 fn scan_hands_out_every_key_that_stays() {
     let mut world = World::new();
     for i in 0..3_000 {
-        world.put(&format!("key:{i}"), New::Int(i), Expire::Clear);
+        world.put(&format!("key:{i}"), NewValue::Int(i), Expire::Clear);
     }
     world.put_list("list", 3);
     let (mut seen, mut cursor, mut calls) = (BTreeSet::new(), "0".to_string(), 0);
@@ -122,7 +122,7 @@ fn scan_hands_out_every_key_that_stays() {
         for i in 0..20 {
             let odd = (calls * 20 + i) * 2 + 1;
             world.reply(&format!("DEL key:{odd}"));
-            world.put(&format!("more:{calls}:{i}1"), New::Bytes(b"x"), Expire::Clear);
+            world.put(&format!("more:{calls}:{i}1"), NewValue::Bytes(b"x"), Expire::Clear);
         }
         calls += 1;
         if cursor == "0" {
@@ -154,7 +154,7 @@ fn large_values_are_freed_elsewhere_and_small_ones_at_once() {
         assert_eq!(freed(&mut world, "RENAME b c"), 0, "a value that moves is not freed");
         assert_eq!(freed(&mut world, "DEL a c"), elsewhere);
     }
-    world.put("text", New::Owned(vec![b'x'; 1 << 20]), Expire::Clear);
+    world.put("text", NewValue::Owned(vec![b'x'; 1 << 20]), Expire::Clear);
     assert_eq!(freed(&mut world, "MOVE text 1"), 0);
     world.caller.db = DbId(1);
     assert_eq!(freed(&mut world, "UNLINK text"), 1);
@@ -163,7 +163,7 @@ fn large_values_are_freed_elsewhere_and_small_ones_at_once() {
 #[test]
 fn a_question_counts_as_hit_or_miss_but_not_as_a_use() {
     let mut world = World::new();
-    world.put("k", New::Int(1), Expire::Clear);
+    world.put("k", NewValue::Int(1), Expire::Clear);
     world.advance(50_000);
     for question in ["EXISTS k", "TYPE k", "TTL k", "OBJECT ENCODING k", "OBJECT REFCOUNT k"] {
         assert_eq!(world.run(question).1.counts.hits, 1, "{question}");
@@ -183,7 +183,7 @@ fn who_obeys_another_server_leaves_expiry_to_it() {
         let mut world = World::new();
         world.caller.origin = origin;
         world.ks.settings.hide_expired = origin != Origin::Aof;
-        world.put("k", New::Int(1), Expire::Clear);
+        world.put("k", NewValue::Int(1), Expire::Clear);
         assert_eq!(world.reply("PEXPIREAT k 500"), ":1\r\n");
         assert_eq!(world.reply("DBSIZE"), ":1\r\n", "{origin:?}");
         // Nothing but overdue keys: RANDOMKEY names one rather than searching on for ever.
@@ -197,8 +197,8 @@ fn who_obeys_another_server_leaves_expiry_to_it() {
 #[test]
 fn randomkey_reaches_every_key() {
     let mut world = World::new();
-    (0..20).for_each(|i| world.put(&format!("k{i}"), New::Int(i), Expire::Clear));
-    (0..20).for_each(|i| world.put(&format!("overdue{i}"), New::Int(i), Expire::At(Millis(1001))));
+    (0..20).for_each(|i| world.put(&format!("k{i}"), NewValue::Int(i), Expire::Clear));
+    (0..20).for_each(|i| world.put(&format!("overdue{i}"), NewValue::Int(i), Expire::At(Millis(1001))));
     world.advance(10);
     let drawn: BTreeSet<String> = (0..1_000).flat_map(|_| elements(&world.reply("RANDOMKEY"))).collect();
     assert_eq!(drawn.len(), 20, "{drawn:?}");

@@ -7,7 +7,7 @@ use super::{Use, read};
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Keyspace, Place, event};
+use crate::keyspace::{EntryRef, KeyEntry, Keyspace, event};
 
 const ASK: Spec = Spec {
     arity: 2,
@@ -89,8 +89,8 @@ pub const PERSIST: DataCommand = Command::new(
 
 fn persist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
-    let volatile = |place: &Place<'_>| place.entry().and_then(EntryRef::expires_at).is_some();
-    let expires = ks.write_place(key, call).filter(volatile).is_some_and(|mut place| place.set_deadline(None));
+    let volatile = |place: &KeyEntry<'_>| place.entry().and_then(EntryRef::expires_at).is_some();
+    let expires = ks.write_entry(key, call).filter(volatile).is_some_and(|mut place| place.set_expire(None));
     if expires {
         call.modified(key, event::PERSIST, 1);
     }

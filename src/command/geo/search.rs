@@ -11,7 +11,7 @@ use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::zset::store::{propagate_result, store};
 use crate::command::zset::{bulk, event};
-use crate::ds::element::{Elem, TextBuf};
+use crate::ds::element::{DigitBuf, Elem};
 use crate::keyspace::Keyspace;
 use crate::resp::ReplyBuf;
 use crate::value::{Limits, Zset, ZsetRef};
@@ -475,10 +475,10 @@ impl<'a> Query<'a> {
 
     fn result(&self, found: &[Found<'_>], limits: &Limits) -> Zset {
         // They come in any order, and in a pack the place of each would be searched for.
-        let mut result = Zset::ranked(found.len(), limits);
+        let mut result = Zset::new_tree(found.len(), limits);
         for found in found {
             let score = if self.store_distance { found.distance / self.unit } else { found.score };
-            result.insert(found.member.text(&mut TextBuf::default()), score, limits);
+            result.insert(found.member.to_bytes(&mut DigitBuf::default()), score, limits);
         }
         result.pack_if_small(limits);
         result

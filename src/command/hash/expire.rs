@@ -132,7 +132,7 @@ fn move_all<'a>(
     let at = moved.at;
     while let [field, rest @ ..] = fields {
         if !moved.is_past
-            && hash.set_deadlines_together(fields, at, moved.seed, |field, old| {
+            && hash.try_set_expires_batched(fields, at, moved.seed, |field, old| {
                 let result = match old {
                     None => NO_FIELD,
                     Some(old) if holds.is_some_and(|holds| !holds(old, at)) => CONDITION_FAILED,
@@ -145,7 +145,7 @@ fn move_all<'a>(
         {
             return;
         }
-        reply.int(if holds.is_some_and(|holds| !holds(hash.as_ref().deadline(field), at)) {
+        reply.int(if holds.is_some_and(|holds| !holds(hash.as_ref().expire_at(field), at)) {
             if hash.as_ref().contains(field) { CONDITION_FAILED } else { NO_FIELD }
         } else if !moved.apply(hash, field) {
             NO_FIELD
@@ -183,7 +183,7 @@ impl<'a> Moved<'a> {
     /// Gives a field the deadline; if that is in the past, the field goes. `false`: there is no such field.
     pub(super) fn apply(&mut self, hash: &mut Hash, field: &'a [u8]) -> bool {
         let was_there =
-            if self.is_past { hash.remove(field) } else { hash.set_deadline(field, Some(self.at), self.seed) };
+            if self.is_past { hash.remove(field) } else { hash.set_expire(field, Some(self.at), self.seed) };
         if was_there {
             self.fields.push(field);
         }
@@ -196,7 +196,7 @@ impl<'a> Moved<'a> {
             hash.set_value(field, value, limits);
             hash.remove(field);
         } else {
-            hash.set_until(field, value, self.at, limits);
+            hash.set_with_expire(field, value, self.at, limits);
         }
         self.fields.push(field);
     }

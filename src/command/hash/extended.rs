@@ -101,8 +101,8 @@ fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         reply_elem(call.reply, value);
         if let Some(moved) = &mut moved {
             moved.apply(&mut hash, field);
-        } else if time.is_word && hash.as_ref().deadline(field).is_some() {
-            hash.set_deadline(field, None, seed);
+        } else if time.is_word && hash.as_ref().expire_at(field).is_some() {
+            hash.set_expire(field, None, seed);
             persisted.push(field);
         }
     }
@@ -242,7 +242,7 @@ fn hsetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
     }
     let mut fields = options.fields(call);
-    let keeps_deadline = options.time.is_word && fields.any(|field| hash.as_ref().deadline(field).is_some());
+    let keeps_deadline = options.time.is_word && fields.any(|field| hash.as_ref().expire_at(field).is_some());
     let is_gone = hash.is_empty();
     drop(hash);
     call.modified(key, SET_EVENT, options.pairs.len() as u64 / 2);

@@ -141,6 +141,6 @@ pub const HSTRLEN: DataCommand = Command::new(
 
 fn hstrlen(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let value = read(ks, call)?.and_then(|hash| hash.get(call.arg(2)));
-    call.reply.len_of(value.map_or(0, Elem::text_len));
+    call.reply.len_of(value.map_or(0, Elem::str_len));
     Ok(())
 }

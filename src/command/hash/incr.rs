@@ -82,7 +82,7 @@ fn hincrbyfloat(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut text = Vec::with_capacity(32);
     sum.write_human(&mut text);
     hash.set_value(field, &text, &limits);
-    let expires = hash.as_ref().deadline(field).is_some();
+    let expires = hash.as_ref().expire_at(field).is_some();
     drop(hash);
     call.modified(key, FLOAT_INCREMENTED, 1);
     call.reply.bulk(&text);

@@ -104,7 +104,7 @@ impl Out<'_> {
 /// `wanted` draws, each from the whole hash.
 fn repeatable(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
     out.open(wanted);
-    if !hash.draws_quickly() && wanted > 1 {
+    if !hash.has_fast_random() && wanted > 1 {
         let all: Vec<Pair<'_>> = hash.iter().collect();
         let mut draws = 0;
         while draws < wanted && !out.reply.is_full() {
@@ -127,7 +127,7 @@ fn different(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>)
     out.open(wanted.min(len));
     if wanted >= len {
         hash.iter().for_each(|pair| out.put(pair));
-    } else if !hash.draws_quickly() || wanted.saturating_mul(LISTED_BELOW) > len {
+    } else if !hash.has_fast_random() || wanted.saturating_mul(LISTED_BELOW) > len {
         // Each pair is taken with the chance (still wanted) : (still to come), which makes all choices equally likely.
         let (mut missing, mut left) = (wanted, len);
         for pair in hash.iter() {

@@ -62,7 +62,7 @@ fn ask(ks: &mut Keyspace, call: &mut Call<'_>, answer: fn(Millis, Millis) -> i64
     let mut hash = hash.map(|hash| Lookup::new(hash, fields.len(), seed));
     call.reply.array(fields.len());
     for field in fields {
-        call.reply.int(match hash.as_mut().and_then(|hash| hash.deadline(field)) {
+        call.reply.int(match hash.as_mut().and_then(|hash| hash.expire_at(field)) {
             None => NO_FIELD,
             Some(deadline) => deadline.map_or(NO_DEADLINE, |at| answer(at, call.now)),
         });
@@ -94,7 +94,7 @@ fn hpersist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     drop_overdue(&mut hash, key, fields.clone(), call);
     let mut persisted = 0;
     for field in fields {
-        if hash.as_ref().deadline(field).is_some() && hash.set_deadline(field, None, seed) {
+        if hash.as_ref().expire_at(field).is_some() && hash.set_expire(field, None, seed) {
             persisted += 1;
             call.reply.int(1);
         } else {

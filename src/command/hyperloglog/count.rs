@@ -7,7 +7,7 @@
 use super::{ADDED, HLL_SPEC, hll_of};
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, New};
+use crate::keyspace::{Expire, Keyspace, NewValue};
 use crate::value::hll::{self, Corrupt, Encoding, REGISTERS};
 
 pub const PFADD: DataCommand = Command::new(
@@ -35,7 +35,7 @@ fn pfadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             changes += hll::add(hll, element, sparse_max)? as u64;
         }
         if changes > 0 {
-            hll::forget_estimate(hll);
+            hll::invalidate_estimate(hll);
         }
         Ok(changes)
     };
@@ -47,8 +47,8 @@ fn pfadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         None => {
             let mut hll = hll::empty();
             let changes = add_all(&mut hll)?;
-            hll::forget_estimate(&mut hll);
-            ks.set(key, New::Owned(hll), Expire::Clear, call);
+            hll::invalidate_estimate(&mut hll);
+            ks.set(key, NewValue::Owned(hll), Expire::Clear, call);
             1 + changes
         }
     };
@@ -89,7 +89,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     };
-    let kept = hll::kept_estimate(hll_of(entry.view())?.0);
+    let kept = hll::cached_estimate(hll_of(entry.view())?.0);
     let short = entry.encoding() == "embstr";
     let estimate = match kept {
         Some(estimate) if !short => estimate,
@@ -99,7 +99,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             let counted = entry.edit_string(|bytes| match kept {
                 Some(_) => Ok(None),
                 None => hll::count(bytes).map(|estimate| {
-                    hll::keep_estimate(bytes, estimate);
+                    hll::set_cached_estimate(bytes, estimate);
                     Some(estimate)
                 }),
             })?;
@@ -150,7 +150,7 @@ fn pfmerge(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         None => {
             let mut hll = hll::empty();
             hll::store(&mut hll, &registers, dense, sparse_max)?;
-            ks.set(target, New::Owned(hll), Expire::Clear, call);
+            ks.set(target, NewValue::Owned(hll), Expire::Clear, call);
         }
     }
     call.modified(target, ADDED, 1);

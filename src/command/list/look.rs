@@ -182,7 +182,7 @@ impl Search {
                 return ControlFlow::Break(());
             }
             seen += 1;
-            if !needle.is(elem) {
+            if !needle.matches(elem) {
                 return ControlFlow::Continue(());
             }
             if skip > 0 {

@@ -121,13 +121,13 @@ fn wait(call: &mut Call<'_>, deadline: Option<Millis>) {
 /// Moves an element and answers with it. `false`: there is none, and no answer.
 fn transfer(ks: &mut Keyspace, call: &mut Call<'_>, from: End, to: End) -> Result<bool, CmdError> {
     let (source, destination) = (call.arg(1), call.arg(2));
-    if !ks.may_write::<List>(source, call)? {
+    if !ks.exists_for_write::<List>(source, call)? {
         return Ok(false);
     }
     let same = source == destination;
     if !same {
         // Looked at before anything moves: nothing may be lost to a key of another type.
-        ks.may_write::<List>(destination, call)?;
+        ks.exists_for_write::<List>(destination, call)?;
     }
     let limits = ks.settings.limits;
     let mut list = ks.write_typed::<List>(source, call)?.expect("it was there just now");

@@ -10,7 +10,7 @@ use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
-use crate::value::set::{Gathered, Lookup, MOST_GATHERED, Wanted};
+use crate::value::set::{DistinctMembers, Lookup, MAX_BATCH, MemberProbe};
 use crate::value::{Limits, Set, SetRef};
 
 const SOURCES: KeySpec = KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS));
@@ -138,10 +138,10 @@ fn intersect<'a>(sets: Vec<Option<SetRef<'a>>>, limits: &Limits, mut visit: impl
     // The fewest candidates, and of the others first those that are likely to lack them.
     sets.sort_by_key(|set| set.len());
     let (first, others) = sets.split_first().expect("there is a key at least");
-    let others = others.iter().filter(|set| !set.is(*first));
+    let others = others.iter().filter(|set| !set.ptr_eq(*first));
     let mut others: Vec<Lookup<'a>> = others.map(|set| Lookup::new(*set, first.len(), limits.seed)).collect();
     for member in first.iter() {
-        let mut wanted = Wanted::new(member);
+        let mut wanted = MemberProbe::new(member);
         if others.iter_mut().all(|set| set.has(&mut wanted)) && !visit(wanted.member()) {
             return;
         }
@@ -215,8 +215,8 @@ fn collect_and_store(ks: &mut Keyspace, call: &mut Call<'_>, combine: Combine, s
 fn union<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'a> {
     let sets = || sources.iter().flatten().copied();
     let members = sets().map(SetRef::len).sum();
-    if members <= MOST_GATHERED && !sets().all(|set| matches!(set, SetRef::Ints(_))) {
-        let mut gathered = Gathered::new(members, limits.seed);
+    if members <= MAX_BATCH && !sets().all(|set| matches!(set, SetRef::Ints(_))) {
+        let mut gathered = DistinctMembers::new(members, limits.seed);
         sets().flat_map(SetRef::iter).for_each(|member| _ = gathered.insert(member));
         return Combined::Members(gathered.into_members());
     }
@@ -230,7 +230,7 @@ fn difference<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'
         return Combined::Members(Vec::new());
     };
     let mut others: Vec<SetRef<'_>> = sources[1..].iter().flatten().copied().collect();
-    if others.iter().any(|set| set.is(first)) {
+    if others.iter().any(|set| set.ptr_eq(first)) {
         return Combined::Members(Vec::new());
     }
     let probes = first.len() * (others.len() + 1) / 2;
@@ -241,7 +241,7 @@ fn difference<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'
         let mut others: Vec<_> = others.into_iter().map(|set| Lookup::new(set, first.len(), limits.seed)).collect();
         let mut members = Vec::new();
         for member in first.iter() {
-            let mut wanted = Wanted::new(member);
+            let mut wanted = MemberProbe::new(member);
             if !others.iter_mut().any(|set| set.has(&mut wanted)) {
                 members.push(wanted.member());
             }
@@ -253,7 +253,7 @@ fn difference<'a>(sources: &[Option<SetRef<'a>>], limits: &Limits) -> Combined<'
         first.iter().for_each(|member| _ = result.insert_elem(member, limits));
         let mut digits = Default::default();
         for member in others.iter().flat_map(|set| set.iter()) {
-            result.remove(member.text(&mut digits));
+            result.remove(member.to_bytes(&mut digits));
             if result.is_empty() {
                 break;
             }

@@ -92,11 +92,11 @@ pub const SMOVE: DataCommand = Command::new(
 
 fn smove(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (source, target, member) = (call.arg(1), call.arg(2), call.arg(3));
-    if !ks.may_write::<Set>(source, call)? {
+    if !ks.exists_for_write::<Set>(source, call)? {
         call.reply.int(0);
         return Ok(());
     }
-    ks.may_write::<Set>(target, call)?;
+    ks.exists_for_write::<Set>(target, call)?;
     let mut set = ks.write_typed::<Set>(source, call)?.expect("it was there just now");
     let is_member = if source == target { set.as_ref().contains(member) } else { set.remove(member) };
     call.reply.int(is_member as i64);

@@ -9,7 +9,7 @@ use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::ds::element::Elem;
-use crate::keyspace::{Keyspace, Typing, event};
+use crate::keyspace::{Keyspace, ValueGuard, event};
 use crate::value::Set;
 
 pub const SPOP: DataCommand = Command::new(
@@ -95,14 +95,14 @@ fn spop_one(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-fn pop_one(set: &mut Typing<'_, Set>, rng: &mut Rng, key: &[u8], call: &mut Call<'_>) {
+fn pop_one(set: &mut ValueGuard<'_, Set>, rng: &mut Rng, key: &[u8], call: &mut Call<'_>) {
     set.pop(rng, |member| tell_popped(member, key, call)).expect("an empty set is no key");
 }
 
 /// Replies with a member that goes, and has it removed elsewhere.
 fn tell_popped(member: Elem<'_>, key: &[u8], call: &mut Call<'_>) {
     reply_member(call.reply, member);
-    call.replicate_as(&[b"SREM", key, member.text(&mut Default::default())]);
+    call.replicate_as(&[b"SREM", key, member.to_bytes(&mut Default::default())]);
 }
 
 pub const SRANDMEMBER: DataCommand = Command::new(

@@ -14,7 +14,7 @@ use crate::call::{Args, Call, CmdError, CmdResult, Event, Garbage};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::resp::Argv;
-use crate::value::stream::{Bound, Given, Log, Node, Refs, Steps, StreamId};
+use crate::value::stream::{DeletionSteps, IdArg, Log, Node, RefPolicy, StreamId, TrimThreshold};
 use crate::value::{Limits, Stream};
 
 const ADDED: Event = stream_event("xadd");
@@ -67,13 +67,13 @@ pub const XTRIM: DataCommand = Command::new(
 
 /// How to trim.
 struct Trim {
-    bound: Bound,
+    bound: TrimThreshold,
     /// Where the threshold stands among the arguments.
     at: usize,
     /// `~`: only whole nodes go.
     approximate: bool,
     limit: u64,
-    refs: Refs,
+    refs: RefPolicy,
 }
 
 /// The options that XADD and XTRIM share.
@@ -81,10 +81,10 @@ struct Trim {
 struct Options {
     trim: Option<Trim>,
     limit: Option<u64>,
-    refs: Option<Refs>,
+    refs: Option<RefPolicy>,
     no_mkstream: bool,
     /// Where XADD's id stands, and what it says; `None`: `*`.
-    id: Option<(usize, Option<Given>)>,
+    id: Option<(usize, Option<IdArg>)>,
     /// Where a master or file of Redis 8.6 names the producer (`IDMP name number`, `IDMPAUTO name`); else empty.
     producer: Range<usize>,
 }
@@ -101,7 +101,7 @@ impl Options {
             } else if args.is(i, "MAXLEN") && more > 0 {
                 i = options.threshold(args, i, max_len)?;
             } else if args.is(i, "MINID") && more > 0 {
-                i = options.threshold(args, i, |text| Ok(Bound::MinId(id_arg(text, 0)?)))?;
+                i = options.threshold(args, i, |text| Ok(TrimThreshold::MinId(id_arg(text, 0)?)))?;
             } else if args.is(i, "LIMIT") && more > 0 {
                 i += 1;
                 let limit = u64::try_from(args.int(i)?);
@@ -117,7 +117,7 @@ impl Options {
                     return Err(CmdError::Syntax);
                 }
             } else if xadd {
-                options.id = Some((i, Some(Given::parse(args.get(i), 0).ok_or(super::INVALID_ID)?)));
+                options.id = Some((i, Some(IdArg::parse(args.get(i), 0).ok_or(super::INVALID_ID)?)));
                 break;
             } else {
                 return Err(CmdError::Syntax);
@@ -132,7 +132,7 @@ impl Options {
         &mut self,
         args: Args<'_>,
         i: usize,
-        read: impl FnOnce(&[u8]) -> Result<Bound, CmdError>,
+        read: impl FnOnce(&[u8]) -> Result<TrimThreshold, CmdError>,
     ) -> Result<usize, CmdError> {
         if self.trim.is_some() {
             return Err(CmdError::Fixed(
@@ -142,7 +142,7 @@ impl Options {
         let sign = args.opt(i + 2).map(|_| args.get(i + 1));
         let at = if matches!(sign, Some(b"~" | b"=")) { i + 2 } else { i + 1 };
         let bound = read(args.get(at))?;
-        self.trim = Some(Trim { bound, at, approximate: sign == Some(b"~"), limit: 0, refs: Refs::Keep });
+        self.trim = Some(Trim { bound, at, approximate: sign == Some(b"~"), limit: 0, refs: RefPolicy::Keep });
         Ok(at)
     }
 
@@ -182,10 +182,10 @@ impl Options {
 const LIMIT_NEEDS_TILDE: CmdError =
     CmdError::Fixed("ERR syntax error, LIMIT cannot be used without the special ~ option");
 
-fn max_len(text: &[u8]) -> Result<Bound, CmdError> {
+fn max_len(text: &[u8]) -> Result<TrimThreshold, CmdError> {
     let max = num::parse_i64(text).ok_or(CmdError::NotInteger)?;
     let max = u64::try_from(max).map_err(|_| CmdError::Fixed("ERR The MAXLEN argument must be >= 0."))?;
-    Ok(Bound::MaxLen(max))
+    Ok(TrimThreshold::MaxLen(max))
 }
 
 /// As many entries as a hundred full nodes have: what `~` removes at most in one go.
@@ -198,7 +198,7 @@ fn default_limit(limits: &Limits) -> u64 {
 
 impl Trim {
     /// Trims, and tells how many entries went and what that did besides. Many nodes are freed on the background thread.
-    fn run(&self, stream: &mut Stream, call: &mut Call<'_>) -> (u64, Steps) {
+    fn run(&self, stream: &mut Stream, call: &mut Call<'_>) -> (u64, DeletionSteps) {
         let trimmed = stream.trim(self.refs, self.bound, self.approximate, self.limit);
         if !trimmed.garbage.is_empty() {
             let bytes = trimmed.garbage.iter().map(Node::memory).sum();
@@ -210,20 +210,20 @@ impl Trim {
     /// The threshold that does exactly what was done.
     fn exact(&self, log: &Log) -> Vec<u8> {
         match self.bound {
-            Bound::MaxLen(_) => log.len().to_string().into_bytes(),
-            Bound::MinId(_) => log.edge_id().to_text(),
+            TrimThreshold::MaxLen(_) => log.len().to_string().into_bytes(),
+            TrimThreshold::MinId(_) => log.edge_id().to_formatted(),
         }
     }
 }
 
 /// Replicates the command in words that every release knows, with `id` and an exact threshold in place of what the
 /// client left open.
-fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, log: &Log, steps: &Steps) {
+fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, log: &Log, steps: &DeletionSteps) {
     let mut argv = Argv::new();
     if call.needs_propagation() {
         let id_at = options.id.map_or(usize::MAX, |(at, _)| at);
         let trim = options.trim.as_ref();
-        let trims_singly = trim.is_some_and(|trim| trim.refs == Refs::Acked);
+        let trims_singly = trim.is_some_and(|trim| trim.refs == RefPolicy::Acked);
         let threshold = trim.filter(|trim| trim.approximate).map(|trim| (trim.at, trim.exact(log)));
         for (i, arg) in call.args.iter().enumerate() {
             let is_option = (2..id_at).contains(&i);
@@ -251,7 +251,7 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if item.len() < 2 || item.len() % 2 == 1 {
         return Err(CmdError::Arity("xadd".into()));
     }
-    if given == Some(Given::Full(StreamId::MIN)) {
+    if given == Some(IdArg::Full(StreamId::MIN)) {
         return Err(CmdError::Fixed("ERR The ID specified in XADD must be greater than 0-0"));
     }
     if !options.producer.is_empty() && given.is_none() {
@@ -278,7 +278,7 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     reply_id(call.reply, id);
     call.modified(key, ADDED, 1);
-    let mut steps = Steps::default();
+    let mut steps = DeletionSteps::default();
     if let Some(trim) = &options.trim {
         let removed;
         (removed, steps) = trim.run(&mut stream, call);
@@ -286,9 +286,9 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             call.notify(key, TRIMMED);
         }
     }
-    let made = !matches!(given, Some(Given::Full(_)));
+    let made = !matches!(given, Some(IdArg::Full(_)));
     if made || !options.are_exact() {
-        let text = id.to_text();
+        let text = id.to_formatted();
         replicate_exact(call, &options, made.then_some(&text), stream.log(), &steps);
     }
     Ok(())
@@ -297,19 +297,19 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 const TOO_LARGE: CmdError = CmdError::Fixed("ERR Elements are too large to be stored");
 
 /// The id of the entry to be added.
-fn new_id(log: &Log, given: Option<Given>, now: u64) -> Result<StreamId, CmdError> {
+fn new_id(log: &Log, given: Option<IdArg>, now: u64) -> Result<StreamId, CmdError> {
     let last = log.last_id();
     if last == StreamId::MAX {
         return Err(CmdError::Fixed("ERR The stream has exhausted the last possible ID, unable to add more items"));
     }
     let id = match given {
         None => log.next_id(now).expect("the last id is not the greatest"),
-        Some(Given::Full(id)) => id,
-        Some(Given::Milliseconds(ms)) if ms == last.ms => {
+        Some(IdArg::Full(id)) => id,
+        Some(IdArg::Milliseconds(ms)) if ms == last.ms => {
             // Quirk: the reference has no text of its own for a millisecond that is full.
             StreamId { ms, seq: last.seq.checked_add(1).ok_or(TOO_LARGE)? }
         }
-        Some(Given::Milliseconds(ms)) => StreamId { ms, seq: 0 },
+        Some(IdArg::Milliseconds(ms)) => StreamId { ms, seq: 0 },
     };
     if id <= last {
         return Err(CmdError::Fixed(
@@ -333,7 +333,7 @@ fn xtrim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if removed > 0 {
         call.modified(key, TRIMMED, removed);
         match trim.refs {
-            Refs::Acked => replicate_steps(key, &steps, call),
+            RefPolicy::Acked => replicate_steps(key, &steps, call),
             _ if options.are_exact() => {}
             _ => replicate_exact(call, &options, None, stream.log(), &steps),
         }

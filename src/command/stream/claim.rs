@@ -156,7 +156,7 @@ fn xclaim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             Some(count) => count,
             // An entry that FORCE makes pending counts as delivered once before.
             None if claim.just_id => before.map_or(1, |before| before.delivery_count),
-            None => before.map_or(2, |before| before.one_more()),
+            None => before.map_or(2, |before| before.next_delivery_count()),
         };
         let pending = Pending { delivery_time, delivery_count, consumer };
         group.set_pending(id, pending);
@@ -256,7 +256,7 @@ fn claim_idle(
         attempts -= 1;
         from = id.next();
         if !log.contains(id) {
-            forget(group, id, &id.to_text(), before, call);
+            forget(group, id, &id.to_formatted(), before, call);
             claimed.deleted.push(id);
             count -= 1;
             continue;
@@ -265,13 +265,13 @@ fn claim_idle(
             continue;
         }
         group.consumer_mut(consumer).active_time = call.now.0;
-        let delivery_count = if just_id { before.delivery_count } else { before.one_more() };
+        let delivery_count = if just_id { before.delivery_count } else { before.next_delivery_count() };
         let pending = Pending { delivery_time: call.now.0, delivery_count, consumer };
         group.set_pending(id, pending);
         claimed.ids.push(id);
         count -= 1;
         if call.needs_propagation() {
-            replicate_pending(call, key, name, group, &id.to_text(), pending);
+            replicate_pending(call, key, name, group, &id.to_formatted(), pending);
         }
         call.fx.dirty += 1;
     }

@@ -12,7 +12,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::resp::Argv;
 use crate::value::Stream;
-use crate::value::stream::{Deletion, Refs, Steps, StreamId};
+use crate::value::stream::{Deletion, DeletionSteps, RefPolicy, StreamId};
 
 const DELETED: Event = stream_event("xdel");
 
@@ -49,13 +49,13 @@ pub const XACKDEL: DataCommand = Command::new(
 );
 
 /// The word at `i` that says what becomes of references.
-pub(super) fn refs_word(args: Args<'_>, i: usize) -> Option<Refs> {
-    let words = [("KEEPREF", Refs::Keep), ("DELREF", Refs::Drop), ("ACKED", Refs::Acked)];
+pub(super) fn refs_word(args: Args<'_>, i: usize) -> Option<RefPolicy> {
+    let words = [("KEEPREF", RefPolicy::Keep), ("DELREF", RefPolicy::Drop), ("ACKED", RefPolicy::Acked)];
     words.into_iter().find_map(|(word, refs)| args.is(i, word).then_some(refs))
 }
 
 /// Parses the options from argument `i` on. As in Redis 8.8 they may come in any order, and the last IDS counts.
-fn options(call: &Call<'_>, mut i: usize) -> Result<(Refs, Vec<StreamId>), CmdError> {
+fn options(call: &Call<'_>, mut i: usize) -> Result<(RefPolicy, Vec<StreamId>), CmdError> {
     let (mut refs, mut ids) = (None, None);
     while i < call.args.len() {
         let remaining = call.args.len() - 1 - i;
@@ -89,7 +89,7 @@ fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdRe
         ids.iter().for_each(|_| call.reply.int(-1));
         return Ok(());
     };
-    let mut steps = Steps::default();
+    let mut steps = DeletionSteps::default();
     for id in ids {
         if let Some(group) = group {
             let pending = stream.groups_mut().get_mut(group).and_then(|group| group.acknowledge(id));
@@ -116,7 +116,7 @@ fn delete(ks: &mut Keyspace, call: &mut Call<'_>, group: Option<&[u8]>) -> CmdRe
 }
 
 /// Replicates a deletion in words that every release knows.
-pub(super) fn replicate_steps(key: &[u8], steps: &Steps, call: &mut Call<'_>) {
+pub(super) fn replicate_steps(key: &[u8], steps: &DeletionSteps, call: &mut Call<'_>) {
     call.fx.replicate = Replicate::Rewritten;
     if !call.needs_propagation() {
         return;
@@ -125,7 +125,7 @@ pub(super) fn replicate_steps(key: &[u8], steps: &Steps, call: &mut Call<'_>) {
         if !ids.is_empty() {
             let mut argv = Argv::new();
             head.iter().for_each(|word| argv.push(word));
-            ids.iter().for_each(|id| argv.push(&id.to_text()));
+            ids.iter().for_each(|id| argv.push(&id.to_formatted()));
             call.replicate_argv(argv);
         }
     };

@@ -8,7 +8,7 @@ use crate::base::num::{self, IntBuf};
 use crate::call::{Args, Call, CmdError, CmdResult, Event, Garbage};
 use crate::command::help;
 use crate::command::spec::*;
-use crate::keyspace::{Keyspace, Typing};
+use crate::keyspace::{Keyspace, ValueGuard};
 use crate::resp::Argv;
 use crate::value::Stream;
 use crate::value::stream::{Group as ConsumerGroup, Log, StreamId, UNKNOWN};
@@ -196,7 +196,7 @@ const NO_KEY: CmdError = CmdError::Fixed(
      to create an empty stream automatically.",
 );
 
-fn existing<'k>(ks: &'k mut Keyspace, key: &'k [u8], call: &mut Call<'_>) -> Result<Typing<'k, Stream>, CmdError> {
+fn existing<'k>(ks: &'k mut Keyspace, key: &'k [u8], call: &mut Call<'_>) -> Result<ValueGuard<'k, Stream>, CmdError> {
     ks.write_typed::<Stream>(key, call)?.ok_or(NO_KEY)
 }
 

@@ -19,7 +19,7 @@ use super::spec::DataCommand;
 use crate::base::num;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
-use crate::keyspace::{Keyspace, Typing, event};
+use crate::keyspace::{Keyspace, ValueGuard, event};
 use crate::resp::ReplyBuf;
 use crate::value::Stream;
 use crate::value::stream::{Entry, Group, Pending, StreamId};
@@ -89,7 +89,7 @@ fn exclusive(text: &[u8]) -> Option<&[u8]> {
 }
 
 fn reply_id(reply: &mut ReplyBuf, id: StreamId) {
-    reply.bulk(id.text(&mut [0; 41]));
+    reply.bulk(id.format(&mut [0; 41]));
 }
 
 fn reply_entry(reply: &mut ReplyBuf, entry: &Entry<'_>) {
@@ -132,7 +132,7 @@ fn consult<'k>(
     ks: &'k mut Keyspace,
     key: &'k [u8],
     call: &mut Call<'_>,
-) -> Result<Option<Typing<'k, Stream>>, CmdError> {
+) -> Result<Option<ValueGuard<'k, Stream>>, CmdError> {
     let found = ks.write_typed::<Stream>(key, call);
     if matches!(found, Ok(None)) {
         call.fx.counts.misses += 1;
@@ -157,7 +157,7 @@ fn replicate_pending(call: &mut Call<'_>, key: &[u8], name: &[u8], group: &Group
     num::write_i64(&mut time, pending.delivery_time);
     num::write_u64(&mut count, pending.delivery_count);
     let consumer = group.consumer(pending.consumer).name();
-    let last_id = group.last_id.to_text();
+    let last_id = group.last_id.to_formatted();
     call.replicate_as(&[
         b"XCLAIM",
         key,

@@ -400,7 +400,7 @@ impl Member<'_> {
         let before = group.pending()[&id];
         let entry = log.range(id, id).next().expect("it was there just now");
         self.reply(&entry, (call.now.since(Millis(before.delivery_time)), before.delivery_count), call);
-        let pending = Pending { delivery_time: call.now.0, delivery_count: before.one_more(), consumer };
+        let pending = Pending { delivery_time: call.now.0, delivery_count: before.next_delivery_count(), consumer };
         group.set_pending(id, pending);
         self.replicate(group, id, pending, call);
     }
@@ -418,7 +418,7 @@ impl Member<'_> {
 
     fn replicate(&self, group: &ConsumerGroup, id: StreamId, pending: Pending, call: &mut Call<'_>) {
         if call.needs_propagation() {
-            replicate_pending(call, self.key, self.name, group, &id.to_text(), pending);
+            replicate_pending(call, self.key, self.name, group, &id.to_formatted(), pending);
         }
     }
 
@@ -454,7 +454,7 @@ impl Member<'_> {
 
 /// Notes that `id` is the last entry delivered, and how many that makes, where it can be known.
 fn advance(log: &Log, group: &mut ConsumerGroup, id: StreamId) {
-    if group.entries_read != UNKNOWN && log.counts_on_from(group.last_id) {
+    if group.entries_read != UNKNOWN && log.has_no_gaps_after(group.last_id) {
         group.entries_read = group.entries_read.wrapping_add(1);
     } else if log.entries_added() > 0 {
         group.entries_read = log.added_up_to(id).unwrap_or(UNKNOWN);
@@ -466,7 +466,7 @@ fn advance(log: &Log, group: &mut ConsumerGroup, id: StreamId) {
 pub(super) fn replicate_position(call: &mut Call<'_>, key: &[u8], name: &[u8], group: &ConsumerGroup) {
     let mut read = Vec::new();
     num::write_i64(&mut read, group.entries_read);
-    call.replicate_as(&[b"XGROUP", b"SETID", key, name, &group.last_id.to_text(), b"ENTRIESREAD", &read]);
+    call.replicate_as(&[b"XGROUP", b"SETID", key, name, &group.last_id.to_formatted(), b"ENTRIESREAD", &read]);
 }
 
 /// Waits for the keys. What runs again names the ids that `$` stands for now.
@@ -479,7 +479,7 @@ fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[F
         let mut argv = Argv::new();
         for (i, arg) in call.args.iter().enumerate() {
             match i.checked_sub(ids_at).and_then(|i| from.get(i)) {
-                Some(From::After(id)) if arg == b"$" => argv.push(&id.to_text()),
+                Some(From::After(id)) if arg == b"$" => argv.push(&id.to_formatted()),
                 _ => argv.push(arg),
             }
         }

@@ -97,7 +97,7 @@ impl Release {
 
     /// Gives one entry back; `false`: it is not pending.
     fn apply(&self, id: StreamId, log: &Log, group: &mut ConsumerGroup, call: &mut Call<'_>) -> bool {
-        let (key, name, text) = (call.arg(1), call.arg(2), id.to_text());
+        let (key, name, text) = (call.arg(1), call.arg(2), id.to_formatted());
         let exists = log.contains(id);
         let deliveries = match group.pending().get(&id).copied() {
             Some(before) if !exists => {

@@ -151,7 +151,7 @@ fn delete_if(met: bool, ks: &mut Keyspace, call: &mut Call<'_>) {
     let key = call.arg(1);
     if met {
         let lazy = ks.settings.lazy_user_del;
-        ks.delete_freeing(call.db(), key, lazy, call);
+        ks.delete_with_lazyfree(call.db(), key, lazy, call);
         call.modified(key, event::DEL, 1);
         call.replicate_as(&[deletion(lazy), key]);
     }

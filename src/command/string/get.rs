@@ -57,7 +57,7 @@ fn getdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     reply_string(call.reply, entry.view())?;
     let lazy = ks.settings.lazy_user_del;
-    ks.delete_freeing(call.db(), key, lazy, call);
+    ks.delete_with_lazyfree(call.db(), key, lazy, call);
     call.modified(key, event::DEL, 1);
     call.replicate_as(&[deletion(lazy), key]);
     Ok(())
@@ -107,13 +107,13 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             call.replicate_as(&[deletion(ks.settings.lazy_expire), key]);
         }
         Some(deadline) => {
-            ks.set_deadline(key, Some(deadline), call);
+            ks.set_expire(key, Some(deadline), call);
             call.modified(key, event::EXPIRE, 1);
             let mut digits = [0; num::MAX_DECIMAL_LEN];
             call.replicate_as(&[b"PEXPIREAT", key, num::format_i64(deadline.0, &mut digits)]);
         }
         None if expiry == Expiry::Word && volatile => {
-            ks.set_deadline(key, None, call);
+            ks.set_expire(key, None, call);
             call.modified(key, event::PERSIST, 1);
             call.replicate_as(&[b"PERSIST", key]);
         }

@@ -9,7 +9,7 @@ use crate::base::longdouble::LongDouble;
 use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryMut, Expire, Keyspace, New, View, discard};
+use crate::keyspace::{EntryMut, Expire, Keyspace, NewValue, View, discard};
 
 /// Also of those that count down.
 pub(super) const INCREMENTED: Event = Event::new(Class::STRING, "incrby");
@@ -79,12 +79,12 @@ fn add(ks: &mut Keyspace, call: &mut Call<'_>, delta: i64) -> CmdResult {
             let old = integer(entry.entry().view())?;
             let sum = old.checked_add(delta).ok_or(CmdError::Overflow)?;
             if !entry.set_int(sum) {
-                replace(entry, New::Int(sum), call);
+                replace(entry, NewValue::Int(sum), call);
             }
             sum
         }
         None => {
-            ks.set(key, New::Int(delta), Expire::Clear, call);
+            ks.set(key, NewValue::Int(delta), Expire::Clear, call);
             delta
         }
     };
@@ -112,8 +112,8 @@ pub(super) fn float(value: View<'_>) -> Result<LongDouble, CmdError> {
 }
 
 /// Another value for the same key; its deadline stays.
-fn replace(mut entry: EntryMut<'_>, value: New<'_>, call: &mut Call<'_>) {
-    let (stamp, access) = (entry.entry().stamp(), entry.entry().access());
+fn replace(mut entry: EntryMut<'_>, value: NewValue<'_>, call: &mut Call<'_>) {
+    let (stamp, access) = (entry.entry().expire_meta(), entry.entry().access());
     // A number's text, however it is stored, is never slow to free.
     discard(entry.replace(stamp, access, value), false, call.fx);
 }
@@ -143,8 +143,8 @@ fn incrbyfloat(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     sum.write_human(&mut text);
     // The sum stays a text, even where it is an integer: OBJECT ENCODING says so.
     match entry {
-        Some(entry) => replace(entry, New::Bytes(&text), call),
-        None => ks.set(key, New::Bytes(&text), Expire::Clear, call),
+        Some(entry) => replace(entry, NewValue::Bytes(&text), call),
+        None => ks.set(key, NewValue::Bytes(&text), Expire::Clear, call),
     }
     call.modified(key, FLOAT_INCREMENTED, 1);
     call.reply.bulk(&text);

@@ -11,7 +11,7 @@ use crate::base::num;
 use crate::call::options::{ExpireUnit, expire_arg};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, New, event};
+use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, NewValue, event};
 use crate::resp::ReplyBuf;
 
 pub const INCREX: DataCommand = Command::new(
@@ -204,7 +204,7 @@ fn store(ks: &mut Keyspace, call: &mut Call<'_>, text: &[u8], is_float: bool, ex
     }
     // A sum of floats stays a text, even where it is an integer, as that of INCRBYFLOAT.
     let integer = num::parse_i64(text).filter(|_| !is_float);
-    ks.set(key, integer.map_or(New::Bytes(text), New::Int), expire, call);
+    ks.set(key, integer.map_or(NewValue::Bytes(text), NewValue::Int), expire, call);
     call.modified(key, if is_float { FLOAT_INCREMENTED } else { INCREMENTED }, 1);
     let mut at = num::IntBuf::default();
     match expire {

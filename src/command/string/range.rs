@@ -8,7 +8,7 @@ use super::{STRING_SPEC, bytes_of, check_len, len_of};
 use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, New, string};
+use crate::keyspace::{Expire, Keyspace, NewValue, string};
 
 const APPENDED: Event = Event::new(Class::STRING, "append");
 const RANGE_SET: Event = Event::new(Class::STRING, "setrange");
@@ -102,7 +102,7 @@ fn setrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         None => {
             let mut bytes = vec![0; end];
             bytes[offset..].copy_from_slice(part);
-            ks.set(key, New::Owned(bytes), Expire::Clear, call);
+            ks.set(key, NewValue::Owned(bytes), Expire::Clear, call);
         }
     }
     call.modified(key, RANGE_SET, 1);

@@ -181,7 +181,7 @@ fn apply<'a>(
     let mut small = many;
     if many {
         // Of those for a set that has members, any number may be there already.
-        if zset.is_empty() { *zset = Zset::ranked(pairs.len(), &limits) } else { zset.rank_all(&limits) }
+        if zset.is_empty() { *zset = Zset::new_tree(pairs.len(), &limits) } else { zset.convert_to_tree(&limits) }
     }
     for (given, member) in pairs {
         let fits = || zset.len() < limits.zset_max_listpack_entries && member.len() <= limits.zset_max_listpack_value;

@@ -5,10 +5,10 @@
 //! doubles depend on it; members stay where they lie.
 
 use crate::base::hash::HashSeed;
-use crate::ds::element::{Elem, TextBuf};
+use crate::ds::element::{DigitBuf, Elem};
 use crate::ds::pack::Index;
-use crate::value::set::{Gathered, Lookup, Wanted};
-use crate::value::zset::score_behind;
+use crate::value::set::{DistinctMembers, Lookup, MemberProbe};
+use crate::value::zset::score_at;
 use crate::value::{SetRef, ZsetRef};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,8 +78,8 @@ impl<'a> Source<'a> {
     /// Whether both are the value of one key.
     fn is(self, other: Source<'_>) -> bool {
         match (self, other) {
-            (Source::Zset(one), Source::Zset(other)) => one.is(other),
-            (Source::Set(one), Source::Set(other)) => one.is(other),
+            (Source::Zset(one), Source::Zset(other)) => one.ptr_eq(other),
+            (Source::Set(one), Source::Set(other)) => one.ptr_eq(other),
             _ => false,
         }
     }
@@ -118,9 +118,9 @@ impl<'a> Scores<'a> {
     fn of(&mut self, member: Elem<'a>) -> Option<f64> {
         match self {
             Scores::Nothing => None,
-            Scores::Zset(zset) => zset.score(member.text(&mut TextBuf::default())),
-            Scores::Indexed(index) => index.find(member.canonical()).map(|at| score_behind(index.pack(), at)),
-            Scores::Set(set) => set.has(&mut Wanted::new(member)).then_some(1.0),
+            Scores::Zset(zset) => zset.score(member.to_bytes(&mut DigitBuf::default())),
+            Scores::Indexed(index) => index.find(member.canonical()).map(|at| score_at(index.pack(), at)),
+            Scores::Set(set) => set.has(&mut MemberProbe::new(member)).then_some(1.0),
         }
     }
 }
@@ -147,7 +147,7 @@ pub fn combine(sources: Vec<Weighted<'_>>, op: Op, aggregate: Aggregate, seed: H
     };
     // This sort makes use of what is in order already.
     result.sort_by(|(one, one_score), (other, other_score)| {
-        let by_name = || one.text(&mut TextBuf::default()).cmp(other.text(&mut TextBuf::default()));
+        let by_name = || one.to_bytes(&mut DigitBuf::default()).cmp(other.to_bytes(&mut DigitBuf::default()));
         one_score.partial_cmp(other_score).expect("scores are numbers").then_with(by_name)
     });
     result
@@ -170,7 +170,7 @@ pub fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) ->
 
 fn union<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed) -> Vec<(Elem<'a>, f64)> {
     let largest = sources.last().map_or(0, |input| input.source.len());
-    let (mut members, mut result) = (Gathered::new(largest, seed), Vec::<(_, f64)>::with_capacity(largest));
+    let (mut members, mut result) = (DistinctMembers::new(largest, seed), Vec::<(_, f64)>::with_capacity(largest));
     for input in sources {
         input.source.visit(|member, score| {
             let weighted = not_nan(aggregate.weigh(score, input.weight));
@@ -224,11 +224,11 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
 
 /// Takes the members of the `others` out of these.
 fn strike_out<'a>(members: &mut Vec<(Elem<'a>, f64)>, others: &[Weighted<'a>], seed: HashSeed) {
-    let (mut gathered, mut stays) = (Gathered::new(members.len(), seed), vec![true; members.len()]);
+    let (mut gathered, mut stays) = (DistinctMembers::new(members.len(), seed), vec![true; members.len()]);
     members.iter().for_each(|(member, _)| _ = gathered.insert(*member));
     for other in others {
         other.source.visit(|member, _| {
-            gathered.number_of(member).into_iter().for_each(|number| stays[number] = false);
+            gathered.index_of(member).into_iter().for_each(|number| stays[number] = false);
             true
         });
     }

@@ -170,7 +170,7 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         // Quirk: scores are strings here, in RESP3 too, and large whole ones read differently in a small set.
         match zset {
             ZsetRef::Packed(_) => float::write_f64_stored(&mut text, score),
-            ZsetRef::Ranked(_) => float::write_f64(&mut text, score),
+            ZsetRef::Tree(_) => float::write_f64(&mut text, score),
         }
         call.reply.bulk(&text);
     }

@@ -9,7 +9,7 @@ use super::{BASE, event, pair, pairs_head};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
-use crate::value::zset::Filling;
+use crate::value::zset::ZsetBuilder;
 use crate::value::{Zset, ZsetRef};
 
 const READING: Spec = Spec {
@@ -234,7 +234,7 @@ fn range_store(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         if let Bounds::Rank(..) = query.bounds {
             result = Zset::sized(items.len(), 0, &limits);
         }
-        let mut filling = Filling::new(result, items.len().min(limits.zset_max_listpack_entries));
+        let mut filling = ZsetBuilder::new(result, items.len().min(limits.zset_max_listpack_entries));
         items.for_each(|(member, score)| _ = filling.add(member, score, &limits));
         result = filling.finish();
     }

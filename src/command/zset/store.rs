@@ -3,7 +3,7 @@
 //! *Counterpart in C Redis:* the ends of `zunionInterDiffGenericCommand` and `zrangeResultFinalizeStore`.
 
 use crate::call::{Call, Event};
-use crate::keyspace::{Expire, Keyspace, New, event};
+use crate::keyspace::{Expire, Keyspace, NewValue, event};
 use crate::rdb;
 use crate::value::{Typed, Zset};
 
@@ -24,7 +24,7 @@ pub(in crate::command) fn store(
         }
         return;
     }
-    ks.set(key, New::Object(Box::new(zset.into_value())), Expire::Clear, call);
+    ks.set(key, NewValue::Object(Box::new(zset.into_value())), Expire::Clear, call);
     call.modified(key, raised, changes);
 }
 

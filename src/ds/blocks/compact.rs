@@ -10,17 +10,17 @@ use std::ptr::NonNull;
 use super::{Blocks, HEAD, PAGE, Page, SMALL_MAX, SPARE_PAGES, class_of};
 
 /// Pages with less room than this share of theirs are full enough.
-const ROOM_SHARE: u16 = 16;
+const FREE_FRACTION: u16 = 16;
 /// Pages without room for new blocks that are passed over before a class gets another one.
-const TURNS: usize = 16;
+const MAX_SKIPPED_PAGES: usize = 16;
 
 /// Chunks from this number on are to fall empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Border(u32);
+pub struct EvacuationBoundary(u32);
 
-impl Border {
+impl EvacuationBoundary {
     /// All chunks may stay: blocks only gather in fewer pages. That comes first, since it makes room before a border.
-    pub const NONE: Border = Border(u32::MAX);
+    pub const NONE: EvacuationBoundary = EvacuationBoundary(u32::MAX);
 }
 
 impl Blocks {
@@ -30,16 +30,16 @@ impl Blocks {
     }
 
     /// Where the blocks that are alive would find room if all pages before it were full.
-    pub fn border(&self) -> Border {
+    pub fn evacuation_boundary(&self) -> EvacuationBoundary {
         let full_pages = self.small_bytes / (PAGE - HEAD);
-        let mut missing = full_pages + full_pages / usize::from(ROOM_SHARE) + self.classes_in_use() + SPARE_PAGES;
+        let mut missing = full_pages + full_pages / usize::from(FREE_FRACTION) + self.classes_in_use() + SPARE_PAGES;
         for (number, chunk) in self.chunks.iter().enumerate() {
             if missing == 0 {
-                return Border(number as u32);
+                return EvacuationBoundary(number as u32);
             }
             missing = missing.saturating_sub(chunk.as_ref().map_or(0, |chunk| chunk.pages as usize));
         }
-        Border(self.chunks.len() as u32)
+        EvacuationBoundary(self.chunks.len() as u32)
     }
 
     /// Each needs a page of its own, however little is in it.
@@ -52,7 +52,12 @@ impl Blocks {
     ///
     /// # Safety
     /// `block` came from `alloc` of this arena for `size` bytes and is alive.
-    pub unsafe fn better_place(&mut self, block: NonNull<u8>, size: usize, border: &mut Border) -> Option<NonNull<u8>> {
+    pub unsafe fn alloc_for_relocation(
+        &mut self,
+        block: NonNull<u8>,
+        size: usize,
+        boundary: &mut EvacuationBoundary,
+    ) -> Option<NonNull<u8>> {
         if size > SMALL_MAX {
             return None;
         }
@@ -60,14 +65,14 @@ impl Blocks {
         // SAFETY: a small block that is alive, so it lies in a page of this arena.
         let page = unsafe { Page::of(block) };
         let head = page.head();
-        if head.chunk >= border.0 {
-            self.put_page_before(border, class, head.chunk)?;
+        if head.chunk >= boundary.0 {
+            self.select_page_below(boundary, class, head.chunk)?;
         } else {
             let first = self.pages[class]?;
-            if first == page || head.capacity - head.live <= head.capacity / ROOM_SHARE {
+            if first == page || head.capacity - head.live <= head.capacity / FREE_FRACTION {
                 return None;
             }
-            if first.head().live < head.live || first.head().chunk >= border.0 {
+            if first.head().live < head.live || first.head().chunk >= boundary.0 {
                 // The fuller one is filled.
                 self.unlink(class, page);
                 self.link_first(class, page);
@@ -79,18 +84,18 @@ impl Blocks {
 
     /// Sees to it that the next block of a class comes from a chunk before the border, and before `from`; `None`: there is
     /// no room.
-    fn put_page_before(&mut self, border: &mut Border, class: usize, from: u32) -> Option<()> {
-        for _ in 0..TURNS {
+    fn select_page_below(&mut self, boundary: &mut EvacuationBoundary, class: usize, from: u32) -> Option<()> {
+        for _ in 0..MAX_SKIPPED_PAGES {
             let Some(first) = self.pages[class] else { break };
             let head = first.head();
-            if head.chunk < border.0 {
+            if head.chunk < boundary.0 {
                 return Some(());
             }
             self.pages[class] = Some(head.next);
         }
         let number = Some(self.first_with_room()? as u32).filter(|number| *number < from)?;
         // Since the border was drawn, blocks may have come, or a chunk before it have gone back.
-        border.0 = border.0.max(number + 1);
+        boundary.0 = boundary.0.max(number + 1);
         self.add_page(class);
         Some(())
     }

@@ -5,7 +5,7 @@ use crate::base::rng::Rng;
 use std::collections::HashMap;
 
 #[derive(Clone, Copy)]
-struct Live {
+struct LiveBlock {
     block: NonNull<u8>,
     size: usize,
     pattern: u8,
@@ -13,25 +13,25 @@ struct Live {
 
 /// An arena and what is alive in it.
 #[derive(Default)]
-struct World {
+struct Fixture {
     blocks: Blocks,
-    live: Vec<Live>,
+    live: Vec<LiveBlock>,
     made: usize,
 }
 
-impl World {
+impl Fixture {
     fn alloc(&mut self, size: usize) {
         self.made += 1;
         let (block, pattern) = (self.blocks.alloc(size), (self.made * 37) as u8);
         assert_eq!(block.as_ptr().addr() % ALIGN, 0);
         // SAFETY: the block has that many bytes.
         unsafe { block.write_bytes(pattern, Blocks::class_size(size)) }
-        self.live.push(Live { block, size, pattern });
+        self.live.push(LiveBlock { block, size, pattern });
     }
 
     /// Frees the n-th live block after seeing that its bytes are untouched.
     fn free(&mut self, n: usize) {
-        let Live { block, size, pattern } = self.live.swap_remove(n);
+        let LiveBlock { block, size, pattern } = self.live.swap_remove(n);
         // SAFETY: the block is alive and was filled.
         let bytes = unsafe { std::slice::from_raw_parts(block.as_ptr(), Blocks::class_size(size)) };
         assert!(bytes.iter().all(|&byte| byte == pattern), "block of {size} bytes was overwritten");
@@ -89,119 +89,121 @@ fn class_sizes_are_eight_apart() {
 }
 
 #[test]
-fn an_empty_arena_holds_nothing_and_a_small_one_little() {
-    let mut world = World::default();
-    assert_eq!((world.blocks.held_bytes(), world.blocks.used_bytes()), (0, 0));
-    world.alloc(20);
-    assert_eq!((world.blocks.held_bytes(), world.blocks.used_bytes()), (PAGE, 24));
-    world.free_all();
-    assert!(world.blocks.held_bytes() <= PAGE);
+fn empty_arena_allocates_nothing_and_small_arena_one_page() {
+    let mut fixture = Fixture::default();
+    assert_eq!((fixture.blocks.held_bytes(), fixture.blocks.used_bytes()), (0, 0));
+    fixture.alloc(20);
+    assert_eq!((fixture.blocks.held_bytes(), fixture.blocks.used_bytes()), (PAGE, 24));
+    fixture.free_all();
+    assert!(fixture.blocks.held_bytes() <= PAGE);
 }
 
 #[test]
-fn random_blocks_keep_their_bytes() {
+fn random_allocs_and_frees_preserve_block_contents() {
     for seed in 1..=12 {
         let mut rng = Rng::new(seed);
-        let mut world = World::default();
+        let mut fixture = Fixture::default();
         let largest = [64, 520, 700, 200][seed as usize % 4];
         for step in 0..12_000 {
             let growing = step / 2_000 % 2 == 0;
-            if rng.index(100) < if growing { 70 } else { 25 } || world.live.is_empty() {
-                world.alloc(1 + rng.index(largest));
+            if rng.index(100) < if growing { 70 } else { 25 } || fixture.live.is_empty() {
+                fixture.alloc(1 + rng.index(largest));
             } else {
-                world.free(rng.index(world.live.len()));
+                fixture.free(rng.index(fixture.live.len()));
             }
             if step % 500 == 0 {
-                world.check();
+                fixture.check();
             }
         }
-        world.check();
-        world.free_all();
-        world.check();
-        assert!(world.blocks.held_bytes() <= SPARE_PAGES * PAGE);
+        fixture.check();
+        fixture.free_all();
+        fixture.check();
+        assert!(fixture.blocks.held_bytes() <= SPARE_PAGES * PAGE);
     }
 }
 
 #[test]
 fn overhead_is_small_when_many_blocks_are_alive() {
-    let mut world = World::default();
+    let mut fixture = Fixture::default();
     for n in 0..60_000 {
-        world.alloc(40 + n % 32);
+        fixture.alloc(40 + n % 32);
     }
-    let (used, held) = (world.blocks.used_bytes(), world.blocks.held_bytes());
+    let (used, held) = (fixture.blocks.used_bytes(), fixture.blocks.held_bytes());
     assert!(held - used < used / 4, "{held} held for {used}");
-    world.check();
-    world.free_all();
+    fixture.check();
+    fixture.free_all();
 }
 
 /// Every eighth block survives a wave of deletions; then as much is allocated again as was freed. The holes are
 /// filled before anything more is asked for.
 #[test]
 fn holes_are_filled_and_emptied_chunks_returned() {
-    let mut world = World::default();
-    (0..80_000).for_each(|_| world.alloc(64));
-    let full = world.blocks.held_bytes();
-    for n in (0..world.live.len()).rev() {
+    let mut fixture = Fixture::default();
+    (0..80_000).for_each(|_| fixture.alloc(64));
+    let full = fixture.blocks.held_bytes();
+    for n in (0..fixture.live.len()).rev() {
         if n % 8 != 0 {
-            world.free(n);
+            fixture.free(n);
         }
     }
-    world.check();
-    (0..70_000).for_each(|_| world.alloc(64));
-    assert_eq!(world.blocks.held_bytes(), full);
+    fixture.check();
+    (0..70_000).for_each(|_| fixture.alloc(64));
+    assert_eq!(fixture.blocks.held_bytes(), full);
     let keep = 500;
-    world.live.sort_by_key(|live| live.block);
-    while world.live.len() > keep {
-        world.free(world.live.len() - 1);
+    fixture.live.sort_by_key(|live| live.block);
+    while fixture.live.len() > keep {
+        fixture.free(fixture.live.len() - 1);
     }
-    world.check();
-    assert!(world.blocks.held_bytes() < full / 4, "{} of {full} held", world.blocks.held_bytes());
-    world.free_all();
+    fixture.check();
+    assert!(fixture.blocks.held_bytes() < full / 4, "{} of {full} held", fixture.blocks.held_bytes());
+    fixture.free_all();
 }
 
 /// Each block is asked about in a random order, as the owner's table has them.
 #[test]
-fn blocks_gather_in_few_pages_and_keep_their_bytes() {
+fn relocation_consolidates_pages_and_preserves_contents() {
     let mut rng = Rng::new(11);
     for largest in [64, SMALL_MAX + 100] {
-        let mut world = World::default();
-        (0..40_000).for_each(|_| world.alloc(1 + rng.index(largest)));
-        (0..36_000).for_each(|_| world.free(rng.index(world.live.len())));
-        let sparse = world.blocks.held_bytes();
-        for border in [Some(Border::NONE), None] {
-            let mut border = border.unwrap_or_else(|| world.blocks.border());
-            for n in 0..world.live.len() {
-                let Live { block, size, pattern } = world.live[n];
+        let mut fixture = Fixture::default();
+        (0..40_000).for_each(|_| fixture.alloc(1 + rng.index(largest)));
+        (0..36_000).for_each(|_| fixture.free(rng.index(fixture.live.len())));
+        let sparse = fixture.blocks.held_bytes();
+        for boundary in [Some(EvacuationBoundary::NONE), None] {
+            let mut boundary = boundary.unwrap_or_else(|| fixture.blocks.evacuation_boundary());
+            for n in 0..fixture.live.len() {
+                let LiveBlock { block, size, pattern } = fixture.live[n];
                 // SAFETY: the block is alive and has this size.
-                let Some(better) = (unsafe { world.blocks.better_place(block, size, &mut border) }) else { continue };
+                let Some(better) = (unsafe { fixture.blocks.alloc_for_relocation(block, size, &mut boundary) }) else {
+                    continue;
+                };
                 // SAFETY: both blocks are as large; the old one is not used any more.
                 unsafe {
                     better.copy_from_nonoverlapping(block, Blocks::class_size(size));
-                    world.blocks.free(block, size);
+                    fixture.blocks.free(block, size);
                 }
-                world.live[n] = Live { block: better, size, pattern };
+                fixture.live[n] = LiveBlock { block: better, size, pattern };
             }
-            world.check();
+            fixture.check();
         }
-        let (held, used) = (world.blocks.held_bytes(), world.blocks.used_bytes());
+        let (held, used) = (fixture.blocks.held_bytes(), fixture.blocks.used_bytes());
         assert!(held < sparse / 2 && held < 3 * used, "{held} of {sparse} held for {used}");
-        world.free_all();
-        world.check();
+        fixture.free_all();
+        fixture.check();
     }
 }
 
 #[test]
-fn dropping_the_arena_in_another_thread_needs_no_walk() {
-    let mut world = World::default();
-    (0..10_000).for_each(|n| world.alloc(16 + n % 400));
-    let blocks = std::mem::take(&mut world.blocks);
-    world.live.clear();
+fn arena_can_be_dropped_on_another_thread_with_live_blocks() {
+    let mut fixture = Fixture::default();
+    (0..10_000).for_each(|n| fixture.alloc(16 + n % 400));
+    let blocks = std::mem::take(&mut fixture.blocks);
+    fixture.live.clear();
     std::thread::spawn(move || drop(blocks)).join().unwrap();
-    assert_eq!(world.blocks.held_bytes(), 0);
+    assert_eq!(fixture.blocks.held_bytes(), 0);
 }
 
 #[test]
-fn large_blocks_go_in_any_order_and_the_rest_with_their_owner() {
+fn large_blocks_are_freed_in_any_order_or_on_drop() {
     let mut rng = Rng::new(5);
     let (mut large, mut live) = (LargeBlocks::default(), Vec::new());
     for round in 0..4000u32 {

@@ -22,7 +22,7 @@ fn assert_same(dict: &Dict, model: &HashMap<Vec<u8>, Vec<u8>>) {
 }
 
 /// What the dict's books say about its blocks, counted anew from the records.
-fn assert_books(dict: &Dict) {
+fn assert_accounting(dict: &Dict) {
     let lens: Vec<usize> = dict.table.iter().map(|h| dict.record(h).len(dict.has_payloads)).collect();
     let large: Vec<usize> = lens.iter().copied().filter(|&len| len > SMALL_MAX).collect();
     let small: usize = lens.iter().filter(|&&len| len <= SMALL_MAX).map(|&len| Blocks::class_size(len)).sum();
@@ -37,7 +37,7 @@ fn assert_books(dict: &Dict) {
 }
 
 #[test]
-fn an_empty_dict_holds_nothing() {
+fn empty_dict_allocates_nothing() {
     let mut dict = Dict::new(seed());
     assert!(!dict.remove(b"a"));
     assert_eq!((dict.len(), dict.memory(), dict.get(b"a")), (0, 0, None));
@@ -46,7 +46,7 @@ fn an_empty_dict_holds_nothing() {
 }
 
 #[test]
-fn it_does_what_a_hash_map_does() {
+fn dict_matches_hash_map_model() {
     let mut rng = Rng::new(42);
     let (mut dict, mut model) = (Dict::new(seed()), HashMap::new());
     let mut had_arena = false;
@@ -69,7 +69,7 @@ fn it_does_what_a_hash_map_does() {
         had_arena |= dict.arena.is_some();
         if round % 10_000 == 0 {
             assert_same(&dict, &model);
-            assert_books(&dict);
+            assert_accounting(&dict);
         }
     }
     assert!(had_arena, "the model must see the move to an arena");
@@ -79,11 +79,11 @@ fn it_does_what_a_hash_map_does() {
         assert!(dict.remove(key));
     }
     assert!(dict.is_empty());
-    assert_books(&dict);
+    assert_accounting(&dict);
 }
 
 #[test]
-fn keys_alone_cost_no_length_of_a_payload() {
+fn keys_only_dict_stores_no_payload_length() {
     let mut dict = Dict::keys_only(seed());
     assert!(dict.insert(&[b'x'; 15], b""));
     assert!(!dict.insert(&[b'x'; 15], b""));
@@ -91,11 +91,11 @@ fn keys_alone_cost_no_length_of_a_payload() {
     assert_eq!(dict.get(&[b'x'; 15]), Some(b"".as_slice()));
     assert_eq!(dict.iter().next(), Some(([b'x'; 15].as_slice(), b"".as_slice())));
     assert!(dict.remove(&[b'x'; 15]));
-    assert_books(&dict);
+    assert_accounting(&dict);
 }
 
 #[test]
-fn lengths_at_the_edges_survive() {
+fn dict_round_trips_boundary_lengths() {
     let mut dict = Dict::new(seed());
     let lens = [0, 1, 253, 254, 255, 256, 507, 508, 509, 511, 512, 513, 70_000];
     for (i, key_len) in lens.into_iter().enumerate() {
@@ -103,14 +103,14 @@ fn lengths_at_the_edges_survive() {
             let (key, payload) = (vec![i as u8; key_len], vec![i as u8 + 1; payload_len]);
             dict.insert(&key, &payload);
             assert_eq!(dict.get(&key), Some(payload.as_slice()), "{key_len} {payload_len}");
-            assert_books(&dict);
+            assert_accounting(&dict);
         }
     }
     assert_eq!(dict.len(), lens.len());
 }
 
 #[test]
-fn a_payload_of_the_same_class_is_replaced_in_place() {
+fn payload_in_same_size_class_is_replaced_in_place() {
     let mut dict = Dict::new(seed());
     dict.insert(b"field", b"12345");
     let before = dict.get(b"field").unwrap().as_ptr();
@@ -120,11 +120,11 @@ fn a_payload_of_the_same_class_is_replaced_in_place() {
     assert_eq!(dict.get(b"field"), Some(b"abcdefghi".as_slice()));
     dict.insert(b"field", b"1234567890");
     assert_eq!(dict.get(b"field"), Some(b"1234567890".as_slice()));
-    assert_books(&dict);
+    assert_accounting(&dict);
 }
 
 #[test]
-fn scan_hands_out_what_stays_while_the_table_grows_and_shrinks() {
+fn scan_returns_all_stable_keys_during_resizing() {
     let mut rng = Rng::new(3);
     for round in 0..30 {
         let mut dict = Dict::new(seed());
@@ -156,7 +156,7 @@ fn scan_hands_out_what_stays_while_the_table_grows_and_shrinks() {
 }
 
 #[test]
-fn random_reaches_everything_evenly() {
+fn random_record_is_uniform() {
     let mut dict = Dict::new(seed());
     (0..50).for_each(|n| _ = dict.insert(&key(n), b"v"));
     let (mut rng, mut counts) = (Rng::new(11), HashMap::new());
@@ -178,11 +178,11 @@ fn records_are_found_by_hash() {
 }
 
 #[test]
-fn big_dicts_move_to_an_arena_and_cost_what_was_promised() {
+fn large_dict_migrates_to_an_arena_with_low_overhead() {
     let mut dict = Dict::new(seed());
     (0..100_000).for_each(|n| _ = dict.insert(&key(n), b"value:12345"));
     assert!(dict.arena.is_some());
-    assert_books(&dict);
+    assert_accounting(&dict);
     let per_record = dict.memory() as f64 / 100_000.0;
     assert!(per_record <= 32.0 + 11.0, "{per_record}");
     assert!(dict.free_effort() < 20_000, "an arena goes as a whole: {}", dict.free_effort());
@@ -191,7 +191,7 @@ fn big_dicts_move_to_an_arena_and_cost_what_was_promised() {
 }
 
 #[test]
-fn mixed_sizes_wait_for_the_arena_until_it_pays() {
+fn mixed_record_sizes_delay_the_arena_migration() {
     let mut dict = Dict::new(seed());
     let fill = |n: u64| vec![b'x'; (n * 37 % 480) as usize];
     (0..2_000).for_each(|n| _ = dict.insert(&key(n), &fill(n)));
@@ -199,23 +199,23 @@ fn mixed_sizes_wait_for_the_arena_until_it_pays() {
     (2_000..10_000).for_each(|n| _ = dict.insert(&key(n), &fill(n)));
     assert!(dict.arena.is_some());
     assert!((0..10_000).all(|n| dict.get(&key(n)) == Some(fill(n).as_slice())));
-    assert_books(&dict);
+    assert_accounting(&dict);
 }
 
 #[test]
-fn a_dict_held_back_works_and_catches_up() {
+fn dict_works_while_resize_is_paused_and_rebalances_afterwards() {
     let mut dict = Dict::new(seed());
-    dict.hold_back_resize(true);
+    dict.set_resize_paused(true);
     (0..5_000).for_each(|n| _ = dict.insert(&key(n), b"v"));
     assert!((0..5_000).all(|n| dict.contains(&key(n))));
-    dict.hold_back_resize(false);
+    dict.set_resize_paused(false);
     while dict.rebalance(100) {}
     assert!((0..5_000).all(|n| dict.contains(&key(n))));
 }
 
 /// Whoever deletes a dict decides by this figure whether it goes in the loop or on the background thread.
 #[test]
-fn the_effort_of_freeing_is_known_without_a_walk() {
+fn free_effort_tracks_inserts_and_removals() {
     let mut dict = Dict::new(seed());
     (0..60_000).for_each(|n| _ = dict.insert(&key(n), b"value"));
     let without_large = dict.free_effort();
@@ -227,8 +227,9 @@ fn the_effort_of_freeing_is_known_without_a_walk() {
 }
 
 #[test]
-fn what_has_shrunk_gives_its_room_back_while_it_is_changed() {
-    let (mut dict, mut model, mut rng, mut moves) = (Dict::new(seed()), HashMap::new(), Rng::new(5), Moves::default());
+fn compaction_releases_memory_while_the_dict_is_modified() {
+    let (mut dict, mut model, mut rng, mut moves) =
+        (Dict::new(seed()), HashMap::new(), Rng::new(5), DefragContext::default());
     let payload = |n: u64| vec![n as u8; if n.is_multiple_of(500) { 600 } else { n as usize % 70 }];
     for n in 0..100_000 {
         dict.insert(&key(n), &payload(n));
@@ -246,6 +247,6 @@ fn what_has_shrunk_gives_its_room_back_while_it_is_changed() {
         assert!(dict.memory() < before / 3, "{} of {before}", dict.memory());
         assert_eq!(dict.arena.is_some(), has_arena);
         assert_same(&dict, &model);
-        assert_books(&dict);
+        assert_accounting(&dict);
     }
 }

@@ -15,14 +15,14 @@ const FEW_BYTES: usize = 256;
 const FEW_ELEMENTS: usize = 16;
 
 /// The place, from `at` on, of the first among the elements number 0, `step`, 2 `step`, … that has this text.
-pub fn find(run: &[u8], mut at: usize, text: &[u8], step: usize) -> Option<usize> {
-    let (elem, mut buf) = (Elem::parse(text), [0; 9]);
+pub fn find(run: &[u8], mut at: usize, string: &[u8], step: usize) -> Option<usize> {
+    let (elem, mut buf) = (Elem::parse(string), [0; 9]);
     let head_len = head(elem, &mut buf);
-    let (head, text) = (&buf[..head_len], if let Elem::Str(text) = elem { text } else { &[] });
-    let mut probe = Probe::of(head, text);
+    let (head, string) = (&buf[..head_len], if let Elem::Str(string) = elem { string } else { &[] });
+    let mut probe = Probe::of(head, string);
     loop {
         if run.len() >= at + FEW_BYTES {
-            at = probe.pass_many(run, at, step);
+            at = probe.skip_by_stride(run, at, step);
         }
         at = match step {
             1 => probe.first(run, at, 1),
@@ -30,12 +30,12 @@ pub fn find(run: &[u8], mut at: usize, text: &[u8], step: usize) -> Option<usize
             3 => probe.first(run, at, 3),
             _ => probe.first(run, at, step),
         }?;
-        let other = run.get(at + head_len..)?.get(..text.len())?;
-        if is_same(other, text) && (head_len == 1 || run[at..].starts_with(head)) {
+        let other = run.get(at + head_len..)?.get(..string.len())?;
+        if is_same(other, string) && (head_len == 1 || run[at..].starts_with(head)) {
             return Some(at);
         }
-        probe.learn(head_len, text, other);
-        at = step_by_step(run, at, step);
+        probe.refine(head_len, string, other);
+        at = skip_each(run, at, step);
     }
 }
 
@@ -53,9 +53,9 @@ struct Probe {
 impl Probe {
     /// The end of a text, where numbers mostly stand; the low bytes of an integer.
     #[inline(always)]
-    fn of(head: &[u8], text: &[u8]) -> Probe {
-        let end = (head.len() + text.len()).saturating_sub(2);
-        let (pair, distance) = match (head, text) {
+    fn of(head: &[u8], string: &[u8]) -> Probe {
+        let end = (head.len() + string.len()).saturating_sub(2);
+        let (pair, distance) = match (head, string) {
             ([_, a, b, ..], []) => (Some([*a, *b]), 1),
             (_, [.., a, b]) | ([.., a], [b]) | ([a, b], []) => (Some([*a, *b]), end),
             _ => (None, 0),
@@ -64,12 +64,12 @@ impl Probe {
     }
 
     /// Another text has passed for the wanted one: from now on the place counts where the two part.
-    fn learn(&mut self, head_len: usize, text: &[u8], other: &[u8]) {
-        let Some(last) = text.len().checked_sub(2) else { return };
-        let words = zip(text.as_chunks::<8>().0, other.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
-        let alike = 8 * words + zip(&text[8 * words..], &other[8 * words..]).take_while(|(a, b)| a == b).count();
+    fn refine(&mut self, head_len: usize, string: &[u8], other: &[u8]) {
+        let Some(last) = string.len().checked_sub(2) else { return };
+        let words = zip(string.as_chunks::<8>().0, other.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
+        let alike = 8 * words + zip(&string[8 * words..], &other[8 * words..]).take_while(|(a, b)| a == b).count();
         let at = alike.min(last);
-        (self.pair, self.distance) = (Some([text[at], text[at + 1]]), head_len + at);
+        (self.pair, self.distance) = (Some([string[at], string[at + 1]]), head_len + at);
     }
 
     /// The first element that has these bytes.
@@ -77,20 +77,20 @@ impl Probe {
     fn first(self, run: &[u8], mut at: usize, step: usize) -> Option<usize> {
         let Some(pair) = self.pair else {
             while *run.get(at)? != self.head {
-                at = step_by_step(run, at, step);
+                at = skip_each(run, at, step);
             }
             return Some(at);
         };
         let pairs = run.get(self.distance..)?;
         while *pairs.get(at..at + 2)? != pair || run[at] != self.head {
-            at = step_by_step(run, at, step);
+            at = skip_each(run, at, step);
         }
         Some(at)
     }
 
     /// Passes elements that have other bytes, where that takes less than a step for each.
     #[inline(never)]
-    fn pass_many(self, run: &[u8], at: usize, step: usize) -> usize {
+    fn skip_by_stride(self, run: &[u8], at: usize, step: usize) -> usize {
         let (Some(pair), Some(stride)) = (self.pair, Stride::of(&run[at..], step)) else { return at };
         let differs = |group: &&[u8]| group.get(self.distance..).and_then(<[u8]>::first_chunk) != Some(&pair);
         let run = &run[at..];
@@ -131,7 +131,7 @@ impl Stride {
 /// Where the element begins that is `elements` behind the one at `at`; the end of the run if there are not so many.
 #[inline]
 pub fn after(run: &[u8], at: usize, elements: usize) -> usize {
-    if elements < FEW_ELEMENTS { step_by_step(run, at, elements) } else { far_after(run, at, elements) }
+    if elements < FEW_ELEMENTS { skip_each(run, at, elements) } else { far_after(run, at, elements) }
 }
 
 fn far_after(run: &[u8], mut at: usize, mut elements: usize) -> usize {
@@ -139,11 +139,11 @@ fn far_after(run: &[u8], mut at: usize, mut elements: usize) -> usize {
         let groups = stride.groups(&run[at..]).take(elements / 2).count();
         (at, elements) = (at + groups * stride.len, elements - 2 * groups);
     }
-    step_by_step(run, at, elements)
+    skip_each(run, at, elements)
 }
 
 #[inline(always)]
-fn step_by_step(run: &[u8], mut at: usize, elements: usize) -> usize {
+fn skip_each(run: &[u8], mut at: usize, elements: usize) -> usize {
     for _ in 0..elements {
         if at >= run.len() {
             break;
@@ -160,7 +160,7 @@ mod tests {
     use crate::ds::element::encode;
 
     /// Most kinds are of one length; some hold what looks like elements, some differ in their middle only.
-    fn text(kind: u64, rng: &mut Rng) -> Vec<u8> {
+    fn random_string(kind: u64, rng: &mut Rng) -> Vec<u8> {
         match kind {
             0 => format!("id:{:03}", rng.below(200)).into_bytes(),
             1 => (100_000 + rng.below(200)).to_string().into_bytes(),
@@ -174,22 +174,23 @@ mod tests {
     }
 
     #[test]
-    fn the_short_ways_lead_where_single_steps_do() {
+    fn strided_search_matches_stepwise_search() {
         let mut rng = Rng::new(1);
         for _ in 0..3000 {
             let (kinds, regular) = ([rng.below(8), rng.below(8)], rng.index(120));
-            let (mut run, mut places, mut texts) = (Vec::new(), Vec::new(), Vec::new());
+            let (mut run, mut offsets, mut strings) = (Vec::new(), Vec::new(), Vec::new());
             for i in 0..rng.index(120) {
-                texts.push(text(if i < regular { kinds[i % 2] } else { rng.below(8) }, &mut rng));
-                places.push(run.len());
-                encode(&mut run, Elem::parse(&texts[i]));
+                strings.push(random_string(if i < regular { kinds[i % 2] } else { rng.below(8) }, &mut rng));
+                offsets.push(run.len());
+                encode(&mut run, Elem::parse(&strings[i]));
             }
-            places.push(run.len());
+            offsets.push(run.len());
             for step in [1, 2, 3, 1, 2, 3] {
-                let (from, far, wanted) = (rng.index(places.len()), rng.index(130), text(rng.below(8), &mut rng));
-                assert_eq!(after(&run, places[from], far), places[(from + far).min(texts.len())]);
-                let expected = (from..texts.len()).step_by(step).find(|i| texts[*i] == wanted);
-                assert_eq!(find(&run, places[from], &wanted, step), expected.map(|i| places[i]));
+                let (from, far, wanted) =
+                    (rng.index(offsets.len()), rng.index(130), random_string(rng.below(8), &mut rng));
+                assert_eq!(after(&run, offsets[from], far), offsets[(from + far).min(strings.len())]);
+                let expected = (from..strings.len()).step_by(step).find(|i| strings[*i] == wanted);
+                assert_eq!(find(&run, offsets[from], &wanted, step), expected.map(|i| offsets[i]));
             }
         }
     }

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::base::rng::Rng;
-use crate::ds::pack::Pack;
+use crate::ds::pack::ForwardListpack;
 
-fn random_text(rng: &mut Rng) -> Vec<u8> {
+fn random_string(rng: &mut Rng) -> Vec<u8> {
     match rng.below(4) {
         0 => (rng.next_u64() as i64 >> rng.below(64)).to_string().into_bytes(),
         1 => rng.below(20).to_string().into_bytes(),
@@ -13,21 +13,21 @@ fn random_text(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-fn texts(pack: ListpackRef<'_>) -> Vec<Vec<u8>> {
+fn strings(pack: ListpackRef<'_>) -> Vec<Vec<u8>> {
     pack.iter().map(|(_, elem)| elem.to_vec()).collect()
 }
 
 fn check(pack: &Listpack, model: &[Vec<u8>]) {
     let view = pack.as_ref();
     assert_eq!(Listpack::check(view.bytes()), Ok(()));
-    assert_eq!(texts(view), model);
+    assert_eq!(strings(view), model);
     assert!(view.iter().rev().map(|(_, elem)| elem.to_vec()).eq(model.iter().rev().cloned()));
     assert_eq!((pack.len(), pack.is_empty(), view.byte_len()), (model.len(), model.is_empty(), pack.byte_len()));
     let (mut at, mut last) = (view.first(), None);
-    for (i, text) in model.iter().enumerate() {
+    for (i, string) in model.iter().enumerate() {
         let pos = at.unwrap();
         assert_eq!((view.nth(i), view.nth_back(model.len() - 1 - i)), (Some(pos), Some(pos)));
-        assert_eq!((view.get(pos).to_vec(), view.prev(pos)), (text.clone(), last));
+        assert_eq!((view.get(pos).to_vec(), view.prev(pos)), (string.clone(), last));
         assert_eq!(view.iter_from(pos).count(), model.len() - i);
         last = at;
         at = view.next(pos);
@@ -38,25 +38,25 @@ fn check(pack: &Listpack, model: &[Vec<u8>]) {
 
 /// One random change of both.
 fn change(rng: &mut Rng, pack: &mut Listpack, model: &mut Vec<Vec<u8>>) {
-    let text = random_text(rng);
+    let string = random_string(rng);
     let i = rng.index(model.len() + 1);
     let pos = pack.as_ref().nth(i).unwrap_or(pack.as_ref().end());
     match rng.below(10) {
         0 | 1 => {
-            pack.push(&text);
-            model.push(text);
+            pack.push(&string);
+            model.push(string);
         }
         2 => {
-            pack.push_front(&text);
-            model.insert(0, text);
+            pack.push_front(&string);
+            model.insert(0, string);
         }
         3 | 4 => {
-            pack.insert(pos, &text);
-            model.insert(i, text);
+            pack.insert(pos, &string);
+            model.insert(i, string);
         }
         5 if i < model.len() => {
-            pack.replace(pos, &text);
-            model[i] = text;
+            pack.replace(pos, &string);
+            model[i] = string;
         }
         6 => {
             let n = rng.index(4);
@@ -82,7 +82,7 @@ fn change(rng: &mut Rng, pack: &mut Listpack, model: &mut Vec<Vec<u8>>) {
 }
 
 #[test]
-fn random_changes_agree_with_a_vector() {
+fn listpack_matches_vector_model() {
     let mut rng = Rng::new(1);
     for _ in 0..30 {
         let (mut pack, mut model) = (Listpack::new(), Vec::new());
@@ -91,7 +91,7 @@ fn random_changes_agree_with_a_vector() {
             check(&pack, &model);
         }
         let copy = Listpack::from_bytes(pack.clone().into_bytes());
-        assert_eq!(texts(copy.as_ref()), model);
+        assert_eq!(strings(copy.as_ref()), model);
         pack.clear();
         check(&pack, &[]);
     }
@@ -99,7 +99,7 @@ fn random_changes_agree_with_a_vector() {
 
 /// The node of `RPUSH k a 1 300 <70 x>` in a DUMP of 7.0.15.
 #[test]
-fn the_bytes_are_those_of_the_reference() {
+fn listpack_bytes_match_redis() {
     let mut pack = Listpack::new();
     pack.push(b"a");
     pack.push(b"1");
@@ -116,10 +116,10 @@ fn the_bytes_are_those_of_the_reference() {
 }
 
 #[test]
-fn find_looks_at_every_step_th_element() {
+fn find_checks_only_every_nth_element() {
     let mut pack = Listpack::new();
-    for text in ["7", "b", "b", "7", "-4097", "b"] {
-        pack.push(text.as_bytes());
+    for string in ["7", "b", "b", "7", "-4097", "b"] {
+        pack.push(string.as_bytes());
     }
     let view = pack.as_ref();
     let index = |found: Option<Pos>| found.map(|p| view.iter().position(|(q, _)| q == p).unwrap());
@@ -132,23 +132,23 @@ fn find_looks_at_every_step_th_element() {
 }
 
 #[test]
-fn more_elements_than_the_count_can_say_are_counted() {
+fn len_is_correct_when_the_count_field_saturates() {
     let mut pack = Listpack::new();
-    for i in 0..MANY + 2 {
+    for i in 0..COUNT_UNKNOWN + 2 {
         pack.push_elem(Elem::Int(i as i64 % 100));
     }
-    assert_eq!((pack.len(), Listpack::check(pack.as_ref().bytes())), (MANY + 2, Ok(())));
-    assert_eq!(pack.as_ref().nth(MANY + 1), pack.as_ref().last());
+    assert_eq!((pack.len(), Listpack::check(pack.as_ref().bytes())), (COUNT_UNKNOWN + 2, Ok(())));
+    assert_eq!(pack.as_ref().nth(COUNT_UNKNOWN + 1), pack.as_ref().last());
     pack.remove(pack.as_ref().nth(5).unwrap(), 3);
-    assert_eq!(pack.len(), MANY - 1);
+    assert_eq!(pack.len(), COUNT_UNKNOWN - 1);
     pack.push(b"x");
     pack.push_front(b"y");
     pack.pop_back(|_| ());
-    assert_eq!((pack.len(), Listpack::check(pack.as_ref().bytes())), (MANY, Ok(())));
+    assert_eq!((pack.len(), Listpack::check(pack.as_ref().bytes())), (COUNT_UNKNOWN, Ok(())));
 }
 
 #[test]
-fn hostile_bytes_are_refused() {
+fn listpack_validation_rejects_malformed_bytes() {
     for bytes in [
         &b""[..],
         b"\x07\0\0\0\0\0",
@@ -170,11 +170,11 @@ fn hostile_bytes_are_refused() {
 }
 
 #[test]
-fn damaged_bytes_that_are_accepted_can_be_walked_both_ways() {
+fn corrupted_listpack_that_validates_is_traversable_both_ways() {
     let mut rng = Rng::new(2);
     let mut pack = Listpack::new();
-    for text in ["a", "1", "-5000", "hello there", "", "70000", "99999999999", "zz"] {
-        pack.push(text.as_bytes());
+    for string in ["a", "1", "-5000", "hello there", "", "70000", "99999999999", "zz"] {
+        pack.push(string.as_bytes());
     }
     pack.push(&[b'x'; 140]);
     let good = pack.into_bytes();
@@ -202,16 +202,16 @@ fn damaged_bytes_that_are_accepted_can_be_walked_both_ways() {
 }
 
 #[test]
-fn a_pack_is_appended_as_its_elements_are() {
+fn append_run_matches_individual_pushes() {
     let mut rng = Rng::new(8);
     for count in [0, 1, 2, 40, 300] {
-        let texts: Vec<Vec<u8>> = (0..count).map(|_| random_text(&mut rng)).collect();
-        let (mut pack, mut at_once, mut in_turn) = (Pack::new(), Listpack::new(), Listpack::new());
+        let strings: Vec<Vec<u8>> = (0..count).map(|_| random_string(&mut rng)).collect();
+        let (mut pack, mut at_once, mut in_turn) = (ForwardListpack::new(), Listpack::new(), Listpack::new());
         at_once.push(b"first");
         in_turn.push(b"first");
-        for text in &texts {
-            pack.push(text);
-            in_turn.push(text);
+        for string in &strings {
+            pack.push(string);
+            in_turn.push(string);
         }
         at_once.append_run(PackRun::of(pack.as_ref()));
         assert_eq!(at_once, in_turn);
@@ -220,7 +220,7 @@ fn a_pack_is_appended_as_its_elements_are() {
 
 /// Also with integers as texts and in more bytes than they need, as other writers may leave them, and with damage.
 #[test]
-fn a_pack_is_made_of_what_is_accepted_and_of_nothing_else() {
+fn into_pack_accepts_exactly_the_valid_listpacks() {
     let mut rng = Rng::new(8);
     for _ in 0..20_000 {
         let mut listpack = Listpack::new();
@@ -235,9 +235,10 @@ fn a_pack_is_made_of_what_is_accepted_and_of_nothing_else() {
         let mut bytes = listpack.into_bytes();
         let at = rng.index(bytes.len());
         bytes[at] = [bytes[at], 0, 0xff, rng.next_u64() as u8][rng.index(4)];
-        let (mut expected, mut shown) = (Pack::new(), Vec::new());
+        let (mut expected, mut shown) = (ForwardListpack::new(), Vec::new());
         let checked = Listpack::check_each(&bytes, |elem| expected.push(&elem.to_vec()));
-        let made = Reader::new(&bytes).and_then(|reader| reader.into_pack(|_, coded| shown.extend_from_slice(coded)));
+        let made =
+            Reader::new(&bytes).and_then(|reader| reader.into_pack(|_, encoded| shown.extend_from_slice(encoded)));
         assert!(checked.is_err() || shown == expected.as_ref().run());
         assert_eq!(made, checked.map(|()| expected));
     }

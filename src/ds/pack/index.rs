@@ -4,44 +4,44 @@
 //! each element is passed once, and only when an answer depends on it: who asks may have enough after the first ones.
 //! *Does not know:* what the elements mean. *Invariant:* those that are looked at are canonical and differ.
 
-use super::{HEADER, PackRef};
+use super::{ForwardListpackRef, HEADER};
 use crate::base::hash::HashSeed;
 use crate::ds::element::{self, Elem, Pos};
 
 /// With fewer questions than this, or fewer elements, the search is quicker.
-const WORTH_IT: usize = 6;
+const MIN_LOOKUPS: usize = 6;
 
 /// Of the elements number 0, `STEP`, 2 `STEP`, …
 pub struct Index<'a, const STEP: usize> {
-    pack: PackRef<'a>,
+    pack: ForwardListpackRef<'a>,
     seed: HashSeed,
     /// The place of an element, and in the bits that no place needs some of its hash; 0 is free. A power of two of them,
     /// more than twice as many as elements.
     slots: Vec<u32>,
-    place_bits: u32,
+    offset_mask: u32,
     /// Where the elements begin that have no slot yet.
-    rest: usize,
+    unindexed: usize,
 }
 
 impl<'a, const STEP: usize> Index<'a, STEP> {
     /// `None`: it does not pay for so few questions.
-    pub fn new(pack: PackRef<'a>, questions: usize, seed: HashSeed) -> Option<Self> {
+    pub fn new(pack: ForwardListpackRef<'a>, lookups: usize, seed: HashSeed) -> Option<Self> {
         let len = pack.len().div_ceil(STEP);
-        (questions.min(len) >= WORTH_IT).then(|| Index {
+        (lookups.min(len) >= MIN_LOOKUPS).then(|| Index {
             pack,
             seed,
             slots: vec![0; (2 * len + 1).next_power_of_two()],
-            place_bits: (pack.bytes.len().next_power_of_two() - 1) as u32,
-            rest: HEADER,
+            offset_mask: (pack.bytes.len().next_power_of_two() - 1) as u32,
+            unindexed: HEADER,
         })
     }
 
     /// The element at this place is number 0, not the first. Before any question.
-    pub fn beginning_at(self, start: Pos) -> Self {
-        Index { rest: start.offset(), ..self }
+    pub fn starting_at(self, start: Pos) -> Self {
+        Index { unindexed: start.offset(), ..self }
     }
 
-    pub fn pack(&self) -> PackRef<'a> {
+    pub fn pack(&self) -> ForwardListpackRef<'a> {
         self.pack
     }
 
@@ -51,16 +51,16 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
         let hash = wanted.hash(&self.seed);
         let (mut at, mask) = (hash as usize, self.slots.len() - 1);
         while let slot @ 1.. = self.slots[at & mask] {
-            let place = Pos(slot & self.place_bits);
-            if slot ^ place.0 == self.tag(hash) && self.pack.get(place) == wanted {
-                return Some(place);
+            let pos = Pos(slot & self.offset_mask);
+            if slot ^ pos.0 == self.tag(hash) && self.pack.get(pos) == wanted {
+                return Some(pos);
             }
             at = at.wrapping_add(1);
         }
-        while self.rest < self.pack.bytes.len() {
-            let place = self.add_until(hash)?;
-            if self.pack.get(place) == wanted {
-                return Some(place);
+        while self.unindexed < self.pack.bytes.len() {
+            let pos = self.add_until(hash)?;
+            if self.pack.get(pos) == wanted {
+                return Some(pos);
             }
         }
         None
@@ -68,27 +68,27 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
 
     #[inline(always)]
     fn tag(&self, hash: u64) -> u32 {
-        (hash >> 32) as u32 & !self.place_bits
+        (hash >> 32) as u32 & !self.offset_mask
     }
 
     /// Gives slots to further elements, up to one with this hash.
     #[inline(never)]
     fn add_until(&mut self, wanted: u64) -> Option<Pos> {
-        let (bytes, mask, mut next) = (self.pack.bytes, self.slots.len() - 1, self.rest);
+        let (bytes, mask, mut next) = (self.pack.bytes, self.slots.len() - 1, self.unindexed);
         while let Some((elem, len)) = element::decode(&bytes[next..]) {
-            let (place, hash) = (Pos::at(next), elem.hash(&self.seed));
+            let (pos, hash) = (Pos::at(next), elem.hash(&self.seed));
             next = (1..STEP).fold(next + len, |at, _| at + element::skip(&bytes[at..]));
             let mut at = hash as usize & mask;
             while self.slots[at] != 0 {
                 at = (at + 1) & mask;
             }
-            self.slots[at] = self.tag(hash) | place.0;
+            self.slots[at] = self.tag(hash) | pos.0;
             if hash == wanted {
-                self.rest = next;
-                return Some(place);
+                self.unindexed = next;
+                return Some(pos);
             }
         }
-        self.rest = next;
+        self.unindexed = next;
         None
     }
 }
@@ -97,20 +97,20 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
 mod tests {
     use super::*;
     use crate::base::rng::Rng;
-    use crate::ds::pack::Pack;
+    use crate::ds::pack::ForwardListpack;
 
     #[test]
-    fn it_finds_what_the_search_finds_in_any_order() {
+    fn index_matches_linear_search_in_any_order() {
         let mut rng = Rng::new(3);
-        let text = |n: u64| ["", "-", "m", &"long".repeat(20)][n as usize % 4].to_owned() + &(n * n).to_string();
+        let string = |n: u64| ["", "-", "m", &"long".repeat(20)][n as usize % 4].to_owned() + &(n * n).to_string();
         for pairs in [6, 7, 8, 100, 128, 2000] {
-            let mut pack = Pack::new();
-            (0..2 * pairs).for_each(|n| pack.push(text(n).as_bytes()));
+            let mut pack = ForwardListpack::new();
+            (0..2 * pairs).for_each(|n| pack.push(string(n).as_bytes()));
             let (pack, seed) = (pack.as_ref(), HashSeed::new(pairs));
             let (mut all, mut firsts) =
                 (Index::<1>::new(pack, 9, seed).unwrap(), Index::<2>::new(pack, 9, seed).unwrap());
             for asked in 1..3 * pairs {
-                let wanted = text(rng.below(asked));
+                let wanted = string(rng.below(asked));
                 let (wanted, elem) = (wanted.as_bytes(), Elem::parse(wanted.as_bytes()));
                 assert_eq!((all.find(elem), firsts.find(elem)), (pack.find(wanted, 1), pack.find(wanted, 2)));
             }

@@ -27,24 +27,24 @@ pub(super) struct Node {
     count: u32,
     /// How long the elements are when they are not compressed; 0: they are not.
     raw_len: u32,
-    mark: Cell<Mark>,
+    hint: Cell<SeekHint>,
 }
 
 /// An element a little in front of the one that was last asked for by its number. The next is mostly near that: the
 /// newest of a list, the one at which it is trimmed, the next page. It lies in bytes that a node had to spare.
 #[derive(Clone, Copy, Debug, Default)]
-struct Mark {
+struct SeekHint {
     index: u16,
     offset: u16,
 }
 
-impl Mark {
+impl SeekHint {
     /// That of the first element, if the numbers are too large.
     #[inline]
-    fn new(index: usize, offset: usize) -> Mark {
+    fn new(index: usize, offset: usize) -> SeekHint {
         match (index.try_into(), offset.try_into()) {
-            (Ok(index), Ok(offset)) => Mark { index, offset },
-            _ => Mark::default(),
+            (Ok(index), Ok(offset)) => SeekHint { index, offset },
+            _ => SeekHint::default(),
         }
     }
 
@@ -106,7 +106,7 @@ impl Node {
         lzf::decompress(&self.buf, self.raw_len as usize).expect("compressed here and not changed since")
     }
 
-    pub(super) fn unpack(&mut self) {
+    pub(super) fn decompress(&mut self) {
         if self.raw_len != 0 {
             self.buf = self.expand();
             self.raw_len = 0;
@@ -127,7 +127,7 @@ impl Node {
     }
 
     /// Gives back room if there is more than a little.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn shrink(&mut self) {
         let size = self.size();
         if self.raw_len == 0 && self.buf.capacity() - size > size / 8 + 64 {
             self.buf = self.run().to_vec();
@@ -191,8 +191,8 @@ impl Node {
         let len = element::encoded_len(elem);
         let moved = self.reserve(len, 0, target);
         self.start -= len as u32;
-        let (index, offset) = self.mark.get().parts();
-        self.mark.set(Mark::new(index + 1, offset + len));
+        let (index, offset) = self.hint.get().parts();
+        self.hint.set(SeekHint::new(index + 1, offset + len));
         fill(&mut self.buf[self.start as usize..], elem);
         self.count += 1;
         moved
@@ -210,33 +210,33 @@ impl Node {
     pub(super) fn drop_front(&mut self, elements: usize, len: usize) {
         self.start += len as u32;
         self.count -= elements as u32;
-        let (index, offset) = self.mark.get().parts();
-        self.mark.set(Mark::new(index.saturating_sub(elements), offset.saturating_sub(len)));
+        let (index, offset) = self.hint.get().parts();
+        self.hint.set(SeekHint::new(index.saturating_sub(elements), offset.saturating_sub(len)));
     }
 
     /// Drops the last element, which begins at this place of the buffer.
     #[inline]
-    pub(super) fn drop_back(&mut self, place: usize) {
-        self.changes_from(place - self.start as usize);
-        self.buf.truncate(place);
+    pub(super) fn drop_back(&mut self, pos: usize) {
+        self.invalidate_hint_after(pos - self.start as usize);
+        self.buf.truncate(pos);
         self.count -= 1;
     }
 
     /// Places of the buffer: what [`Node::drop_back`] understands, and what stays the same until elements move.
-    pub(super) fn places(&self, places: &mut Vec<u32>) {
-        offsets(self.run(), places);
-        places.iter_mut().for_each(|place| *place += self.start);
+    pub(super) fn positions(&self, positions: &mut Vec<u32>) {
+        offsets(self.run(), positions);
+        positions.iter_mut().for_each(|pos| *pos += self.start);
     }
 
     /// Where the next element pushed behind will begin in the buffer, if nothing moves.
     #[inline]
-    pub(super) fn next_place(&self) -> u32 {
+    pub(super) fn next_pos(&self) -> u32 {
         self.buf.len() as u32
     }
 
     #[inline]
-    pub(super) fn at_place(&self, place: usize) -> Elem<'_> {
-        element::decode(&self.buf[place..]).expect("an element begins there").0
+    pub(super) fn elem_at(&self, pos: usize) -> Elem<'_> {
+        element::decode(&self.buf[pos..]).expect("an element begins there").0
     }
 
     /// Where the element with so many in front of it begins; the end of the run for the one behind the last.
@@ -246,27 +246,27 @@ impl Node {
 
     /// The same in what [`Node::elements`] gave.
     pub(super) fn offset_among(&self, run: &[u8], index: usize) -> usize {
-        let (mut from, mut at) = Some(self.mark.get().parts()).filter(|(from, _)| *from <= index).unwrap_or_default();
+        let (mut from, mut at) = Some(self.hint.get().parts()).filter(|(from, _)| *from <= index).unwrap_or_default();
         if index - from > 2 * NEAR {
             at = element::after(run, at, index - NEAR - from);
             from = index - NEAR;
-            self.mark.set(Mark::new(from, at));
+            self.hint.set(SeekHint::new(from, at));
         }
         element::after(run, at, index - from)
     }
 
     /// Elements behind this offset move or go.
     #[inline]
-    fn changes_from(&mut self, offset: usize) {
-        if usize::from(self.mark.get().offset) > offset {
-            self.mark.take();
+    fn invalidate_hint_after(&mut self, offset: usize) {
+        if usize::from(self.hint.get().offset) > offset {
+            self.hint.take();
         }
     }
 
     pub(super) fn insert(&mut self, index: usize, elem: Elem<'_>) {
         let offset = self.offset(index);
         let len = element::encoded_len(elem);
-        self.changes_from(offset);
+        self.invalidate_hint_after(offset);
         make_room(&mut self.buf, self.start as usize + offset, 0, len);
         fill(&mut self.buf[self.start as usize + offset..], elem);
         self.count += 1;
@@ -274,7 +274,7 @@ impl Node {
 
     /// Puts another element in the place of the one at this offset.
     pub(super) fn replace(&mut self, offset: usize, elem: Elem<'_>) {
-        self.changes_from(offset);
+        self.invalidate_hint_after(offset);
         let at = self.start as usize + offset;
         let old = element::skip(&self.buf[at..]);
         make_room(&mut self.buf, at, old, element::encoded_len(elem));
@@ -287,7 +287,7 @@ impl Node {
         if from == 0 {
             return self.drop_front(elements, len);
         }
-        self.changes_from(from);
+        self.invalidate_hint_after(from);
         make_room(&mut self.buf, self.start as usize + from, len, 0);
         self.count -= elements as u32;
     }
@@ -296,7 +296,7 @@ impl Node {
     pub(super) fn split_off(&mut self, index: usize) -> Node {
         let offset = self.offset(index);
         let tail = Node::from_run(&self.run()[offset..], self.count() - index);
-        self.changes_from(offset);
+        self.invalidate_hint_after(offset);
         self.buf.truncate(self.start as usize + offset);
         self.count = index as u32;
         tail
@@ -309,12 +309,12 @@ impl Node {
 
     /// The way to the last `wanted` elements with this text in what [`Node::elements`] gave: where one with it begins, and
     /// how many from there on are not among them.
-    pub(super) fn last_matches(&self, run: &[u8], text: &[u8], wanted: usize) -> Option<(usize, usize)> {
+    pub(super) fn last_matches(&self, run: &[u8], string: &[u8], wanted: usize) -> Option<(usize, usize)> {
         // Among more and more of the last elements, so that not all are counted where many have the text.
         let mut last = wanted.max(NEAR);
         loop {
             let from = self.offset_among(run, self.count().saturating_sub(last));
-            let found = element::find(run, from, text, 1).map(|first| (first, matches(run, first, text)));
+            let found = element::find(run, from, string, 1).map(|first| (first, count_matches(run, first, string)));
             if from == 0 || found.is_some_and(|(_, count)| count >= wanted) {
                 return found.map(|(first, count)| (first, count.saturating_sub(wanted)));
             }
@@ -324,8 +324,8 @@ impl Node {
 
     /// Removes elements with this text, the first of which begins at `first`: not the first `skip` ones, and at most
     /// `max`. Returns how many.
-    pub(super) fn remove_matching(&mut self, text: &[u8], first: usize, mut skip: usize, max: usize) -> usize {
-        self.changes_from(first);
+    pub(super) fn remove_matching(&mut self, string: &[u8], first: usize, mut skip: usize, max: usize) -> usize {
+        self.invalidate_hint_after(first);
         let start = self.start as usize;
         // What is kept lies before `write`, and from `read` on.
         let (mut write, mut read, mut removed) = (start + first, start + first, 0);
@@ -338,7 +338,7 @@ impl Node {
                 self.buf.copy_within(read..found, write);
                 (write, read, removed) = (write + found - read, end, removed + 1);
             }
-            next = if removed < max { element::find(&self.buf, end, text, 1) } else { None };
+            next = if removed < max { element::find(&self.buf, end, string, 1) } else { None };
         }
         make_room(&mut self.buf, write, read - write, 0);
         self.count -= removed as u32;
@@ -362,7 +362,7 @@ pub(super) fn offset_in(run: &[u8], index: usize) -> usize {
 }
 
 /// How many elements of a run have this text; the first of them begins at `first`.
-fn matches(run: &[u8], first: usize, text: &[u8]) -> usize {
-    let next = |at: &usize| element::find(run, element::after(run, *at, 1), text, 1);
+fn count_matches(run: &[u8], first: usize, string: &[u8]) -> usize {
+    let next = |at: &usize| element::find(run, element::after(run, *at, 1), string, 1);
     std::iter::successors(Some(first), next).count()
 }

@@ -46,7 +46,7 @@ impl Index<usize> for Nodes {
     type Output = Node;
 
     fn index(&self, at: usize) -> &Node {
-        let (chunk, at) = self.place(at);
+        let (chunk, at) = self.locate_node(at);
         &self.chunks[chunk].nodes[at]
     }
 }
@@ -81,12 +81,12 @@ impl Nodes {
 
     /// Lets `change` at the node number `at`, of which there is one.
     pub(super) fn edit<R>(&mut self, at: usize, change: impl FnOnce(&mut Node) -> R) -> R {
-        let (chunk, at) = self.place(at);
+        let (chunk, at) = self.locate_node(at);
         self.chunks[chunk].edit(at, change)
     }
 
     /// The chunk of the node number `at`, and its number there.
-    fn place(&self, at: usize) -> (usize, usize) {
+    fn locate_node(&self, at: usize) -> (usize, usize) {
         if at <= self.len / 2 {
             let mut left = at;
             for (i, chunk) in self.chunks.iter().enumerate() {
@@ -96,12 +96,12 @@ impl Nodes {
                 left -= chunk.nodes.len();
             }
         } else {
-            let mut behind = self.len - at;
+            let mut from_end = self.len - at;
             for (i, chunk) in self.chunks.iter().enumerate().rev() {
-                if behind <= chunk.nodes.len() {
-                    return (i, chunk.nodes.len() - behind);
+                if from_end <= chunk.nodes.len() {
+                    return (i, chunk.nodes.len() - from_end);
                 }
-                behind -= chunk.nodes.len();
+                from_end -= chunk.nodes.len();
             }
         }
         unreachable!("whoever asks has compared with the number of nodes")
@@ -126,20 +126,20 @@ impl Nodes {
                 left -= node.count();
             }
         } else {
-            let (mut behind, mut before) = (total - index, self.len);
+            let (mut from_end, mut before) = (total - index, self.len);
             let chunk = self.chunks.iter().rev().find(|chunk| {
                 before -= chunk.nodes.len();
-                let here = behind <= chunk.elements;
+                let here = from_end <= chunk.elements;
                 if !here {
-                    behind -= chunk.elements;
+                    from_end -= chunk.elements;
                 }
                 here
             });
             for (i, node) in chunk.into_iter().flat_map(|chunk| chunk.nodes.iter().enumerate().rev()) {
-                if behind <= node.count() {
-                    return (before + i, node.count() - behind);
+                if from_end <= node.count() {
+                    return (before + i, node.count() - from_end);
                 }
-                behind -= node.count();
+                from_end -= node.count();
             }
         }
         unreachable!("the nodes hold as many elements as the list is long")
@@ -177,7 +177,7 @@ impl Nodes {
         if at == self.len {
             return self.push(End::Right, node);
         }
-        let (mut i, mut at) = self.place(at);
+        let (mut i, mut at) = self.locate_node(at);
         if self.chunks[i].nodes.len() == CHUNK {
             let nodes = self.chunks[i].nodes.split_off(CHUNK / 2);
             let elements = nodes.iter().map(Node::count).sum();
@@ -199,7 +199,7 @@ impl Nodes {
 
     /// Takes the node number `at` out.
     pub(super) fn take(&mut self, at: usize) -> Node {
-        let (i, at) = self.place(at);
+        let (i, at) = self.locate_node(at);
         let chunk = &mut self.chunks[i];
         let node = chunk.nodes.remove(at).expect("there is one at this place");
         chunk.elements -= node.count();
@@ -216,7 +216,7 @@ impl Nodes {
         if count == 0 {
             return taken;
         }
-        let (mut first, within) = self.place(at);
+        let (mut first, within) = self.locate_node(at);
         self.len -= count;
         if within > 0 {
             let upto = self.chunks[first].nodes.len().min(within + left);
@@ -224,12 +224,12 @@ impl Nodes {
             taken.push(self.chunks[first].drain(within..upto));
             first += 1;
         }
-        let mut behind = first;
-        while left > 0 && self.chunks[behind].nodes.len() <= left {
-            left -= self.chunks[behind].nodes.len();
-            behind += 1;
+        let mut end = first;
+        while left > 0 && self.chunks[end].nodes.len() <= left {
+            left -= self.chunks[end].nodes.len();
+            end += 1;
         }
-        taken.extend(self.chunks.drain(first..behind).map(|chunk| chunk.nodes));
+        taken.extend(self.chunks.drain(first..end).map(|chunk| chunk.nodes));
         if left > 0 {
             taken.push(self.chunks[first].drain(0..left));
         }
@@ -268,14 +268,14 @@ impl Nodes {
 
     /// The nodes from number `at` on, to the right. There is one of this number.
     pub(super) fn rightwards(&self, at: usize) -> impl Iterator<Item = &Node> {
-        let (first, within) = self.place(at);
+        let (first, within) = self.locate_node(at);
         let skip = move |i| if i == 0 { within } else { 0 };
         self.chunks.range(first..).enumerate().flat_map(move |(i, chunk)| chunk.nodes.range(skip(i)..))
     }
 
     /// The nodes from number `at` on, to the left.
     pub(super) fn leftwards(&self, at: usize) -> impl Iterator<Item = &Node> {
-        let (first, within) = self.place(at);
+        let (first, within) = self.locate_node(at);
         let upto = move |i, chunk: &Chunk| if i == 0 { within + 1 } else { chunk.nodes.len() };
         let chunks = self.chunks.range(..=first).rev().enumerate();
         chunks.flat_map(move |(i, chunk)| chunk.nodes.range(..upto(i, chunk)).rev())

@@ -62,7 +62,7 @@ fn check(table: &Table, hash: fn(Handle) -> u64) {
 }
 
 #[test]
-fn an_empty_table_holds_nothing() {
+fn empty_table_allocates_nothing() {
     let mut table = Table::new();
     assert_eq!(table.memory_usage(), 0);
     assert!(find(&table, 1).is_none());
@@ -80,19 +80,19 @@ fn an_empty_table_holds_nothing() {
 }
 
 #[test]
-fn the_struct_and_slot_are_small() {
+fn table_and_slot_structs_are_small() {
     assert!(size_of::<Table>() <= 64);
     assert_eq!(size_of::<Option<Slot>>(), 16);
 }
 
 #[test]
 #[should_panic(expected = "48 bits")]
-fn a_handle_is_not_wider_than_48_bits() {
+fn handle_wider_than_48_bits_panics() {
     Handle::new(1 << 48);
 }
 
 #[test]
-fn extreme_handles_survive_every_lane() {
+fn extreme_handles_round_trip_in_every_lane() {
     let mut table = Table::new();
     let numbers: Vec<u64> = (0..40).map(|n| if n % 2 == 0 { (1 << 48) - 1 - n } else { n }).collect();
     for &n in &numbers {
@@ -112,7 +112,7 @@ fn extreme_handles_survive_every_lane() {
 
 #[test]
 #[should_panic(expected = "stale slot")]
-fn a_stale_slot_is_noticed() {
+fn stale_slot_panics() {
     let mut table = Table::new();
     add(&mut table, 1);
     let slot = find(&table, 1).unwrap();
@@ -143,7 +143,7 @@ fn model_run(seed: u64, operations: u64, key_space: u64, hash: fn(Handle) -> u64
             _ => (),
         }
         if rng.below(operations / 50) == 0 {
-            table.hold_back_resize(rng.below(4) == 0);
+            table.set_resize_paused(rng.below(4) == 0);
             table.rebalance(rng.below(20) as usize, hash);
         }
         if rng.below(operations / 40) == 0 {
@@ -153,7 +153,7 @@ fn model_run(seed: u64, operations: u64, key_space: u64, hash: fn(Handle) -> u64
             assert!(listed.iter().all(|n| model.contains_key(n)));
         }
     }
-    table.hold_back_resize(false);
+    table.set_resize_paused(false);
     while table.rebalance(100, hash) {}
     check(&table, hash);
     for &n in model.keys() {
@@ -177,7 +177,7 @@ fn behaves_like_a_hash_map() {
 }
 
 #[test]
-fn scan_misses_nothing_that_stays() {
+fn scan_returns_all_stable_entries_during_resizing() {
     for seed in 1..=60 {
         let mut rng = Rng::new(seed);
         let mut table = Table::new();
@@ -216,7 +216,7 @@ fn scan_misses_nothing_that_stays() {
 }
 
 #[test]
-fn scan_of_a_table_at_rest_sees_each_entry_once() {
+fn scan_of_an_unmodified_table_returns_each_entry_once() {
     for len in [1, 9, 10, 100, 777, 20_000] {
         let mut table = Table::new();
         (1..=len).for_each(|n| add(&mut table, n));
@@ -236,7 +236,7 @@ fn scan_of_a_table_at_rest_sees_each_entry_once() {
 }
 
 #[test]
-fn scan_takes_any_cursor() {
+fn scan_accepts_any_cursor() {
     let mut table = Table::new();
     (1..=500).for_each(|n| add(&mut table, n));
     let mut rng = Rng::new(5);
@@ -247,24 +247,24 @@ fn scan_takes_any_cursor() {
 }
 
 #[test]
-fn a_table_held_back_splits_only_when_overloaded() {
+fn paused_resize_splits_only_when_overloaded() {
     let mut table = Table::new();
     (1..=1_000).for_each(|n| add(&mut table, n));
     let buckets = table.bucket_count();
-    table.hold_back_resize(true);
+    table.set_resize_paused(true);
     (1_001..=2_900).for_each(|n| add(&mut table, n));
     assert_eq!(table.bucket_count(), buckets);
     (2_901..=4_000).for_each(|n| add(&mut table, n));
     assert!(table.bucket_count() > buckets);
     check(&table, hash_of);
-    table.hold_back_resize(false);
+    table.set_resize_paused(false);
     while table.rebalance(10, hash_of) {}
     assert!(table.len() <= split_point(table.bucket_count()));
     check(&table, hash_of);
 }
 
 #[test]
-fn random_entries_are_fair() {
+fn random_entry_is_uniform() {
     let mut table = Table::new();
     let len = 700; // between two powers of two: half the buckets are twice as full
     (1..=len).for_each(|n| add(&mut table, n));
@@ -299,7 +299,7 @@ fn random_entry_of_a_nearly_empty_table() {
     table.reserve(1_000_000);
     assert!(table.bucket_count() > 100_000);
     let mut rng = Rng::new(9);
-    table.hold_back_resize(true);
+    table.set_resize_paused(true);
     add(&mut table, 42);
     assert_eq!(table.random(|| rng.next_u64()).map(Handle::bits), Some(42));
     let mut sampled = Vec::new();
@@ -308,7 +308,7 @@ fn random_entry_of_a_nearly_empty_table() {
 }
 
 #[test]
-fn samples_are_distinct_and_as_many_as_asked() {
+fn sample_returns_the_requested_number_of_distinct_entries() {
     let mut table = Table::new();
     (1..=5_000).for_each(|n| add(&mut table, n));
     let mut rng = Rng::new(3);
@@ -324,7 +324,7 @@ fn samples_are_distinct_and_as_many_as_asked() {
 }
 
 #[test]
-fn taking_leaves_an_empty_table_and_can_cross_threads() {
+fn take_leaves_an_empty_table_and_the_result_is_send() {
     let mut table = Table::new();
     (1..=50_000).for_each(|n| add(&mut table, n));
     let taken = table.take();

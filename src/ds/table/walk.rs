@@ -34,7 +34,7 @@ impl Table {
 
     /// Calls `f` with all entries whose hash ends in these low `bits`, and with others that share their bucket. It is one
     /// bucket, unless the table has more than so many bits can tell apart.
-    pub fn near(&self, low: u32, bits: u32, mut f: impl FnMut(Handle)) {
+    pub fn for_each_candidate(&self, low: u32, bits: u32, mut f: impl FnMut(Handle)) {
         if self.buckets == 0 {
             return;
         }

@@ -112,7 +112,7 @@ impl Level {
         self.slots.get(number as usize % SLOTS).map_or(0, Queue::len)
     }
 
-    fn note_occupied(&mut self, number: u64) {
+    fn update_occupied(&mut self, number: u64) {
         let index = number as usize % SLOTS;
         let bit = 1 << (index % 64);
         if self.len(number) > 0 {
@@ -219,7 +219,7 @@ impl Levels {
     }
 
     /// Files a record whose deadline is not before the position.
-    pub(super) fn place(&mut self, record: Record) -> SlotId {
+    pub(super) fn insert(&mut self, record: Record) -> SlotId {
         debug_assert!(record.deadline >= self.position());
         let is_home = |&level: &usize| record.deadline >> shift(level + 1) < self.bound[level + 1];
         let level = (0..LEVELS).find(is_home).unwrap_or(FAR);
@@ -236,7 +236,7 @@ impl Levels {
             }
             let home = &mut self.levels[level];
             self.pool.push(home.queue(number), record.pack(level));
-            home.note_occupied(number);
+            home.update_occupied(number);
         }
         self.len += 1;
         record.fired().id
@@ -264,12 +264,12 @@ impl Levels {
             let earliest = self.earliest().map_or(u64::MAX, |earliest| earliest >> TICK_BITS);
             let target = earliest.max(self.tick).min(now_tick);
             let number_at = |level: usize| target >> (LEVEL_BITS * level as u32);
-            let in_the_way = |&level: &usize| self.is_moving(level) && self.bound[level] <= number_at(level) + 1;
-            if let Some(level) = (1..=FAR).rev().find(in_the_way) {
+            let blocks_target = |&level: &usize| self.is_cascading(level) && self.bound[level] <= number_at(level) + 1;
+            if let Some(level) = (1..=FAR).rev().find(blocks_target) {
                 if *budget == 0 {
                     return true;
                 }
-                self.move_down(level, now, budget, fired);
+                self.cascade(level, now, budget, fired);
                 continue;
             }
             if target != self.tick {
@@ -284,13 +284,13 @@ impl Levels {
             }
             self.fire(now, budget, fired);
         }
-        self.look_ahead();
+        self.cascade_ahead();
         for level in (1..=FAR).rev() {
-            if self.is_moving(level) {
-                self.move_down(level, now, budget, fired);
+            if self.is_cascading(level) {
+                self.cascade(level, now, budget, fired);
             }
         }
-        (1..=FAR).any(|level| self.is_moving(level)) || self.earliest().is_some_and(|earliest| earliest <= now)
+        (1..=FAR).any(|level| self.is_cascading(level)) || self.earliest().is_some_and(|earliest| earliest <= now)
     }
 
     /// Takes out any record.
@@ -324,13 +324,13 @@ impl Levels {
                 }
                 continue;
             }
-            let looked_at = self.sweep_chunk(level, number, &mut keep);
+            let examined = self.sweep_chunk(level, number, &mut keep);
             if level == 0 && number == self.tick {
                 // What was at the front is at the end, unseen by the pass.
                 self.pass = None;
             }
-            budget = budget.saturating_sub(looked_at);
-            sweep.left = Some(left.saturating_sub(looked_at));
+            budget = budget.saturating_sub(examined);
+            sweep.left = Some(left.saturating_sub(examined));
         }
         false
     }
@@ -361,7 +361,7 @@ impl Levels {
     }
 
     /// Whether a slot of this level has been begun to be moved down, and not finished.
-    fn is_moving(&self, level: usize) -> bool {
+    fn is_cascading(&self, level: usize) -> bool {
         if level == FAR { self.far_left > 0 } else { self.levels[level].len(self.bound[level] - 1) > 0 }
     }
 
@@ -378,22 +378,22 @@ impl Levels {
         for level in 1..=FAR {
             let current = self.current(level);
             if self.bound[level] <= current {
-                self.begin_move(level, current);
+                self.begin_cascade(level, current);
             }
         }
     }
 
     /// Begins to move down the slot after the current one of every level where this has not happened yet.
-    fn look_ahead(&mut self) {
+    fn cascade_ahead(&mut self) {
         for level in 1..=FAR {
             let next = self.current(level) + 1;
-            if self.bound[level] == next && !self.is_moving(level) {
-                self.begin_move(level, next);
+            if self.bound[level] == next && !self.is_cascading(level) {
+                self.begin_cascade(level, next);
             }
         }
     }
 
-    fn begin_move(&mut self, level: usize, number: u64) {
+    fn begin_cascade(&mut self, level: usize, number: u64) {
         self.bound[level] = number + 1;
         if level == FAR {
             self.far_left = self.far.len();
@@ -401,35 +401,35 @@ impl Levels {
     }
 
     /// Moves records of the slot being moved down to where they belong now.
-    fn move_down(&mut self, level: usize, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
+    fn cascade(&mut self, level: usize, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
         if level == FAR {
-            return self.look_through_far(now, budget, fired);
+            return self.cascade_far(now, budget, fired);
         }
         let number = self.bound[level] - 1;
         while *budget > 0 {
             let Some(record) = self.pop(level, number) else { return };
             *budget -= 1;
-            self.fire_or_place(record, now, fired);
+            self.fire_or_insert(record, now, fired);
         }
     }
 
-    fn look_through_far(&mut self, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
+    fn cascade_far(&mut self, now: u64, budget: &mut usize, fired: &mut Vec<Fired>) {
         while *budget > 0 && self.far_left > 0 {
             let (records, len) = self.pool.pop_chunk(&mut self.far);
             *budget = budget.saturating_sub(len);
             self.far_left = self.far_left.saturating_sub(len);
             self.len -= len;
             for &bits in &records[..len] {
-                self.fire_or_place(Record::unpack(bits, FAR, 0), now, fired);
+                self.fire_or_insert(Record::unpack(bits, FAR, 0), now, fired);
             }
         }
     }
 
-    fn fire_or_place(&mut self, record: Record, now: u64, fired: &mut Vec<Fired>) {
+    fn fire_or_insert(&mut self, record: Record, now: u64, fired: &mut Vec<Fired>) {
         if record.deadline <= now {
             fired.push(record.fired());
         } else {
-            self.place(record);
+            self.insert(record);
         }
     }
 
@@ -448,7 +448,7 @@ impl Levels {
         let mut pass = self.pass.take().unwrap_or(Pass { left: len, floor: u64::MAX });
         pass.left = pass.left.min(len);
         while pass.left > 0 && *budget > 0 {
-            let looked_at = self.sweep_chunk(0, number, &mut |record| {
+            let examined = self.sweep_chunk(0, number, &mut |record| {
                 if record.deadline <= now {
                     fired.push(record.fired());
                 } else {
@@ -456,8 +456,8 @@ impl Levels {
                 }
                 record.deadline > now
             });
-            pass.left = pass.left.saturating_sub(looked_at);
-            *budget = budget.saturating_sub(looked_at);
+            pass.left = pass.left.saturating_sub(examined);
+            *budget = budget.saturating_sub(examined);
         }
         if pass.left == 0 {
             self.floor = pass.floor;
@@ -469,7 +469,7 @@ impl Levels {
     fn pop(&mut self, level: usize, number: u64) -> Option<Record> {
         let home = &mut self.levels[level];
         let bits = self.pool.pop(home.queue(number))?;
-        home.note_occupied(number);
+        home.update_occupied(number);
         self.len -= 1;
         Some(Record::unpack(bits, level, number))
     }
@@ -486,7 +486,7 @@ impl Levels {
             }
         }
         if level != FAR {
-            self.levels[level].note_occupied(number);
+            self.levels[level].update_occupied(number);
         } else if self.far_left > 0 {
             // The order has changed, so what was looked at is no longer known.
             self.far_left = self.far.len();

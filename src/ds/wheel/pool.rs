@@ -68,7 +68,7 @@ impl Pool {
     #[inline]
     pub(super) fn push(&mut self, queue: &mut Queue, record: u64) {
         if queue.last == NONE || self.chunk(queue.last).len as usize == CHUNK_RECORDS {
-            let added = self.take();
+            let added = self.alloc_chunk();
             match queue.last {
                 NONE => queue.first = added,
                 last => self.chunk(last).next = added,
@@ -109,16 +109,16 @@ impl Pool {
 
     /// Returns a uniformly chosen record of any queue.
     pub(super) fn random(&self, rng: &mut Rng) -> Option<u64> {
-        let places = match self.segments.as_slice() {
+        let chunk_slots = match self.segments.as_slice() {
             [] => return None,
             [only] => only.chunks.len(),
             _ => SEGMENT_CHUNKS,
         };
         for _ in 0..DRAWS {
             let chunks = &self.segments[rng.index(self.segments.len())].chunks;
-            let place = rng.index(CHUNK_RECORDS);
-            if let Some(chunk) = chunks.get(rng.index(places)).filter(|chunk| place < chunk.len as usize) {
-                return Some(chunk.records[place]);
+            let index = rng.index(CHUNK_RECORDS);
+            if let Some(chunk) = chunks.get(rng.index(chunk_slots)).filter(|chunk| index < chunk.len as usize) {
+                return Some(chunk.records[index]);
             }
         }
         // A chunk in use holds a record, so each round succeeds with a probability of at least 1 in 15.
@@ -151,7 +151,7 @@ impl Pool {
         if queue.first == NONE {
             queue.last = NONE;
         }
-        self.give_back(first);
+        self.free_chunk(first);
     }
 
     #[inline]
@@ -161,7 +161,7 @@ impl Pool {
     }
 
     /// An empty chunk.
-    fn take(&mut self) -> u32 {
+    fn alloc_chunk(&mut self) -> u32 {
         let number = match self.with_room.first() {
             Some(&number) => number,
             None => {
@@ -192,7 +192,7 @@ impl Pool {
         number * SEGMENT_CHUNKS as u32 + index
     }
 
-    fn give_back(&mut self, chunk: u32) {
+    fn free_chunk(&mut self, chunk: u32) {
         let (number, index) = (chunk as usize / SEGMENT_CHUNKS, chunk as usize % SEGMENT_CHUNKS);
         let segment = &mut self.segments[number];
         if segment.in_use as usize == SEGMENT_CHUNKS {

@@ -18,42 +18,42 @@ fn below(rng: &mut Rng, n: i64) -> i64 {
 }
 
 /// A wheel, the records that should be in it, and a clock.
-struct World {
+struct Fixture {
     wheel: Wheel,
     now: i64,
     /// By hash and id: deadline and the time of filing.
-    filed: HashMap<(u64, SlotId), Vec<(i64, i64)>>,
+    scheduled: HashMap<(u64, SlotId), Vec<(i64, i64)>>,
     by_deadline: BTreeMap<i64, usize>,
     fired: usize,
     /// Records may then have been placed anew from an earlier point in time, and rounded for it.
     was_set_back: bool,
 }
 
-impl World {
-    fn at(now: i64) -> World {
-        World {
+impl Fixture {
+    fn at(now: i64) -> Fixture {
+        Fixture {
             wheel: Wheel::new(),
             now,
-            filed: HashMap::new(),
+            scheduled: HashMap::new(),
             by_deadline: BTreeMap::new(),
             fired: 0,
             was_set_back: false,
         }
     }
 
-    fn file(&mut self, hash: u64, deadline: i64) -> SlotId {
-        let id = self.wheel.file(Millis(self.now), hash, Millis(deadline));
-        self.filed.entry((hash & HASH_MASK, id)).or_default().push((deadline, self.now));
+    fn schedule(&mut self, hash: u64, deadline: i64) -> SlotId {
+        let id = self.wheel.schedule(Millis(self.now), hash, Millis(deadline));
+        self.scheduled.entry((hash & HASH_MASK, id)).or_default().push((deadline, self.now));
         *self.by_deadline.entry(deadline).or_default() += 1;
         id
     }
 
     /// Takes a record out: its deadline and the time of filing.
     fn take(&mut self, hash40: u64, id: SlotId) -> (i64, i64) {
-        let records = self.filed.get_mut(&(hash40, id)).expect("a record fires as it was filed");
+        let records = self.scheduled.get_mut(&(hash40, id)).expect("a record fires as it was filed");
         let record = records.pop().unwrap();
         if records.is_empty() {
-            self.filed.remove(&(hash40, id));
+            self.scheduled.remove(&(hash40, id));
         }
         let count = self.by_deadline.get_mut(&record.0).unwrap();
         *count -= 1;
@@ -79,12 +79,12 @@ impl World {
         }
         self.fired += fired.len();
         for Fired { hash40, id } in fired {
-            let (deadline, filed_at) = self.take(hash40, id);
+            let (deadline, scheduled_at) = self.take(hash40, id);
             if deadline > self.now {
                 let early = deadline - self.now;
-                let allowed = if deadline - filed_at > YEAR { FAR_ROUNDING } else { ROUNDING };
-                assert!(early <= allowed && (self.was_set_back || deadline - filed_at > DAY), "{early} ms early");
-                self.file(hash40, deadline);
+                let allowed = if deadline - scheduled_at > YEAR { FAR_ROUNDING } else { ROUNDING };
+                assert!(early <= allowed && (self.was_set_back || deadline - scheduled_at > DAY), "{early} ms early");
+                self.schedule(hash40, deadline);
             }
         }
         self.check();
@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Goes where the wheel says something is due, until it is empty. The number of stops.
-    fn run_out(&mut self) -> usize {
+    fn run_until_empty(&mut self) -> usize {
         let mut stops = 0;
         while let Some(due) = self.wheel.next_due(Millis(self.now)) {
             assert!(due.0 >= self.now);
@@ -121,12 +121,12 @@ fn span(rng: &mut Rng) -> i64 {
 }
 
 #[test]
-fn an_empty_wheel_holds_nothing() {
+fn empty_wheel_allocates_nothing() {
     let mut wheel = Wheel::new();
     assert_eq!((wheel.memory_usage(), wheel.len(), wheel.next_due(Millis(5))), (0, 0, None));
     assert_eq!(wheel.advance(Millis(START), 10, &mut Vec::new()), Progress { more: false });
     assert_eq!(wheel.lag(Millis(START)), 0);
-    wheel.file(Millis(START), 1, Millis(START + 60_000));
+    wheel.schedule(Millis(START), 1, Millis(START + 60_000));
     assert!(wheel.memory_usage() < 8_192, "{}", wheel.memory_usage());
 }
 
@@ -134,7 +134,7 @@ fn an_empty_wheel_holds_nothing() {
 fn fires_at_the_millisecond_and_not_before() {
     for ahead in [0, 1, 2, 15, 16, 17, 255, 4_095, 4_096, 8_191, 8_192, 60_000, 1 << 20, 3_600_000, DAY] {
         let mut wheel = Wheel::new();
-        let id = wheel.file(Millis(START), 0xabcd_ef01_2345_6789, Millis(START + ahead));
+        let id = wheel.schedule(Millis(START), 0xabcd_ef01_2345_6789, Millis(START + ahead));
         let mut fired = Vec::new();
         if ahead > 0 {
             wheel.advance(Millis(START + ahead - 1), 100, &mut fired);
@@ -148,98 +148,98 @@ fn fires_at_the_millisecond_and_not_before() {
 
 #[test]
 fn past_deadlines_fire_at_once() {
-    let mut world = World::at(START);
-    world.file(9, START + 50_000);
+    let mut fixture = Fixture::at(START);
+    fixture.schedule(9, START + 50_000);
     for (n, deadline) in [START, START - 1, START - DAY, 0, -5, i64::MIN].into_iter().enumerate() {
-        world.file(n as u64, deadline);
+        fixture.schedule(n as u64, deadline);
     }
-    world.advance(100);
-    assert_eq!(world.fired, 6);
+    fixture.advance(100);
+    assert_eq!(fixture.fired, 6);
 }
 
 #[test]
 fn random_deadlines_fire_once_and_in_time() {
     for seed in 1..=40 {
         let mut rng = Rng::new(seed);
-        let mut world = World::at(START + below(&mut rng, YEAR));
+        let mut fixture = Fixture::at(START + below(&mut rng, YEAR));
         let longest = [10, 14, 22, 30, 41][seed as usize % 5];
         for _ in 0..600 {
             for _ in 0..below(&mut rng, 12) {
                 let bits = below(&mut rng, longest);
                 let ahead = below(&mut rng, 2 << bits) - below(&mut rng, 20);
-                world.file(rng.next_u64(), world.now + ahead);
+                fixture.schedule(rng.next_u64(), fixture.now + ahead);
             }
             let bits = below(&mut rng, longest);
-            world.now += below(&mut rng, 2 << bits);
+            fixture.now += below(&mut rng, 2 << bits);
             let budget = 1 + below(&mut rng, 60) as usize;
-            world.advance(budget);
+            fixture.advance(budget);
         }
-        world.run_out();
+        fixture.run_until_empty();
     }
 }
 
 #[test]
-fn next_due_leads_to_every_deadline_with_few_stops() {
+fn next_due_reaches_every_deadline_with_few_wakeups() {
     let mut rng = Rng::new(7);
-    let mut world = World::at(START);
+    let mut fixture = Fixture::at(START);
     for _ in 0..2_000 {
         let ahead = span(&mut rng).min(10 * YEAR);
-        world.file(rng.next_u64(), world.now + ahead);
+        fixture.schedule(rng.next_u64(), fixture.now + ahead);
     }
-    let stops = world.run_out();
+    let stops = fixture.run_until_empty();
     assert!(stops < 5 * 2_000, "{stops} stops");
 }
 
 #[test]
-fn the_largest_deadlines_are_kept() {
-    let mut world = World::at(START);
-    let ids: Vec<SlotId> = [i64::MAX, i64::MAX - 1, 1 << 52, 1 << 60].iter().map(|&d| world.file(1, d)).collect();
-    assert_eq!(ids.len(), world.wheel.len());
-    world.now += 500 * YEAR;
-    world.advance(100);
-    assert_eq!((world.fired, world.wheel.len()), (0, 4));
+fn largest_deadlines_do_not_fire_early() {
+    let mut fixture = Fixture::at(START);
+    let ids: Vec<SlotId> = [i64::MAX, i64::MAX - 1, 1 << 52, 1 << 60].iter().map(|&d| fixture.schedule(1, d)).collect();
+    assert_eq!(ids.len(), fixture.wheel.len());
+    fixture.now += 500 * YEAR;
+    fixture.advance(100);
+    assert_eq!((fixture.fired, fixture.wheel.len()), (0, 4));
 }
 
 #[test]
-fn a_million_deadlines_in_one_second() {
-    let mut world = World::at(START);
+fn million_deadlines_in_one_second_fire_within_budget() {
+    let mut fixture = Fixture::at(START);
     let mut rng = Rng::new(3);
     for n in 0..1_000_000 {
-        world.file(n, START + 10 * SECOND + below(&mut rng, SECOND));
+        fixture.schedule(n, START + 10 * SECOND + below(&mut rng, SECOND));
     }
-    let bytes = world.wheel.memory_usage() as f64 / 1e6;
+    let bytes = fixture.wheel.memory_usage() as f64 / 1e6;
     assert!(bytes < 10.0, "{bytes} bytes per record");
     let (mut largest, mut fired) = (0, Vec::new());
-    while !world.wheel.is_empty() {
-        world.now += 1;
+    while !fixture.wheel.is_empty() {
+        fixture.now += 1;
         let before = fired.len();
-        world.wheel.advance(Millis(world.now), 2_000, &mut fired);
+        fixture.wheel.advance(Millis(fixture.now), 2_000, &mut fired);
         largest = largest.max(fired.len() - before);
-        assert!(world.now < START + 12 * SECOND);
+        assert!(fixture.now < START + 12 * SECOND);
     }
     assert!(largest <= 2_000 + 15);
     assert_eq!(fired.len(), 1_000_000);
-    fired.into_iter().for_each(|Fired { hash40, id }| world.forget(hash40, id));
-    assert_eq!(world.len(), 0);
-    assert!(world.wheel.memory_usage() < 30_000);
+    fired.into_iter().for_each(|Fired { hash40, id }| fixture.forget(hash40, id));
+    assert_eq!(fixture.len(), 0);
+    assert!(fixture.wheel.memory_usage() < 30_000);
 }
 
 #[test]
-fn a_large_wheel_takes_less_than_ten_bytes_per_record() {
+fn large_wheel_uses_under_ten_bytes_per_record() {
     let mut wheel = Wheel::new();
     let mut rng = Rng::new(3);
     for n in 0..200_000 {
-        wheel.file(Millis(START), n, Millis(START + below(&mut rng, 3_600_000)));
+        wheel.schedule(Millis(START), n, Millis(START + below(&mut rng, 3_600_000)));
     }
     let bytes = wheel.memory_usage() as f64 / 2e5;
     assert!(bytes < 10.0, "{bytes} bytes per record");
 }
 
 #[test]
-fn lag_tells_how_late_the_oldest_record_is() {
+fn lag_reports_how_late_the_oldest_record_is() {
     let mut wheel = Wheel::new();
     for n in 0..100 {
-        wheel.file(Millis(START), n, Millis(START + 100));
+        wheel.schedule(Millis(START), n, Millis(START + 100));
     }
     assert_eq!(wheel.lag(Millis(START + 50)), 0);
     let mut fired = Vec::new();
@@ -250,13 +250,13 @@ fn lag_tells_how_late_the_oldest_record_is() {
 }
 
 #[test]
-fn a_tick_with_more_records_than_the_budget_comes_to_rest() {
+fn advance_finishes_a_tick_with_more_records_than_the_budget() {
     let mut wheel = Wheel::new();
     for n in 0..500 {
-        wheel.file(Millis(START), n, Millis(START + 15));
+        wheel.schedule(Millis(START), n, Millis(START + 15));
     }
-    wheel.file(Millis(START), 500, Millis(START + 3));
-    wheel.file(Millis(START), 501, Millis(START + 9));
+    wheel.schedule(Millis(START), 500, Millis(START + 3));
+    wheel.schedule(Millis(START), 501, Millis(START + 9));
     let mut fired = Vec::new();
     for (now, due) in [(START + 3, 500), (START + 9, 501)] {
         let calls = (1..).take_while(|_| wheel.advance(Millis(now), 20, &mut fired).more).take(200).count();
@@ -267,18 +267,18 @@ fn a_tick_with_more_records_than_the_budget_comes_to_rest() {
 }
 
 #[test]
-fn what_is_filed_or_swept_while_a_tick_is_looked_at_fires_in_time() {
+fn records_scheduled_or_swept_during_a_tick_scan_fire_on_time() {
     for compact in [false, true] {
         let mut wheel = Wheel::new();
         for n in 0..500 {
-            wheel.file(Millis(START), n, Millis(START + 15 - i64::from(n == 499) * 12));
+            wheel.schedule(Millis(START), n, Millis(START + 15 - i64::from(n == 499) * 12));
         }
         let mut fired = Vec::new();
         assert!(wheel.advance(Millis(START + 3), 20, &mut fired).more);
         if compact {
             wheel.compact(490, |_, _| true);
         }
-        wheel.file(Millis(START + 3), 500, Millis(START + 4));
+        wheel.schedule(Millis(START + 3), 500, Millis(START + 4));
         for now in [START + 3, START + 4] {
             (0..60).find(|_| !wheel.advance(Millis(now), 20, &mut fired).more).expect("it comes to rest");
         }
@@ -287,63 +287,63 @@ fn what_is_filed_or_swept_while_a_tick_is_looked_at_fires_in_time() {
 }
 
 #[test]
-fn a_clock_set_forward_fires_all_that_became_due() {
-    let mut world = World::at(START);
+fn clock_set_forward_fires_all_due_records() {
+    let mut fixture = Fixture::at(START);
     let mut rng = Rng::new(11);
     for _ in 0..5_000 {
         let ahead = span(&mut rng).min(40 * YEAR);
-        world.file(rng.next_u64(), START + ahead);
+        fixture.schedule(rng.next_u64(), START + ahead);
     }
-    world.now += 20 * YEAR;
-    world.advance(100);
-    world.now += 30 * YEAR;
-    world.advance(1_000_000);
-    assert!(world.wheel.is_empty());
+    fixture.now += 20 * YEAR;
+    fixture.advance(100);
+    fixture.now += 30 * YEAR;
+    fixture.advance(1_000_000);
+    assert!(fixture.wheel.is_empty());
 }
 
 #[test]
-fn a_clock_set_back_does_not_delay_new_deadlines() {
+fn clock_set_back_does_not_delay_new_deadlines() {
     for back in [1, 20, 3_000, 5_000, 3_600_000, DAY, YEAR, 15 * YEAR] {
-        let mut world = World::at(START);
-        world.was_set_back = true;
+        let mut fixture = Fixture::at(START);
+        fixture.was_set_back = true;
         let mut rng = Rng::new(back as u64);
         for round in 0..4 {
             for _ in 0..300 {
                 let ahead = span(&mut rng).min(2 * YEAR);
-                world.file(rng.next_u64(), world.now + ahead);
+                fixture.schedule(rng.next_u64(), fixture.now + ahead);
             }
-            world.advance(50);
+            fixture.advance(50);
             // What is already due in the wheel's eyes stays so; the clock alone moves.
-            world.now -= if round < 3 { back } else { 0 };
+            fixture.now -= if round < 3 { back } else { 0 };
             for _ in 0..300 {
                 let ahead = span(&mut rng).min(2 * YEAR);
-                world.file(rng.next_u64(), world.now + ahead);
+                fixture.schedule(rng.next_u64(), fixture.now + ahead);
             }
             for _ in 0..50 {
-                world.now += below(&mut rng, 300);
-                world.advance(50);
+                fixture.now += below(&mut rng, 300);
+                fixture.advance(50);
             }
         }
-        assert!(back >= YEAR || world.wheel.set_aside.is_empty());
-        world.run_out();
+        assert!(back >= YEAR || fixture.wheel.draining.is_empty());
+        fixture.run_until_empty();
     }
 }
 
 #[test]
-fn compacting_drops_what_is_not_kept_and_nothing_else() {
-    let mut world = World::at(START);
+fn compact_drops_exactly_the_rejected_records() {
+    let mut fixture = Fixture::at(START);
     let mut rng = Rng::new(5);
     for n in 0..30_000 {
         let ahead = span(&mut rng).min(20 * YEAR);
-        world.file(n, START + 10 * SECOND + ahead);
+        fixture.schedule(n, START + 10 * SECOND + ahead);
         if n % 3 != 0 {
-            world.wheel.note_stale();
+            fixture.wheel.mark_stale();
         }
     }
-    assert_eq!(world.wheel.stale(), 20_000);
+    assert_eq!(fixture.wheel.stale(), 20_000);
     let mut dropped = Vec::new();
     let mut calls = 0;
-    while world
+    while fixture
         .wheel
         .compact(700, |hash40, id| {
             if hash40 % 3 != 0 {
@@ -356,70 +356,70 @@ fn compacting_drops_what_is_not_kept_and_nothing_else() {
         calls += 1;
     }
     assert!(calls > 30);
-    assert_eq!((dropped.len(), world.wheel.len(), world.wheel.stale()), (20_000, 10_000, 0));
-    dropped.into_iter().for_each(|(hash40, id)| world.forget(hash40, id));
-    world.run_out();
+    assert_eq!((dropped.len(), fixture.wheel.len(), fixture.wheel.stale()), (20_000, 10_000, 0));
+    dropped.into_iter().for_each(|(hash40, id)| fixture.forget(hash40, id));
+    fixture.run_until_empty();
 }
 
 #[test]
-fn compacting_between_steps_loses_nothing() {
+fn compact_interleaved_with_advance_loses_no_records() {
     for seed in 1..=10 {
         let mut rng = Rng::new(seed);
-        let mut world = World::at(START);
+        let mut fixture = Fixture::at(START);
         let mut dropped = Vec::new();
         for _ in 0..800 {
             for _ in 0..below(&mut rng, 40) {
                 let ahead = span(&mut rng).min(8 * YEAR);
-                world.file(rng.next_u64(), world.now + ahead);
+                fixture.schedule(rng.next_u64(), fixture.now + ahead);
             }
             let budget = below(&mut rng, 100) as usize;
-            world.wheel.compact(budget, |hash40, id| {
+            fixture.wheel.compact(budget, |hash40, id| {
                 if hash40 % 5 == 0 {
                     dropped.push((hash40, id));
                 }
                 hash40 % 5 != 0
             });
-            dropped.drain(..).for_each(|(hash40, id)| world.forget(hash40, id));
+            dropped.drain(..).for_each(|(hash40, id)| fixture.forget(hash40, id));
             let bits = below(&mut rng, 34);
-            world.now += below(&mut rng, 2 << bits);
+            fixture.now += below(&mut rng, 2 << bits);
             let budget = 1 + below(&mut rng, 300) as usize;
-            world.advance(budget);
+            fixture.advance(budget);
         }
-        world.run_out();
+        fixture.run_until_empty();
     }
 }
 
 #[test]
-fn a_sweep_corrects_a_wrong_count() {
+fn sweep_corrects_a_wrong_stale_count() {
     let mut wheel = Wheel::new();
     for hash in 0..100 {
-        wheel.file(Millis(0), hash, Millis(1_000_000));
-        wheel.note_stale();
+        wheel.schedule(Millis(0), hash, Millis(1_000_000));
+        wheel.mark_stale();
     }
     while wheel.compact(30, |_, _| true).more {}
     assert_eq!((wheel.stale(), wheel.len()), (0, 100));
     // What is noted in the middle of a sweep may have been passed already.
     assert!(wheel.compact(30, |_, _| true).more);
-    wheel.note_stale();
+    wheel.mark_stale();
     while wheel.compact(30, |_, _| true).more {}
     assert_eq!(wheel.stale(), 1);
 }
 
 #[test]
-fn stale_counts_are_the_owners_word() {
+fn stale_count_follows_the_owners_reports() {
     let mut wheel = Wheel::new();
-    wheel.note_stale();
+    wheel.mark_stale();
     assert_eq!(wheel.stale(), 0, "never more than there are records");
-    wheel.file(Millis(START), 1, Millis(START + 5));
-    wheel.file(Millis(START), 1, Millis(START + 900));
+    wheel.schedule(Millis(START), 1, Millis(START + 5));
+    wheel.schedule(Millis(START), 1, Millis(START + 900));
     assert_eq!(wheel.stale(), 1);
-    wheel.forget_stale();
+    wheel.on_stale_fired();
     assert_eq!(wheel.stale(), 0);
 }
 
 #[test]
-fn a_wheel_can_cross_threads() {
+fn wheel_is_send() {
     let mut wheel = Wheel::new();
-    wheel.file(Millis(START), 1, Millis(START + 5));
+    wheel.schedule(Millis(START), 1, Millis(START + 5));
     assert_eq!(std::thread::spawn(move || wheel.len()).join().unwrap(), 1);
 }

@@ -6,11 +6,11 @@
 //! the wheel of keys. Hashes without field deadlines do not appear here at all.
 //! *Counterpart in C Redis:* `db->hexpires` of 7.4, `hashTypeDbActiveExpireFields`.
 
-use super::{Db, Deadlines, Entries, sweep};
+use super::{Db, Entries, ExpireIndex, sweep};
 use crate::base::millis::Millis;
 use crate::ds::wheel::{Fired, SlotId, Wheel};
-use crate::keyspace::entry::{EntryRef, New, Taken, View};
-use crate::value::{Hash, Rest, Typed, Value, ValueRef};
+use crate::keyspace::entry::{EntryRef, NewValue, RemovedValue, View};
+use crate::value::{Hash, InlineEncoding, Typed, Value, ValueRef};
 
 /// The wheel of hashes.
 #[derive(Default)]
@@ -19,52 +19,55 @@ pub(super) struct HashWheel {
 }
 
 /// What happens to a hash whose fields expire, in this order.
-pub enum Lapsed<'a> {
+pub enum FieldExpireStep<'a> {
     /// A field of this key went.
     Field(&'a [u8], &'a [u8]),
     /// So much for this key.
     Hash(&'a [u8]),
     /// With its last field the key went.
     Key(&'a [u8]),
-    Value(Taken),
+    Value(RemovedValue),
 }
 
 impl HashWheel {
     /// Sees to it that the hash's record fires in time. `hash` is that of its key.
-    pub(super) fn file(&mut self, fields: &mut Hash, hash: u64, now: Millis) {
-        let Some(first) = fields.as_ref().deadline_bound().filter(|_| fields.as_ref().has_expiring_field()) else {
+    pub(super) fn schedule(&mut self, fields: &mut Hash, hash: u64, now: Millis) {
+        let Some(first) = fields.as_ref().expire_lower_bound().filter(|_| fields.as_ref().has_expiring_field()) else {
             // The last expiring field is gone, so INFO must not count the hash any more.
-            if fields.as_ref().filed().is_some() {
-                self.wheel.note_stale();
-                fields.set_filed(None);
+            if fields.as_ref().wheel_record().is_some() {
+                self.wheel.mark_stale();
+                fields.set_wheel_record(None);
             }
             return;
         };
-        match fields.as_ref().filed() {
-            Some((filed, _)) if filed <= first => return,
-            Some(_) => self.wheel.note_stale(),
+        match fields.as_ref().wheel_record() {
+            Some((fires_at, _)) if fires_at <= first => return,
+            Some(_) => self.wheel.mark_stale(),
             None => {}
         }
-        fields.set_filed(Some((first, self.wheel.file(now, hash, first).0)));
+        fields.set_wheel_record(Some((first, self.wheel.schedule(now, hash, first).0)));
     }
 
     /// A value comes to this key, from another one perhaps.
     #[inline]
-    pub(super) fn adopt(&mut self, value: &mut New<'_>, hash: u64, now: Millis) {
-        debug_assert!(!matches!(value, New::Small(Rest::Triples, _)), "its record would be that of another key");
-        if let New::Object(object) = value
+    pub(super) fn adopt(&mut self, value: &mut NewValue<'_>, hash: u64, now: Millis) {
+        debug_assert!(
+            !matches!(value, NewValue::Small(InlineEncoding::ListpackEx, _)),
+            "its record would be that of another key"
+        );
+        if let NewValue::Object(object) = value
             && let Value::Hash(fields) = &mut **object
         {
-            fields.set_filed(None);
-            self.file(fields, hash, now);
+            fields.set_wheel_record(None);
+            self.schedule(fields, hash, now);
         }
     }
 
     /// The value of this entry is about to leave its key.
     #[inline]
-    pub(super) fn leaves(&mut self, entry: EntryRef<'_>) {
-        if !entry.is_string() && filed(entry).is_some() {
-            self.wheel.note_stale();
+    pub(super) fn on_remove(&mut self, entry: EntryRef<'_>) {
+        if !entry.is_string() && record_id(entry).is_some() {
+            self.wheel.mark_stale();
         }
     }
 
@@ -86,22 +89,22 @@ impl HashWheel {
     }
 
     pub(super) fn sweep(&mut self, budget: usize, entries: &mut Entries) -> bool {
-        let counts = |hash40, id: SlotId| entries.recognise(hash40, |e| filed(e) == Some(id.0)).is_some();
-        sweep(&mut self.wheel, budget, counts)
+        let is_live = |hash40, id: SlotId| entries.find_by_hash(hash40, |e| record_id(e) == Some(id.0)).is_some();
+        sweep(&mut self.wheel, budget, is_live)
     }
 }
 
 /// The record that counts for this entry, if it is a hash that has one.
-fn filed(entry: EntryRef<'_>) -> Option<u16> {
+fn record_id(entry: EntryRef<'_>) -> Option<u16> {
     match entry.view() {
-        View::Object(ValueRef::Hash(hash)) => hash.filed().map(|(_, record)| record),
+        View::Object(ValueRef::Hash(hash)) => hash.wheel_record().map(|(_, record)| record),
         _ => None,
     }
 }
 
 impl Db {
     /// Takes overdue fields out of hashes, in at most `budget` steps of work. `true`: there may be more.
-    pub fn expire_fields(&mut self, now: Millis, budget: usize, mut lapsed: impl FnMut(Lapsed<'_>)) -> bool {
+    pub fn expire_fields(&mut self, now: Millis, budget: usize, mut report: impl FnMut(FieldExpireStep<'_>)) -> bool {
         if self.hashes.is_empty() {
             return false;
         }
@@ -109,7 +112,7 @@ impl Db {
         let progress = self.hashes.wheel.advance(now, budget, &mut fired);
         let mut left = budget;
         for record in &fired {
-            self.expire_fields_of(record, now, &mut left, &mut lapsed);
+            self.expire_fields_of(record, now, &mut left, &mut report);
         }
         fired.clear();
         self.fired = fired;
@@ -121,37 +124,37 @@ impl Db {
         fired: &Fired,
         now: Millis,
         budget: &mut usize,
-        lapsed: &mut impl FnMut(Lapsed<'_>),
+        report: &mut impl FnMut(FieldExpireStep<'_>),
     ) {
-        let Db { entries, wheel, volatile, deadline_sum, hashes, .. } = self;
-        let Some(mut entry) = entries.recognise(fired.hash40, |e| filed(e) == Some(fired.id.0)) else {
-            hashes.wheel.forget_stale();
+        let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
+        let Some(mut entry) = entries.find_by_hash(fired.hash40, |e| record_id(e) == Some(fired.id.0)) else {
+            hashes.wheel.on_stale_fired();
             return;
         };
         let key = entry.entry().key().to_vec();
-        let (stamp, access, before) = (entry.entry().stamp(), entry.entry().access(), *budget);
+        let (meta, access, before) = (entry.entry().expire_meta(), entry.entry().access(), *budget);
         let spare = entry.entry().object().map_or(0, Value::spare_bytes);
         // What lies in the entry is changed in a copy.
-        let mut copy = entry.entry().small().map(|(form, bytes)| Value::from_rest(form, bytes.to_vec()));
+        let mut copy = entry.entry().small().map(|(encoding, bytes)| Value::from_inline(encoding, bytes.to_vec()));
         let value = copy.as_mut().or_else(|| entry.object_mut());
         let hash = value.and_then(Hash::of_mut).expect("only hashes are filed");
-        hash.expire(now, budget, |field| lapsed(Lapsed::Field(&key, field)));
+        hash.expire(now, budget, |field| report(FieldExpireStep::Field(&key, field)));
         if *budget < before {
-            lapsed(Lapsed::Hash(&key));
+            report(FieldExpireStep::Hash(&key));
         }
-        let is_gone = hash.is_empty();
-        if !is_gone {
-            hash.drop_empty_deadlines();
-            hash.set_filed(None);
-            hashes.file(hash, fired.hash40, now);
+        let is_empty = hash.is_empty();
+        if !is_empty {
+            hash.drop_empty_expires();
+            hash.set_wheel_record(None);
+            hashes.schedule(hash, fired.hash40, now);
         }
-        entry.recount(spare);
-        if is_gone {
-            lapsed(Lapsed::Key(&key));
-            Deadlines { wheel, volatile, deadline_sum }.moved(stamp, None, fired.hash40, now);
-            lapsed(Lapsed::Value(entry.remove()));
+        entry.update_spare_bytes(spare);
+        if is_empty {
+            report(FieldExpireStep::Key(&key));
+            ExpireIndex { wheel, volatile, expire_sum }.update(meta, None, fired.hash40, now);
+            report(FieldExpireStep::Value(entry.remove()));
         } else if let Some(copy) = copy {
-            entry.replace(stamp, access, New::Object(Box::new(copy)));
+            entry.replace(meta, access, NewValue::Object(Box::new(copy)));
         }
     }
 }
@@ -161,22 +164,22 @@ mod tests {
     use super::*;
     use crate::base::hash::HashSeed;
     use crate::keyspace::db::STALE_FLOOR;
-    use crate::keyspace::{Expire, Typing};
+    use crate::keyspace::{Expire, ValueGuard};
     use crate::value::Limits;
 
-    fn put(db: &mut Db, key: &str, fields: i64, deadline: impl Fn(i64) -> i64) {
+    fn put(db: &mut Db, key: &str, fields: i64, expire_at: impl Fn(i64) -> i64) {
         let limits = Limits::new(HashSeed::new(1));
         let mut hash = Hash::default();
         for n in 0..fields {
             hash.set(n.to_string().as_bytes(), b"v", &limits);
-            hash.set_deadline(n.to_string().as_bytes(), Some(Millis(deadline(n))), limits.seed);
+            hash.set_expire(n.to_string().as_bytes(), Some(Millis(expire_at(n))), limits.seed);
         }
-        let value = New::Object(Box::new(hash.into_value()));
+        let value = NewValue::Object(Box::new(hash.into_value()));
         db.put(key.as_bytes(), value, Expire::Clear, 0, Millis(0));
     }
 
     #[test]
-    fn every_field_goes_at_its_time_in_steps_of_the_budget() {
+    fn field_expiry_is_on_time_and_respects_the_budget() {
         let mut db = Db::new(HashSeed::new(1));
         for key in 0..50 {
             put(&mut db, &format!("key{key}"), 100, |n| 1_000 + 100 * n + key);
@@ -186,15 +189,15 @@ mod tests {
             let now = Millis(now);
             loop {
                 let mut step = 0;
-                let more = db.expire_fields(now, 7, |lapsed| match lapsed {
-                    Lapsed::Field(key, field) => {
+                let more = db.expire_fields(now, 7, |event| match event {
+                    FieldExpireStep::Field(key, field) => {
                         let number = |text: &[u8]| std::str::from_utf8(text).unwrap().parse::<i64>().unwrap();
                         let due = 1_000 + 100 * number(field) + number(&key[3..]);
                         assert!((now.0 - 9..=now.0).contains(&due), "{due} at {}", now.0);
                         step += 1;
                     }
-                    Lapsed::Key(_) => gone += 1,
-                    Lapsed::Hash(_) | Lapsed::Value(_) => {}
+                    FieldExpireStep::Key(_) => gone += 1,
+                    FieldExpireStep::Hash(_) | FieldExpireStep::Value(_) => {}
                 });
                 assert!(step <= 7);
                 if !more {
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn one_large_hash_does_not_hold_the_loop_up() {
+    fn field_expiry_of_a_large_hash_is_incremental() {
         let mut db = Db::new(HashSeed::new(1));
         put(&mut db, "key", 10_000, |_| 500);
         assert!(!db.expire_fields(Millis(499), 1_000, |_| panic!("nothing is due")));
@@ -218,17 +221,17 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_has_one_record_however_often_it_is_changed() {
+    fn hash_keeps_one_wheel_record_across_modifications() {
         let (mut db, limits) = (Db::new(HashSeed::new(1)), Limits::new(HashSeed::new(1)));
         let mut scratch = Vec::new();
         put(&mut db, "key", 5, |n| (1 << 30) + n);
         // Small in its entry, small outside of it, and a table.
         for fields in [10, 400, 600] {
             for n in 0..fields {
-                let (place, _) = db.place(db.entries.hash(b"key"), b"key", Millis(0), Millis(0));
-                let mut hash = Typing::<Hash>::there(place, b"key", &mut scratch).unwrap();
+                let (key_entry, _) = db.key_entry(db.entries.hash(b"key"), b"key", Millis(0), Millis(0));
+                let mut hash = ValueGuard::<Hash>::existing(key_entry, b"key", &mut scratch).unwrap();
                 hash.set_value(n.to_string().as_bytes(), b"w", &limits);
-                hash.set_deadline(b"1", Some(Millis(1 << 31)), limits.seed);
+                hash.set_expire(b"1", Some(Millis(1 << 31)), limits.seed);
             }
             assert_eq!((db.hashes.wheel.len(), db.hashes.wheel.stale()), (1, 0));
         }
@@ -240,10 +243,10 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_that_expires_as_a_key_leaves_its_record() {
+    fn key_expiry_makes_the_field_expiry_record_stale() {
         let mut db = Db::new(HashSeed::new(1));
         put(&mut db, "key", 5, |n| 1_000 + n);
-        db.set_deadline(b"key", Some(Millis(500)), Millis(0));
+        db.set_expire(b"key", Some(Millis(500)), Millis(0));
         while db.expire_some(Millis(500), 100, |_| {}) {}
         assert_eq!((db.len(), db.hashes.hashes(), db.hashes.wheel.stale()), (0, 0, 1));
         db.expire_fields(Millis(1_000), 100, |_| panic!("no field is left"));
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn records_left_behind_are_swept() {
+    fn stale_field_expiry_records_are_swept() {
         let mut db = Db::new(HashSeed::new(1));
         put(&mut db, "stays", 1, |_| 1 << 30);
         for round in 0..20_000 {
@@ -264,8 +267,8 @@ mod tests {
         let records = db.hashes.wheel.len();
         assert!(records < 3 * STALE_FLOOR, "{records}");
         let mut gone = 0;
-        while db.expire_fields(Millis((1 << 30) + 30_000), 10_000, |lapsed| {
-            gone += matches!(lapsed, Lapsed::Key(_)) as usize;
+        while db.expire_fields(Millis((1 << 30) + 30_000), 10_000, |event| {
+            gone += matches!(event, FieldExpireStep::Key(_)) as usize;
         }) {}
         assert_eq!((gone, db.len()), (2, 0));
     }

@@ -25,8 +25,8 @@ use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::packed::ParseResult;
 use crate::rdb::source::{Result, Source};
-use crate::value::hash::Filling;
-use crate::value::{Hash, Limits, Seen};
+use crate::value::hash::HashBuilder;
+use crate::value::{DupFilter, Hash, Limits};
 
 const VALUE: &str = "Hash";
 
@@ -37,7 +37,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     let encoding = match code {
         kind::HASH => {
             let (count, mut field, mut digits) = (source.count()?, Vec::new(), [0; MAX_DECIMAL_LEN]);
-            let mut hash = Filling::new(initial_capacity(count), limits);
+            let mut hash = HashBuilder::new(initial_capacity(count), limits);
             for _ in 0..count {
                 source.string()?.store(&mut field);
                 let is_new = hash.add(Elem::Str(&field), Elem::Str(source.string()?.bytes(&mut digits)), None, limits);
@@ -48,7 +48,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
         kind::HASH_ZIPMAP => PackedEncoding::Zipmap,
         _ => PackedEncoding::Ziplist(VALUE),
     };
-    let mut hash = Filling::new(0, limits);
+    let mut hash = HashBuilder::new(0, limits);
     packed_pairs(source, encoding, |field, value| require_unique(hash.add(field, value, None, limits)))?;
     Ok(hash.finish())
 }
@@ -56,10 +56,10 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
 fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
     let (encoding, mut all_differ) = (PackedEncoding::Listpack(VALUE), true);
     let pack = listpack(source, VALUE, |reader| {
-        let mut seen = Seen::new(reader.promised() / 2);
+        let mut seen = DupFilter::new(reader.capacity_hint() / 2);
         reader.into_pack(|number, coded| {
             if number % 2 == 0 {
-                all_differ &= seen.is_first_of(limits.seed.quick_hash(coded));
+                all_differ &= seen.insert_hash(limits.seed.quick_hash(coded));
             }
         })
     })?;
@@ -86,7 +86,7 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut field = Vec::new();
     let count = source.count()?;
-    let mut hash = Filling::new(initial_capacity(count), limits);
+    let mut hash = HashBuilder::new(initial_capacity(count), limits);
     for _ in 0..count {
         let ttl = source.length()?;
         source.string()?.store(&mut field);
@@ -109,7 +109,7 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
 pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
     let (mut field, mut value) = (Vec::new(), Vec::new());
     let count = source.count()?;
-    let mut hash = Filling::new(initial_capacity(count), limits);
+    let mut hash = HashBuilder::new(initial_capacity(count), limits);
     for _ in 0..count {
         source.string()?.store(&mut field);
         source.string()?.store(&mut value);
@@ -127,7 +127,7 @@ pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) ->
 const INVALID_EXPIRE_TIME: &str = "a deadline that is no time";
 
 fn from_listpack_ex<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Hash> {
-    let mut hash = Filling::new(0, limits);
+    let mut hash = HashBuilder::new(0, limits);
     let is_whole = packed_groups(source, PackedEncoding::Listpack(VALUE), |[field, value, at]| {
         let at = at.canonical().as_int().filter(|&at| at >= 0).ok_or(INVALID_EXPIRE_TIME)?;
         require_unique(hash.add(field, value, (at > 0).then_some(Millis(at)), limits))
@@ -138,6 +138,6 @@ fn from_listpack_ex<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<
     source.fail(Kind::BadValue("the last field of a hash has no deadline"))
 }
 
-fn add(hash: &mut Filling, field: &[u8], value: &[u8], expire_at: Option<i64>, limits: &Limits) -> ParseResult<()> {
+fn add(hash: &mut HashBuilder, field: &[u8], value: &[u8], expire_at: Option<i64>, limits: &Limits) -> ParseResult<()> {
     require_unique(hash.add(Elem::Str(field), Elem::Str(value), expire_at.map(Millis), limits))
 }

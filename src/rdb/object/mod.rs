@@ -36,7 +36,7 @@ pub(super) enum Decoded {
 impl Decoded {
     fn of<T: Typed>(value: T) -> Decoded {
         let value = value.into_value();
-        if value.is_gone() { Decoded::Empty } else { Decoded::Value(value) }
+        if value.should_delete() { Decoded::Empty } else { Decoded::Value(value) }
     }
 }
 

@@ -11,19 +11,19 @@ use crate::ds::intset::Intset;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::source::{Result, Source};
-use crate::value::{Limits, Seen, Set};
+use crate::value::{DupFilter, Limits, Set};
 
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Set> {
     let mut set = Set::default();
     match code {
         kind::SET => {
             let count = source.count()?;
-            let mut seen = Seen::new(initial_capacity(count).min(limits.set_max_listpack_entries));
+            let mut seen = DupFilter::new(initial_capacity(count).min(limits.set_max_listpack_entries));
             set = Set::sized(initial_capacity(count), limits);
             each_string(source, count, "Set", |member| require_unique(set.fill(Elem::Str(member), &mut seen, limits)))?;
         }
         kind::SET_LISTPACK => {
-            let mut seen = Seen::new(0);
+            let mut seen = DupFilter::new(0);
             packed_elements(source, PackedEncoding::Listpack("Set"), |member| {
                 require_unique(set.fill(member, &mut seen, limits))
             })?

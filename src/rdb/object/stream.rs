@@ -24,12 +24,12 @@ use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::source::{Result, Source};
 use crate::value::Stream;
-use crate::value::stream::{Figures, Loading, StreamId};
+use crate::value::stream::{StreamId, StreamLoader, StreamMeta};
 
 /// Returns the stream, and whether its stored length was wrong. Previews of Redis 5 did not count XDEL, and later releases
 /// carry the wrong length along.
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Stream, bool)> {
-    let mut loading = Loading::new();
+    let mut loading = StreamLoader::new();
     let mut digits = [0; MAX_DECIMAL_LEN];
     let mut first = Vec::new();
     for _ in 0..source.count()? {
@@ -48,7 +48,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8) -> Result<(Strea
         id(source)?;
         Some((id(source)?, source.length()?))
     };
-    let fault = loading.figures(Figures { length, last_id, added });
+    let fault = loading.meta(StreamMeta { length, last_id, added });
     checked(source, fault)?;
     for _ in 0..source.count()? {
         group(source, code, &mut loading)?;
@@ -85,7 +85,7 @@ fn time<R: Read>(source: &mut Source<R>) -> Result<i64> {
     source.array().map(i64::from_le_bytes)
 }
 
-fn group<R: Read>(source: &mut Source<R>, code: u8, loading: &mut Loading) -> Result<()> {
+fn group<R: Read>(source: &mut Source<R>, code: u8, loading: &mut StreamLoader) -> Result<()> {
     let mut name = Vec::new();
     source.string()?.store(&mut name);
     let last_id = id(source)?;
@@ -105,13 +105,13 @@ fn group<R: Read>(source: &mut Source<R>, code: u8, loading: &mut Loading) -> Re
         let consumer = checked(source, group.consumer(&name, seen, active))?;
         for _ in 0..source.count()? {
             let id = StreamId::from_bytes(&source.array()?);
-            checked(source, group.owned(consumer, id))?;
+            checked(source, group.assign(consumer, id))?;
         }
     }
     if code == kind::STREAM_5 {
         for _ in 0..source.count()? {
             let id = StreamId::from_bytes(&source.array()?);
-            checked(source, group.released(id))?;
+            checked(source, group.assign_released(id))?;
         }
     }
     checked(source, group.finish())

@@ -9,12 +9,12 @@ use super::{
 };
 use crate::base::float;
 use crate::ds::element::Elem;
-use crate::ds::pack::Pack;
+use crate::ds::pack::ForwardListpack;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::packed::ParseResult;
 use crate::rdb::source::{Result, Source};
-use crate::value::zset::Filling;
+use crate::value::zset::ZsetBuilder;
 use crate::value::{Limits, Zset};
 
 const VALUE: &str = "Zset";
@@ -24,7 +24,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     if matches!(code, kind::ZSET | kind::ZSET_2) {
         let (count, mut member) = (source.count()?, Vec::new());
         // As in the reference, which shows in scores of -0: in the small form they are 0.
-        let mut filling = Filling::new(Zset::ranked(initial_capacity(count), limits), 0);
+        let mut filling = ZsetBuilder::new(Zset::new_tree(initial_capacity(count), limits), 0);
         for _ in 0..count {
             source.string()?.store(&mut member);
             let score = if code == kind::ZSET_2 { f64::from_le_bytes(source.array()?) } else { decimal_score(source)? };
@@ -39,7 +39,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     if code == kind::ZSET_LISTPACK {
         return from_listpack(source, limits);
     }
-    let mut filling = Filling::new(Zset::new(), 0);
+    let mut filling = ZsetBuilder::new(Zset::new(), 0);
     packed_pairs(source, PackedEncoding::Ziplist(VALUE), |member, score| {
         add_printed(&mut filling, member, score, limits)
     })?;
@@ -50,7 +50,10 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
 fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset> {
     let (encoding, mut fault) = (PackedEncoding::Listpack(VALUE), Ok(()));
     let (filling, are_pairs) = listpack(source, VALUE, |mut reader| {
-        let mut filling = Filling::new(Zset::Packed(Pack::with_capacity(reader.bytes_left())), reader.promised() / 2);
+        let mut filling = ZsetBuilder::new(
+            Zset::Packed(ForwardListpack::with_capacity(reader.bytes_left())),
+            reader.capacity_hint() / 2,
+        );
         while let Some(member) = reader.read()? {
             let Some(score) = reader.read()? else { return Ok((filling, false)) };
             fault = fault.and_then(|()| add_printed(&mut filling, member, score, limits));
@@ -61,13 +64,13 @@ fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zse
     if are_pairs { Ok(filling.finish()) } else { encoding.corrupt(source, ODD_ELEMENT_COUNT) }
 }
 
-fn add(filling: &mut Filling, member: Elem<'_>, score: f64, limits: &Limits) -> ParseResult<()> {
+fn add(filling: &mut ZsetBuilder, member: Elem<'_>, score: f64, limits: &Limits) -> ParseResult<()> {
     if score.is_nan() { Err(INVALID_SCORE) } else { require_unique(filling.add(member, score, limits)) }
 }
 
 #[inline(always)]
-fn add_printed(filling: &mut Filling, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> ParseResult<()> {
-    require_unique(filling.add_printed(member, score, limits).ok_or(INVALID_SCORE)?)
+fn add_printed(filling: &mut ZsetBuilder, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> ParseResult<()> {
+    require_unique(filling.add_serialized(member, score, limits).ok_or(INVALID_SCORE)?)
 }
 
 /// A byte of length and digits; 253 is "not a number", 254 and 255 are the infinities.

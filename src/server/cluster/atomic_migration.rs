@@ -167,7 +167,7 @@ fn delete_slots(srv: &mut Server, call: &mut Call<'_>, slots: &SlotSet, lazy: bo
     for db in (0..srv.ks.dbs.len() as u32).map(DbId) {
         let entries = &srv.ks.db(db).entries;
         let keys: Vec<Box<[u8]>> = if srv.ks.settings.cluster {
-            let in_slots = slots.iter().flat_map(|slot| entries.some_in_slot(slot.index(), usize::MAX));
+            let in_slots = slots.iter().flat_map(|slot| entries.entries_in_slot(slot.index(), usize::MAX));
             in_slots.map(|entry| entry.key().into()).collect()
         } else {
             // A standalone replica of a cluster node has no index by slot.

@@ -59,7 +59,7 @@ impl Server {
     }
 
     fn stored_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        let entries = self.ks.db(DB).entries.some_in_slot(slot.index(), count);
+        let entries = self.ks.db(DB).entries.entries_in_slot(slot.index(), count);
         entries.into_iter().map(|entry| entry.key().into()).collect()
     }
 

@@ -20,8 +20,8 @@ use crate::base::{float, num, units};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help::unknown_or_misused;
 use crate::command::spec::*;
-use crate::ds::quicklist::Shape;
-use crate::keyspace::{Expire, New, event};
+use crate::ds::quicklist::NodeLimits;
+use crate::keyspace::{Expire, NewValue, event};
 use crate::resp::Proto;
 use crate::server::Server;
 use crate::server::cluster::commands::{drop_messages, kill_link};
@@ -297,7 +297,7 @@ fn set_packed_threshold(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     const MAX: u64 = (1 << 32) - (1 << 20);
     let size = units::parse_memory(call.arg(2)).filter(|size| *size <= MAX);
     srv.ks.settings.limits.list_packed_threshold = match size {
-        Some(0) => Shape::ALONE,
+        Some(0) => NodeLimits::PLAIN_THRESHOLD,
         Some(size) => size as usize,
         None => {
             return Err(CmdError::Fixed("ERR argument must be a memory value bigger than 1 and smaller than 4gb"));
@@ -374,7 +374,7 @@ fn populate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         if size > 0 {
             value.resize(size, 0);
         }
-        srv.ks.put(&key, New::Bytes(&value), Expire::Clear, call);
+        srv.ks.put(&key, NewValue::Bytes(&value), Expire::Clear, call);
         call.notify(&key, event::NEW);
         call.fx.touch(db, &key);
     }

@@ -13,7 +13,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     traffic(srv, out);
     keys(srv, out);
     let moves = &srv.ks.compaction.moves;
-    let (moved, stayed) = (moves.moved, moves.met - moves.moved);
+    let (moved, stayed) = (moves.moved, moves.scanned - moves.moved);
     let (defrag_current_us, defrag_total_us) = srv.defrag.times(srv.clock.mono_us());
     out.numbers(&[
         ("pubsub_channels", srv.pubsub.channel_count(Kind::Channel) as u64),

@@ -136,7 +136,7 @@ impl Server {
         (state.current_save_keys_processed, state.current_save_keys_total) = (0, keys);
         let reports = token.ok().map(|token| (reader, token));
         state.child = Some(SavingChild { pid, started, is_stopped: false, purpose, reports });
-        self.ks.spare_shared_memory(true);
+        self.ks.set_fork_child_active(true);
     }
 
     /// In a child: a port that it keeps open is not free when the server has gone; and a connection that the server
@@ -231,7 +231,7 @@ impl Server {
             ChildPurpose::Rewrite(rewrite) => self.rewrite_ended(status, rewrite, started),
         }
         if self.persistence.child.is_none() {
-            self.ks.spare_shared_memory(false);
+            self.ks.set_fork_child_active(false);
         }
         self.update_disk_error_flag();
         self.start_due_sync();

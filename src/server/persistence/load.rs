@@ -19,7 +19,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
-use crate::keyspace::{Db, Expire, Met, New};
+use crate::keyspace::{Db, Expire, NewValue, Replaced};
 use crate::rdb::{Checksum, Entry, Item, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
@@ -447,7 +447,7 @@ impl Loader {
     fn select(&mut self, srv: &mut Server, db: DbId) {
         self.db = db.0 as usize;
         if let Some(temp_dbs) = &mut self.temp_dbs {
-            temp_dbs.extend(srv.ks.dbs.iter().skip(temp_dbs.len()).map(Db::fresh));
+            temp_dbs.extend(srv.ks.dbs.iter().skip(temp_dbs.len()).map(Db::empty_like));
         }
     }
 
@@ -480,22 +480,22 @@ impl Loader {
         let access = match (entry.frequency, entry.idle) {
             (Some(frequency), _) if srv.ks.access.lfu => srv.ks.access.bits_for_frequency(frequency),
             (_, Some(idle)) if !srv.ks.access.lfu => srv.ks.access.bits_for_idle(idle),
-            _ => srv.ks.access.fresh(),
+            _ => srv.ks.access.initial_bits(),
         };
         let value = match entry.value {
-            Loaded::Int(int) => New::Int(int),
-            Loaded::Bytes(bytes) => New::Bytes(bytes),
-            Loaded::Owned(bytes) => New::Owned(bytes),
-            Loaded::Object(object) => New::Object(object),
+            Loaded::Int(int) => NewValue::Int(int),
+            Loaded::Bytes(bytes) => NewValue::Bytes(bytes),
+            Loaded::Owned(bytes) => NewValue::Owned(bytes),
+            Loaded::Object(object) => NewValue::Object(object),
         };
         let expire = entry.expire.map_or(Expire::Clear, Expire::At);
         self.loaded += 1;
         let now = self.now;
         let db = self.target(srv);
         match db.set(db.entries.hash(entry.key), entry.key, value, expire, |_| access, now) {
-            Met::Nothing => None,
-            Met::Live(_) | Met::Overdue(_) if self.mode.merge => None,
-            Met::Live(_) | Met::Overdue(_) => Some(entry.key.to_vec()),
+            Replaced::Nothing => None,
+            Replaced::Live(_) | Replaced::Expired(_) if self.mode.merge => None,
+            Replaced::Live(_) | Replaced::Expired(_) => Some(entry.key.to_vec()),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! *Duty:* the answers of [`HashRef`], in a small hash without a search from the front for each. *Does not know:* who asks.
 
-use super::{HashRef, TriplesRef};
+use super::{HashRef, ListpackExRef};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::ds::element::Elem;
@@ -11,16 +11,18 @@ use crate::ds::pack::Index;
 pub enum Lookup<'a> {
     Hash(HashRef<'a>),
     Pairs(Index<'a, 2>),
-    Triples(TriplesRef<'a>, Index<'a, 3>),
+    ListpackEx(ListpackExRef<'a>, Index<'a, 3>),
 }
 
 impl<'a> Lookup<'a> {
     /// `questions`: how many fields will be looked for.
-    pub fn new(hash: HashRef<'a>, questions: usize, seed: HashSeed) -> Lookup<'a> {
+    pub fn new(hash: HashRef<'a>, lookups: usize, seed: HashSeed) -> Lookup<'a> {
         let indexed = match hash {
-            HashRef::Packed(pack) => Index::new(pack, questions, seed).map(Lookup::Pairs),
-            HashRef::Triples(triples) => triples.index(questions, seed).map(|index| Lookup::Triples(triples, index)),
-            HashRef::Table(_) | HashRef::Timed(..) => None,
+            HashRef::Packed(pack) => Index::new(pack, lookups, seed).map(Lookup::Pairs),
+            HashRef::ListpackEx(listpack) => {
+                listpack.index(lookups, seed).map(|index| Lookup::ListpackEx(listpack, index))
+            }
+            HashRef::Table(_) | HashRef::TableAt(..) => None,
         };
         indexed.unwrap_or(Lookup::Hash(hash))
     }
@@ -34,18 +36,18 @@ impl<'a> Lookup<'a> {
                 let at = index.find(Elem::parse(field))?;
                 index.pack().next(at).map(|at| index.pack().get(at))
             }
-            Lookup::Triples(triples, index) => {
-                triples.behind_field(index.find(Elem::parse(field))?).map(|(value, _)| value)
+            Lookup::ListpackEx(listpack, index) => {
+                listpack.entry_at(index.find(Elem::parse(field))?).map(|(value, _)| value)
             }
         }
     }
 
     /// When a field expires, if it does. `None`: there is no such field.
-    pub fn deadline(&mut self, field: &[u8]) -> Option<Option<Millis>> {
+    pub fn expire_at(&mut self, field: &[u8]) -> Option<Option<Millis>> {
         match self {
-            Lookup::Hash(hash) => hash.contains(field).then(|| hash.deadline(field)),
+            Lookup::Hash(hash) => hash.contains(field).then(|| hash.expire_at(field)),
             Lookup::Pairs(index) => index.find(Elem::parse(field)).map(|_| None),
-            Lookup::Triples(triples, index) => triples.behind_field(index.find(Elem::parse(field))?).map(|(_, at)| at),
+            Lookup::ListpackEx(listpack, index) => listpack.entry_at(index.find(Elem::parse(field))?).map(|(_, at)| at),
         }
     }
 }

@@ -12,7 +12,7 @@ fn pairs(hash: HashRef<'_>) -> HashMap<Vec<u8>, Vec<u8>> {
 }
 
 #[test]
-fn it_does_what_a_hash_map_does_in_both_forms() {
+fn hash_matches_hash_map_model_in_both_encodings() {
     let mut rng = Rng::new(1);
     for entries in [0, 20, 512, 10_000] {
         let limits = Limits { hash_max_listpack_entries: entries, ..limits() };
@@ -35,7 +35,7 @@ fn it_does_what_a_hash_map_does_in_both_forms() {
 }
 
 #[test]
-fn a_field_too_many_or_too_long_makes_it_a_table() {
+fn hash_converts_to_hashtable_beyond_the_listpack_limits() {
     let limits = limits();
     let mut hash = Hash::default();
     for n in 0..512 {
@@ -58,7 +58,7 @@ fn a_field_too_many_or_too_long_makes_it_a_table() {
 }
 
 #[test]
-fn a_scan_visits_every_field() {
+fn scan_visits_every_field() {
     for fields in [1, 300, 5_000] {
         let mut hash = Hash::default();
         (0..fields).for_each(|n| _ = hash.set(format!("f{n}").as_bytes(), n.to_string().as_bytes(), &limits()));
@@ -77,7 +77,7 @@ fn a_scan_visits_every_field() {
 }
 
 #[test]
-fn every_field_is_drawn() {
+fn random_field_is_uniform() {
     for entries in [0, 512] {
         let limits = Limits { hash_max_listpack_entries: entries, ..limits() };
         let (mut hash, mut rng, mut counts) = (Hash::default(), Rng::new(2), HashMap::new());
@@ -95,25 +95,25 @@ fn every_field_is_drawn() {
 /// What a hash whose fields have deadlines must hold: field → value, deadline.
 type Model = HashMap<Vec<u8>, (Vec<u8>, Option<Millis>)>;
 
-fn check_deadlines(hash: &Hash, model: &Model, now: Millis) {
+fn check_expires(hash: &Hash, model: &Model, now: Millis) {
     let live = |at: &Option<Millis>| at.is_none_or(|at| at > now);
     let expected = || model.iter().filter(|(_, (_, at))| live(at));
     let seen = hash.as_ref().at(now);
-    let fields: Model = seen.iter_with_deadlines().map(|(f, v, at)| (f.to_vec(), (v.to_vec(), at))).collect();
+    let fields: Model = seen.iter_with_expires().map(|(f, v, at)| (f.to_vec(), (v.to_vec(), at))).collect();
     assert_eq!(fields, expected().map(|(field, rest)| (field.clone(), rest.clone())).collect());
     assert_eq!(pairs(seen), expected().map(|(field, (value, _))| (field.clone(), value.clone())).collect());
     assert_eq!((seen.len(), seen.is_empty()), (fields.len(), fields.is_empty()));
     let first = model.values().filter_map(|(_, at)| *at).min();
-    assert_eq!((hash.as_ref().first_deadline(), hash.as_ref().is_due(now)), (first, first.is_some_and(|at| at <= now)));
+    assert_eq!((hash.as_ref().first_expire(), hash.as_ref().is_due(now)), (first, first.is_some_and(|at| at <= now)));
     for (field, (value, at)) in model {
         assert_eq!(seen.get(field).map(Elem::to_vec), live(at).then(|| value.clone()));
-        assert_eq!((hash.as_ref().deadline(field), hash.as_ref().is_overdue(field, now)), (*at, !live(at)));
+        assert_eq!((hash.as_ref().expire_at(field), hash.as_ref().is_expired(field, now)), (*at, !live(at)));
     }
 }
 
 #[test]
-fn deadlines_do_what_a_map_of_them_does_in_all_forms() {
-    for (entries, form) in [(0, "hashtable"), (40, "hashtable"), (512, "listpackex")] {
+fn field_ttls_match_the_model_in_all_encodings() {
+    for (entries, encoding) in [(0, "hashtable"), (40, "hashtable"), (512, "listpackex")] {
         let limits = Limits { hash_max_listpack_entries: entries, ..limits() };
         let (mut rng, mut hash, mut model) = (Rng::new(6), Hash::default(), Model::new());
         let mut now = 0;
@@ -127,106 +127,112 @@ fn deadlines_do_what_a_map_of_them_does_in_all_forms() {
                     model.insert(field, (value, None));
                 }
                 2 => {
-                    let deadline = there.and_then(|(_, at)| *at);
+                    let expire_at = there.and_then(|(_, at)| *at);
                     assert_eq!(hash.set_value(&field, &value, &limits), !model.contains_key(&field));
-                    model.insert(field, (value, deadline));
+                    model.insert(field, (value, expire_at));
                 }
                 3 => assert_eq!(hash.remove(&field), model.remove(&field).is_some()),
                 4 => {
                     let had = there.and_then(|(_, at)| at.take());
-                    assert_eq!(hash.set_deadline(&field, None, limits.seed), had.is_some());
+                    assert_eq!(hash.set_expire(&field, None, limits.seed), had.is_some());
                 }
                 5 | 6 => {
                     if let Some((_, at)) = there {
                         *at = Some(Millis(now + 1 + rng.below(500) as i64));
-                        assert!(hash.set_deadline(&field, *at, limits.seed));
+                        assert!(hash.set_expire(&field, *at, limits.seed));
                     }
                 }
                 _ => now += rng.below(4) as i64,
             }
             assert_eq!(hash.is_empty(), model.is_empty());
             if round % 50 == 0 {
-                check_deadlines(&hash, &model, Millis(now));
+                check_expires(&hash, &model, Millis(now));
                 let (mut budget, mut gone) = (2, 0);
                 hash.expire(Millis(now), &mut budget, |field| {
                     assert!(model.remove(field).unwrap().1.is_some_and(|at| at.0 <= now));
                     gone += 1;
                 });
                 assert_eq!(gone + budget, 2);
-                check_deadlines(&hash, &model, Millis(now));
+                check_expires(&hash, &model, Millis(now));
             }
         }
-        assert_eq!((hash.as_ref().encoding(), model.is_empty()), (form, false));
+        assert_eq!((hash.as_ref().encoding(), model.is_empty()), (encoding, false));
     }
 }
 
 #[test]
-fn a_small_hash_stays_small_with_deadlines_and_keeps_its_record_when_it_grows() {
-    let (limits, filed) = (limits(), Some((Millis(9), 0xabcd)));
+fn listpackex_keeps_its_wheel_record_when_converted_to_hashtable() {
+    let (limits, record) = (limits(), Some((Millis(9), 0xabcd)));
     let mut hash = Hash::default();
     (0..512).for_each(|n| _ = hash.set(n.to_string().as_bytes(), b"v", &limits));
-    hash.set_filed(filed);
-    assert_eq!((hash.as_ref().encoding(), hash.as_ref().filed()), ("listpack", None));
-    hash.set_deadline(b"5", Some(Millis(9)), limits.seed);
-    assert_eq!((hash.as_ref().encoding(), hash.as_ref().filed()), ("listpackex", None));
-    hash.set_filed(filed);
-    let (form, bytes) = hash.rest().unwrap();
-    let mut hash = Hash::from_rest(form, bytes.to_vec());
+    hash.set_wheel_record(record);
+    assert_eq!((hash.as_ref().encoding(), hash.as_ref().wheel_record()), ("listpack", None));
+    hash.set_expire(b"5", Some(Millis(9)), limits.seed);
+    assert_eq!((hash.as_ref().encoding(), hash.as_ref().wheel_record()), ("listpackex", None));
+    hash.set_wheel_record(record);
+    let (encoding, bytes) = hash.as_inline().unwrap();
+    let mut hash = Hash::from_inline(encoding, bytes.to_vec());
     hash.set(b"5", b"w", &limits);
-    assert_eq!((hash.as_ref().first_deadline(), hash.as_ref().filed()), (None, filed));
+    assert_eq!((hash.as_ref().first_expire(), hash.as_ref().wheel_record()), (None, record));
     hash.set(b"512", b"v", &limits);
-    assert_eq!((hash.as_ref().encoding(), hash.as_ref().len(), hash.as_ref().filed()), ("hashtable", 513, filed));
-    hash.set_filed(None);
-    assert_eq!(hash.as_ref().filed(), None);
+    assert_eq!(
+        (hash.as_ref().encoding(), hash.as_ref().len(), hash.as_ref().wheel_record()),
+        ("hashtable", 513, record)
+    );
+    hash.set_wheel_record(None);
+    assert_eq!(hash.as_ref().wheel_record(), None);
 }
 
 #[test]
-fn a_record_counts_until_an_earlier_deadline_comes() {
+fn wheel_record_stays_valid_until_an_earlier_ttl_is_set() {
     let mut hash = Hash::default();
     [b"a", b"b", b"c"].iter().for_each(|field| _ = hash.set(*field, b"v", &limits()));
-    hash.set_deadline(b"a", Some(Millis(100)), limits().seed);
-    hash.set_filed(Some((Millis(100), 7)));
-    hash.set_deadline(b"b", Some(Millis(200)), limits().seed);
-    assert_eq!((hash.as_ref().filed(), hash.as_ref().deadline_bound()), (Some((Millis(100), 7)), Some(Millis(100))));
-    hash.set_deadline(b"c", Some(Millis(50)), limits().seed);
-    let (filed, record) = hash.as_ref().filed().unwrap();
-    assert_eq!((filed > Millis(50), record, hash.as_ref().deadline_bound()), (true, 7, Some(Millis(50))));
+    hash.set_expire(b"a", Some(Millis(100)), limits().seed);
+    hash.set_wheel_record(Some((Millis(100), 7)));
+    hash.set_expire(b"b", Some(Millis(200)), limits().seed);
+    assert_eq!(
+        (hash.as_ref().wheel_record(), hash.as_ref().expire_lower_bound()),
+        (Some((Millis(100), 7)), Some(Millis(100)))
+    );
+    hash.set_expire(b"c", Some(Millis(50)), limits().seed);
+    let (fires_at, record) = hash.as_ref().wheel_record().unwrap();
+    assert_eq!((fires_at > Millis(50), record, hash.as_ref().expire_lower_bound()), (true, 7, Some(Millis(50))));
     // The first deadline went without a look at the others: the record fires early, and finds the next.
-    hash.set_filed(Some((Millis(50), 8)));
+    hash.set_wheel_record(Some((Millis(50), 8)));
     hash.remove(b"c");
-    assert_eq!((hash.as_ref().is_due(Millis(50)), hash.as_ref().filed()), (false, Some((Millis(50), 8))));
+    assert_eq!((hash.as_ref().is_due(Millis(50)), hash.as_ref().wheel_record()), (false, Some((Millis(50), 8))));
     hash.expire(Millis(50), &mut 10, |_| panic!("nothing is due"));
-    assert_eq!(hash.as_ref().deadline_bound(), Some(Millis(100)));
+    assert_eq!(hash.as_ref().expire_lower_bound(), Some(Millis(100)));
     hash.expire(Millis(200), &mut 10, |_| {});
-    assert_eq!((hash.is_empty(), hash.as_ref().deadline_bound()), (true, None));
+    assert_eq!((hash.is_empty(), hash.as_ref().expire_lower_bound()), (true, None));
 }
 
 #[test]
-fn a_small_hash_keeps_every_point_of_time() {
+fn listpackex_round_trips_extreme_expire_times() {
     let times = [i64::MAX, 1, -1, i64::MIN + 1, 0, 1 << 47, i64::MAX - 1, i64::MIN];
     let mut hash = Hash::default();
     for (n, at) in times.into_iter().enumerate() {
         hash.set(n.to_string().as_bytes(), b"v", &limits());
-        hash.set_deadline(n.to_string().as_bytes(), Some(Millis(at)), limits().seed);
+        hash.set_expire(n.to_string().as_bytes(), Some(Millis(at)), limits().seed);
         for (n, at) in times[..=n].iter().enumerate() {
-            assert_eq!(hash.as_ref().deadline(n.to_string().as_bytes()), Some(Millis(*at)));
+            assert_eq!(hash.as_ref().expire_at(n.to_string().as_bytes()), Some(Millis(*at)));
         }
-        assert_eq!(hash.as_ref().first_deadline(), times[..=n].iter().min().map(|at| Millis(*at)));
+        assert_eq!(hash.as_ref().first_expire(), times[..=n].iter().min().map(|at| Millis(*at)));
     }
     assert_eq!(hash.as_ref().encoding(), "listpackex");
 }
 
 #[test]
-fn overdue_fields_are_neither_drawn_nor_scanned() {
+fn random_and_scan_skip_expired_fields() {
     for entries in [10, 512] {
-        overdue_fields_are_hidden(Limits { hash_max_listpack_entries: entries, ..limits() });
+        assert_expired_fields_are_hidden(Limits { hash_max_listpack_entries: entries, ..limits() });
     }
 }
 
-fn overdue_fields_are_hidden(limits: Limits) {
+fn assert_expired_fields_are_hidden(limits: Limits) {
     let mut hash = Hash::default();
     (0..100).for_each(|n| _ = hash.set(n.to_string().as_bytes(), b"v", &limits));
-    (0..99).for_each(|n| _ = hash.set_deadline(n.to_string().as_bytes(), Some(Millis(10)), limits.seed));
+    (0..99).for_each(|n| _ = hash.set_expire(n.to_string().as_bytes(), Some(Millis(10)), limits.seed));
     assert_eq!(hash.as_ref().at(Millis(9)).len(), 100);
     let seen = hash.as_ref().at(Millis(10));
     let mut rng = Rng::new(1);
@@ -244,45 +250,45 @@ fn overdue_fields_are_hidden(limits: Limits) {
 }
 
 #[test]
-fn a_hash_that_is_about_to_be_large_is_so_from_the_start() {
+fn reserve_beyond_the_limit_converts_to_hashtable() {
     let limits = limits();
     let most = limits.hash_max_listpack_entries;
     let mut hash = Hash::default();
     hash.set(b"field", b"value", &limits);
-    hash.expect(most, &limits);
+    hash.reserve(most, &limits);
     assert_eq!(hash.as_ref().encoding(), "listpack");
-    hash.expect(most + 1, &limits);
+    hash.reserve(most + 1, &limits);
     assert_eq!((hash.as_ref().encoding(), hash.as_ref().len()), ("hashtable", 1));
     assert!(!hash.set(b"field", b"other", &limits));
 }
 
 #[test]
-fn deadlines_given_together_are_those_given_one_by_one() {
+fn batched_field_ttls_match_individual_updates() {
     let (limits, mut rng) = (limits(), Rng::new(6));
     let (mut together, names) =
         (Hash::default(), (0..120).map(|n| format!("{n}{}", ["", "f"][n % 2])).collect::<Vec<_>>());
     names[..100].iter().for_each(|name| _ = together.set(name.as_bytes(), b"v", &limits));
-    together.set_deadline(b"0", Some(Millis(1000)), limits.seed);
+    together.set_expire(b"0", Some(Millis(1000)), limits.seed);
     let mut singly = together.clone();
     for _ in 0..300 {
         let fields: Vec<_> = (0..6 + rng.below(70)).map(|_| names[rng.index(names.len())].as_bytes()).collect();
         let at = Millis(1000 + (rng.next_u64() >> (20 + rng.below(44))) as i64);
         assert!(
             !together
-                .set_deadlines_together(&fields, Millis(999), limits.seed, |_, _| unreachable!("it is before all"))
+                .try_set_expires_batched(&fields, Millis(999), limits.seed, |_, _| unreachable!("it is before all"))
         );
         let mut asked = fields.iter();
-        assert!(together.set_deadlines_together(&fields, at, limits.seed, |field, old| {
+        assert!(together.try_set_expires_batched(&fields, at, limits.seed, |field, old| {
             assert_eq!(asked.next(), Some(&field));
-            assert_eq!(old, singly.as_ref().contains(field).then(|| singly.as_ref().deadline(field)));
-            rng.below(3) > 0 && singly.set_deadline(field, Some(at), limits.seed)
+            assert_eq!(old, singly.as_ref().contains(field).then(|| singly.as_ref().expire_at(field)));
+            rng.below(3) > 0 && singly.set_expire(field, Some(at), limits.seed)
         }));
-        assert_eq!((asked.next(), together.rest()), (None, singly.rest()));
+        assert_eq!((asked.next(), together.as_inline()), (None, singly.as_inline()));
     }
 }
 
 #[test]
-fn many_fields_are_found_as_single_ones_and_set_with_their_deadline_as_in_two_steps() {
+fn indexed_lookup_and_set_with_expire_match_the_basic_operations() {
     let mut rng = Rng::new(7);
     for round in 0..200 {
         let limits = Limits { hash_max_listpack_entries: 40, ..limits() };
@@ -293,31 +299,31 @@ fn many_fields_are_found_as_single_ones_and_set_with_their_deadline_as_in_two_st
             let is_new = in_steps.set(&field, &value, &limits);
             if rng.below(3) < round % 3 {
                 let at = Millis((rng.next_u64() >> (24 + rng.below(40))) as i64);
-                in_steps.set_deadline(&field, Some(at), limits.seed);
-                assert_eq!(at_once.set_until(&field, &value, at, &limits), is_new);
+                in_steps.set_expire(&field, Some(at), limits.seed);
+                assert_eq!(at_once.set_with_expire(&field, &value, at, &limits), is_new);
             } else {
                 at_once.set(&field, &value, &limits);
             }
-            assert_eq!(at_once.rest(), in_steps.rest());
+            assert_eq!(at_once.as_inline(), in_steps.as_inline());
         }
-        let (now, questions) = (Millis(1 << 20), rng.index(30));
+        let (now, lookups) = (Millis(1 << 20), rng.index(30));
         let (mut lookup, hash) =
-            (Lookup::new(at_once.as_ref().at(now), questions, limits.seed), in_steps.as_ref().at(now));
-        for field in (0..questions).map(|_| name(&mut rng)) {
+            (Lookup::new(at_once.as_ref().at(now), lookups, limits.seed), in_steps.as_ref().at(now));
+        for field in (0..lookups).map(|_| name(&mut rng)) {
             assert_eq!(lookup.get(&field), hash.get(&field));
-            assert_eq!(lookup.deadline(&field), hash.contains(&field).then(|| hash.deadline(&field)));
+            assert_eq!(lookup.expire_at(&field), hash.contains(&field).then(|| hash.expire_at(&field)));
         }
     }
 }
 
 #[test]
-fn a_loaded_hash_with_deadlines_keeps_little_room() {
-    let (limits, mut filling) = (limits(), Filling::new(40, &limits()));
+fn loaded_listpackex_has_little_spare_capacity() {
+    let (limits, mut builder) = (limits(), HashBuilder::new(40, &limits()));
     for number in 0..40 {
-        assert!(filling.add(Elem::Int(number), Elem::Str(b"value"), Some(Millis(number << 20)), &limits));
+        assert!(builder.add(Elem::Int(number), Elem::Str(b"value"), Some(Millis(number << 20)), &limits));
     }
-    let mut hash = filling.finish();
-    hash.set_filed(Some((Millis(0), 1)));
+    let mut hash = builder.finish();
+    hash.set_wheel_record(Some((Millis(0), 1)));
     let bytes = hash.into_buffer();
     assert!(!bytes.is_empty() && bytes.capacity() < bytes.len() + 16, "{} for {}", bytes.capacity(), bytes.len());
 }

@@ -25,7 +25,7 @@ pub fn raise(registers: &mut Registers, packed: &[u8; PACKED]) {
         // SAFETY: the processor has these instructions.
         return unsafe { avx2::raise(registers, packed) };
     }
-    raise_plainly(registers, packed);
+    raise_scalar(registers, packed);
 }
 
 /// Writes the registers in the dense form.
@@ -35,18 +35,18 @@ pub fn pack(registers: &Registers, packed: &mut [u8; PACKED]) {
         // SAFETY: the processor has these instructions.
         return unsafe { avx2::pack(registers, packed) };
     }
-    pack_plainly(registers, packed);
+    pack_scalar(registers, packed);
 }
 
-fn raise_plainly(registers: &mut [u8], packed: &[u8]) {
+fn raise_scalar(registers: &mut [u8], packed: &[u8]) {
     for (four, three) in registers.as_chunks_mut::<4>().0.iter_mut().zip(packed.as_chunks::<3>().0) {
         let x = u32::from_le_bytes([three[0], three[1], three[2], 0]);
-        let apart = x & 0x3f | x << 2 & 0x3f00 | x << 4 & 0x3f_0000 | x << 6 & 0x3f00_0000;
-        four.iter_mut().zip(apart.to_le_bytes()).for_each(|(register, value)| *register = (*register).max(value));
+        let expanded = x & 0x3f | x << 2 & 0x3f00 | x << 4 & 0x3f_0000 | x << 6 & 0x3f00_0000;
+        four.iter_mut().zip(expanded.to_le_bytes()).for_each(|(register, value)| *register = (*register).max(value));
     }
 }
 
-fn pack_plainly(registers: &[u8], packed: &mut [u8]) {
+fn pack_scalar(registers: &[u8], packed: &mut [u8]) {
     for (four, three) in registers.as_chunks::<4>().0.iter().zip(packed.as_chunks_mut::<3>().0) {
         let x = u32::from_le_bytes(*four);
         let joined = x & 0x3f | x >> 2 & 0xfc0 | x >> 4 & 0x3_f000 | x >> 6 & 0xfc_0000;
@@ -59,7 +59,7 @@ fn pack_plainly(registers: &[u8], packed: &mut [u8]) {
 mod avx2 {
     use std::arch::x86_64::*;
 
-    use super::{PACKED, Registers, pack_plainly, raise_plainly};
+    use super::{PACKED, Registers, pack_scalar, raise_scalar};
 
     const STEPS: usize = PACKED / 24 - 1;
 
@@ -81,7 +81,7 @@ mod avx2 {
                 _mm256_storeu_si256(to.as_mut_ptr().cast(), _mm256_max_epu8(old, _mm256_or_si256(even, odd)));
             }
         }
-        raise_plainly(&mut registers[32 * STEPS..], &packed[24 * STEPS..]);
+        raise_scalar(&mut registers[32 * STEPS..], &packed[24 * STEPS..]);
     }
 
     #[target_feature(enable = "avx2")]
@@ -101,7 +101,7 @@ mod avx2 {
                 _mm_storeu_si128(to[12..].as_mut_ptr().cast(), _mm256_extracti128_si256::<1>(bytes));
             }
         }
-        pack_plainly(&registers[32 * STEPS..], &mut packed[24 * STEPS..]);
+        pack_scalar(&registers[32 * STEPS..], &mut packed[24 * STEPS..]);
     }
 }
 
@@ -111,21 +111,21 @@ mod tests {
     use crate::base::rng::Rng;
 
     #[test]
-    fn vectors_give_what_the_plain_way_gives() {
+    fn simd_matches_scalar_code() {
         let mut rng = Rng::new(3);
         for _ in 0..50 {
             let packed: [u8; PACKED] = std::array::from_fn(|_| rng.next_u64() as u8);
             let before: Registers = std::array::from_fn(|_| rng.below(64) as u8);
             let (mut ours, mut plain) = (before, before);
             raise(&mut ours, &packed);
-            raise_plainly(&mut plain, &packed);
+            raise_scalar(&mut plain, &packed);
             assert!(ours == plain);
             let mut unpacked = [0; REGISTERS];
             raise(&mut unpacked, &packed);
             let (mut again, mut plain) = ([0; PACKED], [0; PACKED]);
             pack(&unpacked, &mut again);
             assert!(again == packed);
-            pack_plainly(&unpacked, &mut plain);
+            pack_scalar(&unpacked, &mut plain);
             assert!(plain == packed);
             let index = rng.index(REGISTERS);
             assert_eq!(unpacked[index], super::super::dense_register(&packed, index));

@@ -56,7 +56,7 @@ impl Run {
     }
 
     /// Its bytes are the first `size` of these.
-    fn coded(self) -> [u8; 2] {
+    fn encode(self) -> [u8; 2] {
         let len = self.len - 1;
         match self.value {
             0 if self.is_long() => [0x40 | (len >> 8) as u8, len as u8],
@@ -66,7 +66,7 @@ impl Run {
     }
 
     pub(super) fn write(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.coded()[..self.size]);
+        out.extend_from_slice(&self.encode()[..self.size]);
     }
 }
 
@@ -103,22 +103,22 @@ pub(super) enum Raised {
 
 /// A run's first byte and first register.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RunPos {
     at: usize,
     index: usize,
 }
 
-impl Place {
-    pub(super) const FIRST: Place = Place { at: HEADER, index: 0 };
+impl RunPos {
+    pub(super) const FIRST: RunPos = RunPos { at: HEADER, index: 0 };
 }
 
 /// A place some runs in front of the one with this register, or `from`.
-fn approach(hll: &[u8], from: Place, index: usize) -> Place {
-    let (mut before, mut place) = (from, from);
-    while let Some((bytes, registers)) = hll.get(place.at..).and_then(<[u8]>::first_chunk).and_then(pass_eight)
-        && place.index + registers <= index
+fn seek_near(hll: &[u8], from: RunPos, index: usize) -> RunPos {
+    let (mut before, mut pos) = (from, from);
+    while let Some((bytes, registers)) = hll.get(pos.at..).and_then(<[u8]>::first_chunk).and_then(skip_eight_bytes)
+        && pos.index + registers <= index
     {
-        (before, place) = (place, Place { at: place.at + bytes, index: place.index + registers });
+        (before, pos) = (pos, RunPos { at: pos.at + bytes, index: pos.index + registers });
     }
     before
 }
@@ -126,12 +126,12 @@ fn approach(hll: &[u8], from: Place, index: usize) -> Place {
 /// The bytes and the registers of the runs that begin in eight bytes, without a branch on the kind of each, which the
 /// processor cannot foresee. `None` where three bytes in a row look like the first of two: no writer leaves that.
 #[inline(always)]
-fn pass_eight(bytes: &[u8; 9]) -> Option<(usize, usize)> {
+fn skip_eight_bytes(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     const ONES: u64 = u64::MAX / 0xff;
     const PAIRS: u64 = u64::MAX / 0xffff;
     let sum = |word: u64| ((word & (0xff * PAIRS)) + (word >> 8 & (0xff * PAIRS))).wrapping_mul(PAIRS) >> 48;
-    let ([first @ .., _], [_, behind @ ..]) = (*bytes, *bytes);
-    let (word, behind) = (u64::from_le_bytes(first), u64::from_le_bytes(behind));
+    let ([first @ .., _], [_, next @ ..]) = (*bytes, *bytes);
+    let (word, next) = (u64::from_le_bytes(first), u64::from_le_bytes(next));
     // A 1 in each byte of that kind.
     let values = word >> 7 & ONES;
     let like_long = word >> 6 & !values & ONES;
@@ -142,14 +142,14 @@ fn pass_eight(bytes: &[u8; 9]) -> Option<(usize, usize)> {
     let (of_long, of_second) = (0xff * long, 0xff * (long << 8));
     let lens = word & ((0x3f * ONES) ^ (0x3c * values)) & !of_second;
     let runs = (ONES & !of_second).wrapping_mul(ONES) >> 56;
-    let registers = runs + sum(lens & !of_long | behind & of_long) + 256 * sum(lens & of_long);
+    let registers = runs + sum(lens & !of_long | next & of_long) + 256 * sum(lens & of_long);
     Some((8 + (long >> 56) as usize, registers as usize))
 }
 
 /// Raises one register. The search begins at `from`, which then says where the one for a higher register may begin.
 pub(super) fn raise(
     hll: &mut Vec<u8>,
-    from: &mut Place,
+    from: &mut RunPos,
     index: usize,
     value: u8,
     max_bytes: usize,
@@ -157,19 +157,19 @@ pub(super) fn raise(
     if value > VALUE_MAX {
         return Ok(Raised::TooLarge);
     }
-    let [mut place, mut before, mut earlier] = [approach(hll, *from, index); 3];
+    let [mut pos, mut before, mut earlier] = [seek_near(hll, *from, index); 3];
     let run = loop {
-        let run = hll.get(place.at..).and_then(Run::read).ok_or(Corrupt)?;
-        if index < place.index + run.len {
+        let run = hll.get(pos.at..).and_then(Run::read).ok_or(Corrupt)?;
+        if index < pos.index + run.len {
             break run;
         }
-        (earlier, before) = (before, place);
-        place = Place { at: place.at + run.size, index: place.index + run.len };
+        (earlier, before) = (before, pos);
+        pos = RunPos { at: pos.at + run.size, index: pos.index + run.len };
     };
     // The run before may grow over this register and those behind it. Who raises one of them must know which run is in
     // front of that one.
-    *from = if before == *from { Place::FIRST } else { earlier };
-    let (at, first) = (place.at, place.index);
+    *from = if before == *from { RunPos::FIRST } else { earlier };
+    let (at, first) = (pos.at, pos.index);
     if run.value >= value {
         return Ok(Raised::No);
     }
@@ -177,7 +177,7 @@ pub(super) fn raise(
     let (left, right) = (index - first, first + run.len - 1 - index);
     for part in [Run::of(run.value, left), Run::of(value, 1), Run::of(run.value, right)] {
         if part.len > 0 {
-            parts[size..size + 2].copy_from_slice(&part.coded());
+            parts[size..size + 2].copy_from_slice(&part.encode());
             size += part.size;
         }
     }
@@ -188,9 +188,9 @@ pub(super) fn raise(
     }
     // A last run whose second byte was missing counts with it, as it does in the reference.
     let len = hll.len() + split.len() - run.size;
-    let behind = old_end..hll.len();
-    hll.resize(hll.len().max(at + split.len() + behind.len()), 0);
-    hll.copy_within(behind, at + split.len());
+    let tail = old_end..hll.len();
+    hll.resize(hll.len().max(at + split.len() + tail.len()), 0);
+    hll.copy_within(tail, at + split.len());
     hll[at..at + split.len()].copy_from_slice(split);
     hll.truncate(len);
     join_neighbours(hll, before.at);
@@ -206,7 +206,7 @@ fn join_neighbours(hll: &mut Vec<u8>, mut at: usize) {
         let next = if run.value == 0 { None } else { Run::read(&hll[at + 1..]) };
         match next {
             Some(next) if next.value == run.value && run.len + next.len <= VALUES_MAX => {
-                hll[at] = Run::of(run.value, run.len + next.len).coded()[0];
+                hll[at] = Run::of(run.value, run.len + next.len).encode()[0];
                 hll.remove(at + 1);
             }
             _ => at += run.size,
@@ -220,12 +220,12 @@ mod tests {
     use crate::base::rng::Rng;
 
     #[test]
-    fn eight_bytes_are_passed_as_their_runs_are() {
+    fn skip_eight_bytes_matches_decoding_the_runs() {
         let (mut rng, mut passed) = (Rng::new(4), 0);
         for _ in 0..20_000 {
             let mut hll = [0; HEADER + 9];
             rng.fill(&mut hll);
-            let Some(at_once) = pass_eight(hll.last_chunk().unwrap()) else { continue };
+            let Some(at_once) = skip_eight_bytes(hll.last_chunk().unwrap()) else { continue };
             let begun = runs(&hll).take_while(|(at, _)| *at < HEADER + 8);
             assert_eq!(at_once, begun.fold((0, 0), |(bytes, len), (_, run)| (bytes + run.size, len + run.len)));
             passed += 1;

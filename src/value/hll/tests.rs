@@ -6,7 +6,7 @@ use crate::base::rng::Rng;
 const NO_LIMIT: usize = usize::MAX;
 
 #[test]
-fn both_forms_hold_the_same_registers_and_estimate_the_same() {
+fn sparse_and_dense_have_equal_registers_and_estimates() {
     let (mut sparse, mut dense) = (empty(), empty());
     assert_eq!(make_dense(&mut dense), Ok(true));
     assert_eq!(dense.len(), DENSE_LEN);
@@ -27,7 +27,7 @@ fn both_forms_hold_the_same_registers_and_estimate_the_same() {
 }
 
 #[test]
-fn a_sparse_one_becomes_dense_at_the_limit_and_for_high_values() {
+fn sparse_converts_to_dense_at_the_size_limit_or_for_high_values() {
     let mut hll = empty();
     let mut longest = 0;
     for i in 0..2000u32 {
@@ -46,7 +46,7 @@ fn a_sparse_one_becomes_dense_at_the_limit_and_for_high_values() {
 }
 
 #[test]
-fn registers_side_by_side_do_not_disturb_each_other() {
+fn dense_register_updates_do_not_affect_neighbours() {
     let mut rng = Rng::new(3);
     let mut packed = vec![0; DENSE_LEN - HEADER];
     let mut model = [0u8; REGISTERS];
@@ -59,10 +59,10 @@ fn registers_side_by_side_do_not_disturb_each_other() {
     let mut hll = empty();
     store_dense(&mut hll, &model);
     assert_eq!(hll[HEADER..], packed);
-    forget_estimate(&mut hll);
-    assert_eq!(kept_estimate(&hll), None);
-    keep_estimate(&mut hll, 0x1234_5678_9abc);
-    assert_eq!(kept_estimate(&hll), Some(0x1234_5678_9abc));
+    invalidate_estimate(&mut hll);
+    assert_eq!(cached_estimate(&hll), None);
+    set_cached_estimate(&mut hll, 0x1234_5678_9abc);
+    assert_eq!(cached_estimate(&hll), Some(0x1234_5678_9abc));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn sparse_runs_agree_with_a_model_register_by_register() {
 }
 
 #[test]
-fn a_merge_leaves_what_raising_one_register_after_the_other_leaves() {
+fn merge_matches_raising_registers_one_by_one() {
     let mut rng = Rng::new(7);
     for round in 0..400 {
         let sparse_max = [NO_LIMIT, 3000, 200][round % 3];
@@ -101,14 +101,14 @@ fn a_merge_leaves_what_raising_one_register_after_the_other_leaves() {
         for (index, &value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
             raise(&mut one_by_one, index, value, sparse_max).unwrap();
         }
-        forget_estimate(&mut one_by_one);
+        invalidate_estimate(&mut one_by_one);
         store(&mut merged, &registers, false, sparse_max).unwrap();
         assert!(merged == one_by_one);
     }
 }
 
 #[test]
-fn nonsense_is_found_and_never_read_beyond_its_end() {
+fn corrupt_sparse_data_is_detected_without_out_of_bounds_reads() {
     let mut rng = Rng::new(9);
     for _ in 0..3000 {
         let mut hll = empty();

@@ -4,33 +4,33 @@ use super::*;
 use crate::base::hash::HashSeed;
 use crate::base::rng::Rng;
 
-fn texts(list: ListRef<'_>, index: usize, towards: End) -> Vec<Vec<u8>> {
+fn strings(list: ListRef<'_>, index: usize, towards: End) -> Vec<Vec<u8>> {
     let mut out = Vec::new();
     list.range(index, usize::MAX, towards, |elem| out.push(elem.to_vec()));
     out
 }
 
 fn change(rng: &mut Rng, list: &mut List, model: &mut Vec<Vec<u8>>, limits: &Limits, grow: bool) {
-    let text = format!("{}", rng.below(12)).repeat(1 + rng.index(9)).into_bytes();
+    let string = format!("{}", rng.below(12)).repeat(1 + rng.index(9)).into_bytes();
     let index = rng.index(model.len() + 1);
     let end = if rng.below(2) == 0 { End::Left } else { End::Right };
     match rng.below(8) {
         0..=2 if grow => {
-            list.push(end, &text, limits);
-            model.insert(if end == End::Left { 0 } else { model.len() }, text);
+            list.push(end, &string, limits);
+            model.insert(if end == End::Left { 0 } else { model.len() }, string);
         }
         0..=2 if !model.is_empty() => {
             let expected = model.remove(if end == End::Left { 0 } else { model.len() - 1 });
             assert_eq!(list.pop(end, |elem| elem.to_vec()), Some(expected));
         }
         3 => {
-            list.insert(index, &text, limits);
-            model.insert(index, text);
+            list.insert(index, &string, limits);
+            model.insert(index, string);
         }
         4 => {
-            assert_eq!(list.replace(index, &text, limits), index < model.len());
+            assert_eq!(list.replace(index, &string, limits), index < model.len());
             if index < model.len() {
-                model[index] = text;
+                model[index] = string;
             }
         }
         5 => {
@@ -40,12 +40,12 @@ fn change(rng: &mut Rng, list: &mut List, model: &mut Vec<Vec<u8>>, limits: &Lim
         }
         6 => {
             let max = 1 + rng.index(3);
-            let mut found: Vec<usize> = (0..model.len()).filter(|i| model[*i] == text).collect();
+            let mut found: Vec<usize> = (0..model.len()).filter(|i| model[*i] == string).collect();
             if end == End::Right {
                 found.reverse();
             }
             found.truncate(max);
-            assert_eq!(list.remove_matching(&text, max, end), found.len());
+            assert_eq!(list.remove_matching(&string, max, end), found.len());
             found.sort_unstable_by(|a, b| b.cmp(a));
             found.into_iter().for_each(|i| drop(model.remove(i)));
         }
@@ -54,7 +54,7 @@ fn change(rng: &mut Rng, list: &mut List, model: &mut Vec<Vec<u8>>, limits: &Lim
 }
 
 #[test]
-fn random_changes_agree_with_a_vector_through_both_forms() {
+fn list_matches_vector_model_in_both_encodings() {
     let mut rng = Rng::new(1);
     let mut limits = Limits::new(HashSeed::new(1));
     let mut seen = [0; 2];
@@ -66,11 +66,11 @@ fn random_changes_agree_with_a_vector_through_both_forms() {
             seen[usize::from(matches!(list, List::Quick(_)))] += 1;
             assert_eq!((list.len(), list.is_empty()), (model.len(), model.is_empty()));
             if round % 8 == 0 {
-                assert_eq!(texts(list.as_ref(), 0, End::Right), model);
+                assert_eq!(strings(list.as_ref(), 0, End::Right), model);
                 let from = rng.index(model.len() + 1);
                 let mut back: Vec<_> = model.iter().take(from + 1).cloned().collect();
                 back.reverse();
-                assert_eq!(texts(list.as_ref(), from, End::Left), if from < model.len() { back } else { vec![] });
+                assert_eq!(strings(list.as_ref(), from, End::Left), if from < model.len() { back } else { vec![] });
                 let mut shown = None;
                 list.as_ref().range(from, 1, End::Right, |elem| shown = Some(elem.to_vec()));
                 assert_eq!(shown.as_ref(), model.get(from));
@@ -88,14 +88,14 @@ fn random_changes_agree_with_a_vector_through_both_forms() {
 }
 
 #[test]
-fn a_short_list_rests_as_bytes() {
+fn short_list_has_an_inline_encoding() {
     let limits = Limits::new(HashSeed::new(1));
     let mut list = List::new();
     (0..10).for_each(|i| list.push(End::Right, format!("item{i}").as_bytes(), &limits));
-    let (form, bytes) = list.rest().unwrap();
-    assert_eq!((form, bytes.len()), (Rest::List, 2 + 10 * 6));
-    assert_eq!(texts(ListRef::from_rest(bytes), 8, End::Right), [b"item8", b"item9"]);
+    let (encoding, bytes) = list.as_inline().unwrap();
+    assert_eq!((encoding, bytes.len()), (InlineEncoding::List, 2 + 10 * 6));
+    assert_eq!(strings(ListRef::from_inline(bytes), 8, End::Right), [b"item8", b"item9"]);
     (0..100).for_each(|i| list.push(End::Left, format!("item{i}").as_bytes(), &limits));
-    assert!(list.rest().is_none());
+    assert!(list.as_inline().is_none());
     assert_eq!(list.as_ref().encoding(), "quicklist");
 }

@@ -14,20 +14,20 @@ fn members(set: SetRef<'_>) -> BTreeSet<Vec<u8>> {
 }
 
 #[test]
-fn random_changes_agree_with_a_tree() {
+fn set_matches_btree_set_model() {
     let mut rng = Rng::new(2);
-    let mut forms = BTreeSet::new();
+    let mut encodings = BTreeSet::new();
     for round in 0..120 {
         let (mut set, mut model) = (Set::default(), BTreeSet::new());
         let range = 1 + rng.below(40);
         for _ in 0..150 {
             let number = rng.below(range);
-            let text = if round % 3 > 0 && rng.below(9) == 0 { format!("m{number:017}") } else { number.to_string() };
-            let text = text.into_bytes();
+            let string = if round % 3 > 0 && rng.below(9) == 0 { format!("m{number:017}") } else { number.to_string() };
+            let string = string.into_bytes();
             match rng.below(8) {
-                0..4 => assert_eq!(set.insert(&text, &limits()), model.insert(text)),
-                4..6 => assert_eq!(set.remove(&text), model.remove(&text)),
-                6 => assert_eq!(set.as_ref().contains(&text), model.contains(&text)),
+                0..4 => assert_eq!(set.insert(&string, &limits()), model.insert(string)),
+                4..6 => assert_eq!(set.remove(&string), model.remove(&string)),
+                6 => assert_eq!(set.as_ref().contains(&string), model.contains(&string)),
                 _ if model.is_empty() => {}
                 _ => {
                     let popped = set.pop(&mut rng, |member| member.to_vec()).unwrap();
@@ -38,10 +38,12 @@ fn random_changes_agree_with_a_tree() {
         }
         let view = set.as_ref();
         assert_eq!(members(view), model);
-        for text in model.iter() {
-            assert!(Wanted::new(Elem::parse(text)).is_in(view) && Wanted::new(Elem::Str(text)).is_in(view));
+        for string in model.iter() {
+            assert!(
+                MemberProbe::new(Elem::parse(string)).is_in(view) && MemberProbe::new(Elem::Str(string)).is_in(view)
+            );
         }
-        assert!(!Wanted::new(Elem::Int(1000)).is_in(view));
+        assert!(!MemberProbe::new(Elem::Int(1000)).is_in(view));
         for count in [0, 1, model.len() / 4, model.len() / 2, model.len(), model.len() + 5] {
             let sample: BTreeSet<Vec<u8>> = view.sample(count, &mut rng).into_iter().map(Elem::to_vec).collect();
             assert_eq!(sample.len(), count.min(model.len()));
@@ -56,22 +58,22 @@ fn random_changes_agree_with_a_tree() {
             }
         }
         assert_eq!(scanned, model);
-        if let Some((form, bytes)) = set.rest() {
-            assert_eq!(members(SetRef::from_rest(form, bytes)), model);
-            let again = Set::from_rest(form, bytes.to_vec());
+        if let Some((encoding, bytes)) = set.as_inline() {
+            assert_eq!(members(SetRef::from_inline(encoding, bytes)), model);
+            let again = Set::from_inline(encoding, bytes.to_vec());
             assert_eq!(again.as_ref().encoding(), view.encoding());
         }
-        forms.insert(match set {
+        encodings.insert(match set {
             Set::Ints(_) => 0,
             Set::Packed(_) => 1,
             Set::Table(_) => 2,
         });
     }
-    assert_eq!(forms.len(), 3, "each form was tried");
+    assert_eq!(encodings.len(), 3, "each form was tried");
 }
 
 #[test]
-fn forms_change_at_their_limits() {
+fn set_encoding_changes_at_the_limits() {
     let limits = limits();
     let mut set = Set::default();
     for i in 0..8 {
@@ -102,40 +104,40 @@ fn forms_change_at_their_limits() {
 }
 
 #[test]
-fn a_set_made_at_once_is_that_of_its_members_in_turn() {
+fn from_distinct_matches_individual_inserts() {
     let mut rng = Rng::new(9);
     for round in 0..400 {
         let (limits, count) = (limits(), rng.below(20));
-        let mut gathered = Gathered::new(2 * count as usize, limits.seed);
+        let mut distinct = DistinctMembers::new(2 * count as usize, limits.seed);
         let mut set = Set::default();
         for _ in 0..2 * count {
             let number = rng.below(20);
-            let text = match rng.below(if round % 2 == 0 { 1 } else { 30 }) {
+            let string = match rng.below(if round % 2 == 0 { 1 } else { 30 }) {
                 0..20 => number.to_string(),
                 20..29 => format!("m{number}"),
                 _ => format!("{number:070}"),
             };
-            let text = &*text.into_bytes().leak();
+            let string = &*string.into_bytes().leak();
             // A member of a table comes as a text, whatever it is.
-            gathered.insert(if rng.below(2) == 0 { Elem::Str(text) } else { Elem::parse(text) });
-            set.insert(text, &limits);
+            distinct.insert(if rng.below(2) == 0 { Elem::Str(string) } else { Elem::parse(string) });
+            set.insert(string, &limits);
         }
-        let at_once = Set::from_distinct(&gathered.into_members(), &limits);
+        let at_once = Set::from_distinct(&distinct.into_members(), &limits);
         assert_eq!(members(at_once.as_ref()), members(set.as_ref()));
         assert_eq!(std::mem::discriminant(&at_once), std::mem::discriminant(&set));
     }
 }
 
 #[test]
-fn many_members_added_at_once_leave_what_one_after_the_other_leaves() {
+fn insert_all_matches_individual_inserts() {
     let mut rng = Rng::new(11);
     for round in 0..600 {
         let limits = if round % 2 == 0 { limits() } else { Limits::new(HashSeed::new(7)) };
         let (mut at_once, mut in_turn) = (Set::default(), Set::default());
         for _ in 0..3 {
-            let (count, range, texts) = (rng.index(200), 1 + rng.below(300), rng.below(3));
+            let (count, range, kind) = (rng.index(200), 1 + rng.below(300), rng.below(3));
             let members: Vec<Vec<u8>> = (0..count)
-                .map(|_| match (texts, rng.below(range)) {
+                .map(|_| match (kind, rng.below(range)) {
                     (0, number) => number.to_string().into_bytes(),
                     (1, number) => format!("m{number}").into_bytes(),
                     (_, number) if number % 50 == 7 => format!("{number:080}").into_bytes(),
@@ -151,36 +153,39 @@ fn many_members_added_at_once_leave_what_one_after_the_other_leaves() {
 }
 
 #[test]
-fn many_are_found_as_one_is() {
+fn indexed_lookup_matches_contains() {
     let mut rng = Rng::new(10);
     let limits = Limits { set_max_listpack_entries: 2000, ..limits() };
-    let texts: Vec<_> = (0..3000).map(|number| number.to_string()).collect();
+    let strings: Vec<_> = (0..3000).map(|number| number.to_string()).collect();
     for len in [0, 1, 5, 6, 7, 100, 1024, 1025] {
         let mut set = Set::default();
         set.insert(b"a", &limits);
         (1..len).for_each(|_| _ = set.insert(rng.below(3000).to_string().as_bytes(), &limits));
         let set = set.as_ref();
         let mut lookup = Lookup::new(set, 1000, limits.seed);
-        for text in &texts {
-            assert_eq!(lookup.has(&mut Wanted::new(Elem::Str(text.as_bytes()))), set.contains(text.as_bytes()));
+        for string in &strings {
+            assert_eq!(
+                lookup.has(&mut MemberProbe::new(Elem::Str(string.as_bytes()))),
+                set.contains(string.as_bytes())
+            );
         }
-        assert_eq!(lookup.has(&mut Wanted::new(Elem::Str(b"a"))), set.contains(b"a"));
+        assert_eq!(lookup.has(&mut MemberProbe::new(Elem::Str(b"a"))), set.contains(b"a"));
     }
 }
 
 #[test]
-fn gathered_members_keep_their_numbers_beyond_the_room_that_was_asked_for() {
-    let texts: Vec<_> = (0..5000).map(|n| if n % 2 == 0 { n.to_string() } else { format!("m{n}") }).collect();
-    let mut gathered = Gathered::new(0, limits().seed);
-    for (number, text) in texts.iter().enumerate() {
-        assert_eq!(gathered.insert(Elem::Str(text.as_bytes())), None);
-        assert_eq!(gathered.insert(Elem::parse(texts[number / 2].as_bytes())), Some(number / 2));
+fn distinct_members_keep_their_indexes_when_growing() {
+    let strings: Vec<_> = (0..5000).map(|n| if n % 2 == 0 { n.to_string() } else { format!("m{n}") }).collect();
+    let mut distinct = DistinctMembers::new(0, limits().seed);
+    for (number, string) in strings.iter().enumerate() {
+        assert_eq!(distinct.insert(Elem::Str(string.as_bytes())), None);
+        assert_eq!(distinct.insert(Elem::parse(strings[number / 2].as_bytes())), Some(number / 2));
     }
-    assert_eq!(gathered.into_members().len(), texts.len());
+    assert_eq!(distinct.into_members().len(), strings.len());
 }
 
 #[test]
-fn members_removed_together_count_once() {
+fn remove_all_counts_repeated_members_once() {
     let mut set = Set::default();
     set.insert_all(["a", "1", "b", "c", "300", ""].map(str::as_bytes).into_iter(), &limits());
     let named = ["300", "a", "none", "a", "", "0300", "300"].map(str::as_bytes);

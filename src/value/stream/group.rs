@@ -50,7 +50,7 @@ pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 impl Pending {
     /// How many deliveries there are after one more; the mark stays.
-    pub fn one_more(&self) -> u64 {
+    pub fn next_delivery_count(&self) -> u64 {
         self.delivery_count.saturating_add(1).min(DELIVERIES_MAX)
     }
 }
@@ -93,7 +93,7 @@ impl Group {
     }
 
     /// A pending entry has another time of delivery; `None`: it was not, or is not any more, pending.
-    fn refile(&mut self, id: StreamId, from: Option<i64>, to: Option<i64>) {
+    fn update_time_index(&mut self, id: StreamId, from: Option<i64>, to: Option<i64>) {
         if let Some(by_time) = &mut self.by_time {
             if let Some(time) = from {
                 by_time.remove(&(time, id));
@@ -119,17 +119,17 @@ impl Group {
         self.consumers[id.0 as usize].as_mut().expect("an id outlives its consumer nowhere")
     }
 
-    fn place(&self, name: &[u8]) -> Result<usize, usize> {
+    fn search(&self, name: &[u8]) -> Result<usize, usize> {
         self.order.binary_search_by(|id| self.consumer(*id).name().cmp(name))
     }
 
     pub fn find(&self, name: &[u8]) -> Option<ConsumerId> {
-        self.place(name).ok().map(|at| self.order[at])
+        self.search(name).ok().map(|at| self.order[at])
     }
 
     /// A new consumer, seen at `now`; none if there is one of that name.
     pub fn add_consumer(&mut self, name: &[u8], now: i64) -> Option<ConsumerId> {
-        let at = self.place(name).err()?;
+        let at = self.search(name).err()?;
         let consumer = Consumer { name: name.into(), seen_time: now, active_time: -1, pending: BTreeSet::new() };
         let id = match self.free.pop() {
             Some(id) => id,
@@ -145,13 +145,13 @@ impl Group {
 
     /// Removes a consumer and what is pending with it, and tells how much that was.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
-        let at = self.place(name).ok()?;
+        let at = self.search(name).ok()?;
         let id = self.order.remove(at);
         let consumer = self.consumers[id.0 as usize].take().expect("it was just found");
         self.free.push(id);
         for id in &consumer.pending {
             let before = self.pending.remove(id);
-            self.refile(*id, before.map(|pending| pending.delivery_time), None);
+            self.update_time_index(*id, before.map(|pending| pending.delivery_time), None);
         }
         Some(consumer.pending.len())
     }
@@ -166,7 +166,7 @@ impl Group {
     /// Makes `pending` what is known of `id`, whoever had it before.
     pub fn set_pending(&mut self, id: StreamId, pending: Pending) {
         let before = self.pending.insert(id, pending);
-        self.refile(id, before.map(|before| before.delivery_time), Some(pending.delivery_time));
+        self.update_time_index(id, before.map(|before| before.delivery_time), Some(pending.delivery_time));
         match before {
             Some(before) if before.consumer == pending.consumer => return,
             Some(before) => {
@@ -180,7 +180,7 @@ impl Group {
     /// Takes an entry off the pending ones.
     pub fn acknowledge(&mut self, id: StreamId) -> Option<Pending> {
         let pending = self.pending.remove(&id)?;
-        self.refile(id, Some(pending.delivery_time), None);
+        self.update_time_index(id, Some(pending.delivery_time), None);
         self.consumer_mut(pending.consumer).pending.remove(&id);
         Some(pending)
     }
@@ -189,8 +189,8 @@ impl Group {
     pub fn deliver_again(&mut self, id: StreamId, now: i64) {
         if let Some(pending) = self.pending.get_mut(&id) {
             let before = std::mem::replace(&mut pending.delivery_time, now);
-            pending.delivery_count = pending.one_more();
-            self.refile(id, Some(before), Some(now));
+            pending.delivery_count = pending.next_delivery_count();
+            self.update_time_index(id, Some(before), Some(now));
         }
     }
 

@@ -13,10 +13,10 @@ pub struct StreamId {
 }
 
 /// Longer texts are no ids.
-const MAX_TEXT: usize = 127;
+const MAX_ARG_LEN: usize = 127;
 
 /// Room for the longest text of an id.
-pub type IdText = [u8; 41];
+pub type IdBuf = [u8; 41];
 
 impl StreamId {
     pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
@@ -60,7 +60,7 @@ impl StreamId {
     }
 
     /// The text, in `buf`.
-    pub fn text(self, buf: &mut IdText) -> &[u8] {
+    pub fn format(self, buf: &mut IdBuf) -> &[u8] {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         let ms = num::format_u64(self.ms, &mut digits);
         let dash = ms.len();
@@ -72,50 +72,50 @@ impl StreamId {
         &buf[..end]
     }
 
-    pub fn to_text(self) -> Vec<u8> {
-        self.text(&mut [0; 41]).to_vec()
+    pub fn to_formatted(self) -> Vec<u8> {
+        self.format(&mut [0; 41]).to_vec()
     }
 
     /// An id as commands give it: `ms-seq`, or `ms` alone with `missing` as its sequence.
-    pub fn parse(text: &[u8], missing: u64) -> Option<StreamId> {
-        match Given::parse(text, missing)? {
-            Given::Full(id) => Some(id),
-            Given::Milliseconds(_) => None,
+    pub fn parse(arg: &[u8], missing: u64) -> Option<StreamId> {
+        match IdArg::parse(arg, missing)? {
+            IdArg::Full(id) => Some(id),
+            IdArg::Milliseconds(_) => None,
         }
     }
 
     /// [`StreamId::parse`] that takes `-` and `+` too: the least and the greatest id.
-    pub fn parse_or_end(text: &[u8], missing: u64) -> Option<StreamId> {
-        match text {
+    pub fn parse_or_end(arg: &[u8], missing: u64) -> Option<StreamId> {
+        match arg {
             b"-" => Some(StreamId::MIN),
             b"+" => Some(StreamId::MAX),
-            _ => StreamId::parse(text, missing),
+            _ => StreamId::parse(arg, missing),
         }
     }
 }
 
 /// What an id argument of XADD says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Given {
+pub enum IdArg {
     Full(StreamId),
     /// `ms-*`: the sequence is the stream's to choose.
     Milliseconds(u64),
 }
 
-impl Given {
+impl IdArg {
     /// Quirk: a zero byte ends the text, since the reference reads it as a C string.
-    pub fn parse(text: &[u8], missing: u64) -> Option<Given> {
-        if text.len() > MAX_TEXT {
+    pub fn parse(arg: &[u8], missing: u64) -> Option<IdArg> {
+        if arg.len() > MAX_ARG_LEN {
             return None;
         }
-        let text = text.split(|&b| b == 0).next()?;
-        let Some(dash) = text.iter().position(|&b| b == b'-') else {
-            return Some(Given::Full(StreamId { ms: num::parse_u64_lax(text)?, seq: missing }));
+        let arg = arg.split(|&b| b == 0).next()?;
+        let Some(dash) = arg.iter().position(|&b| b == b'-') else {
+            return Some(IdArg::Full(StreamId { ms: num::parse_u64_lax(arg)?, seq: missing }));
         };
-        let ms = num::parse_u64_lax(&text[..dash])?;
-        match &text[dash + 1..] {
-            b"*" => Some(Given::Milliseconds(ms)),
-            seq => Some(Given::Full(StreamId { ms, seq: num::parse_u64_lax(seq)? })),
+        let ms = num::parse_u64_lax(&arg[..dash])?;
+        match &arg[dash + 1..] {
+            b"*" => Some(IdArg::Milliseconds(ms)),
+            seq => Some(IdArg::Full(StreamId { ms, seq: num::parse_u64_lax(seq)? })),
         }
     }
 }
@@ -125,16 +125,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_come_back() {
+    fn stream_id_round_trips_through_string_and_bytes() {
         for id in [StreamId::MIN, StreamId::MAX, StreamId::new(1526919030474, 55), StreamId::new(5, u64::MAX)] {
-            assert_eq!(StreamId::parse(&id.to_text(), 7), Some(id));
+            assert_eq!(StreamId::parse(&id.to_formatted(), 7), Some(id));
             assert_eq!(StreamId::from_bytes(&id.to_bytes()), id);
         }
-        assert_eq!(StreamId::new(12, 0).to_text(), b"12-0");
+        assert_eq!(StreamId::new(12, 0).to_formatted(), b"12-0");
     }
 
     #[test]
-    fn ids_are_read_as_the_reference_reads_them() {
+    fn stream_id_parsing_matches_redis() {
         let id = |ms, seq| Some(StreamId { ms, seq });
         assert_eq!(StreamId::parse(b"5", 9), id(5, 9));
         assert_eq!(StreamId::parse(b"+5-007", 0), id(5, 7));
@@ -144,13 +144,13 @@ mod tests {
         {
             assert_eq!(StreamId::parse(bad, 0), None, "{}", bad.escape_ascii());
         }
-        assert_eq!(Given::parse(b"3-*", 0), Some(Given::Milliseconds(3)));
+        assert_eq!(IdArg::parse(b"3-*", 0), Some(IdArg::Milliseconds(3)));
         assert_eq!(StreamId::parse_or_end(b"-", 3), id(0, 0));
         assert_eq!(StreamId::parse_or_end(b"+", 3), Some(StreamId::MAX));
     }
 
     #[test]
-    fn neighbours_cross_milliseconds_and_end_at_the_ends() {
+    fn next_and_previous_id_carry_and_stop_at_the_limits() {
         assert_eq!(StreamId::new(1, u64::MAX).next(), Some(StreamId::new(2, 0)));
         assert_eq!(StreamId::new(2, 0).previous(), Some(StreamId::new(1, u64::MAX)));
         assert_eq!((StreamId::MAX.next(), StreamId::MIN.previous()), (None, None));

@@ -7,30 +7,30 @@
 
 use std::collections::btree_map::Entry as Slot;
 
-use super::exchange::Reason;
 use super::group::{ConsumerId, DELIVERIES_MAX, Group, Pending, UNKNOWN};
 use super::id::StreamId;
 use super::node::Node;
+use super::serialize::Reason;
 use super::{Log, Stream};
 
 #[derive(Debug, Default)]
-pub struct Loading {
+pub struct StreamLoader {
     log: Log,
     stream: Stream,
 }
 
 /// The figures behind the nodes.
 #[derive(Clone, Copy, Debug)]
-pub struct Figures {
+pub struct StreamMeta {
     pub length: u64,
     pub last_id: StreamId,
     /// Missing in files of 6.2 and before: greatest deleted id and number of entries added.
     pub added: Option<(StreamId, u64)>,
 }
 
-impl Loading {
-    pub fn new() -> Loading {
-        Loading::default()
+impl StreamLoader {
+    pub fn new() -> StreamLoader {
+        StreamLoader::default()
     }
 
     /// The next node.
@@ -58,16 +58,16 @@ impl Loading {
     }
 
     /// What follows the nodes.
-    pub fn figures(&mut self, figures: Figures) -> Result<(), Reason> {
+    pub fn meta(&mut self, meta: StreamMeta) -> Result<(), Reason> {
         let log = &mut self.log;
-        if figures.length != log.length {
+        if meta.length != log.length {
             return Err("the length is not the number of entries");
         }
-        if log.length > 0 && figures.last_id < log.last_id {
+        if log.length > 0 && meta.last_id < log.last_id {
             return Err("the last id is below that of the last entry");
         }
-        log.last_id = figures.last_id;
-        (log.max_deleted_id, log.entries_added) = figures.added.unwrap_or((StreamId::MIN, figures.length));
+        log.last_id = meta.last_id;
+        (log.max_deleted_id, log.entries_added) = meta.added.unwrap_or((StreamId::MIN, meta.length));
         log.find_first_id();
         Ok(())
     }
@@ -78,11 +78,11 @@ impl Loading {
         name: &[u8],
         last_id: StreamId,
         entries_read: Option<i64>,
-    ) -> Result<LoadingGroup<'_>, Reason> {
+    ) -> Result<GroupLoader<'_>, Reason> {
         let entries_read = entries_read.unwrap_or_else(|| self.log.added_up_to(last_id).unwrap_or(UNKNOWN));
         match self.stream.body.groups.entry(name.into()) {
             Slot::Occupied(_) => Err("two groups of one name"),
-            Slot::Vacant(slot) => Ok(LoadingGroup { group: slot.insert(Group::new(last_id, entries_read)), owned: 0 }),
+            Slot::Vacant(slot) => Ok(GroupLoader { group: slot.insert(Group::new(last_id, entries_read)), owned: 0 }),
         }
     }
 
@@ -94,12 +94,12 @@ impl Loading {
 
 /// A group on its way in: first all that is pending, then the consumers, each with what is pending with it.
 #[derive(Debug)]
-pub struct LoadingGroup<'a> {
+pub struct GroupLoader<'a> {
     group: &'a mut Group,
     owned: usize,
 }
 
-impl LoadingGroup<'_> {
+impl GroupLoader<'_> {
     pub fn pending(&mut self, id: StreamId, delivery_time: i64, delivery_count: u64) -> Result<(), Reason> {
         let delivery_count = delivery_count.min(DELIVERIES_MAX);
         let pending = Pending { delivery_time, delivery_count, consumer: ConsumerId::NONE };
@@ -117,7 +117,7 @@ impl LoadingGroup<'_> {
     }
 
     /// An id that is pending with `consumer`.
-    pub fn owned(&mut self, consumer: ConsumerId, id: StreamId) -> Result<(), Reason> {
+    pub fn assign(&mut self, consumer: ConsumerId, id: StreamId) -> Result<(), Reason> {
         let pending = self.group.pending.get_mut(&id).ok_or("a consumer has what is not pending")?;
         if pending.consumer != ConsumerId::NONE {
             return Err("Stream consumer PEL entry already has a consumer assigned");
@@ -130,12 +130,12 @@ impl LoadingGroup<'_> {
 
     /// An id that XNACK of Redis 8.8 took from its consumer. It belongs to the consumer without a name, as XPENDING
     /// shows it there, so that XCLAIM and XAUTOCLAIM find it.
-    pub fn released(&mut self, id: StreamId) -> Result<(), Reason> {
-        let nobody = match self.group.find(b"") {
-            Some(nobody) => nobody,
+    pub fn assign_released(&mut self, id: StreamId) -> Result<(), Reason> {
+        let unnamed = match self.group.find(b"") {
+            Some(unnamed) => unnamed,
             None => self.consumer(b"", 0, Some(-1))?,
         };
-        self.owned(nobody, id)
+        self.assign(unnamed, id)
     }
 
     pub fn finish(self) -> Result<(), Reason> {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::id::StreamId;
 use super::node::{Item, Node};
 use super::radix;
-use super::refs::Steps;
+use super::refs::DeletionSteps;
 use super::walk::{Backward, Forward, Nodes};
 use crate::value::Limits;
 
@@ -22,7 +22,7 @@ const MAX_ITEM_BYTES: usize = 1 << 30;
 /// An entry of so many bytes says nothing of the next one, and gets all its room at once.
 const LARGE_ENTRY: usize = 16 * 1024;
 /// Nodes that are freed at once; more go to whoever asked for the trimming.
-const FREE_AT_ONCE: usize = 16;
+const MAX_SYNC_FREE_NODES: usize = 16;
 
 #[derive(Clone, Debug, Default)]
 pub struct Log {
@@ -37,7 +37,7 @@ pub struct Log {
 
 /// What a stream is cut to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bound {
+pub enum TrimThreshold {
     /// To so many entries.
     MaxLen(u64),
     /// To entries from this id on.
@@ -51,7 +51,7 @@ pub struct Trimmed {
     /// Nodes that went whole, if they are many: to be freed elsewhere.
     pub garbage: Vec<Node>,
     /// What was done besides, or instead, when references counted.
-    pub steps: Steps,
+    pub steps: DeletionSteps,
 }
 
 impl Log {
@@ -159,20 +159,20 @@ impl Log {
             return false;
         }
         // What the next node will need, judged by the last one.
-        let mut room = 0;
+        let mut capacity = 0;
         let full = self.tail.take_if(|tail| tail.is_full(item_bytes, limits) || id <= tail.first);
         // A node behind the new id has no entries any more (XSETID went back), and is given up.
         if let Some(mut full) = full.filter(|full| id > full.first) {
-            room = full.byte_len().min(LARGE_ENTRY);
+            capacity = full.byte_len().min(LARGE_ENTRY);
             full.shrink();
             self.sealed.insert(full.first, full);
         }
         if item_bytes >= LARGE_ENTRY {
             // Else the last bytes of the entry would have all before them copied.
-            room = item_bytes + item_bytes / 64;
+            capacity = item_bytes + item_bytes / 64;
         }
         let names = item.clone().step_by(2).map(crate::ds::element::Elem::parse);
-        let tail = self.tail.get_or_insert_with(|| Node::new(id, names, room));
+        let tail = self.tail.get_or_insert_with(|| Node::new(id, names, capacity));
         tail.append(id, item, item_bytes);
         self.length += 1;
         self.entries_added = self.entries_added.wrapping_add(1);
@@ -213,11 +213,11 @@ impl Log {
                 ids = &ids[1..];
                 continue;
             };
-            let (here, behind) = ids.split_at(ids.partition_point(|id| *id <= node.last).max(1));
-            ids = behind;
+            let (here, rest) = ids.split_at(ids.partition_point(|id| *id <= node.last).max(1));
+            ids = rest;
             let entries = node.len();
-            let Some(gone) = node.remove_all(here) else { continue };
-            last = Some(gone);
+            let Some(last_removed) = node.remove_all(here) else { continue };
+            last = Some(last_removed);
             self.length -= (entries - node.len()) as u64;
             if !node.is_empty() {
                 continue;
@@ -242,23 +242,23 @@ impl Log {
 
     /// Cuts the log at its old end. `whole` keeps to nodes that go as a whole; a `limit` above zero bounds the entries
     /// removed, and is heeded node by node.
-    pub fn trim(&mut self, bound: Bound, whole: bool, limit: u64) -> Trimmed {
+    pub fn trim(&mut self, threshold: TrimThreshold, approx: bool, limit: u64) -> Trimmed {
         let mut done = Trimmed::default();
         while let Some(node) = self.first_node() {
             let entries = node.len() as u64;
-            if matches!(bound, Bound::MaxLen(max) if self.length <= max) {
+            if matches!(threshold, TrimThreshold::MaxLen(max) if self.length <= max) {
                 break;
             }
             if limit > 0 && done.removed + entries > limit {
                 break;
             }
-            let goes = match bound {
-                Bound::MaxLen(max) => self.length - entries >= max,
-                Bound::MinId(min) => node.last < min,
+            let should_remove = match threshold {
+                TrimThreshold::MaxLen(max) => self.length - entries >= max,
+                TrimThreshold::MinId(min) => node.last < min,
             };
-            if !goes {
-                if !whole {
-                    done.removed += self.trim_first_node(bound);
+            if !should_remove {
+                if !approx {
+                    done.removed += self.trim_first_node(threshold);
                 }
                 break;
             }
@@ -266,7 +266,7 @@ impl Log {
             done.removed += entries;
             done.garbage.extend(self.pop_first_node());
         }
-        if done.garbage.len() <= FREE_AT_ONCE {
+        if done.garbage.len() <= MAX_SYNC_FREE_NODES {
             done.garbage = Vec::new();
         }
         if self.length == 0 || done.removed > 0 {
@@ -283,23 +283,23 @@ impl Log {
         self.sealed.pop_first().map(|(_, node)| node).or_else(|| self.tail.take())
     }
 
-    fn trim_first_node(&mut self, bound: Bound) -> u64 {
+    fn trim_first_node(&mut self, threshold: TrimThreshold) -> u64 {
         let length = self.length;
         let node = match self.sealed.first_entry() {
             Some(entry) => entry.into_mut(),
             None => self.tail.as_mut().expect("the caller found a node"),
         };
-        let mut gone = 0;
+        let mut removed = 0;
         node.trim(|id| {
-            let goes = match bound {
-                Bound::MaxLen(max) => length - gone > max,
-                Bound::MinId(min) => id < min,
+            let should_remove = match threshold {
+                TrimThreshold::MaxLen(max) => length - removed > max,
+                TrimThreshold::MinId(min) => id < min,
             };
-            gone += u64::from(goes);
-            goes
+            removed += u64::from(should_remove);
+            should_remove
         });
-        self.length -= gone;
-        gone
+        self.length -= removed;
+        removed
     }
 
     /// XSETID: what was ever given, added, deleted. The caller has checked them.
@@ -310,13 +310,13 @@ impl Log {
     }
 
     /// Whether all entries behind `id`, which was read, are still there: then who counts on from it counts right.
-    pub fn counts_on_from(&self, id: StreamId) -> bool {
+    pub fn has_no_gaps_after(&self, id: StreamId) -> bool {
         id >= self.first_id && (self.max_deleted_id.is_zero() || id > self.max_deleted_id)
     }
 
     /// How many entries there are behind `id`, if as many as `read` were read up to it. Unknown when some of them may
     /// have been deleted out of the middle.
-    pub fn behind(&self, id: StreamId, read: Option<i64>) -> Option<i64> {
+    pub fn entries_after(&self, id: StreamId, read: Option<i64>) -> Option<i64> {
         let added = self.entries_added as i64;
         if added == 0 || self.length == 0 {
             return Some(0);

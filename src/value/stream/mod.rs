@@ -10,7 +10,6 @@
 //! hundred entries share one; an entry has 4 to 6 bytes besides its elements. The reference has 7 bytes or more, and
 //! one per element.
 
-mod exchange;
 mod group;
 mod id;
 mod load;
@@ -18,19 +17,20 @@ mod log;
 mod node;
 mod radix;
 mod refs;
+mod serialize;
 #[cfg(test)]
 mod tests;
 mod walk;
 
 use std::collections::BTreeMap;
 
-pub use exchange::Reason;
 pub use group::{Consumer, ConsumerId, DELIVERIES_MAX, Group, Pending, UNKNOWN};
-pub use id::{Given, IdText, StreamId};
-pub use load::{Figures, Loading, LoadingGroup};
-pub use log::{Bound, Log, Trimmed};
+pub use id::{IdArg, IdBuf, StreamId};
+pub use load::{GroupLoader, StreamLoader, StreamMeta};
+pub use log::{Log, TrimThreshold, Trimmed};
 pub use node::{Entry, Item, Node};
-pub use refs::{Deletion, Refs, Steps};
+pub use refs::{Deletion, DeletionSteps, RefPolicy};
+pub use serialize::Reason;
 pub use walk::{Backward, Forward, Nodes};
 
 pub type Groups = BTreeMap<Box<[u8]>, Group>;
@@ -78,7 +78,7 @@ impl Stream {
 
     /// How far `group` is behind, where that can be known.
     pub fn lag(&self, group: &Group) -> Option<i64> {
-        self.log().behind(group.last_id, Some(group.entries_read).filter(|read| *read != UNKNOWN))
+        self.log().entries_after(group.last_id, Some(group.entries_read).filter(|read| *read != UNKNOWN))
     }
 
     pub fn encoding(&self) -> &'static str {
@@ -96,9 +96,9 @@ impl Stream {
     /// About how many frees it takes to drop it.
     pub fn free_effort(&self) -> usize {
         /// With so many groups it is much anyhow.
-        const ENOUGH: usize = 1024;
+        const MAX_COUNTED_GROUPS: usize = 1024;
         let effort = |group: &Group| 1 + group.pending().len() + group.consumer_count();
-        let counted: usize = self.groups().values().take(ENOUGH).map(effort).sum();
-        self.log().node_count() + counted + self.groups().len().saturating_sub(ENOUGH)
+        let counted: usize = self.groups().values().take(MAX_COUNTED_GROUPS).map(effort).sum();
+        self.log().node_count() + counted + self.groups().len().saturating_sub(MAX_COUNTED_GROUPS)
     }
 }

@@ -59,8 +59,8 @@ impl<'a, I: ExactSizeIterator<Item = &'a [u8]> + Clone> Item<'a> for I {}
 
 impl Node {
     /// A node for an entry with these fields; the entry itself is appended afterwards.
-    pub(super) fn new<'a>(first: StreamId, names: impl ExactSizeIterator<Item = Elem<'a>>, room: usize) -> Node {
-        let mut bytes = Vec::with_capacity(room);
+    pub(super) fn new<'a>(first: StreamId, names: impl ExactSizeIterator<Item = Elem<'a>>, capacity: usize) -> Node {
+        let mut bytes = Vec::with_capacity(capacity);
         let count = names.len();
         write_varint(&mut bytes, count as u64);
         let mut listpack = int_len(count as i64) + int_len(0);
@@ -146,12 +146,12 @@ impl Node {
         id: StreamId,
         own: Option<usize>,
         elements: impl Iterator<Item = Elem<'a>>,
-        about: usize,
+        size_hint: usize,
     ) {
         let start = self.bytes.len();
         let ms = id.ms.wrapping_sub(self.first.ms);
         let seq = id.seq.wrapping_sub(self.first.seq) as i64;
-        write_varint(&mut self.bytes, about as u64);
+        write_varint(&mut self.bytes, size_hint as u64);
         let len_at = start..self.bytes.len();
         write_varint(&mut self.bytes, own.map_or(0, |n| n as u64 + 1));
         write_varint(&mut self.bytes, ms);
@@ -185,13 +185,13 @@ impl Node {
     }
 
     fn close_long_entry(&mut self, len_at: Range<usize>, len: usize) {
-        let (text, width) = varint(len as u64);
-        self.bytes.splice(len_at, text[..width].iter().copied());
-        self.bytes.extend(text[..width].iter().rev());
+        let (encoded, width) = varint(len as u64);
+        self.bytes.splice(len_at, encoded[..width].iter().copied());
+        self.bytes.extend(encoded[..width].iter().rev());
     }
 
     /// Counts an entry that was deleted before it came here.
-    pub(super) fn note_deleted(&mut self, id: StreamId, listpack: usize) {
+    pub(super) fn record_deleted(&mut self, id: StreamId, listpack: usize) {
         self.listpack += listpack as u32;
         self.deleted += 1;
         self.last = id;
@@ -295,12 +295,12 @@ impl Node {
     }
 
     /// Removes entries from the front as long as `goes` says so of an id, and tells how many it were.
-    pub(super) fn trim(&mut self, mut goes: impl FnMut(StreamId) -> bool) -> u32 {
+    pub(super) fn trim(&mut self, mut should_remove: impl FnMut(StreamId) -> bool) -> u32 {
         let (start, end) = self.span();
         let (mut at, mut count) = (start, 0);
         while at < end {
             let head = self.head(at);
-            if !goes(head.id) {
+            if !should_remove(head.id) {
                 break;
             }
             at = head.end;
@@ -340,7 +340,7 @@ impl<'a> Entry<'a> {
     }
 
     /// The elements as they are kept: values, or fields and values.
-    pub(super) fn coded(&self) -> &'a [u8] {
+    pub(super) fn encoded(&self) -> &'a [u8] {
         self.elements
     }
 
@@ -407,14 +407,14 @@ fn write_varint(out: &mut Vec<u8>, mut value: u64) {
 
 /// A number, seven bits a byte, low ones first, all but the last byte marked; and how many bytes that takes.
 fn varint(mut value: u64) -> ([u8; 10], usize) {
-    let (mut text, mut width) = ([0; 10], 0);
+    let (mut buf, mut width) = ([0; 10], 0);
     loop {
-        text[width] = value as u8 & 0x7f;
+        buf[width] = value as u8 & 0x7f;
         value >>= 7;
         if value == 0 {
-            return (text, width + 1);
+            return (buf, width + 1);
         }
-        text[width] |= 0x80;
+        buf[width] |= 0x80;
         width += 1;
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn nodes(keys: impl Iterator<Item = StreamId>) -> usize {
     for key in keys.map(StreamId::to_bytes) {
         if let Some(previous) = previous {
             let shared = previous.iter().zip(&key).take_while(|(a, b)| a == b).count();
-            nodes += hang(open.last().copied().max(Some(shared)), KEY);
+            nodes += nodes_for_edge(open.last().copied().max(Some(shared)), KEY);
             nodes += close(&mut open, Some(shared));
             if open.last() != Some(&shared) {
                 open.push(shared);
@@ -30,7 +30,7 @@ pub(super) fn nodes(keys: impl Iterator<Item = StreamId>) -> usize {
     }
     match previous {
         None => 1,
-        Some(_) => nodes + hang(open.last().copied(), KEY) + close(&mut open, None),
+        Some(_) => nodes + nodes_for_edge(open.last().copied(), KEY) + close(&mut open, None),
     }
 }
 
@@ -38,13 +38,13 @@ pub(super) fn nodes(keys: impl Iterator<Item = StreamId>) -> usize {
 fn close(open: &mut Vec<usize>, down_to: Option<usize>) -> usize {
     let mut nodes = 0;
     while let Some(depth) = open.pop_if(|depth| Some(*depth) > down_to) {
-        nodes += hang(open.last().copied().max(down_to), depth);
+        nodes += nodes_for_edge(open.last().copied().max(down_to), depth);
     }
     nodes
 }
 
 /// A branch or leaf `depth` bytes in, with the run of bytes between it and the branch above, or the root.
-fn hang(above: Option<usize>, depth: usize) -> usize {
+fn nodes_for_edge(above: Option<usize>, depth: usize) -> usize {
     1 + usize::from(depth > above.map_or(0, |above| above + 1))
 }
 
@@ -54,7 +54,7 @@ mod tests {
 
     /// What XINFO STREAM of 7.0.15 says with `stream-node-max-entries 1` and these ids.
     #[test]
-    fn the_figures_are_those_of_the_reference() {
+    fn radix_node_counts_match_redis() {
         let count = |ids: &[(u64, u64)]| nodes(ids.iter().map(|(ms, seq)| StreamId::new(*ms, *seq)));
         assert_eq!(count(&[]), 1);
         assert_eq!(count(&[(1, 0)]), 2);

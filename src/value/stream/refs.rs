@@ -1,19 +1,19 @@
 //! Deleting entries with an eye on the groups that still refer to them.
 //!
 //! *Duty:* what KEEPREF, DELREF and ACKED mean. *Does not know:* commands, who is told. *Invariant:* under
-//! [`Refs::Acked`] nothing goes that some group has pending, or has not been delivered yet. *Counterpart in C Redis:*
+//! [`RefPolicy::Acked`] nothing goes that some group has pending, or has not been delivered yet. *Counterpart in C Redis:*
 //! `streamEntryIsReferenced` and `streamCleanupEntryCGroupRefs` of 8.2, which keep an index; here groups are asked.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::id::StreamId;
-use super::log::{Bound, Trimmed};
+use super::log::{TrimThreshold, Trimmed};
 use super::{Group, Stream};
 
 /// What becomes of an entry that groups refer to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Refs {
+pub enum RefPolicy {
     /// It goes, and what is pending stays as it is.
     #[default]
     Keep,
@@ -33,13 +33,13 @@ pub enum Deletion {
 
 /// A deletion as the single steps that XACK and XDEL repeat, for those who know no more than these.
 #[derive(Debug, Default)]
-pub struct Steps {
+pub struct DeletionSteps {
     /// What is pending no more, by group.
     pub acknowledged: BTreeMap<Box<[u8]>, Vec<StreamId>>,
     pub deleted: Vec<StreamId>,
 }
 
-impl Steps {
+impl DeletionSteps {
     pub fn acknowledge(&mut self, group: &[u8], id: StreamId) {
         match self.acknowledged.get_mut(group) {
             Some(ids) => ids.push(id),
@@ -55,10 +55,10 @@ impl Stream {
         self.groups().values().any(refers)
     }
 
-    /// Deletes an entry, and notes in `steps` what was done. [`Refs::Drop`] also takes away what refers to one that is
+    /// Deletes an entry, and notes in `steps` what was done. [`RefPolicy::Drop`] also takes away what refers to one that is
     /// gone already.
-    pub fn delete(&mut self, id: StreamId, refs: Refs, steps: &mut Steps) -> Deletion {
-        if refs == Refs::Drop {
+    pub fn delete(&mut self, id: StreamId, refs: RefPolicy, steps: &mut DeletionSteps) -> Deletion {
+        if refs == RefPolicy::Drop {
             for (name, group) in self.groups_mut() {
                 if group.acknowledge(id).is_some() {
                     steps.acknowledge(name, id);
@@ -68,7 +68,7 @@ impl Stream {
         if !self.log().contains(id) {
             return Deletion::Missing;
         }
-        if refs == Refs::Acked && self.is_referenced(id) {
+        if refs == RefPolicy::Acked && self.is_referenced(id) {
             return Deletion::Referenced;
         }
         self.log_mut().delete(id);
@@ -76,25 +76,25 @@ impl Stream {
         Deletion::Done
     }
 
-    /// [`Log::trim`](super::Log::trim) with an eye on references. Under [`Refs::Acked`] entries are looked at one by
+    /// [`Log::trim`](super::Log::trim) with an eye on references. Under [`RefPolicy::Acked`] entries are looked at one by
     /// one, whole nodes or not, and those behind one that stays may go: only then [`Steps::deleted`] names them.
-    pub fn trim(&mut self, refs: Refs, bound: Bound, whole: bool, limit: u64) -> Trimmed {
+    pub fn trim(&mut self, refs: RefPolicy, threshold: TrimThreshold, approx: bool, limit: u64) -> Trimmed {
         match refs {
-            Refs::Keep => self.log_mut().trim(bound, whole, limit),
-            Refs::Drop => {
+            RefPolicy::Keep => self.log_mut().trim(threshold, approx, limit),
+            RefPolicy::Drop => {
                 let first = self.log().first_id();
-                let mut trimmed = self.log_mut().trim(bound, whole, limit);
+                let mut trimmed = self.log_mut().trim(threshold, approx, limit);
                 let kept_from = if self.log().is_empty() { StreamId::MAX } else { self.log().first_id() };
                 if trimmed.removed > 0 {
                     self.drop_references(first..kept_from, &mut trimmed.steps);
                 }
                 trimmed
             }
-            Refs::Acked => self.trim_acknowledged(bound, limit),
+            RefPolicy::Acked => self.trim_acknowledged(threshold, limit),
         }
     }
 
-    fn drop_references(&mut self, ids: Range<StreamId>, steps: &mut Steps) {
+    fn drop_references(&mut self, ids: Range<StreamId>, steps: &mut DeletionSteps) {
         for (name, group) in self.groups_mut() {
             let pending: Vec<StreamId> = group.pending().range(ids.clone()).map(|(id, _)| *id).collect();
             for id in pending {
@@ -104,18 +104,18 @@ impl Stream {
         }
     }
 
-    fn trim_acknowledged(&mut self, bound: Bound, limit: u64) -> Trimmed {
+    fn trim_acknowledged(&mut self, threshold: TrimThreshold, limit: u64) -> Trimmed {
         let log = self.log();
-        let surplus = match bound {
-            Bound::MaxLen(max) => log.len().saturating_sub(max),
-            Bound::MinId(_) => u64::MAX,
+        let surplus = match threshold {
+            TrimThreshold::MaxLen(max) => log.len().saturating_sub(max),
+            TrimThreshold::MinId(_) => u64::MAX,
         };
         let most = if limit == 0 { surplus } else { surplus.min(limit) };
         let ids = log.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
-        let old = ids.take_while(|id| !matches!(bound, Bound::MinId(min) if *id >= min));
-        let goes: Vec<StreamId> = old.filter(|id| !self.is_referenced(*id)).take(most as usize).collect();
-        self.log_mut().delete_all(&goes);
-        let steps = Steps { deleted: goes, ..Steps::default() };
+        let old = ids.take_while(|id| !matches!(threshold, TrimThreshold::MinId(min) if *id >= min));
+        let to_delete: Vec<StreamId> = old.filter(|id| !self.is_referenced(*id)).take(most as usize).collect();
+        self.log_mut().delete_all(&to_delete);
+        let steps = DeletionSteps { deleted: to_delete, ..DeletionSteps::default() };
         Trimmed { removed: steps.deleted.len() as u64, steps, ..Trimmed::default() }
     }
 }

@@ -103,18 +103,18 @@ impl Model {
     /// An exact trim does what the map does; one by whole nodes takes no more than that, and from the front.
     fn trim(&mut self, rng: &mut Rng) {
         let len = self.oracle.len();
-        let bound = match rng.index(2) {
-            0 => Bound::MaxLen(len.saturating_sub(rng.index(30)) as u64),
-            _ => Bound::MinId(*self.oracle.keys().nth(rng.index(30)).unwrap_or(&StreamId::MIN)),
+        let threshold = match rng.index(2) {
+            0 => TrimThreshold::MaxLen(len.saturating_sub(rng.index(30)) as u64),
+            _ => TrimThreshold::MinId(*self.oracle.keys().nth(rng.index(30)).unwrap_or(&StreamId::MIN)),
         };
-        let whole = rng.index(2) == 0;
-        let limit = if whole { rng.index(40) as u64 } else { 0 };
-        let exact = match bound {
-            Bound::MaxLen(max) => len.saturating_sub(max as usize),
-            Bound::MinId(min) => self.oracle.range(..min).count(),
+        let approx = rng.index(2) == 0;
+        let limit = if approx { rng.index(40) as u64 } else { 0 };
+        let exact = match threshold {
+            TrimThreshold::MaxLen(max) => len.saturating_sub(max as usize),
+            TrimThreshold::MinId(min) => self.oracle.range(..min).count(),
         };
-        let removed = self.log.trim(bound, whole, limit).removed as usize;
-        if whole {
+        let removed = self.log.trim(threshold, approx, limit).removed as usize;
+        if approx {
             assert!(removed <= exact && (limit == 0 || removed <= limit as usize));
         } else {
             assert_eq!(removed, exact);
@@ -153,20 +153,20 @@ impl Model {
     }
 
     /// Through listpacks and back, nothing is lost, and each node is as long as it said.
-    fn exchange(&self) {
-        let mut loading = Loading::new();
+    fn check_round_trip(&self) {
+        let mut loader = StreamLoader::new();
         for node in self.log.nodes() {
             let listpack = listpack_of(node);
             assert!(listpack.len() <= node.listpack_len());
-            loading.node(node.first(), &listpack).unwrap();
+            loader.node(node.first(), &listpack).unwrap();
         }
-        let figures = Figures {
+        let meta = StreamMeta {
             length: self.log.len(),
             last_id: self.log.last_id(),
             added: Some((self.max_deleted, self.added)),
         };
-        loading.figures(figures).unwrap();
-        let back = loading.finish();
+        loader.meta(meta).unwrap();
+        let back = loader.finish();
         let entries =
             |log: &Log| log.range(StreamId::MIN, StreamId::MAX).map(|e| (e.id, fields_of(&e))).collect::<Vec<_>>();
         assert_eq!(entries(back.log()), entries(&self.log));
@@ -178,7 +178,7 @@ impl Model {
 }
 
 #[test]
-fn the_log_does_what_a_map_does() {
+fn stream_log_matches_btree_map_model() {
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
         let limits = limits([0, 300, 4096][rng.index(3)], [3, 10, 100][rng.index(3)]);
@@ -195,7 +195,7 @@ fn the_log_does_what_a_map_does() {
                 model.compare(&mut rng);
             }
             if step % 100 == 0 {
-                model.exchange();
+                model.check_round_trip();
             }
         }
     }
@@ -204,7 +204,7 @@ fn the_log_does_what_a_map_does() {
 /// Nodes end where those of 7.0.15 end: its listpack of one field `f` and value `v` is 10 bytes at first (frame 7,
 /// counts and fields 3 × 2, name 3, end 2), and an entry takes 12.
 #[test]
-fn nodes_are_as_long_as_the_reference_says() {
+fn stream_node_size_matches_the_redis_listpack() {
     let limits = limits(4096, 100);
     let mut log = Log::default();
     let fields = vec![b"f".to_vec(), b"v".to_vec()];
@@ -219,13 +219,13 @@ fn nodes_are_as_long_as_the_reference_says() {
 }
 
 #[test]
-fn an_entry_costs_less_than_26_bytes() {
+fn stream_entry_uses_under_24_bytes() {
     let limits = limits(4096, 100);
     let mut log = Log::default();
     for i in 0..100_000u64 {
         let fields: Vec<Vec<u8>> = ["temp", &format!("{:04}", i % 10_000), "hum", "55", "dev", "sensor-a"]
             .iter()
-            .map(|text| text.as_bytes().to_vec())
+            .map(|string| string.as_bytes().to_vec())
             .collect();
         log.append(StreamId::new(1_700_000_000_000 + i / 20, i % 20), item(&fields), &limits);
     }
@@ -234,7 +234,7 @@ fn an_entry_costs_less_than_26_bytes() {
 }
 
 #[test]
-fn hostile_nodes_are_refused_and_never_believed() {
+fn corrupted_node_is_rejected_or_loads_consistently() {
     let mut rng = Rng::new(3);
     let limits = limits(4096, 100);
     let mut log = Log::default();
@@ -261,7 +261,7 @@ fn hostile_nodes_are_refused_and_never_believed() {
 }
 
 #[test]
-fn groups_keep_consumers_and_pending_in_step() {
+fn group_keeps_consumers_and_pel_consistent() {
     let mut rng = Rng::new(9);
     let mut group = Group::new(StreamId::MIN, UNKNOWN);
     let mut oracle: BTreeMap<StreamId, Vec<u8>> = BTreeMap::new();
@@ -301,25 +301,25 @@ fn groups_keep_consumers_and_pending_in_step() {
 }
 
 #[test]
-fn parts_that_make_no_stream_are_refused() {
+fn loader_rejects_inconsistent_stream_parts() {
     let id = StreamId::new(1, 1);
-    let mut loading = Loading::new();
-    let figures = Figures { length: 0, last_id: id, added: None };
-    loading.figures(figures).unwrap();
-    let mut group = loading.group(b"g", id, Some(0)).unwrap();
+    let mut loader = StreamLoader::new();
+    let meta = StreamMeta { length: 0, last_id: id, added: None };
+    loader.meta(meta).unwrap();
+    let mut group = loader.group(b"g", id, Some(0)).unwrap();
     group.pending(id, 5, 1).unwrap();
     assert!(group.pending(id, 5, 1).is_err());
     let consumer = group.consumer(b"c", 5, None).unwrap();
     assert!(group.consumer(b"c", 5, None).is_err());
-    assert!(group.owned(consumer, StreamId::new(2, 2)).is_err());
-    group.owned(consumer, id).unwrap();
-    assert!(group.owned(consumer, id).is_err());
+    assert!(group.assign(consumer, StreamId::new(2, 2)).is_err());
+    group.assign(consumer, id).unwrap();
+    assert!(group.assign(consumer, id).is_err());
     group.finish().unwrap();
-    let mut orphan = loading.group(b"h", id, None).unwrap();
+    let mut orphan = loader.group(b"h", id, None).unwrap();
     orphan.pending(id, 5, 1).unwrap();
     assert!(orphan.finish().is_err());
-    assert!(loading.group(b"g", id, None).is_err());
-    assert!(loading.figures(Figures { length: 1, ..figures }).is_err());
+    assert!(loader.group(b"g", id, None).is_err());
+    assert!(loader.meta(StreamMeta { length: 1, ..meta }).is_err());
 }
 
 fn listpack_of(node: &Node) -> Vec<u8> {

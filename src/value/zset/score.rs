@@ -12,7 +12,7 @@
 //! ```
 
 use crate::base::float::{parse_f64, plain_digits, write_f64};
-use crate::ds::element::{Elem, TextBuf};
+use crate::ds::element::{DigitBuf, Elem};
 
 /// Whole scores up to this are kept as integers, which ZSCAN shows.
 const INT_MAX: f64 = (1u64 << 62) as f64;
@@ -67,10 +67,10 @@ impl Decimal {
     }
 
     #[inline]
-    fn write(self, room: &mut [u8; 8]) -> &[u8] {
+    fn write(self, buf: &mut [u8; 8]) -> &[u8] {
         let word = self.digits << 5 | (self.decimals as u64) << 1 | u64::from(self.negative);
-        *room = word.to_le_bytes();
-        &room[..8 - word.leading_zeros() as usize / 8]
+        *buf = word.to_le_bytes();
+        &buf[..8 - word.leading_zeros() as usize / 8]
     }
 
     #[inline(always)]
@@ -92,63 +92,63 @@ pub(super) fn read(elem: Elem<'_>) -> f64 {
 }
 
 #[inline]
-pub(super) fn element(score: f64, room: &mut [u8; 8]) -> Elem<'_> {
+pub(super) fn element(score: f64, buf: &mut [u8; 8]) -> Elem<'_> {
     let whole = score as i64;
     if score.abs() <= INT_MAX && whole as f64 == score {
         return Elem::Int(whole);
     }
     Elem::Str(match Decimal::of(score) {
-        Some(decimal) => decimal.write(room),
+        Some(decimal) => decimal.write(buf),
         None => {
-            *room = score.to_le_bytes();
-            room
+            *buf = score.to_le_bytes();
+            buf
         }
     })
 }
 
 /// The score that a text spells, and its [`element`]. Most texts tell their digits, which need not be found again.
 #[inline(always)]
-pub(super) fn parse<'a>(text: &[u8], room: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
-    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+pub(super) fn parse<'a>(string: &[u8], buf: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
+    let unsigned = string.strip_prefix(b"-").unwrap_or(string);
     if let Some((digits, decimals @ 1..=DECIMALS_MAX)) = plain_digits(unsigned)
         && digits >> DIGIT_BITS == 0
         && !unsigned.ends_with(b"0")
     {
-        let decimal = Decimal { digits, decimals, negative: unsigned.len() < text.len() };
-        return Some((decimal.value(), Elem::Str(decimal.write(room))));
+        let decimal = Decimal { digits, decimals, negative: unsigned.len() < string.len() };
+        return Some((decimal.value(), Elem::Str(decimal.write(buf))));
     }
-    parse_f64(text).map(|score| (score, element(score, room)))
+    parse_f64(string).map(|score| (score, element(score, buf)))
 }
 
 /// Where a [`text`] is written.
 #[derive(Default)]
-pub(super) struct TextRoom {
-    short: TextBuf,
+pub(super) struct FormatBuf {
+    short: DigitBuf,
     any: Vec<u8>,
 }
 
 /// The text of a score that is kept in these bytes: 3.1 as it was given, as Redis writes it from 7.2 on.
 #[inline(always)]
-pub(super) fn text<'a>(bytes: &[u8], room: &'a mut TextRoom) -> &'a [u8] {
+pub(super) fn format<'a>(bytes: &[u8], buf: &'a mut FormatBuf) -> &'a [u8] {
     let short = (bytes.len() < size_of::<f64>()).then(|| Decimal::read(bytes));
     let Some(Decimal { mut digits, decimals: decimals @ 1.., negative }) = short else {
-        room.any.clear();
-        write_f64(&mut room.any, read(Elem::Str(bytes)));
-        return &room.any;
+        buf.any.clear();
+        write_f64(&mut buf.any, read(Elem::Str(bytes)));
+        return &buf.any;
     };
-    let room = &mut room.short;
-    let (point, mut start) = (room.len() - 1 - decimals, room.len());
+    let buf = &mut buf.short;
+    let (point, mut start) = (buf.len() - 1 - decimals, buf.len());
     while start >= point || digits > 0 {
         start -= 1;
         if start == point {
-            room[start] = b'.';
+            buf[start] = b'.';
         } else {
-            room[start] = b'0' + (digits % 10) as u8;
+            buf[start] = b'0' + (digits % 10) as u8;
             digits /= 10;
         }
     }
-    room[start - 1] = b'-';
-    &room[start - usize::from(negative)..]
+    buf[start - 1] = b'-';
+    &buf[start - usize::from(negative)..]
 }
 
 #[cfg(test)]
@@ -157,19 +157,19 @@ mod tests {
     use crate::base::rng::Rng;
 
     /// How many bytes it takes, and its text.
-    fn kept(score: f64) -> (usize, String) {
-        let mut room = [0; 8];
-        let elem = element(score, &mut room);
+    fn round_trip(score: f64) -> (usize, String) {
+        let mut buf = [0; 8];
+        let elem = element(score, &mut buf);
         assert_eq!(read(elem), score);
         let Elem::Str(bytes) = elem else { return (0, score.to_string()) };
-        let text = String::from_utf8(text(bytes, &mut TextRoom::default()).to_vec()).unwrap();
-        assert_eq!(text.parse(), Ok(score));
-        (bytes.len(), text)
+        let string = String::from_utf8(format(bytes, &mut FormatBuf::default()).to_vec()).unwrap();
+        assert_eq!(string.parse(), Ok(score));
+        (bytes.len(), string)
     }
 
     #[test]
-    fn everyday_scores_take_less_than_their_text_and_keep_it() {
-        for (text, len) in [
+    fn typical_scores_encode_compactly_and_format_unchanged() {
+        for (string, len) in [
             ("0.5", 1),
             ("1.2", 2),
             ("-19.99", 2),
@@ -183,21 +183,24 @@ mod tests {
             ("0.30000000000000004", 8),
             ("4503599627370495.5", 8),
         ] {
-            assert_eq!(kept(text.parse().unwrap()), (len, text.to_string()));
+            assert_eq!(round_trip(string.parse().unwrap()), (len, string.to_string()));
         }
     }
 
     #[test]
-    fn every_score_comes_back() {
+    fn random_scores_round_trip() {
         let mut rng = Rng::new(3);
         for _ in 0..100_000 {
-            let text = format!("{}e-{}", rng.next_u64() as i64 >> rng.below(64), rng.below(20));
-            let near: f64 = text.parse().unwrap();
+            let string = format!("{}e-{}", rng.next_u64() as i64 >> rng.below(64), rng.below(20));
+            let near: f64 = string.parse().unwrap();
             let plain = format!("{near:.*}", rng.index(18));
             let parsed = parse(plain.as_bytes(), &mut [0; 8]).map(|(score, elem)| (score, read(elem)));
             assert_eq!(parsed, plain.parse().ok().map(|score| (score, score)), "{plain}");
             let any = f64::from_bits(rng.next_u64());
-            [near, near.next_up(), any].into_iter().filter(|score| !score.is_nan()).for_each(|score| _ = kept(score));
+            [near, near.next_up(), any]
+                .into_iter()
+                .filter(|score| !score.is_nan())
+                .for_each(|score| _ = round_trip(score));
         }
     }
 }

@@ -7,19 +7,19 @@ fn limits() -> Limits {
     Limits::new(HashSeed::new(3))
 }
 
-fn text(elem: Elem<'_>) -> Vec<u8> {
+fn bytes(elem: Elem<'_>) -> Vec<u8> {
     elem.to_vec()
 }
 
 fn all(zset: ZsetRef<'_>, ranks: Range<usize>, reverse: bool) -> Vec<(Vec<u8>, f64)> {
-    zset.range(ranks, reverse).map(|(m, s)| (text(m), s)).collect()
+    zset.range(ranks, reverse).map(|(m, s)| (bytes(m), s)).collect()
 }
 
 #[test]
-fn both_forms_answer_alike() {
+fn listpack_and_tree_encodings_behave_identically() {
     let (small, mut rng) = (limits(), Rng::new(1));
     let big = Limits { zset_max_listpack_entries: 0, ..small };
-    let (mut packed, mut ranked) = (Zset::new(), Zset::new());
+    let (mut packed, mut tree) = (Zset::new(), Zset::new());
     for step in 0..6000 {
         let member = match rng.below(40) {
             0 => b"a longer name".to_vec(),
@@ -34,34 +34,34 @@ fn both_forms_answer_alike() {
             n => n as f64 - 6.0,
         };
         match rng.below(10) {
-            0..=5 => assert_eq!(packed.insert(&member, score, &small), ranked.insert(&member, score, &big)),
-            6..=8 => assert_eq!(packed.remove(&member), ranked.remove(&member)),
+            0..=5 => assert_eq!(packed.insert(&member, score, &small), tree.insert(&member, score, &big)),
+            6..=8 => assert_eq!(packed.remove(&member), tree.remove(&member)),
             _ => {
                 let start = rng.index(packed.len() + 1);
                 let ranks = start..(start + rng.index(3)).min(packed.len());
                 let (mut gone, mut gone_too) = (Vec::new(), Vec::new());
-                packed.remove_range(ranks.clone(), |m, s| gone.push((text(m), s)));
-                ranked.remove_range(ranks, |m, s| gone_too.push((text(m), s)));
+                packed.remove_range(ranks.clone(), |m, s| gone.push((bytes(m), s)));
+                tree.remove_range(ranks, |m, s| gone_too.push((bytes(m), s)));
                 assert_eq!(gone, gone_too);
             }
         }
         if step % 10 == 0 {
-            let (packed, ranked) = (packed.as_ref(), ranked.as_ref());
+            let (packed, tree) = (packed.as_ref(), tree.as_ref());
             let ranks = rng.index(10)..10 + rng.index(40);
-            assert_eq!(all(packed, ranks.clone(), false), all(ranked, ranks.clone(), false));
-            assert_eq!(all(packed, ranks.clone(), true), all(ranked, ranks, true));
-            assert_eq!(packed.rank(&member), ranked.rank(&member));
-            assert_eq!(packed.score(&member), ranked.score(&member));
+            assert_eq!(all(packed, ranks.clone(), false), all(tree, ranks.clone(), false));
+            assert_eq!(all(packed, ranks.clone(), true), all(tree, ranks, true));
+            assert_eq!(packed.rank(&member), tree.rank(&member));
+            assert_eq!(packed.score(&member), tree.score(&member));
             for inclusive in [false, true] {
-                assert_eq!(packed.count_below(score, inclusive), ranked.count_below(score, inclusive));
+                assert_eq!(packed.count_below(score, inclusive), tree.count_below(score, inclusive));
             }
         }
     }
-    assert_eq!((packed.as_ref().encoding(), ranked.as_ref().encoding()), ("listpack", "skiplist"));
+    assert_eq!((packed.as_ref().encoding(), tree.as_ref().encoding()), ("listpack", "skiplist"));
 }
 
 #[test]
-fn the_thresholds_are_those_of_the_directives() {
+fn zset_encoding_changes_at_the_configured_limits() {
     let limits = Limits { zset_max_listpack_entries: 3, zset_max_listpack_value: 5, ..limits() };
     let mut zset = Zset::new();
     for member in ["1", "2", "12345"] {
@@ -81,7 +81,7 @@ fn the_thresholds_are_those_of_the_directives() {
 }
 
 #[test]
-fn scores_come_back_exactly() {
+fn zset_scores_round_trip_exactly() {
     let (limits, mut zset, mut rng) = (limits(), Zset::new(), Rng::new(5));
     for score in [0.1, 5e-324, f64::MAX, f64::NEG_INFINITY, 4503599627370496.0, 1e17, 1e22, -9.5e15] {
         zset.insert(b"m", score, &limits);
@@ -97,15 +97,15 @@ fn scores_come_back_exactly() {
 }
 
 #[test]
-fn files_get_scores_as_texts() {
+fn write_listpack_serializes_scores_as_strings() {
     // The bytes of the last are digits.
-    for text in ["1.5", "-inf", "0.1", "1234.25", "1.0300843656201408e-71"] {
+    for string in ["1.5", "-inf", "0.1", "1234.25", "1.0300843656201408e-71"] {
         let mut zset = Zset::new();
-        zset.insert(b"m", text.parse().unwrap(), &limits());
+        zset.insert(b"m", string.parse().unwrap(), &limits());
         let ZsetRef::Packed(pack) = zset.as_ref() else { panic!("one member is packed") };
         let mut printed = Listpack::new();
         write_listpack(pack, &mut printed);
-        assert!(printed.as_ref().iter().map(|(_, elem)| elem).eq([Elem::Str(b"m"), Elem::Str(text.as_bytes())]));
-        assert!(Listpack::validate(printed.as_ref().bytes()) && pack.byte_len() <= 4 + 1 + text.len());
+        assert!(printed.as_ref().iter().map(|(_, elem)| elem).eq([Elem::Str(b"m"), Elem::Str(string.as_bytes())]));
+        assert!(Listpack::validate(printed.as_ref().bytes()) && pack.byte_len() <= 4 + 1 + string.len());
     }
 }

@@ -10,7 +10,7 @@ use sha1::{Digest as _, Sha1};
 use crate::base::float;
 use crate::base::num;
 use crate::call::{Call, CmdResult, DbId};
-use crate::ds::element::{Elem, TextBuf};
+use crate::ds::element::{DigitBuf, Elem};
 use crate::keyspace::EntryRef;
 use crate::server::Server;
 use crate::value::stream::StreamId;
@@ -36,7 +36,7 @@ impl Digest {
 
     /// The next piece of something in order.
     fn element(&mut self, element: Elem<'_>) {
-        self.append(element.text(&mut TextBuf::default()));
+        self.append(element.to_bytes(&mut DigitBuf::default()));
     }
 
     fn to_hex(self) -> String {
@@ -58,9 +58,9 @@ fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
     match entry.view() {
         View::Int(i) => digest.append(num::format_i64(i, &mut [0; 20])),
         View::Str(bytes) => digest.append(bytes),
-        View::Object(ValueRef::List(list)) => list.for_each(|element| digest.append(element.text(&mut [0; 24]))),
+        View::Object(ValueRef::List(list)) => list.for_each(|element| digest.append(element.to_bytes(&mut [0; 24]))),
         View::Object(ValueRef::Stream(stream)) => add_stream(digest, stream),
-        View::Object(ValueRef::Set(set)) => set.iter().for_each(|m| digest.add(m.text(&mut TextBuf::default()))),
+        View::Object(ValueRef::Set(set)) => set.iter().for_each(|m| digest.add(m.to_bytes(&mut DigitBuf::default()))),
         View::Object(ValueRef::Hash(hash)) => hash.iter().for_each(|(field, value)| {
             let mut pair = Digest::default();
             pair.element(field);
@@ -130,15 +130,15 @@ mod tests {
     use super::*;
     use crate::base::hash::HashSeed;
     use crate::base::millis::Millis;
-    use crate::keyspace::{Db, Expire, New};
+    use crate::keyspace::{Db, Expire, NewValue};
     use crate::value::{Hash, Limits, Set, Value, Zset};
 
-    fn digest_of(keys: &[(&str, New<'_>, Expire)]) -> Digest {
+    fn digest_of(keys: &[(&str, NewValue<'_>, Expire)]) -> Digest {
         let mut db = Db::new(HashSeed::new(99));
         for (key, value, expire) in keys {
             let value = match value {
-                New::Int(i) => New::Int(*i),
-                New::Bytes(b) => New::Bytes(b),
+                NewValue::Int(i) => NewValue::Int(*i),
+                NewValue::Bytes(b) => NewValue::Bytes(b),
                 _ => unreachable!("plain strings here"),
             };
             db.put(key.as_bytes(), value, *expire, 0, Millis(0));
@@ -151,20 +151,20 @@ mod tests {
     #[test]
     fn digest_ignores_only_key_order_and_encoding() {
         let a = |value| ("a", value, Expire::Clear);
-        let b = ("b", New::Bytes(b"x"), Expire::Clear);
-        let one = digest_of(&[a(New::Int(12)), ("b", New::Bytes(b"x"), Expire::Clear)]);
-        assert_eq!(one, digest_of(&[b, a(New::Bytes(b"12"))]));
-        assert_ne!(one, digest_of(&[a(New::Int(12))]));
-        assert_ne!(digest_of(&[a(New::Int(12))]), digest_of(&[a(New::Int(13))]));
-        let ends = ("a", New::Int(12), Expire::At(Millis(i64::MAX)));
-        assert_ne!(digest_of(&[a(New::Int(12))]), digest_of(&[ends]));
+        let b = ("b", NewValue::Bytes(b"x"), Expire::Clear);
+        let one = digest_of(&[a(NewValue::Int(12)), ("b", NewValue::Bytes(b"x"), Expire::Clear)]);
+        assert_eq!(one, digest_of(&[b, a(NewValue::Bytes(b"12"))]));
+        assert_ne!(one, digest_of(&[a(NewValue::Int(12))]));
+        assert_ne!(digest_of(&[a(NewValue::Int(12))]), digest_of(&[a(NewValue::Int(13))]));
+        let ends = ("a", NewValue::Int(12), Expire::At(Millis(i64::MAX)));
+        assert_ne!(digest_of(&[a(NewValue::Int(12))]), digest_of(&[ends]));
         assert_eq!(digest_of(&[]).to_hex(), "0".repeat(40));
         assert_eq!(one.to_hex().len(), 40);
     }
 
     fn digest_of_value(value: Value) -> Digest {
         let mut db = Db::new(HashSeed::new(7));
-        db.put(b"k", New::Object(Box::new(value)), Expire::Clear, 0, Millis(0));
+        db.put(b"k", NewValue::Object(Box::new(value)), Expire::Clear, 0, Millis(0));
         let entry = db.entries.get(db.entries.hash(b"k"), b"k").unwrap();
         let mut digest = Digest::default();
         add_value(&mut digest, entry);

@@ -11,7 +11,7 @@ use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::ds::element::Elem;
 use crate::ds::listpack::Listpack;
-use crate::ds::pack::PackRef;
+use crate::ds::pack::ForwardListpackRef;
 use crate::ds::quicklist::PackRun;
 use crate::ds::table::TableStats;
 use crate::keyspace::{EntryRef, View};
@@ -19,7 +19,7 @@ use crate::rdb::dump_payload;
 use crate::server::Server;
 use crate::server::memory::entry_bytes;
 use crate::value::zset::write_listpack;
-use crate::value::{Limits, ListRef, Rest, SetRef, ValueRef, ZsetRef};
+use crate::value::{InlineEncoding, Limits, ListRef, SetRef, ValueRef, ZsetRef};
 
 pub(super) fn find<'s>(srv: &'s Server, call: &Call<'_>, key: &[u8]) -> Option<EntryRef<'s>> {
     let entries = &srv.ks.db(call.db()).entries;
@@ -52,14 +52,14 @@ pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn list_stats(list: ListRef<'_>, limits: &Limits) -> String {
-    let shape = list.shape(limits);
+    let shape = list.node_limits(limits);
     format!(
         " ql_nodes:{} ql_avg_node:{:.2} ql_listpack_max:{} ql_compressed:{} ql_uncompressed_size:{}",
         list.node_count(),
         list.len() as f64 / list.node_count() as f64,
         shape.fill,
         u8::from(shape.depth > 0),
-        list.coded_len(),
+        list.encoded_len(),
     )
 }
 
@@ -71,11 +71,11 @@ pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     };
     let full = call.args.opt(3).is_some_and(|arg| num::parse_i64(arg).is_some_and(|n| n != 0));
     let mut text = format!("{{count : {}}}\n{{nodes: {}}}\n", list.len(), list.node_count());
-    let shape = list.shape(&srv.ks.settings.limits);
+    let shape = list.node_limits(&srv.ks.settings.limits);
     writeln!(text, "{{fill: {}}}\n{{compress: {}}}", shape.fill, shape.depth).expect("a String takes all");
     let mut number = 0;
     let Ok(()) = list.each_node(|run| {
-        let kind = if run.alone { "PLAIN" } else { "PACKED" };
+        let kind = if run.is_plain { "PLAIN" } else { "PACKED" };
         writeln!(text, "{{quicklist node({number})\n {{container: {kind}, count: {}}}}}", run.count)
             .expect("a String takes all");
         number += 1;
@@ -94,8 +94,8 @@ pub(super) fn listpack(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let mut listpack = Listpack::new();
     match entry.small() {
-        Some((Rest::Hash, bytes)) => listpack.append_run(PackRun::of(PackRef::new(bytes))),
-        Some((Rest::Zset, bytes)) => write_listpack(PackRef::new(bytes), &mut listpack),
+        Some((InlineEncoding::Hash, bytes)) => listpack.append_run(PackRun::of(ForwardListpackRef::new(bytes))),
+        Some((InlineEncoding::Zset, bytes)) => write_listpack(ForwardListpackRef::new(bytes), &mut listpack),
         _ => return Err(CmdError::Fixed("ERR Not a listpack encoded object.")),
     }
     let pack = listpack.as_ref();
@@ -126,7 +126,7 @@ pub(super) fn string_lengths(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
         return Err(CmdError::Fixed("ERR Not an sds encoded string."));
     };
     // What has a buffer of its own may have room in it; what lies in the entry shares its block with the key.
-    let spare = entry.outside_len().saturating_sub(value.len());
+    let spare = entry.external_len().saturating_sub(value.len());
     call.reply.status(&format!(
         "key_sds_len:{}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{}, val_sds_avail:{spare}, val_zmalloc: {}",
         entry.key().len(),
@@ -169,7 +169,7 @@ pub(super) fn htstats_key(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let stats = match entry.view() {
         View::Object(ValueRef::Hash(hash)) => hash.dict().map(|dict| dict.stats()),
         View::Object(ValueRef::Set(SetRef::Table(dict))) => Some(dict.stats()),
-        View::Object(ValueRef::Zset(ZsetRef::Ranked(ranked))) => Some(ranked.table().stats()),
+        View::Object(ValueRef::Zset(ZsetRef::Tree(ranked))) => Some(ranked.table().stats()),
         _ => None,
     };
     let Some(stats) = stats else {

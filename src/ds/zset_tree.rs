@@ -28,25 +28,25 @@ use self::leaf::Leaf;
 use self::records::Records;
 use self::tree::{Target, Tree};
 use crate::base::hash::HashSeed;
-use crate::ds::arena::{Arena, Moves, Step};
+use crate::ds::arena::{Arena, DefragContext, Step};
 use crate::ds::table::{Handle, Slot, Table};
 
 /// Members from which records come from an arena.
 const ARENA_FROM: usize = 1024;
 /// How many records an iterator asks for before it needs them.
-const AHEAD: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 
 /// See the module's header.
-pub struct Ranked {
+pub struct ZsetTree {
     table: Table,
     tree: Tree,
     records: Records,
     seed: HashSeed,
 }
 
-impl Ranked {
-    pub fn new(seed: HashSeed) -> Ranked {
-        Ranked { table: Table::new(), tree: Tree::new(), records: Records::default(), seed }
+impl ZsetTree {
+    pub fn new(seed: HashSeed) -> ZsetTree {
+        ZsetTree { table: Table::new(), tree: Tree::new(), records: Records::default(), seed }
     }
 
     #[inline]
@@ -88,7 +88,9 @@ impl Ranked {
         let old = found.map(|record| self.records.score(record));
         let new = decide(old);
         match (found, old, new) {
-            (Some(record), Some(old), Some(new)) if new.to_bits() != old.to_bits() => self.move_to(record, old, new),
+            (Some(record), Some(old), Some(new)) if new.to_bits() != old.to_bits() => {
+                self.change_score(record, old, new)
+            }
             (None, _, Some(new)) => self.add(hash, member, new),
             _ => {}
         }
@@ -136,7 +138,7 @@ impl Ranked {
     /// The members of these ranks, in order; runs backwards too.
     pub fn range(&self, ranks: Range<usize>) -> Iter<'_> {
         let end = ranks.end.min(self.len());
-        Iter { ranked: self, next: ranks.start.min(end), end, front: None, back: None }
+        Iter { zset: self, next: ranks.start.min(end), end, front: None, back: None }
     }
 
     pub fn iter(&self) -> Iter<'_> {
@@ -168,14 +170,14 @@ impl Ranked {
     }
 
     /// As [`Dict::compact`](super::dict::Dict::compact).
-    pub fn compact(&mut self, percent: usize, moves: &mut Moves) -> bool {
-        let Ranked { table, tree, records, seed } = self;
+    pub fn compact(&mut self, percent: usize, moves: &mut DefragContext) -> bool {
+        let ZsetTree { table, tree, records, seed } = self;
         match records.arena_mut().and_then(|arena| arena.next_step(table, percent, moves)) {
             None => return false,
-            Some(Step::Leave) => self.move_records(None),
-            Some(Step::Bucket) => {
+            Some(Step::DropArena) => self.move_records(None),
+            Some(Step::RelocateBucket) => {
                 for &old in &moves.bucket {
-                    let Some(new) = records.better_copy(old) else { continue };
+                    let Some(new) = records.relocate(old) else { continue };
                     table.replace(slot_of(table, seed.hash(records.member(old)), old), new);
                     tree.replace(old, new, records);
                     records.free(old);
@@ -191,9 +193,9 @@ impl Ranked {
         self.tree.blocks() + self.records.free_effort(self.len()) + self.table.free_effort()
     }
 
-    /// See [`Table::hold_back_resize`].
-    pub fn hold_back_resize(&mut self, hold: bool) {
-        self.table.hold_back_resize(hold);
+    /// See [`Table::set_resize_paused`].
+    pub fn set_resize_paused(&mut self, paused: bool) {
+        self.table.set_resize_paused(paused);
     }
 
     /// Makes room in the table for `expected` members, if there are none yet.
@@ -218,15 +220,15 @@ impl Ranked {
         if self.len() + 1 == ARENA_FROM && !self.records.has_arena() {
             self.move_records(Some(Box::default()));
         }
-        let Ranked { table, tree, records, seed } = self;
+        let ZsetTree { table, tree, records, seed } = self;
         let record = records.make(member, score);
         table.insert(hash, record, |other| seed.hash(records.member(other)));
         tree.insert(record, records);
     }
 
     /// Changes a record's score, in place if its neighbours allow: then nothing in the tree changes.
-    fn move_to(&mut self, record: Handle, old: f64, new: f64) {
-        let Ranked { tree, records, .. } = self;
+    fn change_score(&mut self, record: Handle, old: f64, new: f64) {
+        let ZsetTree { tree, records, .. } = self;
         let member = records.member(record);
         let (leaf, i, _) = tree.find(record, old, member, records);
         // The first of a leaf is named in the tree.
@@ -248,8 +250,8 @@ impl Ranked {
 
     /// Moves the records into this arena, or out of the one that there is.
     fn move_records(&mut self, arena: Option<Box<Arena>>) {
-        let Ranked { table, tree, records, seed } = self;
-        let mut before = records.change_to(arena);
+        let ZsetTree { table, tree, records, seed } = self;
+        let mut before = records.switch_arena(arena);
         tree.replace_all(&mut |old| {
             if records.is_large(old) {
                 return old;
@@ -267,18 +269,18 @@ fn slot_of(table: &Table, hash: u64, record: Handle) -> Slot {
     table.find(hash, |other| other == record).expect("what is in the tree is in the table")
 }
 
-impl Drop for Ranked {
+impl Drop for ZsetTree {
     fn drop(&mut self) {
         if self.records.needs_walk() {
-            let Ranked { tree, records, .. } = self;
+            let ZsetTree { tree, records, .. } = self;
             tree.for_each(&mut |record| records.free(record));
         }
     }
 }
 
-impl Clone for Ranked {
-    fn clone(&self) -> Ranked {
-        let mut copy = Ranked::new(self.seed);
+impl Clone for ZsetTree {
+    fn clone(&self) -> ZsetTree {
+        let mut copy = ZsetTree::new(self.seed);
         copy.reserve(self.len());
         self.iter().for_each(|(member, score)| {
             copy.insert(member, score);
@@ -287,7 +289,7 @@ impl Clone for Ranked {
     }
 }
 
-impl std::fmt::Debug for Ranked {
+impl std::fmt::Debug for ZsetTree {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.iter()).finish()
     }
@@ -296,7 +298,7 @@ impl std::fmt::Debug for Ranked {
 /// See [`Ranked::range`].
 #[derive(Clone)]
 pub struct Iter<'a> {
-    ranked: &'a Ranked,
+    zset: &'a ZsetTree,
     /// Ranks still to be handed out: `next..end`.
     next: usize,
     end: usize,
@@ -317,17 +319,17 @@ impl<'a> Iterator for Iter<'a> {
         let (leaf, i) = match self.front {
             Some((leaf, i)) if i < leaf.len() => (leaf, i),
             _ => {
-                let (leaf, i) = self.ranked.tree.leaf_at(self.next);
-                (i..leaf.len().min(i + AHEAD)).for_each(|i| leaf.get(i).prefetch());
+                let (leaf, i) = self.zset.tree.leaf_at(self.next);
+                (i..leaf.len().min(i + PREFETCH_DISTANCE)).for_each(|i| leaf.get(i).prefetch());
                 (leaf, i)
             }
         };
-        if i + AHEAD < leaf.len() {
-            leaf.get(i + AHEAD).prefetch();
+        if i + PREFETCH_DISTANCE < leaf.len() {
+            leaf.get(i + PREFETCH_DISTANCE).prefetch();
         }
         self.front = Some((leaf, i + 1));
         self.next += 1;
-        Some(self.ranked.item(leaf.get(i)))
+        Some(self.zset.item(leaf.get(i)))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -345,16 +347,16 @@ impl DoubleEndedIterator for Iter<'_> {
         let (leaf, i) = match self.back {
             Some((leaf, i)) if i > 0 => (leaf, i - 1),
             _ => {
-                let (leaf, i) = self.ranked.tree.leaf_at(self.end);
-                ((i + 1).saturating_sub(AHEAD)..=i).for_each(|i| leaf.get(i).prefetch());
+                let (leaf, i) = self.zset.tree.leaf_at(self.end);
+                ((i + 1).saturating_sub(PREFETCH_DISTANCE)..=i).for_each(|i| leaf.get(i).prefetch());
                 (leaf, i)
             }
         };
-        if i >= AHEAD {
-            leaf.get(i - AHEAD).prefetch();
+        if i >= PREFETCH_DISTANCE {
+            leaf.get(i - PREFETCH_DISTANCE).prefetch();
         }
         self.back = Some((leaf, i));
-        Some(self.ranked.item(leaf.get(i)))
+        Some(self.zset.item(leaf.get(i)))
     }
 }
 

@@ -17,9 +17,9 @@ use super::records::Records;
 use crate::ds::table::Handle;
 
 /// Children of an inner node.
-const FAN: usize = 64;
+const FANOUT: usize = 64;
 /// Room that a neighbour must have for a full leaf to share with it.
-const ROOM_WORTH_SHARING: usize = LEAF / 8;
+const MIN_SIBLING_SPACE: usize = LEAF / 8;
 
 pub(super) struct Tree {
     root: Node,
@@ -193,7 +193,7 @@ impl Tree {
     /// Heap bytes, roughly; see [`Tree::leaves`].
     pub fn memory(&self) -> usize {
         let entry = size_of::<f64>() + size_of::<Handle>() + size_of::<usize>() + size_of::<Node>();
-        let inner = size_of::<Inner>() + FAN * entry;
+        let inner = size_of::<Inner>() + FANOUT * entry;
         let leaves = self.leaves();
         leaves * size_of::<Leaf>().next_multiple_of(64) + inner_nodes(leaves) * inner
     }
@@ -241,7 +241,7 @@ impl Target<'_> {
 
 /// How many nodes stand above so many leaves, three quarters full.
 fn inner_nodes(leaves: usize) -> usize {
-    leaves / (FAN * 3 / 4 - 1) + usize::from(leaves > 1)
+    leaves / (FANOUT * 3 / 4 - 1) + usize::from(leaves > 1)
 }
 
 impl Node {
@@ -263,7 +263,7 @@ impl Node {
     fn capacity(&self) -> usize {
         match self {
             Node::Leaf(_) => LEAF,
-            Node::Inner(_) => FAN,
+            Node::Inner(_) => FANOUT,
         }
     }
 
@@ -288,10 +288,10 @@ impl Node {
 impl Inner {
     fn new() -> Box<Inner> {
         Box::new(Inner {
-            scores: Vec::with_capacity(FAN),
-            firsts: Vec::with_capacity(FAN),
-            counts: Vec::with_capacity(FAN),
-            children: Vec::with_capacity(FAN),
+            scores: Vec::with_capacity(FANOUT),
+            firsts: Vec::with_capacity(FANOUT),
+            counts: Vec::with_capacity(FANOUT),
+            children: Vec::with_capacity(FANOUT),
         })
     }
 
@@ -402,7 +402,7 @@ impl Inner {
         let (left, right) = self.leaves(i - 1);
         let room = LEAF - left.len();
         // At the right end of all, full leaves are to stay full.
-        if room < ROOM_WORTH_SHARING {
+        if room < MIN_SIBLING_SPACE {
             return false;
         }
         let moved = room.div_ceil(2);
@@ -423,7 +423,7 @@ impl Inner {
         }
         let (left, right) = self.leaves(i);
         let room = LEAF - right.len();
-        if room < ROOM_WORTH_SHARING {
+        if room < MIN_SIBLING_SPACE {
             return false;
         }
         let moved = room.div_ceil(2);
@@ -455,14 +455,14 @@ impl Inner {
 
     /// Adds an entry, `at` > 0. A full node is split and the right part returned.
     fn add_or_split(&mut self, at: usize, entry: Entry) -> Option<Entry> {
-        if self.children.len() < FAN {
+        if self.children.len() < FANOUT {
             self.add(at, entry);
             return None;
         }
         let cut = match at {
-            FAN => FAN - FAN / 8,
-            1 => FAN / 8,
-            _ => FAN / 2,
+            FANOUT => FANOUT - FANOUT / 8,
+            1 => FANOUT / 8,
+            _ => FANOUT / 2,
         };
         let mut right = Inner::new();
         right.scores.extend(self.scores.drain(cut..));
@@ -556,7 +556,7 @@ fn check_node(node: &Node, records: &Records, leaves: &mut usize) -> (usize, usi
             (leaf.len(), 0)
         }
         Node::Inner(inner) => {
-            assert!((1..=FAN).contains(&inner.children.len()));
+            assert!((1..=FANOUT).contains(&inner.children.len()));
             let mut height = None;
             for (i, child) in inner.children.iter().enumerate() {
                 let (len, below) = check_node(child, records, leaves);

@@ -14,17 +14,17 @@ use crate::base::millis::Millis;
 use crate::ds::dict::Dict;
 
 #[derive(Clone, Debug)]
-pub struct Deadlines {
+pub struct FieldExpires {
     /// Field → deadline, eight bytes.
     pub(super) at: Dict,
     order: BTreeSet<(i64, u64)>,
     /// The one record in the database's wheel that counts, and when it fires: at the first deadline or before.
-    pub filed: Option<(Millis, u16)>,
+    pub wheel_record: Option<(Millis, u16)>,
 }
 
-impl Deadlines {
-    pub(super) fn new(seed: HashSeed) -> Deadlines {
-        Deadlines { at: Dict::new(seed), order: BTreeSet::new(), filed: None }
+impl FieldExpires {
+    pub(super) fn new(seed: HashSeed) -> FieldExpires {
+        FieldExpires { at: Dict::new(seed), order: BTreeSet::new(), wheel_record: None }
     }
 
     #[inline]
@@ -43,45 +43,45 @@ impl Deadlines {
         self.first().is_some_and(|at| at <= now)
     }
 
-    pub fn of(&self, field: &[u8]) -> Option<Millis> {
+    pub fn get(&self, field: &[u8]) -> Option<Millis> {
         self.at.get(field).map(read)
     }
 
-    pub fn is_overdue(&self, field: &[u8], now: Millis) -> bool {
-        self.is_due(now) && self.of(field).is_some_and(|at| at <= now)
+    pub fn is_expired(&self, field: &[u8], now: Millis) -> bool {
+        self.is_due(now) && self.get(field).is_some_and(|at| at <= now)
     }
 
     /// How many fields are overdue: takes as long as they are many.
-    pub fn overdue(&self, now: Millis) -> usize {
+    pub fn count_expired(&self, now: Millis) -> usize {
         self.order.range(..=(now.0, u64::MAX)).count()
     }
 
-    pub(super) fn set(&mut self, field: &[u8], deadline: Millis) {
+    pub(super) fn set(&mut self, field: &[u8], expire_at: Millis) {
         let hash = self.at.hash(field);
         match self.at.get_hashed(hash, field).map(read) {
-            Some(old) if old == deadline => return,
+            Some(old) if old == expire_at => return,
             Some(old) => _ = self.order.remove(&(old.0, hash)),
             None => {}
         }
-        self.at.insert_hashed(hash, field, &deadline.0.to_le_bytes());
-        self.order.insert((deadline.0, hash));
+        self.at.insert_hashed(hash, field, &expire_at.0.to_le_bytes());
+        self.order.insert((expire_at.0, hash));
     }
 
     /// Takes a field's deadline away; `false` if it had none.
     pub(super) fn clear(&mut self, field: &[u8]) -> bool {
         let hash = self.at.hash(field);
-        let Some(deadline) = self.at.get_hashed(hash, field).map(read) else {
+        let Some(expire_at) = self.at.get_hashed(hash, field).map(read) else {
             return false;
         };
-        self.order.remove(&(deadline.0, hash));
+        self.order.remove(&(expire_at.0, hash));
         self.at.remove_hashed(hash, field)
     }
 
     /// Takes the field out whose deadline was first, if it has come.
-    pub(super) fn pop_overdue(&mut self, now: Millis) -> Option<Vec<u8>> {
+    pub(super) fn pop_expired(&mut self, now: Millis) -> Option<Vec<u8>> {
         while self.is_due(now) {
-            let (deadline, hash) = self.order.pop_first()?;
-            let found = self.at.find_by_hash(hash, |_, at| read(at) == Millis(deadline));
+            let (expire_at, hash) = self.order.pop_first()?;
+            let found = self.at.find_by_hash(hash, |_, at| read(at) == Millis(expire_at));
             if let Some(field) = found.map(|(field, _)| field.to_vec()) {
                 self.at.remove_hashed(hash, &field);
                 return Some(field);
@@ -92,7 +92,7 @@ impl Deadlines {
 
     /// Heap bytes, roughly: a set's nodes are two thirds full.
     pub(super) fn memory(&self) -> usize {
-        size_of::<Deadlines>() + self.at.memory() + self.order.len() * 3 / 2 * size_of::<(i64, u64)>()
+        size_of::<FieldExpires>() + self.at.memory() + self.order.len() * 3 / 2 * size_of::<(i64, u64)>()
     }
 
     pub(super) fn free_effort(&self) -> usize {

@@ -113,7 +113,7 @@ impl Records {
 
     /// From now on records come from this arena, or from none. Those that exist are to be moved, unless they are large: the
     /// returned store still holds them.
-    pub fn change_to(&mut self, arena: Option<Box<Arena>>) -> Records {
+    pub fn switch_arena(&mut self, arena: Option<Box<Arena>>) -> Records {
         let large = std::mem::take(&mut self.large);
         std::mem::replace(self, Records { arena, large, loose_bytes: 0 })
     }
@@ -123,10 +123,10 @@ impl Records {
     }
 
     /// A copy of a record that stands in a sparse page; `None`: it can stay.
-    pub fn better_copy(&mut self, record: Handle) -> Option<Handle> {
+    pub fn relocate(&mut self, record: Handle) -> Option<Handle> {
         let (block, size) = self.block(record);
         // SAFETY: a live record; if there is an arena, all but the large ones are of it, and those stay.
-        let new = unsafe { self.arena.as_mut()?.better_copy(block, size) }?;
+        let new = unsafe { self.arena.as_mut()?.relocate(block, size) }?;
         Some(Handle::new(new.as_ptr().expose_provenance() as u64))
     }
 

@@ -41,7 +41,7 @@ impl Node {
                 if !same {
                     out.push(Elem::Int(entry.fields as i64));
                 }
-                let elements = FIXED_ELEMENTS + usize::from(!same) + out.run(entry.coded());
+                let elements = FIXED_ELEMENTS + usize::from(!same) + out.run(entry.encoded());
                 out.push(Elem::Int(elements as i64));
             }
         });
@@ -75,7 +75,7 @@ impl Node {
     }
 }
 
-const CUT_SHORT: Reason = "an entry is cut short";
+const TRUNCATED: Reason = "an entry is cut short";
 
 struct Reader<'a> {
     listpack: listpack::Reader<'a>,
@@ -88,14 +88,14 @@ impl<'a> Reader<'a> {
     fn take(&mut self, count: usize) -> Result<&[Elem<'a>], Reason> {
         self.taken.clear();
         for _ in 0..count {
-            self.taken.push(self.listpack.read()?.ok_or(CUT_SHORT)?);
+            self.taken.push(self.listpack.read()?.ok_or(TRUNCATED)?);
         }
         Ok(&self.taken)
     }
 
     #[inline(always)]
     fn int(&mut self) -> Result<i64, Reason> {
-        self.listpack.read()?.ok_or(CUT_SHORT)?.as_int().ok_or("not an integer")
+        self.listpack.read()?.ok_or(TRUNCATED)?.as_int().ok_or("not an integer")
     }
 
     /// A number of things of which each takes an element at least.
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
         let elements = self.taken.iter().copied();
         if flags & DELETED != 0 {
             let numbers = [flags, ms, seq, before as i64].into_iter().chain(own.map(|own| own as i64));
-            node.note_deleted(id, numbers.map(Elem::Int).chain(elements).map(element_len).sum());
+            node.record_deleted(id, numbers.map(Elem::Int).chain(elements).map(element_len).sum());
             return Ok(());
         }
         if id < node.first || last.is_some_and(|last| id <= last) {

@@ -1,15 +1,15 @@
 //! Members of several sets, gathered or looked for in many steps.
 //!
-//! *Duty:* [`Gathered`], each member once, found by its hash; [`Lookup`], a set in which many members will be looked
+//! *Duty:* [`DistinctMembers`], each member once, found by its hash; [`Lookup`], a set in which many members will be looked
 //! for. *Does not know:* what the members are gathered for. *Invariants:* members lie where they lay; only places are kept.
 
-use super::{SetRef, Wanted};
+use super::{MemberProbe, SetRef};
 use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
 use crate::ds::pack::Index;
 
 /// Some members, each once, in the order in which they came.
-pub struct Gathered<'a> {
+pub struct DistinctMembers<'a> {
     seed: HashSeed,
     members: Vec<Elem<'a>>,
     /// The number of a member from 1 on, and above it what its hash has beside the number of a slot; 0 is free. A power
@@ -17,10 +17,14 @@ pub struct Gathered<'a> {
     slots: Vec<u64>,
 }
 
-impl<'a> Gathered<'a> {
+impl<'a> DistinctMembers<'a> {
     /// With room for so many members.
-    pub fn new(room: usize, seed: HashSeed) -> Gathered<'a> {
-        Gathered { seed, members: Vec::with_capacity(room), slots: vec![0; (3 * room + 1).next_power_of_two()] }
+    pub fn new(capacity: usize, seed: HashSeed) -> DistinctMembers<'a> {
+        DistinctMembers {
+            seed,
+            members: Vec::with_capacity(capacity),
+            slots: vec![0; (3 * capacity + 1).next_power_of_two()],
+        }
     }
 
     /// The number of the member, or the free slot where it would be, and what to write there.
@@ -60,14 +64,14 @@ impl<'a> Gathered<'a> {
     }
 
     /// How many came before this one, if it is among them.
-    pub fn number_of(&self, member: Elem<'_>) -> Option<usize> {
+    pub fn index_of(&self, member: Elem<'_>) -> Option<usize> {
         self.find(member.canonical()).ok()
     }
 
     #[cold]
     fn grow(&mut self) {
         let members = std::mem::take(&mut self.members);
-        *self = Gathered::new(members.len(), self.seed);
+        *self = DistinctMembers::new(members.len(), self.seed);
         members.into_iter().for_each(|member| _ = self.insert(member));
     }
 
@@ -84,9 +88,9 @@ pub enum Lookup<'a> {
 
 impl<'a> Lookup<'a> {
     /// `questions`: how many members will be looked for.
-    pub fn new(set: SetRef<'a>, questions: usize, seed: HashSeed) -> Lookup<'a> {
+    pub fn new(set: SetRef<'a>, lookups: usize, seed: HashSeed) -> Lookup<'a> {
         match set {
-            SetRef::Packed(pack) => Index::new(pack, questions, seed).map_or(Lookup::Set(set), Lookup::Indexed),
+            SetRef::Packed(pack) => Index::new(pack, lookups, seed).map_or(Lookup::Set(set), Lookup::Indexed),
             _ => Lookup::Set(set),
         }
     }
@@ -100,7 +104,7 @@ impl<'a> Lookup<'a> {
 
     /// [`Lookup::contains`] for a member that is looked for in several sets.
     #[inline]
-    pub fn has(&mut self, wanted: &mut Wanted<'a>) -> bool {
+    pub fn has(&mut self, wanted: &mut MemberProbe<'a>) -> bool {
         match self {
             Lookup::Set(set) => wanted.is_in(*set),
             Lookup::Indexed(index) => index.find(wanted.member).is_some(),
