@@ -293,7 +293,7 @@ impl Checksums {
 /// difference that came from so few bytes is again as small when the bytes behind them are taken back.
 fn is_short_burst_error(mut difference: u64, length: u64) -> bool {
     (0..length).any(|_| {
-        difference = crc64::before_zero(difference);
+        difference = crc64::undo_zero_byte(difference);
         difference >> 32 == 0
     })
 }

@@ -33,7 +33,7 @@ impl<W: Write> Buffered<W> {
     #[inline]
     pub fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.len() > self.buf.capacity() - self.buf.len() {
-            return self.put_beyond(bytes);
+            return self.put_slow(bytes);
         }
         copy::append(&mut self.buf, bytes);
         Ok(())
@@ -41,7 +41,7 @@ impl<W: Write> Buffered<W> {
 
     /// What does not fit: empties the buffer first, and lets large texts pass it by.
     #[cold]
-    fn put_beyond(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn put_slow(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.flush()?;
         if bytes.len() < self.buf.capacity() {
             copy::append(&mut self.buf, bytes);
@@ -53,8 +53,8 @@ impl<W: Write> Buffered<W> {
 
     /// The buffer, with room for `most` bytes, which is less than its size.
     #[inline]
-    pub fn room(&mut self, most: usize) -> io::Result<&mut Vec<u8>> {
-        if self.buf.capacity() - self.buf.len() < most {
+    pub fn room(&mut self, len: usize) -> io::Result<&mut Vec<u8>> {
+        if self.buf.capacity() - self.buf.len() < len {
             self.flush()?;
         }
         Ok(&mut self.buf)
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_of_any_size_arrive_in_order_and_are_counted() {
+    fn buffered_writes_of_any_size_keep_order_and_are_counted() {
         let mut out = Buffered::new(Vec::new(), 16);
         let mut expected = Vec::new();
         for len in [0usize, 3, 16, 1, 15, 17, 40, 2, 9] {
@@ -115,11 +115,11 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_told_when_keys_or_bytes_are_enough() {
-        let mut told = Progress::default();
-        assert_eq!(told.step(Progress { keys: 9, bytes: 99 }, 10, 100), None);
+    fn progress_is_reported_at_key_or_byte_threshold() {
+        let mut reported = Progress::default();
+        assert_eq!(reported.step(Progress { keys: 9, bytes: 99 }, 10, 100), None);
         let far = Progress { keys: 9, bytes: 100 };
-        assert_eq!(told.step(far, 10, 100), Some(far));
-        assert_eq!(told.step(Progress { keys: 18, bytes: 150 }, 10, 100), None);
+        assert_eq!(reported.step(far, 10, 100), Some(far));
+        assert_eq!(reported.step(Progress { keys: 18, bytes: 150 }, 10, 100), None);
     }
 }

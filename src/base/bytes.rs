@@ -26,14 +26,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_byte_counts_at_each_length() {
+    fn is_same_detects_any_differing_byte_at_any_length() {
         for len in 0..40 {
-            let text = vec![7; len];
-            assert!(is_same(&text, &text.clone()) && !is_same(&text, &vec![7; len + 1]));
+            let bytes = vec![7; len];
+            assert!(is_same(&bytes, &bytes.clone()) && !is_same(&bytes, &vec![7; len + 1]));
             for at in 0..len {
-                let mut other = text.clone();
+                let mut other = bytes.clone();
                 other[at] = 8;
-                assert!(!is_same(&text, &other), "{at} of {len}");
+                assert!(!is_same(&bytes, &other), "{at} of {len}");
             }
         }
     }

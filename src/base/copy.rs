@@ -14,7 +14,7 @@ const PIECE: usize = 1024;
 
 /// On these processors glibc does without `rep movsb` from the size of the second cache on, which is this at most. Pieces
 /// would then take a quarter longer.
-const SECOND_CACHE: usize = 1 << 20;
+const L2_CACHE_BYTES: usize = 1 << 20;
 
 const PAGE: usize = 4096;
 const SLOW_OFFSETS: std::ops::Range<usize> = 1..32;
@@ -85,7 +85,7 @@ fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
 /// The pieces in which `bytes` are best copied to this address: mostly one.
 #[inline]
 pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
-    let in_pieces = is_slow(bytes.as_ptr().addr(), target.addr()) && bytes.len() < SECOND_CACHE;
+    let in_pieces = is_slow(bytes.as_ptr().addr(), target.addr()) && bytes.len() < L2_CACHE_BYTES;
     bytes.chunks(if in_pieces { PIECE } else { usize::MAX })
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use crate::base::rng::Rng;
 
     #[test]
-    fn every_offset_and_length_arrives_whole() {
+    fn append_copies_correctly_at_every_offset_and_length() {
         let mut source = vec![0; 3 * PAGE];
         Rng::new(5).fill(&mut source);
         for len in [0, 1, PIECE, PIECE + 1, 2 * PIECE, 2 * PIECE + 7, 2 * PAGE] {

@@ -82,7 +82,7 @@ static ORIGINS: [u8; 256] = {
 };
 
 /// The sum that became `crc` with a zero byte.
-pub fn before_zero(crc: u64) -> u64 {
+pub fn undo_zero_byte(crc: u64) -> u64 {
     let origin = ORIGINS[(crc >> 56) as usize];
     (crc ^ TABLES[0][usize::from(origin)]) << 8 | u64::from(origin)
 }
@@ -102,14 +102,14 @@ mod tests {
     }
 
     #[test]
-    fn a_zero_byte_can_be_taken_back() {
+    fn crc64_zero_byte_update_can_be_undone() {
         for crc in [0, 1, 0xff, u64::MAX, POLYNOMIAL, 0x0123_4567_89ab_cdef] {
-            assert_eq!(before_zero(update(crc, &[0])), crc);
+            assert_eq!(undo_zero_byte(update(crc, &[0])), crc);
         }
     }
 
     #[test]
-    fn the_check_value() {
+    fn crc64_matches_standard_check_value() {
         assert_eq!(update(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(update(0, b""), 0);
         assert_eq!(update(7, b""), 7);
@@ -117,12 +117,12 @@ mod tests {
 
     /// `SET k hello`, `DUMP k` on 7.0.15: the last eight bytes sum up all before them.
     #[test]
-    fn the_sum_of_a_dump_payload() {
+    fn crc64_matches_redis_dump_payload() {
         assert_eq!(&update(0, b"\x00\x05hello\x0a\x00").to_le_bytes(), b"cr\xdfve4 \n");
     }
 
     #[test]
-    fn every_length_and_split_agrees_with_the_definition() {
+    fn crc64_matches_bitwise_definition_for_every_length_and_split() {
         let bytes: Vec<u8> = (0..500u32).map(|i| (i * i * 167 + 13) as u8).collect();
         for len in 0..bytes.len() {
             let expected = bit_by_bit(0, &bytes[..len]);

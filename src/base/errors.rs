@@ -19,11 +19,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_are_those_of_c() {
-        let said = |errno| reason(&io::Error::from_raw_os_error(errno));
-        assert_eq!(said(5), "Input/output error");
-        assert_eq!(said(12), "Cannot allocate memory");
-        assert_eq!(said(28), "No space left on device");
+    fn os_error_reason_matches_strerror() {
+        let message = |errno| reason(&io::Error::from_raw_os_error(errno));
+        assert_eq!(message(5), "Input/output error");
+        assert_eq!(message(12), "Cannot allocate memory");
+        assert_eq!(message(28), "No space left on device");
         assert_eq!(reason(&io::Error::other("a (os error 5) of ours")), "a (os error 5) of ours");
     }
 }

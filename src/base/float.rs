@@ -232,7 +232,7 @@ fn write_scientific(out: &mut Vec<u8>, digits: u64, exponent: i32) {
 /// small probabilities, integers of 128 bits tell it exactly; the standard library, some ten times slower, does the rest.
 fn seventeen_digits(value: f64) -> (u64, i32) {
     if !(1e-37..1e37).contains(&value) {
-        let mut text = Text::default();
+        let mut text = FormatBuf::default();
         write!(text, "{value:.16e}").expect("17 digits, a point and an exponent");
         return text.digits_and_exponent();
     }
@@ -273,12 +273,12 @@ fn far_from_one(mantissa: u128, shift: i32, k: i32) -> u128 {
 
 /// What the standard library prints, without the heap.
 #[derive(Default)]
-struct Text {
+struct FormatBuf {
     bytes: [u8; 32],
     len: usize,
 }
 
-impl Text {
+impl FormatBuf {
     /// Of `d.ddddde-x`: the digits as one number, and `-x`.
     fn digits_and_exponent(&self) -> (u64, i32) {
         let text = &self.bytes[..self.len];
@@ -293,7 +293,7 @@ impl Text {
     }
 }
 
-impl Write for Text {
+impl Write for FormatBuf {
     fn write_str(&mut self, part: &str) -> fmt::Result {
         let end = self.len + part.len();
         self.bytes.get_mut(self.len..end).ok_or(fmt::Error)?.copy_from_slice(part.as_bytes());
@@ -314,7 +314,7 @@ mod tests {
 
     /// `ZADD z <text> a`, `ZSCORE z a` on 7.0.15.
     #[test]
-    fn scores_come_back_as_from_redis() {
+    fn doubles_are_formatted_like_redis_scores() {
         for (text, reply) in [
             ("0", "0"),
             ("3.1", "3.1000000000000001"),
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses_is_no_double() {
+    fn parse_f64_rejects_what_redis_rejects() {
         for text in [
             "",
             " 5",
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quick_way_to_seventeen_digits_agrees_with_the_standard_library() {
+    fn seventeen_digits_fast_path_matches_std() {
         let mut rng = crate::base::rng::Rng::new(2);
         let mut quick_cases = vec![1e-5, 1e-4, 0.1, 0.3, 9.5, 1.0 - f64::EPSILON / 2.0, 99_999_999_999_999.98, 1.5];
         for _ in 0..20_000 {
@@ -414,7 +414,7 @@ mod tests {
             .chain((-130..130).map(|power| 2f64.powi(power)));
         quick_cases.extend(powers.flat_map(|power: f64| [power.next_down(), power, power.next_up()]));
         for value in quick_cases {
-            let mut text = Text::default();
+            let mut text = FormatBuf::default();
             write!(text, "{value:.16e}").unwrap();
             if value != 0.0 {
                 assert_eq!(seventeen_digits(value), text.digits_and_exponent(), "{value:e}");
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_numbers_have_no_exponent_while_they_are_whole() {
+    fn write_f64_stored_prints_integers_without_exponent() {
         for (value, stored) in [
             (1e17, "100000000000000000"),
             (4611686018427387904.0, "4611686018427387904"),
@@ -441,7 +441,7 @@ mod tests {
 
     /// `GEODIST Sicily Palermo Catania km` and made-up neighbours.
     #[test]
-    fn fixed_decimals() {
+    fn write_f64_fixed_rounds_to_given_decimals() {
         for (value, decimals, expected) in [
             (166.27415156960033, 4, "166.2742"),
             (0.0, 4, "0.0000"),
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_numbers_are_read_as_the_standard_library_reads_them() {
+    fn parse_f64_fast_path_matches_std() {
         let mut rng = crate::base::rng::Rng::new(9);
         // Halfway between two doubles, and next to that.
         let close = ["9007199254740993", "9007199254740993.001", "4503599627370496.5", "4503599627370497.499"];

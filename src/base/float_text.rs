@@ -30,7 +30,7 @@ pub(super) enum Magnitude<'a> {
 }
 
 /// Exponents are cut here: far outside every type, yet safe to add lengths to.
-const EXPONENT_CUT: i64 = 1 << 40;
+const EXPONENT_LIMIT: i64 = 1 << 40;
 
 /// What `text` spells.
 pub(super) fn scan(text: &[u8]) -> Option<FloatText<'_>> {
@@ -70,7 +70,7 @@ fn scan_hexadecimal(text: &[u8]) -> Option<Magnitude<'_>> {
         _ => return None,
     };
     let mut mantissa = 0u128;
-    for (place, &byte) in whole.iter().chain(fraction).enumerate() {
+    for (index, &byte) in whole.iter().chain(fraction).enumerate() {
         let digit = u128::from(char::from(byte).to_digit(16).unwrap_or(0));
         if mantissa >> 124 == 0 {
             mantissa = mantissa << 4 | digit;
@@ -78,7 +78,7 @@ fn scan_hexadecimal(text: &[u8]) -> Option<Magnitude<'_>> {
             mantissa |= u128::from(digit != 0);
             exponent += 4;
         }
-        if place >= whole.len() {
+        if index >= whole.len() {
             exponent -= 4;
         }
     }
@@ -107,7 +107,7 @@ fn scan_exponent(text: &[u8]) -> Option<i64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    let size = digits.iter().fold(0, |size, &b| (size * 10 + i64::from(b - b'0')).min(EXPONENT_CUT));
+    let size = digits.iter().fold(0, |size, &b| (size * 10 + i64::from(b - b'0')).min(EXPONENT_LIMIT));
     Some(if negative { -size } else { size })
 }
 
@@ -128,16 +128,16 @@ mod tests {
     }
 
     #[test]
-    fn decimals() {
+    fn scan_accepts_decimals() {
         assert_eq!(magnitude(b"12.50e-3"), decimal(b"12", b"50", -3));
         assert_eq!(magnitude(b"1."), decimal(b"1", b"", 0));
         assert_eq!(magnitude(b".5E+7"), decimal(b"", b"5", 7));
-        assert_eq!(magnitude(b"1e99999999999999999999"), decimal(b"1", b"", EXPONENT_CUT));
-        assert_eq!(magnitude(b"1e-99999999999999999999"), decimal(b"1", b"", -EXPONENT_CUT));
+        assert_eq!(magnitude(b"1e99999999999999999999"), decimal(b"1", b"", EXPONENT_LIMIT));
+        assert_eq!(magnitude(b"1e-99999999999999999999"), decimal(b"1", b"", -EXPONENT_LIMIT));
     }
 
     #[test]
-    fn hexadecimals() {
+    fn scan_accepts_hexadecimals() {
         assert_eq!(magnitude(b"0x10"), binary(16, 0));
         assert_eq!(magnitude(b"0X1.8P1"), binary(0x18, -3));
         assert_eq!(magnitude(b"0x.fp-4"), binary(15, -8));
@@ -149,14 +149,14 @@ mod tests {
     }
 
     #[test]
-    fn signs_and_infinities() {
+    fn scan_accepts_signs_and_infinities() {
         assert_eq!(scan(b"-inf"), Some(FloatText { negative: true, magnitude: Magnitude::Infinity }));
         assert_eq!(scan(b"+Infinity"), Some(FloatText { negative: false, magnitude: Magnitude::Infinity }));
         assert!(scan(b"-0").unwrap().negative);
     }
 
     #[test]
-    fn everything_else_is_refused() {
+    fn scan_rejects_malformed_numbers() {
         let refused: [&[u8]; 24] = [
             b"",
             b"+",

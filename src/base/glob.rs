@@ -27,7 +27,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     match (pattern.first(), text.first()) {
         (first, None) => first.is_none(),
         // Of many patterns most fail here.
-        (Some(first), Some(own)) if first != own && case == Case::Sensitive && is_literal(&[*first]) => false,
+        (Some(first), Some(byte)) if first != byte && case == Case::Sensitive && is_literal(&[*first]) => false,
         _ => matches_whole(pattern, text, case),
     }
 }
@@ -96,7 +96,7 @@ fn match_one(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
 
 /// Matches a class whose `[` is already gone; the length includes the `]`, which may be missing at the end.
 ///
-/// Quirks, all pinned by `classes_have_odd_corners`: an escaped member is compared with its case; `]` right after
+/// Quirks, all pinned by `character_class_edge_cases_match_redis`: an escaped member is compared with its case; `]` right after
 /// `[` closes an empty class; a `-` takes any byte after it as the end of a range, even `]`.
 fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beyond_a_thousand_stars_nothing_matches() {
+    fn glob_with_more_than_1000_stars_matches_nothing() {
         let text = b"a".repeat(5_000);
         assert!(matches(&b"*?".repeat(1_000), &text, Case::Sensitive));
         assert!(!matches(&b"*?".repeat(1_001), &text, Case::Sensitive));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_forms() {
+    fn glob_matches_documented_patterns() {
         for (pattern, yes, no) in [
             (&b"h?llo"[..], &b"hallo"[..], &b"hllo"[..]),
             (b"h*llo", b"hllo", b"hllox"),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_have_odd_corners() {
+    fn character_class_edge_cases_match_redis() {
         for (pattern, text, expected) in [
             (&b"[]"[..], &b"]"[..], false),
             (b"[]]", b"]", false),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_take_no_exponential_time() {
+    fn glob_with_many_stars_is_not_exponential() {
         let pattern = b"a*".repeat(STARS_MAX);
         let text = [b"a".repeat(30_000), b"b".to_vec()].concat();
         assert!(exact(&pattern, &text));

@@ -17,9 +17,9 @@ const ROW: usize = 16;
 /// The first two pages hold 0 to 255, each further one a doubling.
 const PAGES: usize = 28;
 /// What is counted apart at most: some seconds of the quickest tick there is.
-const MOST: u64 = (1 << 34) - 1;
+const MAX_TICKS: u64 = (1 << 34) - 1;
 /// A second, in nanoseconds: the range of what is reported, and the pages that it takes.
-const GREATEST_NS: u64 = 1_000_000_000;
+const MAX_NS: u64 = 1_000_000_000;
 const PAGES_NS: usize = 24;
 
 type Page = [u64; PAGE];
@@ -31,15 +31,15 @@ pub struct Histogram {
 
 /// Where a value is counted.
 #[inline]
-fn place(value: u64) -> usize {
+fn bucket_of(value: u64) -> usize {
     let doubling = 56 - (value | 255).leading_zeros() as usize;
     (doubling << 7) + (value >> doubling) as usize
 }
 
 /// The least and the greatest value counted at a place.
-fn values_at(place: usize) -> (u64, u64) {
-    let doubling = (place >> 7).saturating_sub(1);
-    let least = ((place - (doubling << 7)) as u64) << doubling;
+fn values_at(bucket: usize) -> (u64, u64) {
+    let doubling = (bucket >> 7).saturating_sub(1);
+    let least = ((bucket - (doubling << 7)) as u64) << doubling;
     (least, least + (1 << doubling) - 1)
 }
 
@@ -47,22 +47,22 @@ impl Histogram {
     /// Counts a value; what is out of range counts as the greatest.
     #[inline]
     pub fn record(&mut self, value: u64) {
-        self.add(place(value.min(MOST)), 1);
+        self.add(bucket_of(value.min(MAX_TICKS)), 1);
     }
 
     #[inline]
-    fn add(&mut self, place: usize, count: u64) {
-        match &mut self.pages[place / PAGE] {
-            Some(page) => page[place % PAGE] += count,
-            none => first_of_page(none, place % PAGE, count),
+    fn add(&mut self, bucket: usize, count: u64) {
+        match &mut self.pages[bucket / PAGE] {
+            Some(page) => page[bucket % PAGE] += count,
+            none => allocate_page(none, bucket % PAGE, count),
         }
     }
 
     /// The same durations in nanoseconds, each at least 1 and at most a second: what is reported.
     pub fn in_ns(&self, to_ns: impl Fn(u64) -> u64) -> Histogram {
         let mut converted = Histogram::default();
-        for (from, count) in self.counted() {
-            converted.add(place(middle_in_ns(from, &to_ns)), count);
+        for (from, count) in self.nonempty_buckets() {
+            converted.add(bucket_of(middle_in_ns(from, &to_ns)), count);
         }
         converted
     }
@@ -71,8 +71,8 @@ impl Histogram {
     /// of the converted whole has them: a greater value is not less when it is converted.
     pub fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
         let pages = self.page_counts();
-        let converted = |from: usize| values_at(place(middle_in_ns(from, &to_ns)));
-        percents.iter().map(|&percent| self.ranked(&pages, percent, converted)).collect()
+        let converted = |from: usize| values_at(bucket_of(middle_in_ns(from, &to_ns)));
+        percents.iter().map(|&percent| self.value_at_percentile(&pages, percent, converted)).collect()
     }
 
     /// How many values were recorded.
@@ -86,7 +86,7 @@ impl Histogram {
     }
 
     /// The places with a count, in rising order.
-    fn counted(&self) -> impl Iterator<Item = (usize, u64)> {
+    fn nonempty_buckets(&self) -> impl Iterator<Item = (usize, u64)> {
         let pages = self.pages.iter().enumerate().filter_map(|(i, page)| Some((i, page.as_deref()?)));
         let counts = pages.flat_map(|(i, page)| page.iter().enumerate().map(move |(j, n)| (i * PAGE + j, *n)));
         counts.filter(|(_, count)| *count > 0)
@@ -94,13 +94,13 @@ impl Histogram {
 
     /// The value that `percent` of those recorded do not exceed; 0 when there is none.
     pub fn percentile(&self, percent: f64) -> u64 {
-        self.ranked(&self.page_counts(), percent, values_at)
+        self.value_at_percentile(&self.page_counts(), percent, values_at)
     }
 
     /// The value that `percent` of those recorded do not exceed, by the place where it was counted; 0 when there is
     /// none. INFO asks for three of each command that was ever called, so whole pages and rows are passed over by
     /// their sums.
-    fn ranked(&self, pages: &[u64; PAGES], percent: f64, values: impl Fn(usize) -> (u64, u64)) -> u64 {
+    fn value_at_percentile(&self, pages: &[u64; PAGES], percent: f64, values: impl Fn(usize) -> (u64, u64)) -> u64 {
         let total: u64 = pages.iter().sum();
         let mut rank = ((percent.min(100.0) / 100.0 * total as f64 + 0.5) as u64).max(1);
         // Goes on to the part in which the rank lies.
@@ -120,17 +120,17 @@ impl Histogram {
 
     /// For each power of two from 1,024 on, as far as there are values: the greatest value counted together with it,
     /// and how many values are that or less. Left out when no value came in since the one before. Of nanoseconds.
-    pub fn doublings(&self) -> Vec<(u64, u64)> {
-        let mut counted = self.counted().peekable();
+    pub fn cumulative_counts(&self) -> Vec<(u64, u64)> {
+        let mut counted = self.nonempty_buckets().peekable();
         let (mut found, mut upto) = (Vec::new(), 0);
         for power in (10..=30).map(|log2| 1u64 << log2) {
             // There is no place for 2^30 itself: the last is the one below.
-            let last = place(power).min(PAGES_NS * PAGE - 1);
-            let told = upto;
-            while let Some((_, count)) = counted.next_if(|(place, _)| *place <= last) {
+            let last = bucket_of(power).min(PAGES_NS * PAGE - 1);
+            let previous = upto;
+            while let Some((_, count)) = counted.next_if(|(bucket, _)| *bucket <= last) {
                 upto += count;
             }
-            if upto > told {
+            if upto > previous {
                 found.push((values_at(last).1, upto));
             }
         }
@@ -139,13 +139,13 @@ impl Histogram {
 }
 
 /// What a place of ticks stands for.
-fn middle_in_ns(place: usize, to_ns: impl Fn(u64) -> u64) -> u64 {
-    let (least, greatest) = values_at(place);
-    to_ns(least + (greatest - least) / 2).clamp(1, GREATEST_NS)
+fn middle_in_ns(bucket: usize, to_ns: impl Fn(u64) -> u64) -> u64 {
+    let (least, greatest) = values_at(bucket);
+    to_ns(least + (greatest - least) / 2).clamp(1, MAX_NS)
 }
 
 #[cold]
-fn first_of_page(page: &mut Option<Box<Page>>, at: usize, count: u64) {
+fn allocate_page(page: &mut Option<Box<Page>>, at: usize, count: u64) {
     page.insert(Box::new([0; PAGE]))[at] = count;
 }
 
@@ -160,23 +160,23 @@ mod tests {
     }
 
     #[test]
-    fn every_value_lies_within_what_its_place_stands_for() {
+    fn histogram_buckets_contain_their_values_and_have_no_gaps() {
         let mut last = 0;
         for value in (1..100_000).chain((0..30).flat_map(|log2| [(1 << log2) - 1, 1 << log2, (1 << log2) + 1])) {
-            let (least, greatest) = values_at(place(value));
+            let (least, greatest) = values_at(bucket_of(value));
             assert!((least..=greatest).contains(&value), "{value}");
             assert!(greatest - least <= value / 128, "{value}");
         }
-        for place in 0..PAGES * PAGE {
-            let (least, greatest) = values_at(place);
-            assert!(place == 0 || least == last + 1, "no gaps at {place}");
+        for bucket in 0..PAGES * PAGE {
+            let (least, greatest) = values_at(bucket);
+            assert!(bucket == 0 || least == last + 1, "no gaps at {bucket}");
             last = greatest;
         }
-        assert_eq!(last, MOST);
+        assert_eq!(last, MAX_TICKS);
     }
 
     #[test]
-    fn ticks_of_any_rate_come_out_as_nanoseconds() {
+    fn histogram_converts_ticks_of_any_rate_to_nanoseconds() {
         for (ticks_per_ns, ns) in [(1, 300), (2, 41), (3, 5_000), (5, 999_000_000)] {
             let mut ticks = Histogram::default();
             (0..10).for_each(|_| ticks.record(ns * ticks_per_ns));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn single_percentiles_are_those_of_the_converted_whole() {
+    fn percentiles_in_ns_match_converted_histogram() {
         let mut rng = crate::base::rng::Rng::new(9);
         for values in [0, 1, 2, 50, 5000] {
             let mut ticks = Histogram::default();
@@ -208,7 +208,7 @@ mod tests {
 
     /// The figures are those of 7.0.15 for calls of 114, 0, 3, 4 and 43 microseconds.
     #[test]
-    fn percentiles_are_those_of_an_hdr_histogram() {
+    fn percentiles_match_hdr_histogram() {
         let one = of([114_000]);
         assert_eq!([0.0, 12.5, 50.0, 100.0].map(|p| one.percentile(p)), [113_664, 114_175, 114_175, 114_175]);
         let pings = of([vec![0; 97], vec![2_000], vec![3_000], vec![4_000]].concat());
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn doublings_are_cumulative_and_skip_what_adds_nothing() {
+    fn cumulative_counts_omit_empty_ranges() {
         let histogram = of([0, 5_000, 30_000, 30_000, 60_000].map(|us| us * 1000));
         let expected = [(1_031, 1), (8_454_143, 2), (33_816_575, 4), (67_633_151, 5)];
-        assert_eq!(histogram.doublings(), expected);
+        assert_eq!(histogram.cumulative_counts(), expected);
         // A value just above a power of two is counted with it.
-        assert_eq!(of([1_030]).doublings(), [(1_031, 1)]);
-        assert_eq!(of([1_032]).doublings(), [(2_063, 1)]);
-        assert_eq!(of([999_999_999]).doublings(), [((1 << 30) - 1, 1)]);
-        assert!(of([]).doublings().is_empty());
+        assert_eq!(of([1_030]).cumulative_counts(), [(1_031, 1)]);
+        assert_eq!(of([1_032]).cumulative_counts(), [(2_063, 1)]);
+        assert_eq!(of([999_999_999]).cumulative_counts(), [((1 << 30) - 1, 1)]);
+        assert!(of([]).cumulative_counts().is_empty());
     }
 }

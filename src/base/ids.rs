@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_spell_their_bytes_and_parse_back() {
+    fn run_id_is_hex_of_its_bytes_and_parses_back() {
         let id = RunId::from_bytes(&std::array::from_fn(|i| (i * 13) as u8));
         assert_eq!(id.to_string(), "000d1a2734414e5b6875828f9ca9b6c3d0ddeaf7");
         assert_eq!(RunId::parse(id.as_bytes()), Some(id));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn run_id_parse_rejects_malformed_input() {
         let good = "0123456789abcdef0123456789abcdef01234567";
         assert!(RunId::parse(good.as_bytes()).is_some());
         for bad in ["", "?", &good[1..], &good.to_ascii_uppercase(), &good.replace('a', "g"), &format!("{good}0")] {

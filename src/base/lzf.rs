@@ -27,7 +27,7 @@ const MAX_EXPANSION: usize = MAX_MATCH / 3;
 const MIN_GAIN: usize = 4;
 
 /// After each so many tries without a repeat the search skips one byte more.
-const PATIENCE: usize = 32;
+const MISSES_PER_SKIP: usize = 32;
 
 /// Why a stream was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub fn compress_within(input: &[u8], max_len: usize, out: &mut Vec<u8>) -> bool 
     let start = out.len();
     let longest = input.len() + input.len().div_ceil(MAX_LITERAL);
     let limit = start.saturating_add(max_len.min(longest));
-    out.resize(limit.min(start + FIRST_ROOM) + SLACK, 0);
+    out.resize(limit.min(start + INITIAL_OUTPUT_LEN) + SLACK, 0);
     let mut stream = Stream { input, out, limit, len: start, done: 0 };
     // A small table is cleared faster and leaves the cache alone; a large one remembers more of a long input.
     let end = match input.len() {
@@ -84,17 +84,17 @@ fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
     let input = stream.input;
     let mut last_seen = [0u16; SLOTS];
     let (mut at, mut period) = (0, 0);
-    while let Some((distance, difference)) = next_repeat(input, &mut at, &mut last_seen) {
+    while let Some((distance, difference)) = next_match(input, &mut at, &mut last_seen) {
         let len = match difference {
-            0 => 8 + more_equal(input, at - distance + 8, at + 8),
+            0 => 8 + extend_match(input, at - distance + 8, at + 8),
             _ => first_byte_set(difference),
         };
         stream.literals(at)?;
         stream.copy(distance, len)?;
         at += len;
         // Two copies from one distance are the sign of records of one length.
-        if distance == period && (WORTH_TAKING..MAX_MATCH).contains(&len) {
-            at = records(stream, distance, at)?;
+        if distance == period && (MIN_RECORD_MATCH..MAX_MATCH).contains(&len) {
+            at = compress_records(stream, distance, at)?;
         }
         period = distance;
         if let Some(before) = word_at(input, at - 1) {
@@ -110,20 +110,20 @@ fn search<const SLOTS: usize>(stream: &mut Stream) -> Option<usize> {
 
 /// Moves `at` to the next group that was seen within reach. Returns how far back, and where the eight bytes differ.
 #[inline(always)]
-fn next_repeat<const SLOTS: usize>(input: &[u8], at: &mut usize, last_seen: &mut [u16; SLOTS]) -> Option<(usize, u64)> {
+fn next_match<const SLOTS: usize>(input: &[u8], at: &mut usize, last_seen: &mut [u16; SLOTS]) -> Option<(usize, u64)> {
     let last = input.len().checked_sub(8)?;
     let word = |at: usize| u64::from_le_bytes(*input[at..at + 8].first_chunk().expect("so many were taken"));
-    let mut pace = PATIENCE;
+    let mut pace = MISSES_PER_SKIP;
     while *at <= last {
         let here = word(*at);
         let seen = std::mem::replace(&mut last_seen[slot::<SLOTS>(here)], *at as u16);
         let distance = usize::from((*at as u16).wrapping_sub(seen));
         // No distance is larger than `at`: `min` only spares the check of bounds.
         let difference = here ^ word((*at - distance).min(last));
-        if difference & GROUP == 0 && (1..=MAX_DISTANCE).contains(&distance) {
+        if difference & MATCH_MASK == 0 && (1..=MAX_DISTANCE).contains(&distance) {
             return Some((distance, difference));
         }
-        *at += pace / PATIENCE;
+        *at += pace / MISSES_PER_SKIP;
         pace += 1;
     }
     None
@@ -133,21 +133,21 @@ fn next_repeat<const SLOTS: usize>(input: &[u8], at: &mut usize, last_seen: &mut
 /// of one length are mostly alike. Returns where that ends; `at` is where a copy has ended, at a byte that differs.
 // Apart, so that the search stays as short as it is for texts without records.
 #[inline(never)]
-fn records(stream: &mut Stream, distance: usize, mut at: usize) -> Option<usize> {
+fn compress_records(stream: &mut Stream, distance: usize, mut at: usize) -> Option<usize> {
     let input = stream.input;
     while let (Some(old), Some(new)) = (word_at(input, at - distance), word_at(input, at)) {
         let difference = old ^ new;
         // Mostly it is one byte. To know so by a branch is quicker than to count.
         let (differing, len) = if difference >> 8 == 0 {
-            (1, 7 + more_equal(input, at + 8 - distance, at + 8))
+            (1, 7 + extend_match(input, at + 8 - distance, at + 8))
         } else {
             let differing = 4 - (difference as u32).leading_zeros() as usize / 8;
             match difference >> (8 * differing) {
-                0 => (differing, 8 - differing + more_equal(input, at + 8 - distance, at + 8)),
+                0 => (differing, 8 - differing + extend_match(input, at + 8 - distance, at + 8)),
                 rest => (differing, first_byte_set(rest)),
             }
         };
-        if len < WORTH_TAKING {
+        if len < MIN_RECORD_MATCH {
             break;
         }
         // All before `at` is in the stream: so the few literals and the copy are one piece.
@@ -168,11 +168,11 @@ fn records(stream: &mut Stream, distance: usize, mut at: usize) -> Option<usize>
 }
 
 /// A shorter copy is not taken without a search, which may find a longer one.
-const WORTH_TAKING: usize = 5;
+const MIN_RECORD_MATCH: usize = 5;
 
 /// The four bytes that must be equal for a repeat, within a word of [`word_at`]. A copy of three between literals would
 /// save nothing.
-const GROUP: u64 = 0xffff_ffff;
+const MATCH_MASK: u64 = 0xffff_ffff;
 
 #[inline(always)]
 fn word_at(input: &[u8], at: usize) -> Option<u64> {
@@ -191,7 +191,7 @@ fn first_byte_set(difference: u64) -> usize {
 
 /// How many more bytes at `earlier` repeat at `at`, when eight before them do, as far as one copy can say.
 #[inline]
-fn more_equal(input: &[u8], earlier: usize, at: usize) -> usize {
+fn extend_match(input: &[u8], earlier: usize, at: usize) -> usize {
     const MOST: usize = MAX_MATCH - 8;
     let mut len = 0;
     while len < MOST {
@@ -223,7 +223,7 @@ struct Stream<'a> {
 const SLACK: usize = 1 + MAX_LITERAL;
 
 /// More room is made when it is needed, as long inputs may shrink to little.
-const FIRST_ROOM: usize = 64 * 1024;
+const INITIAL_OUTPUT_LEN: usize = 64 * 1024;
 
 impl Stream<'_> {
     /// Is there room for everything before `at`, if no repeat is found in it?
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn repeats_shrink_and_come_back() {
+    fn lzf_compresses_repetitive_input_and_round_trips() {
         assert_eq!(round_trip(b""), None);
         assert_eq!(round_trip(b"aaaa"), None);
         assert_eq!(round_trip(b"abcdefghijklmnopqrstuvwxyz"), None);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn repeats_are_found_across_the_whole_reach_and_not_beyond() {
+    fn lzf_finds_matches_only_within_max_distance() {
         let mut rng = Rng::new(3);
         for (gap, found) in [(8191, true), (8192, true), (8193, false), (65_536, false), (65_537, false)] {
             let mut input = vec![0; gap];
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn random_inputs_of_few_letters_come_back() {
+    fn lzf_round_trips_random_small_alphabet_input() {
         let mut rng = Rng::new(7);
         for round in 0..3000 {
             let letters = 1 + rng.below(if round % 10 == 0 { 255 } else { 4 }) as u8;
@@ -405,7 +405,7 @@ mod tests {
 
     /// From DUMP on 7.0.15.
     #[test]
-    fn streams_of_the_reference_are_read() {
+    fn lzf_decompresses_redis_streams() {
         let long = [&b"hello world, hello world, hello there world"[..], &[b'x'; 300]].concat();
         for (stream, text) in [
             (&b"\x01aa\xe0\x11\x00\x01aa"[..], &[b'a'; 30][..]),
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_streams_are_refused() {
+    fn lzf_rejects_malformed_streams() {
         for (stream, len, error) in [
             (&b""[..], 1, LzfError::WrongLength),
             (b"\x00", 1, LzfError::Truncated),

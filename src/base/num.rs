@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_never_cuts() {
+    fn write_u64_padded_never_truncates() {
         let mut out = Vec::new();
         write_u64_padded(&mut out, 7, 3);
         write_u64_padded(&mut out, 1234, 3);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn only_canonical_integers_are_integers() {
+    fn parse_accepts_only_canonical_integers() {
         let refused: [&[u8]; 20] = [
             b"",
             b"-",
@@ -293,7 +293,7 @@ mod tests {
 
     /// What 7.0.15 answers to `XADD k <text>-1 f v` on a fresh key.
     #[test]
-    fn the_lax_grammar_is_that_of_stream_ids() {
+    fn parse_u64_lax_matches_redis_stream_ids() {
         assert_eq!(parse_u64_lax(b"5"), Some(5));
         assert_eq!(parse_u64_lax(b"007"), Some(7));
         assert_eq!(parse_u64_lax(b"000"), Some(0));

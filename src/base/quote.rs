@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_split_at_blanks() {
+    fn split_args_splits_at_whitespace() {
         assert_eq!(split(b""), args(&[]));
         assert_eq!(split(b" \t\r\n"), args(&[]));
         assert_eq!(split(b"  set  k\tv\r\n"), args(&[b"set", b"k", b"v"]));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_and_escapes() {
+    fn split_args_handles_quotes_and_escapes() {
         assert_eq!(split(br#"a "b c" d"#), args(&[b"a", b"b c", b"d"]));
         assert_eq!(split(br#""" ''"#), args(&[b"", b""]));
         assert_eq!(split(br#"pre"fix" it's'"#), args(&[b"prefix", b"its"]));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn unbalanced_quotes_are_refused() {
+    fn split_args_rejects_unbalanced_quotes() {
         let refused: [&[u8]; 8] = [b"\"", b"'", b"a \"b", b"\"a\"b", b"'a'\"b\"", b"\"a\\\"", b"'a\\'", b"ok \"\\"];
         for line in refused {
             assert_eq!(split(line), None, "{}", line.escape_ascii());

@@ -71,7 +71,7 @@ mod tests {
 
     /// The first outputs of the authors' C code, state filled by their SplitMix64 from seed 42.
     #[test]
-    fn the_sequence_is_that_of_the_reference_code() {
+    fn rng_sequence_matches_upstream_xoshiro() {
         let mut rng = Rng::new(42);
         let outputs: [u64; 4] = std::array::from_fn(|_| rng.next_u64());
         let expected = [0x1578_0b2e_0c2e_c716, 0x6104_d986_6d11_3a7e, 0xae17_5332_39e4_99a1, 0xecb8_ad47_03b3_60a1];
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn below_stays_below_and_reaches_everything_evenly() {
+    fn rng_below_is_in_range_and_uniform() {
         let mut rng = Rng::new(1);
         let mut seen = [0u32; 7];
         for _ in 0..70_000 {

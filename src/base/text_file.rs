@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cr_ends_lines_only_where_it_is_the_usual_line_end() {
+    fn normalize_converts_cr_only_if_it_is_the_dominant_line_end() {
         let cases: [(&[u8], &[u8]); 5] = [
             (b"\xef\xbb\xbf# a\r\rb\r", b"# a\n\nb\n"),
             (b"# a\rb\n", b"# a\nb\n"),

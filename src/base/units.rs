@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_with_their_units() {
+    fn parse_memory_applies_units() {
         for (text, bytes) in [
             (&b"0"[..], 0),
             (b"0100", 100),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_exact_size_is_refused() {
+    fn parse_memory_rejects_malformed_and_inexact_sizes() {
         let refused: [&[u8]; 20] = [
             b"",
             b"b",
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_written_for_humans() {
+    fn write_human_formats_sizes_with_units() {
         for (bytes, expected) in [
             (0, "0B"),
             (1023, "1023B"),

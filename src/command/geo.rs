@@ -9,7 +9,7 @@ mod hash;
 mod search;
 
 use self::area::distance;
-use self::hash::{LATITUDE, LONGITUDE, Place};
+use self::hash::{GeoPoint, LATITUDE, LONGITUDE};
 use super::spec::*;
 use super::zset::add::{self, add_pairs};
 use super::zset::score_arg;
@@ -95,13 +95,13 @@ pub const GEOPOS: DataCommand = Command::new(
 );
 
 /// Reads a longitude and the latitude behind it.
-fn place_arg(args: Args<'_>, at: usize) -> Result<Place, CmdError> {
+fn point_arg(args: Args<'_>, at: usize) -> Result<GeoPoint, CmdError> {
     let (longitude, latitude) = (score_arg(args.get(at))?, score_arg(args.get(at + 1))?);
     if !LONGITUDE.contains(longitude) || !LATITUDE.contains(latitude) {
-        let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
-        return Err(CmdError::text(text));
+        let message = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
+        return Err(CmdError::text(message));
     }
-    Ok(Place { longitude, latitude })
+    Ok(GeoPoint { longitude, latitude })
 }
 
 /// Metres in a unit.
@@ -113,20 +113,20 @@ fn unit_arg(arg: &[u8]) -> Result<f64, CmdError> {
 }
 
 /// Bytes that suffice for the text of nearly every distance and coordinate.
-const NUMBER_ROOM: usize = 64;
+const NUMBER_CAPACITY: usize = 64;
 
 /// A distance, with four digits behind the point.
 fn reply_distance(reply: &mut ReplyBuf, distance: f64) {
-    let mut text = Vec::with_capacity(NUMBER_ROOM);
+    let mut text = Vec::with_capacity(NUMBER_CAPACITY);
     float::write_f64_fixed(&mut text, distance, 4);
     reply.bulk(&text);
 }
 
 /// Longitude and latitude, with all digits that a long double of the reference shows.
-fn reply_place(reply: &mut ReplyBuf, place: Place) {
+fn reply_point(reply: &mut ReplyBuf, point: GeoPoint) {
     reply.array(2);
-    let mut text = Vec::with_capacity(NUMBER_ROOM);
-    for coordinate in [place.longitude, place.latitude] {
+    let mut text = Vec::with_capacity(NUMBER_CAPACITY);
+    for coordinate in [point.longitude, point.latitude] {
         text.clear();
         LongDouble::from_f64(coordinate).write_human(&mut text);
         match reply.proto {
@@ -140,8 +140,8 @@ fn reply_place(reply: &mut ReplyBuf, place: Place) {
     }
 }
 
-fn place_of(zset: ZsetRef<'_>, member: &[u8]) -> Option<Place> {
-    zset.score(member).map(Place::of_score)
+fn point_of(zset: ZsetRef<'_>, member: &[u8]) -> Option<GeoPoint> {
+    zset.score(member).map(GeoPoint::from_score)
 }
 
 /// Quirk: goes on as ZADD in all respects: it is replicated as one, and its name stands in the errors that ZADD finds.
@@ -165,7 +165,7 @@ fn geoadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     let mut pairs = Vec::with_capacity(rest / 3);
     for at in (first..args.len()).step_by(3) {
-        pairs.push((place_arg(args, at)?.score(), args.get(at + 2)));
+        pairs.push((point_arg(args, at)?.score(), args.get(at + 2)));
     }
     let changed = add_pairs(ks, call, &options, pairs.iter().copied())?;
     if changed && call.needs_propagation() {
@@ -187,8 +187,8 @@ fn geodist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         _ => return Err(CmdError::Syntax),
     };
     let zset = ks.read_typed::<Zset>(call.arg(1), call)?;
-    let place = |at| zset.and_then(|zset| place_of(zset, call.args.get(at)));
-    match place(2).zip(place(3)) {
+    let point = |at| zset.and_then(|zset| point_of(zset, call.args.get(at)));
+    match point(2).zip(point(3)) {
         Some((from, to)) => reply_distance(call.reply, distance(from, to) / unit),
         None => call.reply.null(),
     }
@@ -200,8 +200,8 @@ fn geohash(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let members = call.args.from(2);
     call.reply.array(members.len());
     for member in members {
-        match zset.and_then(|zset| place_of(zset, member)) {
-            Some(place) => call.reply.bulk(&place.letters()),
+        match zset.and_then(|zset| point_of(zset, member)) {
+            Some(point) => call.reply.bulk(&point.geohash_string()),
             None => call.reply.null(),
         }
     }
@@ -213,8 +213,8 @@ fn geopos(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let members = call.args.from(2);
     call.reply.array(members.len());
     for member in members {
-        match zset.and_then(|zset| place_of(zset, member)) {
-            Some(place) => reply_place(call.reply, place),
+        match zset.and_then(|zset| point_of(zset, member)) {
+            Some(point) => reply_point(call.reply, point),
             None => call.reply.null_array(),
         }
     }

@@ -48,7 +48,7 @@ fn read<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Result<Option<HashRef<
 }
 
 /// Takes out those of `fields` whose time has passed, with the operation and the event that belong to it.
-fn drop_overdue<'f>(
+fn delete_expired_fields<'f>(
     hash: &mut ValueGuard<'_, Hash>,
     key: &[u8],
     fields: impl Iterator<Item = &'f [u8]>,
@@ -77,17 +77,17 @@ fn drop_overdue<'f>(
 
 /// Takes out a field whose time has passed before a command of another family writes somewhere what it finds here: who
 /// repeats that command sees every field that nobody has taken out.
-pub(super) fn settle_field(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &mut Call<'_>) {
+pub(super) fn expire_field_if_needed(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &mut Call<'_>) {
     let now = Keyspace::field_clock(call);
-    let is_overdue = match ks.inspect_in(call.db(), key, call).map(EntryRef::view) {
+    let is_expired = match ks.inspect_in(call.db(), key, call).map(EntryRef::view) {
         Some(View::Object(ValueRef::Hash(hash))) => hash.is_expired(field, now),
         _ => false,
     };
-    if is_overdue && let Ok(Some(mut hash)) = ks.write_typed::<Hash>(key, call) {
-        drop_overdue(&mut hash, key, [field].into_iter(), call);
-        let is_gone = hash.is_empty();
+    if is_expired && let Ok(Some(mut hash)) = ks.write_typed::<Hash>(key, call) {
+        delete_expired_fields(&mut hash, key, [field].into_iter(), call);
+        let is_empty = hash.is_empty();
         drop(hash);
-        if is_gone {
+        if is_empty {
             call.notify(key, event::DEL);
         }
     }
@@ -97,6 +97,6 @@ pub(super) fn settle_field(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &m
 fn reply_elem(reply: &mut ReplyBuf, elem: Elem<'_>) {
     match elem {
         Elem::Int(i) => reply.bulk_int(i),
-        Elem::Str(text) => reply.bulk(text),
+        Elem::Str(bytes) => reply.bulk(bytes),
     }
 }

@@ -6,7 +6,7 @@
 use crate::call::{Call, CmdError};
 
 /// Bytes of an unknown subcommand that its error repeats.
-const SHOWN: usize = 128;
+const MAX_QUOTED_LEN: usize = 128;
 
 /// Replies with a head line, `lines`, and the lines of HELP itself. A line is a subcommand with its arguments, or text
 /// about it, indented by four blanks.
@@ -22,7 +22,7 @@ pub fn reply(call: &mut Call<'_>, lines: &[&str]) {
 /// The refusal of `argv[1]`.
 pub fn unknown_subcommand(call: &Call<'_>) -> CmdError {
     let given = call.args.opt(1).unwrap_or_default();
-    let shown = &given[..given.len().min(SHOWN)];
+    let shown = &given[..given.len().min(MAX_QUOTED_LEN)];
     let container = container(call);
     CmdError::text([b"ERR unknown subcommand '", shown, b"'. Try ", container.as_bytes(), b" HELP."].concat())
 }
@@ -30,7 +30,7 @@ pub fn unknown_subcommand(call: &Call<'_>) -> CmdError {
 /// The refusal of `argv[1]` with so many arguments, or of a name that one command with many jobs does not know.
 pub fn unknown_or_misused(call: &Call<'_>) -> CmdError {
     let given = call.args.opt(1).unwrap_or_default();
-    let shown = &given[..given.len().min(SHOWN)];
+    let shown = &given[..given.len().min(MAX_QUOTED_LEN)];
     let container = container(call);
     CmdError::text(
         [

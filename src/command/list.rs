@@ -7,9 +7,9 @@
 //! *Counterpart in C Redis:* `t_list.c`.
 
 mod edit;
-mod ends;
-mod first_of;
-mod look;
+mod multi_pop;
+mod push_pop;
+mod read;
 mod transfer;
 
 use super::spec::*;
@@ -22,9 +22,9 @@ use crate::value::list::{End, Removed};
 
 #[rustfmt::skip]
 pub const COMMANDS: &[DataCommand] = &[
-    transfer::BLMOVE, first_of::BLMPOP, first_of::BLPOP, first_of::BRPOP, transfer::BRPOPLPUSH, look::LINDEX,
-    edit::LINSERT, look::LLEN, transfer::LMOVE, first_of::LMPOP, ends::LPOP, look::LPOS, ends::LPUSH, ends::LPUSHX,
-    look::LRANGE, edit::LREM, edit::LSET, edit::LTRIM, ends::RPOP, transfer::RPOPLPUSH, ends::RPUSH, ends::RPUSHX,
+    transfer::BLMOVE, multi_pop::BLMPOP, multi_pop::BLPOP, multi_pop::BRPOP, transfer::BRPOPLPUSH, read::LINDEX,
+    edit::LINSERT, read::LLEN, transfer::LMOVE, multi_pop::LMPOP, push_pop::LPOP, read::LPOS, push_pop::LPUSH, push_pop::LPUSHX,
+    read::LRANGE, edit::LREM, edit::LSET, edit::LTRIM, push_pop::RPOP, transfer::RPOPLPUSH, push_pop::RPUSH, push_pop::RPUSHX,
 ];
 
 const fn pushed(end: End) -> Event {
@@ -54,7 +54,7 @@ fn end_arg(call: &Call<'_>, i: usize) -> Result<End, CmdError> {
 #[inline]
 fn write_element(reply: &mut ReplyBuf, elem: Elem<'_>) {
     match elem {
-        Elem::Str(text) => reply.bulk(text),
+        Elem::Str(bytes) => reply.bulk(bytes),
         Elem::Int(value) => reply.bulk_int(value),
     }
 }
@@ -79,19 +79,19 @@ fn pop_into_reply(list: &mut List, end: End, count: usize, reply: &mut ReplyBuf)
 }
 
 /// What is told of a list that lost elements: the event, and the end of the key if it went with them.
-fn tell_removed(call: &mut Call<'_>, key: &[u8], what: Event, changes: usize, gone: bool) {
-    call.modified(key, what, changes as u64);
-    if gone {
+fn notify_removed(call: &mut Call<'_>, key: &[u8], change: Event, changes: usize, emptied: bool) {
+    call.modified(key, change, changes as u64);
+    if emptied {
         call.notify(key, event::DEL);
     }
 }
 
 /// Freeing this many nodes takes too long for the loop.
-const FREE_NODES: usize = 64;
+const LAZYFREE_THRESHOLD: usize = 64;
 
 /// Frees nodes here if they are few, else on the background thread.
 fn discard(removed: Removed, call: &mut Call<'_>) {
-    if removed.free_effort() > FREE_NODES {
+    if removed.free_effort() > LAZYFREE_THRESHOLD {
         call.fx.garbage.push(Garbage { objects: 0, bytes: removed.memory(), what: Box::new(removed), timed: false });
     }
 }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_cut_to_what_there_is() {
+    fn list_range_is_clamped_to_length() {
         assert_eq!(clip(0, -1, 3), (0, 3));
         assert_eq!(clip(-2, 10, 3), (1, 2));
         assert_eq!(clip(1, 0, 3), (0, 0));

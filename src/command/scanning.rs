@@ -21,21 +21,21 @@ pub struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     /// SCAN's options, which follow the cursor.
-    pub fn parse_of_keyspace(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
+    pub fn parse_for_keyspace(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 2, true, None)
     }
 
     /// The options of SSCAN, HSCAN and ZSCAN, which follow the key and the cursor. `names_only`: the word that leaves
     /// out what belongs to each name.
-    pub fn parse_of_collection(call: &Call<'a>, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
+    pub fn parse_for_collection(call: &Call<'a>, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 3, false, names_only)
     }
 
-    fn parse(call: &Call<'a>, from: usize, of_keyspace: bool, bare: Option<&str>) -> Result<Filter<'a>, CmdError> {
+    fn parse(call: &Call<'a>, from: usize, allow_type: bool, names_only: Option<&str>) -> Result<Filter<'a>, CmdError> {
         let mut filter = Filter { pattern: None, type_name: None, count: 10, names_only: false };
         let mut i = from;
         while i < call.args.len() {
-            if bare.is_some_and(|word| call.args.is(i, word)) {
+            if names_only.is_some_and(|word| call.args.is(i, word)) {
                 filter.names_only = true;
                 i += 1;
                 continue;
@@ -48,7 +48,7 @@ impl<'a> Filter<'a> {
                 };
             } else if call.args.is(i, "MATCH") {
                 filter.pattern = Some(value);
-            } else if of_keyspace && call.args.is(i, "TYPE") {
+            } else if allow_type && call.args.is(i, "TYPE") {
                 filter.type_name = Some(value);
             } else {
                 return Err(CmdError::Syntax);
@@ -59,7 +59,7 @@ impl<'a> Filter<'a> {
     }
 
     /// There is no pattern.
-    pub fn takes_all(&self) -> bool {
+    pub fn matches_all(&self) -> bool {
         self.pattern.is_none()
     }
 
@@ -102,19 +102,19 @@ pub fn reply_head(reply: &mut ReplyBuf, cursor: u64, len: usize) {
 }
 
 /// The reply for a key that is not there.
-pub fn reply_nothing(reply: &mut ReplyBuf) {
+pub fn reply_empty(reply: &mut ReplyBuf) {
     reply_head(reply, 0, 0);
 }
 
 /// A cursor as C's `strtoul` reads it: a sign is taken (minus counts down from 2^64), an empty text is 0.
-pub fn parse_cursor(text: &[u8]) -> Result<u64, CmdError> {
+pub fn parse_cursor(arg: &[u8]) -> Result<u64, CmdError> {
     let invalid = CmdError::Fixed("ERR invalid cursor");
-    let (negative, digits) = match text {
+    let (negative, digits) = match arg {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
-        _ => (false, text),
+        _ => (false, arg),
     };
-    if text.is_empty() {
+    if arg.is_empty() {
         return Ok(0);
     }
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursors_are_read_as_strtoul_reads_them() {
+    fn scan_cursor_is_parsed_like_strtoul() {
         let read = |text: &str| parse_cursor(text.as_bytes()).ok();
         assert_eq!(read(""), Some(0));
         assert_eq!(read("007"), Some(7));

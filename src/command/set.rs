@@ -52,7 +52,7 @@ const POPPED: Event = Event::new(Class::SET, "spop");
 fn reply_member(reply: &mut ReplyBuf, member: Elem<'_>) {
     match member {
         Elem::Int(value) => reply.bulk_int(value),
-        Elem::Str(text) => reply.bulk(text),
+        Elem::Str(bytes) => reply.bulk(bytes),
     }
 }
 
@@ -74,11 +74,11 @@ fn read_sets<'a>(
         visible.push(ks.read_typed::<Set>(key, call)?.is_some());
     }
     let entries = &ks.db(call.db()).entries;
-    let lend = |key: &[u8]| match entries.get(entries.hash(key), key).map(EntryRef::view) {
+    let borrow = |key: &[u8]| match entries.get(entries.hash(key), key).map(EntryRef::view) {
         Some(View::Object(ValueRef::Set(set))) => Some(set),
         _ => None,
     };
-    Ok(keys.zip(visible).map(|(key, visible)| if visible { lend(key) } else { None }).collect())
+    Ok(keys.zip(visible).map(|(key, visible)| if visible { borrow(key) } else { None }).collect())
 }
 
 /// Puts a result into `target` and replies with its size; an empty one is no key.

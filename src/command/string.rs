@@ -74,7 +74,7 @@ fn reply_string(reply: &mut ReplyBuf, value: View<'_>) -> CmdResult {
 
 /// The same for a command that leaves the string as it is: a large one may be sent from where it lies.
 #[inline(always)]
-fn reply_or_lend(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
+fn reply_string_zero_copy(call: &mut Call<'_>, key: &[u8], value: View<'_>) -> CmdResult {
     match value {
         View::Str(bytes) if bytes.len() >= ZERO_COPY_MIN => call.reply_large(key, bytes),
         _ => reply_string(call.reply, value)?,

@@ -70,7 +70,7 @@ pub(super) const fn event(name: &'static str) -> Event {
 #[inline(always)]
 pub(super) fn bulk(reply: &mut ReplyBuf, member: Elem<'_>) {
     match member {
-        Elem::Str(text) => reply.bulk(text),
+        Elem::Str(bytes) => reply.bulk(bytes),
         Elem::Int(value) => reply.bulk_int(value),
     }
 }
@@ -103,6 +103,6 @@ pub(super) fn score_arg(arg: &[u8]) -> Result<f64, CmdError> {
 }
 
 /// An integer of at least `least`; everything else is refused with `otherwise`.
-pub(super) fn int_from(call: &Call<'_>, at: usize, least: i64, otherwise: &'static str) -> Result<i64, CmdError> {
-    num::parse_i64(call.arg(at)).filter(|&n| n >= least).ok_or(CmdError::Fixed(otherwise))
+pub(super) fn int_at_least(call: &Call<'_>, at: usize, min: i64, error: &'static str) -> Result<i64, CmdError> {
+    num::parse_i64(call.arg(at)).filter(|&n| n >= min).ok_or(CmdError::Fixed(error))
 }

@@ -13,19 +13,19 @@ type Channels = HashMap<Box<[u8]>, Vec<ClientRef>>;
 
 /// Names in the order in which they came. Each is found, added and removed in the same time, however many there are.
 #[derive(Debug)]
-struct InOrder<T> {
-    places: HashMap<Box<[u8]>, u64>,
+struct InsertionOrderMap<T> {
+    positions: HashMap<Box<[u8]>, u64>,
     entries: BTreeMap<u64, (Box<[u8]>, T)>,
     next: u64,
 }
 
-impl<T> Default for InOrder<T> {
-    fn default() -> InOrder<T> {
-        InOrder { places: HashMap::new(), entries: BTreeMap::new(), next: 0 }
+impl<T> Default for InsertionOrderMap<T> {
+    fn default() -> InsertionOrderMap<T> {
+        InsertionOrderMap { positions: HashMap::new(), entries: BTreeMap::new(), next: 0 }
     }
 }
 
-impl<T: Default> InOrder<T> {
+impl<T: Default> InsertionOrderMap<T> {
     fn len(&self) -> usize {
         self.entries.len()
     }
@@ -39,26 +39,26 @@ impl<T: Default> InOrder<T> {
     }
 
     fn contains(&self, name: &[u8]) -> bool {
-        self.places.contains_key(name)
+        self.positions.contains_key(name)
     }
 
     /// What stands under a name, made if there is nothing.
     fn entry(&mut self, name: &[u8]) -> &mut T {
-        let place = *self.places.entry(name.into()).or_insert_with(|| {
+        let position = *self.positions.entry(name.into()).or_insert_with(|| {
             self.next += 1;
             self.next
         });
-        &mut self.entries.entry(place).or_insert_with(|| (name.into(), T::default())).1
+        &mut self.entries.entry(position).or_insert_with(|| (name.into(), T::default())).1
     }
 
     fn get_mut(&mut self, name: &[u8]) -> Option<&mut T> {
-        let place = self.places.get(name)?;
-        self.entries.get_mut(place).map(|(_, value)| value)
+        let position = self.positions.get(name)?;
+        self.entries.get_mut(position).map(|(_, value)| value)
     }
 
     /// `false`: there was none.
     fn remove(&mut self, name: &[u8]) -> bool {
-        self.places.remove(name).is_some_and(|place| self.entries.remove(&place).is_some())
+        self.positions.remove(name).is_some_and(|position| self.entries.remove(&position).is_some())
     }
 }
 
@@ -68,7 +68,7 @@ pub struct PubSub {
     /// Channels that belong to the slot of a cluster which their name hashes to: another space of names.
     shard_channels: Channels,
     /// In the order of their first subscription, in which they are served.
-    patterns: InOrder<Vec<ClientRef>>,
+    patterns: InsertionOrderMap<Vec<ClientRef>>,
     /// Connections with a subscription of any kind.
     pub clients: usize,
 }
@@ -78,7 +78,7 @@ pub struct PubSub {
 pub struct Subscriptions {
     pub channels: BTreeSet<Box<[u8]>>,
     pub shard_channels: BTreeSet<Box<[u8]>>,
-    patterns: InOrder<()>,
+    patterns: InsertionOrderMap<()>,
 }
 
 /// What one subscription takes, here and in the table, roughly and without its name.
@@ -136,58 +136,64 @@ impl PubSub {
     }
 
     /// Adds a subscription. `false`: it was there.
-    pub fn subscribe(&mut self, kind: Kind, who: ClientRef, own: &mut Subscriptions, name: &[u8]) -> bool {
-        self.clients += usize::from(own.is_empty());
+    pub fn subscribe(&mut self, kind: Kind, client: ClientRef, subscriptions: &mut Subscriptions, name: &[u8]) -> bool {
+        self.clients += usize::from(subscriptions.is_empty());
         let (table, set) = match kind {
-            Kind::Channel => (&mut self.channels, &mut own.channels),
-            Kind::Shard => (&mut self.shard_channels, &mut own.shard_channels),
-            Kind::Pattern => return self.subscribe_pattern(who, own, name),
+            Kind::Channel => (&mut self.channels, &mut subscriptions.channels),
+            Kind::Shard => (&mut self.shard_channels, &mut subscriptions.shard_channels),
+            Kind::Pattern => return self.subscribe_pattern(client, subscriptions, name),
         };
         if !set.insert(name.into()) {
             return false;
         }
-        table.entry(name.into()).or_default().push(who);
+        table.entry(name.into()).or_default().push(client);
         true
     }
 
-    fn subscribe_pattern(&mut self, who: ClientRef, own: &mut Subscriptions, name: &[u8]) -> bool {
-        if own.patterns.contains(name) {
+    fn subscribe_pattern(&mut self, client: ClientRef, subscriptions: &mut Subscriptions, name: &[u8]) -> bool {
+        if subscriptions.patterns.contains(name) {
             return false;
         }
-        own.patterns.entry(name);
-        self.patterns.entry(name).push(who);
+        subscriptions.patterns.entry(name);
+        self.patterns.entry(name).push(client);
         true
     }
 
     /// Ends a subscription. `false`: there was none.
-    pub fn unsubscribe(&mut self, kind: Kind, who: ClientRef, own: &mut Subscriptions, name: &[u8]) -> bool {
-        let was_there = match kind {
-            Kind::Channel => own.channels.remove(name),
-            Kind::Shard => own.shard_channels.remove(name),
-            Kind::Pattern => own.patterns.remove(name),
+    pub fn unsubscribe(
+        &mut self,
+        kind: Kind,
+        client: ClientRef,
+        subscriptions: &mut Subscriptions,
+        name: &[u8],
+    ) -> bool {
+        let was_subscribed = match kind {
+            Kind::Channel => subscriptions.channels.remove(name),
+            Kind::Shard => subscriptions.shard_channels.remove(name),
+            Kind::Pattern => subscriptions.patterns.remove(name),
         };
-        if was_there {
-            self.forget(kind, who, name);
-            self.clients -= usize::from(own.is_empty());
+        if was_subscribed {
+            self.remove_subscriber(kind, client, name);
+            self.clients -= usize::from(subscriptions.is_empty());
         }
-        was_there
+        was_subscribed
     }
 
     /// Takes a connection that goes away out of the tables.
-    pub fn drop_client(&mut self, who: ClientRef, own: &Subscriptions) {
-        self.clients -= usize::from(!own.is_empty());
-        own.channels.iter().for_each(|name| self.forget(Kind::Channel, who, name));
-        own.shard_channels.iter().for_each(|name| self.forget(Kind::Shard, who, name));
-        own.patterns().for_each(|name| self.forget(Kind::Pattern, who, name));
+    pub fn drop_client(&mut self, client: ClientRef, subscriptions: &Subscriptions) {
+        self.clients -= usize::from(!subscriptions.is_empty());
+        subscriptions.channels.iter().for_each(|name| self.remove_subscriber(Kind::Channel, client, name));
+        subscriptions.shard_channels.iter().for_each(|name| self.remove_subscriber(Kind::Shard, client, name));
+        subscriptions.patterns().for_each(|name| self.remove_subscriber(Kind::Pattern, client, name));
     }
 
-    fn forget(&mut self, kind: Kind, who: ClientRef, name: &[u8]) {
+    fn remove_subscriber(&mut self, kind: Kind, client: ClientRef, name: &[u8]) {
         let table = match kind {
             Kind::Channel => &mut self.channels,
             Kind::Shard => &mut self.shard_channels,
             Kind::Pattern => {
                 let Some(clients) = self.patterns.get_mut(name) else { return };
-                clients.retain(|c| *c != who);
+                clients.retain(|c| *c != client);
                 if clients.is_empty() {
                     self.patterns.remove(name);
                 }
@@ -195,7 +201,7 @@ impl PubSub {
             }
         };
         if let Some(clients) = table.get_mut(name) {
-            clients.retain(|c| *c != who);
+            clients.retain(|c| *c != client);
             if clients.is_empty() {
                 table.remove(name);
             }
@@ -259,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_goes_to_channel_and_matching_patterns_and_to_nobody_who_left() {
+    fn pubsub_delivers_to_current_channel_and_pattern_subscribers() {
         let (mut table, mut a, mut b) = (PubSub::default(), Subscriptions::default(), Subscriptions::default());
         assert!(table.subscribe(Kind::Channel, client(1), &mut a, b"news"));
         assert!(!table.subscribe(Kind::Channel, client(1), &mut a, b"news"));
@@ -274,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_are_served_and_given_up_in_the_order_in_which_they_came() {
+    fn pubsub_patterns_keep_subscription_order() {
         let (mut table, mut a, mut b) = (PubSub::default(), Subscriptions::default(), Subscriptions::default());
         for name in [b"n*".as_slice(), b"*", b"news", b"?ews"] {
             assert!(table.subscribe(Kind::Pattern, client(1), &mut a, name));
@@ -294,30 +300,30 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_many_patterns_is_as_quick_as_the_first() {
+    fn pubsub_subscribe_and_unsubscribe_scale_to_many_patterns() {
         // Where each is looked for among all others, this takes minutes.
-        let (mut table, mut own) = (PubSub::default(), Subscriptions::default());
+        let (mut table, mut subscriptions) = (PubSub::default(), Subscriptions::default());
         for step in [PubSub::subscribe, PubSub::unsubscribe] {
             for n in 0..200_000 {
-                assert!(step(&mut table, Kind::Pattern, client(1), &mut own, format!("{n}*").as_bytes()));
+                assert!(step(&mut table, Kind::Pattern, client(1), &mut subscriptions, format!("{n}*").as_bytes()));
             }
         }
-        assert!(table.is_empty() && own.is_empty());
+        assert!(table.is_empty() && subscriptions.is_empty());
     }
 
     #[test]
-    fn shard_channels_have_names_of_their_own() {
-        let (mut table, mut own) = (PubSub::default(), Subscriptions::default());
-        table.subscribe(Kind::Pattern, client(1), &mut own, b"*");
-        table.subscribe(Kind::Channel, client(1), &mut own, b"news");
+    fn pubsub_shard_channels_have_separate_namespace() {
+        let (mut table, mut subscriptions) = (PubSub::default(), Subscriptions::default());
+        table.subscribe(Kind::Pattern, client(1), &mut subscriptions, b"*");
+        table.subscribe(Kind::Channel, client(1), &mut subscriptions, b"news");
         assert_eq!(table.shard_receivers(b"news"), []);
-        assert!(table.subscribe(Kind::Shard, client(1), &mut own, b"news"));
-        assert!(!table.subscribe(Kind::Shard, client(1), &mut own, b"news"));
-        assert_eq!((own.count(Kind::Shard), own.count(Kind::Channel)), (1, 2));
+        assert!(table.subscribe(Kind::Shard, client(1), &mut subscriptions, b"news"));
+        assert!(!table.subscribe(Kind::Shard, client(1), &mut subscriptions, b"news"));
+        assert_eq!((subscriptions.count(Kind::Shard), subscriptions.count(Kind::Channel)), (1, 2));
         assert_eq!(table.shard_receivers(b"news"), [client(1)]);
-        assert!(table.unsubscribe(Kind::Channel, client(1), &mut own, b"news"));
+        assert!(table.unsubscribe(Kind::Channel, client(1), &mut subscriptions, b"news"));
         assert_eq!((table.subscribers(Kind::Shard, b"news"), table.subscribers(Kind::Channel, b"news")), (1, 0));
-        table.drop_client(client(1), &own);
+        table.drop_client(client(1), &subscriptions);
         assert_eq!(table.channels(Kind::Shard, None).count(), 0);
     }
 }

@@ -14,7 +14,7 @@ use crate::acl::log::{Context, Reason, Refusal};
 use crate::acl::user::may_stay;
 use crate::acl::{AccessLog, CmdId, Commands, Denied, Grammar, Heard, Request, Touched, User, UserId, Users};
 use crate::call::{Args, CmdError, MissingPermission};
-use crate::command::spec::found_keys;
+use crate::command::spec::extract_keys;
 use crate::config::{AclPubsubDefault, Config};
 use crate::server::Server;
 use crate::server::client::{Client, Flags};
@@ -91,7 +91,7 @@ impl Server {
         let first_arg = args.opt(if command.container.is_some() { 2 } else { 1 });
         let mut request = Request { command: CmdId(command_id.0), first_arg, keys: Vec::new(), channels: Vec::new() };
         if user.selectors.iter().any(|selector| !selector.all_keys) {
-            let found = found_keys(spec, args).into_iter();
+            let found = extract_keys(spec, args).into_iter();
             request.keys = found.map(|(at, flags)| Touched { at, name: args.get(at), flags }).collect();
         }
         if user.selectors.iter().any(|selector| !selector.all_channels) {

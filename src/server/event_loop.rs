@@ -226,7 +226,7 @@ impl Server {
         if self.exec.units.has_events() {
             return 0;
         }
-        let waits = self.blocking.has_resumed() || self.pause.has_released() || self.tracking.keys.has_leavers();
+        let waits = self.blocking.has_resumed() || self.pause.has_released() || self.tracking.keys.has_unregistered();
         let expires = self.expiry.cut_short || self.expiry.sweeping;
         if self.clients.busy() || expires || self.evict.running || waits || self.links.has_pending_events() {
             return 0;
@@ -286,7 +286,7 @@ impl Server {
             self.evict_clients();
         }
         self.free_closing();
-        if self.tracking.keys.has_leavers() {
+        if self.tracking.keys.has_unregistered() {
             self.purge_closed_trackers();
         }
     }

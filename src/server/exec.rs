@@ -327,7 +327,7 @@ impl Server {
             ops: self.propagates(),
             touched: !self.watch.is_empty()
                 || !self.blocking.is_empty()
-                || self.tracking.listens()
+                || self.tracking.is_active()
                 || self.is_writable_replica(),
             events: self.wanted_events(),
             time_frees: self.config.latency_monitor_threshold > 0,

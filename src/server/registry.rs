@@ -10,7 +10,7 @@ use crate::base::histogram::Histogram;
 use crate::call::Args;
 use crate::call::args::word_of;
 use crate::command::FAMILIES;
-use crate::command::spec::names::{Names, end_alike, lower_case, word_in_any_case};
+use crate::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
 use crate::command::spec::{DataCommand, DataHandler, MAY_REPLICATE, Spec, WRITE};
 use crate::config::Mode;
 use crate::resp::{Proto, ReplyBuf};
@@ -89,7 +89,7 @@ pub struct CommandStats {
 pub struct Registry {
     entries: Vec<CommandEntry>,
     /// Of top-level commands that can be called.
-    names: Names,
+    names: NameIndex,
     /// How many those are.
     callable: usize,
     /// What each row's description is as a reply, see [`Registry::described`].
@@ -146,7 +146,7 @@ impl Registry {
     pub fn new(mode: Mode) -> Registry {
         let mut registry = Registry {
             entries: Vec::new(),
-            names: Names::new(std::iter::empty()),
+            names: NameIndex::new(std::iter::empty()),
             callable: 0,
             descriptions: Vec::new(),
         };
@@ -192,7 +192,7 @@ impl Registry {
     fn index_names(&mut self) {
         let callable = |(_, entry): &(usize, &CommandEntry)| entry.container.is_none() && !entry.name.is_empty();
         let entries = self.entries.iter().enumerate().filter(callable);
-        self.names = Names::new(entries.map(|(index, entry)| (index, entry.name.as_slice())));
+        self.names = NameIndex::new(entries.map(|(index, entry)| (index, entry.name.as_slice())));
         self.callable = self.commands().count();
     }
 
@@ -210,7 +210,7 @@ impl Registry {
 
     /// The top-level command of this name.
     pub fn command(&self, name: &[u8]) -> Option<CommandId> {
-        self.find_by_word(word_in_any_case(name), name)
+        self.find_by_word(lowercase_word(name), name)
     }
 
     /// The top-level command of this name, which begins with `word` in lower case.
@@ -218,7 +218,7 @@ impl Registry {
     fn find_by_word(&self, word: u64, name: &[u8]) -> Option<CommandId> {
         let is_match = |index: usize| {
             let entry = &self.entries[index];
-            entry.word == word && entry.name.len() == name.len() && end_alike(&entry.name, name)
+            entry.word == word && entry.name.len() == name.len() && tails_match(&entry.name, name)
         };
         self.names.find(word, name.len(), is_match).map(|index| CommandId(index as u16))
     }

@@ -25,7 +25,7 @@ pub fn table() -> Table {
 mod tests {
     use super::*;
     use crate::command::spec::syntax::{self, Argument, ArgumentType};
-    use crate::command::spec::table::Unknown;
+    use crate::command::spec::table::LookupError;
     use crate::command::spec::{Begin, KeyFlags};
     use crate::config::Mode;
     use crate::server::registry::{Handler, Registry};
@@ -53,10 +53,10 @@ mod tests {
         let lookup_error = |name: &str, first: Option<&str>| {
             table.lookup(name.as_bytes(), first.map(str::as_bytes)).map(|entry| entry.spec.name).err()
         };
-        assert_eq!(lookup_error("nothing", None), Some(Unknown::Command));
+        assert_eq!(lookup_error("nothing", None), Some(LookupError::UnknownCommand));
         assert_eq!(lookup_error("set", Some("get")), None);
-        assert_eq!(lookup_error("config|set", None), Some(Unknown::Command));
-        assert_eq!(lookup_error("config", Some("nothing")), Some(Unknown::Subcommand));
+        assert_eq!(lookup_error("config|set", None), Some(LookupError::UnknownCommand));
+        assert_eq!(lookup_error("config", Some("nothing")), Some(LookupError::UnknownSubcommand));
         assert_eq!(lookup_error("config", None), None);
     }
 

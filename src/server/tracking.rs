@@ -17,7 +17,7 @@ use super::client::Flags;
 use super::registry::CommandId;
 use crate::call::{Args, ClientId, ClientRef, Effects, Touched};
 use crate::cluster::Slot;
-use crate::command::spec::{READONLY, found_keys};
+use crate::command::spec::{READONLY, extract_keys};
 use crate::resp::{Proto, ReplyBuf};
 use crate::sys::bio::Job;
 use crate::tracking::{Broadcast, TrackerId};
@@ -119,14 +119,14 @@ impl Server {
         self.disable_tracking(slot);
         let tracker = self.clients[slot].tracking.take().and_then(|caching| caching.tracker);
         if let Some(tracker) = tracker {
-            self.tracking.keys.dismiss(tracker);
+            self.tracking.keys.unregister(tracker);
             self.purge_closed_trackers();
         }
     }
 
     /// A slice of the work that clients which went away have left in the table of keys. `true`: there is more.
     pub(super) fn purge_closed_trackers(&mut self) -> bool {
-        let more = self.tracking.keys.forget_leavers(CLEANUP_STEPS);
+        let more = self.tracking.keys.purge_unregistered(CLEANUP_STEPS);
         if !more {
             self.refresh_effect_mask();
         }
@@ -138,7 +138,7 @@ impl Server {
         let spec = self.registry.entry(command_id).spec;
         let script = matches!(spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro");
         if spec.flags.has(READONLY) && !script && self.clients[slot].flags.has(Flags::TRACKING) {
-            self.track_keys(slot, found_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
+            self.track_keys(slot, extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at)));
         }
     }
 
@@ -166,7 +166,7 @@ impl Server {
         let client_ref = client.reference(slot);
         let caching = client.tracking.get_or_insert_default();
         for key in keys {
-            let tracker = *caching.tracker.get_or_insert_with(|| self.tracking.keys.enlist(client_ref));
+            let tracker = *caching.tracker.get_or_insert_with(|| self.tracking.keys.register(client_ref));
             self.tracking.keys.remember(tracker, key);
         }
         self.refresh_tracking_flag();
@@ -182,13 +182,13 @@ impl Server {
 
     /// Keys changed, by `by` or by the server itself.
     pub(super) fn invalidate(&mut self, touched: &[Touched], by: Option<ClientRef>) {
-        if !self.tracking.listens() {
+        if !self.tracking.is_active() {
             return;
         }
         for key in touched {
             if !self.tracking.prefixes.is_empty() {
                 let by = by.filter(|_| !key.expired);
-                self.tracking.prefixes.note(&key.key, by.map(|by| by.id));
+                self.tracking.prefixes.record_change(&key.key, by.map(|by| by.id));
             }
             self.invalidate_key(&key.key, by);
         }
@@ -196,7 +196,7 @@ impl Server {
 
     /// Tells those who have read a key. A client that changed it itself and wants no echo is spared.
     fn invalidate_key(&mut self, key: &[u8], by: Option<ClientRef>) {
-        let readers = self.tracking.keys.forget(key);
+        let readers = self.tracking.keys.invalidate(key);
         if readers.is_empty() {
             return;
         }
@@ -215,7 +215,7 @@ impl Server {
 
     /// Within a unit: what the last command changed is dealt with before the next one reads.
     pub(super) fn flush_invalidations(&mut self, fx: &mut Effects, by: ClientRef) {
-        if self.tracking.listens() {
+        if self.tracking.is_active() {
             self.invalidate(&fx.touched[fx.invalidated..], Some(by));
             fx.invalidated = fx.touched.len();
         }
@@ -316,7 +316,7 @@ impl Server {
     /// Gives keys up, as if they had changed, until the table has the size it may have or the effort is spent.
     pub(super) fn trim_tracking(&mut self) {
         for _ in 0..TRIM_STEPS * (self.tracking.too_large + 1) {
-            let Some(key) = self.tracking.keys.candidate() else { break };
+            let Some(key) = self.tracking.keys.eviction_candidate() else { break };
             self.invalidate_key(&key, None);
             if self.tracking.keys.len() as u64 <= self.config.tracking_table_max_keys {
                 break;

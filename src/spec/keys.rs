@@ -1,23 +1,23 @@
 //! Where the keys of a request are, and what the command does with them.
 //!
-//! *Duty:* the key specifications of a command, and [`found_keys`], which reads a request by them. The rights of users,
+//! *Duty:* the key specifications of a command, and [`extract_keys`], which reads a request by them. The rights of users,
 //! client-side caching and COMMAND GETKEYS ask it. *Invariant:* what it finds are the keys that the command itself takes
 //! (`tests/commands/keys.rs` compares them). *Counterpart in C Redis:* `keySpec`, `getKeysFromCommandWithSpecs` in
 //! `db.c`.
 
-use super::{Spec, by_hand};
+use super::{Spec, getkeys};
 use crate::call::Args;
 
 /// Where the keys are, with what is done to each; nothing when the arguments are malformed.
-pub fn found_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
-    if let Some(found) = by_hand::keys(spec, args) {
+pub fn extract_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
+    if let Some(found) = getkeys::keys(spec, args) {
         return found;
     }
     let mut found = Vec::new();
     for keys in spec.keys.iter().filter(|keys| !keys.flags.has(KeyFlags::NOT_KEY)) {
         match keys.positions(args) {
-            Some(places) if !places.is_empty() => {
-                found.extend(places.into_iter().map(|at| (at, keys.flags)));
+            Some(positions) if !positions.is_empty() => {
+                found.extend(positions.into_iter().map(|at| (at, keys.flags)));
             }
             // The word may be left out; and what cannot be known beforehand is left out here.
             _ if !matches!(keys.begin, Begin::Index(_)) => {}

@@ -2,18 +2,18 @@
 //! from it.
 //!
 //! *Duty:* the words of a specification, and what can be told from one: the arguments as a tree ([`syntax`]), the keys
-//! of a request ([`found_keys`]), the specification that a name means ([`Table`]). *Does not know:* handlers, replies,
+//! of a request ([`extract_keys`]), the specification that a name means ([`Table`]). *Does not know:* handlers, replies,
 //! the keyspace, the server; so a program that needs no more than this is not linked with them. Each command's own
 //! specification stands above its handler; `server::specs` has them all. *Reading order:* this file, `keys`, `syntax`,
 //! `table`. *Counterpart in C Redis:* `commands/*.json`, and what `struct redisCommand` has of them.
 
-mod by_hand;
+mod getkeys;
 mod keys;
 pub mod names;
 pub mod syntax;
 pub mod table;
 
-pub use keys::{Begin, Find, KeyFlags, KeySpec, found_keys};
+pub use keys::{Begin, Find, KeyFlags, KeySpec, extract_keys};
 pub use table::Table;
 
 /// Command flags, as COMMAND names them (see [`Flags::NAMES`]).

@@ -25,7 +25,7 @@ mod tests;
 use std::borrow::Cow;
 
 use crate::spec::{Begin, Find, KeyFlags, Spec};
-use notation::{Item, Note};
+use notation::{Annotation, Item};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArgumentType {
@@ -58,7 +58,7 @@ impl ArgumentType {
         ArgumentType::NAMES.iter().find(|(_, kind)| *kind == self).expect("every type has a name").0
     }
 
-    fn of_name(name: &str) -> Option<ArgumentType> {
+    fn from_name(name: &str) -> Option<ArgumentType> {
         ArgumentType::NAMES.iter().find(|(text, _)| *text == name).map(|(_, kind)| *kind)
     }
 }
@@ -114,13 +114,13 @@ impl Argument {
     }
 
     /// Applies what the line notes about a bracket or word.
-    fn noted(mut self, note: Note) -> Argument {
-        if let Some(text) = note.text {
+    fn annotated(mut self, annotation: Annotation) -> Argument {
+        if let Some(text) = annotation.text {
             self.name = text.into();
         }
-        self.since = note.since.or(self.since);
-        self.deprecated_since = note.deprecated_since.or(self.deprecated_since);
-        self.key_spec = note.key_spec.or(self.key_spec);
+        self.since = annotation.since.or(self.since);
+        self.deprecated_since = annotation.deprecated_since.or(self.deprecated_since);
+        self.key_spec = annotation.key_spec.or(self.key_spec);
         self
     }
 }
@@ -143,20 +143,22 @@ fn try_parse(spec: &Spec) -> Result<Vec<Argument>, String> {
 fn sequence(items: &[Item]) -> Result<Vec<Argument>, String> {
     let mut arguments = Vec::new();
     let mut rest = items;
-    while let Some((item, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((item, tail)) = rest.split_first() {
+        rest = tail;
         let owner = match item {
-            Item::Token(word, note) if behind.first().is_some_and(Item::can_carry_a_token) => Some((*word, *note)),
+            Item::Token(word, annotation) if tail.first().is_some_and(Item::can_carry_a_token) => {
+                Some((*word, *annotation))
+            }
             _ => None,
         };
-        let Some((word, note)) = owner else {
+        let Some((word, annotation)) = owner else {
             arguments.push(single(item)?);
             continue;
         };
-        let mut argument = single(&behind[0])?;
-        rest = &behind[1..];
+        let mut argument = single(&tail[0])?;
+        rest = &tail[1..];
         argument.token = Some(word);
-        argument.since = argument.since.or(note.since);
+        argument.since = argument.since.or(annotation.since);
         arguments.push(argument);
     }
     Ok(arguments)
@@ -165,20 +167,20 @@ fn sequence(items: &[Item]) -> Result<Vec<Argument>, String> {
 /// The argument that one item makes by itself.
 fn single(item: &Item) -> Result<Argument, String> {
     Ok(match item {
-        Item::Token(word, note) => {
+        Item::Token(word, annotation) => {
             let argument = Argument::new(word.to_ascii_lowercase(), ArgumentType::PureToken);
-            Argument { token: Some(word.trim_matches('"')), ..argument }.noted(*note)
+            Argument { token: Some(word.trim_matches('"')), ..argument }.annotated(*annotation)
         }
-        Item::Name(name, note) => {
-            let kind = note.text.and_then(ArgumentType::of_name).unwrap_or_else(|| type_of_name(name));
-            Argument::new(*name, kind).noted(Note { text: None, ..*note })
+        Item::Name(name, annotation) => {
+            let kind = annotation.text.and_then(ArgumentType::from_name).unwrap_or_else(|| type_of_name(name));
+            Argument::new(*name, kind).annotated(Annotation { text: None, ..*annotation })
         }
-        Item::Optional(items, note) => Argument { optional: true, ..enclosed(items)? }.noted(*note),
-        Item::OneOf(branches, note) => {
+        Item::Optional(items, annotation) => Argument { optional: true, ..enclosed(items)? }.annotated(*annotation),
+        Item::OneOf(branches, annotation) => {
             let choices = branches.iter().map(|branch| enclosed(branch)).collect::<Result<_, _>>()?;
-            Argument::group(ArgumentType::OneOf, choices).noted(*note)
+            Argument::group(ArgumentType::OneOf, choices).annotated(*annotation)
         }
-        Item::Block(items, note) => Argument::group(ArgumentType::Block, sequence(items)?).noted(*note),
+        Item::Block(items, annotation) => Argument::group(ArgumentType::Block, sequence(items)?).annotated(*annotation),
         Item::Repeated(items) => {
             let multiple_token = items.len() > 1 && matches!(items[0], Item::Token(..));
             Argument { multiple: true, multiple_token, ..enclosed(items)? }
@@ -189,18 +191,18 @@ fn single(item: &Item) -> Result<Argument, String> {
 /// The one argument that the contents of a bracket make: what it is, or a block of all; a token at its head belongs to
 /// everything behind it.
 fn enclosed(items: &[Item]) -> Result<Argument, String> {
-    if let [Item::Token(word, note), rest @ ..] = items
+    if let [Item::Token(word, annotation), rest @ ..] = items
         && !rest.is_empty()
         && !matches!(rest[0], Item::Token(..))
     {
         let mut inner = sequence(rest)?;
         let mut argument = match inner.len() {
             1 if inner[0].token.is_none() && !inner[0].optional => inner.remove(0),
-            1 => Argument::group(ArgumentType::Block, inner).noted(Note { text: None, ..*note }),
+            1 => Argument::group(ArgumentType::Block, inner).annotated(Annotation { text: None, ..*annotation }),
             _ => Argument::group(ArgumentType::Block, inner),
         };
         argument.token = Some(word);
-        argument.since = argument.since.or(note.since);
+        argument.since = argument.since.or(annotation.since);
         return Ok(argument);
     }
     let mut inner = sequence(items)?;
@@ -265,7 +267,7 @@ fn find_keys(arguments: &mut [Argument], spec: &Spec, mut at: Option<usize>) -> 
         if argument.token.is_some() && argument.kind != ArgumentType::PureToken {
             at = at.map(|at| at + 1);
         }
-        let behind = match argument.kind {
+        let next = match argument.kind {
             ArgumentType::OneOf => {
                 let ends: Vec<_> = argument
                     .arguments
@@ -279,17 +281,17 @@ fn find_keys(arguments: &mut [Argument], spec: &Spec, mut at: Option<usize>) -> 
             _ => {
                 let key_spec = at.and_then(|at| key_spec_at(spec, at));
                 if let Some(index) = key_spec.filter(|_| argument.key_spec.is_none()) {
-                    become_key(argument, index);
+                    mark_as_key(argument, index);
                 }
                 at.map(|at| at + 1)
             }
         };
-        at = behind.filter(|_| !argument.optional && !argument.multiple);
+        at = next.filter(|_| !argument.optional && !argument.multiple);
     }
     at
 }
 
-fn become_key(argument: &mut Argument, key_spec: usize) {
+fn mark_as_key(argument: &mut Argument, key_spec: usize) {
     argument.kind = ArgumentType::Key;
     argument.key_spec = Some(key_spec);
 }
@@ -320,8 +322,8 @@ fn find_keyword_keys(arguments: &mut [Argument], spec: &Spec) {
         };
         for argument in arguments.iter_mut().filter(|a| a.token == Some(word)) {
             match argument.arguments.first_mut() {
-                Some(first) => become_key(first, index),
-                None => become_key(argument, index),
+                Some(first) => mark_as_key(first, index),
+                None => mark_as_key(argument, index),
             }
         }
     }

@@ -5,12 +5,12 @@
 //! tables of `redis-cli.c`.
 
 use super::Spec;
-use super::names::{self, Names};
+use super::names::{self, NameIndex};
 
 pub struct Table {
     entries: Vec<Entry>,
     /// Of commands, without subcommands.
-    names: Names,
+    names: NameIndex,
 }
 
 pub struct Entry {
@@ -21,18 +21,18 @@ pub struct Entry {
 }
 
 /// What Redis 8.6 writes of the producers of a stream, and nothing else: they are not kept here.
-const OF_PRODUCERS: [&str; 2] = ["XCFGSET", "XIDMPRECORD"];
+const STREAM_PRODUCER_COMMANDS: [&str; 2] = ["XCFGSET", "XIDMPRECORD"];
 
 /// Whether a file or a master may say this, although there is no such command: no data are in it.
-pub fn is_needless(name: &[u8]) -> bool {
-    OF_PRODUCERS.iter().any(|needless| name.eq_ignore_ascii_case(needless.as_bytes()))
+pub fn is_ignorable(name: &[u8]) -> bool {
+    STREAM_PRODUCER_COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
 }
 
 /// Why a name leads to no specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unknown {
-    Command,
-    Subcommand,
+pub enum LookupError {
+    UnknownCommand,
+    UnknownSubcommand,
 }
 
 impl Table {
@@ -48,7 +48,7 @@ impl Table {
             }
         }
         let commands = entries.iter().enumerate().filter(|(_, entry)| !entry.spec.name.contains('|'));
-        let names = Names::new(commands.map(|(place, entry)| (place, entry.spec.name.as_bytes())));
+        let names = NameIndex::new(commands.map(|(index, entry)| (index, entry.spec.name.as_bytes())));
         Table { entries, names }
     }
 
@@ -58,15 +58,16 @@ impl Table {
     }
 
     /// What a request means that begins with these words: a command, or the subcommand of a container.
-    pub fn lookup(&self, name: &[u8], first: Option<&[u8]>) -> Result<&Entry, Unknown> {
-        let is_it = |place: usize| self.entries[place].spec.name.as_bytes().eq_ignore_ascii_case(name);
-        let place = self.names.find(names::word_in_any_case(name), name.len(), is_it).ok_or(Unknown::Command)?;
-        let entry = &self.entries[place];
+    pub fn lookup(&self, name: &[u8], first: Option<&[u8]>) -> Result<&Entry, LookupError> {
+        let is_match = |index: usize| self.entries[index].spec.name.as_bytes().eq_ignore_ascii_case(name);
+        let index =
+            self.names.find(names::lowercase_word(name), name.len(), is_match).ok_or(LookupError::UnknownCommand)?;
+        let entry = &self.entries[index];
         let Some(first) = first.filter(|_| !entry.subcommands.is_empty()) else {
             return Ok(entry);
         };
-        let mut subcommands = entry.subcommands.iter().map(|place| &self.entries[*place]);
+        let mut subcommands = entry.subcommands.iter().map(|index| &self.entries[*index]);
         let found = subcommands.find(|entry| entry.spec.short_name().as_bytes().eq_ignore_ascii_case(first));
-        found.ok_or(Unknown::Subcommand)
+        found.ok_or(LookupError::UnknownSubcommand)
     }
 }

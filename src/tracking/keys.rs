@@ -25,19 +25,19 @@ pub struct Keys {
     keys: Slab<Key>,
     trackers: Slab<Tracker>,
     /// Trackers that were dismissed and are still in some keys.
-    leaving: Vec<u32>,
+    pending_removal: Vec<u32>,
     /// Pairs of key and client.
     items: usize,
     /// Where the search for a key to give up goes on.
-    hand: usize,
-    births: u32,
+    eviction_cursor: usize,
+    last_generation: u32,
 }
 
 struct Key {
     name: Box<[u8]>,
     readers: Readers,
     /// Tells this key from one that had its number before.
-    birth: u32,
+    generation: u32,
 }
 
 impl Key {
@@ -76,7 +76,7 @@ impl Readers {
 }
 
 struct Tracker {
-    who: ClientRef,
+    client: ClientRef,
     /// Numbers and births of keys.
     keys: Vec<(u32, u32)>,
     /// Where the look for stale entries goes on.
@@ -84,7 +84,7 @@ struct Tracker {
 }
 
 /// All keys that were forgotten together. Dropping it takes a while, and any thread will do.
-pub struct Forgotten {
+pub struct ClearedKeys {
     _table: Table,
     _keys: Slab<Key>,
 }
@@ -103,10 +103,10 @@ impl Keys {
             seed: HashSeed::new(seed),
             keys: Slab::new(),
             trackers: Slab::new(),
-            leaving: Vec::new(),
+            pending_removal: Vec::new(),
             items: 0,
-            hand: 0,
-            births: 0,
+            eviction_cursor: 0,
+            last_generation: 0,
         }
     }
 
@@ -123,39 +123,39 @@ impl Keys {
         self.items
     }
 
-    pub fn enlist(&mut self, who: ClientRef) -> TrackerId {
-        TrackerId(self.trackers.insert(Tracker { who, keys: Vec::new(), cursor: 0 }) as u32)
+    pub fn register(&mut self, client: ClientRef) -> TrackerId {
+        TrackerId(self.trackers.insert(Tracker { client, keys: Vec::new(), cursor: 0 }) as u32)
     }
 
     /// A client goes away: [`Keys::forget_leavers`] takes it out, and the keys that only it had read.
-    pub fn dismiss(&mut self, tracker: TrackerId) {
-        self.leaving.push(tracker.0);
+    pub fn unregister(&mut self, tracker: TrackerId) {
+        self.pending_removal.push(tracker.0);
     }
 
     /// Takes dismissed clients out of at most `budget` keys. `true`: there is more to do.
-    pub fn forget_leavers(&mut self, mut budget: usize) -> bool {
-        while let Some(tracker) = self.leaving.last().copied() {
+    pub fn purge_unregistered(&mut self, mut budget: usize) -> bool {
+        while let Some(tracker) = self.pending_removal.last().copied() {
             if budget == 0 {
                 return true;
             }
             budget -= 1;
             match self.trackers[tracker as usize].keys.pop() {
-                Some((key, birth)) => self.leave(tracker, key, birth),
+                Some((key, generation)) => self.remove_reader(tracker, key, generation),
                 None => {
                     self.trackers.remove(tracker as usize);
-                    self.leaving.pop();
+                    self.pending_removal.pop();
                 }
             }
         }
         false
     }
 
-    pub fn has_leavers(&self) -> bool {
-        !self.leaving.is_empty()
+    pub fn has_unregistered(&self) -> bool {
+        !self.pending_removal.is_empty()
     }
 
-    fn leave(&mut self, tracker: u32, number: u32, birth: u32) {
-        let Some(key) = self.keys.get_mut(number as usize).filter(|key| key.birth == birth) else { return };
+    fn remove_reader(&mut self, tracker: u32, number: u32, generation: u32) {
+        let Some(key) = self.keys.get_mut(number as usize).filter(|key| key.generation == generation) else { return };
         let Ok(at) = key.readers.as_slice().binary_search(&tracker) else { return };
         self.items -= 1;
         match &mut key.readers {
@@ -176,47 +176,47 @@ impl Keys {
         let hash = self.seed.hash(name);
         let keys = &mut self.keys;
         let found = self.table.find(hash, |handle| *keys[number_of(handle)].name == *name);
-        let (number, birth) = match found {
+        let (number, generation) = match found {
             Some(slot) => {
                 let number = number_of(slot.handle());
                 if !keys[number].readers.add(tracker.0) {
                     return;
                 }
-                (number, keys[number].birth)
+                (number, keys[number].generation)
             }
             None => {
-                self.births = self.births.wrapping_add(1);
-                let birth = self.births;
-                let number = keys.insert(Key { name: name.into(), readers: Readers::One(tracker.0), birth });
+                self.last_generation = self.last_generation.wrapping_add(1);
+                let generation = self.last_generation;
+                let number = keys.insert(Key { name: name.into(), readers: Readers::One(tracker.0), generation });
                 let seed = &self.seed;
                 self.table.insert(hash, handle_of(number), |other| seed.hash(&keys[number_of(other)].name));
-                (number, birth)
+                (number, generation)
             }
         };
         self.items += 1;
-        self.tidy(tracker.0);
-        self.trackers[tracker.0 as usize].keys.push((number as u32, birth));
+        self.prune_stale(tracker.0);
+        self.trackers[tracker.0 as usize].keys.push((number as u32, generation));
     }
 
     /// Looks at two entries of a tracker's list, and throws out what is stale.
-    fn tidy(&mut self, tracker: u32) {
-        let Tracker { keys: own, cursor, .. } = &mut self.trackers[tracker as usize];
-        for _ in 0..own.len().min(2) {
-            if *cursor >= own.len() {
+    fn prune_stale(&mut self, tracker: u32) {
+        let Tracker { keys: tracked, cursor, .. } = &mut self.trackers[tracker as usize];
+        for _ in 0..tracked.len().min(2) {
+            if *cursor >= tracked.len() {
                 *cursor = 0;
             }
-            let Some((number, birth)) = own.get(*cursor).copied() else { return };
+            let Some((number, generation)) = tracked.get(*cursor).copied() else { return };
             let key = self.keys.get(number as usize);
-            if key.is_some_and(|key| key.birth == birth && key.is_read_by(tracker)) {
+            if key.is_some_and(|key| key.generation == generation && key.is_read_by(tracker)) {
                 *cursor += 1;
             } else {
-                own.swap_remove(*cursor);
+                tracked.swap_remove(*cursor);
             }
         }
     }
 
     /// Forgets a key that changed and returns who had read it.
-    pub fn forget(&mut self, name: &[u8]) -> Vec<ClientRef> {
+    pub fn invalidate(&mut self, name: &[u8]) -> Vec<ClientRef> {
         let keys = &self.keys;
         let found = self.table.find(self.seed.hash(name), |handle| *keys[number_of(handle)].name == *name);
         let Some(slot) = found else { return Vec::new() };
@@ -224,29 +224,30 @@ impl Keys {
         let key = self.keys.remove(number_of(slot.handle()));
         let readers = key.readers.as_slice();
         self.items -= readers.len();
-        readers.iter().map(|tracker| self.trackers[*tracker as usize].who).collect()
+        readers.iter().map(|tracker| self.trackers[*tracker as usize].client).collect()
     }
 
     /// The name of a key to give up, as the table is too large; another one each time it is asked.
-    pub fn candidate(&mut self) -> Option<Box<[u8]>> {
+    pub fn eviction_candidate(&mut self) -> Option<Box<[u8]>> {
         if self.keys.is_empty() {
             return None;
         }
         loop {
-            self.hand = if self.hand < self.keys.capacity() { self.hand + 1 } else { 0 };
-            if let Some(key) = self.keys.get(self.hand) {
+            self.eviction_cursor =
+                if self.eviction_cursor < self.keys.capacity() { self.eviction_cursor + 1 } else { 0 };
+            if let Some(key) = self.keys.get(self.eviction_cursor) {
                 return Some(key.name.clone());
             }
         }
     }
 
     /// Forgets all keys (but no client).
-    pub fn clear(&mut self) -> Forgotten {
-        (self.items, self.hand) = (0, 0);
+    pub fn clear(&mut self) -> ClearedKeys {
+        (self.items, self.eviction_cursor) = (0, 0);
         for (_, tracker) in &mut self.trackers {
             tracker.keys = Vec::new();
         }
-        Forgotten { _table: std::mem::take(&mut self.table), _keys: std::mem::take(&mut self.keys) }
+        ClearedKeys { _table: std::mem::take(&mut self.table), _keys: std::mem::take(&mut self.keys) }
     }
 }
 
@@ -271,43 +272,43 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_told_once_to_each_reader_and_to_nobody_who_left() {
+    fn tracking_invalidates_key_once_per_registered_reader() {
         let mut keys = Keys::new(1);
-        let (a, b) = (keys.enlist(client(1)), keys.enlist(client(2)));
+        let (a, b) = (keys.register(client(1)), keys.register(client(2)));
         for tracker in [a, b, a] {
             keys.remember(tracker, b"k");
         }
         keys.remember(b, b"other");
         assert_eq!((keys.len(), keys.items()), (2, 3));
-        assert_eq!(keys.forget(b"k"), [client(1), client(2)]);
-        assert_eq!(keys.forget(b"k"), []);
+        assert_eq!(keys.invalidate(b"k"), [client(1), client(2)]);
+        assert_eq!(keys.invalidate(b"k"), []);
         keys.remember(a, b"k");
-        keys.dismiss(b);
-        assert!(keys.has_leavers() && !keys.forget_leavers(10) && !keys.has_leavers());
+        keys.unregister(b);
+        assert!(keys.has_unregistered() && !keys.purge_unregistered(10) && !keys.has_unregistered());
         assert_eq!((keys.len(), keys.items()), (1, 1));
-        assert_eq!((keys.forget(b"other"), keys.forget(b"k")), (vec![], vec![client(1)]));
+        assert_eq!((keys.invalidate(b"other"), keys.invalidate(b"k")), (vec![], vec![client(1)]));
     }
 
     #[test]
-    fn every_key_is_a_candidate_in_turn() {
+    fn tracking_eviction_reaches_every_key() {
         let mut keys = Keys::new(1);
-        let tracker = keys.enlist(client(1));
-        assert_eq!(keys.candidate(), None);
+        let tracker = keys.register(client(1));
+        assert_eq!(keys.eviction_candidate(), None);
         (0..100).for_each(|i| keys.remember(tracker, format!("key:{i}").as_bytes()));
-        let mut given_up = BTreeSet::new();
-        while let Some(name) = keys.candidate() {
-            keys.forget(&name);
-            given_up.insert(name);
+        let mut evicted = BTreeSet::new();
+        while let Some(name) = keys.eviction_candidate() {
+            keys.invalidate(&name);
+            evicted.insert(name);
         }
-        assert_eq!((given_up.len(), keys.items()), (100, 0));
+        assert_eq!((evicted.len(), keys.items()), (100, 0));
     }
 
     /// Random reads, changes, departures and flushes, beside maps that do the same without shortcuts.
     #[test]
-    fn it_is_a_map_from_keys_to_sets_of_clients() {
+    fn tracking_table_matches_map_model() {
         let (mut rng, mut keys) = (Rng::new(7), Keys::new(7));
         let mut model: BTreeMap<Vec<u8>, BTreeSet<u64>> = BTreeMap::new();
-        let mut trackers: Vec<(u64, TrackerId)> = (0..8).map(|n| (n, keys.enlist(client(n)))).collect();
+        let mut trackers: Vec<(u64, TrackerId)> = (0..8).map(|n| (n, keys.register(client(n)))).collect();
         for step in 8..20_000u64 {
             let name = format!("key:{}", rng.below(300)).into_bytes();
             let pick = rng.below(trackers.len() as u64) as usize;
@@ -317,16 +318,16 @@ mod tests {
                     model.clear();
                 }
                 1..=10 => {
-                    keys.dismiss(trackers[pick].1);
-                    while keys.forget_leavers(3) {}
+                    keys.unregister(trackers[pick].1);
+                    while keys.purge_unregistered(3) {}
                     let gone = trackers[pick].0;
                     model.values_mut().for_each(|readers| _ = readers.remove(&gone));
                     model.retain(|_, readers| !readers.is_empty());
-                    trackers[pick] = (step, keys.enlist(client(step)));
+                    trackers[pick] = (step, keys.register(client(step)));
                 }
                 11..=500 => {
-                    let told: BTreeSet<u64> = keys.forget(&name).iter().map(|who| who.id.0).collect();
-                    assert_eq!(told, model.remove(&name).unwrap_or_default());
+                    let notified: BTreeSet<u64> = keys.invalidate(&name).iter().map(|reader| reader.id.0).collect();
+                    assert_eq!(notified, model.remove(&name).unwrap_or_default());
                 }
                 _ => {
                     keys.remember(trackers[pick].1, &name);

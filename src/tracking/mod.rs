@@ -7,7 +7,7 @@
 mod keys;
 mod prefixes;
 
-pub use keys::{Forgotten, Keys, TrackerId};
+pub use keys::{ClearedKeys, Keys, TrackerId};
 pub use prefixes::{Broadcast, Prefixes};
 
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub struct Tracking {
 
 impl Tracking {
     /// Somebody may have to be told of a change.
-    pub fn listens(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.clients > 0 || !self.keys.is_empty()
     }
 }

@@ -40,16 +40,16 @@ impl Prefixes {
         self.prefixes.is_empty()
     }
 
-    pub fn add(&mut self, prefix: &[u8], who: ClientRef) {
+    pub fn add(&mut self, prefix: &[u8], client: ClientRef) {
         if !self.prefixes.contains_key(prefix) {
             *self.lengths.entry(prefix.len()).or_default() += 1;
         }
-        self.prefixes.entry(prefix.into()).or_default().clients.insert(who);
+        self.prefixes.entry(prefix.into()).or_default().clients.insert(client);
     }
 
-    pub fn remove(&mut self, prefix: &[u8], who: ClientRef) {
+    pub fn remove(&mut self, prefix: &[u8], client: ClientRef) {
         let Some(state) = self.prefixes.get_mut(prefix) else { return };
-        state.clients.remove(&who);
+        state.clients.remove(&client);
         if !state.clients.is_empty() {
             return;
         }
@@ -64,7 +64,7 @@ impl Prefixes {
     }
 
     /// A key changed.
-    pub fn note(&mut self, key: &[u8], by: Option<ClientId>) {
+    pub fn record_change(&mut self, key: &[u8], by: Option<ClientId>) {
         for length in self.lengths.keys().take_while(|length| **length <= key.len()) {
             let prefix = &key[..*length];
             if let Some(state) = self.prefixes.get_mut(prefix) {
@@ -106,16 +106,16 @@ mod tests {
     }
 
     #[test]
-    fn keys_gather_under_every_prefix_they_begin_with() {
+    fn bcast_collects_keys_under_every_matching_prefix() {
         let mut table = Prefixes::default();
         table.add(b"", client(1));
         table.add(b"a:", client(2));
         table.add(b"a:", client(3));
         table.add(b"b:", client(2));
         for (key, by) in [("a:2", Some(ClientId(9))), ("a:1", None), ("a", None), ("a:2", None)] {
-            table.note(key.as_bytes(), by);
+            table.record_change(key.as_bytes(), by);
         }
-        let told: Vec<_> = table
+        let broadcasts: Vec<_> = table
             .take_pending()
             .into_iter()
             .map(|b| {
@@ -126,21 +126,21 @@ mod tests {
             .collect();
         let key = |name: &str| (name.to_owned(), None);
         let expected = [(vec![1], vec![key("a"), key("a:1"), key("a:2")]), (vec![2, 3], vec![key("a:1"), key("a:2")])];
-        assert_eq!(told, expected);
+        assert_eq!(broadcasts, expected);
         assert!(!table.has_pending() && table.take_pending().is_empty());
     }
 
     #[test]
-    fn a_prefix_leaves_with_its_last_client() {
+    fn bcast_prefix_is_removed_with_its_last_client() {
         let mut table = Prefixes::default();
         table.add(b"a", client(1));
         table.add(b"a", client(2));
-        table.note(b"abc", None);
+        table.record_change(b"abc", None);
         table.remove(b"a", client(1));
         assert_eq!((table.len(), table.has_pending()), (1, true));
         table.remove(b"a", client(2));
         assert!(table.is_empty() && !table.has_pending() && table.lengths.is_empty());
-        table.note(b"abc", None);
+        table.record_change(b"abc", None);
         assert!(!table.has_pending());
     }
 }

@@ -10,7 +10,7 @@ use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
 use redstart::call::{Args, Call, Caller, Class, EffectMask, Effects};
 use redstart::command::FAMILIES;
-use redstart::command::spec::{KeyFlags, found_keys};
+use redstart::command::spec::{KeyFlags, extract_keys};
 use redstart::keyspace::Keyspace;
 use redstart::resp::{Argv, Proto, ReplyBuf};
 
@@ -88,7 +88,7 @@ fn keys_are_found_where_the_command_finds_them() {
         let args = Args::of(&argv);
         let spec =
             FAMILIES.iter().copied().flatten().find(|row| row.spec.name == words[0]).expect("a data command").spec;
-        let found = found_keys(&spec, args);
+        let found = extract_keys(&spec, args);
         let changes = KeyFlags::INSERT.or(KeyFlags::DELETE).or(KeyFlags::UPDATE);
         let written = |(at, flags): &(usize, KeyFlags)| flags.has(changes).then(|| args.get(*at).to_vec());
         let all: BTreeSet<Vec<u8>> = found.iter().map(|(at, _)| args.get(*at).to_vec()).collect();

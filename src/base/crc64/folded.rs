@@ -13,7 +13,7 @@ use std::arch::x86_64::*;
 use super::POLYNOMIAL;
 
 /// From this length on it is worth while.
-const WORTH: usize = 128;
+const MIN_FOLD_LEN: usize = 128;
 
 const LANES: usize = 4;
 const LANE: usize = 16;
@@ -22,9 +22,9 @@ const LANE: usize = 16;
 /// after `crc`. `None`: the processor cannot, or the text is too short.
 #[inline]
 pub fn fold(crc: u64, bytes: &[u8]) -> Option<([u8; LANE], &[u8])> {
-    let is_worth = bytes.len() >= WORTH && is_x86_feature_detected!("pclmulqdq");
+    let can_fold = bytes.len() >= MIN_FOLD_LEN && is_x86_feature_detected!("pclmulqdq");
     // SAFETY: the processor has this instruction, and all of this architecture have SSE2.
-    is_worth.then(|| unsafe { by_multiplication(crc, bytes) })
+    can_fold.then(|| unsafe { by_multiplication(crc, bytes) })
 }
 
 /// x to the power of `n`, modulo the polynomial. The highest power stands in the lowest bit, as in a sum.
@@ -39,14 +39,14 @@ const fn power(n: usize) -> i64 {
 
 /// Factors for the two halves of sixteen bytes that move `bytes` further to the front. A product of two such numbers stands
 /// one bit too far to the right, so each has one power less.
-const fn ahead(bytes: usize) -> [i64; 2] {
+const fn fold_factors(bytes: usize) -> [i64; 2] {
     [power(8 * bytes + 63), power(8 * bytes - 1)]
 }
 
 #[target_feature(enable = "pclmulqdq")]
 fn by_multiplication(crc: u64, bytes: &[u8]) -> ([u8; LANE], &[u8]) {
-    const FAR: [i64; 2] = ahead(LANES * LANE);
-    const NEAR: [i64; 2] = ahead(LANE);
+    const FAR: [i64; 2] = fold_factors(LANES * LANE);
+    const NEAR: [i64; 2] = fold_factors(LANE);
 
     let load = |lane: &[u8; LANE]| {
         let (halves, _) = lane.as_chunks::<8>();

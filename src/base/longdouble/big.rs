@@ -12,8 +12,8 @@ use crate::base::num::{write_u64, write_u64_padded};
 pub(super) struct Big(Vec<u64>);
 
 /// The largest powers below 2^64.
-const FIVES_A_STEP: u32 = 27;
-const DIGITS_A_STEP: usize = 19;
+const FIVES_PER_STEP: u32 = 27;
+const DIGITS_PER_STEP: usize = 19;
 
 /// Quotients are computed to this many bits: 64, one to round by, and some to spare.
 const QUOTIENT_BITS: u32 = 70;
@@ -27,8 +27,8 @@ impl From<u64> for Big {
 impl Big {
     /// The number that ASCII `digits` spell.
     pub(super) fn from_digits(digits: &[u8]) -> Big {
-        let mut value = Big(Vec::with_capacity(digits.len() / DIGITS_A_STEP + 1));
-        for step in digits.chunks(DIGITS_A_STEP) {
+        let mut value = Big(Vec::with_capacity(digits.len() / DIGITS_PER_STEP + 1));
+        for step in digits.chunks(DIGITS_PER_STEP) {
             let part = step.iter().fold(0, |part, &b| part * 10 + u64::from(b - b'0'));
             value.multiply_add(10u64.pow(step.len() as u32), part);
         }
@@ -37,7 +37,7 @@ impl Big {
 
     pub(super) fn times_power_of_five(mut self, mut exponent: u32) -> Big {
         while exponent > 0 {
-            let step = exponent.min(FIVES_A_STEP);
+            let step = exponent.min(FIVES_PER_STEP);
             self.multiply_add(5u64.pow(step), 0);
             exponent -= step;
         }
@@ -91,11 +91,11 @@ impl Big {
     pub(super) fn write_decimal(mut self, out: &mut Vec<u8>) {
         let mut parts = Vec::new();
         while !self.0.is_empty() {
-            parts.push(self.take_remainder(10u64.pow(DIGITS_A_STEP as u32)));
+            parts.push(self.take_remainder(10u64.pow(DIGITS_PER_STEP as u32)));
         }
         write_u64(out, parts.pop().unwrap_or(0));
         for &part in parts.iter().rev() {
-            write_u64_padded(out, part, DIGITS_A_STEP);
+            write_u64_padded(out, part, DIGITS_PER_STEP);
         }
     }
 
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn decimal_digits_come_back() {
+    fn big_decimal_digits_round_trip() {
         for digits in ["1", "18446744073709551616", "10000000000000000000000000000000000000000", &"987".repeat(100)] {
             assert_eq!(decimal(Big::from_digits(digits.as_bytes())), digits);
         }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn top_bits_remember_what_they_drop() {
+    fn big_top_bits_sets_sticky_bit() {
         assert_eq!(Big::from(5).top_bits(), (5, 0));
         assert_eq!(Big::from(5).shifted_left(64).top_bits(), (5 << 64, 0));
         assert_eq!(Big::from(5).shifted_left(200).top_bits(), (5 << 125, 75));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn quotients() {
+    fn big_division_returns_quotient_and_sticky_bit() {
         let (quotient, exponent) = Big::from(1).divided_by(Big::from(4));
         assert_eq!((quotient.trailing_zeros() as i64 + exponent, quotient.count_ones()), (-2, 1));
         let (quotient, exponent) = Big::from(7).shifted_left(300).divided_by(Big::from(7).shifted_left(100));

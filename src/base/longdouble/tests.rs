@@ -15,7 +15,7 @@ fn sum(value: &str, increment: &str) -> Option<String> {
 
 /// `SET k <value>`, `INCRBYFLOAT k <increment>` on 7.0.15 for x86-64; the last eight pairs were drawn at random.
 #[test]
-fn sums_are_those_of_redis() {
+fn long_double_sums_match_redis() {
     for (value, increment, reply) in [
         ("0", "0", "0"),
         ("3.0", "1.1", "4.1"),
@@ -81,7 +81,7 @@ fn large_sums_are_printed_in_full() {
 }
 
 #[test]
-fn what_redis_refuses_is_no_number() {
+fn long_double_parse_rejects_what_redis_rejects() {
     for text in
         ["", " 1", "1 ", "1\0", "nan", "-nan(1)", "1e4933", "-1e4933", "1e-4952", "0x1p16384", "0x1p-16446", "1e", "0x"]
     {
@@ -96,7 +96,7 @@ fn what_redis_refuses_is_no_number() {
 }
 
 #[test]
-fn infinities_are_numbers_until_they_meet() {
+fn long_double_infinities_propagate_and_opposite_ones_give_nan() {
     let number = |text: &str| LongDouble::parse(text.as_bytes()).unwrap();
     assert!(number("1e4932").is_finite());
     assert!(!number("inf").is_finite());
@@ -109,7 +109,7 @@ fn infinities_are_numbers_until_they_meet() {
 }
 
 #[test]
-fn the_ends_of_the_range_round_as_the_hardware_does() {
+fn long_double_range_limits_round_like_x87() {
     let finite = |text: &str| LongDouble::parse(text.as_bytes()).map(|v| v.magnitude);
     let smallest = Some(Magnitude::Finite { mantissa: 1, exponent: -16445 });
     assert_eq!(finite("0x1p-16445"), smallest);
@@ -124,7 +124,7 @@ fn the_ends_of_the_range_round_as_the_hardware_does() {
 }
 
 #[test]
-fn the_short_way_and_the_long_way_agree() {
+fn long_double_fast_path_matches_bignum_path() {
     let mut rng = Rng::new(8);
     for _ in 0..5000 {
         let digits = (rng.next_u64() >> rng.below(60)).to_string();

@@ -183,8 +183,8 @@ fn run(operations: &[Operation], bytes: &mut [u8], reply: &mut ReplyBuf) -> Chan
                 reply.int(old);
                 continue;
             }
-            Action::Set(value) => field.fitted(value, 0, *overflow),
-            Action::IncrBy(increment) => field.fitted(old, increment, *overflow),
+            Action::Set(value) => field.add_with_overflow(value, 0, *overflow),
+            Action::IncrBy(increment) => field.add_with_overflow(old, increment, *overflow),
         };
         let Some(new) = new else {
             reply.null();
@@ -240,8 +240,8 @@ impl Field {
     }
 
     /// `value + increment` as the field can hold it; `None` when it cannot and must not pretend to.
-    fn fitted(self, value: i64, increment: i64, overflow: Overflow) -> Option<i64> {
-        let Some(nearest) = self.overflown(value, increment) else {
+    fn add_with_overflow(self, value: i64, increment: i64, overflow: Overflow) -> Option<i64> {
+        let Some(nearest) = self.exceeded_limit(value, increment) else {
             return Some(value.wrapping_add(increment));
         };
         match overflow {
@@ -255,7 +255,7 @@ impl Field {
     ///
     /// Quirk: to set a signed field to a value so far below its range that the distance from the highest value
     /// overflows counts as too high. A negative value for an unsigned field is read as a huge one.
-    fn overflown(self, value: i64, increment: i64) -> Option<i64> {
+    fn exceeded_limit(self, value: i64, increment: i64) -> Option<i64> {
         if !self.signed {
             let max = self.mask() as i64;
             if value < 0 || value > max || increment > max - value {

@@ -58,19 +58,19 @@ const OPERATIONS: [(&str, Operation); 8] = [
 ];
 
 impl Operation {
-    fn of(word: &[u8]) -> Option<Operation> {
+    fn parse(word: &[u8]) -> Option<Operation> {
         let mut all = OPERATIONS.into_iter();
         all.find_map(|(name, operation)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(operation))
     }
 
     /// Whether what stands in the first source counts otherwise than what stands in the others.
-    fn sets_first_apart(self) -> bool {
+    fn is_asymmetric(self) -> bool {
         matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr)
     }
 
     /// Whether 7.0 does not know it: then AOF and replicas get the result.
     fn is_new(self) -> bool {
-        self.sets_first_apart() || self == Operation::One
+        self.is_asymmetric() || self == Operation::One
     }
 
     /// Whether so many sources do.
@@ -132,12 +132,12 @@ impl Operation {
 
 /// The bits of exactly one of some sources.
 #[derive(Default)]
-struct Once {
+struct ExactlyOne {
     any: Vec<u8>,
     twice: Vec<u8>,
 }
 
-impl Once {
+impl ExactlyOne {
     fn add(&mut self, source: &[u8]) {
         let len = self.any.len().max(source.len());
         self.twice.resize(len, 0);
@@ -155,11 +155,11 @@ impl Once {
 }
 
 fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let operation = Operation::of(call.arg(1)).ok_or(CmdError::Syntax)?;
+    let operation = Operation::parse(call.arg(1)).ok_or(CmdError::Syntax)?;
     operation.check_sources(call.args.len() - 3)?;
     let target = call.arg(2);
-    let (mut result, mut first, mut once) = (Vec::new(), Vec::new(), Once::default());
-    let folded = if operation.sets_first_apart() { Operation::Or } else { operation };
+    let (mut result, mut first, mut once) = (Vec::new(), Vec::new(), ExactlyOne::default());
+    let folded = if operation.is_asymmetric() { Operation::Or } else { operation };
     for (i, key) in call.args.from(3).enumerate() {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         let source = match ks.read(key, call) {
@@ -168,7 +168,7 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         };
         match i {
             _ if operation == Operation::One => once.add(source),
-            0 if operation.sets_first_apart() => first = source.to_vec(),
+            0 if operation.is_asymmetric() => first = source.to_vec(),
             0 if operation == Operation::Not => result = source.iter().map(|byte| !byte).collect(),
             0 => result = source.to_vec(),
             _ => folded.fold(&mut result, source),
@@ -176,15 +176,15 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     match operation {
         Operation::One => result = once.into_bits(),
-        _ if operation.sets_first_apart() => operation.combine_with_first(&mut result, &first),
+        _ if operation.is_asymmetric() => operation.combine_with_first(&mut result, &first),
         _ => {}
     }
     call.reply.len_of(result.len());
     if !result.is_empty() {
-        let told = (operation.is_new() && call.needs_propagation()).then(|| result.clone());
+        let propagated = (operation.is_new() && call.needs_propagation()).then(|| result.clone());
         ks.set(target, NewValue::Owned(result), Expire::Clear, call);
         call.modified(target, SET_EVENT, 1);
-        if let Some(result) = told {
+        if let Some(result) = propagated {
             call.replicate_as(&[b"SET", target, &result]);
         }
     } else if ks.delete(target, call) {

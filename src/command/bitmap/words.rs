@@ -16,20 +16,20 @@ pub fn count_ones(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the processor has these instructions.
-        return unsafe { count_by_vectors(bytes) };
+        return unsafe { count_ones_avx2(bytes) };
     }
-    count_plainly(bytes)
+    count_ones_portable(bytes)
 }
 
 /// A third of the time of the same loop for the baseline processor.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
-fn count_by_vectors(bytes: &[u8]) -> u64 {
-    count_plainly(bytes)
+fn count_ones_avx2(bytes: &[u8]) -> u64 {
+    count_ones_portable(bytes)
 }
 
 #[inline(always)]
-fn count_plainly(bytes: &[u8]) -> u64 {
+fn count_ones_portable(bytes: &[u8]) -> u64 {
     let words = bytes.chunks_exact(WORD);
     let rest: u64 = words.remainder().iter().map(|b| b.count_ones() as u64).sum();
     words.map(|word| word_of(word).count_ones() as u64).sum::<u64>() + rest
@@ -37,14 +37,14 @@ fn count_plainly(bytes: &[u8]) -> u64 {
 
 /// How many bits of a range that lies within `bytes` are set.
 pub fn count_ones_in(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
-    let (whole, first_mask, last_mask) = cut(bytes, &bits);
+    let (whole, first_mask, last_mask) = spanned_bytes(bytes, &bits);
     let outside = |byte: Option<&u8>, mask: u8| byte.map_or(0, |b| (b & !mask).count_ones() as u64);
     count_ones(whole) - outside(whole.first(), first_mask) - outside(whole.last(), last_mask)
 }
 
 /// The first bit equal to `bit` in a range that lies within `bytes`.
 pub fn find(bytes: &[u8], bits: RangeInclusive<u64>, bit: bool) -> Option<u64> {
-    let (whole, first_mask, _) = cut(bytes, &bits);
+    let (whole, first_mask, _) = spanned_bytes(bytes, &bits);
     let base = bits.start() & !7;
     // Looking for a clear bit is looking for a set one among inverted bytes.
     let invert = if bit { 0 } else { 0xff };
@@ -60,7 +60,7 @@ pub fn find(bytes: &[u8], bits: RangeInclusive<u64>, bit: bool) -> Option<u64> {
 }
 
 /// The bytes that a range of bits touches, and which bits of the first and of the last belong to it.
-fn cut<'a>(bytes: &'a [u8], bits: &RangeInclusive<u64>) -> (&'a [u8], u8, u8) {
+fn spanned_bytes<'a>(bytes: &'a [u8], bits: &RangeInclusive<u64>) -> (&'a [u8], u8, u8) {
     let (first, last) = (*bits.start(), *bits.end());
     (&bytes[(first >> 3) as usize..=(last >> 3) as usize], 0xff >> (first & 7), 0xff << (7 - (last & 7)))
 }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_and_positions_equal_those_of_a_walk_bit_by_bit() {
+    fn bit_count_and_search_match_naive_loop() {
         let mut rng = Rng::new(11);
         for _ in 0..500 {
             let bytes = sample(&mut rng);
@@ -135,7 +135,7 @@ mod tests {
             let range = a.min(b)..=a.max(b);
             let ones = range.clone().filter(|&at| bit(&bytes, at)).count() as u64;
             assert_eq!(count_ones_in(&bytes, range.clone()), ones, "{bytes:?} {range:?}");
-            assert_eq!(count_ones(&bytes), count_plainly(&bytes));
+            assert_eq!(count_ones(&bytes), count_ones_portable(&bytes));
             for wanted in [false, true] {
                 let first = range.clone().find(|&at| bit(&bytes, at) == wanted);
                 assert_eq!(find(&bytes, range.clone(), wanted), first, "{bytes:?} {range:?} {wanted}");

@@ -108,12 +108,12 @@ impl Options {
                 options.absolute = true;
             } else if args.is(at, "IDLETIME") && has_value && options.frequency.is_none() {
                 at += 1;
-                let refusal = CmdError::Fixed("ERR Invalid IDLETIME value, must be >= 0");
-                options.idle = Some(u64::try_from(args.int(at)?).map_err(|_| refusal)?);
+                let error = CmdError::Fixed("ERR Invalid IDLETIME value, must be >= 0");
+                options.idle = Some(u64::try_from(args.int(at)?).map_err(|_| error)?);
             } else if args.is(at, "FREQ") && has_value && options.idle.is_none() {
                 at += 1;
-                let refusal = CmdError::Fixed("ERR Invalid FREQ value, must be >= 0 and <= 255");
-                options.frequency = Some(u8::try_from(args.int(at)?).map_err(|_| refusal)?);
+                let error = CmdError::Fixed("ERR Invalid FREQ value, must be >= 0 and <= 255");
+                options.frequency = Some(u8::try_from(args.int(at)?).map_err(|_| error)?);
             } else {
                 return Err(CmdError::Syntax);
             }
@@ -133,7 +133,7 @@ impl Options {
 }
 
 fn restore(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let options = admit(ks, call)?;
+    let options = check_restore_args(ks, call)?;
     let value = rdb::parse_payload(call.arg(3), &ks.settings.limits, verifies_checksum(ks, call));
     store(ks, call, &options, value)
 }
@@ -144,7 +144,7 @@ pub fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
 }
 
 /// What RESTORE looks at before it reads the payload, which may take long.
-pub fn admit(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Options, CmdError> {
+pub fn check_restore_args(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Options, CmdError> {
     let mut options = Options::parse(call.args)?;
     if !options.replace && ks.write(call.arg(1), call).is_some() {
         return Err(CmdError::BusyKey);
@@ -175,17 +175,17 @@ pub fn store(
         }
     })?;
     let old = ks.db_mut(db).remove(key);
-    let was_there = old.is_some();
-    if let Some(taken) = old {
-        discard(taken, ks.settings.lazy_server_del, call.fx);
+    let existed = old.is_some();
+    if let Some(removed) = old {
+        discard(removed, ks.settings.lazy_server_del, call.fx);
     }
-    let deadline = match options.ttl {
+    let expire_at = match options.ttl {
         0 => None,
         at if options.absolute => Some(Millis(at)),
         ms => Some(call.now.plus(ms)),
     };
-    if deadline.is_some_and(|at| has_passed(at, ks, call)) {
-        if was_there {
+    if expire_at.is_some_and(|at| has_passed(at, ks, call)) {
+        if existed {
             call.modified(key, event::DEL, 1);
             call.replicate_as(&[b"DEL", key]);
         }
@@ -199,22 +199,22 @@ pub fn store(
         ValueOwned::Bytes(bytes) => NewValue::Owned(bytes),
         ValueOwned::Object(object) => NewValue::Object(object),
     };
-    ks.db_mut(db).put(key, value, deadline.map_or(Expire::Clear, Expire::At), access, call.now);
+    ks.db_mut(db).put(key, value, expire_at.map_or(Expire::Clear, Expire::At), access, call.now);
     call.notify(key, event::NEW);
-    propagate(ks, call, deadline.filter(|_| !options.absolute));
+    propagate(ks, call, expire_at.filter(|_| !options.absolute));
     call.modified(key, RESTORED, 1);
     call.reply.ok();
     Ok(())
 }
 
 /// As for EXPIRE: on a replica and while the AOF is read, the end comes as a command of its own.
-fn has_passed(deadline: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
-    deadline <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
+fn has_passed(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
+    expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }
 
 /// The same command with its deadline as a point in time, and with a payload that 7.0 reads if the one given is of a
 /// newer release. Expire times of hash fields follow as HPEXPIREAT, because no payload with them suits both Redis and Valkey.
-fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, deadline: Option<Millis>) {
+fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, expire_at: Option<Millis>) {
     if !call.needs_propagation() {
         return;
     }
@@ -233,19 +233,19 @@ fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, deadline: Option<Millis>) {
             })
         }
     };
-    if payload.is_none() && deadline.is_none() {
+    if payload.is_none() && expire_at.is_none() {
         return;
     }
-    let deadline = deadline.map(|at| at.0.to_string());
+    let expire_at = expire_at.map(|at| at.0.to_string());
     let mut argv = Argv::new();
     for (i, arg) in call.args.iter().enumerate() {
-        argv.push(match (i, &deadline, &payload) {
-            (2, Some(deadline), _) => deadline.as_bytes(),
+        argv.push(match (i, &expire_at, &payload) {
+            (2, Some(expire_at), _) => expire_at.as_bytes(),
             (3, _, Some(payload)) => payload,
             _ => arg,
         });
     }
-    if deadline.is_some() {
+    if expire_at.is_some() {
         argv.push(b"ABSTTL");
     }
     call.replicate_argv(argv);

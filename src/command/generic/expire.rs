@@ -12,7 +12,7 @@ use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, KeyEntry, Keyspace, discard, event};
 
-const SET_DEADLINE: Spec = Spec {
+const EXPIRE_SPEC: Spec = Spec {
     arity: -3,
     flags: WRITE.or(FAST),
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
@@ -30,7 +30,7 @@ pub const EXPIRE: DataCommand = Command::new(
         since: "1.0.0",
         summary: "Lets a key expire in so many seconds.",
         syntax: "key seconds [<NX|XX|GT|LT>@7.0.0]",
-        ..SET_DEADLINE
+        ..EXPIRE_SPEC
     },
 );
 
@@ -41,7 +41,7 @@ pub const PEXPIRE: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Lets a key expire in so many milliseconds.",
         syntax: "key milliseconds [<NX|XX|GT|LT>@7.0.0]",
-        ..SET_DEADLINE
+        ..EXPIRE_SPEC
     },
 );
 
@@ -52,7 +52,7 @@ pub const EXPIREAT: DataCommand = Command::new(
         since: "1.2.0",
         summary: "Lets a key expire at a Unix time in seconds.",
         syntax: "key unix-time-seconds [<NX|XX|GT|LT>@7.0.0]",
-        ..SET_DEADLINE
+        ..EXPIRE_SPEC
     },
 );
 
@@ -63,7 +63,7 @@ pub const PEXPIREAT: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Lets a key expire at a Unix time in milliseconds.",
         syntax: "key unix-time-milliseconds [<NX|XX|GT|LT>@7.0.0]",
-        ..SET_DEADLINE
+        ..EXPIRE_SPEC
     },
 );
 
@@ -113,20 +113,21 @@ impl Condition {
 
 fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'static str) -> CmdResult {
     let condition = Condition::parse(call.args.from(3))?;
-    let deadline = unit.expire_at(call.args.int(2)?, call.now, true, name)?;
+    let expire_at = unit.expire_at(call.args.int(2)?, call.now, true, name)?;
     let key = call.arg(1);
-    let (passed, lazy) = (has_passed(deadline, ks, call), ks.settings.lazy_expire);
-    let allowed = |place: &KeyEntry<'_>| condition.allows(place.entry().and_then(EntryRef::expires_at), deadline);
-    let Some(mut place) = ks.write_entry(key, call).filter(allowed) else {
+    let (passed, lazy) = (has_passed(expire_at, ks, call), ks.settings.lazy_expire);
+    let allowed =
+        |key_entry: &KeyEntry<'_>| condition.allows(key_entry.entry().and_then(EntryRef::expires_at), expire_at);
+    let Some(mut key_entry) = ks.write_entry(key, call).filter(allowed) else {
         call.reply.int(0);
         return Ok(());
     };
     if !passed {
-        place.set_expire(Some(deadline));
+        key_entry.set_expire(Some(expire_at));
         call.modified(key, event::EXPIRE, 1);
-        propagate(call, unit, deadline);
-    } else if let Some(taken) = place.take() {
-        discard(taken, lazy, call.fx);
+        propagate(call, unit, expire_at);
+    } else if let Some(removed) = key_entry.take() {
+        discard(removed, lazy, call.fx);
         call.modified(key, event::DEL, 1);
         call.replicate_as(&[if lazy { b"UNLINK" } else { b"DEL" }, key]);
     }
@@ -136,17 +137,17 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
 
 /// The key can go at once. Not on a replica and not while the AOF is read: there the deletion comes as a command of
 /// its own, and until then the key must be there for the commands between.
-fn has_passed(deadline: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
-    deadline <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
+fn has_passed(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
+    expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }
 
 /// The same command with an absolute time; its options stay.
-fn propagate(call: &mut Call<'_>, unit: ExpireUnit, deadline: Millis) {
+fn propagate(call: &mut Call<'_>, unit: ExpireUnit, expire_at: Millis) {
     if unit == ExpireUnit::UnixMillis || !call.needs_propagation() {
         return;
     }
     let mut digits = [0; 20];
-    let mut args = vec![b"PEXPIREAT".as_slice(), call.arg(1), num::format_i64(deadline.0, &mut digits)];
+    let mut args = vec![b"PEXPIREAT".as_slice(), call.arg(1), num::format_i64(expire_at.0, &mut digits)];
     args.extend(call.args.from(3));
     call.replicate_as(&args);
 }
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn no_deadline_counts_as_an_endless_one() {
+    fn expire_condition_treats_no_ttl_as_infinite() {
         assert!(!allows(&["gt"], None, i64::MAX));
         assert!(allows(&["lt"], None, i64::MAX));
         assert!(!allows(&["lt", "xx"], None, 5));
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_equal_deadline_is_neither_greater_nor_less() {
+    fn expire_gt_and_lt_reject_equal_time() {
         assert!(!allows(&["GT"], Some(5), 5) && !allows(&["LT"], Some(5), 5));
         assert!(allows(&["GT", "XX"], Some(5), 6) && allows(&["LT", "LT"], Some(5), 4));
     }

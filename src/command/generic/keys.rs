@@ -6,7 +6,7 @@
 //! A long list of keys is worked off in windows: the memory that the lookups of one window will read is asked for
 //! before the first of them, so that they wait for it together and not one after the other.
 
-use super::{Use, read};
+use super::{LookupMode, read};
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Keyspace, event};
@@ -14,9 +14,9 @@ use crate::keyspace::{EntryRef, Keyspace, event};
 /// Keys whose lookups are prepared together.
 const WINDOW: usize = 16;
 /// Below so many keys in the database the caches hold what a lookup reads.
-const WORTH_PREFETCHING: usize = 4096;
+const PREFETCH_MIN_KEYS: usize = 4096;
 
-const EACH_KEY: Spec = Spec {
+const MULTI_KEY_SPEC: Spec = Spec {
     arity: -2,
     acl: Categories::KEYSPACE,
     group: Group::Generic,
@@ -25,19 +25,19 @@ const EACH_KEY: Spec = Spec {
     ..Spec::BASE
 };
 
-const REMOVED: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::RM.or(KeyFlags::DELETE))];
-const ASKED_ABOUT: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::RO)];
+const DELETED_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::RM.or(KeyFlags::DELETE))];
+const INSPECTED_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::RO)];
 
 pub const DEL: DataCommand = Command::new(
     del,
     Spec {
         name: "del",
         flags: WRITE,
-        keys: REMOVED,
+        keys: DELETED_KEYS,
         since: "1.0.0",
         complexity: "O(N) for N keys that hold strings; a key that holds a collection adds the number of its elements.",
         summary: "Deletes keys.",
-        ..EACH_KEY
+        ..MULTI_KEY_SPEC
     },
 );
 
@@ -46,11 +46,11 @@ pub const UNLINK: DataCommand = Command::new(
     Spec {
         name: "unlink",
         flags: WRITE.or(FAST),
-        keys: REMOVED,
+        keys: DELETED_KEYS,
         since: "4.0.0",
         complexity: "O(1) for each key, whatever its size; the memory is given back by another thread, in O(N) for N allocations.",
         summary: "Deletes keys, leaving the work of freeing their memory to another thread.",
-        ..EACH_KEY
+        ..MULTI_KEY_SPEC
     },
 );
 
@@ -76,35 +76,35 @@ fn delete_each(ks: &mut Keyspace, lazy: bool, call: &mut Call<'_>) -> CmdResult 
 }
 
 pub const EXISTS: DataCommand = Command::new(
-    |ks, call| count_found(ks, call, Use::Unmarked),
+    |ks, call| count_found(ks, call, LookupMode::NoTouch),
     Spec {
         name: "exists",
         flags: READONLY.or(FAST),
-        keys: ASKED_ABOUT,
+        keys: INSPECTED_KEYS,
         since: "1.0.0",
         complexity: "O(N) for N keys.",
         summary: "Counts which of the given keys exist; a key given twice counts twice.",
         history: &[("3.0.3", "Takes more than one `key`.")],
-        ..EACH_KEY
+        ..MULTI_KEY_SPEC
     },
 );
 
 pub const TOUCH: DataCommand = Command::new(
-    |ks, call| count_found(ks, call, Use::Marked),
+    |ks, call| count_found(ks, call, LookupMode::Touch),
     Spec {
         name: "touch",
         flags: READONLY.or(FAST),
-        keys: ASKED_ABOUT,
+        keys: INSPECTED_KEYS,
         since: "3.2.1",
         complexity: "O(N) for N keys.",
         summary: "Marks keys as used just now and counts those that exist.",
-        ..EACH_KEY
+        ..MULTI_KEY_SPEC
     },
 );
 
-fn count_found(ks: &mut Keyspace, call: &mut Call<'_>, mark: Use) -> CmdResult {
+fn count_found(ks: &mut Keyspace, call: &mut Call<'_>, mode: LookupMode) -> CmdResult {
     let mut found = 0;
-    for_each_key(ks, call, |ks, key, call| found += read(ks, key, call, mark).is_some() as i64);
+    for_each_key(ks, call, |ks, key, call| found += read(ks, key, call, mode).is_some() as i64);
     call.reply.int(found);
     Ok(())
 }
@@ -112,10 +112,10 @@ fn count_found(ks: &mut Keyspace, call: &mut Call<'_>, mark: Use) -> CmdResult {
 /// Visits every key from the first argument on.
 fn for_each_key(ks: &mut Keyspace, call: &mut Call<'_>, mut visit: impl FnMut(&mut Keyspace, &[u8], &mut Call<'_>)) {
     let keys = call.args.from(1);
-    let ahead = keys.len() > 1 && ks.db(call.db()).len() >= WORTH_PREFETCHING;
+    let should_prefetch = keys.len() > 1 && ks.db(call.db()).len() >= PREFETCH_MIN_KEYS;
     for first in (1..call.args.len()).step_by(WINDOW) {
         let window = call.args.from(first).take(WINDOW);
-        if ahead {
+        if should_prefetch {
             prefetch(ks, window.clone(), call);
         }
         window.for_each(|key| visit(ks, key, call));
@@ -153,7 +153,7 @@ pub const TYPE: DataCommand = Command::new(
 );
 
 fn type_of(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let name = read(ks, call.arg(1), call, Use::Unmarked).map_or("none", EntryRef::type_name);
+    let name = read(ks, call.arg(1), call, LookupMode::NoTouch).map_or("none", EntryRef::type_name);
     call.reply.status(name);
     Ok(())
 }

@@ -31,15 +31,15 @@ pub const COMMANDS: &[DataCommand] = &[
 
 /// Whether a lookup counts as a use of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Use {
-    Marked,
+enum LookupMode {
+    Touch,
     /// The key keeps its access time: the command asks about the key, not for its value.
-    Unmarked,
+    NoTouch,
 }
 
 /// [`Keyspace::read`] with the choice of marking the use, whatever the connection asked for with CLIENT NO-TOUCH.
-fn read<'k>(ks: &'k mut Keyspace, key: &[u8], call: &mut Call<'_>, mark: Use) -> Option<EntryRef<'k>> {
-    let caller = Caller { no_touch: mark == Use::Unmarked, ..*call.caller };
+fn read<'k>(ks: &'k mut Keyspace, key: &[u8], call: &mut Call<'_>, mode: LookupMode) -> Option<EntryRef<'k>> {
+    let caller = Caller { no_touch: mode == LookupMode::NoTouch, ..*call.caller };
     let Call { args, now, woken_by, .. } = *call;
     ks.read(key, &mut Call { args, caller: &caller, now, woken_by, reply: call.reply, fx: call.fx })
 }

@@ -21,7 +21,7 @@ pub const OBJECT: DataCommand = Command::new(
     },
 );
 
-const LOOK: Spec = Spec {
+const SUBCOMMAND_SPEC: Spec = Spec {
     arity: 3,
     flags: READONLY,
     keys: &[KeySpec::one(2, KeyFlags::RO)],
@@ -35,7 +35,7 @@ const LOOK: Spec = Spec {
 };
 
 /// The entry of the key asked about; `None` after a null reply.
-fn look<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Option<EntryRef<'k>> {
+fn lookup_or_reply_null<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Option<EntryRef<'k>> {
     let entry = ks.inspect(call.arg(2), call);
     match entry {
         Some(_) => call.fx.counts.hits += 1,
@@ -49,24 +49,24 @@ fn look<'k>(ks: &'k mut Keyspace, call: &mut Call<'_>) -> Option<EntryRef<'k>> {
 
 pub const ENCODING: DataCommand = Command::new(
     |ks, call| {
-        if let Some(entry) = look(ks, call) {
+        if let Some(entry) = lookup_or_reply_null(ks, call) {
             call.reply.bulk(entry.encoding().as_bytes());
         }
         Ok(())
     },
-    Spec { name: "object|encoding", summary: "Tells in which form a value is kept.", ..LOOK },
+    Spec { name: "object|encoding", summary: "Tells in which form a value is kept.", ..SUBCOMMAND_SPEC },
 );
 
 pub const REFCOUNT: DataCommand = Command::new(
     refcount,
-    Spec { name: "object|refcount", summary: "Tells how many references there are to a value.", ..LOOK },
+    Spec { name: "object|refcount", summary: "Tells how many references there are to a value.", ..SUBCOMMAND_SPEC },
 );
 
 /// No value is shared here. Small integers are reported as the reference does, which keeps one object of each and
 /// never counts its users.
 fn refcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let shared = 0..ks.settings.shared_integers;
-    if let Some(entry) = look(ks, call) {
+    if let Some(entry) = lookup_or_reply_null(ks, call) {
         let is_shared = matches!(entry.view(), View::Int(i) if shared.contains(&i));
         call.reply.int(if is_shared { i32::MAX as i64 } else { 1 });
     }
@@ -75,12 +75,12 @@ fn refcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 pub const IDLETIME: DataCommand = Command::new(
     idle_time,
-    Spec { name: "object|idletime", summary: "Tells how many seconds ago a key was last used.", ..LOOK },
+    Spec { name: "object|idletime", summary: "Tells how many seconds ago a key was last used.", ..SUBCOMMAND_SPEC },
 );
 
 fn idle_time(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let clock = ks.access;
-    let Some(entry) = look(ks, call) else { return Ok(()) };
+    let Some(entry) = lookup_or_reply_null(ks, call) else { return Ok(()) };
     if clock.lfu {
         return Err(CmdError::Fixed(
             "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between \
@@ -97,13 +97,13 @@ pub const FREQ: DataCommand = Command::new(
         name: "object|freq",
         since: "4.0.0",
         summary: "Tells how often a key was used lately, as a logarithm.",
-        ..LOOK
+        ..SUBCOMMAND_SPEC
     },
 );
 
 fn frequency(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let clock = ks.access;
-    let Some(entry) = look(ks, call) else { return Ok(()) };
+    let Some(entry) = lookup_or_reply_null(ks, call) else { return Ok(()) };
     if !clock.lfu {
         return Err(CmdError::Fixed(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \

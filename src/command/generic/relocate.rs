@@ -18,9 +18,9 @@ const MOVE_FROM: Event = Event::new(Class::GENERIC, "move_from");
 const MOVE_TO: Event = Event::new(Class::GENERIC, "move_to");
 const COPY_TO: Event = Event::new(Class::GENERIC, "copy_to");
 
-const TAKEN_AWAY: KeySpec = KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE));
+const SOURCE_KEY: KeySpec = KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE));
 
-const RENAMING: Spec = Spec {
+const RENAME_SPEC: Spec = Spec {
     arity: 3,
     acl: Categories::KEYSPACE,
     group: Group::Generic,
@@ -35,9 +35,9 @@ pub const RENAME: DataCommand = Command::new(
     Spec {
         name: "rename",
         flags: WRITE,
-        keys: &[TAKEN_AWAY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::UPDATE))],
+        keys: &[SOURCE_KEY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::UPDATE))],
         summary: "Gives a key another name; a key of that name is overwritten.",
-        ..RENAMING
+        ..RENAME_SPEC
     },
 );
 
@@ -48,7 +48,7 @@ fn rename(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if key != newkey {
         // An overdue key in the way expires, with all that follows from it, before it is overwritten.
         ks.write(newkey, call);
-        carry_to_name(ks, call);
+        rename_key(ks, call);
     }
     Ok(())
 }
@@ -58,10 +58,10 @@ pub const RENAMENX: DataCommand = Command::new(
     Spec {
         name: "renamenx",
         flags: WRITE.or(FAST),
-        keys: &[TAKEN_AWAY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::INSERT))],
+        keys: &[SOURCE_KEY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::INSERT))],
         summary: "Gives a key another name, unless there is a key of that name.",
         history: &[("3.2.0", "Both names may be the same; that was an error.")],
-        ..RENAMING
+        ..RENAME_SPEC
     },
 );
 
@@ -70,15 +70,15 @@ fn renamenx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     ks.write(key, call).ok_or(CmdError::NoSuchKey)?;
     let free = key != newkey && ks.write(newkey, call).is_none();
     if free {
-        carry_to_name(ks, call);
+        rename_key(ks, call);
     }
     call.reply.int(free as i64);
     Ok(())
 }
 
-fn carry_to_name(ks: &mut Keyspace, call: &mut Call<'_>) {
+fn rename_key(ks: &mut Keyspace, call: &mut Call<'_>) {
     let (db, key, newkey) = (call.db(), call.arg(1), call.arg(2));
-    carry(ks, (db, key), (db, newkey), call);
+    move_entry(ks, (db, key), (db, newkey), call);
     call.notify(newkey, event::NEW);
     call.modified(key, RENAME_FROM, 1);
     call.modified(newkey, RENAME_TO, 0);
@@ -111,7 +111,7 @@ fn move_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     let moves = ks.write(key, call).is_some() && ks.inspect_in(to, key, call).is_none();
     if moves {
-        carry(ks, (from, key), (to, key), call);
+        move_entry(ks, (from, key), (to, key), call);
         call.fx.notify(to, event::NEW, key);
         call.modified(key, MOVE_FROM, 1);
         call.modified_in(to, key, MOVE_TO, 0);
@@ -121,13 +121,13 @@ fn move_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Takes a key that is there out of one place and puts it in another; what stands there goes.
-fn carry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &mut Call<'_>) {
+fn move_entry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &mut Call<'_>) {
     let source = ks.db_mut(from.0);
     let entry = source.entries.get(source.entries.hash(from.1), from.1).expect("the caller has looked it up");
-    let (access, expire) = (entry.access(), deadline_of(entry));
+    let (access, expire) = (entry.access(), expire_of(entry));
     // What lies in the entry is copied; what lies outside moves.
-    let mut text = Vec::new();
-    let plain = if entry.external_len() == 0 { duplicate(entry, &mut text) } else { NewValue::Bytes(b"") };
+    let mut buf = Vec::new();
+    let plain = if entry.external_len() == 0 { duplicate(entry, &mut buf) } else { NewValue::Bytes(b"") };
     let value = match source.remove(from.1).expect("just looked up") {
         RemovedValue::Plain => plain,
         RemovedValue::Buffer(buffer) => NewValue::Owned(buffer),
@@ -138,7 +138,7 @@ fn carry(ks: &mut Keyspace, from: (DbId, &[u8]), to: (DbId, &[u8]), call: &mut C
     }
 }
 
-fn deadline_of(entry: EntryRef<'_>) -> Expire {
+fn expire_of(entry: EntryRef<'_>) -> Expire {
     entry.expires_at().map_or(Expire::Clear, Expire::At)
 }
 
@@ -168,10 +168,10 @@ fn copy(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if to == call.db() && key == newkey {
         return Err(CmdError::SameObject);
     }
-    let mut text = Vec::new();
+    let mut buf = Vec::new();
     let now = Keyspace::field_clock(call);
-    let found = ks.read(key, call).filter(|entry| !is_spent(*entry, now));
-    let copied = found.map(|entry| (duplicate(entry, &mut text), deadline_of(entry)));
+    let found = ks.read(key, call).filter(|entry| !all_fields_expired(*entry, now));
+    let copied = found.map(|entry| (duplicate(entry, &mut buf), expire_of(entry)));
     let Some((value, expire)) = copied else {
         call.reply.int(0);
         return Ok(());
@@ -188,7 +188,7 @@ fn copy(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Whether this is a hash of overdue fields only, which nobody has taken out yet.
-fn is_spent(entry: EntryRef<'_>, now: Millis) -> bool {
+fn all_fields_expired(entry: EntryRef<'_>, now: Millis) -> bool {
     matches!(entry.view(), View::Object(ValueRef::Hash(hash)) if hash.at(now).is_empty())
 }
 
@@ -210,22 +210,22 @@ fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdE
 }
 
 /// A second value like the entry's; `text` holds its bytes when they will lie in the new entry.
-fn duplicate<'t>(entry: EntryRef<'_>, text: &'t mut Vec<u8>) -> NewValue<'t> {
+fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
     match entry.view() {
         View::Int(i) => NewValue::Int(i),
         View::Str(s) if entry.external_len() == 0 => {
-            text.extend_from_slice(s);
-            NewValue::Bytes(text)
+            buf.extend_from_slice(s);
+            NewValue::Bytes(buf)
         }
         View::Str(s) => NewValue::Owned(s.to_vec()),
         View::Object(_) => match entry.small() {
             // As an object it gets a record of its own for the deadlines of its fields.
-            Some((form @ InlineEncoding::ListpackEx, bytes)) => {
-                NewValue::Object(Box::new(Value::from_inline(form, bytes.to_vec())))
+            Some((encoding @ InlineEncoding::ListpackEx, bytes)) => {
+                NewValue::Object(Box::new(Value::from_inline(encoding, bytes.to_vec())))
             }
-            Some((form, bytes)) => {
-                text.extend_from_slice(bytes);
-                NewValue::Small(form, text)
+            Some((encoding, bytes)) => {
+                buf.extend_from_slice(bytes);
+                NewValue::Small(encoding, buf)
             }
             None => NewValue::Object(Box::new(entry.object().expect("not small, so outside").clone())),
         },

@@ -87,14 +87,14 @@ pub const SCAN: DataCommand = Command::new(
 );
 
 /// A name that no type has is no error; nothing is of that type.
-fn type_fits(filter: &Filter<'_>, entry: EntryRef<'_>) -> bool {
+fn type_matches(filter: &Filter<'_>, entry: EntryRef<'_>) -> bool {
     filter.type_name.is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name().as_bytes()))
 }
 
 fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let cursor = scanning::parse_cursor(call.arg(1))?;
-    let filter = Filter::parse_of_keyspace(call)?;
-    let (mut kept, mut overdue) = (Vec::new(), Vec::new());
+    let filter = Filter::parse_for_keyspace(call)?;
+    let (mut kept, mut expired) = (Vec::new(), Vec::new());
     let entries = &ks.db(call.db()).entries;
     let next = filter.walk(cursor, 1, |cursor, visited| {
         entries.scan(cursor, |entry| {
@@ -103,19 +103,19 @@ fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
                 return;
             }
             if entry.is_expired(call.now) {
-                overdue.push(entry.key().to_vec());
+                expired.push(entry.key().to_vec());
                 return;
             }
             // Asking for the type is a lookup, and counted as one.
             call.fx.counts.hits += filter.type_name.is_some() as u64;
-            if type_fits(&filter, entry) {
+            if type_matches(&filter, entry) {
                 kept.push(entry);
             }
         })
     });
     scanning::reply_head(call.reply, next, kept.len());
     kept.iter().for_each(|entry| call.reply.bulk(entry.key()));
-    for key in overdue {
+    for key in expired {
         ks.inspect(&key, call);
         if filter.type_name.is_some() {
             call.fx.counts.misses += 1;
@@ -142,10 +142,10 @@ pub const RANDOMKEY: DataCommand = Command::new(
 );
 
 /// Draws before a replica, which may not take overdue keys out, answers with one of them if it has no others.
-const REPLICA_DRAWS: usize = 100;
+const REPLICA_MAX_ATTEMPTS: usize = 100;
 
 fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let mut draws = 0;
+    let mut attempts = 0;
     loop {
         let Keyspace { dbs, rng, settings, .. } = &mut *ks;
         let db = &dbs[call.db().0 as usize];
@@ -157,11 +157,11 @@ fn random_key(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             call.reply.bulk(entry.key());
             return Ok(());
         }
-        draws += 1;
-        let none_lives = settings.hide_expired && db.volatile() == db.len();
+        attempts += 1;
+        let may_all_be_expired = settings.hide_expired && db.volatile() == db.len();
         let key = entry.key().to_vec();
         // For who only repeats a stream of commands (`Keyspace::inspect` still finds it) the key has not expired.
-        if ks.inspect(&key, call).is_some() || (none_lives && draws == REPLICA_DRAWS) {
+        if ks.inspect(&key, call).is_some() || (may_all_be_expired && attempts == REPLICA_MAX_ATTEMPTS) {
             call.reply.bulk(&key);
             return Ok(());
         }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use super::scan::tagged_prefix;
 use crate::base::{float, glob};
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event, Origin};
-use crate::command::hash::settle_field;
+use crate::command::hash::expire_field_if_needed;
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, event};
@@ -33,14 +33,14 @@ const SORT_SPEC: Spec = Spec {
 };
 
 const SOURCE: KeySpec = KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS));
-const NAMED_BY_ELEMENTS: KeySpec = KeySpec::unknown(KeyFlags::RO.or(KeyFlags::ACCESS));
+const PATTERN_KEYS: KeySpec = KeySpec::unknown(KeyFlags::RO.or(KeyFlags::ACCESS));
 
 pub const SORT: DataCommand = Command::new(
     |ks, call| sort(ks, call, false),
     Spec {
         name: "sort",
         flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
-        keys: &[SOURCE, NAMED_BY_ELEMENTS, KeySpec::unknown(KeyFlags::OW.or(KeyFlags::UPDATE))],
+        keys: &[SOURCE, PATTERN_KEYS, KeySpec::unknown(KeyFlags::OW.or(KeyFlags::UPDATE))],
         summary: "Returns or stores the elements of a list, a set or a sorted set in order.",
         syntax: "key [BY pattern#1] [LIMIT offset count] [GET pattern#1 [GET pattern#1 ...]] [<ASC|DESC>:order] [ALPHA:sorting] [STORE destination:key#2]",
         ..SORT_SPEC
@@ -52,7 +52,7 @@ pub const SORT_RO: DataCommand = Command::new(
     Spec {
         name: "sort_ro",
         flags: READONLY.or(MOVABLEKEYS),
-        keys: &[SOURCE, NAMED_BY_ELEMENTS],
+        keys: &[SOURCE, PATTERN_KEYS],
         since: "7.0.0",
         summary: "Returns the elements of a list, a set or a sorted set in order.",
         syntax: "key [BY pattern#1] [LIMIT offset count] [GET pattern#1 [GET pattern#1 ...]] [<ASC|DESC>:order] [ALPHA:sorting]",
@@ -72,14 +72,14 @@ enum Pattern<'a> {
 }
 
 impl<'a> Pattern<'a> {
-    fn parse(text: &'a [u8]) -> Pattern<'a> {
-        if text == b"#" {
+    fn parse(pattern: &'a [u8]) -> Pattern<'a> {
+        if pattern == b"#" {
             return Pattern::Element;
         }
-        let Some(star) = text.iter().position(|&b| b == b'*') else {
+        let Some(star) = pattern.iter().position(|&b| b == b'*') else {
             return Pattern::Nothing;
         };
-        let (before, after) = (&text[..star], &text[star + 1..]);
+        let (before, after) = (&pattern[..star], &pattern[star + 1..]);
         match after.windows(2).position(|two| two == b"->") {
             Some(arrow) if arrow + 2 < after.len() => {
                 Pattern::Key { before, after: &after[..arrow], field: Some(&after[arrow + 2..]) }
@@ -102,11 +102,11 @@ impl<'a> Pattern<'a> {
         let key = [before, element, after].concat();
         let now = Keyspace::field_clock(call);
         if let (true, Some(field)) = (store, field) {
-            settle_field(ks, &key, field, call);
+            expire_field_if_needed(ks, &key, field, call);
         }
         let found = match (ks.read(&key, call).map(EntryRef::view), field) {
             (Some(View::Int(value)), None) => Some(Elem::Int(value)),
-            (Some(View::Str(text)), None) => Some(Elem::Str(text)),
+            (Some(View::Str(bytes)), None) => Some(Elem::Str(bytes)),
             (Some(View::Object(ValueRef::Hash(hash))), Some(field)) => hash.at(now).get(field),
             _ => None,
         };
@@ -128,7 +128,7 @@ struct Options<'a> {
     get: Vec<Pattern<'a>>,
     store: Option<&'a [u8]>,
     /// Equal texts of a BY pattern are ordered by the elements' bytes too.
-    total: bool,
+    break_ties: bool,
 }
 
 impl<'a> Options<'a> {
@@ -142,12 +142,12 @@ impl<'a> Options<'a> {
             unsorted: false,
             get: Vec::new(),
             store: None,
-            total: false,
+            break_ties: false,
         };
         let mut i = 2;
         while i < args.len() {
-            let behind = args.len() - i - 1;
-            let is = |word: &str, operands: usize| behind >= operands && args.is(i, word);
+            let remaining = args.len() - i - 1;
+            let is = |word: &str, operands: usize| remaining >= operands && args.is(i, word);
             if is("asc", 0) || is("desc", 0) {
                 options.descending = is("desc", 0);
             } else if is("alpha", 0) {
@@ -217,12 +217,12 @@ impl Elements {
         self.items.push(Item { element: start..self.bytes.len(), weight, is_int, by: None });
     }
 
-    fn text(&self, item: &Item) -> &[u8] {
+    fn bytes_of(&self, item: &Item) -> &[u8] {
         &self.bytes[item.element.clone()]
     }
 
     /// Fills in what the elements are ordered by.
-    fn weigh(&mut self, ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>) -> CmdResult {
+    fn compute_sort_keys(&mut self, ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>) -> CmdResult {
         let mut all_are_numbers = true;
         let store = options.store.is_some();
         // What is stored must not depend on the locale of whoever repeats the command.
@@ -236,7 +236,7 @@ impl Elements {
             item.weight = 0.0;
             let element = item.element.clone();
             value.clear();
-            let text = match options.by {
+            let bytes = match options.by {
                 Some(pattern) if pattern.look_up(ks, call, &self.bytes[element.clone()], store, &mut value) => &value,
                 // An element without a value weighs nothing.
                 Some(_) => continue,
@@ -245,13 +245,13 @@ impl Elements {
             if options.alpha {
                 let start = self.by.len();
                 match sort_key {
-                    Some(sort_key) => sort_key(text, &mut self.by),
-                    None if options.by.is_some() => self.by.extend_from_slice(text),
+                    Some(sort_key) => sort_key(bytes, &mut self.by),
+                    None if options.by.is_some() => self.by.extend_from_slice(bytes),
                     None => {}
                 }
                 self.items[i].by = Some(start..self.by.len());
             } else {
-                let weight = weight(text);
+                let weight = weight(bytes);
                 all_are_numbers &= weight.is_some();
                 self.items[i].weight = weight.unwrap_or(0.0);
             }
@@ -265,15 +265,15 @@ impl Elements {
     fn compare(&self, a: &Item, b: &Item, options: &Options<'_>) -> Ordering {
         let value = |item: &Item| item.by.clone().map(|range| &self.by[range]);
         let order = value(a).cmp(&value(b));
-        let by_texts = options.by.is_some();
-        if by_texts && !options.total { order } else { order.then_with(|| self.text(a).cmp(self.text(b))) }
+        let has_by = options.by.is_some();
+        if has_by && !options.break_ties { order } else { order.then_with(|| self.bytes_of(a).cmp(self.bytes_of(b))) }
     }
 
     /// By numbers. Elements that are equal then are the same, so it does not matter which one comes first.
     fn sort_by_weight(&mut self, descending: bool) {
         let mut order: Vec<(f64, usize)> = self.items.iter().enumerate().map(|(i, item)| (item.weight, i)).collect();
-        let text = |(_, i): &(f64, usize)| self.text(&self.items[*i]);
-        order.sort_unstable_by(|a, b| a.0.total_cmp(&b.0).then_with(|| text(a).cmp(text(b))));
+        let bytes = |(_, i): &(f64, usize)| self.bytes_of(&self.items[*i]);
+        order.sort_unstable_by(|a, b| a.0.total_cmp(&b.0).then_with(|| bytes(a).cmp(bytes(b))));
         if descending {
             order.reverse();
         }
@@ -298,15 +298,15 @@ impl Elements {
 }
 
 /// A number as C's `strtod` reads it: blanks may stand before it, and nothing at all is 0.
-fn weight(text: &[u8]) -> Option<f64> {
-    let text = text.split(|&b| b == 0).next().unwrap_or(text);
+fn weight(bytes: &[u8]) -> Option<f64> {
+    let bytes = bytes.split(|&b| b == 0).next().unwrap_or(bytes);
     let is_blank = |b: &u8| b.is_ascii_whitespace() || *b == 0x0b;
-    let blanks = text.iter().take_while(|b| is_blank(b)).count();
-    if text.is_empty() {
+    let blanks = bytes.iter().take_while(|b| is_blank(b)).count();
+    if bytes.is_empty() {
         return Some(0.0);
     }
     // Both zeros weigh the same.
-    float::parse_f64(&text[blanks..]).map(|weight| weight + 0.0)
+    float::parse_f64(&bytes[blanks..]).map(|weight| weight + 0.0)
 }
 
 fn cross_slot_pattern(option: &str) -> CmdError {
@@ -327,7 +327,7 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     let mut options = Options::parse(call.args, read_only, is_local)?;
     let (mut elements, wanted) = load(ks, call, &mut options)?;
     if !options.unsorted {
-        elements.weigh(ks, call, &options)?;
+        elements.compute_sort_keys(ks, call, &options)?;
         elements.sort(&options);
     }
     let wanted = &elements.items[wanted];
@@ -339,7 +339,7 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     }
     let mut value = Vec::new();
     for item in wanted {
-        let element = elements.text(item);
+        let element = elements.bytes_of(item);
         if options.get.is_empty() && options.store.is_none() {
             call.reply.bulk(element);
             continue;
@@ -391,7 +391,7 @@ fn load(
                 // What a set gives in no order must be the same wherever it is repeated.
                 (options.unsorted, options.alpha, options.by) = (false, true, None);
             }
-            options.total = options.store.is_some();
+            options.break_ties = options.store.is_some();
             set.iter().for_each(|member| elements.push(member));
             false
         }

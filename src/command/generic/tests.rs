@@ -10,17 +10,17 @@ use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::value::list::End;
 use crate::value::{Limits, List, Typed};
 
-struct World {
+struct Fixture {
     ks: Keyspace,
     now: Millis,
     caller: Caller,
 }
 
-impl World {
-    fn new() -> World {
+impl Fixture {
+    fn new() -> Fixture {
         let mut ks = Keyspace::new(16, 7);
         ks.access.tick(Millis(1000));
-        World { ks, now: Millis(1000), caller: Caller::default() }
+        Fixture { ks, now: Millis(1000), caller: Caller::default() }
     }
 
     fn advance(&mut self, ms: i64) {
@@ -45,8 +45,8 @@ impl World {
         let word = |i: usize| args.get(i).map(|arg| String::from_utf8_lossy(arg).to_ascii_lowercase());
         let name = word(0).unwrap();
         let with_sub = word(1).map(|sub| format!("{name}|{sub}"));
-        let row = |name: &str| COMMANDS.iter().find(|command| command.spec.name == name);
-        let command = with_sub.and_then(|name| row(&name)).or_else(|| row(&name)).unwrap();
+        let lookup = |name: &str| COMMANDS.iter().find(|command| command.spec.name == name);
+        let command = with_sub.and_then(|name| lookup(&name)).or_else(|| lookup(&name)).unwrap();
         (command.run)(&mut self.ks, &mut call).unwrap();
         (String::from_utf8(reply.bytes().to_vec()).unwrap(), fx)
     }
@@ -77,43 +77,43 @@ fn elements(reply: &str) -> Vec<String> {
 }
 
 #[test]
-fn swapdb_tells_who_watches_unless_nothing_moved() {
-    let mut world = World::new();
-    world.put("k", NewValue::Int(1), Expire::Clear);
-    assert_eq!(world.run("SWAPDB 3 0").1.swapped, [(DbId(3), DbId(0))]);
-    assert_eq!((world.ks.dbs[0].len(), world.ks.dbs[3].len()), (0, 1));
-    let (_, fx) = world.run("SWAPDB 3 3");
+fn swapdb_records_effect_only_for_different_databases() {
+    let mut fixture = Fixture::new();
+    fixture.put("k", NewValue::Int(1), Expire::Clear);
+    assert_eq!(fixture.run("SWAPDB 3 0").1.swapped, [(DbId(3), DbId(0))]);
+    assert_eq!((fixture.ks.dbs[0].len(), fixture.ks.dbs[3].len()), (0, 1));
+    let (_, fx) = fixture.run("SWAPDB 3 3");
     assert!(fx.swapped.is_empty() && fx.dirty == 1);
 }
 
 #[test]
-fn long_lists_of_keys_are_worked_off_in_windows() {
-    let mut world = World::new();
+fn exists_unlink_and_del_handle_long_key_lists() {
+    let mut fixture = Fixture::new();
     for i in 0..10_000 {
-        world.put(&format!("key:{i}"), NewValue::Int(i), Expire::Clear);
+        fixture.put(&format!("key:{i}"), NewValue::Int(i), Expire::Clear);
     }
     let keys: Vec<String> = (9_950..10_050).map(|i| format!("key:{i}")).collect();
     let request = |name: &'static str| {
         std::iter::once(name.as_bytes()).chain(keys.iter().map(|k| k.as_bytes())).collect::<Vec<&[u8]>>()
     };
-    let (reply, fx) = world.run_args(&request("EXISTS"));
+    let (reply, fx) = fixture.run_args(&request("EXISTS"));
     assert_eq!((reply.as_str(), fx.counts.hits, fx.counts.misses), (":50\r\n", 50, 50));
-    let (reply, fx) = world.run_args(&request("UNLINK"));
+    let (reply, fx) = fixture.run_args(&request("UNLINK"));
     assert_eq!((reply.as_str(), fx.dirty, fx.touched.len()), (":50\r\n", 50, 50));
-    assert_eq!(world.run_args(&request("DEL")).0, ":0\r\n");
-    assert_eq!(world.reply("DBSIZE"), ":9950\r\n");
+    assert_eq!(fixture.run_args(&request("DEL")).0, ":0\r\n");
+    assert_eq!(fixture.reply("DBSIZE"), ":9950\r\n");
 }
 
 #[test]
-fn scan_hands_out_every_key_that_stays() {
-    let mut world = World::new();
+fn scan_returns_every_key_present_for_whole_iteration() {
+    let mut fixture = Fixture::new();
     for i in 0..3_000 {
-        world.put(&format!("key:{i}"), NewValue::Int(i), Expire::Clear);
+        fixture.put(&format!("key:{i}"), NewValue::Int(i), Expire::Clear);
     }
-    world.put_list("list", 3);
+    fixture.put_list("list", 3);
     let (mut seen, mut cursor, mut calls) = (BTreeSet::new(), "0".to_string(), 0);
     loop {
-        let (reply, fx) = world.run(&format!("SCAN {cursor} COUNT 25 TYPE string MATCH *[02468]"));
+        let (reply, fx) = fixture.run(&format!("SCAN {cursor} COUNT 25 TYPE string MATCH *[02468]"));
         let mut found = elements(&reply);
         cursor = found.remove(0);
         assert!(fx.counts.hits >= found.len() as u64 && fx.counts.misses == 0);
@@ -121,8 +121,8 @@ fn scan_hands_out_every_key_that_stays() {
         // Keys that come and go meanwhile do not hide the others.
         for i in 0..20 {
             let odd = (calls * 20 + i) * 2 + 1;
-            world.reply(&format!("DEL key:{odd}"));
-            world.put(&format!("more:{calls}:{i}1"), NewValue::Bytes(b"x"), Expire::Clear);
+            fixture.reply(&format!("DEL key:{odd}"));
+            fixture.put(&format!("more:{calls}:{i}1"), NewValue::Bytes(b"x"), Expire::Clear);
         }
         calls += 1;
         if cursor == "0" {
@@ -134,73 +134,73 @@ fn scan_hands_out_every_key_that_stays() {
 }
 
 #[test]
-fn large_values_are_freed_elsewhere_and_small_ones_at_once() {
-    let mut world = World::new();
+fn lazyfree_applies_to_large_values_only() {
+    let mut fixture = Fixture::new();
     // A node for each element, so that each is something to free.
-    world.ks.settings.limits.list_max_listpack_size = 1;
-    world.put_list("a", 1_000);
-    assert!(world.run("DEL a").1.garbage.is_empty(), "nobody asked for it, and it is quick");
-    world.put_list("a", 20_000);
-    assert_eq!(world.run("DEL a").1.garbage[0].objects, 1, "that would take too long");
-    (world.ks.settings.lazy_user_del, world.ks.settings.lazy_server_del) = (true, true);
-    let freed = |world: &mut World, line: &str| world.run(line).1.garbage.len();
-    for (len, elsewhere) in [(10, 0), (1_000, 1)] {
-        world.put_list("a", len);
-        world.put_list("b", 1);
-        assert_eq!(freed(&mut world, "RENAME b a"), elsewhere);
-        world.put_list("b", len);
-        assert_eq!(freed(&mut world, "COPY a b REPLACE"), elsewhere);
-        world.put_list("b", len);
-        assert_eq!(freed(&mut world, "RENAME b c"), 0, "a value that moves is not freed");
-        assert_eq!(freed(&mut world, "DEL a c"), elsewhere);
+    fixture.ks.settings.limits.list_max_listpack_size = 1;
+    fixture.put_list("a", 1_000);
+    assert!(fixture.run("DEL a").1.garbage.is_empty(), "nobody asked for it, and it is quick");
+    fixture.put_list("a", 20_000);
+    assert_eq!(fixture.run("DEL a").1.garbage[0].objects, 1, "that would take too long");
+    (fixture.ks.settings.lazy_user_del, fixture.ks.settings.lazy_server_del) = (true, true);
+    let freed = |fixture: &mut Fixture, line: &str| fixture.run(line).1.garbage.len();
+    for (len, lazy_frees) in [(10, 0), (1_000, 1)] {
+        fixture.put_list("a", len);
+        fixture.put_list("b", 1);
+        assert_eq!(freed(&mut fixture, "RENAME b a"), lazy_frees);
+        fixture.put_list("b", len);
+        assert_eq!(freed(&mut fixture, "COPY a b REPLACE"), lazy_frees);
+        fixture.put_list("b", len);
+        assert_eq!(freed(&mut fixture, "RENAME b c"), 0, "a value that moves is not freed");
+        assert_eq!(freed(&mut fixture, "DEL a c"), lazy_frees);
     }
-    world.put("text", NewValue::Owned(vec![b'x'; 1 << 20]), Expire::Clear);
-    assert_eq!(freed(&mut world, "MOVE text 1"), 0);
-    world.caller.db = DbId(1);
-    assert_eq!(freed(&mut world, "UNLINK text"), 1);
+    fixture.put("text", NewValue::Owned(vec![b'x'; 1 << 20]), Expire::Clear);
+    assert_eq!(freed(&mut fixture, "MOVE text 1"), 0);
+    fixture.caller.db = DbId(1);
+    assert_eq!(freed(&mut fixture, "UNLINK text"), 1);
 }
 
 #[test]
-fn a_question_counts_as_hit_or_miss_but_not_as_a_use() {
-    let mut world = World::new();
-    world.put("k", NewValue::Int(1), Expire::Clear);
-    world.advance(50_000);
-    for question in ["EXISTS k", "TYPE k", "TTL k", "OBJECT ENCODING k", "OBJECT REFCOUNT k"] {
-        assert_eq!(world.run(question).1.counts.hits, 1, "{question}");
-        assert_eq!(world.run(&question.replace('k', "missing")).1.counts.misses, 1, "{question}");
+fn metadata_lookups_count_hits_and_misses_without_touching_key() {
+    let mut fixture = Fixture::new();
+    fixture.put("k", NewValue::Int(1), Expire::Clear);
+    fixture.advance(50_000);
+    for command in ["EXISTS k", "TYPE k", "TTL k", "OBJECT ENCODING k", "OBJECT REFCOUNT k"] {
+        assert_eq!(fixture.run(command).1.counts.hits, 1, "{command}");
+        assert_eq!(fixture.run(&command.replace('k', "missing")).1.counts.misses, 1, "{command}");
     }
-    assert_eq!(world.reply("OBJECT IDLETIME k"), ":50\r\n");
+    assert_eq!(fixture.reply("OBJECT IDLETIME k"), ":50\r\n");
     // TOUCH is there to mark a use: a connection that asked for no marks gets this one.
-    world.caller.no_touch = true;
-    world.reply("TOUCH k");
-    assert!(world.caller.no_touch);
-    assert_eq!(world.reply("OBJECT IDLETIME k"), ":0\r\n");
+    fixture.caller.no_touch = true;
+    fixture.reply("TOUCH k");
+    assert!(fixture.caller.no_touch);
+    assert_eq!(fixture.reply("OBJECT IDLETIME k"), ":0\r\n");
 }
 
 #[test]
-fn who_obeys_another_server_leaves_expiry_to_it() {
+fn expired_keys_are_not_deleted_on_replica_or_during_aof_load() {
     for origin in [Origin::Client, Origin::Master, Origin::Aof] {
-        let mut world = World::new();
-        world.caller.origin = origin;
-        world.ks.settings.hide_expired = origin != Origin::Aof;
-        world.put("k", NewValue::Int(1), Expire::Clear);
-        assert_eq!(world.reply("PEXPIREAT k 500"), ":1\r\n");
-        assert_eq!(world.reply("DBSIZE"), ":1\r\n", "{origin:?}");
+        let mut fixture = Fixture::new();
+        fixture.caller.origin = origin;
+        fixture.ks.settings.hide_expired = origin != Origin::Aof;
+        fixture.put("k", NewValue::Int(1), Expire::Clear);
+        assert_eq!(fixture.reply("PEXPIREAT k 500"), ":1\r\n");
+        assert_eq!(fixture.reply("DBSIZE"), ":1\r\n", "{origin:?}");
         // Nothing but overdue keys: RANDOMKEY names one rather than searching on for ever.
-        assert_eq!(world.reply("RANDOMKEY"), "$1\r\nk\r\n");
+        assert_eq!(fixture.reply("RANDOMKEY"), "$1\r\nk\r\n");
         let visible = origin != Origin::Client;
-        assert_eq!(world.reply("EXISTS k"), if visible { ":1\r\n" } else { ":0\r\n" }, "{origin:?}");
-        assert_eq!(world.reply("KEYS k*"), "*0\r\n");
+        assert_eq!(fixture.reply("EXISTS k"), if visible { ":1\r\n" } else { ":0\r\n" }, "{origin:?}");
+        assert_eq!(fixture.reply("KEYS k*"), "*0\r\n");
     }
 }
 
 #[test]
 fn randomkey_reaches_every_key() {
-    let mut world = World::new();
-    (0..20).for_each(|i| world.put(&format!("k{i}"), NewValue::Int(i), Expire::Clear));
-    (0..20).for_each(|i| world.put(&format!("overdue{i}"), NewValue::Int(i), Expire::At(Millis(1001))));
-    world.advance(10);
-    let drawn: BTreeSet<String> = (0..1_000).flat_map(|_| elements(&world.reply("RANDOMKEY"))).collect();
+    let mut fixture = Fixture::new();
+    (0..20).for_each(|i| fixture.put(&format!("k{i}"), NewValue::Int(i), Expire::Clear));
+    (0..20).for_each(|i| fixture.put(&format!("overdue{i}"), NewValue::Int(i), Expire::At(Millis(1001))));
+    fixture.advance(10);
+    let drawn: BTreeSet<String> = (0..1_000).flat_map(|_| elements(&fixture.reply("RANDOMKEY"))).collect();
     assert_eq!(drawn.len(), 20, "{drawn:?}");
-    assert_eq!(world.ks.dbs[0].len(), 20, "the overdue keys were met and taken out");
+    assert_eq!(fixture.ks.dbs[0].len(), 20, "the overdue keys were met and taken out");
 }

@@ -3,13 +3,13 @@
 //! *Does not know:* how deadlines are set (`expire`) or kept. *Counterpart in C Redis:* `ttlGenericCommand`,
 //! `persistCommand`.
 
-use super::{Use, read};
+use super::{LookupMode, read};
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, KeyEntry, Keyspace, event};
 
-const ASK: Spec = Spec {
+const EXPIRETIME_SPEC: Spec = Spec {
     arity: 2,
     flags: READONLY.or(FAST),
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
@@ -21,36 +21,44 @@ const ASK: Spec = Spec {
 };
 
 /// The answers that count down.
-const ASK_REST: Spec =
-    Spec { tips: &["nondeterministic_output"], history: &[("2.8.0", "Answers -2 when there is no such key.")], ..ASK };
+const TTL_SPEC: Spec = Spec {
+    tips: &["nondeterministic_output"],
+    history: &[("2.8.0", "Answers -2 when there is no such key.")],
+    ..EXPIRETIME_SPEC
+};
 
 pub const TTL: DataCommand = Command::new(
-    |ks, call| answer(ks, call, |at, now| seconds(rest(at, now))),
-    Spec { name: "ttl", since: "1.0.0", summary: "Tells in how many seconds a key expires.", ..ASK_REST },
+    |ks, call| reply_ttl(ks, call, |at, now| seconds(remaining_ms(at, now))),
+    Spec { name: "ttl", since: "1.0.0", summary: "Tells in how many seconds a key expires.", ..TTL_SPEC },
 );
 
 pub const PTTL: DataCommand = Command::new(
-    |ks, call| answer(ks, call, rest),
-    Spec { name: "pttl", since: "2.6.0", summary: "Tells in how many milliseconds a key expires.", ..ASK_REST },
+    |ks, call| reply_ttl(ks, call, remaining_ms),
+    Spec { name: "pttl", since: "2.6.0", summary: "Tells in how many milliseconds a key expires.", ..TTL_SPEC },
 );
 
 pub const EXPIRETIME: DataCommand = Command::new(
-    |ks, call| answer(ks, call, |at, _| seconds(at.0.max(0))),
-    Spec { name: "expiretime", since: "7.0.0", summary: "Tells when a key expires, in seconds of Unix time.", ..ASK },
+    |ks, call| reply_ttl(ks, call, |at, _| seconds(at.0.max(0))),
+    Spec {
+        name: "expiretime",
+        since: "7.0.0",
+        summary: "Tells when a key expires, in seconds of Unix time.",
+        ..EXPIRETIME_SPEC
+    },
 );
 
 pub const PEXPIRETIME: DataCommand = Command::new(
-    |ks, call| answer(ks, call, |at, _| at.0.max(0)),
+    |ks, call| reply_ttl(ks, call, |at, _| at.0.max(0)),
     Spec {
         name: "pexpiretime",
         since: "7.0.0",
         summary: "Tells when a key expires, in milliseconds of Unix time.",
-        ..ASK
+        ..EXPIRETIME_SPEC
     },
 );
 
 /// Milliseconds left; an overdue key that a replica still holds has none.
-fn rest(at: Millis, now: Millis) -> i64 {
+fn remaining_ms(at: Millis, now: Millis) -> i64 {
     at.since(now).max(0)
 }
 
@@ -60,11 +68,11 @@ fn seconds(ms: i64) -> i64 {
 }
 
 /// -2: no such key; -1: it does not expire; else what `tell` makes of deadline and present time.
-fn answer(ks: &mut Keyspace, call: &mut Call<'_>, tell: fn(Millis, Millis) -> i64) -> CmdResult {
-    let number = match read(ks, call.arg(1), call, Use::Unmarked).map(EntryRef::expires_at) {
+fn reply_ttl(ks: &mut Keyspace, call: &mut Call<'_>, convert: fn(Millis, Millis) -> i64) -> CmdResult {
+    let number = match read(ks, call.arg(1), call, LookupMode::NoTouch).map(EntryRef::expires_at) {
         None => -2,
         Some(None) => -1,
-        Some(Some(at)) => tell(at, call.now),
+        Some(Some(at)) => convert(at, call.now),
     };
     call.reply.int(number);
     Ok(())
@@ -89,8 +97,8 @@ pub const PERSIST: DataCommand = Command::new(
 
 fn persist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
-    let volatile = |place: &KeyEntry<'_>| place.entry().and_then(EntryRef::expires_at).is_some();
-    let expires = ks.write_entry(key, call).filter(volatile).is_some_and(|mut place| place.set_expire(None));
+    let volatile = |key_entry: &KeyEntry<'_>| key_entry.entry().and_then(EntryRef::expires_at).is_some();
+    let expires = ks.write_entry(key, call).filter(volatile).is_some_and(|mut key_entry| key_entry.set_expire(None));
     if expires {
         call.modified(key, event::PERSIST, 1);
     }
@@ -103,9 +111,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seconds_are_rounded_and_never_negative() {
+    fn ttl_is_rounded_and_never_negative() {
         assert_eq!((seconds(499), seconds(500), seconds(1499), seconds(i64::MAX)), (0, 1, 1, i64::MAX / 1000 + 1));
-        assert_eq!(rest(Millis(5), Millis(9)), 0);
-        assert_eq!(rest(Millis(9), Millis(5)), 4);
+        assert_eq!(remaining_ms(Millis(5), Millis(9)), 0);
+        assert_eq!(remaining_ms(Millis(9), Millis(5)), 4);
     }
 }

@@ -5,7 +5,7 @@
 //! last digit and cells come in its order, on which the order of unsorted replies depends. *Counterpart in C Redis:*
 //! `geohash_helper.c`, `geoWithinShape`.
 
-use super::hash::{Cell, FULL_STEP, LATITUDE, LONGITUDE, Place};
+use super::hash::{Cell, FULL_STEP, GeoPoint, LATITUDE, LONGITUDE};
 
 /// The earth as a sphere, metres.
 const EARTH_RADIUS: f64 = 6372797.560856;
@@ -27,12 +27,12 @@ fn latitude_distance(a: f64, b: f64) -> f64 {
 }
 
 /// Metres between two places, along the great circle.
-pub(super) fn distance(a: Place, b: Place) -> f64 {
-    great_circle(half_turn(a, b), Parallel::of(a), Parallel::of(b))
+pub(super) fn distance(a: GeoPoint, b: GeoPoint) -> f64 {
+    great_circle(sin_half_delta_lon(a, b), Parallel::of(a), Parallel::of(b))
 }
 
 /// The sine of half the difference between two longitudes.
-fn half_turn(a: Place, b: Place) -> f64 {
+fn sin_half_delta_lon(a: GeoPoint, b: GeoPoint) -> f64 {
     ((radians(b.longitude) - radians(a.longitude)) / 2.0).sin()
 }
 
@@ -44,12 +44,12 @@ struct Parallel {
 }
 
 impl Parallel {
-    fn of(place: Place) -> Parallel {
-        Parallel { latitude: place.latitude, cosine: radians(place.latitude).cos() }
+    fn of(point: GeoPoint) -> Parallel {
+        Parallel { latitude: point.latitude, cosine: radians(point.latitude).cos() }
     }
 }
 
-/// Metres between places on two parallels; `v`: their [`half_turn`].
+/// Metres between places on two parallels; `v`: their [`sin_half_delta_lon`].
 fn great_circle(v: f64, a: Parallel, b: Parallel) -> f64 {
     if v == 0.0 {
         return latitude_distance(a.latitude, b.latitude);
@@ -69,7 +69,7 @@ pub(super) enum Shape {
 
 #[derive(Clone, Debug)]
 pub(super) struct Area {
-    pub middle: Place,
+    pub center: GeoPoint,
     pub shape: Shape,
     /// Metres in a unit.
     pub unit: f64,
@@ -78,22 +78,22 @@ pub(super) struct Area {
 impl Area {
     /// How far from the middle a place is, if it is within. Opposite ends of the earth may have a distance that is no
     /// number; such a place is within every circle.
-    pub fn distance_within(&self, place: Place) -> Option<f64> {
+    pub fn distance_within(&self, point: GeoPoint) -> Option<f64> {
         match self.shape {
-            Shape::Polygon(ref polygon) => polygon.contains(place).then(|| distance(self.middle, place)),
+            Shape::Polygon(ref polygon) => polygon.contains(point).then(|| distance(self.center, point)),
             Shape::Circle { radius } => {
-                let found = distance(self.middle, place);
+                let found = distance(self.center, point);
                 if found > radius * self.unit { None } else { Some(found) }
             }
             Shape::Box { width, height } => {
                 let (width, height) = (width * self.unit, height * self.unit);
-                if latitude_distance(place.latitude, self.middle.latitude) > height / 2.0 {
+                if latitude_distance(point.latitude, self.center.latitude) > height / 2.0 {
                     return None;
                 }
                 // The width is measured along the place's own parallel.
-                let (v, parallel) = (half_turn(self.middle, place), Parallel::of(place));
+                let (v, parallel) = (sin_half_delta_lon(self.center, point), Parallel::of(point));
                 let beyond = great_circle(v, parallel, parallel) > width / 2.0;
-                (!beyond).then(|| great_circle(v, Parallel::of(self.middle), parallel))
+                (!beyond).then(|| great_circle(v, Parallel::of(self.center), parallel))
             }
         }
     }
@@ -110,11 +110,11 @@ impl Area {
         };
         let bounds = self.bounds(half_width, half_height);
         let mut step = self.step(half_width, half_height);
-        if step > 1 && bounds.reach_beyond(Cell::around(self.middle, step)) {
+        if step > 1 && bounds.extends_beyond(Cell::containing(self.center, step)) {
             step -= 1;
         }
-        let middle = Cell::around(self.middle, step);
-        let (longitudes, latitudes) = middle.spans();
+        let center = Cell::containing(self.center, step);
+        let (longitudes, latitudes) = center.spans();
         let needed = |east: i8, north: i8| {
             step < 2
                 || !(north < 0 && latitudes.min < bounds.south
@@ -122,11 +122,11 @@ impl Area {
                     || east < 0 && longitudes.min < bounds.west
                     || east > 0 && longitudes.max > bounds.east)
         };
-        let mut cells = vec![middle];
+        let mut cells = vec![center];
         for (east, north) in [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
-            let cell = middle.neighbour(east, north);
-            let repeats = cells.len() > 1 && cells.last() == Some(&cell);
-            if needed(east, north) && !repeats {
+            let cell = center.neighbour(east, north);
+            let is_duplicate = cells.len() > 1 && cells.last() == Some(&cell);
+            if needed(east, north) && !is_duplicate {
                 cells.push(cell);
             }
         }
@@ -134,7 +134,7 @@ impl Area {
     }
 
     fn bounds(&self, half_width: f64, half_height: f64) -> Bounds {
-        let Place { longitude, latitude } = self.middle;
+        let GeoPoint { longitude, latitude } = self.center;
         let (width, height) = (self.unit * half_width, self.unit * half_height);
         let north_south = degrees(height / EARTH_RADIUS);
         // The side that is nearer to the pole, where a metre is the most degrees; on the equator the northern one.
@@ -165,7 +165,7 @@ impl Area {
         }
         step -= 2;
         // Towards the poles cells become narrow.
-        let latitude = self.middle.latitude.abs();
+        let latitude = self.center.latitude.abs();
         step -= (latitude > 66.0) as i32 + (latitude > 80.0) as i32;
         step.clamp(1, FULL_STEP as i32) as u32
     }
@@ -174,16 +174,16 @@ impl Area {
 /// A closed row of corners, three at least, on the map: its sides are straight where degrees are a square grid, and it
 /// does not go round the back of the map.
 #[derive(Clone, Debug)]
-pub(super) struct Polygon(Vec<Place>);
+pub(super) struct Polygon(Vec<GeoPoint>);
 
 impl Polygon {
-    pub fn new(corners: Vec<Place>) -> Polygon {
+    pub fn new(corners: Vec<GeoPoint>) -> Polygon {
         debug_assert!(corners.len() >= 3);
         Polygon(corners)
     }
 
     /// The mean of the corners as seen from the middle of the earth: from there distances are told.
-    pub fn middle(&self) -> Place {
+    pub fn center(&self) -> GeoPoint {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for corner in &self.0 {
             let (longitude, latitude) = (radians(corner.longitude), radians(corner.latitude));
@@ -191,28 +191,29 @@ impl Polygon {
             y += latitude.cos() * longitude.sin();
             z += latitude.sin();
         }
-        Place { longitude: degrees(y.atan2(x)), latitude: degrees(z.atan2(x.hypot(y))) }
+        GeoPoint { longitude: degrees(y.atan2(x)), latitude: degrees(z.atan2(x.hypot(y))) }
     }
 
     /// Whether a line from the place to the east crosses an odd number of sides.
-    fn contains(&self, place: Place) -> bool {
+    fn contains(&self, point: GeoPoint) -> bool {
         let sides = self.0.iter().zip(self.0.iter().cycle().skip(1));
         let crossed = sides.filter(|(a, b)| {
-            (a.latitude > place.latitude) != (b.latitude > place.latitude) && {
-                let part = (place.latitude - a.latitude) / (b.latitude - a.latitude);
-                place.longitude < a.longitude + part * (b.longitude - a.longitude)
+            (a.latitude > point.latitude) != (b.latitude > point.latitude) && {
+                let part = (point.latitude - a.latitude) / (b.latitude - a.latitude);
+                point.longitude < a.longitude + part * (b.longitude - a.longitude)
             }
         });
         crossed.count() % 2 == 1
     }
 
     fn bounds(&self) -> Bounds {
-        let edge = |of: fn(&Place) -> f64, pick: fn(f64, f64) -> f64| self.0.iter().map(of).reduce(pick).unwrap_or(0.0);
+        let edge =
+            |of: fn(&GeoPoint) -> f64, pick: fn(f64, f64) -> f64| self.0.iter().map(of).reduce(pick).unwrap_or(0.0);
         Bounds {
-            west: edge(|place| place.longitude, f64::min),
-            south: edge(|place| place.latitude, f64::min),
-            east: edge(|place| place.longitude, f64::max),
-            north: edge(|place| place.latitude, f64::max),
+            west: edge(|point| point.longitude, f64::min),
+            south: edge(|point| point.latitude, f64::min),
+            east: edge(|point| point.longitude, f64::max),
+            north: edge(|point| point.latitude, f64::max),
         }
     }
 
@@ -224,14 +225,15 @@ impl Polygon {
         let step = halvings(LONGITUDE.max - LONGITUDE.min, (east - west) / 2.0)
             .min(halvings(LATITUDE.max - LATITUDE.min, (north - south) / 2.0))
             .clamp(1.0, f64::from(FULL_STEP)) as u32;
-        let middle = Cell::around(Place { longitude: (west + east) / 2.0, latitude: (south + north) / 2.0 }, step);
+        let center =
+            Cell::containing(GeoPoint { longitude: (west + east) / 2.0, latitude: (south + north) / 2.0 }, step);
         let mut cells: Vec<Cell> = Vec::new();
         for (x, y) in [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
-            let cell = middle.neighbour(x, y);
+            let cell = center.neighbour(x, y);
             let (longitudes, latitudes) = cell.spans();
-            let apart =
+            let disjoint =
                 longitudes.max < west || longitudes.min > east || latitudes.max < south || latitudes.min > north;
-            if !apart && !cells.contains(&cell) {
+            if !disjoint && !cells.contains(&cell) {
                 cells.push(cell);
             }
         }
@@ -249,7 +251,7 @@ struct Bounds {
 
 impl Bounds {
     /// A cell and its neighbours do not cover them.
-    fn reach_beyond(&self, cell: Cell) -> bool {
+    fn extends_beyond(&self, cell: Cell) -> bool {
         let spans = |east, north| cell.neighbour(east, north).spans();
         spans(0, 1).1.max < self.north
             || spans(0, -1).1.min > self.south
@@ -262,18 +264,18 @@ impl Bounds {
 mod tests {
     use super::*;
 
-    const PALERMO: Place = Place { longitude: 13.361389338970184, latitude: 38.1155563954963 };
-    const CATANIA: Place = Place { longitude: 15.087267458438873, latitude: 37.50266842333162 };
+    const PALERMO: GeoPoint = GeoPoint { longitude: 13.361389338970184, latitude: 38.1155563954963 };
+    const CATANIA: GeoPoint = GeoPoint { longitude: 15.087267458438873, latitude: 37.50266842333162 };
 
     #[test]
-    fn the_distance_is_that_of_the_reference() {
+    fn geo_distance_matches_redis() {
         assert!((distance(PALERMO, CATANIA) - 166274.1516).abs() < 0.0001);
         assert_eq!(distance(PALERMO, PALERMO), 0.0);
     }
 
     #[test]
-    fn circles_and_boxes_hold_what_is_in_them() {
-        let area = |shape| Area { middle: PALERMO, shape, unit: 1000.0 };
+    fn circle_and_box_contain_only_points_inside() {
+        let area = |shape| Area { center: PALERMO, shape, unit: 1000.0 };
         assert!(area(Shape::Circle { radius: 166.0 }).distance_within(CATANIA).is_none());
         assert!(area(Shape::Circle { radius: 167.0 }).distance_within(CATANIA).is_some());
         assert!(area(Shape::Box { width: 306.0, height: 137.0 }).distance_within(CATANIA).is_some());
@@ -283,34 +285,34 @@ mod tests {
 
     /// Corners anywhere in a part of the map; what a ray says is compared with the winding number.
     #[test]
-    fn a_polygon_has_what_its_sides_go_around_and_its_cells_cover_it() {
+    fn polygon_matches_winding_number_and_is_covered_by_its_cells() {
         let mut rng = crate::base::rng::Rng::new(7);
         let mut inside = 0;
         for round in 0..300 {
             let spread = [0.001, 0.5, 20.0, 170.0][round % 4];
-            let at = |rng: &mut crate::base::rng::Rng, middle: Place| Place {
-                longitude: (middle.longitude + spread * (rng.below(2001) as f64 / 1000.0 - 1.0)).clamp(-180.0, 180.0),
-                latitude: (middle.latitude + spread / 2.0 * (rng.below(2001) as f64 / 1000.0 - 1.0)).clamp(-85.0, 85.0),
+            let at = |rng: &mut crate::base::rng::Rng, center: GeoPoint| GeoPoint {
+                longitude: (center.longitude + spread * (rng.below(2001) as f64 / 1000.0 - 1.0)).clamp(-180.0, 180.0),
+                latitude: (center.latitude + spread / 2.0 * (rng.below(2001) as f64 / 1000.0 - 1.0)).clamp(-85.0, 85.0),
             };
-            let corners: Vec<Place> = (0..3 + rng.index(6)).map(|_| at(&mut rng, PALERMO)).collect();
+            let corners: Vec<GeoPoint> = (0..3 + rng.index(6)).map(|_| at(&mut rng, PALERMO)).collect();
             let polygon = Polygon::new(corners.clone());
             let cells = polygon.cells();
             for _ in 0..100 {
-                let place = at(&mut rng, PALERMO);
-                let direction = |a: &Place| (a.latitude - place.latitude).atan2(a.longitude - place.longitude);
+                let point = at(&mut rng, PALERMO);
+                let direction = |a: &GeoPoint| (a.latitude - point.latitude).atan2(a.longitude - point.longitude);
                 let turned = (0..corners.len()).map(|i| {
                     let turn = direction(&corners[(i + 1) % corners.len()]) - direction(&corners[i]);
                     turn - std::f64::consts::TAU * (turn / std::f64::consts::TAU).round()
                 });
                 let windings = (turned.sum::<f64>() / std::f64::consts::TAU).round() as i64;
-                assert_eq!(polygon.contains(place), windings % 2 != 0, "{corners:?} {place:?}");
-                if polygon.contains(place) {
+                assert_eq!(polygon.contains(point), windings % 2 != 0, "{corners:?} {point:?}");
+                if polygon.contains(point) {
                     inside += 1;
                     let holding = cells.iter().filter(|cell| {
                         let (longitudes, latitudes) = cell.spans();
-                        longitudes.contains(place.longitude) && latitudes.contains(place.latitude)
+                        longitudes.contains(point.longitude) && latitudes.contains(point.latitude)
                     });
-                    assert!(holding.count() >= 1, "{corners:?} {place:?}");
+                    assert!(holding.count() >= 1, "{corners:?} {point:?}");
                 }
             }
         }
@@ -319,7 +321,7 @@ mod tests {
 
     /// Places and distances of Valkey's own description.
     #[test]
-    fn the_middle_of_a_polygon_is_that_of_valkey() {
+    fn polygon_center_matches_valkey() {
         let corners = [
             (12.41098696654226, 38.05033923003755),
             (15.107936245794182, 38.00616649901906),
@@ -327,28 +329,28 @@ mod tests {
             (17.80831874257693, 39.50316813110968),
             (12.458468633214036, 38.57719533463012),
         ];
-        let polygon = Polygon::new(corners.map(|(longitude, latitude)| Place { longitude, latitude }).to_vec());
-        let edge = Place { longitude: 17.241510450839996, latitude: 38.78813451624225 };
-        assert!((distance(polygon.middle(), PALERMO) - 166482.0159).abs() < 0.0001);
-        assert!((distance(polygon.middle(), edge) - 180861.7725).abs() < 0.0001);
+        let polygon = Polygon::new(corners.map(|(longitude, latitude)| GeoPoint { longitude, latitude }).to_vec());
+        let edge = GeoPoint { longitude: 17.241510450839996, latitude: 38.78813451624225 };
+        assert!((distance(polygon.center(), PALERMO) - 166482.0159).abs() < 0.0001);
+        assert!((distance(polygon.center(), edge) - 180861.7725).abs() < 0.0001);
     }
 
     #[test]
-    fn the_cells_cover_the_area() {
+    fn search_cells_cover_circle() {
         for radius in [0.0, 1.0, 50.0, 500.0, 3000.0, 30000.0] {
-            let area = Area { middle: PALERMO, shape: Shape::Circle { radius }, unit: 1000.0 };
-            let covers = |place: Place| {
+            let area = Area { center: PALERMO, shape: Shape::Circle { radius }, unit: 1000.0 };
+            let covers = |point: GeoPoint| {
                 area.cells().iter().any(|cell| {
                     let (longitudes, latitudes) = cell.spans();
-                    longitudes.contains(place.longitude) && latitudes.contains(place.latitude)
+                    longitudes.contains(point.longitude) && latitudes.contains(point.latitude)
                 })
             };
             for i in 0..2000u32 {
-                let place = Place {
+                let point = GeoPoint {
                     longitude: f64::from(i.wrapping_mul(7919) % 3600) / 10.0 - 180.0,
                     latitude: f64::from(i.wrapping_mul(104_729) % 1700) / 10.0 - 85.0,
                 };
-                assert!(area.distance_within(place).is_none() || covers(place), "{radius} {place:?}");
+                assert!(area.distance_within(point).is_none() || covers(point), "{radius} {point:?}");
             }
             assert!(covers(PALERMO));
         }

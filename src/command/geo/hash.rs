@@ -39,7 +39,7 @@ impl Span {
         Span { min: edge(part), max: edge(part.wrapping_add(1)) }
     }
 
-    fn middle(self) -> f64 {
+    fn center(self) -> f64 {
         (self.min + self.max) / 2.0
     }
 }
@@ -54,28 +54,28 @@ fn bits_of(score: f64) -> u64 {
 
 /// A longitude and a latitude.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Place {
+pub(super) struct GeoPoint {
     pub longitude: f64,
     pub latitude: f64,
 }
 
-impl Place {
+impl GeoPoint {
     /// The middle of the smallest cell that a score stands for.
-    pub fn of_score(score: f64) -> Place {
+    pub fn from_score(score: f64) -> GeoPoint {
         let (longitude, latitude) = Cell { bits: bits_of(score), step: FULL_STEP }.spans();
-        Place {
-            longitude: longitude.middle().clamp(LONGITUDE.min, LONGITUDE.max),
-            latitude: latitude.middle().clamp(LATITUDE.min, LATITUDE.max),
+        GeoPoint {
+            longitude: longitude.center().clamp(LONGITUDE.min, LONGITUDE.max),
+            latitude: latitude.center().clamp(LATITUDE.min, LATITUDE.max),
         }
     }
 
     pub fn score(self) -> f64 {
-        Cell::around(self, FULL_STEP).bits as f64
+        Cell::containing(self, FULL_STEP).bits as f64
     }
 
     /// The 11 letters by which the rest of the world calls the place. There latitudes go from -90 to 90; the last
     /// letter stands for bits that a score does not have.
-    pub fn letters(self) -> [u8; 11] {
+    pub fn geohash_string(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let cell = Cell::within(self, Span { min: -90.0, max: 90.0 }, FULL_STEP);
         std::array::from_fn(|i| {
@@ -93,12 +93,12 @@ pub(super) struct Cell {
 
 impl Cell {
     /// The cell of this step that a place is in.
-    pub fn around(place: Place, step: u32) -> Cell {
-        Cell::within(place, LATITUDE, step)
+    pub fn containing(point: GeoPoint, step: u32) -> Cell {
+        Cell::within(point, LATITUDE, step)
     }
 
-    fn within(place: Place, latitudes: Span, step: u32) -> Cell {
-        let (x, y) = (LONGITUDE.part(place.longitude, step), latitudes.part(place.latitude, step));
+    fn within(point: GeoPoint, latitudes: Span, step: u32) -> Cell {
+        let (x, y) = (LONGITUDE.part(point.longitude, step), latitudes.part(point.latitude, step));
         Cell { bits: spread(y) | spread(x) << 1, step }
     }
 
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bits_are_spread_and_gathered() {
+    fn gather_inverts_spread() {
         for x in [0, 1, 0xffff_ffff, 0x1234_5678, 1 << 26, 0x8000_0001] {
             assert_eq!(gather(spread(x)), x);
             assert_eq!(gather(spread(x) << 1), 0);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_where_they_should_be() {
+    fn geohash_neighbours_are_adjacent_and_wrap_around() {
         for step in [1, 2, 5, 26] {
             let parts = 1u64 << step;
             for (x, y) in [(0, 0), (1, 1), (parts - 1, parts - 1), (parts / 2, parts / 2 - 1)] {
@@ -189,10 +189,10 @@ mod tests {
     }
 
     #[test]
-    fn a_score_is_that_of_the_reference() {
+    fn geohash_score_matches_redis() {
         // GEOADD and ZSCORE of 7.0.15.
-        let palermo = Place { longitude: 13.361389, latitude: 38.115556 };
+        let palermo = GeoPoint { longitude: 13.361389, latitude: 38.115556 };
         assert_eq!(palermo.score(), 3479099956230698.0);
-        assert_eq!(&Place::of_score(palermo.score()).letters(), b"sqc8b49rny0");
+        assert_eq!(&GeoPoint::from_score(palermo.score()).geohash_string(), b"sqc8b49rny0");
     }
 }

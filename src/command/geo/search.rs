@@ -4,8 +4,8 @@
 //! *Counterpart in C Redis:* `georadiusGeneric`.
 
 use super::area::{Area, Polygon, Shape};
-use super::hash::Place;
-use super::{BASE, place_arg, place_of, reply_distance, reply_place, unit_arg};
+use super::hash::GeoPoint;
+use super::{BASE, point_arg, point_of, reply_distance, reply_point, unit_arg};
 use crate::base::float;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
@@ -31,7 +31,7 @@ const fn keys_and_store(from: i16) -> [KeySpec; 3] {
 }
 
 pub const GEORADIUS: DataCommand = Command::new(
-    |ks, call| search(ks, call, Form::AROUND_PLACE),
+    |ks, call| search(ks, call, Variant::AROUND_POINT),
     Spec {
         name: "georadius",
         arity: -6,
@@ -47,7 +47,7 @@ pub const GEORADIUS: DataCommand = Command::new(
 );
 
 pub const GEORADIUS_RO: DataCommand = Command::new(
-    |ks, call| search(ks, call, Form { may_store: false, ..Form::AROUND_PLACE }),
+    |ks, call| search(ks, call, Variant { may_store: false, ..Variant::AROUND_POINT }),
     Spec {
         name: "georadius_ro",
         arity: -6,
@@ -62,7 +62,7 @@ pub const GEORADIUS_RO: DataCommand = Command::new(
 );
 
 pub const GEORADIUSBYMEMBER: DataCommand = Command::new(
-    |ks, call| search(ks, call, Form::AROUND_MEMBER),
+    |ks, call| search(ks, call, Variant::AROUND_MEMBER),
     Spec {
         name: "georadiusbymember",
         arity: -5,
@@ -78,7 +78,7 @@ pub const GEORADIUSBYMEMBER: DataCommand = Command::new(
 );
 
 pub const GEORADIUSBYMEMBER_RO: DataCommand = Command::new(
-    |ks, call| search(ks, call, Form { may_store: false, ..Form::AROUND_MEMBER }),
+    |ks, call| search(ks, call, Variant { may_store: false, ..Variant::AROUND_MEMBER }),
     Spec {
         name: "georadiusbymember_ro",
         arity: -5,
@@ -92,7 +92,7 @@ pub const GEORADIUSBYMEMBER_RO: DataCommand = Command::new(
 );
 
 pub const GEOSEARCH: DataCommand = Command::new(
-    |ks, call| search(ks, call, Form::SEARCH),
+    |ks, call| search(ks, call, Variant::SEARCH),
     Spec {
         name: "geosearch",
         arity: -7,
@@ -109,7 +109,7 @@ pub const GEOSEARCH: DataCommand = Command::new(
 );
 
 pub const GEOSEARCHSTORE: DataCommand = Command::new(
-    |ks, call| search(ks, call, Form::SEARCH_AND_STORE),
+    |ks, call| search(ks, call, Variant::SEARCH_AND_STORE),
     Spec {
         name: "geosearchstore",
         arity: -8,
@@ -129,33 +129,33 @@ pub const GEOSEARCHSTORE: DataCommand = Command::new(
 
 /// What a command's name says of its arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Form {
+struct Variant {
     /// Where the key stands that is searched.
     source: usize,
-    start: Start,
+    positional: Positional,
     /// STORE and STOREDIST name a key.
     may_store: bool,
 }
 
 /// What follows the key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Start {
+enum Positional {
     /// longitude latitude radius unit
-    Place,
+    LonLat,
     /// member radius unit
     Member,
     /// Everything is said by options.
     Options,
 }
 
-impl Form {
-    const AROUND_PLACE: Form = Form { source: 1, start: Start::Place, may_store: true };
-    const AROUND_MEMBER: Form = Form { source: 1, start: Start::Member, may_store: true };
-    const SEARCH: Form = Form { source: 1, start: Start::Options, may_store: false };
-    const SEARCH_AND_STORE: Form = Form { source: 2, start: Start::Options, may_store: false };
+impl Variant {
+    const AROUND_POINT: Variant = Variant { source: 1, positional: Positional::LonLat, may_store: true };
+    const AROUND_MEMBER: Variant = Variant { source: 1, positional: Positional::Member, may_store: true };
+    const SEARCH: Variant = Variant { source: 1, positional: Positional::Options, may_store: false };
+    const SEARCH_AND_STORE: Variant = Variant { source: 2, positional: Positional::Options, may_store: false };
 
     fn is_search(self) -> bool {
-        self.start == Start::Options
+        self.positional == Positional::Options
     }
 
     fn stores_always(self) -> bool {
@@ -172,12 +172,12 @@ enum Sort {
 
 /// A request.
 struct Query<'a> {
-    middle: Option<Place>,
+    center: Option<GeoPoint>,
     shape: Option<Shape>,
     unit: f64,
     with_distance: bool,
     with_hash: bool,
-    with_place: bool,
+    with_coord: bool,
     sort: Sort,
     /// 0: all.
     count: usize,
@@ -189,16 +189,16 @@ struct Query<'a> {
 /// A member that was found.
 struct Found<'a> {
     member: Elem<'a>,
-    place: Place,
+    point: GeoPoint,
     /// Metres.
     distance: f64,
     score: f64,
 }
 
-fn search(ks: &mut Keyspace, call: &mut Call<'_>, form: Form) -> CmdResult {
+fn search(ks: &mut Keyspace, call: &mut Call<'_>, variant: Variant) -> CmdResult {
     let limits = ks.settings.limits;
-    let zset = ks.read_typed::<Zset>(call.arg(form.source), call)?;
-    let query = Query::parse(call.args, form, zset)?;
+    let zset = ks.read_typed::<Zset>(call.arg(variant.source), call)?;
+    let query = Query::parse(call.args, variant, zset)?;
     let found = match zset.zip(query.area()) {
         Some((zset, area)) => query.run(zset, area),
         None => Vec::new(),
@@ -208,7 +208,7 @@ fn search(ks: &mut Keyspace, call: &mut Call<'_>, form: Form) -> CmdResult {
         return Ok(());
     };
     let result = query.result(&found, &limits);
-    let (name, changes) = (if form.is_search() { "geosearchstore" } else { "georadiusstore" }, found.len() as u64);
+    let (name, changes) = (if variant.is_search() { "geosearchstore" } else { "georadiusstore" }, found.len() as u64);
     let dirty = call.fx.dirty;
     store(ks, call, key, result, event(name), changes);
     if matches!(query.shape, Some(Shape::Polygon(_))) && call.fx.dirty > dirty {
@@ -217,57 +217,57 @@ fn search(ks: &mut Keyspace, call: &mut Call<'_>, form: Form) -> CmdResult {
     Ok(())
 }
 
-fn float_arg(arg: &[u8], otherwise: &'static str) -> Result<f64, CmdError> {
-    float::parse_f64(arg).ok_or(CmdError::Fixed(otherwise))
+fn float_arg(arg: &[u8], error: &'static str) -> Result<f64, CmdError> {
+    float::parse_f64(arg).ok_or(CmdError::Fixed(error))
 }
 
-fn member_place(zset: ZsetRef<'_>, member: &[u8]) -> Result<Place, CmdError> {
-    place_of(zset, member).ok_or(CmdError::Fixed("ERR could not decode requested zset member"))
+fn member_point(zset: ZsetRef<'_>, member: &[u8]) -> Result<GeoPoint, CmdError> {
+    point_of(zset, member).ok_or(CmdError::Fixed("ERR could not decode requested zset member"))
 }
 
 impl<'a> Query<'a> {
     /// Quirk: without a key a member's place and, in the old forms, the radius behind it are not read, so that mistakes
     /// in them go unnoticed.
-    fn parse(args: Args<'a>, form: Form, zset: Option<ZsetRef<'_>>) -> Result<Query<'a>, CmdError> {
+    fn parse(args: Args<'a>, variant: Variant, zset: Option<ZsetRef<'_>>) -> Result<Query<'a>, CmdError> {
         let mut query = Query {
-            middle: None,
+            center: None,
             shape: None,
             unit: 1.0,
             with_distance: false,
             with_hash: false,
-            with_place: false,
+            with_coord: false,
             sort: Sort::No,
             count: 0,
             any: false,
-            store_at: form.stores_always().then(|| args.get(1)),
+            store_at: variant.stores_always().then(|| args.get(1)),
             store_distance: false,
         };
-        let options_at = match form.start {
-            Start::Place => {
-                query.middle = Some(place_arg(args, 2)?);
+        let options_at = match variant.positional {
+            Positional::LonLat => {
+                query.center = Some(point_arg(args, 2)?);
                 query.circle(args, 4)?;
                 6
             }
-            Start::Member => {
+            Positional::Member => {
                 if let Some(zset) = zset {
-                    query.middle = Some(member_place(zset, args.get(2))?);
+                    query.center = Some(member_point(zset, args.get(2))?);
                     query.circle(args, 3)?;
                 }
                 5
             }
-            Start::Options => form.source + 1,
+            Positional::Options => variant.source + 1,
         };
         let mut from = None;
         let mut at = options_at;
         while at < args.len() {
             at = match query.common_option(args, at)? {
                 Some(next) => next,
-                None if form.is_search() => query.search_option(args, at, form, zset, &mut from)?,
-                None if form.may_store => query.store_option(args, at)?,
+                None if variant.is_search() => query.search_option(args, at, variant, zset, &mut from)?,
+                None if variant.may_store => query.store_option(args, at)?,
                 None => return Err(CmdError::Syntax),
             };
         }
-        query.check(args, form, from)?;
+        query.check(args, variant, from)?;
         Ok(query)
     }
 
@@ -304,9 +304,9 @@ impl<'a> Query<'a> {
         let (first, most) = (at + 1, (args.len() - at - 1) / 2);
         let corners = usize::try_from(corners).ok().filter(|&corners| corners <= most).ok_or(CmdError::Syntax)?;
         let end = first + 2 * corners;
-        let places = (first..end).step_by(2).map(|at| place_arg(args, at)).collect::<Result<Vec<_>, _>>()?;
-        let polygon = Polygon::new(places);
-        self.middle = Some(polygon.middle());
+        let points = (first..end).step_by(2).map(|at| point_arg(args, at)).collect::<Result<Vec<_>, _>>()?;
+        let polygon = Polygon::new(points);
+        self.center = Some(polygon.center());
         self.shape = Some(Shape::Polygon(polygon));
         Ok(end)
     }
@@ -316,7 +316,7 @@ impl<'a> Query<'a> {
         match () {
             _ if args.is(at, "WITHDIST") => self.with_distance = true,
             _ if args.is(at, "WITHHASH") => self.with_hash = true,
-            _ if args.is(at, "WITHCOORD") => self.with_place = true,
+            _ if args.is(at, "WITHCOORD") => self.with_coord = true,
             _ if args.is(at, "ANY") => self.any = true,
             _ if args.is(at, "ASC") => self.sort = Sort::Ascending,
             _ if args.is(at, "DESC") => self.sort = Sort::Descending,
@@ -345,39 +345,39 @@ impl<'a> Query<'a> {
         &mut self,
         args: Args<'a>,
         at: usize,
-        form: Form,
+        variant: Variant,
         zset: Option<ZsetRef<'_>>,
-        from: &mut Option<From>,
+        from: &mut Option<CenterOption>,
     ) -> Result<usize, CmdError> {
-        let behind = args.len() - at - 1;
-        if form.stores_always() && args.is(at, "STOREDIST") {
+        let remaining = args.len() - at - 1;
+        if variant.stores_always() && args.is(at, "STOREDIST") {
             self.store_distance = true;
             return Ok(at + 1);
         }
-        if args.is(at, "BYPOLYGON") && behind >= 1 && from.is_none() && self.shape.is_none() {
-            *from = Some(From::Polygon);
+        if args.is(at, "BYPOLYGON") && remaining >= 1 && from.is_none() && self.shape.is_none() {
+            *from = Some(CenterOption::Polygon);
             return self.polygon(args, at + 1);
         }
-        if *from == Some(From::Polygon) {
+        if *from == Some(CenterOption::Polygon) {
             return Err(CmdError::Syntax);
         }
-        if args.is(at, "FROMMEMBER") && behind >= 1 && *from != Some(From::Place) {
-            *from = Some(From::Member);
+        if args.is(at, "FROMMEMBER") && remaining >= 1 && *from != Some(CenterOption::LonLat) {
+            *from = Some(CenterOption::Member);
             if let Some(zset) = zset {
-                self.middle = Some(member_place(zset, args.get(at + 1))?);
+                self.center = Some(member_point(zset, args.get(at + 1))?);
             }
             return Ok(at + 2);
         }
-        if args.is(at, "FROMLONLAT") && behind >= 2 && *from != Some(From::Member) {
-            self.middle = Some(place_arg(args, at + 1)?);
-            *from = Some(From::Place);
+        if args.is(at, "FROMLONLAT") && remaining >= 2 && *from != Some(CenterOption::Member) {
+            self.center = Some(point_arg(args, at + 1)?);
+            *from = Some(CenterOption::LonLat);
             return Ok(at + 3);
         }
-        if args.is(at, "BYRADIUS") && behind >= 2 && !matches!(self.shape, Some(Shape::Box { .. })) {
+        if args.is(at, "BYRADIUS") && remaining >= 2 && !matches!(self.shape, Some(Shape::Box { .. })) {
             self.circle(args, at + 1)?;
             return Ok(at + 3);
         }
-        if args.is(at, "BYBOX") && behind >= 3 && !matches!(self.shape, Some(Shape::Circle { .. })) {
+        if args.is(at, "BYBOX") && remaining >= 3 && !matches!(self.shape, Some(Shape::Circle { .. })) {
             self.rectangle(args, at + 1)?;
             return Ok(at + 4);
         }
@@ -385,21 +385,21 @@ impl<'a> Query<'a> {
     }
 
     /// What must not stand together, and what must not be missing.
-    fn check(&self, args: Args<'a>, form: Form, from: Option<From>) -> Result<(), CmdError> {
-        if self.store_at.is_some() && (self.with_distance || self.with_hash || self.with_place) {
-            let who = if form.is_search() { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
-            let text = format!("ERR {who} is not compatible with WITHDIST, WITHHASH and WITHCOORD options");
-            return Err(CmdError::text(text));
+    fn check(&self, args: Args<'a>, variant: Variant, from: Option<CenterOption>) -> Result<(), CmdError> {
+        if self.store_at.is_some() && (self.with_distance || self.with_hash || self.with_coord) {
+            let subject = if variant.is_search() { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            let message = format!("ERR {subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options");
+            return Err(CmdError::text(message));
         }
-        let missing = match form.is_search() {
+        let missing = match variant.is_search() {
             true if from.is_none() => Some("FROMMEMBER or FROMLONLAT"),
             true if self.shape.is_none() => Some("BYRADIUS and BYBOX"),
             _ => None,
         };
         if let Some(missing) = missing {
             let name = String::from_utf8_lossy(args.get(0));
-            let text = format!("ERR exactly one of {missing} can be specified for {name}");
-            return Err(CmdError::text(text));
+            let message = format!("ERR exactly one of {missing} can be specified for {name}");
+            return Err(CmdError::text(message));
         }
         if self.any && self.count == 0 {
             return Err(CmdError::Fixed("ERR the ANY argument requires COUNT argument"));
@@ -408,20 +408,20 @@ impl<'a> Query<'a> {
     }
 
     fn area(&self) -> Option<Area> {
-        let (middle, shape) = self.middle.zip(self.shape.clone())?;
-        Some(Area { middle, shape, unit: self.unit })
+        let (center, shape) = self.center.zip(self.shape.clone())?;
+        Some(Area { center, shape, unit: self.unit })
     }
 
     /// Looks through the cells of the area; sorts, and cuts to the count.
     fn run<'z>(&self, zset: ZsetRef<'z>, area: Area) -> Vec<Found<'z>> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
-        let mut look_at = |(member, score): (Elem<'z>, f64)| {
-            let place = Place::of_score(score);
+        let mut visit = |(member, score): (Elem<'z>, f64)| {
+            let point = GeoPoint::from_score(score);
             if found.len() < enough
-                && let Some(distance) = area.distance_within(place)
+                && let Some(distance) = area.distance_within(point)
             {
-                found.push(Found { member, place, distance, score });
+                found.push(Found { member, point, distance, score });
             }
             found.len() < enough
         };
@@ -431,10 +431,10 @@ impl<'a> Query<'a> {
             let (low, high) = cell.scores();
             let more = if let ZsetRef::Packed(_) = zset {
                 let start = listed.partition_point(|(_, score)| *score < low);
-                listed[start..].iter().take_while(|(_, score)| *score < high).all(|item| look_at(*item))
+                listed[start..].iter().take_while(|(_, score)| *score < high).all(|item| visit(*item))
             } else {
                 let start = zset.count_below(low, false);
-                zset.range(start..zset.count_below(high, false).max(start), false).all(&mut look_at)
+                zset.range(start..zset.count_below(high, false).max(start), false).all(&mut visit)
             };
             if !more {
                 break;
@@ -454,7 +454,7 @@ impl<'a> Query<'a> {
     }
 
     fn reply(&self, reply: &mut ReplyBuf, found: &[Found<'_>]) {
-        let extras = self.with_distance as usize + self.with_hash as usize + self.with_place as usize;
+        let extras = self.with_distance as usize + self.with_hash as usize + self.with_coord as usize;
         reply.array(found.len());
         for found in found {
             if extras > 0 {
@@ -467,8 +467,8 @@ impl<'a> Query<'a> {
             if self.with_hash {
                 reply.int(found.score as i64);
             }
-            if self.with_place {
-                reply_place(reply, found.place);
+            if self.with_coord {
+                reply_point(reply, found.point);
             }
         }
     }
@@ -487,8 +487,8 @@ impl<'a> Query<'a> {
 
 /// Which option gave the middle.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum From {
+enum CenterOption {
     Member,
-    Place,
+    LonLat,
     Polygon,
 }

@@ -4,8 +4,8 @@
 //! the removal of the fields. Who repeats such a stream sets a past deadline like any other.
 //! *Counterpart in C Redis:* `hexpireGenericCommand` of 7.4.
 
-use super::fields::{NOT_ABOVE_ZERO, among_options, deadline};
-use super::{EXPIRES, HASH_SPEC, REMOVED, drop_overdue};
+use super::fields::{NOT_ABOVE_ZERO, parse_expire_time, parse_fields_and_options};
+use super::{EXPIRES, HASH_SPEC, REMOVED, delete_expired_fields};
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::num::{self, IntBuf};
@@ -88,9 +88,9 @@ fn condition(word: &[u8]) -> Option<Condition> {
 fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'static str) -> CmdResult {
     let (key, seed) = (call.arg(1), ks.settings.limits.seed);
     let hash = ks.write_typed::<Hash>(key, call)?;
-    let at = deadline(call, 2, unit, name)?;
+    let at = parse_expire_time(call, 2, unit, name)?;
     let mut chosen: Option<&[u8]> = None;
-    let fields = among_options(call, 3, 1, NOT_ABOVE_ZERO, |i| {
+    let fields = parse_fields_and_options(call, 3, 1, NOT_ABOVE_ZERO, |i| {
         let word = call.arg(i);
         if condition(word).is_none() {
             return Ok(0);
@@ -109,37 +109,37 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
         fields.for_each(|_| call.reply.int(NO_FIELD));
         return Ok(());
     };
-    drop_overdue(&mut hash, key, fields.clone(), call);
-    let mut moved = Moved::new(at, seed, call);
-    move_all(&mut hash, &fields.collect::<Vec<_>>(), holds, &mut moved, call.reply);
-    let is_gone = hash.is_empty();
+    delete_expired_fields(&mut hash, key, fields.clone(), call);
+    let mut update = ExpireUpdate::new(at, seed, call);
+    set_expire_times(&mut hash, &fields.collect::<Vec<_>>(), holds, &mut update, call.reply);
+    let is_empty = hash.is_empty();
     drop(hash);
-    moved.tell(key, call);
-    if is_gone {
+    update.notify_and_propagate(key, call);
+    if is_empty {
         call.notify(key, event::DEL);
     }
     Ok(())
 }
 
 /// Gives the fields for which the condition holds their deadline, and answers for each.
-fn move_all<'a>(
+fn set_expire_times<'a>(
     hash: &mut Hash,
     mut fields: &[&'a [u8]],
     holds: Option<Condition>,
-    moved: &mut Moved<'a>,
+    update: &mut ExpireUpdate<'a>,
     reply: &mut ReplyBuf,
 ) {
-    let at = moved.at;
+    let at = update.at;
     while let [field, rest @ ..] = fields {
-        if !moved.is_past
-            && hash.try_set_expires_batched(fields, at, moved.seed, |field, old| {
+        if !update.is_past
+            && hash.try_set_expires_batched(fields, at, update.seed, |field, old| {
                 let result = match old {
                     None => NO_FIELD,
                     Some(old) if holds.is_some_and(|holds| !holds(old, at)) => CONDITION_FAILED,
                     Some(_) => SET,
                 };
                 reply.int(result);
-                moved.fields.extend((result == SET).then_some(field));
+                update.fields.extend((result == SET).then_some(field));
                 result == SET
             })
         {
@@ -147,9 +147,9 @@ fn move_all<'a>(
         }
         reply.int(if holds.is_some_and(|holds| !holds(hash.as_ref().expire_at(field), at)) {
             if hash.as_ref().contains(field) { CONDITION_FAILED } else { NO_FIELD }
-        } else if !moved.apply(hash, field) {
+        } else if !update.apply(hash, field) {
             NO_FIELD
-        } else if moved.is_past {
+        } else if update.is_past {
             WAS_PAST
         } else {
             SET
@@ -159,7 +159,7 @@ fn move_all<'a>(
 }
 
 /// Fields that were given one and the same deadline.
-pub(super) struct Moved<'a> {
+pub(super) struct ExpireUpdate<'a> {
     at: Millis,
     /// The deadline has passed: fields go at once.
     is_past: bool,
@@ -167,9 +167,9 @@ pub(super) struct Moved<'a> {
     fields: Vec<&'a [u8]>,
 }
 
-impl<'a> Moved<'a> {
-    pub(super) fn new(at: Millis, seed: HashSeed, call: &Call<'_>) -> Moved<'a> {
-        Moved { at, is_past: at <= Keyspace::field_clock(call), seed, fields: Vec::new() }
+impl<'a> ExpireUpdate<'a> {
+    pub(super) fn new(at: Millis, seed: HashSeed, call: &Call<'_>) -> ExpireUpdate<'a> {
+        ExpireUpdate { at, is_past: at <= Keyspace::field_clock(call), seed, fields: Vec::new() }
     }
 
     pub(super) fn at(&self) -> Millis {
@@ -182,12 +182,11 @@ impl<'a> Moved<'a> {
 
     /// Gives a field the deadline; if that is in the past, the field goes. `false`: there is no such field.
     pub(super) fn apply(&mut self, hash: &mut Hash, field: &'a [u8]) -> bool {
-        let was_there =
-            if self.is_past { hash.remove(field) } else { hash.set_expire(field, Some(self.at), self.seed) };
-        if was_there {
+        let existed = if self.is_past { hash.remove(field) } else { hash.set_expire(field, Some(self.at), self.seed) };
+        if existed {
             self.fields.push(field);
         }
-        was_there
+        existed
     }
 
     /// The same for a field that gets a value first, and so is there.
@@ -202,7 +201,7 @@ impl<'a> Moved<'a> {
     }
 
     /// Raises the event, and replicates what was done as the point in time or the removal.
-    pub(super) fn tell(&self, key: &[u8], call: &mut Call<'_>) {
+    pub(super) fn notify_and_propagate(&self, key: &[u8], call: &mut Call<'_>) {
         call.fx.replicate = Replicate::Rewritten;
         if self.fields.is_empty() {
             return;

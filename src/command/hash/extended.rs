@@ -7,9 +7,9 @@
 
 use std::ops::Range;
 
-use super::expire::Moved;
-use super::fields::{NOT_POSITIVE, among_options, deadline, named};
-use super::{EXPIRES, HASH_SPEC, PERSISTED, REMOVED, SET_EVENT, drop_overdue, reply_elem};
+use super::expire::ExpireUpdate;
+use super::fields::{NOT_POSITIVE, parse_expire_time, parse_fields, parse_fields_and_options};
+use super::{EXPIRES, HASH_SPEC, PERSISTED, REMOVED, SET_EVENT, delete_expired_fields, reply_elem};
 use crate::base::millis::Millis;
 use crate::base::num::{self, IntBuf};
 use crate::call::effects::Replicate;
@@ -37,13 +37,13 @@ pub const HGETDEL: DataCommand = Command::new(
 fn hgetdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let hash = ks.write_typed::<Hash>(key, call)?;
-    let fields = named(call, 2, NOT_POSITIVE)?;
+    let fields = parse_fields(call, 2, NOT_POSITIVE)?;
     call.reply.array(fields.len());
     let Some(mut hash) = hash else {
         fields.for_each(|_| call.reply.null());
         return Ok(());
     };
-    drop_overdue(&mut hash, key, fields.clone(), call);
+    delete_expired_fields(&mut hash, key, fields.clone(), call);
     let mut removed = Vec::new();
     for field in fields {
         match hash.as_ref().get(field) {
@@ -55,14 +55,14 @@ fn hgetdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             }
         }
     }
-    let is_gone = hash.is_empty();
+    let is_empty = hash.is_empty();
     drop(hash);
     call.fx.replicate = Replicate::Rewritten;
     if !removed.is_empty() {
         call.modified(key, REMOVED, removed.len() as u64);
         replicate(call, &[b"HDEL", key], removed);
     }
-    if is_gone {
+    if is_empty {
         call.notify(key, event::DEL);
     }
     Ok(())
@@ -82,16 +82,16 @@ pub const HGETEX: DataCommand = Command::new(
 fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (key, seed) = (call.arg(1), ks.settings.limits.seed);
     let hash = ks.write_typed::<Hash>(key, call)?;
-    let mut time = Time::new("hgetex", "PERSIST");
-    let fields = among_options(call, 2, 1, NOT_POSITIVE, |i| time.option(call, i))?;
+    let mut time = TtlOption::new("hgetex", "PERSIST");
+    let fields = parse_fields_and_options(call, 2, 1, NOT_POSITIVE, |i| time.option(call, i))?;
     let fields = call.args.from(fields.start).take(fields.len());
     call.reply.array(fields.len());
     let Some(mut hash) = hash else {
         fields.for_each(|_| call.reply.null());
         return Ok(());
     };
-    drop_overdue(&mut hash, key, fields.clone(), call);
-    let mut moved = time.at.map(|at| Moved::new(at, seed, call));
+    delete_expired_fields(&mut hash, key, fields.clone(), call);
+    let mut update = time.at.map(|at| ExpireUpdate::new(at, seed, call));
     let mut persisted = Vec::new();
     for field in fields {
         let Some(value) = hash.as_ref().get(field) else {
@@ -99,18 +99,18 @@ fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             continue;
         };
         reply_elem(call.reply, value);
-        if let Some(moved) = &mut moved {
-            moved.apply(&mut hash, field);
-        } else if time.is_word && hash.as_ref().expire_at(field).is_some() {
+        if let Some(update) = &mut update {
+            update.apply(&mut hash, field);
+        } else if time.has_keyword && hash.as_ref().expire_at(field).is_some() {
             hash.set_expire(field, None, seed);
             persisted.push(field);
         }
     }
-    let is_gone = hash.is_empty();
+    let is_empty = hash.is_empty();
     drop(hash);
     call.fx.replicate = Replicate::Rewritten;
-    if let Some(moved) = moved {
-        moved.tell(key, call);
+    if let Some(update) = update {
+        update.notify_and_propagate(key, call);
     }
     if !persisted.is_empty() {
         call.modified(key, PERSISTED, persisted.len() as u64);
@@ -118,7 +118,7 @@ fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         let count = num::format_i64(persisted.len() as i64, &mut count);
         replicate(call, &[b"HPERSIST", key, b"FIELDS", count], persisted);
     }
-    if is_gone {
+    if is_empty {
         call.notify(key, event::DEL);
     }
     Ok(())
@@ -148,33 +148,33 @@ pub const HSETEX: DataCommand = Command::new(
 );
 
 /// The deadline that HGETEX and HSETEX give fields, or the word that stands in its place.
-struct Time {
+struct TtlOption {
     command: &'static str,
     /// PERSIST or KEEPTTL.
-    word: &'static str,
-    is_word: bool,
+    keyword: &'static str,
+    has_keyword: bool,
     at: Option<Millis>,
 }
 
-impl Time {
-    fn new(command: &'static str, word: &'static str) -> Time {
-        Time { command, word, is_word: false, at: None }
+impl TtlOption {
+    fn new(command: &'static str, keyword: &'static str) -> TtlOption {
+        TtlOption { command, keyword, has_keyword: false, at: None }
     }
 
     /// Takes the option that begins at argument `i`: how many arguments it has, 0 if it is another one.
     fn option(&mut self, call: &Call<'_>, i: usize) -> Result<usize, CmdError> {
-        let (unit, is_word) = (ExpireUnit::of(call.arg(i)), call.args.is(i, self.word));
-        if unit.is_none() && !is_word {
+        let (unit, is_keyword) = (ExpireUnit::of(call.arg(i)), call.args.is(i, self.keyword));
+        if unit.is_none() && !is_keyword {
             return Ok(0);
         }
-        if self.at.is_some() || self.is_word {
-            let only = format!("ERR Only one of EX, PX, EXAT, PXAT or {} arguments can be specified", self.word);
+        if self.at.is_some() || self.has_keyword {
+            let only = format!("ERR Only one of EX, PX, EXAT, PXAT or {} arguments can be specified", self.keyword);
             return Err(CmdError::text(only));
         }
-        self.is_word = is_word;
+        self.has_keyword = is_keyword;
         let Some(unit) = unit else { return Ok(1) };
         call.args.opt(i + 1).ok_or(CmdError::Fixed("ERR missing expire time"))?;
-        self.at = Some(deadline(call, i + 1, unit, self.command)?);
+        self.at = Some(parse_expire_time(call, i + 1, unit, self.command)?);
         Ok(2)
     }
 }
@@ -184,18 +184,18 @@ struct Options {
     /// Fields must (`true`) or must not be there, all of them.
     fields_exist: Option<bool>,
     key_exists: Option<bool>,
-    time: Time,
+    time: TtlOption,
     pairs: Range<usize>,
 }
 
 impl Options {
     fn parse(call: &Call<'_>) -> Result<Options, CmdError> {
-        let time = Time::new("hsetex", "KEEPTTL");
+        let time = TtlOption::new("hsetex", "KEEPTTL");
         let mut options = Options { fields_exist: None, key_exists: None, time, pairs: 0..0 };
         let bad_count = CmdError::Fixed("ERR invalid number of fields");
-        options.pairs = among_options(call, 2, 2, bad_count, |i| match options.time.option(call, i)? {
+        options.pairs = parse_fields_and_options(call, 2, 2, bad_count, |i| match options.time.option(call, i)? {
             0 => options.condition(call, i),
-            taken => Ok(taken),
+            consumed => Ok(consumed),
         })?;
         Ok(options)
     }
@@ -231,37 +231,37 @@ fn hsetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
     let mut hash = ks.write_or_create::<Hash>(key, call)?;
-    drop_overdue(&mut hash, key, options.fields(call), call);
-    let mut moved = options.time.at.map(|at| Moved::new(at, limits.seed, call));
+    delete_expired_fields(&mut hash, key, options.fields(call), call);
+    let mut update = options.time.at.map(|at| ExpireUpdate::new(at, limits.seed, call));
     for i in options.pairs.clone().step_by(2) {
         let (field, value) = (call.arg(i), call.arg(i + 1));
-        match &mut moved {
-            Some(moved) => moved.apply_with(&mut hash, field, value, &limits),
-            None if options.time.is_word => _ = hash.set_value(field, value, &limits),
+        match &mut update {
+            Some(update) => update.apply_with(&mut hash, field, value, &limits),
+            None if options.time.has_keyword => _ = hash.set_value(field, value, &limits),
             None => _ = hash.set(field, value, &limits),
         }
     }
     let mut fields = options.fields(call);
-    let keeps_deadline = options.time.is_word && fields.any(|field| hash.as_ref().expire_at(field).is_some());
-    let is_gone = hash.is_empty();
+    let keeps_ttl = options.time.has_keyword && fields.any(|field| hash.as_ref().expire_at(field).is_some());
+    let is_empty = hash.is_empty();
     drop(hash);
     call.modified(key, SET_EVENT, options.pairs.len() as u64 / 2);
     // From the word FIELDS on.
     let counted = call.args.from(options.pairs.start - 2).take(options.pairs.len() + 2);
-    match &moved {
-        Some(moved) if moved.is_past() => moved.tell(key, call),
-        Some(moved) => {
+    match &update {
+        Some(update) if update.is_past() => update.notify_and_propagate(key, call),
+        Some(update) => {
             call.notify(key, EXPIRES);
             let mut at = IntBuf::default();
-            let at = num::format_i64(moved.at().0, &mut at);
+            let at = num::format_i64(update.at().0, &mut at);
             replicate(call, &[b"HSETEX", key, b"PXAT", at], counted);
         }
-        None if keeps_deadline => {
+        None if keeps_ttl => {
             replicate(call, &[b"HSETEX", key, b"KEEPTTL"], counted);
         }
         None => replicate(call, &[b"HSET", key], options.pairs(call)),
     }
-    if is_gone {
+    if is_empty {
         call.notify(key, event::DEL);
     }
     call.reply.int(1);
@@ -277,12 +277,12 @@ fn allowed(ks: &mut Keyspace, options: &Options, call: &mut Call<'_>) -> Result<
     let fields = options.fields(call);
     let (mut key_exists, mut found) = (false, 0);
     if let Some(mut hash) = ks.write_typed::<Hash>(key, call)? {
-        drop_overdue(&mut hash, key, fields.clone(), call);
+        delete_expired_fields(&mut hash, key, fields.clone(), call);
         key_exists = !hash.as_ref().at(Keyspace::field_clock(call)).is_empty();
         found = fields.clone().filter(|field| hash.as_ref().contains(field)).count();
-        let is_gone = hash.is_empty();
+        let is_empty = hash.is_empty();
         drop(hash);
-        if is_gone {
+        if is_empty {
             call.notify(key, event::DEL);
         }
     }

@@ -11,7 +11,7 @@ use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError};
 
 /// No deadline of a field is later than this (2^46 ms, some 2,200 years): the reference keeps them in so many bits.
-const LATEST: i64 = 0xffff_ffff_fffe >> 2;
+const MAX_EXPIRE_TIME: i64 = 0xffff_ffff_fffe >> 2;
 
 /// What HTTL and the like say to a wrong `numfields`.
 pub(super) const NOT_POSITIVE: CmdError = CmdError::Fixed("ERR Number of fields must be a positive integer");
@@ -20,7 +20,7 @@ pub(super) const NOT_ABOVE_ZERO: CmdError = CmdError::Fixed("ERR Parameter `numF
 const WRONG_COUNT: CmdError = CmdError::Fixed("ERR The `numfields` parameter must match the number of arguments");
 
 /// The fields after the word FIELDS, which must be argument `at`.
-pub(super) fn named<'a>(
+pub(super) fn parse_fields<'a>(
     call: &Call<'a>,
     at: usize,
     bad_count: CmdError,
@@ -35,7 +35,7 @@ pub(super) fn named<'a>(
 
 /// The fields of a command whose options stand before or behind them, in any order, as since 8.8. Each field takes
 /// `width` arguments. `option` gets the place of a word and tells how many arguments belong to it, 0 if it is unknown.
-pub(super) fn among_options(
+pub(super) fn parse_fields_and_options(
     call: &Call<'_>,
     from: usize,
     width: usize,
@@ -48,7 +48,7 @@ pub(super) fn among_options(
         if !call.args.is(at, "FIELDS") {
             match option(at)? {
                 0 => return Err(CmdError::text([b"ERR unknown argument: ", word].concat())),
-                taken => at += taken,
+                consumed => at += consumed,
             }
             continue;
         }
@@ -67,7 +67,7 @@ pub(super) fn among_options(
 }
 
 /// A point in time, as argument `at` gives it in this unit.
-pub(super) fn deadline(
+pub(super) fn parse_expire_time(
     call: &Call<'_>,
     at: usize,
     unit: ExpireUnit,
@@ -78,7 +78,7 @@ pub(super) fn deadline(
         return Err(CmdError::Fixed("ERR invalid expire time, must be >= 0"));
     }
     match unit.expire_at(value, call.now, true, command)? {
-        Millis(at) if at > LATEST => Err(CmdError::InvalidExpire(command)),
+        Millis(at) if at > MAX_EXPIRE_TIME => Err(CmdError::InvalidExpire(command)),
         at => Ok(at),
     }
 }

@@ -15,7 +15,7 @@ const GET_SPEC: Spec =
     Spec { flags: READONLY.or(FAST), keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))], ..HASH_SPEC };
 
 /// Rows of commands that only tell about it.
-const TELL_SPEC: Spec = Spec { keys: &[KeySpec::one(1, KeyFlags::RO)], ..GET_SPEC };
+const METADATA_SPEC: Spec = Spec { keys: &[KeySpec::one(1, KeyFlags::RO)], ..GET_SPEC };
 
 /// Rows of commands that hand out everything.
 const ALL_SPEC: Spec = Spec {
@@ -107,7 +107,7 @@ fn list(ks: &mut Keyspace, call: &mut Call<'_>, reply_half: impl Fn(&mut Call<'_
 
 pub const HLEN: DataCommand = Command::new(
     hlen,
-    Spec { name: "hlen", arity: 2, summary: "Tells how many fields a hash has.", syntax: "key", ..TELL_SPEC },
+    Spec { name: "hlen", arity: 2, summary: "Tells how many fields a hash has.", syntax: "key", ..METADATA_SPEC },
 );
 
 fn hlen(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -118,7 +118,13 @@ fn hlen(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 pub const HEXISTS: DataCommand = Command::new(
     hexists,
-    Spec { name: "hexists", arity: 3, summary: "Tells whether a hash has a field.", syntax: "key field", ..TELL_SPEC },
+    Spec {
+        name: "hexists",
+        arity: 3,
+        summary: "Tells whether a hash has a field.",
+        syntax: "key field",
+        ..METADATA_SPEC
+    },
 );
 
 fn hexists(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
@@ -135,7 +141,7 @@ pub const HSTRLEN: DataCommand = Command::new(
         since: "3.2.0",
         summary: "Tells the length of a field's value.",
         syntax: "key field",
-        ..TELL_SPEC
+        ..METADATA_SPEC
     },
 );
 

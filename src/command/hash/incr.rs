@@ -4,7 +4,7 @@
 //! machine. A field keeps its deadline while it is counted in. *Counterpart in C Redis:* `hincrbyCommand`,
 //! `hincrbyfloatCommand`.
 
-use super::{HASH_SPEC, drop_overdue};
+use super::{HASH_SPEC, delete_expired_fields};
 use crate::base::longdouble::LongDouble;
 use crate::base::num::{self, IntBuf};
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
@@ -37,11 +37,11 @@ fn hincrby(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (key, field, limits) = (call.arg(1), call.arg(2), ks.settings.limits);
     let delta = call.args.int(3)?;
     let mut hash = ks.write_or_create::<Hash>(key, call)?;
-    drop_overdue(&mut hash, key, [field].into_iter(), call);
+    delete_expired_fields(&mut hash, key, [field].into_iter(), call);
     let old = match hash.as_ref().get(field) {
         None => 0,
         Some(Elem::Int(i)) => i,
-        Some(Elem::Str(text)) => num::parse_i64(text).ok_or(CmdError::Fixed("ERR hash value is not an integer"))?,
+        Some(Elem::Str(bytes)) => num::parse_i64(bytes).ok_or(CmdError::Fixed("ERR hash value is not an integer"))?,
     };
     let sum = old.checked_add(delta).ok_or(CmdError::Overflow)?;
     hash.set_value(field, num::format_i64(sum, &mut IntBuf::default()), &limits);
@@ -69,11 +69,11 @@ fn hincrbyfloat(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR value is NaN or Infinity"));
     }
     let mut hash = ks.write_or_create::<Hash>(key, call)?;
-    drop_overdue(&mut hash, key, [field].into_iter(), call);
+    delete_expired_fields(&mut hash, key, [field].into_iter(), call);
     let old = match hash.as_ref().get(field) {
         None => LongDouble::from_i64(0),
         Some(Elem::Int(i)) => LongDouble::from_i64(i),
-        Some(Elem::Str(text)) => LongDouble::parse(text).ok_or(CmdError::Fixed("ERR hash value is not a float"))?,
+        Some(Elem::Str(bytes)) => LongDouble::parse(bytes).ok_or(CmdError::Fixed("ERR hash value is not a float"))?,
     };
     let sum = old.add(delta);
     if !sum.is_finite() {

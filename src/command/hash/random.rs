@@ -32,7 +32,7 @@ pub const HRANDFIELD: DataCommand = Command::new(
 );
 
 /// A table with fewer fields than this times what is asked for is listed whole and drawn from the list.
-const LISTED_BELOW: usize = 3;
+const FULL_SCAN_FACTOR: usize = 3;
 
 type Pair<'a> = (Elem<'a>, Elem<'a>);
 
@@ -51,9 +51,9 @@ fn hrandfield(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
             let mut out = Out { reply: call.reply, with_values };
             if count < 0 || count == 1 {
-                repeatable(hash, wanted, &mut rng, &mut out);
+                sample_with_replacement(hash, wanted, &mut rng, &mut out);
             } else {
-                different(hash, wanted, &mut rng, &mut out);
+                sample_distinct(hash, wanted, &mut rng, &mut out);
             }
         }
     }
@@ -102,7 +102,7 @@ impl Out<'_> {
 }
 
 /// `wanted` draws, each from the whole hash.
-fn repeatable(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
+fn sample_with_replacement(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
     out.open(wanted);
     if !hash.has_fast_random() && wanted > 1 {
         let all: Vec<Pair<'_>> = hash.iter().collect();
@@ -122,12 +122,12 @@ fn repeatable(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>
 }
 
 /// `wanted` different fields, or all there are.
-fn different(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
+fn sample_distinct(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
     let len = hash.len();
     out.open(wanted.min(len));
     if wanted >= len {
         hash.iter().for_each(|pair| out.put(pair));
-    } else if !hash.has_fast_random() || wanted.saturating_mul(LISTED_BELOW) > len {
+    } else if !hash.has_fast_random() || wanted.saturating_mul(FULL_SCAN_FACTOR) > len {
         // Each pair is taken with the chance (still wanted) : (still to come), which makes all choices equally likely.
         let (mut missing, mut left) = (wanted, len);
         for pair in hash.iter() {
@@ -154,7 +154,7 @@ fn different(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>)
 
 fn address(field: Elem<'_>) -> usize {
     match field {
-        Elem::Str(text) => text.as_ptr() as usize,
+        Elem::Str(bytes) => bytes.as_ptr() as usize,
         Elem::Int(_) => unreachable!("a table keeps fields as texts"),
     }
 }

@@ -29,10 +29,10 @@ pub const HSCAN: DataCommand = Command::new(
 fn hscan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let cursor = scanning::parse_cursor(call.arg(2))?;
     let Some(hash) = read(ks, call)? else {
-        scanning::reply_nothing(call.reply);
+        scanning::reply_empty(call.reply);
         return Ok(());
     };
-    let filter = Filter::parse_of_collection(call, Some("NOVALUES"))?;
+    let filter = Filter::parse_for_collection(call, Some("NOVALUES"))?;
     let mut kept = Vec::new();
     let next = filter.walk(cursor, 2, |cursor, visited| {
         hash.scan(cursor, |field, value| {

@@ -3,7 +3,7 @@
 //! *Invariant:* a hash whose last field goes, goes with it. *Does not know:* the forms of a hash.
 //! *Counterpart in C Redis:* `hsetCommand`, `hsetnxCommand`, `hdelCommand`.
 
-use super::{HASH_SPEC, REMOVED, SET_EVENT, drop_overdue};
+use super::{HASH_SPEC, REMOVED, SET_EVENT, delete_expired_fields};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
@@ -57,7 +57,7 @@ fn set_pairs(ks: &mut Keyspace, call: &mut Call<'_>, name: &'static str) -> Resu
     }
     let (key, limits) = (call.arg(1), ks.settings.limits);
     let mut hash = ks.write_or_create::<Hash>(key, call)?;
-    drop_overdue(&mut hash, key, call.args.from(2).step_by(2), call);
+    delete_expired_fields(&mut hash, key, call.args.from(2).step_by(2), call);
     hash.reserve(call.args.len() / 2 - 1, &limits);
     let mut created = 0;
     for i in (2..call.args.len()).step_by(2) {
@@ -84,7 +84,7 @@ pub const HSETNX: DataCommand = Command::new(
 fn hsetnx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (key, limits) = (call.arg(1), ks.settings.limits);
     let mut hash = ks.write_or_create::<Hash>(key, call)?;
-    drop_overdue(&mut hash, key, [call.arg(2)].into_iter(), call);
+    delete_expired_fields(&mut hash, key, [call.arg(2)].into_iter(), call);
     if hash.as_ref().contains(call.arg(2)) {
         call.reply.int(0);
         return Ok(());
@@ -117,14 +117,14 @@ fn hdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     };
-    drop_overdue(&mut hash, key, call.args.from(2), call);
+    delete_expired_fields(&mut hash, key, call.args.from(2), call);
     let removed = call.args.from(2).filter(|field| hash.remove(field)).count();
-    let is_gone = hash.is_empty();
+    let is_empty = hash.is_empty();
     drop(hash);
     if removed > 0 {
         call.modified(key, REMOVED, removed as u64);
     }
-    if is_gone {
+    if is_empty {
         call.notify(key, event::DEL);
     }
     call.reply.len_of(removed);

@@ -3,8 +3,8 @@
 //! *Invariant:* a field that is not there answers -2, one without a deadline -1, and a key that is not there has no
 //! fields. *Counterpart in C Redis:* `httlGenericCommand`, `hpersistCommand` of 7.4.
 
-use super::fields::{NOT_POSITIVE, named};
-use super::{HASH_SPEC, PERSISTED, drop_overdue, read};
+use super::fields::{NOT_POSITIVE, parse_fields};
+use super::{HASH_SPEC, PERSISTED, delete_expired_fields, read};
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
@@ -13,7 +13,7 @@ use crate::value::Hash;
 use crate::value::hash::Lookup;
 
 const NO_FIELD: i64 = -2;
-const NO_DEADLINE: i64 = -1;
+const NO_TTL: i64 = -1;
 
 const TTL_SPEC: Spec = Spec {
     arity: -5,
@@ -26,7 +26,7 @@ const TTL_SPEC: Spec = Spec {
 };
 
 pub const HTTL: DataCommand = Command::new(
-    |ks, call| ask(ks, call, |at, now| (at.since(now) + 999) / 1000),
+    |ks, call| reply_field_ttls(ks, call, |at, now| (at.since(now) + 999) / 1000),
     Spec {
         name: "httl",
         summary: "Tells in how many seconds fields of a hash expire.",
@@ -36,7 +36,7 @@ pub const HTTL: DataCommand = Command::new(
 );
 
 pub const HPTTL: DataCommand = Command::new(
-    |ks, call| ask(ks, call, |at, now| at.since(now)),
+    |ks, call| reply_field_ttls(ks, call, |at, now| at.since(now)),
     Spec {
         name: "hpttl",
         summary: "Tells in how many milliseconds fields of a hash expire.",
@@ -46,25 +46,25 @@ pub const HPTTL: DataCommand = Command::new(
 );
 
 pub const HEXPIRETIME: DataCommand = Command::new(
-    |ks, call| ask(ks, call, |at, _| (at.0 + 999) / 1000),
+    |ks, call| reply_field_ttls(ks, call, |at, _| (at.0 + 999) / 1000),
     Spec { name: "hexpiretime", summary: "Tells when fields of a hash expire, as Unix seconds.", ..TTL_SPEC },
 );
 
 pub const HPEXPIRETIME: DataCommand = Command::new(
-    |ks, call| ask(ks, call, |at, _| at.0),
+    |ks, call| reply_field_ttls(ks, call, |at, _| at.0),
     Spec { name: "hpexpiretime", summary: "Tells when fields of a hash expire, as Unix milliseconds.", ..TTL_SPEC },
 );
 
-fn ask(ks: &mut Keyspace, call: &mut Call<'_>, answer: fn(Millis, Millis) -> i64) -> CmdResult {
+fn reply_field_ttls(ks: &mut Keyspace, call: &mut Call<'_>, convert: fn(Millis, Millis) -> i64) -> CmdResult {
     let seed = ks.settings.limits.seed;
     let hash = read(ks, call)?;
-    let fields = named(call, 2, NOT_POSITIVE)?;
+    let fields = parse_fields(call, 2, NOT_POSITIVE)?;
     let mut hash = hash.map(|hash| Lookup::new(hash, fields.len(), seed));
     call.reply.array(fields.len());
     for field in fields {
         call.reply.int(match hash.as_mut().and_then(|hash| hash.expire_at(field)) {
             None => NO_FIELD,
-            Some(deadline) => deadline.map_or(NO_DEADLINE, |at| answer(at, call.now)),
+            Some(expire_at) => expire_at.map_or(NO_TTL, |at| convert(at, call.now)),
         });
     }
     Ok(())
@@ -85,28 +85,28 @@ pub const HPERSIST: DataCommand = Command::new(
 fn hpersist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (key, seed) = (call.arg(1), ks.settings.limits.seed);
     let hash = ks.write_typed::<Hash>(key, call)?;
-    let fields = named(call, 2, NOT_POSITIVE)?;
+    let fields = parse_fields(call, 2, NOT_POSITIVE)?;
     call.reply.array(fields.len());
     let Some(mut hash) = hash else {
         fields.for_each(|_| call.reply.int(NO_FIELD));
         return Ok(());
     };
-    drop_overdue(&mut hash, key, fields.clone(), call);
+    delete_expired_fields(&mut hash, key, fields.clone(), call);
     let mut persisted = 0;
     for field in fields {
         if hash.as_ref().expire_at(field).is_some() && hash.set_expire(field, None, seed) {
             persisted += 1;
             call.reply.int(1);
         } else {
-            call.reply.int(if hash.as_ref().contains(field) { NO_DEADLINE } else { NO_FIELD });
+            call.reply.int(if hash.as_ref().contains(field) { NO_TTL } else { NO_FIELD });
         }
     }
-    let is_gone = hash.is_empty();
+    let is_empty = hash.is_empty();
     drop(hash);
     if persisted > 0 {
         call.modified(key, PERSISTED, persisted);
     }
-    if is_gone {
+    if is_empty {
         call.notify(key, event::DEL);
     }
     Ok(())

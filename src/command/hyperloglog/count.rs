@@ -89,14 +89,14 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     };
-    let kept = hll::cached_estimate(hll_of(entry.view())?.0);
-    let short = entry.encoding() == "embstr";
-    let estimate = match kept {
-        Some(estimate) if !short => estimate,
+    let cached = hll::cached_estimate(hll_of(entry.view())?.0);
+    let is_embstr = entry.encoding() == "embstr";
+    let estimate = match cached {
+        Some(estimate) if !is_embstr => estimate,
         _ => {
             let mut entry = ks.write(key, call).expect("it was read just now");
             // Whoever counts gets the string a buffer of its own, which OBJECT ENCODING shows, even if nothing changes.
-            let counted = entry.edit_string(|bytes| match kept {
+            let counted = entry.edit_string(|bytes| match cached {
                 Some(_) => Ok(None),
                 None => hll::count(bytes).map(|estimate| {
                     hll::set_cached_estimate(bytes, estimate);
@@ -104,7 +104,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
                 }),
             })?;
             let Some(estimate) = counted else {
-                call.reply.int(kept.expect("nothing was counted") as i64);
+                call.reply.int(cached.expect("nothing was counted") as i64);
                 return Ok(());
             };
             call.fx.dirty += 1;

@@ -25,12 +25,12 @@ pub const PFDEBUG: DataCommand = Command::new(
 );
 
 fn pfdebug(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let (what, key) = (call.arg(1), call.arg(2));
+    let (subcommand, key) = (call.arg(1), call.arg(2));
     let Some(mut entry) = ks.write(key, call) else {
         return Err(CmdError::Fixed("ERR The specified key does not exist"));
     };
     let encoding = hll_of(entry.entry().view())?.1;
-    let is = |word: &str| what.eq_ignore_ascii_case(word.as_bytes());
+    let is = |word: &str| subcommand.eq_ignore_ascii_case(word.as_bytes());
     if is("getreg") {
         let converted = make_dense(&mut entry)?;
         call.fx.dirty += converted as u64;
@@ -54,7 +54,7 @@ fn pfdebug(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.fx.dirty += converted as u64;
         call.reply.int(converted as i64);
     } else {
-        let name = String::from_utf8_lossy(what);
+        let name = String::from_utf8_lossy(subcommand);
         return Err(CmdError::text(format!("ERR Unknown PFDEBUG subcommand '{name}'")));
     }
     Ok(())
@@ -83,8 +83,8 @@ fn pfselftest(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-fn failed(what: String) -> CmdError {
-    CmdError::text(format!("ERR TESTFAILED {what}"))
+fn failed(reason: String) -> CmdError {
+    CmdError::text(format!("ERR TESTFAILED {reason}"))
 }
 
 /// Each register keeps its value while its neighbours get theirs.

@@ -2,7 +2,7 @@
 //!
 //! *Counterpart in C Redis:* `lsetCommand`, `linsertCommand`, `lremCommand`, `ltrimCommand`.
 
-use super::{clip, discard, tell_removed};
+use super::{clip, discard, notify_removed};
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
@@ -63,7 +63,7 @@ pub const LINSERT: DataCommand = Command::new(
 );
 
 fn linsert(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let behind = match () {
+    let offset = match () {
         () if call.args.is(2, "AFTER") => 1,
         () if call.args.is(2, "BEFORE") => 0,
         () => return Err(CmdError::Syntax),
@@ -78,7 +78,7 @@ fn linsert(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(-1);
         return Ok(());
     };
-    list.insert(pivot + behind, call.arg(4), &limits);
+    list.insert(pivot + offset, call.arg(4), &limits);
     call.reply.len_of(list.len());
     drop(list);
     call.modified(key, LINSERT_EVENT, 1);
@@ -106,10 +106,10 @@ fn lrem(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let removed = list.remove_matching(call.arg(3), max, if count < 0 { End::Right } else { End::Left });
-    let gone = list.is_empty();
+    let emptied = list.is_empty();
     drop(list);
     if removed > 0 {
-        tell_removed(call, key, LREM_EVENT, removed, gone);
+        notify_removed(call, key, LREM_EVENT, removed, emptied);
     }
     call.reply.len_of(removed);
     Ok(())
@@ -136,13 +136,13 @@ fn ltrim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let len = list.len();
     let (start, kept) = clip(start, stop, len);
-    let behind = list.remove(start + kept, len);
+    let back = list.remove(start + kept, len);
     let front = list.remove(0, start);
-    let gone = list.is_empty();
+    let emptied = list.is_empty();
     drop(list);
-    discard(behind, call);
+    discard(back, call);
     discard(front, call);
-    tell_removed(call, key, LTRIM_EVENT, len - kept, gone);
+    notify_removed(call, key, LTRIM_EVENT, len - kept, emptied);
     call.reply.ok();
     Ok(())
 }

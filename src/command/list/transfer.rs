@@ -135,7 +135,7 @@ fn transfer(ks: &mut Keyspace, call: &mut Call<'_>, from: End, to: End) -> Resul
     if same {
         list.push(to, &element, &limits);
     }
-    let gone = list.is_empty();
+    let emptied = list.is_empty();
     drop(list);
     if !same {
         ks.write_or_create::<List>(destination, call)?.push(to, &element, &limits);
@@ -143,7 +143,7 @@ fn transfer(ks: &mut Keyspace, call: &mut Call<'_>, from: End, to: End) -> Resul
     call.reply.bulk(&element);
     call.modified(destination, pushed(to), 1);
     call.modified(source, popped(from), 0);
-    if gone {
+    if emptied {
         call.notify(source, event::DEL);
     }
     Ok(true)

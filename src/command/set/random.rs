@@ -29,7 +29,7 @@ pub const SPOP: DataCommand = Command::new(
 );
 
 /// When this many times the members that stay are fewer than those that go, the ones that stay are drawn.
-const STAY_FACTOR: usize = 5;
+const SAMPLE_REMAINING_FACTOR: usize = 5;
 
 fn spop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let count = match call.args.len() {
@@ -59,20 +59,20 @@ fn spop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     call.reply.set(count);
     let left = len - count;
-    if left * STAY_FACTOR > count {
+    if left * SAMPLE_REMAINING_FACTOR > count {
         for _ in 0..count {
             pop_one(&mut set, &mut rng, key, call);
         }
         drop(set);
     } else {
-        let mut staying = Set::default();
+        let mut remaining = Set::default();
         for _ in 0..left {
-            set.pop(&mut rng, |member| staying.insert_elem(member, &limits));
+            set.pop(&mut rng, |member| remaining.insert_elem(member, &limits));
         }
-        let going = std::mem::replace(&mut *set, staying);
+        let popped = std::mem::replace(&mut *set, remaining);
         drop(set);
-        going.as_ref().iter().for_each(|member| tell_popped(member, key, call));
-        drop_set(going, call);
+        popped.as_ref().iter().for_each(|member| reply_and_propagate_pop(member, key, call));
+        drop_set(popped, call);
     }
     call.modified(key, POPPED, count as u64);
     Ok(())
@@ -96,11 +96,11 @@ fn spop_one(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn pop_one(set: &mut ValueGuard<'_, Set>, rng: &mut Rng, key: &[u8], call: &mut Call<'_>) {
-    set.pop(rng, |member| tell_popped(member, key, call)).expect("an empty set is no key");
+    set.pop(rng, |member| reply_and_propagate_pop(member, key, call)).expect("an empty set is no key");
 }
 
 /// Replies with a member that goes, and has it removed elsewhere.
-fn tell_popped(member: Elem<'_>, key: &[u8], call: &mut Call<'_>) {
+fn reply_and_propagate_pop(member: Elem<'_>, key: &[u8], call: &mut Call<'_>) {
     reply_member(call.reply, member);
     call.replicate_as(&[b"SREM", key, member.to_bytes(&mut Default::default())]);
 }

@@ -29,11 +29,11 @@ pub const SSCAN: DataCommand = Command::new(
 fn sscan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let cursor = scanning::parse_cursor(call.arg(2))?;
     let Some(set) = ks.read_typed::<Set>(call.arg(1), call)? else {
-        scanning::reply_nothing(call.reply);
+        scanning::reply_empty(call.reply);
         return Ok(());
     };
-    let filter = Filter::parse_of_collection(call, None)?;
-    if !matches!(set, SetRef::Table(_)) && filter.takes_all() {
+    let filter = Filter::parse_for_collection(call, None)?;
+    if !matches!(set, SetRef::Table(_)) && filter.matches_all() {
         scanning::reply_head(call.reply, 0, set.len());
         set.iter().for_each(|member| reply_member(call.reply, member));
         return Ok(());

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::delete::{refs_word, replicate_steps};
+use super::delete::{refs_option, replicate_steps};
 use super::{id_arg, reply_id, stream_event};
 use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult, Event, Garbage};
@@ -90,7 +90,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: Args<'_>, xadd: bool, repeats: bool) -> Result<Options, CmdError> {
+    fn parse(args: Args<'_>, xadd: bool, must_obey: bool) -> Result<Options, CmdError> {
         let mut options = Options::default();
         let mut i = 2;
         while i < args.len() {
@@ -101,18 +101,18 @@ impl Options {
             } else if args.is(i, "MAXLEN") && more > 0 {
                 i = options.threshold(args, i, max_len)?;
             } else if args.is(i, "MINID") && more > 0 {
-                i = options.threshold(args, i, |text| Ok(TrimThreshold::MinId(id_arg(text, 0)?)))?;
+                i = options.threshold(args, i, |arg| Ok(TrimThreshold::MinId(id_arg(arg, 0)?)))?;
             } else if args.is(i, "LIMIT") && more > 0 {
                 i += 1;
                 let limit = u64::try_from(args.int(i)?);
                 options.limit = Some(limit.map_err(|_| CmdError::Fixed("ERR The LIMIT argument must be >= 0."))?);
             } else if xadd && args.is(i, "NOMKSTREAM") {
                 options.no_mkstream = true;
-            } else if repeats && xadd && (args.is(i, "IDMP") && more > 2 || args.is(i, "IDMPAUTO") && more > 1) {
+            } else if must_obey && xadd && (args.is(i, "IDMP") && more > 2 || args.is(i, "IDMPAUTO") && more > 1) {
                 let end = if args.is(i, "IDMP") { i + 3 } else { i + 2 };
                 options.producer = i..end;
                 i = end - 1;
-            } else if let Some(refs) = refs_word(args, i) {
+            } else if let Some(refs) = refs_option(args, i) {
                 if options.refs.replace(refs).is_some() {
                     return Err(CmdError::Syntax);
                 }
@@ -147,7 +147,7 @@ impl Options {
     }
 
     /// Checks what can be said only when all options are known, and fills in the limit.
-    fn settle(&mut self, xadd: bool, repeats: bool, limits: &Limits) -> Result<(), CmdError> {
+    fn validate(&mut self, xadd: bool, must_obey: bool, limits: &Limits) -> Result<(), CmdError> {
         let Some(trim) = &mut self.trim else {
             return match self.limit {
                 Some(1..) => Err(CmdError::Fixed(
@@ -155,12 +155,12 @@ impl Options {
                 )),
                 _ if !xadd => Err(CmdError::Fixed("ERR syntax error, XTRIM must be called with a trimming strategy")),
                 // Quirk: without a trimming strategy `LIMIT 0` of a client is refused all the same.
-                Some(0) if !repeats => Err(LIMIT_NEEDS_TILDE),
+                Some(0) if !must_obey => Err(LIMIT_NEEDS_TILDE),
                 _ => Ok(()),
             };
         };
         trim.refs = self.refs.unwrap_or_default();
-        if repeats {
+        if must_obey {
             // The threshold was made exact where the command came from.
             return Ok(());
         }
@@ -182,8 +182,8 @@ impl Options {
 const LIMIT_NEEDS_TILDE: CmdError =
     CmdError::Fixed("ERR syntax error, LIMIT cannot be used without the special ~ option");
 
-fn max_len(text: &[u8]) -> Result<TrimThreshold, CmdError> {
-    let max = num::parse_i64(text).ok_or(CmdError::NotInteger)?;
+fn max_len(arg: &[u8]) -> Result<TrimThreshold, CmdError> {
+    let max = num::parse_i64(arg).ok_or(CmdError::NotInteger)?;
     let max = u64::try_from(max).map_err(|_| CmdError::Fixed("ERR The MAXLEN argument must be >= 0."))?;
     Ok(TrimThreshold::MaxLen(max))
 }
@@ -229,7 +229,7 @@ fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, lo
             let is_option = (2..id_at).contains(&i);
             match (id, &threshold) {
                 _ if options.producer.contains(&i) => {}
-                _ if is_option && (trims_singly || refs_word(call.args, i).is_some()) => {}
+                _ if is_option && (trims_singly || refs_option(call.args, i).is_some()) => {}
                 (Some(id), _) if id_at == i => argv.push(id),
                 (_, Some((at, exact))) if *at == i => argv.push(exact),
                 (_, Some((at, _))) if *at == i + 1 => argv.push(b"="),
@@ -243,9 +243,9 @@ fn replicate_exact(call: &mut Call<'_>, options: &Options, id: Option<&[u8]>, lo
 
 fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limits = ks.settings.limits;
-    let repeats = call.caller.must_obey();
-    let mut options = Options::parse(call.args, true, repeats)?;
-    options.settle(true, repeats, &limits)?;
+    let must_obey = call.caller.must_obey();
+    let mut options = Options::parse(call.args, true, must_obey)?;
+    options.validate(true, must_obey, &limits)?;
     let (id_at, given) = options.id.ok_or(CmdError::Arity("xadd".into()))?;
     let item = call.args.from(id_at + 1);
     if item.len() < 2 || item.len() % 2 == 1 {
@@ -286,10 +286,10 @@ fn xadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             call.notify(key, TRIMMED);
         }
     }
-    let made = !matches!(given, Some(IdArg::Full(_)));
-    if made || !options.are_exact() {
-        let text = id.to_formatted();
-        replicate_exact(call, &options, made.then_some(&text), stream.log(), &steps);
+    let id_generated = !matches!(given, Some(IdArg::Full(_)));
+    if id_generated || !options.are_exact() {
+        let id_bytes = id.to_formatted();
+        replicate_exact(call, &options, id_generated.then_some(&id_bytes), stream.log(), &steps);
     }
     Ok(())
 }
@@ -322,7 +322,7 @@ fn new_id(log: &Log, given: Option<IdArg>, now: u64) -> Result<StreamId, CmdErro
 fn xtrim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limits = ks.settings.limits;
     let mut options = Options::parse(call.args, false, false)?;
-    options.settle(false, call.caller.must_obey(), &limits)?;
+    options.validate(false, call.caller.must_obey(), &limits)?;
     let trim = options.trim.as_ref().expect("settled only with a strategy");
     let key = call.arg(1);
     let Some(mut stream) = ks.write_typed::<Stream>(key, call)? else {

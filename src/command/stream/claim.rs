@@ -5,8 +5,8 @@
 //! anything changes; each change goes to AOF and replicas as an XCLAIM that may be repeated.
 //! *Counterpart in C Redis:* `xclaimCommand`, `xautoclaimCommand`.
 
-use super::read::{join, replicate_position};
-use super::{consult, id_arg, no_group_of_key, replicate_pending, reply_entry, reply_id, start_arg};
+use super::read::{get_or_create_consumer, replicate_position};
+use super::{id_arg, lookup_with_stats, no_group_of_key, replicate_pending, reply_entry, reply_id, start_arg};
 use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::{Call, CmdError, CmdResult};
@@ -53,8 +53,8 @@ pub const XAUTOCLAIM: DataCommand = Command::new(
 );
 
 /// An integer argument with an error of its own.
-fn int_arg(text: &[u8], error: &'static str) -> Result<i64, CmdError> {
-    num::parse_i64(text).ok_or(CmdError::Fixed(error))
+fn int_arg(arg: &[u8], error: &'static str) -> Result<i64, CmdError> {
+    num::parse_i64(arg).ok_or(CmdError::Fixed(error))
 }
 
 /// What XCLAIM is to do with the ids, which stand from argument 5 on.
@@ -72,7 +72,7 @@ struct Claim {
 impl Claim {
     fn parse(call: &Call<'_>) -> Result<Claim, CmdError> {
         let (args, now) = (call.args, call.now.0);
-        let ids: Vec<StreamId> = args.from(5).map_while(|text| StreamId::parse(text, 0)).collect();
+        let ids: Vec<StreamId> = args.from(5).map_while(|arg| StreamId::parse(arg, 0)).collect();
         let mut i = 5 + ids.len();
         let mut claim = Claim { ids, ..Claim::default() };
         let mut time = -1;
@@ -113,35 +113,41 @@ fn is_idle(pending: Pending, min_idle: i64, call: &Call<'_>) -> bool {
 }
 
 /// Forgets a pending entry that is deleted.
-fn forget(group: &mut ConsumerGroup, id: StreamId, text: &[u8], pending: Pending, call: &mut Call<'_>) {
-    replicate_pending(call, call.arg(1), call.arg(2), group, text, pending);
+fn remove_deleted_pending(
+    group: &mut ConsumerGroup,
+    id: StreamId,
+    id_bytes: &[u8],
+    pending: Pending,
+    call: &mut Call<'_>,
+) {
+    replicate_pending(call, call.arg(1), call.arg(2), group, id_bytes, pending);
     call.fx.dirty += 1;
     group.acknowledge(id);
 }
 
 fn xclaim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (key, name) = (call.arg(1), call.arg(2));
-    let mut stream = consult(ks, key, call)?;
+    let mut stream = lookup_with_stats(ks, key, call)?;
     let Some((log, group)) = stream.as_mut().and_then(|stream| group_of(stream, name)) else {
         return Err(no_group_of_key(key, name));
     };
     let min_idle = int_arg(call.arg(4), "ERR Invalid min-idle-time argument for XCLAIM")?.max(0);
     let claim = Claim::parse(call)?;
     call.fx.replicate = Replicate::Rewritten;
-    let mut position_unknown = claim.last_id > group.last_id;
-    if position_unknown {
+    let mut propagate_last_id = claim.last_id > group.last_id;
+    if propagate_last_id {
         group.last_id = claim.last_id;
     }
-    let consumer = join(group, (key, name, call.arg(3)), call);
+    let consumer = get_or_create_consumer(group, (key, name, call.arg(3)), call);
     let mark = call.reply.defer();
     let mut sent = 0;
     for (i, id) in claim.ids.iter().enumerate() {
-        let (id, text) = (*id, call.arg(5 + i));
+        let (id, id_bytes) = (*id, call.arg(5 + i));
         let before = group.pending().get(&id).copied();
         let Some(entry) = log.range(id, id).next() else {
             if let Some(pending) = before {
-                forget(group, id, text, pending, call);
-                position_unknown = false;
+                remove_deleted_pending(group, id, id_bytes, pending, call);
+                propagate_last_id = false;
             }
             continue;
         };
@@ -166,11 +172,11 @@ fn xclaim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             reply_entry(call.reply, &entry)
         }
         sent += 1;
-        replicate_pending(call, key, name, group, text, pending);
-        position_unknown = false;
+        replicate_pending(call, key, name, group, id_bytes, pending);
+        propagate_last_id = false;
         call.fx.dirty += 1;
     }
-    if position_unknown {
+    if propagate_last_id {
         replicate_position(call, key, name, group);
         call.fx.dirty += 1;
     }
@@ -215,7 +221,7 @@ fn xautoclaim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         i += 1;
     }
     let (key, name) = (call.arg(1), call.arg(2));
-    let mut stream = consult(ks, key, call)?;
+    let mut stream = lookup_with_stats(ks, key, call)?;
     let Some((log, group)) = stream.as_mut().and_then(|stream| group_of(stream, name)) else {
         return Err(no_group_of_key(key, name));
     };
@@ -245,7 +251,7 @@ fn claim_idle(
 ) -> Claimed {
     let (key, name) = (call.arg(1), call.arg(2));
     let mut claimed = Claimed::default();
-    let consumer = join(group, (key, name, call.arg(3)), call);
+    let consumer = get_or_create_consumer(group, (key, name, call.arg(3)), call);
     let mut attempts = count * ATTEMPTS;
     let mut from = Some(start);
     let next_of = |group: &ConsumerGroup, from: Option<StreamId>| {
@@ -256,7 +262,7 @@ fn claim_idle(
         attempts -= 1;
         from = id.next();
         if !log.contains(id) {
-            forget(group, id, &id.to_formatted(), before, call);
+            remove_deleted_pending(group, id, &id.to_formatted(), before, call);
             claimed.deleted.push(id);
             count -= 1;
             continue;

@@ -16,7 +16,7 @@ use crate::value::stream::{Deletion, DeletionSteps, RefPolicy, StreamId};
 
 const DELETED: Event = stream_event("xdel");
 
-const DELETING: Spec = Spec {
+const DELETE_SPEC: Spec = Spec {
     flags: WRITE.or(FAST),
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
     acl: Categories::STREAM,
@@ -33,7 +33,7 @@ pub const XDELEX: DataCommand = Command::new(
         arity: -5,
         summary: "Deletes entries of a stream, and says what becomes of those that groups refer to.",
         syntax: "key [<KEEPREF|DELREF|ACKED>] IDS numids id [id ...]",
-        ..DELETING
+        ..DELETE_SPEC
     },
 );
 
@@ -44,12 +44,12 @@ pub const XACKDEL: DataCommand = Command::new(
         arity: -6,
         summary: "Takes entries off those that are pending in a group, and deletes them.",
         syntax: "key group [<KEEPREF|DELREF|ACKED>] IDS numids id [id ...]",
-        ..DELETING
+        ..DELETE_SPEC
     },
 );
 
 /// The word at `i` that says what becomes of references.
-pub(super) fn refs_word(args: Args<'_>, i: usize) -> Option<RefPolicy> {
+pub(super) fn refs_option(args: Args<'_>, i: usize) -> Option<RefPolicy> {
     let words = [("KEEPREF", RefPolicy::Keep), ("DELREF", RefPolicy::Drop), ("ACKED", RefPolicy::Acked)];
     words.into_iter().find_map(|(word, refs)| args.is(i, word).then_some(refs))
 }
@@ -59,7 +59,7 @@ fn options(call: &Call<'_>, mut i: usize) -> Result<(RefPolicy, Vec<StreamId>), 
     let (mut refs, mut ids) = (None, None);
     while i < call.args.len() {
         let remaining = call.args.len() - 1 - i;
-        if let Some(word) = refs_word(call.args, i).filter(|_| refs.is_none()) {
+        if let Some(word) = refs_option(call.args, i).filter(|_| refs.is_none()) {
             refs = Some(word);
             i += 1;
         } else if call.args.is(i, "IDS") && remaining > 0 {
@@ -74,7 +74,7 @@ fn options(call: &Call<'_>, mut i: usize) -> Result<(RefPolicy, Vec<StreamId>), 
             return Err(CmdError::Syntax);
         }
     }
-    let ids = ids.ok_or(CmdError::Syntax)?.map(|text| id_arg(text, 0)).collect::<Result<_, _>>()?;
+    let ids = ids.ok_or(CmdError::Syntax)?.map(|arg| id_arg(arg, 0)).collect::<Result<_, _>>()?;
     Ok((refs.unwrap_or_default(), ids))
 }
 

@@ -3,7 +3,7 @@
 //! *Does not know:* entries. *Invariants:* what changes only a group does not touch the key for WATCH, save the end of
 //! a group, for which its waiting members must be woken. *Counterpart in C Redis:* `xgroupCommand`, `xackCommand`.
 
-use super::{CONSUMER_CREATED, INVALID_ID, consult, id_arg, stream_event};
+use super::{CONSUMER_CREATED, INVALID_ID, id_arg, lookup_with_stats, stream_event};
 use crate::base::num::{self, IntBuf};
 use crate::call::{Args, Call, CmdError, CmdResult, Event, Garbage};
 use crate::command::help;
@@ -19,7 +19,7 @@ const DESTROYED: Event = stream_event("xgroup-destroy");
 const CONSUMER_DELETED: Event = stream_event("xgroup-delconsumer");
 
 /// A group with more pending entries than this is freed on the background thread.
-const FREE_AT_ONCE: usize = 64;
+const LAZYFREE_THRESHOLD: usize = 64;
 
 pub const XGROUP: DataCommand = Command::new(
     |_, call| Err(help::unknown_subcommand(call)),
@@ -148,12 +148,12 @@ struct Options {
 }
 
 impl Options {
-    fn parse(call: &Call<'_>, may_make: bool) -> Result<Options, CmdError> {
+    fn parse(call: &Call<'_>, allow_mkstream: bool) -> Result<Options, CmdError> {
         let args: Args<'_> = call.args;
         let mut options = Options { mkstream: false, entries_read: UNKNOWN, read_at: 0 };
         let mut i = 5;
         while i < args.len() {
-            if may_make && args.is(i, "MKSTREAM") {
+            if allow_mkstream && args.is(i, "MKSTREAM") {
                 options.mkstream = true;
                 i += 1;
             } else if args.is(i, "ENTRIESREAD") && i + 1 < args.len() {
@@ -223,7 +223,7 @@ fn create(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     let id = match call.arg(4) {
         b"$" => last.unwrap_or(StreamId::MIN),
-        text => id_arg(text, 0)?,
+        arg => id_arg(arg, 0)?,
     };
     let mut stream = ks.write_or_create::<Stream>(key, call)?;
     if stream.groups().contains_key(name) {
@@ -251,7 +251,7 @@ fn set_id(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     }
     group.last_id = match call.arg(4) {
         b"$" => last,
-        text => StreamId::parse_or_end(text, 0).ok_or(INVALID_ID)?,
+        arg => StreamId::parse_or_end(arg, 0).ok_or(INVALID_ID)?,
     };
     group.entries_read = read;
     call.reply.ok();
@@ -267,7 +267,7 @@ fn destroy(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     };
-    if group.pending().len() > FREE_AT_ONCE {
+    if group.pending().len() > LAZYFREE_THRESHOLD {
         call.fx.garbage.push(Garbage { objects: 0, bytes: group.memory(), what: Box::new(group), timed: false });
     }
     call.reply.int(1);
@@ -277,12 +277,12 @@ fn destroy(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 fn create_consumer(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut stream = existing(ks, call.arg(2), call)?;
-    let made = group_of(&mut stream, call)?.add_consumer(call.arg(4), call.now.0).is_some();
-    if made {
+    let created = group_of(&mut stream, call)?.add_consumer(call.arg(4), call.now.0).is_some();
+    if created {
         call.fx.dirty += 1;
         call.notify(call.arg(2), CONSUMER_CREATED);
     }
-    call.reply.int(made as i64);
+    call.reply.int(created as i64);
     Ok(())
 }
 
@@ -315,12 +315,12 @@ pub const XACK: DataCommand = Command::new(
 );
 
 fn xack(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let mut stream = consult(ks, call.arg(1), call)?;
+    let mut stream = lookup_with_stats(ks, call.arg(1), call)?;
     let Some(group) = stream.as_mut().and_then(|stream| stream.groups_mut().get_mut(call.arg(2))) else {
         call.reply.int(0);
         return Ok(());
     };
-    let ids = call.args.from(3).map(|text| id_arg(text, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids = call.args.from(3).map(|arg| id_arg(arg, 0)).collect::<Result<Vec<_>, _>>()?;
     let done = ids.into_iter().filter(|id| group.acknowledge(*id).is_some()).count();
     call.fx.dirty += done as u64;
     call.reply.len_of(done);

@@ -253,8 +253,8 @@ fn consumers(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let stream = existing(ks, call)?;
     let (key, name, now) = (call.arg(2), call.arg(3), call.now.0);
     let Some(group) = stream.groups().get(name) else {
-        let text = [b"NOGROUP No such consumer group '", name, b"' for key name '", key, b"'"];
-        return Err(CmdError::text(text.concat()));
+        let parts = [b"NOGROUP No such consumer group '", name, b"' for key name '", key, b"'"];
+        return Err(CmdError::text(parts.concat()));
     };
     let reply = &mut *call.reply;
     reply.array(group.consumer_count());

@@ -64,28 +64,28 @@ const fn stream_event(name: &'static str) -> Event {
 const INVALID_ID: CmdError = CmdError::Fixed("ERR Invalid stream ID specified as stream command argument");
 
 /// An id argument; `missing` is the sequence of one that has none.
-fn id_arg(text: &[u8], missing: u64) -> Result<StreamId, CmdError> {
-    StreamId::parse(text, missing).ok_or(INVALID_ID)
+fn id_arg(arg: &[u8], missing: u64) -> Result<StreamId, CmdError> {
+    StreamId::parse(arg, missing).ok_or(INVALID_ID)
 }
 
 /// The first id of an interval: `-`, an id, or `(` and an id that is left out.
-fn start_arg(text: &[u8]) -> Result<StreamId, CmdError> {
-    match exclusive(text) {
-        None => StreamId::parse_or_end(text, 0).ok_or(INVALID_ID),
-        Some(text) => id_arg(text, 0)?.next().ok_or(CmdError::Fixed("ERR invalid start ID for the interval")),
+fn start_arg(arg: &[u8]) -> Result<StreamId, CmdError> {
+    match exclusive(arg) {
+        None => StreamId::parse_or_end(arg, 0).ok_or(INVALID_ID),
+        Some(arg) => id_arg(arg, 0)?.next().ok_or(CmdError::Fixed("ERR invalid start ID for the interval")),
     }
 }
 
 /// The last id of an interval.
-fn end_arg(text: &[u8]) -> Result<StreamId, CmdError> {
-    match exclusive(text) {
-        None => StreamId::parse_or_end(text, u64::MAX).ok_or(INVALID_ID),
-        Some(text) => id_arg(text, u64::MAX)?.previous().ok_or(CmdError::Fixed("ERR invalid end ID for the interval")),
+fn end_arg(arg: &[u8]) -> Result<StreamId, CmdError> {
+    match exclusive(arg) {
+        None => StreamId::parse_or_end(arg, u64::MAX).ok_or(INVALID_ID),
+        Some(arg) => id_arg(arg, u64::MAX)?.previous().ok_or(CmdError::Fixed("ERR invalid end ID for the interval")),
     }
 }
 
-fn exclusive(text: &[u8]) -> Option<&[u8]> {
-    text.strip_prefix(b"(").filter(|id| !id.is_empty())
+fn exclusive(arg: &[u8]) -> Option<&[u8]> {
+    arg.strip_prefix(b"(").filter(|id| !id.is_empty())
 }
 
 fn reply_id(reply: &mut ReplyBuf, id: StreamId) {
@@ -110,7 +110,7 @@ fn reply_contents(reply: &mut ReplyBuf, entry: &Entry<'_>) {
 #[inline]
 fn reply_elem(reply: &mut ReplyBuf, elem: Elem<'_>) {
     match elem {
-        Elem::Str(text) => reply.bulk(text),
+        Elem::Str(bytes) => reply.bulk(bytes),
         Elem::Int(value) => reply.bulk_int(value),
     }
 }
@@ -128,7 +128,7 @@ fn reply_entries<'a>(reply: &mut ReplyBuf, entries: impl Iterator<Item = Entry<'
 }
 
 /// Looks a stream up as a read does, hit or miss and all, although groups in it will change.
-fn consult<'k>(
+fn lookup_with_stats<'k>(
     ks: &'k mut Keyspace,
     key: &'k [u8],
     call: &mut Call<'_>,

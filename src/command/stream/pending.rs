@@ -127,8 +127,8 @@ fn send<'g>(group: &ConsumerGroup, ids: impl Iterator<Item = &'g StreamId>, rang
         let name = group.consumer(pending.consumer).name();
         reply.bulk(name);
         // What XNACK gave back is with nobody.
-        let is_free = name.is_empty() && pending.delivery_time == 0;
-        reply.int(if is_free { -1 } else { idle.max(0) });
+        let is_released = name.is_empty() && pending.delivery_time == 0;
+        reply.int(if is_released { -1 } else { idle.max(0) });
         reply.int(pending.delivery_count as i64);
         sent += 1;
     }

@@ -123,7 +123,7 @@ fn xdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     };
-    let mut ids = call.args.from(2).map(|text| id_arg(text, 0)).collect::<Result<Vec<_>, _>>()?;
+    let mut ids = call.args.from(2).map(|arg| id_arg(arg, 0)).collect::<Result<Vec<_>, _>>()?;
     ids.sort_unstable();
     let deleted = stream.log_mut().delete_all(&ids);
     if deleted > 0 {

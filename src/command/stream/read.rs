@@ -6,8 +6,8 @@
 //! *Counterpart in C Redis:* `xreadCommand`, `streamReplyWithRange`, `serveClientsBlockedOnStreamKey`.
 
 use super::{
-    CONSUMER_CREATED, INVALID_ID, consult, id_arg, replicate_pending, reply_contents, reply_entries, reply_entry,
-    reply_id,
+    CONSUMER_CREATED, INVALID_ID, id_arg, lookup_with_stats, replicate_pending, reply_contents, reply_entries,
+    reply_entry, reply_id,
 };
 use crate::base::millis::Millis;
 use crate::base::num;
@@ -139,12 +139,12 @@ fn only_for_groups(kind: Kind, option: &str) -> Result<(), CmdError> {
     if kind == Kind::Group {
         return Ok(());
     }
-    let text = format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
-    Err(CmdError::text(text))
+    let message = format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
+    Err(CmdError::text(message))
 }
 
-fn claim_arg(text: &[u8]) -> Result<i64, CmdError> {
-    match num::parse_i64(text) {
+fn claim_arg(arg: &[u8]) -> Result<i64, CmdError> {
+    match num::parse_i64(arg) {
         None => Err(CmdError::Fixed("ERR min-idle-time is not an integer or out of range")),
         Some(..0) => Err(CmdError::Fixed("ERR min-idle-time must be a positive integer")),
         Some(min_idle) => Ok(min_idle),
@@ -158,7 +158,7 @@ fn block_arg(call: &Call<'_>, at: usize) -> Result<Option<Millis>, CmdError> {
 
 /// Whence a stream is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum From {
+enum ReadFrom {
     /// Behind this id.
     After(StreamId),
     /// `>`: behind what the group has delivered.
@@ -166,9 +166,9 @@ enum From {
 }
 
 /// `+`: the last entry that is there, and if there is none whatever comes.
-fn before_last(stream: Option<&Stream>) -> From {
+fn before_last(stream: Option<&Stream>) -> ReadFrom {
     let last = stream.and_then(|stream| stream.log().last_entry_id());
-    From::After(last.and_then(StreamId::previous).unwrap_or(StreamId::MIN))
+    ReadFrom::After(last.and_then(StreamId::previous).unwrap_or(StreamId::MIN))
 }
 
 fn read(ks: &mut Keyspace, call: &mut Call<'_>, kind: Kind) -> CmdResult {
@@ -204,9 +204,9 @@ fn read(ks: &mut Keyspace, call: &mut Call<'_>, kind: Kind) -> CmdResult {
 fn read_woken(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, key: &[u8]) -> CmdResult {
     let at = (0..options.keys).find(|i| call.arg(options.keys_at + i) == key);
     let from = match at.map(|i| call.arg(options.keys_at + options.keys + i)) {
-        Some(b">") | None => From::New,
+        Some(b">") | None => ReadFrom::New,
         Some(b"+") => before_last(ks.read_typed::<Stream>(key, call)?),
-        Some(id) => From::After(id_arg(id, 0)?),
+        Some(id) => ReadFrom::After(id_arg(id, 0)?),
     };
     if let Some((group, _)) = options.member {
         let stream = ks.write_typed::<Stream>(key, call)?;
@@ -232,12 +232,17 @@ fn close_streams(call: &mut Call<'_>, mark: Deferred, streams: usize) {
 }
 
 fn no_group(key: &[u8], group: &[u8]) -> CmdError {
-    let text = [b"NOGROUP No such key '", key, b"' or consumer group '", group, b"' in XREADGROUP with GROUP option"];
-    CmdError::text(text.concat())
+    let parts = [b"NOGROUP No such key '", key, b"' or consumer group '", group, b"' in XREADGROUP with GROUP option"];
+    CmdError::text(parts.concat())
 }
 
 /// Checks key `i` and its id, and makes `$` the id it stands for.
-fn starting_point(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, i: usize) -> Result<From, CmdError> {
+fn starting_point(
+    ks: &mut Keyspace,
+    call: &mut Call<'_>,
+    options: &Options<'_>,
+    i: usize,
+) -> Result<ReadFrom, CmdError> {
     let key = call.arg(options.keys_at + i);
     let id = call.arg(options.keys_at + options.keys + i);
     let stream = ks.read_typed::<Stream>(key, call)?;
@@ -251,16 +256,16 @@ fn starting_point(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>,
             "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
              specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
         )),
-        b"$" => Ok(From::After(stream.map_or(StreamId::MIN, |stream| stream.log().last_id()))),
+        b"$" => Ok(ReadFrom::After(stream.map_or(StreamId::MIN, |stream| stream.log().last_id()))),
         b"+" if options.member.is_none() => Ok(before_last(stream)),
         b">" if options.member.is_none() => Err(CmdError::Fixed(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
         )),
-        b">" => Ok(From::New),
+        b">" => Ok(ReadFrom::New),
         id => match StreamId::parse(id, 0).ok_or(INVALID_ID)? {
             // Quirk: the greatest id is how the reference notes `>`.
-            StreamId::MAX if options.member.is_some() => Ok(From::New),
-            id => Ok(From::After(id)),
+            StreamId::MAX if options.member.is_some() => Ok(ReadFrom::New),
+            id => Ok(ReadFrom::After(id)),
         },
     }
 }
@@ -271,17 +276,17 @@ fn read_key(
     call: &mut Call<'_>,
     options: &Options<'_>,
     key: &[u8],
-    from: From,
+    from: ReadFrom,
     count: usize,
 ) -> Result<bool, CmdError> {
     if let Some(member) = options.member {
-        return read_as_member(ks, call, Member { key, name: member.0, consumer: member.1, options, count }, from);
+        return read_with_group(ks, call, GroupRead { key, name: member.0, consumer: member.1, options, count }, from);
     }
     let stream = match call.woken_by {
         Some(_) => ks.write_typed::<Stream>(key, call)?,
-        None => consult(ks, key, call)?,
+        None => lookup_with_stats(ks, key, call)?,
     };
-    let (Some(stream), From::After(after)) = (stream, from) else { return Ok(false) };
+    let (Some(stream), ReadFrom::After(after)) = (stream, from) else { return Ok(false) };
     let log = stream.log();
     if log.last_entry_id().is_none_or(|last| last <= after) {
         return Ok(false);
@@ -300,7 +305,7 @@ fn open_stream(call: &mut Call<'_>, key: &[u8]) {
 }
 
 /// A read through a group.
-struct Member<'a> {
+struct GroupRead<'a> {
     key: &'a [u8],
     /// The group's name.
     name: &'a [u8],
@@ -309,31 +314,36 @@ struct Member<'a> {
     count: usize,
 }
 
-fn read_as_member(ks: &mut Keyspace, call: &mut Call<'_>, member: Member<'_>, from: From) -> Result<bool, CmdError> {
+fn read_with_group(
+    ks: &mut Keyspace,
+    call: &mut Call<'_>,
+    request: GroupRead<'_>,
+    from: ReadFrom,
+) -> Result<bool, CmdError> {
     let stream = match call.woken_by {
-        Some(_) => ks.write_typed::<Stream>(member.key, call)?,
-        None => consult(ks, member.key, call)?,
+        Some(_) => ks.write_typed::<Stream>(request.key, call)?,
+        None => lookup_with_stats(ks, request.key, call)?,
     };
     let Some(mut stream) = stream else { return Ok(false) };
     let (log, groups) = stream.split();
-    let Some(group) = groups.get_mut(member.name) else { return Ok(false) };
+    let Some(group) = groups.get_mut(request.name) else { return Ok(false) };
     // Whoever asks is a consumer, also while he waits.
-    let consumer = join(group, (member.key, member.name, member.consumer), call);
-    let left = if from == From::New { member.left_by_others(log, group, call.now) } else { Vec::new() };
-    if from == From::New && left.is_empty() && log.last_entry_id().is_none_or(|last| last <= group.last_id) {
+    let consumer = get_or_create_consumer(group, (request.key, request.name, request.consumer), call);
+    let claimable = if from == ReadFrom::New { request.claimable_ids(log, group, call.now) } else { Vec::new() };
+    if from == ReadFrom::New && claimable.is_empty() && log.last_entry_id().is_none_or(|last| last <= group.last_id) {
         return Ok(false);
     }
-    open_stream(call, member.key);
+    open_stream(call, request.key);
     match from {
-        From::New => member.deliver(log, group, consumer, left, call),
-        From::After(id) => member.history(log, group, consumer, id, call),
+        ReadFrom::New => request.deliver(log, group, consumer, claimable, call),
+        ReadFrom::After(id) => request.history(log, group, consumer, id, call),
     }
     Ok(true)
 }
 
 /// The consumer of that name, made if there is none, also where the operations are repeated: what he is given may be
 /// nothing, or nothing that is told there. He is seen now.
-pub(super) fn join(
+pub(super) fn get_or_create_consumer(
     group: &mut ConsumerGroup,
     (key, name, consumer): (&[u8], &[u8], &[u8]),
     call: &mut Call<'_>,
@@ -349,13 +359,13 @@ pub(super) fn join(
     id
 }
 
-impl Member<'_> {
+impl GroupRead<'_> {
     fn limit(&self) -> usize {
         if self.count == 0 { usize::MAX } else { self.count }
     }
 
     /// With CLAIM: what has been pending for long enough, the longest first.
-    fn left_by_others(&self, log: &Log, group: &mut ConsumerGroup, now: Millis) -> Vec<StreamId> {
+    fn claimable_ids(&self, log: &Log, group: &mut ConsumerGroup, now: Millis) -> Vec<StreamId> {
         let Some(min_idle) = self.options.claim else { return Vec::new() };
         let idle = group.by_time().iter().take_while(|(time, _)| now.since(Millis(*time)) >= min_idle);
         idle.map(|(_, id)| *id).filter(|id| log.contains(*id)).take(self.limit()).collect()
@@ -367,13 +377,13 @@ impl Member<'_> {
         log: &Log,
         group: &mut ConsumerGroup,
         consumer: ConsumerId,
-        left: Vec<StreamId>,
+        claimable: Vec<StreamId>,
         call: &mut Call<'_>,
     ) {
         let mark = call.reply.defer();
-        let mut sent = left.len();
-        for id in left {
-            self.take_over(log, group, consumer, id, call);
+        let mut sent = claimable.len();
+        for id in claimable {
+            self.claim_entry(log, group, consumer, id, call);
         }
         let before = group.last_id;
         let new = before.next().into_iter().flat_map(|start| log.range(start, StreamId::MAX));
@@ -396,7 +406,14 @@ impl Member<'_> {
     }
 
     /// Delivers an entry that is pending with somebody.
-    fn take_over(&self, log: &Log, group: &mut ConsumerGroup, consumer: ConsumerId, id: StreamId, call: &mut Call<'_>) {
+    fn claim_entry(
+        &self,
+        log: &Log,
+        group: &mut ConsumerGroup,
+        consumer: ConsumerId,
+        id: StreamId,
+        call: &mut Call<'_>,
+    ) {
         let before = group.pending()[&id];
         let entry = log.range(id, id).next().expect("it was there just now");
         self.reply(&entry, (call.now.since(Millis(before.delivery_time)), before.delivery_count), call);
@@ -470,16 +487,16 @@ pub(super) fn replicate_position(call: &mut Call<'_>, key: &[u8], name: &[u8], g
 }
 
 /// Waits for the keys. What runs again names the ids that `$` stands for now.
-fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[From], deadline: Option<Millis>) {
+fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[ReadFrom], deadline: Option<Millis>) {
     let keys = call.args.from(options.keys_at).take(options.keys);
-    let what = if options.member.is_some() { WaitFor::Group } else { WaitFor::Stream };
-    let mut on = BlockOn { retry_at: next_idle(ks, call, options), ..BlockOn::new(what, keys, deadline) };
+    let wait_for = if options.member.is_some() { WaitFor::Group } else { WaitFor::Stream };
+    let mut on = BlockOn { retry_at: next_idle(ks, call, options), ..BlockOn::new(wait_for, keys, deadline) };
     let ids_at = options.keys_at + options.keys;
     if call.args.from(ids_at).any(|id| id == b"$") {
         let mut argv = Argv::new();
         for (i, arg) in call.args.iter().enumerate() {
             match i.checked_sub(ids_at).and_then(|i| from.get(i)) {
-                Some(From::After(id)) if arg == b"$" => argv.push(&id.to_formatted()),
+                Some(ReadFrom::After(id)) if arg == b"$" => argv.push(&id.to_formatted()),
                 _ => argv.push(arg),
             }
         }

@@ -4,7 +4,7 @@
 //! so each release finds it with XCLAIM and XAUTOCLAIM, as which it goes to AOF and replicas.
 //! *Counterpart in C Redis:* `xnackCommand` of 8.8, where it belongs to nobody.
 
-use super::{consult, id_arg, no_group_of_key, replicate_pending};
+use super::{id_arg, lookup_with_stats, no_group_of_key, replicate_pending};
 use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::{Call, CmdError, CmdResult};
@@ -31,28 +31,28 @@ pub const XNACK: DataCommand = Command::new(
 
 /// What becomes of the number of deliveries.
 #[derive(Clone, Copy)]
-enum Deliveries {
+enum DeliveryCountUpdate {
     /// SILENT: the last one does not count.
-    OneLess,
+    Decrement,
     /// FAIL
-    Same,
+    Keep,
     /// RETRYCOUNT; and FATAL, whose number says that nobody can handle the entry.
-    Are(u64),
+    Set(u64),
 }
 
-impl Deliveries {
-    fn after(self, before: u64) -> u64 {
+impl DeliveryCountUpdate {
+    fn apply(self, before: u64) -> u64 {
         match self {
-            Deliveries::OneLess => before.saturating_sub(1),
-            Deliveries::Same => before,
-            Deliveries::Are(count) => count,
+            DeliveryCountUpdate::Decrement => before.saturating_sub(1),
+            DeliveryCountUpdate::Keep => before,
+            DeliveryCountUpdate::Set(count) => count,
         }
     }
 }
 
 struct Release {
     ids: Vec<StreamId>,
-    deliveries: Deliveries,
+    deliveries: DeliveryCountUpdate,
     /// Also what is not pending.
     force: bool,
 }
@@ -61,9 +61,9 @@ impl Release {
     fn parse(call: &Call<'_>) -> Result<Release, CmdError> {
         let args = call.args;
         let mode = match args.get(3).to_ascii_uppercase().as_slice() {
-            b"SILENT" => Deliveries::OneLess,
-            b"FAIL" => Deliveries::Same,
-            b"FATAL" => Deliveries::Are(DELIVERIES_MAX),
+            b"SILENT" => DeliveryCountUpdate::Decrement,
+            b"FAIL" => DeliveryCountUpdate::Keep,
+            b"FATAL" => DeliveryCountUpdate::Set(DELIVERIES_MAX),
             _ => return Err(CmdError::Fixed("ERR mode must be SILENT, FAIL, or FATAL")),
         };
         let mut release = Release { ids: Vec::new(), deliveries: mode, force: false };
@@ -77,13 +77,13 @@ impl Release {
                     return Err(CmdError::Fixed("ERR number of IDs doesn't match numids"));
                 }
                 let ids = args.from(i + 2).take(count as usize);
-                release.ids = ids.map(|text| id_arg(text, 0)).collect::<Result<_, _>>()?;
+                release.ids = ids.map(|arg| id_arg(arg, 0)).collect::<Result<_, _>>()?;
                 i += 1 + count as usize;
             } else if args.is(i, "RETRYCOUNT") && more > 0 {
                 i += 1;
                 let count = u64::try_from(args.int(i)?);
                 let count = count.map_err(|_| CmdError::Fixed("ERR Invalid RETRYCOUNT value, must be >= 0"))?;
-                release.deliveries = Deliveries::Are(count);
+                release.deliveries = DeliveryCountUpdate::Set(count);
             } else if args.is(i, "FORCE") {
                 release.force = true;
             } else {
@@ -97,23 +97,23 @@ impl Release {
 
     /// Gives one entry back; `false`: it is not pending.
     fn apply(&self, id: StreamId, log: &Log, group: &mut ConsumerGroup, call: &mut Call<'_>) -> bool {
-        let (key, name, text) = (call.arg(1), call.arg(2), id.to_formatted());
+        let (key, name, id_bytes) = (call.arg(1), call.arg(2), id.to_formatted());
         let exists = log.contains(id);
         let deliveries = match group.pending().get(&id).copied() {
             Some(before) if !exists => {
                 // Who repeats an XCLAIM of what is deleted forgets it; so does this.
-                replicate_pending(call, key, name, group, &text, before);
+                replicate_pending(call, key, name, group, &id_bytes, before);
                 return group.acknowledge(id).is_some();
             }
-            Some(before) => self.deliveries.after(before.delivery_count),
-            None if self.force && exists => self.deliveries.after(0),
+            Some(before) => self.deliveries.apply(before.delivery_count),
+            None if self.force && exists => self.deliveries.apply(0),
             None => return false,
         };
-        let nobody = group.find(b"").or_else(|| group.add_consumer(b"", call.now.0));
-        let consumer = nobody.expect("it was there, or could be added");
+        let unnamed = group.find(b"").or_else(|| group.add_consumer(b"", call.now.0));
+        let consumer = unnamed.expect("it was there, or could be added");
         let pending = Pending { delivery_time: 0, delivery_count: deliveries, consumer };
         group.set_pending(id, pending);
-        replicate_pending(call, key, name, group, &text, pending);
+        replicate_pending(call, key, name, group, &id_bytes, pending);
         true
     }
 }
@@ -121,7 +121,7 @@ impl Release {
 fn xnack(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let release = Release::parse(call)?;
     let (key, name) = (call.arg(1), call.arg(2));
-    let mut stream = consult(ks, key, call)?;
+    let mut stream = lookup_with_stats(ks, key, call)?;
     let found = stream.as_mut().map(|stream| stream.split());
     let Some((log, group)) = found.and_then(|(log, groups)| Some((log, groups.get_mut(name)?))) else {
         return Err(no_group_of_key(key, name));

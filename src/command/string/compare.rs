@@ -29,7 +29,7 @@ enum Operand<'a> {
 
 impl<'a> Comparison<'a> {
     /// Whether `word` begins a comparison: its operand follows.
-    pub(super) fn is_word(word: &[u8]) -> bool {
+    pub(super) fn is_keyword(word: &[u8]) -> bool {
         ["IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     }
 
@@ -55,8 +55,8 @@ fn digest(value: &[u8]) -> u64 {
     XxHash3_64::oneshot(value)
 }
 
-fn digest_arg(text: &[u8]) -> Result<u64, CmdError> {
-    let digits = std::str::from_utf8(text).ok().filter(|text| text.len() == 16 && !text.starts_with('+'));
+fn digest_arg(arg: &[u8]) -> Result<u64, CmdError> {
+    let digits = std::str::from_utf8(arg).ok().filter(|text| text.len() == 16 && !text.starts_with('+'));
     let digest = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
     digest.ok_or(CmdError::Fixed("ERR must be exactly 16 hexadecimal characters"))
 }
@@ -104,7 +104,7 @@ pub const DELEX: DataCommand = Command::new(
 fn delex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let condition = match call.args.len() {
         2 => None,
-        4 if Comparison::is_word(call.arg(2)) => Some(Comparison::new(call.arg(2), call.arg(3))?),
+        4 if Comparison::is_keyword(call.arg(2)) => Some(Comparison::new(call.arg(2), call.arg(3))?),
         4 => return Err(CmdError::Fixed("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")),
         _ => return Err(CmdError::Arity("delex".into())),
     };

@@ -5,8 +5,8 @@
 //! *Counterpart in C Redis:* `getCommand`, `getdelCommand`, `getexCommand`.
 
 use super::compare::deletion;
-use super::set::Expiry;
-use super::{STRING_SPEC, reply_or_lend, reply_string};
+use super::set::ExpireOption;
+use super::{STRING_SPEC, reply_string, reply_string_zero_copy};
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
@@ -29,7 +29,7 @@ pub const GET: DataCommand = Command::new(
 fn get(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     match ks.read(key, call) {
-        Some(entry) => reply_or_lend(call, key, entry.view())?,
+        Some(entry) => reply_string_zero_copy(call, key, entry.view())?,
         None => call.reply.null(),
     }
     Ok(())
@@ -78,10 +78,10 @@ pub const GETEX: DataCommand = Command::new(
 );
 
 fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let mut expiry = Expiry::Unsaid;
+    let mut expiry = ExpireOption::None;
     let mut words = call.args.from(2);
     while let Some(word) = words.next() {
-        if !expiry.take(word, &mut words, "PERSIST") {
+        if !expiry.parse_option(word, &mut words, "PERSIST") {
             return Err(CmdError::Syntax);
         }
     }
@@ -93,26 +93,26 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if !entry.is_string() {
         return Err(CmdError::WrongType);
     }
-    let deadline = expiry.deadline(call.now, "getex")?;
+    let expire_at = expiry.expire_at(call.now, "getex")?;
     let volatile = entry.expires_at().is_some();
-    if deadline.is_some_and(|deadline| deadline <= call.now) {
+    if expire_at.is_some_and(|expire_at| expire_at <= call.now) {
         reply_string(call.reply, entry.view())?;
     } else {
-        reply_or_lend(call, key, entry.view())?;
+        reply_string_zero_copy(call, key, entry.view())?;
     }
-    match deadline {
-        Some(deadline) if expiry.is_absolute() && is_past(deadline, ks, call) => {
+    match expire_at {
+        Some(expire_at) if expiry.is_absolute() && is_past(expire_at, ks, call) => {
             ks.delete(key, call);
             call.modified(key, event::DEL, 1);
             call.replicate_as(&[deletion(ks.settings.lazy_expire), key]);
         }
-        Some(deadline) => {
-            ks.set_expire(key, Some(deadline), call);
+        Some(expire_at) => {
+            ks.set_expire(key, Some(expire_at), call);
             call.modified(key, event::EXPIRE, 1);
             let mut digits = [0; num::MAX_DECIMAL_LEN];
-            call.replicate_as(&[b"PEXPIREAT", key, num::format_i64(deadline.0, &mut digits)]);
+            call.replicate_as(&[b"PEXPIREAT", key, num::format_i64(expire_at.0, &mut digits)]);
         }
-        None if expiry == Expiry::Word && volatile => {
+        None if expiry == ExpireOption::KeepTtlOrPersist && volatile => {
             ks.set_expire(key, None, call);
             call.modified(key, event::PERSIST, 1);
             call.replicate_as(&[b"PERSIST", key]);
@@ -124,6 +124,6 @@ fn getex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 /// Whether a key with this deadline is better deleted at once. A replica and a file being loaded leave that to those
 /// who know: the deletion is in the stream.
-pub(super) fn is_past(deadline: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
-    deadline <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
+pub(super) fn is_past(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
+    expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
 }

@@ -97,7 +97,7 @@ fn add(ks: &mut Keyspace, call: &mut Call<'_>, delta: i64) -> CmdResult {
 pub(super) fn integer(value: View<'_>) -> Result<i64, CmdError> {
     match value {
         View::Int(i) => Ok(i),
-        View::Str(text) => num::parse_i64(text).ok_or(CmdError::NotInteger),
+        View::Str(bytes) => num::parse_i64(bytes).ok_or(CmdError::NotInteger),
         View::Object(_) => Err(CmdError::WrongType),
     }
 }
@@ -106,16 +106,16 @@ pub(super) fn integer(value: View<'_>) -> Result<i64, CmdError> {
 pub(super) fn float(value: View<'_>) -> Result<LongDouble, CmdError> {
     match value {
         View::Int(i) => Ok(LongDouble::from_i64(i)),
-        View::Str(text) => LongDouble::parse(text).ok_or(CmdError::NotFloat),
+        View::Str(bytes) => LongDouble::parse(bytes).ok_or(CmdError::NotFloat),
         View::Object(_) => Err(CmdError::WrongType),
     }
 }
 
 /// Another value for the same key; its deadline stays.
 fn replace(mut entry: EntryMut<'_>, value: NewValue<'_>, call: &mut Call<'_>) {
-    let (stamp, access) = (entry.entry().expire_meta(), entry.entry().access());
+    let (expire_meta, access) = (entry.entry().expire_meta(), entry.entry().access());
     // A number's text, however it is stored, is never slow to free.
-    discard(entry.replace(stamp, access, value), false, call.fx);
+    discard(entry.replace(expire_meta, access, value), false, call.fx);
 }
 
 pub const INCRBYFLOAT: DataCommand = Command::new(

@@ -34,10 +34,10 @@ struct Options<'a> {
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     saturate: bool,
-    until: Option<(ExpireUnit, &'a [u8])>,
+    expiry: Option<(ExpireUnit, &'a [u8])>,
     persist: bool,
     /// Only a key without a deadline gets one.
-    only_first: bool,
+    only_if_no_ttl: bool,
 }
 
 impl<'a> Options<'a> {
@@ -48,7 +48,7 @@ impl<'a> Options<'a> {
             let flag = match word.to_ascii_uppercase().as_slice() {
                 b"SATURATE" => Some(&mut options.saturate),
                 b"PERSIST" => Some(&mut options.persist),
-                b"ENX" => Some(&mut options.only_first),
+                b"ENX" => Some(&mut options.only_if_no_ttl),
                 _ => None,
             };
             if let Some(flag) = flag {
@@ -58,15 +58,15 @@ impl<'a> Options<'a> {
                 continue;
             }
             let value = words.next().ok_or(CmdError::Syntax)?;
-            let is_second = match (word.to_ascii_uppercase().as_slice(), ExpireUnit::of(word)) {
-                (_, Some(unit)) => options.until.replace((unit, value)).is_some(),
+            let is_invalid = match (word.to_ascii_uppercase().as_slice(), ExpireUnit::of(word)) {
+                (_, Some(unit)) => options.expiry.replace((unit, value)).is_some(),
                 (b"BYINT", _) => options.by_int.replace(value).is_some(),
                 (b"BYFLOAT", _) => options.by_float.replace(value).is_some(),
                 (b"LBOUND", _) => options.lower.replace(value).is_some(),
                 (b"UBOUND", _) => options.upper.replace(value).is_some(),
                 _ => true,
             };
-            if is_second {
+            if is_invalid {
                 return Err(CmdError::Syntax);
             }
         }
@@ -76,10 +76,10 @@ impl<'a> Options<'a> {
 
     fn check(&self) -> CmdResult {
         let two_kinds = self.by_int.is_some() && self.by_float.is_some();
-        if two_kinds || self.persist && (self.until.is_some() || self.only_first) {
+        if two_kinds || self.persist && (self.expiry.is_some() || self.only_if_no_ttl) {
             return Err(CmdError::Syntax);
         }
-        if self.only_first && self.until.is_none() {
+        if self.only_if_no_ttl && self.expiry.is_none() {
             return Err(CmdError::Fixed("ERR ENX flag requires an expiration"));
         }
         Ok(())
@@ -88,10 +88,9 @@ impl<'a> Options<'a> {
     /// The numbers of the request.
     fn numbers(&self) -> Result<Numbers, CmdError> {
         let is_float = self.by_float.is_some();
-        let read = |text: Option<&[u8]>, name: &str, missing: LongDouble| {
-            let Some(text) = text else { return Ok(missing) };
-            let number =
-                if is_float { LongDouble::parse(text) } else { num::parse_i64(text).map(LongDouble::from_i64) };
+        let read = |arg: Option<&[u8]>, name: &str, missing: LongDouble| {
+            let Some(arg) = arg else { return Ok(missing) };
+            let number = if is_float { LongDouble::parse(arg) } else { num::parse_i64(arg).map(LongDouble::from_i64) };
             let wanted = if is_float { "a valid float" } else { "an integer or out of range" };
             number.ok_or_else(|| CmdError::text(format!("ERR {name} is not {wanted}")))
         };
@@ -131,7 +130,7 @@ impl Numbers {
     }
 
     /// What follows `old`: the sum, or if it is out of bounds nothing, or the bound if that is asked for.
-    fn after(&self, old: LongDouble, saturate: bool) -> Result<Option<LongDouble>, CmdError> {
+    fn apply(&self, old: LongDouble, saturate: bool) -> Result<Option<LongDouble>, CmdError> {
         let sum = old.add(self.increment);
         let bound = match () {
             () if sum.is_below(self.lower) => self.lower,
@@ -163,11 +162,11 @@ fn digits(number: LongDouble) -> Vec<u8> {
 fn increx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let options = Options::parse(call.args)?;
     let numbers = options.numbers()?;
-    let deadline = options.until.map(|(unit, value)| expire_arg(value, unit, call.now, "increx")).transpose()?;
+    let expire_at = options.expiry.map(|(unit, value)| expire_arg(value, unit, call.now, "increx")).transpose()?;
     let entry = ks.write(call.arg(1), call).map(EntryMut::into_entry);
     let is_volatile = entry.is_some_and(|entry| entry.expires_at().is_some());
     let old = numbers.old(entry)?;
-    let new = numbers.after(old, options.saturate)?;
+    let new = numbers.apply(old, options.saturate)?;
     let applied = digits(new.unwrap_or(old).minus(old));
     if !numbers.is_float && num::parse_i64(&applied).is_none() {
         return Err(CmdError::Fixed("ERR applied increment would overflow"));
@@ -177,8 +176,8 @@ fn increx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     numbers.reply(&text, call.reply);
     numbers.reply(&applied, call.reply);
     if new.is_some() {
-        let expire = match deadline {
-            Some(at) if !(options.only_first && is_volatile) => Expire::At(at),
+        let expire = match expire_at {
+            Some(at) if !(options.only_if_no_ttl && is_volatile) => Expire::At(at),
             _ if options.persist => Expire::Clear,
             _ => Expire::Keep,
         };
@@ -193,8 +192,8 @@ fn increx(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 /// Gives the key of the request its new value. One whose deadline has passed goes instead.
 fn store(ks: &mut Keyspace, call: &mut Call<'_>, text: &[u8], is_float: bool, expire: Expire) {
     let key = call.arg(1);
-    if let Expire::At(deadline) = expire
-        && is_past(deadline, ks, call)
+    if let Expire::At(expire_at) = expire
+        && is_past(expire_at, ks, call)
     {
         if ks.delete(key, call) {
             call.modified(key, event::DEL, 1);
@@ -208,9 +207,9 @@ fn store(ks: &mut Keyspace, call: &mut Call<'_>, text: &[u8], is_float: bool, ex
     call.modified(key, if is_float { FLOAT_INCREMENTED } else { INCREMENTED }, 1);
     let mut at = num::IntBuf::default();
     match expire {
-        Expire::At(deadline) => {
+        Expire::At(expire_at) => {
             call.notify(key, event::EXPIRE);
-            call.replicate_as(&[b"SET", key, text, b"PXAT", num::format_i64(deadline.0, &mut at)]);
+            call.replicate_as(&[b"SET", key, text, b"PXAT", num::format_i64(expire_at.0, &mut at)]);
         }
         Expire::Keep => call.replicate_as(&[b"SET", key, text, b"KEEPTTL"]),
         Expire::Clear => call.replicate_as(&[b"SET", key, text]),

@@ -109,18 +109,18 @@ fn check_size(a: usize, b: usize, limit: u64) -> CmdResult {
 /// one strip to the next.
 #[inline(always)]
 fn sweep(a: &[u8], b: &[u8], carries: &mut [bool], mut each: impl FnMut(u64)) -> usize {
-    let (mut places_of, mut length) = ([0u64; 256], 0);
+    let (mut positions_of, mut length) = ([0u64; 256], 0);
     for strip in b.chunks(64) {
-        strip.iter().enumerate().for_each(|(place, byte)| places_of[usize::from(*byte)] |= 1 << place);
+        strip.iter().enumerate().for_each(|(position, byte)| positions_of[usize::from(*byte)] |= 1 << position);
         let mut row = u64::MAX;
         for (byte, carry) in a.iter().zip(&mut *carries) {
-            let equal = places_of[usize::from(*byte)];
+            let equal = positions_of[usize::from(*byte)];
             let sum = u128::from(row) + u128::from(row & equal) + u128::from(*carry);
             (row, *carry) = (sum as u64 | row & !equal, sum >> 64 != 0);
             each(row);
         }
         length += row.count_zeros() as usize;
-        strip.iter().for_each(|byte| places_of[usize::from(*byte)] = 0);
+        strip.iter().for_each(|byte| positions_of[usize::from(*byte)] = 0);
     }
     length
 }
@@ -197,11 +197,11 @@ fn runs(table: &Table, a: &[u8], b: &[u8]) -> Vec<Run> {
 }
 
 fn reply_runs(reply: &mut ReplyBuf, runs: &[Run], length: usize, options: &Options) {
-    let told: Vec<&Run> = runs.iter().filter(|run| run.len as i64 >= options.min_len).collect();
+    let matches: Vec<&Run> = runs.iter().filter(|run| run.len as i64 >= options.min_len).collect();
     reply.map(2);
     reply.bulk(b"matches");
-    reply.array(told.len());
-    for run in told {
+    reply.array(matches.len());
+    for run in matches {
         reply.array(2 + usize::from(options.with_len));
         for start in [run.a, run.b] {
             reply.array(2);
@@ -222,7 +222,7 @@ mod tests {
     use crate::base::rng::Rng;
 
     /// The lengths for all pairs of prefixes, by definition.
-    fn by_definition(a: &[u8], b: &[u8]) -> Vec<Vec<usize>> {
+    fn naive_table(a: &[u8], b: &[u8]) -> Vec<Vec<usize>> {
         let mut cells = vec![vec![0; b.len() + 1]; a.len() + 1];
         for (i, j) in (0..a.len()).flat_map(|i| (0..b.len()).map(move |j| (i, j))) {
             cells[i + 1][j + 1] = if a[i] == b[j] { cells[i][j] + 1 } else { cells[i][j + 1].max(cells[i + 1][j]) };
@@ -231,15 +231,15 @@ mod tests {
     }
 
     #[test]
-    fn the_runs_spell_one_longest_common_subsequence() {
+    fn lcs_table_and_runs_match_naive_algorithm() {
         let mut rng = Rng::new(3);
         for round in 0..500 {
-            let mut text = || -> Vec<u8> {
+            let mut random_string = || -> Vec<u8> {
                 let (longest, letters) = ([9, 70, 200][round % 3], 1 + rng.below(40));
                 (0..rng.index(longest)).map(|_| rng.below(letters) as u8).collect()
             };
-            let (a, b) = (text(), text());
-            let (table, cells) = (Table::new(&a, &b).unwrap(), by_definition(&a, &b));
+            let (a, b) = (random_string(), random_string());
+            let (table, cells) = (Table::new(&a, &b).unwrap(), naive_table(&a, &b));
             for (i, j) in (1..=a.len()).flat_map(|i| (1..=b.len()).map(move |j| (i, j))) {
                 assert_eq!(table.grows_at(i, j), cells[i][j] > cells[i][j - 1], "{i} {j} in round {round}");
             }

@@ -3,8 +3,8 @@
 //! *Invariants:* MSETNX and MSETEX set all of their keys or none. A key that is named twice gets the last value, and
 //! both are told of. *Counterpart in C Redis:* `mgetCommand`, `msetGenericCommand`.
 
-use super::set::Expiry;
-use super::{SET_EVENT, STRING_SPEC, reply_or_lend};
+use super::set::ExpireOption;
+use super::{SET_EVENT, STRING_SPEC, reply_string_zero_copy};
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
@@ -30,7 +30,7 @@ fn mget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     for key in call.args.from(1) {
         let value = ks.read(key, call).filter(|entry| entry.is_string());
         match value {
-            Some(entry) => reply_or_lend(call, key, entry.view())?,
+            Some(entry) => reply_string_zero_copy(call, key, entry.view())?,
             None => call.reply.null(),
         }
     }
@@ -112,25 +112,25 @@ fn msetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() < 2 + 2 * count {
         return Err(CmdError::Fixed("ERR wrong number of key-value pairs"));
     }
-    let (mut expiry, mut present) = (Expiry::Unsaid, None);
+    let (mut expiry, mut present) = (ExpireOption::None, None);
     let mut words = call.args.from(2 + 2 * count);
     while let Some(word) = words.next() {
         match present {
             None | Some(false) if word.eq_ignore_ascii_case(b"NX") => present = Some(false),
             None | Some(true) if word.eq_ignore_ascii_case(b"XX") => present = Some(true),
-            _ if expiry.take(word, &mut words, "KEEPTTL") => {}
+            _ if expiry.parse_option(word, &mut words, "KEEPTTL") => {}
             _ => return Err(CmdError::Syntax),
         }
     }
-    let deadline = expiry.deadline(call.now, "msetex")?;
+    let expire_at = expiry.expire_at(call.now, "msetex")?;
     let pairs = (0..count).map(|i| 2 + 2 * i).collect::<Vec<_>>();
     if present.is_some_and(|wanted| pairs.iter().any(|i| ks.write(call.arg(*i), call).is_some() != wanted)) {
         call.reply.int(0);
         return Ok(());
     }
-    let expire = match deadline {
+    let expire = match expire_at {
         Some(at) => Expire::At(at),
-        None if expiry == Expiry::Word => Expire::Keep,
+        None if expiry == ExpireOption::KeepTtlOrPersist => Expire::Keep,
         None => Expire::Clear,
     };
     for i in pairs {
@@ -138,12 +138,12 @@ fn msetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         ks.set(key, string(value), expire, call);
         call.modified(key, SET_EVENT, 1);
         let mut digits = [0; num::MAX_DECIMAL_LEN];
-        match deadline {
+        match expire_at {
             Some(at) => {
                 call.notify(key, event::EXPIRE);
                 call.replicate_as(&[b"SET", key, value, b"PXAT", num::format_i64(at.0, &mut digits)]);
             }
-            None if expiry == Expiry::Word => call.replicate_as(&[b"SET", key, value, b"KEEPTTL"]),
+            None if expiry == ExpireOption::KeepTtlOrPersist => call.replicate_as(&[b"SET", key, value, b"KEEPTTL"]),
             None => call.replicate_as(&[b"SET", key, value]),
         }
     }

@@ -14,7 +14,7 @@ const APPENDED: Event = Event::new(Class::STRING, "append");
 const RANGE_SET: Event = Event::new(Class::STRING, "setrange");
 
 /// A growing string takes as much again in advance as it has, up to this many bytes.
-const ADVANCE_MAX: usize = 1 << 20;
+const MAX_PREALLOC: usize = 1 << 20;
 
 pub const APPEND: DataCommand = Command::new(
     append,
@@ -57,7 +57,7 @@ fn append(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 /// Room for `len` bytes, and some in advance when that means to move.
 pub(in crate::command) fn make_room(bytes: &mut Vec<u8>, len: usize) {
     if len > bytes.capacity() {
-        bytes.reserve_exact(len - bytes.len() + len.min(ADVANCE_MAX));
+        bytes.reserve_exact(len - bytes.len() + len.min(MAX_PREALLOC));
     }
 }
 
@@ -141,14 +141,14 @@ fn getrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(entry) => bytes_of(entry.view(), &mut digits)?,
         None => b"",
     };
-    call.reply.bulk(part(bytes, start, end));
+    call.reply.bulk(substring(bytes, start, end));
     Ok(())
 }
 
 /// The bytes `start..=end`; negative indices count from the end, and both are cut to what there is.
 ///
 /// Quirk: two indices before the string's first byte give that byte, unless they stand in the wrong order.
-fn part(bytes: &[u8], start: i64, end: i64) -> &[u8] {
+fn substring(bytes: &[u8], start: i64, end: i64) -> &[u8] {
     let len = bytes.len() as i64;
     if start < 0 && end < 0 && start > end {
         return b"";

@@ -43,18 +43,18 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
     let options = Options::parse(call.args, call.caller.must_obey())?;
-    let deadline = options.expiry.deadline(call.now, "set")?;
-    if (options.condition.is_some() || options.get) && !admits(&options, ks, call)? {
+    let expire_at = options.expiry.expire_at(call.now, "set")?;
+    if (options.condition.is_some() || options.get) && !check_condition(&options, ks, call)? {
         return Ok(());
     }
-    match deadline {
-        Some(deadline) => set_until(ks, call, 2, deadline),
+    match expire_at {
+        Some(expire_at) => set_with_expire(ks, call, 2, expire_at),
         None => {
-            let expire = if options.expiry == Expiry::Word { Expire::Keep } else { Expire::Clear };
+            let expire = if options.expiry == ExpireOption::KeepTtlOrPersist { Expire::Keep } else { Expire::Clear };
             ks.set(key, string(call.arg(2)), expire, call);
             call.modified(key, SET_EVENT, 1);
             if options.get || matches!(options.condition, Some(Condition::Value(_))) {
-                call.replicate_argv(lasting_words(call.args));
+                call.replicate_argv(propagated_args(call.args));
             }
         }
     }
@@ -66,36 +66,45 @@ fn set(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 /// When a key is to expire, as SET and GETEX say it. Two kinds do not go together; of one kind the last one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expiry<'a> {
-    Unsaid,
+pub(super) enum ExpireOption<'a> {
+    None,
     /// The word that takes no time: KEEPTTL or PERSIST.
-    Word,
+    KeepTtlOrPersist,
     At(ExpireUnit, &'a [u8]),
 }
 
-impl<'a> Expiry<'a> {
+impl<'a> ExpireOption<'a> {
     /// Takes the option `word`, with its value from `rest`. `false`: it is none, or does not go with what was said
     /// before.
-    pub(super) fn take(&mut self, word: &[u8], rest: &mut impl Iterator<Item = &'a [u8]>, timeless: &str) -> bool {
-        let taken = match (ExpireUnit::of(word), *self) {
-            (None, Expiry::Unsaid | Expiry::Word) if is(word, timeless) => Some(Expiry::Word),
-            (Some(unit), Expiry::Unsaid) => rest.next().map(|value| Expiry::At(unit, value)),
-            (Some(unit), Expiry::At(old, _)) if unit == old => rest.next().map(|value| Expiry::At(unit, value)),
+    pub(super) fn parse_option(
+        &mut self,
+        word: &[u8],
+        rest: &mut impl Iterator<Item = &'a [u8]>,
+        keyword: &str,
+    ) -> bool {
+        let parsed = match (ExpireUnit::of(word), *self) {
+            (None, ExpireOption::None | ExpireOption::KeepTtlOrPersist) if is(word, keyword) => {
+                Some(ExpireOption::KeepTtlOrPersist)
+            }
+            (Some(unit), ExpireOption::None) => rest.next().map(|value| ExpireOption::At(unit, value)),
+            (Some(unit), ExpireOption::At(old, _)) if unit == old => {
+                rest.next().map(|value| ExpireOption::At(unit, value))
+            }
             _ => None,
         };
-        taken.map(|expiry| *self = expiry).is_some()
+        parsed.map(|expiry| *self = expiry).is_some()
     }
 
-    pub(super) fn deadline(self, now: Millis, command: &'static str) -> Result<Option<Millis>, CmdError> {
+    pub(super) fn expire_at(self, now: Millis, command: &'static str) -> Result<Option<Millis>, CmdError> {
         match self {
-            Expiry::At(unit, value) => expire_arg(value, unit, now, command).map(Some),
-            Expiry::Unsaid | Expiry::Word => Ok(None),
+            ExpireOption::At(unit, value) => expire_arg(value, unit, now, command).map(Some),
+            ExpireOption::None | ExpireOption::KeepTtlOrPersist => Ok(None),
         }
     }
 
     /// Given as a point in time, which may be past.
     pub(super) fn is_absolute(self) -> bool {
-        matches!(self, Expiry::At(ExpireUnit::UnixSeconds | ExpireUnit::UnixMillis, _))
+        matches!(self, ExpireOption::At(ExpireUnit::UnixSeconds | ExpireUnit::UnixMillis, _))
     }
 }
 
@@ -113,28 +122,28 @@ enum Condition<'a> {
 struct Options<'a> {
     condition: Option<Condition<'a>>,
     get: bool,
-    expiry: Expiry<'a>,
+    expiry: ExpireOption<'a>,
 }
 
-fn is(word: &[u8], text: &str) -> bool {
-    word.eq_ignore_ascii_case(text.as_bytes())
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
 }
 
 impl<'a> Options<'a> {
     /// A master or an AOF (`is_replayed`) may combine conditions, as Redis 8 allows. All were met, so the last one is enough.
     fn parse(args: Args<'a>, is_replayed: bool) -> Result<Options<'a>, CmdError> {
-        let mut options = Options { condition: None, get: false, expiry: Expiry::Unsaid };
+        let mut options = Options { condition: None, get: false, expiry: ExpireOption::None };
         let mut words = args.from(3);
         while let Some(word) = words.next() {
             match options.condition.filter(|_| !is_replayed) {
                 None | Some(Condition::Absent) if is(word, "NX") => options.condition = Some(Condition::Absent),
                 None | Some(Condition::Present) if is(word, "XX") => options.condition = Some(Condition::Present),
-                None if Comparison::is_word(word) => {
+                None if Comparison::is_keyword(word) => {
                     let operand = words.next().ok_or(CmdError::Syntax)?;
                     options.condition = Some(Condition::Value(Comparison::new(word, operand)?));
                 }
                 _ if is(word, "GET") => options.get = true,
-                _ if options.expiry.take(word, &mut words, "KEEPTTL") => {}
+                _ if options.expiry.parse_option(word, &mut words, "KEEPTTL") => {}
                 _ => return Err(CmdError::Syntax),
             }
         }
@@ -143,7 +152,7 @@ impl<'a> Options<'a> {
 }
 
 /// Whether the condition is met. Replies the old value if that is asked for, else nil for an unmet condition.
-fn admits(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
+fn check_condition(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
     let key = call.arg(1);
     // Only GET counts as a read, in the statistics and for the `keymiss` event.
     let entry = if options.get { ks.read(key, call) } else { ks.write(key, call).map(EntryMut::into_entry) };
@@ -165,12 +174,12 @@ fn admits(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>) -> Resu
 }
 
 /// The request without GET and comparisons, which have done their work when the command is replayed.
-fn lasting_words(args: Args<'_>) -> Argv {
+fn propagated_args(args: Args<'_>) -> Argv {
     let mut argv = Argv::new();
     args.iter().take(3).for_each(|arg| argv.push(arg));
     let mut words = args.from(3);
     while let Some(word) = words.next() {
-        if Comparison::is_word(word) {
+        if Comparison::is_keyword(word) {
             words.next();
         } else if !is(word, "GET") {
             argv.push(word);
@@ -180,14 +189,14 @@ fn lasting_words(args: Args<'_>) -> Argv {
 }
 
 /// Sets the key of the request to the argument at `i` until `deadline`, and tells so.
-fn set_until(ks: &mut Keyspace, call: &mut Call<'_>, i: usize, deadline: Millis) {
+fn set_with_expire(ks: &mut Keyspace, call: &mut Call<'_>, i: usize, expire_at: Millis) {
     let key = call.arg(1);
-    ks.set(key, string(call.arg(i)), Expire::At(deadline), call);
+    ks.set(key, string(call.arg(i)), Expire::At(expire_at), call);
     call.modified(key, SET_EVENT, 1);
     call.notify(key, event::EXPIRE);
     if call.needs_propagation() {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
-        call.replicate_as(&[b"SET", key, call.arg(i), b"PXAT", num::format_i64(deadline.0, &mut digits)]);
+        call.replicate_as(&[b"SET", key, call.arg(i), b"PXAT", num::format_i64(expire_at.0, &mut digits)]);
     }
 }
 
@@ -199,7 +208,7 @@ const SETEX_SPEC: Spec = Spec {
 };
 
 pub const SETEX: DataCommand = Command::new(
-    |ks, call| set_for(ks, call, ExpireUnit::Seconds, "setex"),
+    |ks, call| set_with_ttl(ks, call, ExpireUnit::Seconds, "setex"),
     Spec {
         name: "setex",
         since: "2.0.0",
@@ -210,7 +219,7 @@ pub const SETEX: DataCommand = Command::new(
 );
 
 pub const PSETEX: DataCommand = Command::new(
-    |ks, call| set_for(ks, call, ExpireUnit::Millis, "psetex"),
+    |ks, call| set_with_ttl(ks, call, ExpireUnit::Millis, "psetex"),
     Spec {
         name: "psetex",
         since: "2.6.0",
@@ -220,9 +229,9 @@ pub const PSETEX: DataCommand = Command::new(
     },
 );
 
-fn set_for(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, command: &'static str) -> CmdResult {
-    let deadline = expire_arg(call.arg(2), unit, call.now, command)?;
-    set_until(ks, call, 3, deadline);
+fn set_with_ttl(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, command: &'static str) -> CmdResult {
+    let expire_at = expire_arg(call.arg(2), unit, call.now, command)?;
+    set_with_expire(ks, call, 3, expire_at);
     call.reply.ok();
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::call::{Args, Caller, DbId, EffectMask, Effects, Origin};
 use crate::keyspace::Keyspace;
 use crate::resp::{Argv, Proto};
 
-struct World {
+struct Fixture {
     ks: Keyspace,
     now: Millis,
     origin: Origin,
@@ -15,10 +15,10 @@ struct World {
     fx: Effects,
 }
 
-impl World {
-    fn new(origin: Origin) -> World {
+impl Fixture {
+    fn new(origin: Origin) -> Fixture {
         let wants = EffectMask { ops: true, touched: true, events: Class(u16::MAX), ..EffectMask::default() };
-        World { ks: Keyspace::new(1, 7), now: Millis(1000), origin, wants, fx: Effects::default() }
+        Fixture { ks: Keyspace::new(1, 7), now: Millis(1000), origin, wants, fx: Effects::default() }
     }
 
     /// The reply; the effects are left in `fx`.
@@ -40,71 +40,74 @@ impl World {
     }
 
     fn ops(&self) -> Vec<String> {
-        let text = |op: Op<'_>| {
+        let format_op = |op: Op<'_>| {
             let words: Vec<_> = op.args().into_iter().map(String::from_utf8_lossy).collect();
             words.join(" ")
         };
-        self.fx.ops.iter().map(text).collect()
+        self.fx.ops.iter().map(format_op).collect()
     }
 }
 
 #[test]
-fn replayed_commands_see_overdue_keys() {
+fn replayed_commands_see_expired_keys() {
     for origin in [Origin::Aof, Origin::Master] {
-        let mut world = World::new(origin);
-        world.run("SET k 1 PXAT 1500");
-        world.now = Millis(2000);
-        assert_eq!(world.run("INCR k"), ":2", "{origin:?}");
-        assert_eq!(world.run("SET k 3 NX"), "$-1");
-        assert_eq!(world.run("SET k 3 KEEPTTL"), "+OK");
-        assert!(world.fx.ops.is_empty() && world.fx.events.len() == 1);
-        world.origin = Origin::Client;
-        assert_eq!(world.run("GET k"), "$-1");
-        assert_eq!(world.ops(), ["DEL k"]);
+        let mut fixture = Fixture::new(origin);
+        fixture.run("SET k 1 PXAT 1500");
+        fixture.now = Millis(2000);
+        assert_eq!(fixture.run("INCR k"), ":2", "{origin:?}");
+        assert_eq!(fixture.run("SET k 3 NX"), "$-1");
+        assert_eq!(fixture.run("SET k 3 KEEPTTL"), "+OK");
+        assert!(fixture.fx.ops.is_empty() && fixture.fx.events.len() == 1);
+        fixture.origin = Origin::Client;
+        assert_eq!(fixture.run("GET k"), "$-1");
+        assert_eq!(fixture.ops(), ["DEL k"]);
     }
 }
 
 #[test]
-fn a_replica_hides_overdue_keys_until_they_are_written() {
-    let mut world = World::new(Origin::Client);
-    world.run("SET k 1 PXAT 1500");
-    world.run("SET m 1 PXAT 1500");
-    world.ks.settings.hide_expired = true;
-    world.now = Millis(2000);
-    assert_eq!(world.run("GET k"), "$-1");
-    assert!(world.fx.ops.is_empty());
+fn replica_hides_expired_keys_until_they_are_written() {
+    let mut fixture = Fixture::new(Origin::Client);
+    fixture.run("SET k 1 PXAT 1500");
+    fixture.run("SET m 1 PXAT 1500");
+    fixture.ks.settings.hide_expired = true;
+    fixture.now = Millis(2000);
+    assert_eq!(fixture.run("GET k"), "$-1");
+    assert!(fixture.fx.ops.is_empty());
     // A writable replica takes the old key out first, and its own replicas and file hear of it.
-    assert_eq!((world.run("SET k 2"), world.ops(), world.fx.counts.expired), ("+OK".into(), vec!["DEL k".into()], 1));
-    assert_eq!((world.run("SET m 2 KEEPTTL"), world.run("GET m")), ("+OK".into(), "$1 2".into()));
-    assert_eq!(world.run("GETEX k PXAT 1"), "$1 2");
-    assert_eq!(world.ops(), ["PEXPIREAT k 1"]);
+    assert_eq!(
+        (fixture.run("SET k 2"), fixture.ops(), fixture.fx.counts.expired),
+        ("+OK".into(), vec!["DEL k".into()], 1)
+    );
+    assert_eq!((fixture.run("SET m 2 KEEPTTL"), fixture.run("GET m")), ("+OK".into(), "$1 2".into()));
+    assert_eq!(fixture.run("GETEX k PXAT 1"), "$1 2");
+    assert_eq!(fixture.ops(), ["PEXPIREAT k 1"]);
 }
 
 #[test]
-fn the_length_limit_binds_clients_only() {
+fn string_length_limit_applies_only_to_clients() {
     for (origin, reply) in [(Origin::Client, "-ERR string exceeds"), (Origin::Aof, ":11"), (Origin::Master, ":11")] {
-        let mut world = World::new(origin);
-        world.ks.settings.max_string = 10;
-        world.run("SET k 0123456789");
-        assert!(world.run("APPEND k x").starts_with(reply), "{origin:?}");
-        assert!(world.run("SETRANGE n 10 x").starts_with(reply), "{origin:?}");
+        let mut fixture = Fixture::new(origin);
+        fixture.ks.settings.max_string = 10;
+        fixture.run("SET k 0123456789");
+        assert!(fixture.run("APPEND k x").starts_with(reply), "{origin:?}");
+        assert!(fixture.run("SETRANGE n 10 x").starts_with(reply), "{origin:?}");
     }
 }
 
 #[test]
-fn nothing_is_recorded_that_nobody_reads() {
-    let mut world = World::new(Origin::Client);
-    world.wants = EffectMask::default();
+fn effects_without_consumers_are_not_recorded() {
+    let mut fixture = Fixture::new(Origin::Client);
+    fixture.wants = EffectMask::default();
     for line in ["SET k 1", "SET k 1 GET EX 5", "INCRBYFLOAT k 1", "GETEX k PERSIST", "MSET k a l b", "GETDEL k"] {
-        world.run(line);
-        assert!(world.fx.is_quiet() && world.fx.dirty > 0, "{line}");
+        fixture.run(line);
+        assert!(fixture.fx.is_quiet() && fixture.fx.dirty > 0, "{line}");
     }
-    assert_eq!(world.fx.replicate, Replicate::Rewritten);
+    assert_eq!(fixture.fx.replicate, Replicate::Rewritten);
 }
 
 #[test]
-fn hits_and_misses_are_those_of_reads() {
-    let mut world = World::new(Origin::Client);
+fn only_read_lookups_count_hits_and_misses() {
+    let mut fixture = Fixture::new(Origin::Client);
     for (line, hits, misses) in [
         ("SET k v", 0, 0),
         ("SET k v GET", 1, 0),
@@ -119,47 +122,47 @@ fn hits_and_misses_are_those_of_reads() {
         ("LCS k k", 2, 0),
         ("MSETNX k 1", 0, 0),
     ] {
-        world.run(line);
-        assert_eq!((world.fx.counts.hits, world.fx.counts.misses), (hits, misses), "{line}");
+        fixture.run(line);
+        assert_eq!((fixture.fx.counts.hits, fixture.fx.counts.misses), (hits, misses), "{line}");
     }
 }
 
 #[test]
-fn an_overwritten_key_keeps_its_frequency() {
-    let mut world = World::new(Origin::Client);
-    world.ks.access.lfu = true;
-    let bits = |world: &World| {
-        let entries = &world.ks.db(DbId(0)).entries;
+fn set_keeps_lfu_counter_of_overwritten_key() {
+    let mut fixture = Fixture::new(Origin::Client);
+    fixture.ks.access.lfu = true;
+    let bits = |fixture: &Fixture| {
+        let entries = &fixture.ks.db(DbId(0)).entries;
         entries.get(entries.hash(b"k"), b"k").unwrap().access()
     };
-    world.run("SET k v");
-    let fresh = bits(&world);
+    fixture.run("SET k v");
+    let fresh = bits(&fixture);
     for _ in 0..200 {
-        world.run("GET k");
+        fixture.run("GET k");
     }
-    let used = bits(&world);
+    let used = bits(&fixture);
     assert!(used > fresh);
-    world.run("SET k w");
-    assert!(bits(&world) >= used);
-    world.ks.settings.freeze_access = true;
-    let frozen = bits(&world);
+    fixture.run("SET k w");
+    assert!(bits(&fixture) >= used);
+    fixture.ks.settings.freeze_access = true;
+    let frozen = bits(&fixture);
     for _ in 0..200 {
-        world.run("SET k x");
+        fixture.run("SET k x");
     }
-    assert_eq!(bits(&world), frozen);
+    assert_eq!(bits(&fixture), frozen);
 }
 
 #[test]
-fn values_of_every_size_are_edited_in_place() {
+fn append_and_setrange_edit_values_of_every_size() {
     for len in [0, 1, 44, 45, 255, 256, 4096, 4097, 300_000] {
-        let mut world = World::new(Origin::Client);
+        let mut fixture = Fixture::new(Origin::Client);
         let text = "x".repeat(len);
-        world.run(&format!("SET k {text} EX 100"));
-        assert_eq!(world.run("APPEND k yz"), format!(":{}", len + 2));
-        assert_eq!(world.run("SETRANGE k 1 ab"), format!(":{}", (len + 2).max(3)));
+        fixture.run(&format!("SET k {text} EX 100"));
+        assert_eq!(fixture.run("APPEND k yz"), format!(":{}", len + 2));
+        assert_eq!(fixture.run("SETRANGE k 1 ab"), format!(":{}", (len + 2).max(3)));
         let mut expected = format!("{text}yz");
         expected.replace_range(1..(len + 2).min(3), "ab");
-        assert_eq!(world.run("GET k"), format!("${} {expected}", expected.len()));
-        assert_eq!(world.ks.db(DbId(0)).volatile(), 1);
+        assert_eq!(fixture.run("GET k"), format!("${} {expected}", expected.len()));
+        assert_eq!(fixture.ks.db(DbId(0)).volatile(), 1);
     }
 }

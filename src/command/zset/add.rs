@@ -105,14 +105,14 @@ impl Options {
             return None;
         }
         let new = if self.incr { old + given } else { given };
-        let held = self.lt && new >= old || self.gt && new <= old;
-        (!held).then_some(new)
+        let rejected = self.lt && new >= old || self.gt && new <= old;
+        (!rejected).then_some(new)
     }
 }
 
 /// What became of the members.
 #[derive(Default)]
-struct Done {
+struct AddOutcome {
     added: u64,
     updated: u64,
     /// The score of the last one that the options let through.
@@ -140,10 +140,10 @@ pub(in crate::command) fn add_pairs<'a>(
     options: &Options,
     pairs: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
 ) -> Result<bool, CmdError> {
-    let done = apply(ks, call, options, pairs)?;
-    let changes = done.added + done.updated;
-    match done.score {
-        _ if !options.incr => call.reply.len_of(if options.ch { changes } else { done.added } as usize),
+    let outcome = apply(ks, call, options, pairs)?;
+    let changes = outcome.added + outcome.updated;
+    match outcome.score {
+        _ if !options.incr => call.reply.len_of(if options.ch { changes } else { outcome.added } as usize),
         Some(score) => call.reply.double(score),
         None => call.reply.null(),
     }
@@ -161,13 +161,13 @@ fn apply<'a>(
     call: &mut Call<'_>,
     options: &Options,
     pairs: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
-) -> Result<Done, CmdError> {
+) -> Result<AddOutcome, CmdError> {
     let (key, limits) = (call.arg(1), ks.settings.limits);
-    let mut done = Done::default();
+    let mut outcome = AddOutcome::default();
     let mut zset = if options.xx {
         match ks.write_typed::<Zset>(key, call)? {
             Some(zset) => zset,
-            None => return Ok(done),
+            None => return Ok(outcome),
         }
     } else {
         ks.write_or_create::<Zset>(key, call)?
@@ -187,11 +187,11 @@ fn apply<'a>(
         let fits = || zset.len() < limits.zset_max_listpack_entries && member.len() <= limits.zset_max_listpack_value;
         small = small && (fits() || zset.as_ref().score(member).is_some());
         let given = if small { given + 0.0 } else { given };
-        let (mut nan, mut asked) = (false, None);
+        let (mut nan, mut reply_score) = (false, None);
         let (old, new) = zset.update(member, &limits, |old| {
             let new = options.decide(old, given)?;
             nan = new.is_nan();
-            asked = Some(new);
+            reply_score = Some(new);
             // An equal score is the one that stays: 0 does not take the place of -0, though the answer is 0.
             (!nan).then_some(old.filter(|old| *old == new).unwrap_or(new))
         });
@@ -199,12 +199,12 @@ fn apply<'a>(
             return Err(CmdError::Fixed("ERR resulting score is not a number (NaN)"));
         }
         let Some(score) = new else { continue };
-        done.added += old.is_none() as u64;
-        done.updated += old.is_some_and(|old| old != score) as u64;
-        done.score = asked;
+        outcome.added += old.is_none() as u64;
+        outcome.updated += old.is_some_and(|old| old != score) as u64;
+        outcome.score = reply_score;
     }
     if many {
         zset.pack_if_small(&limits);
     }
-    Ok(done)
+    Ok(outcome)
 }

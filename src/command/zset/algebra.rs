@@ -103,19 +103,19 @@ enum Scores<'a> {
 }
 
 impl<'a> Scores<'a> {
-    fn new(source: Source<'a>, questions: usize, seed: HashSeed) -> Scores<'a> {
+    fn new(source: Source<'a>, lookups: usize, seed: HashSeed) -> Scores<'a> {
         match source {
             Source::Nothing => Scores::Nothing,
             Source::Zset(zset @ ZsetRef::Packed(pack)) => {
-                Index::new(pack, questions, seed).map_or(Scores::Zset(zset), Scores::Indexed)
+                Index::new(pack, lookups, seed).map_or(Scores::Zset(zset), Scores::Indexed)
             }
             Source::Zset(zset) => Scores::Zset(zset),
-            Source::Set(set) => Scores::Set(Lookup::new(set, questions, seed)),
+            Source::Set(set) => Scores::Set(Lookup::new(set, lookups, seed)),
         }
     }
 
     #[inline]
-    fn of(&mut self, member: Elem<'a>) -> Option<f64> {
+    fn score_of(&mut self, member: Elem<'a>) -> Option<f64> {
         match self {
             Scores::Nothing => None,
             Scores::Zset(zset) => zset.score(member.to_bytes(&mut DigitBuf::default())),
@@ -162,7 +162,7 @@ pub fn count_shared(sources: Vec<Weighted<'_>>, limit: usize, seed: HashSeed) ->
         return first.source.len().min(limit);
     }
     first.source.visit(|member, _| {
-        shared += usize::from(others.iter_mut().all(|(other, _)| other.of(member).is_some()));
+        shared += usize::from(others.iter_mut().all(|(other, _)| other.score_of(member).is_some()));
         shared < limit
     });
     shared
@@ -189,7 +189,7 @@ fn intersect<'a>(sources: &[Weighted<'a>], aggregate: Aggregate, seed: HashSeed)
     first.source.visit(|member, score| {
         let shared =
             others.iter_mut().try_fold(not_nan(aggregate.weigh(score, first.weight)), |present, (other, weight)| {
-                other.of(member).map(|more| aggregate.apply(present, aggregate.weigh(more, *weight)))
+                other.score_of(member).map(|more| aggregate.apply(present, aggregate.weigh(more, *weight)))
             });
         result.extend(shared.map(|score| (member, score)));
         true
@@ -204,26 +204,26 @@ fn subtract<'a>(sources: &[Weighted<'a>], seed: HashSeed) -> Vec<(Elem<'a>, f64)
     }
     // Each member is looked for in one input after the other, until that has taken longer than to read them all and
     // to gather the first, which is some four lookups for each of its members.
-    let mut patience = 1 + 4 * first.len() + others.iter().map(|other| other.source.len()).sum::<usize>();
-    let ((_, mut asked), mut left) = (split(sources, seed), Vec::new());
+    let mut budget = 1 + 4 * first.len() + others.iter().map(|other| other.source.len()).sum::<usize>();
+    let ((_, mut lookups), mut remaining) = (split(sources, seed), Vec::new());
     first.visit(|member, score| {
-        let mut is_taken = false;
-        if patience > 0 {
-            let found = asked.iter_mut().position(|(other, _)| other.of(member).is_some());
-            patience = patience.saturating_sub(found.unwrap_or(others.len().saturating_sub(1)));
-            is_taken = found.is_some();
+        let mut is_excluded = false;
+        if budget > 0 {
+            let found = lookups.iter_mut().position(|(other, _)| other.score_of(member).is_some());
+            budget = budget.saturating_sub(found.unwrap_or(others.len().saturating_sub(1)));
+            is_excluded = found.is_some();
         }
-        left.extend((!is_taken).then_some((member, score)));
+        remaining.extend((!is_excluded).then_some((member, score)));
         true
     });
-    if patience == 0 {
-        strike_out(&mut left, others, seed);
+    if budget == 0 {
+        remove_members_of(&mut remaining, others, seed);
     }
-    left
+    remaining
 }
 
 /// Takes the members of the `others` out of these.
-fn strike_out<'a>(members: &mut Vec<(Elem<'a>, f64)>, others: &[Weighted<'a>], seed: HashSeed) {
+fn remove_members_of<'a>(members: &mut Vec<(Elem<'a>, f64)>, others: &[Weighted<'a>], seed: HashSeed) {
     let (mut gathered, mut stays) = (DistinctMembers::new(members.len(), seed), vec![true; members.len()]);
     members.iter().for_each(|(member, _)| _ = gathered.insert(*member));
     for other in others {
@@ -248,9 +248,9 @@ mod tests {
 
     /// Integers, which a pack and a table hold in different ways, and texts; many with the same score.
     fn random_model(rng: &mut Rng, is_set: bool) -> Model {
-        let (len, texts) = ([0, 3, 20, 200][rng.index(4)], rng.below(2));
+        let (len, strings) = ([0, 3, 20, 200][rng.index(4)], rng.below(2));
         let mut pair = || {
-            let member = format!("{}{}", if rng.below(2) < texts { "m" } else { "" }, rng.below(150));
+            let member = format!("{}{}", if rng.below(2) < strings { "m" } else { "" }, rng.below(150));
             (member.into_bytes(), if is_set { 1.0 } else { rng.below(6) as f64 / 2.0 })
         };
         (0..len).map(|_| pair()).collect()
@@ -271,7 +271,7 @@ mod tests {
 
     /// With room for the members of all inputs, or a look at each of them, this would not end.
     #[test]
-    fn a_difference_is_quick_with_many_large_inputs_and_with_many_small_ones() {
+    fn zdiff_is_fast_with_many_large_or_many_small_inputs() {
         let limits = Limits::new(HashSeed::new(3));
         let of = |members: std::ops::Range<i64>| {
             let mut zset = Zset::new();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn all_forms_give_what_maps_give() {
+    fn zset_algebra_matches_model_for_all_encodings() {
         let (mut rng, limits) = (Rng::new(3), Limits::new(HashSeed::new(3)));
         for round in 0..400 {
             let models = [0, 1, 2].map(|at| random_model(&mut rng, at == round % 3));

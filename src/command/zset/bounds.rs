@@ -105,17 +105,17 @@ fn order(one: &[u8], other: &[u8]) -> Ordering {
 ///
 /// Quirks: the text ends at a zero byte; nothing at all is 0; blanks may stand in front; what is too large is
 /// infinite.
-fn score_edge(text: &[u8]) -> Option<Edge<f64>> {
-    let (exclusive, text) = match text {
+fn score_edge(arg: &[u8]) -> Option<Edge<f64>> {
+    let (exclusive, arg) = match arg {
         [b'(', rest @ ..] => (true, rest),
-        _ => (false, text),
+        _ => (false, arg),
     };
-    let text = text.split(|&b| b == 0).next().unwrap_or_default();
-    if text.is_empty() {
+    let arg = arg.split(|&b| b == 0).next().unwrap_or_default();
+    if arg.is_empty() {
         return Some(Edge { at: 0.0, exclusive });
     }
-    let blanks = text.iter().take_while(|&&b| b == b' ' || (9..=13).contains(&b)).count();
-    let number = &text[blanks..];
+    let blanks = arg.iter().take_while(|&&b| b == b' ' || (9..=13).contains(&b)).count();
+    let number = &arg[blanks..];
     let at = parse_f64(number).or_else(|| {
         let lax: f64 = std::str::from_utf8(number).ok()?.parse().ok()?;
         (!lax.is_nan()).then_some(lax)
@@ -124,8 +124,8 @@ fn score_edge(text: &[u8]) -> Option<Edge<f64>> {
 }
 
 /// `-`, `+`, `[text` or `(text`. Quirk: a zero byte behind the sign hides what follows.
-fn lex_edge(text: &[u8]) -> Option<LexEdge<'_>> {
-    match text {
+fn lex_edge(arg: &[u8]) -> Option<LexEdge<'_>> {
+    match arg {
         [b'-'] | [b'-', 0, ..] => Some(LexEdge::First),
         [b'+'] | [b'+', 0, ..] => Some(LexEdge::Last),
         [b'(', at @ ..] => Some(LexEdge::At(Edge { at, exclusive: true })),
@@ -142,8 +142,8 @@ mod tests {
     use crate::value::{Limits, Zset};
 
     #[test]
-    fn score_edges_are_read_as_strtod_reads_them() {
-        let at = |text: &[u8]| score_edge(text).map(|edge| (edge.at, edge.exclusive));
+    fn score_bounds_are_parsed_like_strtod() {
+        let at = |arg: &[u8]| score_edge(arg).map(|edge| (edge.at, edge.exclusive));
         assert_eq!(at(b""), Some((0.0, false)));
         assert_eq!(at(b"("), Some((0.0, true)));
         assert_eq!(at(b" 1.5"), Some((1.5, false)));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_become_ranks() {
+    fn range_bounds_convert_to_ranks() {
         let limits = Limits::new(HashSeed::new(1));
         let mut zset = Zset::new();
         for (member, score) in [("a", 1.0), ("b", 2.0), ("c", 2.0), ("d", 3.0)] {

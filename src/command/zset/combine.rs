@@ -5,14 +5,14 @@
 
 use super::algebra::{Aggregate, Op, Source, Weighted, combine, count_shared};
 use super::store::{propagate_result, store};
-use super::{BASE, event, int_from, pair, pairs_head};
+use super::{BASE, event, int_at_least, pair, pairs_head};
 use crate::base::float;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Keyspace, View};
 use crate::value::{ValueRef, Zset};
 
-const READING: Spec = Spec {
+const READ_SPEC: Spec = Spec {
     arity: -3,
     flags: READONLY.or(MOVABLEKEYS),
     keys: &[KeySpec::numkeys(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
@@ -20,7 +20,7 @@ const READING: Spec = Spec {
     ..BASE
 };
 
-const STORING: Spec = Spec {
+const STORE_SPEC: Spec = Spec {
     arity: -4,
     flags: WRITE.or(DENYOOM).or(MOVABLEKEYS),
     keys: &[KeySpec::one(1, KeyFlags::OW.or(KeyFlags::UPDATE)), KeySpec::numkeys(2, KeyFlags::RO.or(KeyFlags::ACCESS))],
@@ -39,7 +39,7 @@ pub const ZUNION: DataCommand = Command::new(
         complexity: UNION_COMPLEXITY,
         summary: "Returns the members of any of several sorted sets.",
         syntax: "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>] [WITHSCORES]",
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -50,7 +50,7 @@ pub const ZINTER: DataCommand = Command::new(
         complexity: INTER_COMPLEXITY,
         summary: "Returns the members that several sorted sets share.",
         syntax: "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>] [WITHSCORES]",
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -61,7 +61,7 @@ pub const ZDIFF: DataCommand = Command::new(
         complexity: DIFF_COMPLEXITY,
         summary: "Returns the members of a sorted set that are in none of several others.",
         syntax: "numkeys key [key ...] [WITHSCORES]",
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -72,7 +72,7 @@ pub const ZUNIONSTORE: DataCommand = Command::new(
         complexity: UNION_COMPLEXITY,
         summary: "Stores the members of any of several sorted sets.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
-        ..STORING
+        ..STORE_SPEC
     },
 );
 
@@ -83,7 +83,7 @@ pub const ZINTERSTORE: DataCommand = Command::new(
         complexity: INTER_COMPLEXITY,
         summary: "Stores the members that several sorted sets share.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
-        ..STORING
+        ..STORE_SPEC
     },
 );
 
@@ -95,7 +95,7 @@ pub const ZDIFFSTORE: DataCommand = Command::new(
         complexity: DIFF_COMPLEXITY,
         summary: "Stores the members of a sorted set that are in none of several others.",
         syntax: "destination numkeys key [key ...]",
-        ..STORING
+        ..STORE_SPEC
     },
 );
 
@@ -107,7 +107,7 @@ pub const ZINTERCARD: DataCommand = Command::new(
         complexity: "O(N*K) with N members in the smallest of K inputs.",
         summary: "Counts the members that several sorted sets share.",
         syntax: "numkeys key [key ...] [LIMIT limit]",
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -125,8 +125,8 @@ impl<'a> Inputs<'a> {
         let count = call.args.int(at)?;
         if count < 1 {
             let name = String::from_utf8_lossy(call.arg(0)).to_ascii_lowercase();
-            let text = format!("ERR at least 1 input key is needed for '{name}' command");
-            return Err(CmdError::text(text));
+            let message = format!("ERR at least 1 input key is needed for '{name}' command");
+            return Err(CmdError::text(message));
         }
         if count as usize > call.args.len() - (at + 1) {
             return Err(CmdError::Syntax);
@@ -179,12 +179,12 @@ impl Options {
         let (args, count) = (call.args, inputs.keys.len());
         let mut i = inputs.rest;
         while i < args.len() {
-            let behind = args.len() - i - 1;
-            if op != Op::Diff && behind >= count && args.is(i, "WEIGHTS") {
+            let remaining = args.len() - i - 1;
+            if op != Op::Diff && remaining >= count && args.is(i, "WEIGHTS") {
                 let weight = |arg| float::parse_f64(arg).ok_or(CmdError::Fixed("ERR weight value is not a float"));
                 options.weights = args.from(i + 1).take(count).map(weight).collect::<Result<_, _>>()?;
                 i += 1 + count;
-            } else if op != Op::Diff && behind >= 1 && args.is(i, "AGGREGATE") {
+            } else if op != Op::Diff && remaining >= 1 && args.is(i, "AGGREGATE") {
                 let named = Aggregate::NAMES.iter().find(|(name, _)| args.is(i + 1, name));
                 options.aggregate = named.ok_or(CmdError::Syntax)?.1;
                 options.mentions_count |= options.aggregate == Aggregate::Count;
@@ -238,7 +238,7 @@ fn inter_card(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         if i + 1 == call.args.len() || !call.args.is(i, "LIMIT") {
             return Err(CmdError::Syntax);
         }
-        limit = match int_from(call, i + 1, 0, "ERR LIMIT can't be negative")? {
+        limit = match int_at_least(call, i + 1, 0, "ERR LIMIT can't be negative")? {
             0 => usize::MAX,
             limit => limit as usize,
         };

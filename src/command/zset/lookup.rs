@@ -10,7 +10,7 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::value::{Zset, ZsetRef};
 
-const READING: Spec = Spec {
+const READ_SPEC: Spec = Spec {
     flags: READONLY.or(FAST),
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
     complexity: "O(1)",
@@ -26,7 +26,7 @@ pub const ZCARD: DataCommand = Command::new(
         since: "1.2.0",
         summary: "Tells how many members a sorted set has.",
         syntax: "key",
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -38,7 +38,7 @@ pub const ZSCORE: DataCommand = Command::new(
         since: "1.2.0",
         summary: "Tells the score of a member.",
         syntax: "key member",
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -51,27 +51,27 @@ pub const ZMSCORE: DataCommand = Command::new(
         complexity: "O(N) for N members asked for.",
         summary: "Tells the scores of several members.",
         syntax: "key member [member ...]",
-        ..READING
+        ..READ_SPEC
     },
 );
 
-const RANKING: Spec = Spec {
+const RANK_SPEC: Spec = Spec {
     arity: -3,
     since: "2.0.0",
     complexity: "O(log(N))",
     syntax: "key member [WITHSCORE@7.2.0]",
     history: &[("7.2.0", "Option `WITHSCORE`.")],
-    ..READING
+    ..READ_SPEC
 };
 
 pub const ZRANK: DataCommand = Command::new(
     |ks, call| rank(ks, call, "zrank", false),
-    Spec { name: "zrank", summary: "Tells how many members have a lower score than this one.", ..RANKING },
+    Spec { name: "zrank", summary: "Tells how many members have a lower score than this one.", ..RANK_SPEC },
 );
 
 pub const ZREVRANK: DataCommand = Command::new(
     |ks, call| rank(ks, call, "zrevrank", true),
-    Spec { name: "zrevrank", summary: "Tells how many members have a higher score than this one.", ..RANKING },
+    Spec { name: "zrevrank", summary: "Tells how many members have a higher score than this one.", ..RANK_SPEC },
 );
 
 pub const ZSCAN: DataCommand = Command::new(
@@ -85,7 +85,7 @@ pub const ZSCAN: DataCommand = Command::new(
         summary: "Walks through the members of a sorted set, some at each call.",
         syntax: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         tips: &["nondeterministic_output"],
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -146,10 +146,10 @@ fn rank(ks: &mut Keyspace, call: &mut Call<'_>, name: &'static str, reverse: boo
 fn scan(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let cursor = scanning::parse_cursor(call.arg(2))?;
     let Some(zset) = ks.read_typed::<Zset>(call.arg(1), call)? else {
-        scanning::reply_nothing(call.reply);
+        scanning::reply_empty(call.reply);
         return Ok(());
     };
-    let filter = Filter::parse_of_collection(call, Some("NOSCORES"))?;
+    let filter = Filter::parse_for_collection(call, Some("NOSCORES"))?;
     let mut kept = Vec::new();
     let next = filter.walk(cursor, 2, |cursor, visited| {
         zset.scan(cursor, |member, score| {

@@ -3,7 +3,7 @@
 //! *Does not know:* who waits; a pop that finds nothing says what it waits for and runs again when that is there.
 //! *Counterpart in C Redis:* `genericZpopCommand`, `blockingGenericZpopCommand`, `zmpopGenericCommand`.
 
-use super::{BASE, bulk, event, int_from};
+use super::{BASE, bulk, event, int_at_least};
 use crate::base::num;
 use crate::call::options::timeout_seconds;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, Event, WaitFor};
@@ -13,12 +13,12 @@ use crate::keyspace::{Keyspace, event as key_event};
 use crate::resp::Proto;
 use crate::value::Zset;
 
-const TAKING: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
+const POP_KEY_FLAGS: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
 
 const POP_SPEC: Spec = Spec {
     arity: -2,
     flags: WRITE.or(FAST),
-    keys: &[KeySpec::one(1, TAKING)],
+    keys: &[KeySpec::one(1, POP_KEY_FLAGS)],
     since: "5.0.0",
     complexity: "O(log(N)*M) with N members in the set and M of them taken.",
     syntax: "key [count]",
@@ -41,7 +41,7 @@ pub const ZMPOP: DataCommand = Command::new(
         name: "zmpop",
         arity: -4,
         flags: WRITE.or(MOVABLEKEYS),
-        keys: &[KeySpec::numkeys(1, TAKING)],
+        keys: &[KeySpec::numkeys(1, POP_KEY_FLAGS)],
         since: "7.0.0",
         complexity: "O(K)+O(M*log(N)) for K keys, N members in the set found and M of them taken.",
         summary: "Takes members with the lowest or highest scores out of the first sorted set that is there.",
@@ -53,7 +53,7 @@ pub const ZMPOP: DataCommand = Command::new(
 const BPOP_SPEC: Spec = Spec {
     arity: -3,
     flags: WRITE.or(BLOCKING).or(FAST),
-    keys: &[KeySpec::range(1, -2, 1, TAKING)],
+    keys: &[KeySpec::range(1, -2, 1, POP_KEY_FLAGS)],
     since: "5.0.0",
     complexity: "O(log(N)) with N members in the set.",
     syntax: "key [key ...] timeout",
@@ -85,7 +85,7 @@ pub const BZMPOP: DataCommand = Command::new(
         name: "bzmpop",
         arity: -5,
         flags: WRITE.or(BLOCKING).or(MOVABLEKEYS),
-        keys: &[KeySpec::numkeys(2, TAKING)],
+        keys: &[KeySpec::numkeys(2, POP_KEY_FLAGS)],
         since: "7.0.0",
         complexity: "O(K)+O(M*log(N)) for K keys, N members in the set found and M of them taken.",
         summary: "Takes members with the lowest or highest scores out of a sorted set, waiting for one if need be.",
@@ -125,7 +125,7 @@ enum Shape {
 
 /// Takes up to `count` members out of the sorted set at `key` and answers with them. Returns how many; `None`, and
 /// no answer: there is no such key.
-fn take(
+fn pop_from(
     ks: &mut Keyspace,
     call: &mut Call<'_>,
     key: &[u8],
@@ -136,18 +136,18 @@ fn take(
     let Some(mut zset) = ks.write_typed::<Zset>(key, call)? else { return Ok(None) };
     let reply = &mut *call.reply;
     let len = zset.len();
-    let taken = count.min(len);
+    let popped = count.min(len);
     match shape {
-        Shape::Flat => reply.array(2 * taken),
-        Shape::Pairs => reply.array(taken),
+        Shape::Flat => reply.array(2 * popped),
+        Shape::Pairs => reply.array(popped),
         Shape::KeyAndFlat => {
-            reply.array(2 * taken + 1);
+            reply.array(2 * popped + 1);
             reply.bulk(key);
         }
         Shape::KeyAndPairs => {
             reply.array(2);
             reply.bulk(key);
-            reply.array(taken);
+            reply.array(popped);
         }
     }
     let mut show = |member: Elem<'_>, score: f64| {
@@ -158,24 +158,24 @@ fn take(
         reply.double(score);
     };
     match end {
-        End::Min => zset.remove_range(0..taken, show),
+        End::Min => zset.remove_range(0..popped, show),
         End::Max => {
-            zset.as_ref().range(len - taken..len, true).for_each(|(member, score)| show(member, score));
-            zset.remove_range(len - taken..len, |_, _| ());
+            zset.as_ref().range(len - popped..len, true).for_each(|(member, score)| show(member, score));
+            zset.remove_range(len - popped..len, |_, _| ());
         }
     }
     drop(zset);
-    call.modified(key, end.event(), taken as u64);
-    if taken == len {
+    call.modified(key, end.event(), popped as u64);
+    if popped == len {
         call.notify(key, key_event::DEL);
     }
-    Ok(Some(taken))
+    Ok(Some(popped))
 }
 
 fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let count = match call.args.len() {
         2 => None,
-        3 => Some(int_from(call, 2, 0, "ERR value is out of range, must be positive")?),
+        3 => Some(int_at_least(call, 2, 0, "ERR value is out of range, must be positive")?),
         _ => return Err(CmdError::Syntax),
     };
     let key = call.arg(1);
@@ -185,7 +185,7 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         return Ok(());
     }
     let shape = if count.is_some() && call.reply.proto == Proto::Resp3 { Shape::Pairs } else { Shape::Flat };
-    if take(ks, call, key, end, count.unwrap_or(1) as usize, shape)?.is_none() {
+    if pop_from(ks, call, key, end, count.unwrap_or(1) as usize, shape)?.is_none() {
         call.reply.array(0);
     }
     Ok(())
@@ -193,7 +193,7 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
 
 /// The arguments of ZMPOP: how many keys stand behind the one at `at`, which end, how many members.
 fn parse_many(call: &Call<'_>, at: usize) -> Result<(usize, End, usize), CmdError> {
-    let keys = int_from(call, at, 1, "ERR numkeys should be greater than 0")? as usize;
+    let keys = int_at_least(call, at, 1, "ERR numkeys should be greater than 0")? as usize;
     let end_at = keys.saturating_add(at + 1);
     let end = match end_at < call.args.len() {
         true if call.args.is(end_at, "MIN") => End::Min,
@@ -203,7 +203,7 @@ fn parse_many(call: &Call<'_>, at: usize) -> Result<(usize, End, usize), CmdErro
     let count = match call.args.len() - end_at - 1 {
         0 => 1,
         rest if rest >= 2 && call.args.is(end_at + 1, "COUNT") => {
-            let count = int_from(call, end_at + 2, 1, "ERR count should be greater than 0")?;
+            let count = int_at_least(call, end_at + 2, 1, "ERR count should be greater than 0")?;
             if rest > 2 {
                 return Err(CmdError::Syntax);
             }
@@ -227,8 +227,8 @@ fn replicate_pop(call: &mut Call<'_>, end: End, key: &[u8], count: Option<usize>
 fn pop_many(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (keys, end, count) = parse_many(call, 1)?;
     for key in call.args.from(2).take(keys) {
-        if let Some(taken) = take(ks, call, key, end, count, Shape::KeyAndPairs)? {
-            replicate_pop(call, end, key, Some(taken));
+        if let Some(popped) = pop_from(ks, call, key, end, count, Shape::KeyAndPairs)? {
+            replicate_pop(call, end, key, Some(popped));
             return Ok(());
         }
     }
@@ -241,7 +241,7 @@ fn blocking_pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let deadline = timeout_seconds(call.arg(last), call.now)?;
     let keys = call.args.from(1).take(last - 1);
     for key in keys.clone() {
-        if call.may_serve_from(key) && take(ks, call, key, end, 1, Shape::KeyAndFlat)?.is_some() {
+        if call.may_serve_from(key) && pop_from(ks, call, key, end, 1, Shape::KeyAndFlat)?.is_some() {
             replicate_pop(call, end, key, None);
             return Ok(());
         }
@@ -258,8 +258,8 @@ fn blocking_pop_many(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         if !call.may_serve_from(key) {
             continue;
         }
-        if let Some(taken) = take(ks, call, key, end, count, Shape::KeyAndPairs)? {
-            replicate_pop(call, end, key, Some(taken));
+        if let Some(popped) = pop_from(ks, call, key, end, count, Shape::KeyAndPairs)? {
+            replicate_pop(call, end, key, Some(popped));
             return Ok(());
         }
     }

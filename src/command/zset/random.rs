@@ -30,7 +30,7 @@ pub const ZRANDMEMBER: DataCommand = Command::new(
 );
 
 /// If at most so many times the members wanted are there, all are walked through instead of drawing ranks.
-const WALK_BELOW: usize = 3;
+const FULL_SCAN_FACTOR: usize = 3;
 
 fn random_member(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let count = if call.args.len() > 2 { Some(parse_count(call)?) } else { None };
@@ -46,10 +46,10 @@ fn random_member(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             let wanted = count.unsigned_abs() as usize;
             if count < 0 {
                 pairs_head(call.reply, wanted, with_scores);
-                repeating(zset, wanted, &mut rng, call.reply, with_scores);
+                sample_with_replacement(zset, wanted, &mut rng, call.reply, with_scores);
             } else {
                 pairs_head(call.reply, wanted.min(zset.len()), with_scores);
-                different(zset, wanted, &mut rng, call.reply, with_scores);
+                sample_distinct(zset, wanted, &mut rng, call.reply, with_scores);
             }
         }
     }
@@ -73,7 +73,7 @@ fn parse_count(call: &Call<'_>) -> Result<(i64, bool), CmdError> {
     }
 }
 
-fn repeating(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut ReplyBuf, with_scores: bool) {
+fn sample_with_replacement(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut ReplyBuf, with_scores: bool) {
     if let ZsetRef::Packed(_) = zset {
         let all: Vec<_> = zset.iter().collect();
         let mut draws = 0;
@@ -93,17 +93,17 @@ fn repeating(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut ReplyB
     }
 }
 
-fn different(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut ReplyBuf, with_scores: bool) {
+fn sample_distinct(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut ReplyBuf, with_scores: bool) {
     let len = zset.len();
     if wanted >= len {
         zset.range(0..len, true).for_each(|(member, score)| pair(reply, member, score, with_scores));
         return;
     }
-    if wanted.saturating_mul(WALK_BELOW) > len || matches!(zset, ZsetRef::Packed(_)) {
+    if wanted.saturating_mul(FULL_SCAN_FACTOR) > len || matches!(zset, ZsetRef::Packed(_)) {
         // Each is taken with the chance (still wanted) : (still to come), which makes all choices equally likely.
         let mut missing = wanted;
-        for ((member, score), to_come) in zset.iter().zip((1..=len).rev()) {
-            if rng.index(to_come) < missing {
+        for ((member, score), remaining) in zset.iter().zip((1..=len).rev()) {
+            if rng.index(remaining) < missing {
                 pair(reply, member, score, with_scores);
                 missing -= 1;
             }

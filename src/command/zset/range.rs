@@ -12,7 +12,7 @@ use crate::keyspace::Keyspace;
 use crate::value::zset::ZsetBuilder;
 use crate::value::{Zset, ZsetRef};
 
-const READING: Spec = Spec {
+const READ_SPEC: Spec = Spec {
     arity: -4,
     flags: READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
@@ -21,31 +21,31 @@ const READING: Spec = Spec {
 };
 
 pub const ZRANGE: DataCommand = Command::new(
-    |ks, call| range(ks, call, Form::FREE),
+    |ks, call| range(ks, call, ImpliedOptions::NONE),
     Spec {
         name: "zrange",
         since: "1.2.0",
         summary: "Returns the members of a range of ranks, scores or names.",
         syntax: "key start:string stop:string [<BYSCORE|BYLEX>@6.2.0] [REV@6.2.0] [LIMIT@6.2.0 offset count] [WITHSCORES]",
         history: &[("6.2.0", "Options `REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")],
-        ..READING
+        ..READ_SPEC
     },
 );
 
 pub const ZREVRANGE: DataCommand = Command::new(
-    |ks, call| range(ks, call, Form { by: Some(By::Rank), reverse: Some(true) }),
+    |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Rank), reverse: Some(true) }),
     Spec {
         name: "zrevrange",
         since: "1.2.0",
         summary: "Returns the members of a range of ranks, the highest score first.",
         syntax: "key start stop [WITHSCORES]",
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
-        ..READING
+        ..READ_SPEC
     },
 );
 
 pub const ZRANGEBYSCORE: DataCommand = Command::new(
-    |ks, call| range(ks, call, Form { by: Some(By::Score), reverse: Some(false) }),
+    |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Score), reverse: Some(false) }),
     Spec {
         name: "zrangebyscore",
         since: "1.0.5",
@@ -53,12 +53,12 @@ pub const ZRANGEBYSCORE: DataCommand = Command::new(
         syntax: "key min max [WITHSCORES@2.0.0] [LIMIT offset count]",
         history: &[("2.0.0", "Option `WITHSCORES`.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
-        ..READING
+        ..READ_SPEC
     },
 );
 
 pub const ZREVRANGEBYSCORE: DataCommand = Command::new(
-    |ks, call| range(ks, call, Form { by: Some(By::Score), reverse: Some(true) }),
+    |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Score), reverse: Some(true) }),
     Spec {
         name: "zrevrangebyscore",
         since: "2.2.0",
@@ -66,31 +66,31 @@ pub const ZREVRANGEBYSCORE: DataCommand = Command::new(
         syntax: "key max min [WITHSCORES] [LIMIT offset count]",
         history: &[("2.1.6", "Bounds that are not included.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
-        ..READING
+        ..READ_SPEC
     },
 );
 
 pub const ZRANGEBYLEX: DataCommand = Command::new(
-    |ks, call| range(ks, call, Form { by: Some(By::Lex), reverse: Some(false) }),
+    |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Lex), reverse: Some(false) }),
     Spec {
         name: "zrangebylex",
         since: "2.8.9",
         summary: "Returns the members of a range of names.",
         syntax: "key min:string max:string [LIMIT offset count]",
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
-        ..READING
+        ..READ_SPEC
     },
 );
 
 pub const ZREVRANGEBYLEX: DataCommand = Command::new(
-    |ks, call| range(ks, call, Form { by: Some(By::Lex), reverse: Some(true) }),
+    |ks, call| range(ks, call, ImpliedOptions { by: Some(By::Lex), reverse: Some(true) }),
     Spec {
         name: "zrevrangebylex",
         since: "2.8.9",
         summary: "Returns the members of a range of names, the last first.",
         syntax: "key max:string min:string [LIMIT offset count]",
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
-        ..READING
+        ..READ_SPEC
     },
 );
 
@@ -109,7 +109,7 @@ pub const ZRANGESTORE: DataCommand = Command::new(
     },
 );
 
-const COUNTING: Spec = Spec { arity: 4, flags: READONLY.or(FAST), complexity: "O(log(N))", ..READING };
+const COUNT_SPEC: Spec = Spec { arity: 4, flags: READONLY.or(FAST), complexity: "O(log(N))", ..READ_SPEC };
 
 pub const ZCOUNT: DataCommand = Command::new(
     |ks, call| count(ks, call, By::Score),
@@ -118,7 +118,7 @@ pub const ZCOUNT: DataCommand = Command::new(
         since: "2.0.0",
         summary: "Counts the members of a range of scores.",
         syntax: "key min max",
-        ..COUNTING
+        ..COUNT_SPEC
     },
 );
 
@@ -129,19 +129,19 @@ pub const ZLEXCOUNT: DataCommand = Command::new(
         since: "2.8.9",
         summary: "Counts the members of a range of names.",
         syntax: "key min:string max:string",
-        ..COUNTING
+        ..COUNT_SPEC
     },
 );
 
 /// What the command's name says already, and no option may say.
 #[derive(Clone, Copy)]
-struct Form {
+struct ImpliedOptions {
     by: Option<By>,
     reverse: Option<bool>,
 }
 
-impl Form {
-    const FREE: Form = Form { by: None, reverse: None };
+impl ImpliedOptions {
+    const NONE: ImpliedOptions = ImpliedOptions { by: None, reverse: None };
 }
 
 /// A range as the request asks for it.
@@ -156,8 +156,8 @@ struct Query<'a> {
 
 impl<'a> Query<'a> {
     /// Reads the bounds, which stand at `at`, and the options behind them.
-    fn parse(args: Args<'a>, at: usize, form: Form, storing: bool) -> Result<Query<'a>, CmdError> {
-        let Form { mut by, mut reverse } = form;
+    fn parse(args: Args<'a>, at: usize, implied: ImpliedOptions, storing: bool) -> Result<Query<'a>, CmdError> {
+        let ImpliedOptions { mut by, mut reverse } = implied;
         let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
         let mut i = at + 2;
         while i < args.len() {
@@ -209,8 +209,8 @@ impl<'a> Query<'a> {
     }
 }
 
-fn range(ks: &mut Keyspace, call: &mut Call<'_>, form: Form) -> CmdResult {
-    let query = Query::parse(call.args, 2, form, false)?;
+fn range(ks: &mut Keyspace, call: &mut Call<'_>, implied: ImpliedOptions) -> CmdResult {
+    let query = Query::parse(call.args, 2, implied, false)?;
     let Some(zset) = ks.read_typed::<Zset>(call.arg(1), call)? else {
         call.reply.array(0);
         return Ok(());
@@ -224,7 +224,7 @@ fn range(ks: &mut Keyspace, call: &mut Call<'_>, form: Form) -> CmdResult {
 }
 
 fn range_store(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let query = Query::parse(call.args, 3, Form::FREE, true)?;
+    let query = Query::parse(call.args, 3, ImpliedOptions::NONE, true)?;
     let limits = ks.settings.limits;
     let mut result = Zset::new();
     if let Some(zset) = ks.read_typed::<Zset>(call.arg(2), call)? {

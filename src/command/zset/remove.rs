@@ -9,7 +9,7 @@ use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event as key_event};
 use crate::value::Zset;
 
-const REMOVING: Spec = Spec {
+const REMOVE_SPEC: Spec = Spec {
     arity: 4,
     flags: WRITE,
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],
@@ -29,7 +29,7 @@ pub const ZREM: DataCommand = Command::new(
         summary: "Takes members out of a sorted set.",
         syntax: "key member [member ...]",
         history: &[("2.4.0", "Takes several members.")],
-        ..REMOVING
+        ..REMOVE_SPEC
     },
 );
 
@@ -40,7 +40,7 @@ pub const ZREMRANGEBYLEX: DataCommand = Command::new(
         since: "2.8.9",
         summary: "Takes the members of a range of names out of a sorted set.",
         syntax: "key min:string max:string",
-        ..REMOVING
+        ..REMOVE_SPEC
     },
 );
 
@@ -51,7 +51,7 @@ pub const ZREMRANGEBYRANK: DataCommand = Command::new(
         since: "2.0.0",
         summary: "Takes the members of a range of ranks out of a sorted set.",
         syntax: "key start stop",
-        ..REMOVING
+        ..REMOVE_SPEC
     },
 );
 
@@ -61,7 +61,7 @@ pub const ZREMRANGEBYSCORE: DataCommand = Command::new(
         name: "zremrangebyscore",
         since: "1.2.0",
         summary: "Takes the members of a range of scores out of a sorted set.",
-        ..REMOVING
+        ..REMOVE_SPEC
     },
 );
 
@@ -78,7 +78,7 @@ fn remove(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
     }
     call.reply.len_of(removed as usize);
-    tell(call, key, "zrem", removed, emptied);
+    notify_removed(call, key, "zrem", removed, emptied);
     Ok(())
 }
 
@@ -98,11 +98,11 @@ fn remove_range(ks: &mut Keyspace, call: &mut Call<'_>, by: By, name: &'static s
         ks.delete(key, call);
     }
     call.reply.len_of(removed as usize);
-    tell(call, key, name, removed, emptied);
+    notify_removed(call, key, name, removed, emptied);
     Ok(())
 }
 
-fn tell(call: &mut Call<'_>, key: &[u8], name: &'static str, removed: u64, emptied: bool) {
+fn notify_removed(call: &mut Call<'_>, key: &[u8], name: &'static str, removed: u64, emptied: bool) {
     if removed > 0 {
         call.modified(key, event(name), removed);
         if emptied {

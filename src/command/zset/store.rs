@@ -14,7 +14,7 @@ pub(in crate::command) fn store(
     call: &mut Call<'_>,
     key: &[u8],
     zset: Zset,
-    raised: Event,
+    store_event: Event,
     changes: u64,
 ) {
     call.reply.len_of(zset.len());
@@ -25,7 +25,7 @@ pub(in crate::command) fn store(
         return;
     }
     ks.set(key, NewValue::Object(Box::new(zset.into_value())), Expire::Clear, call);
-    call.modified(key, raised, changes);
+    call.modified(key, store_event, changes);
 }
 
 /// Propagates the stored result instead of the command, for options that Redis 7.0 does not know.

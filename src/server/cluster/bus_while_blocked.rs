@@ -68,7 +68,7 @@ impl Server {
 }
 
 fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let options = dump::admit(&mut srv.ks, call)?;
+    let options = dump::check_restore_args(&mut srv.ks, call)?;
     let value = srv.read_payload(call);
     // The slot may have gone meanwhile.
     let client = call.caller.client.slot as usize;

@@ -17,7 +17,7 @@ use crate::server::client::Flags;
 use crate::server::cluster::ClusterNode;
 use crate::server::pause::PausePurpose;
 use crate::server::registry::CommandId;
-use crate::spec::found_keys;
+use crate::spec::extract_keys;
 use crate::sys::clock::monotonic_ns;
 
 /// Why a request is not served here.
@@ -149,7 +149,7 @@ impl Server {
             let end = if spec.name == "spublish" { 2 } else { args.len() };
             return (1..end).filter_map(|at| args.opt(at)).collect();
         }
-        found_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
+        extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
     }
 
     /// Whether all these requests together are served here, for a client with these flags. The slot of their keys.

@@ -260,7 +260,7 @@ fn keys(registry: &Registry, call: &mut Call<'_>, show: ShowKey) -> CmdResult {
     if !spec.arity_fits(args.len()) {
         return Err(CmdError::Fixed("ERR Invalid number of arguments specified for command"));
     }
-    let found = found_keys(spec, args);
+    let found = extract_keys(spec, args);
     if found.is_empty() && !spec.flags.has(NO_MANDATORY_KEYS) {
         return Err(CmdError::Fixed("ERR Invalid arguments specified for command"));
     }

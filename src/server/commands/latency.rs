@@ -172,7 +172,7 @@ fn histogram(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let mark = call.reply.defer();
     let mut shown = 0;
     for (entry, latencies) in known {
-        let doublings = latencies.doublings();
+        let doublings = latencies.cumulative_counts();
         call.reply.bulk(entry.spec.name.as_bytes());
         call.reply.map(2);
         call.reply.bulk(b"calls");

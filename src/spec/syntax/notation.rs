@@ -8,7 +8,7 @@ use super::ArgumentType;
 
 /// What stands behind a word or bracket: `:text`, `#key_spec`, `@since`, `!deprecated_since`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Note {
+pub(super) struct Annotation {
     pub(super) text: Option<&'static str>,
     pub(super) key_spec: Option<usize>,
     pub(super) since: Option<&'static str>,
@@ -18,12 +18,12 @@ pub(super) struct Note {
 #[derive(Clone, Debug)]
 pub(super) enum Item {
     /// A word typed as it stands; the dots are one until they are folded.
-    Token(&'static str, Note),
+    Token(&'static str, Annotation),
     /// An argument; its note's text is the name of a type.
-    Name(&'static str, Note),
-    Optional(Vec<Item>, Note),
-    OneOf(Vec<Vec<Item>>, Note),
-    Block(Vec<Item>, Note),
+    Name(&'static str, Annotation),
+    Optional(Vec<Item>, Annotation),
+    OneOf(Vec<Vec<Item>>, Annotation),
+    Block(Vec<Item>, Annotation),
     /// Items that may come several times.
     Repeated(Vec<Item>),
 }
@@ -46,22 +46,22 @@ impl Item {
     }
 
     /// The same words in the same brackets, whatever is noted about them.
-    fn reads_like(&self, other: &Item) -> bool {
+    fn same_structure(&self, other: &Item) -> bool {
         match (self, other) {
             (Item::Token(a, _), Item::Token(b, _)) | (Item::Name(a, _), Item::Name(b, _)) => a == b,
             (Item::Optional(a, _), Item::Optional(b, _))
             | (Item::Block(a, _), Item::Block(b, _))
-            | (Item::Repeated(a), Item::Repeated(b)) => all_read_alike(a, b),
+            | (Item::Repeated(a), Item::Repeated(b)) => all_same_structure(a, b),
             (Item::OneOf(a, _), Item::OneOf(b, _)) => {
-                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| all_read_alike(a, b))
+                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| all_same_structure(a, b))
             }
             _ => false,
         }
     }
 }
 
-fn all_read_alike(a: &[Item], b: &[Item]) -> bool {
-    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.reads_like(b))
+fn all_same_structure(a: &[Item], b: &[Item]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.same_structure(b))
 }
 
 pub(super) fn read(line: &'static str) -> Result<Vec<Item>, String> {
@@ -83,12 +83,12 @@ impl Reader {
             match self.rest.chars().next() {
                 None | Some(']' | '>' | ')' | '|') => return Ok(items),
                 Some('[') => {
-                    let (inside, note) = self.bracket(']')?;
-                    items.push(Item::Optional(inside, note));
+                    let (inside, annotation) = self.bracket(']')?;
+                    items.push(Item::Optional(inside, annotation));
                 }
                 Some('(') => {
-                    let (inside, note) = self.bracket(')')?;
-                    items.push(Item::Block(inside, note));
+                    let (inside, annotation) = self.bracket(')')?;
+                    items.push(Item::Block(inside, annotation));
                 }
                 Some('<') => items.push(self.choice()?),
                 Some(_) => items.push(word_item(self.word())?),
@@ -97,11 +97,11 @@ impl Reader {
     }
 
     /// What stands between the bracket that is next and `closing`, and the note behind it.
-    fn bracket(&mut self, closing: char) -> Result<(Vec<Item>, Note), String> {
+    fn bracket(&mut self, closing: char) -> Result<(Vec<Item>, Annotation), String> {
         self.rest = &self.rest[1..];
         let inside = self.items()?;
         self.close(closing)?;
-        Ok((inside, self.note()?))
+        Ok((inside, self.annotation()?))
     }
 
     fn choice(&mut self) -> Result<Item, String> {
@@ -111,7 +111,7 @@ impl Reader {
             branches.push(self.items()?);
         }
         self.close('>')?;
-        Ok(Item::OneOf(branches, self.note()?))
+        Ok(Item::OneOf(branches, self.annotation()?))
     }
 
     fn close(&mut self, bracket: char) -> Result<(), String> {
@@ -121,12 +121,12 @@ impl Reader {
     }
 
     /// The note right behind a closing bracket, if there is one.
-    fn note(&mut self) -> Result<Note, String> {
+    fn annotation(&mut self) -> Result<Annotation, String> {
         if !self.rest.starts_with([':', '#', '@', '!']) {
-            return Ok(Note::default());
+            return Ok(Annotation::default());
         }
-        let (text, note) = cut_note(self.word())?;
-        Ok(Note { text: text.strip_prefix(':'), ..note })
+        let (text, annotation) = split_annotation(self.word())?;
+        Ok(Annotation { text: text.strip_prefix(':'), ..annotation })
     }
 
     fn word(&mut self) -> &'static str {
@@ -138,37 +138,37 @@ impl Reader {
 }
 
 /// Cuts `#key_spec@since!deprecated_since` off the end of a word.
-fn cut_note(word: &'static str) -> Result<(&'static str, Note), String> {
+fn split_annotation(word: &'static str) -> Result<(&'static str, Annotation), String> {
     if !word.bytes().any(|byte| matches!(byte, b'!' | b'@' | b'#')) {
-        return Ok((word, Note::default()));
+        return Ok((word, Annotation::default()));
     }
-    let (word, deprecated_since) = cut_last(word, b'!');
-    let (word, since) = cut_last(word, b'@');
-    let (word, key_spec) = cut_last(word, b'#');
+    let (word, deprecated_since) = split_at_last(word, b'!');
+    let (word, since) = split_at_last(word, b'@');
+    let (word, key_spec) = split_at_last(word, b'#');
     let key_spec =
         key_spec.map(str::parse).transpose().map_err(|_| format!("{word:?} has a key index that is none"))?;
-    Ok((word, Note { text: None, key_spec, since, deprecated_since }))
+    Ok((word, Annotation { text: None, key_spec, since, deprecated_since }))
 }
 
 /// What stands before the last `mark`, an ASCII character, and behind it. Words are short: a loop over bytes is quicker
 /// than a search.
-fn cut_last(word: &'static str, mark: u8) -> (&'static str, Option<&'static str>) {
+fn split_at_last(word: &'static str, mark: u8) -> (&'static str, Option<&'static str>) {
     let at = word.bytes().rposition(|byte| byte == mark);
     at.map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])))
 }
 
 fn word_item(word: &'static str) -> Result<Item, String> {
-    let (word, note) = cut_note(word)?;
+    let (word, annotation) = split_annotation(word)?;
     let (head, text) = word.split_once(':').map_or((word, None), |(head, text)| (head, Some(text)));
     if !head.bytes().any(|byte| byte.is_ascii_lowercase()) {
-        return Ok(Item::Token(head, Note { text, ..note }));
+        return Ok(Item::Token(head, Annotation { text, ..annotation }));
     }
     // A colon may be part of a name (`ip:port`).
-    Ok(match cut_last(word, b':') {
-        (name, Some(kind)) if ArgumentType::of_name(kind).is_some() => {
-            Item::Name(name, Note { text: Some(kind), ..note })
+    Ok(match split_at_last(word, b':') {
+        (name, Some(kind)) if ArgumentType::from_name(kind).is_some() => {
+            Item::Name(name, Annotation { text: Some(kind), ..annotation })
         }
-        _ => Item::Name(word, note),
+        _ => Item::Name(word, annotation),
     })
 }
 
@@ -181,22 +181,22 @@ fn fold(items: Vec<Item>) -> Result<Vec<Item>, String> {
                 let last = folded.pop().ok_or("dots behind nothing")?;
                 folded.push(Item::Repeated(vec![last]));
             }
-            Item::Optional(inside, note) if inside.last().is_some_and(Item::is_dots) => {
+            Item::Optional(inside, annotation) if inside.last().is_some_and(Item::is_dots) => {
                 let again = fold(inside[..inside.len() - 1].to_vec())?;
                 let before = folded.len().checked_sub(again.len());
-                match before.filter(|&from| all_read_alike(&folded[from..], &again)) {
+                match before.filter(|&from| all_same_structure(&folded[from..], &again)) {
                     Some(from) => {
                         let repeated = folded.split_off(from);
                         folded.push(Item::Repeated(repeated));
                     }
-                    None => folded.push(Item::Optional(fold(inside)?, note)),
+                    None => folded.push(Item::Optional(fold(inside)?, annotation)),
                 }
             }
-            Item::Optional(inside, note) => folded.push(Item::Optional(fold(inside)?, note)),
-            Item::OneOf(branches, note) => {
-                folded.push(Item::OneOf(branches.into_iter().map(fold).collect::<Result<_, _>>()?, note));
+            Item::Optional(inside, annotation) => folded.push(Item::Optional(fold(inside)?, annotation)),
+            Item::OneOf(branches, annotation) => {
+                folded.push(Item::OneOf(branches.into_iter().map(fold).collect::<Result<_, _>>()?, annotation));
             }
-            Item::Block(inside, note) => folded.push(Item::Block(fold(inside)?, note)),
+            Item::Block(inside, annotation) => folded.push(Item::Block(fold(inside)?, annotation)),
             other => folded.push(other),
         }
     }

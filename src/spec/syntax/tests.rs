@@ -4,14 +4,14 @@
 use super::*;
 use crate::spec::KeySpec;
 
-fn shown(arguments: &[Argument]) -> String {
+fn format_tree(arguments: &[Argument]) -> String {
     let one = |a: &Argument| {
         let token = a.token.map_or(String::new(), |token| format!("{token:?} "));
         let key = a.key_spec.map_or(String::new(), |index| format!("#{index}"));
         let since = a.since.map_or(String::new(), |since| format!("@{since}"));
         let flags: Vec<&str> = a.flags().collect();
         let flags = if flags.is_empty() { String::new() } else { format!("{{{}}}", flags.join(",")) };
-        let parts = if a.arguments.is_empty() { String::new() } else { format!("({})", shown(&a.arguments)) };
+        let parts = if a.arguments.is_empty() { String::new() } else { format!("({})", format_tree(&a.arguments)) };
         let since = a.deprecated_since.map_or(since.clone(), |release| format!("{since}!{release}"));
         format!("{token}{}:{}{key}{since}{flags}{parts}", a.name, a.kind.name())
     };
@@ -20,13 +20,13 @@ fn shown(arguments: &[Argument]) -> String {
 
 fn tree(syntax: &'static str, keys: &[KeySpec]) -> String {
     let spec = Spec { name: "name", syntax, keys: keys.to_vec().leak(), ..Spec::BASE };
-    try_parse(&spec).map_or_else(|error| format!("error: {error}"), |arguments| shown(&arguments))
+    try_parse(&spec).map_or_else(|error| format!("error: {error}"), |arguments| format_tree(&arguments))
 }
 
 const FIRST: &[KeySpec] = &[KeySpec::one(1, KeyFlags::RO)];
 
 #[test]
-fn names_give_types_and_places_give_keys() {
+fn syntax_infers_types_from_names_and_keys_from_positions() {
     assert_eq!(tree("key offset value", FIRST), "key:key#0 offset:integer value:string");
     assert_eq!(tree("key", &[]), "key:string");
     assert_eq!(
@@ -45,7 +45,7 @@ fn names_give_types_and_places_give_keys() {
 }
 
 #[test]
-fn dots_repeat_what_stands_before_them() {
+fn syntax_ellipsis_repeats_preceding_items() {
     assert_eq!(
         tree("key value [key value ...]", &[KeySpec::range(1, -1, 2, KeyFlags::OW)]),
         "key_value:block{multiple}(key:key#0 value:string)"
@@ -59,7 +59,7 @@ fn dots_repeat_what_stands_before_them() {
 }
 
 #[test]
-fn tokens_own_what_follows_them() {
+fn syntax_token_attaches_to_following_argument() {
     assert_eq!(
         tree("[LIMIT offset count] REV x [FULL [COUNT count]]", &[]),
         "\"LIMIT\" offset_count:block{optional}(offset:integer count:integer) \"REV\" x:string \
@@ -80,7 +80,7 @@ fn tokens_own_what_follows_them() {
 }
 
 #[test]
-fn groups_are_named_by_note_by_custom_or_by_their_parts() {
+fn syntax_names_groups_by_annotation_convention_or_contents() {
     assert_eq!(
         tree("[<NX|XX>@2.6.12] <LEFT|RIGHT>:wherefrom <HARD|SOFT>", &[]),
         "condition:oneof@2.6.12{optional}(\"NX\" nx:pure-token \"XX\" xx:pure-token) \
@@ -96,7 +96,7 @@ fn groups_are_named_by_note_by_custom_or_by_their_parts() {
 }
 
 #[test]
-fn keys_are_found_behind_words_and_by_note() {
+fn syntax_marks_keys_by_keyword_and_annotation() {
     const STREAMS: &[KeySpec] = &[KeySpec {
         begin: Begin::Keyword { word: "STREAMS", from: 1 },
         find: Find::Range { last: -1, step: 1, limit: 2 },
@@ -113,7 +113,7 @@ fn keys_are_found_behind_words_and_by_note() {
 }
 
 #[test]
-fn lines_that_mean_nothing_are_refused() {
+fn syntax_rejects_malformed_strings() {
     for line in ["[a", "a]", "<a|b", "a|b", "[]", "<|a>", "...", "a#x", "(a]"] {
         assert!(tree(line, &[]).starts_with("error: "), "{line}: {}", tree(line, &[]));
     }

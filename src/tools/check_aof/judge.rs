@@ -9,7 +9,7 @@ use super::scan::Command;
 use crate::base::num;
 use crate::server::specs;
 use crate::spec::Table;
-use crate::spec::table::{Unknown, is_needless};
+use crate::spec::table::{LookupError, is_ignorable};
 use crate::tools::shown;
 
 pub struct Judge {
@@ -28,9 +28,9 @@ impl Judge {
         };
         let name = shown(&command.name);
         match self.table.lookup(&command.name, command.first.as_deref()) {
-            Err(Unknown::Command) if is_needless(&command.name) => None,
-            Err(Unknown::Command) => Some(format!("unknown command '{name}'")),
-            Err(Unknown::Subcommand) => {
+            Err(LookupError::UnknownCommand) if is_ignorable(&command.name) => None,
+            Err(LookupError::UnknownCommand) => Some(format!("unknown command '{name}'")),
+            Err(LookupError::UnknownSubcommand) => {
                 let first = command.first.as_deref().unwrap_or_default();
                 Some(format!("unknown subcommand '{}' of '{name}'", shown(first)))
             }

@@ -13,7 +13,7 @@ use crate::base::quote::{repr, split_args};
 use crate::call::Args;
 use crate::resp::{Argv, encode, reader};
 use crate::server::specs;
-use crate::spec::found_keys;
+use crate::spec::extract_keys;
 use crate::tools::connection::{Login, Place, Session};
 
 /// When a search ends: it took so long, so many keys were found, or so many requests have looked at so many keys each.
@@ -114,7 +114,7 @@ fn typed_key(line: &str) -> Option<(usize, Vec<u8>)> {
     let mut args = Argv::from_args(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
     // Keys are found in whole requests, so what is still to come is made up.
     let is_key = (0..16).any(|_| {
-        let is_found = found_keys(spec, Args::of(&args)).iter().any(|(place, _)| *place == at);
+        let is_found = extract_keys(spec, Args::of(&args)).iter().any(|(place, _)| *place == at);
         args.push(b"");
         is_found
     });

@@ -14,7 +14,7 @@ use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
 use crate::server::prefetch::Prefetcher;
 use crate::server::registry::CommandId;
-use crate::spec::table::is_needless;
+use crate::spec::table::is_ignorable;
 
 pub(super) struct Replay {
     db: DbId,
@@ -70,7 +70,7 @@ impl Replay {
             let args = Args::new(commands.buf(), commands.spans(i));
             let start = commands.start(i);
             let known = self.prefetcher.get(i).command_id(&srv.registry, args);
-            if known.is_err() && is_needless(args.get(0)) {
+            if known.is_err() && is_ignorable(args.get(0)) {
                 continue;
             }
             let (command_id, args) = known.map_err(|_| {

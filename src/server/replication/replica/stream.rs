@@ -24,7 +24,7 @@ use crate::server::dispatch;
 use crate::server::links::Released;
 use crate::server::prefetch::Prefetcher;
 use crate::server::registry::{CommandId, Unknown};
-use crate::spec::table::is_needless;
+use crate::spec::table::is_ignorable;
 
 /// A master may send what it was allowed to take itself.
 const LIMITS: Limits = Limits { max_bulk: u32::MAX as u64 / 2, authenticated: true };
@@ -221,7 +221,7 @@ impl Server {
         }
         let (command_id, args) = match known {
             Ok(known) => known,
-            Err(_) if is_needless(args.get(0)) => return,
+            Err(_) if is_ignorable(args.get(0)) => return,
             Err(unknown) => {
                 let error = dispatch::unknown_command(self, unknown, args);
                 return self.reject_master_command(slot, "<unknown>", &error);

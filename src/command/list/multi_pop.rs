@@ -4,7 +4,7 @@
 //! lists and, when they run again, take from the one that is ready.
 //! *Counterpart in C Redis:* `blockingPopGenericCommand`, `mpopGenericCommand`, `serveClientBlockedOnList`.
 
-use super::{end_arg, pop_into_reply, pop_name, popped, tell_removed};
+use super::{end_arg, notify_removed, pop_into_reply, pop_name, popped};
 use crate::base::num;
 use crate::call::options::timeout_seconds;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, WaitFor};
@@ -49,9 +49,9 @@ fn blocking_pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         };
         call.reply.array(2);
         call.reply.bulk(key);
-        let gone = pop_into_reply(&mut list, end, 1, call.reply);
+        let emptied = pop_into_reply(&mut list, end, 1, call.reply);
         drop(list);
-        tell_removed(call, key, popped(end), 1, gone);
+        notify_removed(call, key, popped(end), 1, emptied);
         call.replicate_as(&[pop_name(end), key]);
         return Ok(());
     }
@@ -81,8 +81,8 @@ pub const LMPOP: DataCommand = Command::new(
 );
 
 fn lmpop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let wish = Wish::parse(call, 1)?;
-    if !wish.take(ks, call)? {
+    let args = MpopArgs::parse(call, 1)?;
+    if !args.try_pop(ks, call)? {
         call.reply.null_array();
     }
     Ok(())
@@ -102,26 +102,26 @@ pub const BLMPOP: DataCommand = Command::new(
 );
 
 fn blmpop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let wish = Wish::parse(call, 2)?;
+    let args = MpopArgs::parse(call, 2)?;
     let deadline = timeout_seconds(call.arg(1), call.now)?;
-    if !wish.take(ks, call)? {
-        let keys = call.args.from(wish.first_key).take(wish.keys);
+    if !args.try_pop(ks, call)? {
+        let keys = call.args.from(args.first_key).take(args.keys);
         call.block_on(BlockOn::new(WaitFor::List, keys, deadline));
     }
     Ok(())
 }
 
 /// What LMPOP and BLMPOP ask for.
-struct Wish {
+struct MpopArgs {
     first_key: usize,
     keys: usize,
     end: End,
     count: usize,
 }
 
-impl Wish {
+impl MpopArgs {
     /// Reads the arguments from the number of keys on.
-    fn parse(call: &Call<'_>, numkeys_at: usize) -> Result<Wish, CmdError> {
+    fn parse(call: &Call<'_>, numkeys_at: usize) -> Result<MpopArgs, CmdError> {
         let above_zero = |arg: &[u8], error| match num::parse_i64(arg) {
             Some(n) if n > 0 => Ok(n as usize),
             _ => Err(CmdError::Fixed(error)),
@@ -143,11 +143,11 @@ impl Wish {
             }
             i += 2;
         }
-        Ok(Wish { first_key: numkeys_at + 1, keys, end, count: count.unwrap_or(1) })
+        Ok(MpopArgs { first_key: numkeys_at + 1, keys, end, count: count.unwrap_or(1) })
     }
 
     /// Takes from the first list that there is and answers with key and elements. `false`: there is none.
-    fn take(&self, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
+    fn try_pop(&self, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
         for key in call.args.from(self.first_key).take(self.keys) {
             if !call.may_serve_from(key) {
                 continue;
@@ -159,9 +159,9 @@ impl Wish {
             call.reply.array(2);
             call.reply.bulk(key);
             call.reply.array(count);
-            let gone = pop_into_reply(&mut list, self.end, count, call.reply);
+            let emptied = pop_into_reply(&mut list, self.end, count, call.reply);
             drop(list);
-            tell_removed(call, key, popped(self.end), count, gone);
+            notify_removed(call, key, popped(self.end), count, emptied);
             let mut digits = [0; num::MAX_DECIMAL_LEN];
             call.replicate_as(&[pop_name(self.end), key, num::format_u64(count as u64, &mut digits)]);
             return Ok(true);

@@ -13,7 +13,7 @@ use crate::keyspace::Keyspace;
 use crate::value::list::End;
 use crate::value::{List, ListRef};
 
-const LOOK: Spec = Spec {
+const READ_SPEC: Spec = Spec {
     flags: READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.or(KeyFlags::ACCESS))],
     acl: Categories::LIST,
@@ -31,7 +31,7 @@ pub const LLEN: DataCommand = Command::new(
         complexity: "O(1)",
         summary: "Tells the length of a list.",
         syntax: "key",
-        ..LOOK
+        ..READ_SPEC
     },
 );
 
@@ -49,7 +49,7 @@ pub const LRANGE: DataCommand = Command::new(
         complexity: "O(S+N) for N elements; S is the way to the first of them, from the nearer end and node by node.",
         summary: "Returns a range of a list's elements.",
         syntax: "key start stop",
-        ..LOOK
+        ..READ_SPEC
     },
 );
 
@@ -91,7 +91,7 @@ pub const LINDEX: DataCommand = Command::new(
         complexity: "O(N) for N elements on the way from the nearer end, node by node; O(1) for the first and the last.",
         summary: "Returns the element at an index of a list.",
         syntax: "key index",
-        ..LOOK
+        ..READ_SPEC
     },
 );
 
@@ -119,7 +119,7 @@ pub const LPOS: DataCommand = Command::new(
         complexity: "O(N) for N elements that are compared; O(1) if the search ends near the end where it began.",
         summary: "Tells at which indices of a list an element stands.",
         syntax: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
-        ..LOOK
+        ..READ_SPEC
     },
 );
 
@@ -173,8 +173,8 @@ impl Search {
     }
 
     /// Tells `found` the index of each match, until it breaks.
-    fn run(&self, list: ListRef<'_>, text: &[u8], mut found: impl FnMut(usize) -> ControlFlow<()>) {
-        let (needle, len) = (Needle::new(text), list.len());
+    fn run(&self, list: ListRef<'_>, element: &[u8], mut found: impl FnMut(usize) -> ControlFlow<()>) {
+        let (needle, len) = (Needle::new(element), list.len());
         let max = if self.max_len == 0 { len as u64 } else { self.max_len.min(len as u64) };
         let (mut seen, mut skip) = (0, self.skip);
         list.walk(if self.from == End::Right { 0 } else { len - 1 }, self.from, |elem| {
@@ -198,11 +198,11 @@ impl Search {
 fn lpos(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let search = Search::parse(call)?;
     let list = ks.read_typed::<List>(call.arg(1), call)?;
-    let text = call.arg(2);
+    let element = call.arg(2);
     let Some(count) = search.count else {
         let mut first = None;
         if let Some(list) = list {
-            search.run(list, text, |index| {
+            search.run(list, element, |index| {
                 first = Some(index);
                 ControlFlow::Break(())
             });
@@ -216,7 +216,7 @@ fn lpos(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mark = call.reply.defer();
     let mut written = 0;
     if let Some(list) = list {
-        search.run(list, text, |index| {
+        search.run(list, element, |index| {
             call.reply.len_of(index);
             written += 1;
             if written as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -8,7 +8,7 @@
 use crate::call::Args;
 use crate::spec::{KeyFlags, Spec};
 
-type Found = Vec<(usize, KeyFlags)>;
+type KeyRefs = Vec<(usize, KeyFlags)>;
 
 const READ: KeyFlags = KeyFlags::RO.or(KeyFlags::ACCESS);
 const OVERWRITE: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
@@ -16,7 +16,7 @@ const CHANGE: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE);
 const REMOVE: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
 
 /// `None`: the row says it all.
-pub fn keys(spec: &Spec, args: Args<'_>) -> Option<Found> {
+pub fn keys(spec: &Spec, args: Args<'_>) -> Option<KeyRefs> {
     match spec.name {
         "bitfield" => Some(vec![(1, if only_reads(args) { READ } else { CHANGE })]),
         "delex" => {
@@ -27,8 +27,8 @@ pub fn keys(spec: &Spec, args: Args<'_>) -> Option<Found> {
         "georadiusbymember" => Some(georadius(args, 5)),
         "migrate" => Some(migrate(args)),
         "set" => {
-            let answers = (3..args.len()).any(|at| args.is(at, "get"));
-            Some(vec![(1, if answers { CHANGE } else { OVERWRITE })])
+            let has_get = (3..args.len()).any(|at| args.is(at, "get"));
+            Some(vec![(1, if has_get { CHANGE } else { OVERWRITE })])
         }
         "sort" => Some(sort(args)),
         "sort_ro" => Some(vec![(1, READ)]),
@@ -41,10 +41,10 @@ pub fn keys(spec: &Spec, args: Args<'_>) -> Option<Found> {
 fn only_reads(args: Args<'_>) -> bool {
     let mut at = 2;
     while at < args.len() {
-        let behind = args.len() - at - 1;
-        if args.is(at, "get") && behind >= 2 {
+        let remaining = args.len() - at - 1;
+        if args.is(at, "get") && remaining >= 2 {
             at += 3;
-        } else if args.is(at, "overflow") && behind >= 1 {
+        } else if args.is(at, "overflow") && remaining >= 1 {
             at += 2;
         } else {
             return false;
@@ -54,7 +54,7 @@ fn only_reads(args: Args<'_>) -> bool {
 }
 
 /// The key to sort, and the one behind the last STORE.
-fn sort(args: Args<'_>) -> Found {
+fn sort(args: Args<'_>) -> KeyRefs {
     let (mut at, mut target) = (2, None);
     while at < args.len() {
         if args.is(at, "limit") {
@@ -71,7 +71,7 @@ fn sort(args: Args<'_>) -> Found {
 }
 
 /// The key that is searched, and the one behind the last STORE or STOREDIST. The options begin at `at`.
-fn georadius(args: Args<'_>, mut at: usize) -> Found {
+fn georadius(args: Args<'_>, mut at: usize) -> KeyRefs {
     let mut target = None;
     while at < args.len() {
         if (args.is(at, "store") || args.is(at, "storedist")) && at + 1 < args.len() {
@@ -86,7 +86,7 @@ fn georadius(args: Args<'_>, mut at: usize) -> Found {
 }
 
 /// The first half of what stands behind STREAMS.
-fn streams(args: Args<'_>) -> Found {
+fn streams(args: Args<'_>) -> KeyRefs {
     let mut at = 1;
     while at < args.len() && !args.is(at, "streams") {
         at += match () {
@@ -95,20 +95,20 @@ fn streams(args: Args<'_>) -> Found {
             () => 1,
         };
     }
-    let behind = args.len().saturating_sub(at + 1);
-    if !behind.is_multiple_of(2) {
+    let remaining = args.len().saturating_sub(at + 1);
+    if !remaining.is_multiple_of(2) {
         return Vec::new();
     }
-    (at + 1..).take(behind / 2).map(|at| (at, READ)).collect()
+    (at + 1..).take(remaining / 2).map(|at| (at, READ)).collect()
 }
 
 /// The one key, or those behind KEYS if the one is empty. Both together are an error of the request, so there is none.
-fn migrate(args: Args<'_>) -> Found {
+fn migrate(args: Args<'_>) -> KeyRefs {
     let mut at = 6;
     while at < args.len() {
         if args.is(at, "keys") {
-            let behind = if args.get(3).is_empty() { at + 1..args.len() } else { 0..0 };
-            return behind.map(|at| (at, REMOVE)).collect();
+            let positions = if args.get(3).is_empty() { at + 1..args.len() } else { 0..0 };
+            return positions.map(|at| (at, REMOVE)).collect();
         }
         at += if args.is(at, "auth2") {
             3
@@ -127,7 +127,7 @@ mod tests {
     use crate::resp::Argv;
 
     /// The keys of a line, each with the first letters of its flags.
-    fn found(line: &str) -> String {
+    fn describe_keys(line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(|word| if word == "''" { b"" } else { word.as_bytes() }).collect();
         let argv = Argv::from_args(&words);
         let name: &'static str = Box::leak(String::from_utf8_lossy(words[0]).into_owned().into_boxed_str());
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_where_the_command_finds_them() {
+    fn getkeys_returns_positions_and_flags() {
         let cases = [
             ("set k v", "1:overwrite"),
             ("set k v ex 10 GET", "1:change"),
@@ -167,7 +167,7 @@ mod tests {
             ("migrate h 1 k 0 10 keys a b", ""),
         ];
         for (line, expected) in cases {
-            assert_eq!(found(line), expected, "{line}");
+            assert_eq!(describe_keys(line), expected, "{line}");
         }
     }
 }

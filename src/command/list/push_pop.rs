@@ -2,7 +2,7 @@
 //!
 //! *Counterpart in C Redis:* `pushGenericCommand`, `popGenericCommand`.
 
-use super::{pop_into_reply, popped, pushed, tell_removed};
+use super::{notify_removed, pop_into_reply, popped, pushed};
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
@@ -44,11 +44,11 @@ fn push(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let key = call.arg(1);
     let limits = ks.settings.limits;
     let mut list = ks.write_or_create::<List>(key, call)?;
-    let own = &mut *list;
+    let inner = &mut *list;
     for element in call.args.from(2) {
-        own.push(end, element, &limits);
+        inner.push(end, element, &limits);
     }
-    call.reply.len_of(own.len());
+    call.reply.len_of(inner.len());
     call.modified(key, pushed(end), call.args.len() as u64 - 2);
     Ok(())
 }
@@ -57,16 +57,16 @@ const PUSHX_SPEC: Spec =
     Spec { since: "2.2.0", history: &[("4.0.0", "Accepts multiple `element` arguments.")], ..PUSH_SPEC };
 
 pub const LPUSHX: DataCommand = Command::new(
-    |ks, call| push_if_there(ks, call, End::Left),
+    |ks, call| push_if_exists(ks, call, End::Left),
     Spec { name: "lpushx", summary: "Puts elements at the head of a list if there is one.", ..PUSHX_SPEC },
 );
 
 pub const RPUSHX: DataCommand = Command::new(
-    |ks, call| push_if_there(ks, call, End::Right),
+    |ks, call| push_if_exists(ks, call, End::Right),
     Spec { name: "rpushx", summary: "Puts elements at the tail of a list if there is one.", ..PUSHX_SPEC },
 );
 
-fn push_if_there(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
+fn push_if_exists(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let key = call.arg(1);
     let limits = ks.settings.limits;
     let Some(mut list) = ks.write_typed::<List>(key, call)? else {
@@ -129,9 +129,9 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         }
     };
     if wanted > 0 {
-        let gone = pop_into_reply(&mut list, end, wanted, call.reply);
+        let emptied = pop_into_reply(&mut list, end, wanted, call.reply);
         drop(list);
-        tell_removed(call, key, popped(end), wanted, gone);
+        notify_removed(call, key, popped(end), wanted, emptied);
     }
     Ok(())
 }
