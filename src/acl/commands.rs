@@ -81,11 +81,11 @@ impl Commands {
     /// Those of a rule that allows a command with one first argument only: `+select|0`. 7.0.15 warns of them.
     pub fn first_arg_rules<'r>(&self, rule: &'r [u8]) -> Vec<&'r [u8]> {
         let inner = rule.strip_prefix(b"(").and_then(|rest| rest.strip_suffix(b")")).unwrap_or(rule);
-        let is_one = |word: &&[u8]| {
+        let is_first_arg_rule = |word: &&[u8]| {
             let Some(name) = word.strip_prefix(b"+") else { return false };
             let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else { return false };
             self.find(&name[..bar]).is_some_and(|id| self.children(id).is_empty())
         };
-        inner.split(|byte| *byte == b' ').filter(is_one).map(|word| &word[1..]).collect()
+        inner.split(|byte| *byte == b' ').filter(is_first_arg_rule).map(|word| &word[1..]).collect()
     }
 }

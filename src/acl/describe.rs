@@ -11,46 +11,46 @@ use super::selector::{Access, KeyPattern, Selector};
 /// Each appends to `text`.
 impl Selector {
     /// Keys, channels and commands: what ACL LIST shows.
-    pub fn describe(&self, text: &mut Vec<u8>) {
+    pub fn describe(&self, out: &mut Vec<u8>) {
         if self.all_keys || !self.keys.is_empty() {
-            self.describe_keys(text);
-            text.push(b' ');
+            self.describe_keys(out);
+            out.push(b' ');
         }
         if !self.all_channels {
-            text.extend_from_slice(b"resetchannels ");
+            out.extend_from_slice(b"resetchannels ");
         }
         if self.all_channels || !self.channels.is_empty() {
-            self.describe_channels(text);
-            text.push(b' ');
+            self.describe_channels(out);
+            out.push(b' ');
         }
-        self.describe_commands(text);
+        self.describe_commands(out);
     }
 
-    pub fn describe_keys(&self, text: &mut Vec<u8>) {
+    pub fn describe_keys(&self, out: &mut Vec<u8>) {
         if self.all_keys {
-            return text.extend_from_slice(b"~*");
+            return out.extend_from_slice(b"~*");
         }
-        let mark = |known: &KeyPattern| match known.access {
+        let prefix = |known: &KeyPattern| match known.access {
             Access { read: true, write: true } => "~",
             Access { write: false, .. } => "%R~",
             Access { read: false, .. } => "%W~",
         };
-        words(text, self.keys.iter().map(|known| (mark(known), &*known.pattern)));
+        write_patterns(out, self.keys.iter().map(|known| (prefix(known), &*known.pattern)));
     }
 
-    pub fn describe_channels(&self, text: &mut Vec<u8>) {
+    pub fn describe_channels(&self, out: &mut Vec<u8>) {
         if self.all_channels {
-            return text.extend_from_slice(b"&*");
+            return out.extend_from_slice(b"&*");
         }
-        words(text, self.channels.iter().map(|channel| ("&", &**channel)));
+        write_patterns(out, self.channels.iter().map(|channel| ("&", &**channel)));
     }
 }
 
 /// Appends patterns, each behind its mark, with blanks between them.
-fn words<'a>(text: &mut Vec<u8>, patterns: impl Iterator<Item = (&'static str, &'a [u8])>) {
-    for (number, (mark, pattern)) in patterns.enumerate() {
-        text.extend((number > 0).then_some(b' '));
-        text.extend_from_slice(mark.as_bytes());
-        text.extend_from_slice(pattern);
+fn write_patterns<'a>(out: &mut Vec<u8>, patterns: impl Iterator<Item = (&'static str, &'a [u8])>) {
+    for (number, (prefix, pattern)) in patterns.enumerate() {
+        out.extend((number > 0).then_some(b' '));
+        out.extend_from_slice(prefix.as_bytes());
+        out.extend_from_slice(pattern);
     }
 }

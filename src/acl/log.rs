@@ -47,7 +47,7 @@ impl Context {
 
 /// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Denial {
     pub reason: Reason,
     pub context: Context,
     /// The command, key or channel.
@@ -61,15 +61,15 @@ pub struct Refusal {
 pub struct Entry {
     pub id: u64,
     pub count: u64,
-    pub what: Refusal,
+    pub denial: Denial,
     pub created: Millis,
     pub updated: Millis,
 }
 
 /// Later than this after the last one, the same refusal is another entry.
-const SAME_WITHIN_MS: i64 = 60_000;
+const GROUPING_WINDOW_MS: i64 = 60_000;
 /// How many entries are looked at for the same refusal.
-const LOOKED_AT: usize = 10;
+const GROUPING_SCAN_LEN: usize = 10;
 
 #[derive(Default)]
 pub struct AccessLog {
@@ -78,22 +78,22 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    pub fn add(&mut self, what: Refusal, now: Millis, max_len: u64) {
+    pub fn add(&mut self, denial: Denial, now: Millis, max_len: u64) {
         let is_same = |entry: &Entry| {
-            let known = &entry.what;
-            known.reason == what.reason
-                && known.context == what.context
-                && now.since(entry.updated) <= SAME_WITHIN_MS
-                && known.object == what.object
-                && known.username == what.username
+            let known = &entry.denial;
+            known.reason == denial.reason
+                && known.context == denial.context
+                && now.since(entry.updated) <= GROUPING_WINDOW_MS
+                && known.object == denial.object
+                && known.username == denial.username
         };
-        if let Some(at) = self.entries.iter().take(LOOKED_AT).position(is_same)
+        if let Some(at) = self.entries.iter().take(GROUPING_SCAN_LEN).position(is_same)
             && let Some(mut entry) = self.entries.remove(at)
         {
-            (entry.what, entry.updated, entry.count) = (what, now, entry.count + 1);
+            (entry.denial, entry.updated, entry.count) = (denial, now, entry.count + 1);
             return self.entries.push_front(entry);
         }
-        self.entries.push_front(Entry { id: self.next_id, count: 1, what, created: now, updated: now });
+        self.entries.push_front(Entry { id: self.next_id, count: 1, denial, created: now, updated: now });
         self.next_id += 1;
         self.entries.truncate(usize::try_from(max_len).unwrap_or(usize::MAX));
     }

@@ -19,13 +19,13 @@ pub mod users;
 
 pub use commands::{CmdId, Commands};
 pub use log::AccessLog;
-pub use selector::{Denied, Heard, Request, RuleError, Touched};
-pub use user::{Grammar, User};
+pub use selector::{ChannelArg, Denied, KeyArg, Request, RuleError};
+pub use user::{RuleContext, User};
 pub use users::{UserId, Users};
 
 /// Whether a name or pattern has what separates words in a line of rules.
-pub fn has_spaces(text: &[u8]) -> bool {
-    text.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r' | 0))
+pub fn has_spaces(bytes: &[u8]) -> bool {
+    bytes.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r' | 0))
 }
 
 #[cfg(test)]

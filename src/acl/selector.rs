@@ -80,7 +80,7 @@ pub enum RuleError {
 }
 
 impl RuleError {
-    pub fn text(self) -> &'static str {
+    pub fn message(self) -> &'static str {
         match self {
             RuleError::UnknownCommand => "Unknown command or category name in ACL",
             RuleError::Syntax => "Syntax error",
@@ -107,7 +107,7 @@ impl RuleError {
 
 /// A key of a request, and what is done to it.
 #[derive(Clone, Copy, Debug)]
-pub struct Touched<'a> {
+pub struct KeyArg<'a> {
     /// Which argument it is.
     pub at: usize,
     pub name: &'a [u8],
@@ -116,7 +116,7 @@ pub struct Touched<'a> {
 
 /// A channel of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Heard<'a> {
+pub struct ChannelArg<'a> {
     pub at: usize,
     pub name: &'a [u8],
     pub is_pattern: bool,
@@ -128,8 +128,8 @@ pub struct Request<'a> {
     pub command: CmdId,
     /// The argument behind the command's name, the subcommand's included.
     pub first_arg: Option<&'a [u8]>,
-    pub keys: Vec<Touched<'a>>,
-    pub channels: Vec<Heard<'a>>,
+    pub keys: Vec<KeyArg<'a>>,
+    pub channels: Vec<ChannelArg<'a>>,
 }
 
 /// Why a request is refused, with the place of the argument. A later reason says that more was allowed.
@@ -190,16 +190,16 @@ impl Selector {
         } else if is("resetchannels") {
             (self.all_channels, self.channels) = (false, Vec::new());
         } else if is("allcommands") || is("+@all") {
-            self.begin_with(Bits::ALL);
+            self.reset_commands(Bits::ALL);
         } else if is("nocommands") || is("-@all") {
-            self.begin_with(Bits::NONE);
+            self.reset_commands(Bits::NONE);
         } else {
             return match rule.split_at(1) {
                 (b"~" | b"%", _) => self.add_keys(rule),
                 (b"&", channel) => self.add_channel(channel),
                 (b"+" | b"-", _) => {
                     self.change_commands(commands, rule)?;
-                    self.remember(rule);
+                    self.record_command_rule(rule);
                     Ok(())
                 }
                 _ => Err(RuleError::Syntax),
@@ -209,7 +209,7 @@ impl Selector {
     }
 
     /// `+@all` or `-@all`: what was said of commands before is forgotten.
-    fn begin_with(&mut self, allowed: Bits) {
+    fn reset_commands(&mut self, allowed: Bits) {
         self.all_commands = allowed.allow_future();
         (self.allowed, self.first_args, self.command_rules) = (allowed, BTreeMap::new(), Vec::new());
     }
@@ -231,7 +231,7 @@ impl Selector {
     }
 
     /// Puts a rule behind the others. What it says again, or otherwise, of the same name or of a part of it is gone.
-    fn remember(&mut self, rule: &[u8]) {
+    fn record_command_rule(&mut self, rule: &[u8]) {
         let rule = rule.to_ascii_lowercase();
         let is_overruled = |known: &[u8]| {
             let rest = known[1..].strip_prefix(&rule[1..]);
@@ -242,11 +242,11 @@ impl Selector {
     }
 
     /// Appends what may be run, as it was said.
-    pub fn describe_commands(&self, text: &mut Vec<u8>) {
-        text.extend_from_slice(if self.allowed.allow_future() { b"+@all" } else { b"-@all" });
+    pub fn describe_commands(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(if self.allowed.allow_future() { b"+@all" } else { b"-@all" });
         for rule in &self.command_rules {
-            text.push(b' ');
-            text.extend_from_slice(rule);
+            out.push(b' ');
+            out.extend_from_slice(rule);
         }
     }
 
@@ -261,7 +261,7 @@ impl Selector {
         };
         let access = match letters.strip_prefix(b"%") {
             None => Access::BOTH,
-            Some(letters) => access_of(letters).ok_or(RuleError::Syntax)?,
+            Some(letters) => parse_access(letters).ok_or(RuleError::Syntax)?,
         };
         if has_spaces(pattern) {
             return Err(RuleError::Syntax);
@@ -336,12 +336,15 @@ impl Selector {
     pub fn check(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         self.check_command(commands, request)?;
         if !self.all_keys {
-            let refused = request.keys.iter().find(|key| !self.may_touch(key));
-            refused.map_or(Ok(()), |key| Err(Denied::Key(key.at)))?;
+            let denied = request.keys.iter().find(|key| !self.allows_key(key));
+            denied.map_or(Ok(()), |key| Err(Denied::Key(key.at)))?;
         }
         if !self.all_channels {
-            let refused = request.channels.iter().find(|heard| !may_hear(&self.channels, heard.name, heard.is_pattern));
-            refused.map_or(Ok(()), |heard| Err(Denied::Channel(heard.at)))?;
+            let denied = request
+                .channels
+                .iter()
+                .find(|channel| !allows_channel(&self.channels, channel.name, channel.is_pattern));
+            denied.map_or(Ok(()), |channel| Err(Denied::Channel(channel.at)))?;
         }
         Ok(())
     }
@@ -357,10 +360,10 @@ impl Selector {
         if known.iter().any(|allowed| allowed.eq_ignore_ascii_case(arg)) { Ok(()) } else { Err(Denied::Command) }
     }
 
-    fn may_touch(&self, key: &Touched<'_>) -> bool {
+    fn allows_key(&self, key: &KeyArg<'_>) -> bool {
         let needed = Access::needed(key.flags);
-        let fits = |known: &KeyPattern| glob::matches(&known.pattern, key.name, Case::Sensitive);
-        self.keys.iter().any(|known| known.access.covers(needed) && fits(known))
+        let matches_key = |known: &KeyPattern| glob::matches(&known.pattern, key.name, Case::Sensitive);
+        self.keys.iter().any(|known| known.access.covers(needed) && matches_key(known))
     }
 
     /// Whether each key there is may be read.
@@ -370,15 +373,15 @@ impl Selector {
 }
 
 /// The letters between `%` and `~`: each once, at least one.
-fn access_of(letters: &[u8]) -> Option<Access> {
+fn parse_access(letters: &[u8]) -> Option<Access> {
     let mut access = Access { read: false, write: false };
     for letter in letters {
-        let right = match letter.to_ascii_uppercase() {
+        let permission = match letter.to_ascii_uppercase() {
             b'R' => &mut access.read,
             b'W' => &mut access.write,
             _ => return None,
         };
-        if std::mem::replace(right, true) {
+        if std::mem::replace(permission, true) {
             return None;
         }
     }
@@ -386,6 +389,6 @@ fn access_of(letters: &[u8]) -> Option<Access> {
 }
 
 /// Whether a list of channels covers one. A pattern must stand in the list as it is: what it would match is not asked.
-pub fn may_hear(channels: &[Box<[u8]>], name: &[u8], is_pattern: bool) -> bool {
+pub fn allows_channel(channels: &[Box<[u8]>], name: &[u8], is_pattern: bool) -> bool {
     channels.iter().any(|known| if is_pattern { &**known == name } else { glob::matches(known, name, Case::Sensitive) })
 }

@@ -1,7 +1,7 @@
 //! Tests of the language of rules, on a table of a few commands.
 
-use super::log::{AccessLog, Context, Reason, Refusal};
-use super::user::{may_stay, merge_selectors};
+use super::log::{AccessLog, Context, Denial, Reason};
+use super::user::{allows_subscriptions, merge_selectors};
 use super::users::read_file;
 use super::*;
 use crate::base::millis::Millis;
@@ -28,22 +28,22 @@ fn commands() -> Commands {
 }
 
 /// A new user after these rules, and the text of the first that is refused.
-fn made(commands: &Commands, rules: &[&str]) -> (User, Option<&'static str>) {
-    let grammar = Grammar { commands, all_channels: false };
+fn build_user(commands: &Commands, rules: &[&str]) -> (User, Option<&'static str>) {
+    let grammar = RuleContext { commands, all_channels: false };
     let mut user = User::new(b"bob", grammar);
-    let refused = rules.iter().find_map(|rule| user.apply(grammar, rule.as_bytes()).err());
-    (user, refused.map(RuleError::text))
+    let error = rules.iter().find_map(|rule| user.apply(grammar, rule.as_bytes()).err());
+    (user, error.map(RuleError::message))
 }
 
 fn described(rules: &[&str]) -> String {
     let commands = commands();
-    let (user, refused) = made(&commands, rules);
-    assert_eq!(refused, None, "{rules:?}");
+    let (user, error) = build_user(&commands, rules);
+    assert_eq!(error, None, "{rules:?}");
     let text = rules_of(&user);
     // What is described makes the same user again.
     let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     let rules = merge_selectors(&words).unwrap();
-    let grammar = Grammar { commands: &commands, all_channels: false };
+    let grammar = RuleContext { commands: &commands, all_channels: false };
     let mut again = User::new(b"bob", grammar);
     rules.iter().for_each(|rule| again.apply(grammar, rule).unwrap());
     assert_eq!(rules_of(&again), text);
@@ -56,12 +56,12 @@ fn rules_of(user: &User) -> String {
     String::from_utf8(line).unwrap().splitn(3, ' ').last().unwrap().to_owned()
 }
 
-fn refused(rules: &[&str]) -> &'static str {
-    made(&commands(), rules).1.unwrap_or_else(|| panic!("{rules:?} is no error"))
+fn rule_error(rules: &[&str]) -> &'static str {
+    build_user(&commands(), rules).1.unwrap_or_else(|| panic!("{rules:?} is no error"))
 }
 
 #[test]
-fn users_are_described_by_the_rules_that_make_them() {
+fn user_description_round_trips() {
     let cases: [(&[&str], &str); 12] = [
         (&[], "off resetchannels -@all"),
         (&["on", ">x"], "on #2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881 resetchannels -@all"),
@@ -82,7 +82,7 @@ fn users_are_described_by_the_rules_that_make_them() {
 }
 
 #[test]
-fn commands_are_shown_as_they_were_asked_for() {
+fn command_rules_are_described_as_given() {
     let cases: [(&[&str], &str); 13] = [
         (&["+@all", "-@hash"], "+@all -@hash"),
         (&["+hget", "+hset"], "-@all +hget +hset"),
@@ -104,7 +104,7 @@ fn commands_are_shown_as_they_were_asked_for() {
 }
 
 #[test]
-fn rules_are_refused_in_the_words_of_7_0_15() {
+fn invalid_rules_return_redis_error_messages() {
     let syntax = "Syntax error";
     let unknown = "Unknown command or category name in ACL";
     let hash = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
@@ -134,19 +134,19 @@ fn rules_are_refused_in_the_words_of_7_0_15() {
         ("!abc", hash),
     ];
     for (rule, expected) in cases {
-        assert_eq!(refused(&[rule]), expected, "{rule}");
+        assert_eq!(rule_error(&[rule]), expected, "{rule}");
     }
-    assert_eq!(refused(&[&format!("#{}", "A".repeat(64))]), hash);
+    assert_eq!(rule_error(&[&format!("#{}", "A".repeat(64))]), hash);
     // Whoever may use every database needs no rule for it; others would get more than they had.
     assert_eq!(described(&["~*", "alldbs", "+@all"]), described(&["~*", "+@all"]));
-    assert!(refused(&["db=0,1"]).starts_with("Users cannot be confined to databases here"));
-    assert!(refused(&["resetdbs"]).starts_with("Users cannot be confined to databases here"));
-    assert!(refused(&["~*", "~a"]).starts_with("Adding a pattern after the * pattern (or the 'allkeys' flag)"));
-    assert!(refused(&["&*", "&a"]).starts_with("Adding a pattern after the * pattern (or the 'allchannels' flag)"));
+    assert!(rule_error(&["db=0,1"]).starts_with("Users cannot be confined to databases here"));
+    assert!(rule_error(&["resetdbs"]).starts_with("Users cannot be confined to databases here"));
+    assert!(rule_error(&["~*", "~a"]).starts_with("Adding a pattern after the * pattern (or the 'allkeys' flag)"));
+    assert!(rule_error(&["&*", "&a"]).starts_with("Adding a pattern after the * pattern (or the 'allchannels' flag)"));
 }
 
 #[test]
-fn selectors_are_put_together_from_words() {
+fn merge_selectors_joins_parenthesized_words() {
     let merge = |words: &[&str]| {
         merge_selectors(words).map(|all| all.into_iter().map(|w| String::from_utf8(w).unwrap()).collect())
     };
@@ -161,19 +161,19 @@ fn selectors_are_put_together_from_words() {
 const READ: KeyFlags = KeyFlags::RO.or(KeyFlags::ACCESS);
 const CHANGE: KeyFlags = KeyFlags::RW.or(KeyFlags::UPDATE);
 
-fn asks<'a>(commands: &Commands, line: &'a str, flags: KeyFlags) -> Request<'a> {
+fn build_request<'a>(commands: &Commands, line: &'a str, flags: KeyFlags) -> Request<'a> {
     let mut words = line.split(' ');
     let command = commands.find(words.next().unwrap().as_bytes()).unwrap();
     let args: Vec<&[u8]> = words.map(str::as_bytes).collect();
-    let keys = (1..).zip(&args).map(|(at, name)| Touched { at, name, flags }).collect();
+    let keys = (1..).zip(&args).map(|(at, name)| KeyArg { at, name, flags }).collect();
     Request { command, first_arg: args.first().copied(), keys, channels: Vec::new() }
 }
 
 #[test]
-fn one_selector_must_cover_the_whole_request() {
+fn request_must_be_allowed_by_a_single_selector() {
     let commands = commands();
-    let (user, _) = made(&commands, &["%R~r*", "+get", "(%W~w* +set +get)", "(~rw* +@string)"]);
-    let may = |line: &str, flags| user.check(&commands, &asks(&commands, line, flags));
+    let (user, _) = build_user(&commands, &["%R~r*", "+get", "(%W~w* +set +get)", "(~rw* +@string)"]);
+    let may = |line: &str, flags| user.check(&commands, &build_request(&commands, line, flags));
     assert_eq!(may("get r1", READ), Ok(()));
     assert_eq!(may("set r1", CHANGE), Err(Denied::Key(1)));
     assert_eq!(may("set w1", CHANGE), Ok(()));
@@ -188,23 +188,23 @@ fn one_selector_must_cover_the_whole_request() {
 }
 
 #[test]
-fn a_first_argument_may_be_what_is_allowed() {
+fn first_arg_rule_allows_only_that_argument() {
     let commands = commands();
-    let (user, _) = made(&commands, &["~*", "+select|zero"]);
-    let may = |line: &str| user.check(&commands, &asks(&commands, line, READ));
+    let (user, _) = build_user(&commands, &["~*", "+select|zero"]);
+    let may = |line: &str| user.check(&commands, &build_request(&commands, line, READ));
     assert_eq!(may("select ZERO"), Ok(()));
     assert_eq!(may("select one"), Err(Denied::Command));
     assert_eq!(commands.first_arg_rules(b"(+select|a +config|get +get -get|b)"), [b"select|a"]);
 }
 
 #[test]
-fn patterns_of_channels_are_taken_literally() {
+fn channel_patterns_are_compared_literally() {
     let commands = commands();
-    let (user, _) = made(&commands, &["+@all", "&a*", "&b"]);
+    let (user, _) = build_user(&commands, &["+@all", "&a*", "&b"]);
     let may = |name: &str, is_pattern| {
-        let heard = Heard { at: 1, name: name.as_bytes(), is_pattern };
+        let channel = ChannelArg { at: 1, name: name.as_bytes(), is_pattern };
         let command = commands.find(b"get").unwrap();
-        let request = Request { command, first_arg: None, keys: Vec::new(), channels: vec![heard] };
+        let request = Request { command, first_arg: None, keys: Vec::new(), channels: vec![channel] };
         user.check(&commands, &request).is_ok()
     };
     assert!(may("abc", false) && may("b", false) && may("a*", true));
@@ -212,22 +212,22 @@ fn patterns_of_channels_are_taken_literally() {
 }
 
 #[test]
-fn who_loses_a_channel_is_known() {
+fn revoked_channels_are_detected() {
     let commands = commands();
-    let user = |rules: &[&str]| made(&commands, rules).0;
-    let left = |before: &[&str], now: &[&str]| User::channels_left(&user(before), &user(now));
+    let user = |rules: &[&str]| build_user(&commands, rules).0;
+    let left = |before: &[&str], now: &[&str]| User::channels_after_revocation(&user(before), &user(now));
     assert_eq!(left(&["&a"], &["&a", "&b"]), None);
     assert_eq!(left(&["&a"], &["&*"]), None);
     let kept = left(&["&*"], &["&a*"]).unwrap();
-    assert!(may_stay(&kept, [(b"abc".as_slice(), false), (b"a*", true)].into_iter()));
-    assert!(!may_stay(&kept, [(b"abc".as_slice(), false), (b"ab*", true)].into_iter()));
+    assert!(allows_subscriptions(&kept, [(b"abc".as_slice(), false), (b"a*", true)].into_iter()));
+    assert!(!allows_subscriptions(&kept, [(b"abc".as_slice(), false), (b"ab*", true)].into_iter()));
     assert_eq!(left(&["&a", "&b"], &["&b"]), Some(vec![b"b".as_slice().into()]));
 }
 
 #[test]
-fn only_the_very_password_lets_in_and_only_who_is_on() {
+fn auth_requires_exact_password_and_enabled_user() {
     let commands = commands();
-    let (mut user, _) = made(&commands, &["on", ">one", ">two"]);
+    let (mut user, _) = build_user(&commands, &["on", ">one", ">two"]);
     assert!(user.accepts(b"one") && user.accepts(b"two"));
     assert!(!["", "o", "one ", "One", "onetwo", "one\0"].iter().any(|other| user.accepts(other.as_bytes())));
     user.set_only_password(b"three");
@@ -239,14 +239,14 @@ fn only_the_very_password_lets_in_and_only_who_is_on() {
 }
 
 #[test]
-fn a_file_is_read_as_a_whole() {
+fn acl_file_loads_atomically_and_reports_all_errors() {
     let commands = commands();
-    let grammar = Grammar { commands: &commands, all_channels: false };
+    let grammar = RuleContext { commands: &commands, all_channels: false };
     let users = read_file(b"\r\nuser a on >x \n # user c on\n\tuser b on (+get ~x)\n", "f", grammar).unwrap();
     assert_eq!(users.iter().map(|user| &*user.name).collect::<Vec<_>>(), [b"a", b"b"]);
     let text = b"user a on\nfoo\nuser b ~* ~b zz\nuser c +no +no2 (\nuser d +no x\nuser a off\nuser\n";
     let errors = String::from_utf8(read_file(text, "f", grammar).unwrap_err()).unwrap();
-    let all_keys = RuleError::AllKeys.text();
+    let all_keys = RuleError::AllKeys.message();
     assert_eq!(
         errors,
         format!(
@@ -260,42 +260,42 @@ fn a_file_is_read_as_a_whole() {
 }
 
 #[test]
-fn default_stays_whatever_replaces_the_users() {
+fn default_user_survives_replace_and_remove() {
     let commands = commands();
-    let grammar = Grammar { commands: &commands, all_channels: false };
+    let grammar = RuleContext { commands: &commands, all_channels: false };
     let mut users = Users::new(grammar);
     users.default_user_mut().enabled = false;
     let first = users.put(User::new(b"a", grammar));
     assert_eq!(users.remove(b"default"), None);
-    let gone = users.put(User::new(b"b", grammar));
+    let dropped = users.put(User::new(b"b", grammar));
     let before = users.replace(vec![User::new(b"a", grammar)], User::default_user(grammar));
     assert!(users.default_user().enabled && users.default_user().is_unrestricted());
     assert_eq!((users.find(b"a"), users.find(b"b")), (Some(first), None));
-    assert!(users.get(gone).is_none() && &*before[&gone].name == b"b");
+    assert!(users.get(dropped).is_none() && &*before[&dropped].name == b"b");
     assert_eq!(users.remove(b"a").is_some(), users.find(b"a").is_none());
     users.replace(vec![User::new(b"default", grammar)], User::default_user(grammar));
     assert!(!users.default_user().enabled);
 }
 
 #[test]
-fn like_refusals_within_a_minute_are_one_entry() {
+fn acl_log_groups_matching_denials_within_a_minute() {
     let mut log = AccessLog::default();
-    let refusal = |object: &str| Refusal {
+    let denial = |object: &str| Denial {
         reason: Reason::Key,
         context: Context::TopLevel,
         object: object.as_bytes().to_vec(),
         username: b"bob".to_vec(),
         client: b"id=1".to_vec(),
     };
-    log.add(refusal("a"), Millis(0), 3);
-    log.add(refusal("b"), Millis(1), 3);
-    log.add(refusal("a"), Millis(60_000), 3);
-    log.add(refusal("a"), Millis(120_001), 3);
+    log.add(denial("a"), Millis(0), 3);
+    log.add(denial("b"), Millis(1), 3);
+    log.add(denial("a"), Millis(60_000), 3);
+    log.add(denial("a"), Millis(120_001), 3);
     let seen = |log: &AccessLog| -> Vec<(u64, u64, i64, i64)> {
         log.entries().map(|entry| (entry.id, entry.count, entry.created.0, entry.updated.0)).collect()
     };
     assert_eq!(seen(&log), [(2, 1, 120_001, 120_001), (0, 2, 0, 60_000), (1, 1, 1, 1)]);
-    log.add(refusal("c"), Millis(120_002), 3);
+    log.add(denial("c"), Millis(120_002), 3);
     assert_eq!(seen(&log).iter().map(|entry| entry.0).collect::<Vec<_>>(), [3, 2, 0]);
     log.clear();
     assert_eq!(log.entries().len(), 0);

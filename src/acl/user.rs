@@ -7,12 +7,12 @@
 use sha2::{Digest as _, Sha256};
 
 use super::commands::Commands;
-use super::selector::{Denied, Request, RuleError, Selector, may_hear};
+use super::selector::{Denied, Request, RuleError, Selector, allows_channel};
 use crate::base::quote;
 
 /// What rules mean here.
 #[derive(Clone, Copy)]
-pub struct Grammar<'a> {
+pub struct RuleContext<'a> {
     pub commands: &'a Commands,
     /// `acl-pubsub-default allchannels`: who is new may listen everywhere.
     pub all_channels: bool,
@@ -20,9 +20,9 @@ pub struct Grammar<'a> {
 
 /// What was said about payloads of RESTORE. It is shown, and changes nothing: every payload is checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Payloads {
+pub enum SanitizePayload {
     #[default]
-    Unsaid,
+    Unset,
     Skip,
     Sanitize,
 }
@@ -34,8 +34,8 @@ type Hash = [u8; HASH_LEN];
 pub struct User {
     pub name: Box<[u8]>,
     pub enabled: bool,
-    pub any_password: bool,
-    pub payloads: Payloads,
+    pub nopass: bool,
+    pub sanitize_payload: SanitizePayload,
     pub passwords: Vec<Hash>,
     /// The first holds the rules that stand outside of parentheses.
     pub selectors: Vec<Selector>,
@@ -43,22 +43,22 @@ pub struct User {
 
 impl User {
     /// A new user: off, with no password and no rights.
-    pub fn new(name: &[u8], grammar: Grammar<'_>) -> User {
+    pub fn new(name: &[u8], context: RuleContext<'_>) -> User {
         User {
             name: name.into(),
             enabled: false,
-            any_password: false,
-            payloads: Payloads::default(),
+            nopass: false,
+            sanitize_payload: SanitizePayload::default(),
             passwords: Vec::new(),
-            selectors: vec![Selector::new(grammar.all_channels)],
+            selectors: vec![Selector::new(context.all_channels)],
         }
     }
 
     /// `default` as it is unless somebody changes it: everything is allowed to everybody.
-    pub fn default_user(grammar: Grammar<'_>) -> User {
-        let mut user = User::new(super::users::DEFAULT, grammar);
+    pub fn default_user(context: RuleContext<'_>) -> User {
+        let mut user = User::new(super::users::DEFAULT, context);
         for rule in ["+@all", "~*", "&*", "on", "nopass"] {
-            user.apply(grammar, rule.as_bytes()).expect("these rules are known");
+            user.apply(context, rule.as_bytes()).expect("these rules are known");
         }
         user
     }
@@ -68,41 +68,41 @@ impl User {
     }
 
     /// Applies one rule. Nothing of a refused one remains.
-    pub fn apply(&mut self, grammar: Grammar<'_>, rule: &[u8]) -> Result<(), RuleError> {
+    pub fn apply(&mut self, context: RuleContext<'_>, rule: &[u8]) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         if is("on") || is("off") {
             self.enabled = is("on");
         } else if is("nopass") || is("resetpass") {
-            (self.any_password, self.passwords) = (is("nopass"), Vec::new());
+            (self.nopass, self.passwords) = (is("nopass"), Vec::new());
         } else if is("sanitize-payload") {
-            self.payloads = Payloads::Sanitize;
+            self.sanitize_payload = SanitizePayload::Sanitize;
         } else if is("skip-sanitize-payload") {
-            self.payloads = Payloads::Skip;
+            self.sanitize_payload = SanitizePayload::Skip;
         } else if is("clearselectors") {
             self.selectors.truncate(1);
         } else if is("reset") {
-            self.reset(grammar);
+            self.reset(context);
         } else {
             return match rule {
                 [b'>', password @ ..] => self.add_password(hash(password)),
                 [b'#', digits @ ..] => self.add_password(checked_hash(digits)?),
                 [b'<', password @ ..] => self.remove_password(&hash(password)),
                 [b'!', digits @ ..] => self.remove_password(&checked_hash(digits)?),
-                [b'(', inner @ .., b')'] => self.add_selector(grammar, inner),
-                _ => self.selectors[0].apply(grammar.commands, rule),
+                [b'(', inner @ .., b')'] => self.add_selector(context, inner),
+                _ => self.selectors[0].apply(context.commands, rule),
             };
         }
         Ok(())
     }
 
-    fn reset(&mut self, grammar: Grammar<'_>) {
-        let fresh = User::new(&self.name, grammar);
-        *self = User { payloads: Payloads::Sanitize, ..fresh };
+    fn reset(&mut self, context: RuleContext<'_>) {
+        let fresh = User::new(&self.name, context);
+        *self = User { sanitize_payload: SanitizePayload::Sanitize, ..fresh };
     }
 
     /// Sets the one password there is to be; an empty one lets everybody in.
     pub fn set_only_password(&mut self, password: &[u8]) {
-        self.any_password = password.is_empty();
+        self.nopass = password.is_empty();
         self.passwords = if password.is_empty() { Vec::new() } else { vec![hash(password)] };
     }
 
@@ -110,7 +110,7 @@ impl User {
         if !self.passwords.contains(&digits) {
             self.passwords.push(digits);
         }
-        self.any_password = false;
+        self.nopass = false;
         Ok(())
     }
 
@@ -120,10 +120,10 @@ impl User {
         Ok(())
     }
 
-    fn add_selector(&mut self, grammar: Grammar<'_>, inner: &[u8]) -> Result<(), RuleError> {
-        let mut selector = Selector::new(grammar.all_channels);
+    fn add_selector(&mut self, context: RuleContext<'_>, inner: &[u8]) -> Result<(), RuleError> {
+        let mut selector = Selector::new(context.all_channels);
         for rule in quote::split_args(inner).unwrap_or_default() {
-            selector.apply(grammar.commands, &rule)?;
+            selector.apply(context.commands, &rule)?;
         }
         self.selectors.push(selector);
         Ok(())
@@ -132,8 +132,8 @@ impl User {
     /// Whether this password lets in. All hashes are compared to their ends, whatever they are.
     pub fn accepts(&self, password: &[u8]) -> bool {
         let given = hash(password);
-        let known = self.passwords.iter().fold(false, |found, known| found | is_same(known, &given));
-        self.enabled && (self.any_password || known)
+        let known = self.passwords.iter().fold(false, |found, known| found | constant_time_eq(known, &given));
+        self.enabled && (self.nopass || known)
     }
 
     /// Whether one selector covers the whole request; else the reason of the one that came furthest.
@@ -155,46 +155,44 @@ impl User {
     }
 
     /// The channels that may still be heard if some that could be are no longer allowed; `None`: all of them are.
-    pub fn channels_left(before: &User, now: &User) -> Option<Vec<Box<[u8]>>> {
-        if now.selectors.iter().any(|selector| selector.all_channels) {
+    pub fn channels_after_revocation(before: &User, after: &User) -> Option<Vec<Box<[u8]>>> {
+        if after.selectors.iter().any(|selector| selector.all_channels) {
             return None;
         }
         let channels = |user: &User| user.selectors.iter().flat_map(|s| s.channels.clone()).collect::<Vec<_>>();
-        let left = channels(now);
+        let remaining = channels(after);
         let had_all = before.selectors.iter().any(|selector| selector.all_channels);
-        let lost = had_all || channels(before).iter().any(|channel| !left.contains(channel));
-        lost.then_some(left)
+        let lost = had_all || channels(before).iter().any(|channel| !remaining.contains(channel));
+        lost.then_some(remaining)
     }
 
     /// The words that stand for what the user is, in the order of ACL LIST.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
-        let payloads = match self.payloads {
-            Payloads::Unsaid => None,
-            Payloads::Skip => Some("skip-sanitize-payload"),
-            Payloads::Sanitize => Some("sanitize-payload"),
+        let payloads = match self.sanitize_payload {
+            SanitizePayload::Unset => None,
+            SanitizePayload::Skip => Some("skip-sanitize-payload"),
+            SanitizePayload::Sanitize => Some("sanitize-payload"),
         };
-        [Some(if self.enabled { "on" } else { "off" }), self.any_password.then_some("nopass"), payloads]
-            .into_iter()
-            .flatten()
+        [Some(if self.enabled { "on" } else { "off" }), self.nopass.then_some("nopass"), payloads].into_iter().flatten()
     }
 
     /// Appends the user as a line of the file has it, without its end: the name, and all rules that make the user.
-    pub fn describe(&self, text: &mut Vec<u8>) {
-        text.extend_from_slice(b"user ");
-        text.extend_from_slice(&self.name);
+    pub fn describe(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"user ");
+        out.extend_from_slice(&self.name);
         for flag in self.flags() {
-            text.push(b' ');
-            text.extend_from_slice(flag.as_bytes());
+            out.push(b' ');
+            out.extend_from_slice(flag.as_bytes());
         }
         for password in &self.passwords {
-            text.extend_from_slice(b" #");
-            text.extend_from_slice(password);
+            out.extend_from_slice(b" #");
+            out.extend_from_slice(password);
         }
         for (index, selector) in self.selectors.iter().enumerate() {
             let (open, close): (&[u8], &[u8]) = if index == 0 { (b" ", b"") } else { (b" (", b")") };
-            text.extend_from_slice(open);
-            selector.describe(text);
-            text.extend_from_slice(close);
+            out.extend_from_slice(open);
+            selector.describe(out);
+            out.extend_from_slice(close);
         }
     }
 }
@@ -214,7 +212,7 @@ fn checked_hash(digits: &[u8]) -> Result<Hash, RuleError> {
 }
 
 /// In a time that does not depend on where the two differ.
-fn is_same(known: &Hash, given: &Hash) -> bool {
+fn constant_time_eq(known: &Hash, given: &Hash) -> bool {
     let difference = known.iter().zip(given).fold(0, |all, (a, b)| all | a ^ b);
     std::hint::black_box(difference) == 0
 }
@@ -247,6 +245,9 @@ pub fn merge_selectors<B: AsRef<[u8]>>(words: &[B]) -> Result<Vec<Vec<u8>>, usiz
 }
 
 /// Whether somebody who listens to these may go on doing so, with these channels left.
-pub fn may_stay<'a>(left: &[Box<[u8]>], mut heard: impl Iterator<Item = (&'a [u8], bool)>) -> bool {
-    heard.all(|(name, is_pattern)| may_hear(left, name, is_pattern))
+pub fn allows_subscriptions<'a>(
+    allowed: &[Box<[u8]>],
+    mut subscriptions: impl Iterator<Item = (&'a [u8], bool)>,
+) -> bool {
+    subscriptions.all(|(name, is_pattern)| allows_channel(allowed, name, is_pattern))
 }

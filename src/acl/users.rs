@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::has_spaces;
 use super::selector::RuleError;
-use super::user::{Grammar, User, merge_selectors};
+use super::user::{RuleContext, User, merge_selectors};
 use crate::base::text_file;
 
 /// The user as which connections begin.
@@ -29,9 +29,9 @@ pub struct Users {
 
 impl Users {
     /// `default` alone, to which everything is allowed.
-    pub fn new(grammar: Grammar<'_>) -> Users {
+    pub fn new(context: RuleContext<'_>) -> Users {
         let by_name = BTreeMap::from([(DEFAULT.into(), UserId::DEFAULT)]);
-        Users { users: BTreeMap::from([(UserId::DEFAULT, User::default_user(grammar))]), by_name, last_id: 0 }
+        Users { users: BTreeMap::from([(UserId::DEFAULT, User::default_user(context))]), by_name, last_id: 0 }
     }
 
     pub fn find(&self, name: &[u8]) -> Option<UserId> {
@@ -82,9 +82,9 @@ impl Users {
 
     /// Exchanges all users; `fresh` is `default` if it is not among the new ones. Who keeps its name keeps its id.
     /// Returns those that were there.
-    pub fn replace(&mut self, users: Vec<User>, fresh: User) -> BTreeMap<UserId, User> {
+    pub fn replace(&mut self, users: Vec<User>, default_user: User) -> BTreeMap<UserId, User> {
         let before = std::mem::take(&mut self.users);
-        for user in std::iter::once(fresh).chain(users) {
+        for user in std::iter::once(default_user).chain(users) {
             self.put(user);
         }
         let users = &self.users;
@@ -99,15 +99,20 @@ impl Users {
     }
 
     /// Who comes with a name that somebody else vouches for.
-    pub fn vouched_for(&self, name: &[u8]) -> Option<UserId> {
+    pub fn find_enabled(&self, name: &[u8]) -> Option<UserId> {
         self.find(name).filter(|id| self.users[id].enabled)
     }
 
     /// A user after further rules, which are applied to a copy. `Err`: the rule that is refused.
-    pub fn changed(&self, name: &[u8], rules: &[Vec<u8>], grammar: Grammar<'_>) -> Result<User, (usize, RuleError)> {
-        let mut user = self.by_name(name).cloned().unwrap_or_else(|| User::new(name, grammar));
+    pub fn with_rules_applied(
+        &self,
+        name: &[u8],
+        rules: &[Vec<u8>],
+        context: RuleContext<'_>,
+    ) -> Result<User, (usize, RuleError)> {
+        let mut user = self.by_name(name).cloned().unwrap_or_else(|| User::new(name, context));
         for (index, rule) in rules.iter().enumerate() {
-            user.apply(grammar, rule).map_err(|error| (index, error))?;
+            user.apply(context, rule).map_err(|error| (index, error))?;
         }
         Ok(user)
     }
@@ -128,7 +133,7 @@ const NOTHING_CHANGED: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
 /// Reads an ACL file as a whole. `Err`: what is wrong with each line.
-pub fn read_file(text: &[u8], name: &str, grammar: Grammar<'_>) -> Result<Vec<User>, Vec<u8>> {
+pub fn read_file(text: &[u8], name: &str, context: RuleContext<'_>) -> Result<Vec<User>, Vec<u8>> {
     if text_file::is_utf16(text) {
         return Err(format!("{name}: {}. {NOTHING_CHANGED}", text_file::UTF16_ERROR).into_bytes());
     }
@@ -145,7 +150,7 @@ pub fn read_file(text: &[u8], name: &str, grammar: Grammar<'_>) -> Result<Vec<Us
             continue;
         }
         let words: Vec<&[u8]> = line[start..=end].split(|byte| *byte == b' ').collect();
-        read_line(&words, &format!("{name}:{}", index + 1), index + 1, grammar, &mut users, &mut errors);
+        read_line(&words, &format!("{name}:{}", index + 1), index + 1, context, &mut users, &mut errors);
     }
     if errors.is_empty() {
         return Ok(users.into_values().collect());
@@ -156,44 +161,45 @@ pub fn read_file(text: &[u8], name: &str, grammar: Grammar<'_>) -> Result<Vec<Us
 
 fn read_line(
     words: &[&[u8]],
-    place: &str,
+    location: &str,
     number: usize,
-    grammar: Grammar<'_>,
+    context: RuleContext<'_>,
     users: &mut BTreeMap<Box<[u8]>, User>,
     errors: &mut Vec<u8>,
 ) {
     let [b"user", name, rules @ ..] = words else {
-        let text = format!("{place} should start with user keyword followed by the username. ");
+        let text = format!("{location} should start with user keyword followed by the username. ");
         return errors.extend_from_slice(text.as_bytes());
     };
     if has_spaces(name) {
-        let parts = [b"'", place.as_bytes(), b": username '", name, b"' contains invalid characters. "];
+        let parts = [b"'", location.as_bytes(), b": username '", name, b"' contains invalid characters. "];
         return errors.extend_from_slice(&parts.concat());
     }
     if users.contains_key(*name) {
         let end = format!("' found on line {number}. ");
         return errors.extend_from_slice(&[b"WARNING: Duplicate user '", *name, end.as_bytes()].concat());
     }
-    let mut user = User::new(name, grammar);
+    let mut user = User::new(name, context);
     match merge_selectors(rules) {
         Err(_) => {
-            errors.extend_from_slice(format!("{place}: Unmatched parenthesis in selector definition.").as_bytes());
+            errors.extend_from_slice(format!("{location}: Unmatched parenthesis in selector definition.").as_bytes());
         }
-        Ok(rules) => apply_all(&mut user, &rules, place, grammar, errors),
+        Ok(rules) => apply_all(&mut user, &rules, location, context, errors),
     }
     users.insert(user.name.clone(), user);
 }
 
 /// Unknown commands are told one by one, as they hold no secret; of other errors the first, which may cause others.
-fn apply_all(user: &mut User, rules: &[Vec<u8>], place: &str, grammar: Grammar<'_>, errors: &mut Vec<u8>) {
-    let mut told = false;
+fn apply_all(user: &mut User, rules: &[Vec<u8>], location: &str, context: RuleContext<'_>, errors: &mut Vec<u8>) {
+    let mut reported = false;
     for rule in rules {
-        let Err(error) = user.apply(grammar, rule.trim_ascii()) else { continue };
+        let Err(error) = user.apply(context, rule.trim_ascii()) else { continue };
         if error == RuleError::UnknownCommand {
-            let (head, end) = (format!("{place}: Error in applying operation '"), format!("': {}. ", error.text()));
+            let (head, end) =
+                (format!("{location}: Error in applying operation '"), format!("': {}. ", error.message()));
             errors.extend_from_slice(&[head.as_bytes(), rule.trim_ascii(), end.as_bytes()].concat());
-        } else if !std::mem::replace(&mut told, true) {
-            errors.extend_from_slice(format!("{place}: {}. ", error.text()).as_bytes());
+        } else if !std::mem::replace(&mut reported, true) {
+            errors.extend_from_slice(format!("{location}: {}. ", error.message()).as_bytes());
         }
     }
 }

@@ -8,13 +8,13 @@ use std::num::NonZeroU64;
 
 use crate::base::num;
 use crate::call::CmdError;
-use crate::resp::{Apart, Argv, Batch, Span};
+use crate::resp::{Argv, Batch, BigArgs, Span};
 
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     buf: &'a [u8],
     spans: &'a [Span],
-    big_args: Option<&'a Apart>,
+    big_args: Option<&'a BigArgs>,
     /// The hash of the argument behind the name, if it is a key whose memory was asked for ahead.
     key_hash: Option<NonZeroU64>,
 }
@@ -31,7 +31,7 @@ impl<'a> Args<'a> {
     /// Of the command number `i` of a batch that was cut out of `buf`.
     #[inline(always)]
     pub fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
-        Args { big_args: Some(&batch.apart), ..Args::new(buf, batch.spans(batch.command(i))) }
+        Args { big_args: Some(&batch.big_args), ..Args::new(buf, batch.spans(batch.command(i))) }
     }
 
     #[inline(always)]
@@ -109,7 +109,7 @@ impl<'a> Args<'a> {
     }
 
     pub fn to_argv(self) -> Argv {
-        let mut argv = Argv::with_room(self.len(), self.total_len());
+        let mut argv = Argv::with_capacity(self.len(), self.total_len());
         self.iter().for_each(|a| argv.push(a));
         argv
     }
@@ -117,8 +117,8 @@ impl<'a> Args<'a> {
 
 #[cold]
 #[inline(never)]
-fn big_arg(big_args: Option<&Apart>, span: Span) -> &[u8] {
-    let (big_args, number) = big_args.zip(span.number_apart()).expect("an argument lies in the buffer or apart");
+fn big_arg(big_args: Option<&BigArgs>, span: Span) -> &[u8] {
+    let (big_args, number) = big_args.zip(span.big_arg_index()).expect("an argument lies in the buffer or apart");
     big_args.get(number)
 }
 

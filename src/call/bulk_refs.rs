@@ -47,7 +47,7 @@ impl Call<'_> {
         if !is_sent || !bulk_refs.enabled || !has_room || self.reply.limit != usize::MAX {
             return self.reply.bulk(value);
         }
-        self.reply.bulk_head(value.len());
+        self.reply.bulk_header(value.len());
         bulk_refs.refs.push(BulkRef { key: key.into(), at: self.reply.len(), len: value.len() });
         self.reply.raw(b"\r\n");
         bulk_refs.bytes += value.len();

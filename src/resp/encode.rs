@@ -21,18 +21,18 @@ pub fn request_len<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
 /// The head of a command of `args` arguments.
 #[inline]
 pub fn begin(out: &mut Vec<u8>, args: usize) {
-    head(out, b'*', args);
+    header(out, b'*', args);
 }
 
 #[inline]
 pub fn argument(out: &mut Vec<u8>, arg: &[u8]) {
-    head(out, b'$', arg.len());
+    header(out, b'$', arg.len());
     copy::append(out, arg);
     out.extend_from_slice(b"\r\n");
 }
 
 #[inline]
-fn head(out: &mut Vec<u8>, mark: u8, n: usize) {
+fn header(out: &mut Vec<u8>, mark: u8, n: usize) {
     if n < 10 {
         out.extend_from_slice(&[mark, b'0' + n as u8, b'\r', b'\n']);
     } else if n < 100 {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_of_one_two_and_more_digits() {
+    fn request_encodes_lengths_of_any_digit_count() {
         let mut out = Vec::new();
         let args = [b"SET".as_slice(), &[b'k'; 42], &[b'v'; 123], b""];
         request(&mut out, args.into_iter());

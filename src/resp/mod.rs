@@ -9,4 +9,4 @@ pub mod reply;
 pub mod request;
 
 pub use reply::{Proto, ReplyBuf};
-pub use request::{Apart, Argv, Batch, Limits, Partial, ProtocolError, Span};
+pub use request::{Argv, Batch, BigArgs, Limits, Partial, ProtocolError, Span};

@@ -43,7 +43,7 @@ pub enum Element<'a> {
 
 impl Element<'_> {
     /// How many elements follow that belong to this one.
-    fn parts(self) -> u64 {
+    fn child_count(self) -> u64 {
         match self {
             Element::Array(len) | Element::Push(len) | Element::Set(len) => len as u64,
             Element::Map(pairs) => 2 * pairs as u64,
@@ -58,22 +58,22 @@ impl Element<'_> {
 pub struct Malformed;
 
 /// More elements than any reply has; twice as many are still a number.
-const PARTS_MAX: i64 = 1 << 32;
+const MAX_AGGREGATE_LEN: i64 = 1 << 32;
 
 /// The first element of `bytes`, and what lies behind it. `None`: it is not whole yet.
 #[inline(always)]
 pub fn next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
     // Most elements of most replies.
     match *bytes {
-        [b'$', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => text_of(b'$', usize::from(ones - b'0'), rest),
+        [b'$', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => parse_blob(b'$', usize::from(ones - b'0'), rest),
         [b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => {
-            text_of(b'$', usize::from(10 * (tens - b'0') + (ones - b'0')), rest)
+            parse_blob(b'$', usize::from(10 * (tens - b'0') + (ones - b'0')), rest)
         }
-        _ => any_next(bytes),
+        _ => next_slow(bytes),
     }
 }
 
-fn any_next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
+fn next_slow(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
     let (line, rest) = (&bytes[..end], &bytes[end + 1..]);
     let (kind, text) = line.strip_suffix(b"\r").and_then(<[u8]>::split_first).ok_or(Malformed)?;
@@ -84,7 +84,7 @@ fn any_next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
         b':' => Element::Int(number()?),
         b'$' | b'!' | b'=' => match number()? {
             -1 if *kind == b'$' => Element::NullBulk,
-            len => return text_of(*kind, usize::try_from(len).map_err(|_| Malformed)?, rest),
+            len => return parse_blob(*kind, usize::try_from(len).map_err(|_| Malformed)?, rest),
         },
         b'*' if text == b"-1" => Element::NullArray,
         b'_' => Element::Null,
@@ -92,7 +92,7 @@ fn any_next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
         b',' => Element::Double(text),
         b'(' => Element::BigNumber(text),
         _ => {
-            let len = number().ok().filter(|len| (0..=PARTS_MAX).contains(len)).ok_or(Malformed)? as usize;
+            let len = number().ok().filter(|len| (0..=MAX_AGGREGATE_LEN).contains(len)).ok_or(Malformed)? as usize;
             match kind {
                 b'*' => Element::Array(len),
                 b'>' => Element::Push(len),
@@ -108,11 +108,11 @@ fn any_next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
 
 /// An element whose text of `len` bytes stands behind its first line.
 #[inline(always)]
-fn text_of(kind: u8, len: usize, rest: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
-    let Some((text, behind)) = rest.split_at_checked(len).filter(|(_, behind)| behind.len() >= 2) else {
+fn parse_blob(kind: u8, len: usize, rest: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
+    let Some((text, after)) = rest.split_at_checked(len).filter(|(_, after)| after.len() >= 2) else {
         return Ok(None);
     };
-    let rest = behind.strip_prefix(b"\r\n").ok_or(Malformed)?;
+    let rest = after.strip_prefix(b"\r\n").ok_or(Malformed)?;
     let element = match kind {
         b'$' => Element::Bulk(text),
         b'!' => Element::Error(text),
@@ -125,27 +125,27 @@ fn text_of(kind: u8, len: usize, rest: &[u8]) -> Result<Option<(Element<'_>, &[u
 }
 
 /// Looks for the end of one reply while it arrives.
-pub struct End {
+pub struct ReplyScanner {
     /// Where the next element begins.
     at: usize,
     /// How many elements are still to come.
     missing: u64,
 }
 
-impl Default for End {
-    fn default() -> End {
-        End { at: 0, missing: 1 }
+impl Default for ReplyScanner {
+    fn default() -> ReplyScanner {
+        ReplyScanner { at: 0, missing: 1 }
     }
 }
 
-impl End {
+impl ReplyScanner {
     /// The length of the reply that `bytes` begin with; each time they are the same with more behind them. `None`: it is
     /// not whole yet.
-    pub fn find(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
+    pub fn find_end(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         while self.missing > 0 {
             let Some((element, rest)) = next(&bytes[self.at..])? else { return Ok(None) };
             self.at = bytes.len() - rest.len();
-            self.missing = (self.missing - 1).checked_add(element.parts()).ok_or(Malformed)?;
+            self.missing = (self.missing - 1).checked_add(element.child_count()).ok_or(Malformed)?;
         }
         Ok(Some(self.at))
     }
@@ -153,7 +153,7 @@ impl End {
 
 /// Reads the bytes of one reply, and none of the next. One that gets longer than `max` is an error.
 pub fn read(stream: &mut impl BufRead, max: usize) -> io::Result<Vec<u8>> {
-    let (mut reply, mut end) = (Vec::new(), End::default());
+    let (mut reply, mut scanner) = (Vec::new(), ReplyScanner::default());
     loop {
         let (before, arrived) = (reply.len(), stream.fill_buf()?);
         if arrived.is_empty() {
@@ -161,7 +161,7 @@ pub fn read(stream: &mut impl BufRead, max: usize) -> io::Result<Vec<u8>> {
         }
         let len = arrived.len();
         reply.extend_from_slice(arrived);
-        match end.find(&reply).map_err(|Malformed| ErrorKind::InvalidData)? {
+        match scanner.find_end(&reply).map_err(|Malformed| ErrorKind::InvalidData)? {
             Some(end) => {
                 stream.consume(end - before);
                 reply.truncate(end);
@@ -177,16 +177,16 @@ pub fn read(stream: &mut impl BufRead, max: usize) -> io::Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    const EACH: &[u8] =
+    const ALL_TYPES: &[u8] =
         b"*14\r\n+OK\r\n-ERR no\r\n:-3\r\n$2\r\n\r\n\r\n$-1\r\n*-1\r\n_\r\n#t\r\n,1.5\r\n(12\r\n=7\r\ntxt:a\nb\r\n\
         |1\r\n+ttl\r\n:9\r\n~1\r\n:1\r\n%1\r\n+a\r\n*0\r\n!2\r\nno\r\n";
 
     #[test]
-    fn each_kind_of_element_is_read() {
-        let (mut rest, mut elements) = (EACH, Vec::new());
-        while let Some((element, behind)) = next(rest).unwrap() {
+    fn reader_parses_every_element_type() {
+        let (mut rest, mut elements) = (ALL_TYPES, Vec::new());
+        while let Some((element, after)) = next(rest).unwrap() {
             elements.push(element);
-            rest = behind;
+            rest = after;
         }
         use Element::*;
         #[rustfmt::skip]
@@ -199,23 +199,23 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_found_however_the_reply_is_cut() {
-        let bytes = [EACH, b":1\r\n"].concat();
-        for first in 0..EACH.len() {
-            let mut end = End::default();
-            assert_eq!(end.find(&bytes[..first]), Ok(None), "{first}");
-            assert_eq!(end.find(&bytes), Ok(Some(EACH.len())), "{first}");
+    fn reader_finds_the_end_of_a_reply_split_at_any_byte() {
+        let bytes = [ALL_TYPES, b":1\r\n"].concat();
+        for first in 0..ALL_TYPES.len() {
+            let mut scanner = ReplyScanner::default();
+            assert_eq!(scanner.find_end(&bytes[..first]), Ok(None), "{first}");
+            assert_eq!(scanner.find_end(&bytes), Ok(Some(ALL_TYPES.len())), "{first}");
         }
         // A stream that gives three bytes at a time.
         let mut stream = io::BufReader::with_capacity(3, bytes.as_slice());
-        assert_eq!(read(&mut stream, 1000).unwrap(), EACH);
+        assert_eq!(read(&mut stream, 1000).unwrap(), ALL_TYPES);
         assert_eq!(read(&mut stream, 1000).unwrap(), b":1\r\n");
         assert_eq!(read(&mut stream, 1000).unwrap_err().kind(), ErrorKind::UnexpectedEof);
         assert_eq!(read(&mut bytes.chunks(3).next().unwrap(), 2).unwrap_err().kind(), ErrorKind::InvalidData);
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn reader_rejects_malformed_replies() {
         for bytes in [
             "\r\n",
             "OK\r\n",
@@ -231,8 +231,8 @@ mod tests {
         }
         // As deep as it likes.
         let deep = "*1\r\n".repeat(1_000_000);
-        assert_eq!(End::default().find(deep.as_bytes()), Ok(None));
+        assert_eq!(ReplyScanner::default().find_end(deep.as_bytes()), Ok(None));
         let wide = "*4294967296\r\n".repeat(100);
-        assert_eq!(End::default().find(wide.as_bytes()), Ok(None));
+        assert_eq!(ReplyScanner::default().find_end(wide.as_bytes()), Ok(None));
     }
 }

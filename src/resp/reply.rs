@@ -44,7 +44,7 @@ impl Default for ReplyBuf {
 }
 
 /// The headers of short strings, zeros behind them.
-static HEADS: [[u8; 8]; 100] = {
+static BULK_HEADERS: [[u8; 8]; 100] = {
     let mut heads = [[0; 8]; 100];
     let mut len = 0;
     while len < heads.len() {
@@ -145,7 +145,7 @@ impl ReplyBuf {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if bytes.len() < HEADS.len() {
+        if bytes.len() < BULK_HEADERS.len() {
             return self.short_bulk(bytes);
         }
         self.long_bulk(bytes);
@@ -159,7 +159,7 @@ impl ReplyBuf {
     }
 
     /// The beginning of a string of so many bytes; these and a line end must follow.
-    pub fn bulk_head(&mut self, len: usize) {
+    pub fn bulk_header(&mut self, len: usize) {
         self.header(b'$', len as i64);
     }
 
@@ -167,7 +167,7 @@ impl ReplyBuf {
     /// for each of its three parts.
     #[inline]
     fn short_bulk(&mut self, bytes: &[u8]) {
-        let (len, head) = (bytes.len(), &HEADS[bytes.len()]);
+        let (len, head) = (bytes.len(), &BULK_HEADERS[bytes.len()]);
         let head_len = if len < 10 { 4 } else { 5 };
         self.reserve(head.len() + len + 2);
         let end = self.bytes.len();
@@ -250,7 +250,7 @@ impl ReplyBuf {
             if len < 10 {
                 self.bytes.remove(start);
             }
-            self.bytes[start..start + 4].copy_from_slice(&HEADS[len][..4]);
+            self.bytes[start..start + 4].copy_from_slice(&BULK_HEADERS[len][..4]);
         }
         self.crlf();
     }
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_a_form_in_each_protocol() {
+    fn reply_types_are_encoded_in_resp2_and_resp3() {
         type Write = fn(&mut ReplyBuf);
         let cases: &[(Write, &str, &str)] = &[
             (|r| r.null(), "$-1\r\n", "_\r\n"),
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_of_all_lengths_are_whole() {
+    fn bulk_strings_of_all_lengths_are_encoded_correctly() {
         let mut reply = ReplyBuf::default();
         let mut expected = Vec::new();
         for len in 0..300 {
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deferred_header_lands_before_its_elements() {
+    fn deferred_header_is_inserted_before_its_elements() {
         let text = written(Proto::Resp3, |r| {
             let mark = r.defer();
             (0..11).for_each(|i| r.int(i));
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_and_doubles_of_each_length_have_their_header() {
+    fn bulk_and_double_headers_match_the_payload_length() {
         let text: Vec<u8> = (0..120).collect();
         for len in 0..text.len() {
             let mut reply = ReplyBuf::default();

@@ -14,14 +14,14 @@
 //! An inline line with quotes is decoded in place: decoding never makes it longer. As that cannot be done twice, such a
 //! line is never parsed ahead of a command that may stop its client.
 
-mod apart;
 mod argv;
+mod big_args;
 mod partial;
 mod strict;
 
-pub use apart::Apart;
 pub use argv::Argv;
-pub use partial::{Partial, ROOM_BEHIND};
+pub use big_args::BigArgs;
+pub use partial::{Partial, TRAILING_CAPACITY};
 pub use strict::{STRICT_MAX, StrictEnd, parse_strict};
 
 use crate::base::{num, quote};
@@ -43,18 +43,18 @@ pub struct Span {
 
 impl Span {
     /// It lies beyond the end of any buffer, so who looks there first pays nothing for these.
-    fn apart(number: usize) -> Span {
-        Span { at: !(number as u32), len: u32::MAX }
+    fn big_arg(index: usize) -> Span {
+        Span { at: !(index as u32), len: u32::MAX }
     }
 
     #[inline]
-    pub fn number_apart(self) -> Option<usize> {
+    pub fn big_arg_index(self) -> Option<usize> {
         (self.len == u32::MAX).then_some(!self.at as usize)
     }
 
     /// Where it is after the bytes have moved so far; the distance may wrap around.
-    fn moved(self, distance: u32) -> Span {
-        if self.number_apart().is_some() { self } else { Span { at: self.at.wrapping_add(distance), ..self } }
+    fn shifted(self, distance: u32) -> Span {
+        if self.big_arg_index().is_some() { self } else { Span { at: self.at.wrapping_add(distance), ..self } }
     }
 
     /// Of an argument that is not apart.
@@ -78,7 +78,7 @@ pub struct Batch {
     spans: Vec<Span>,
     commands: Vec<Parsed>,
     /// Of the first command, if that was resumed. Whoever sets arguments apart takes them from here.
-    pub apart: Apart,
+    pub big_args: BigArgs,
 }
 
 impl Batch {
@@ -199,17 +199,17 @@ pub fn parse(
 ) -> Progress {
     batch.clear();
     // What a command may ask for depends on those before it while the client is a stranger.
-    let most = if limits.authenticated { BATCH_MAX } else { 1 };
+    let max_commands = if limits.authenticated { BATCH_MAX } else { 1 };
     let mut at = from;
     while at < buf.len() {
-        if batch.commands.len() >= most {
+        if batch.commands.len() >= max_commands {
             return Progress { consumed: at, end: End::BatchFull };
         }
         let first = batch.spans.len();
         let short = if partial.is_none() { short_command(buf, at, &mut batch.spans) } else { None };
         let step = match short {
             Some(end) => Step::Command { end },
-            None if partial.is_some() => rest_of_multibulk(buf, at, partial, limits, batch),
+            None if partial.is_some() => resume_multibulk(buf, at, partial, limits, batch),
             None if buf[at] == b'*' => multibulk(buf, at, partial, limits, &mut batch.spans),
             None => match inline(buf, at, !batch.commands.is_empty(), &mut batch.spans) {
                 Some(step) => step,
@@ -288,7 +288,7 @@ fn short_header(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
 /// does.
 enum Header {
     Number(i64, usize),
-    NotYet { seen: usize },
+    Incomplete { seen: usize },
     Bad,
 }
 
@@ -307,8 +307,8 @@ fn header(buf: &[u8], at: usize) -> Header {
     }
     let window = &rest[..rest.len().min(INLINE_MAX)];
     match window.iter().position(|&b| b == b'\r') {
-        None => Header::NotYet { seen: rest.len() + 1 },
-        Some(i) if i + 1 >= rest.len() => Header::NotYet { seen: 0 },
+        None => Header::Incomplete { seen: rest.len() + 1 },
+        Some(i) if i + 1 >= rest.len() => Header::Incomplete { seen: 0 },
         Some(i) => match num::parse_i64(&rest[..i]) {
             Some(n) => Header::Number(n, at + 1 + i + 2),
             None => Header::Bad,
@@ -317,7 +317,7 @@ fn header(buf: &[u8], at: usize) -> Header {
 }
 
 /// How far one multibulk command has been cut.
-struct Cut {
+struct ParseState {
     /// The next byte to look at.
     at: usize,
     args_left: u32,
@@ -333,95 +333,95 @@ fn multibulk(
     spans: &mut Vec<Span>,
 ) -> Step {
     let first = spans.len();
-    let mut cut = match count_header(buf, start, limits) {
-        Ok(cut) => cut,
+    let mut state = match count_header(buf, start, limits) {
+        Ok(state) => state,
         Err(step) => return step,
     };
-    if let Err(error) = cut_args(buf, &mut cut, 0, limits, spans) {
+    if let Err(error) = parse_args(buf, &mut state, 0, limits, spans) {
         return Step::Error(error);
     }
-    if cut.args_left == 0 {
-        return Step::Command { end: cut.at };
+    if state.args_left == 0 {
+        return Step::Command { end: state.at };
     }
-    *partial = Some(Partial::save(None, start, first, cut, spans));
+    *partial = Some(Partial::save(None, start, first, state, spans));
     Step::NeedMore
 }
 
 /// The same from where `partial` says, for the first command of a batch.
 #[inline(never)]
-fn rest_of_multibulk(
+fn resume_multibulk(
     buf: &[u8],
     start: usize,
     partial: &mut Option<Box<Partial>>,
     limits: Limits,
     batch: &mut Batch,
 ) -> Step {
-    let mut before = partial.take().expect("the caller has seen it");
-    let mut cut = before.resume(start, &mut batch.spans);
-    if let Err(error) = cut_args(buf, &mut cut, before.bytes_apart(), limits, &mut batch.spans) {
+    let mut saved = partial.take().expect("the caller has seen it");
+    let mut state = saved.resume(start, &mut batch.spans);
+    if let Err(error) = parse_args(buf, &mut state, saved.big_arg_bytes(), limits, &mut batch.spans) {
         return Step::Error(error);
     }
-    if cut.args_left == 0 {
-        batch.apart = before.into_apart();
-        return Step::Command { end: cut.at };
+    if state.args_left == 0 {
+        batch.big_args = saved.into_big_args();
+        return Step::Command { end: state.at };
     }
-    *partial = Some(Partial::save(Some(before), start, 0, cut, &mut batch.spans));
+    *partial = Some(Partial::save(Some(saved), start, 0, state, &mut batch.spans));
     Step::NeedMore
 }
 
 /// The `*N` line.
 #[inline]
-fn count_header(buf: &[u8], start: usize, limits: Limits) -> Result<Cut, Step> {
+fn count_header(buf: &[u8], start: usize, limits: Limits) -> Result<ParseState, Step> {
     match header(buf, start) {
-        Header::NotYet { seen } if seen > INLINE_MAX => Err(Step::Error(ProtocolError::TooBigCountString)),
-        Header::NotYet { .. } => Err(Step::NeedMore),
+        Header::Incomplete { seen } if seen > INLINE_MAX => Err(Step::Error(ProtocolError::TooBigCountString)),
+        Header::Incomplete { .. } => Err(Step::NeedMore),
         Header::Bad => Err(Step::Error(ProtocolError::InvalidCount)),
         Header::Number(n, _) if n > i32::MAX as i64 => Err(Step::Error(ProtocolError::InvalidCount)),
         Header::Number(n, _) if n > UNAUTH_ARGS && !limits.authenticated => {
             Err(Step::Error(ProtocolError::UnauthenticatedCount))
         }
         Header::Number(n, end) if n <= 0 => Err(Step::Skip { end }),
-        Header::Number(n, end) => Ok(Cut { at: end, args_left: n as u32, bulk_len: None }),
+        Header::Number(n, end) => Ok(ParseState { at: end, args_left: n as u32, bulk_len: None }),
     }
 }
 
 /// Cuts arguments until there are no more, or no more bytes. `apart`: bytes of the command that do not lie in the buffer.
 #[inline(always)]
-fn cut_args(
+fn parse_args(
     buf: &[u8],
-    cut: &mut Cut,
-    apart: usize,
+    state: &mut ParseState,
+    big_arg_bytes: usize,
     limits: Limits,
     spans: &mut Vec<Span>,
 ) -> Result<(), ProtocolError> {
-    while cut.args_left > 0 && cut.at < buf.len() {
-        let len = match cut.bulk_len {
+    while state.args_left > 0 && state.at < buf.len() {
+        let len = match state.bulk_len {
             Some(len) => len,
-            None => match bulk_header(buf, cut.at, limits)? {
+            None => match bulk_header(buf, state.at, limits)? {
                 // Places in a buffer are numbers of 32 bits, and replicas and files have all of a command in one. Said as
                 // soon as it is known, not when all has come.
-                Some((len, end)) if (apart + end) as u64 + u64::from(len) + 2 > u64::from(u32::MAX) => {
+                Some((len, end)) if (big_arg_bytes + end) as u64 + u64::from(len) + 2 > u64::from(u32::MAX) => {
                     return Err(ProtocolError::TooBigRequest);
                 }
                 Some((len, end)) => {
-                    cut.at = end;
-                    cut.bulk_len = Some(len);
+                    state.at = end;
+                    state.bulk_len = Some(len);
                     len
                 }
                 None => return Ok(()),
             },
         };
         // The header's line end is taken on trust, so `at` may lie one byte beyond what has arrived.
-        match line_end(buf, cut.at + len as usize) {
+        match line_end(buf, state.at + len as usize) {
             Some(b"\r\n") => {}
             // Read on, the rest of the value would be taken for requests.
             Some(_) => return Err(ProtocolError::WrongBulkLength),
             None => return Ok(()),
         }
-        spans.push(Span { at: cut.at as u32, len });
-        cut.at += len as usize + 2;
-        cut.bulk_len = None;
-        cut.args_left -= 1;
+        spans.push(Span { at: state.at as u32, len });
+        state.at += len as usize + 2;
+        state.bulk_len = None;
+        state.args_left -= 1;
     }
     Ok(())
 }
@@ -431,14 +431,14 @@ fn bulk_header(buf: &[u8], at: usize, limits: Limits) -> Result<Option<(u32, usi
     if buf[at] != b'$' {
         // The line must be whole before its first byte is judged, as in C.
         return match header(buf, at) {
-            Header::NotYet { seen } if seen > INLINE_MAX => Err(ProtocolError::TooBigBulkString),
-            Header::NotYet { .. } => Ok(None),
+            Header::Incomplete { seen } if seen > INLINE_MAX => Err(ProtocolError::TooBigBulkString),
+            Header::Incomplete { .. } => Ok(None),
             _ => Err(ProtocolError::ExpectedDollar(buf[at])),
         };
     }
     match header(buf, at) {
-        Header::NotYet { seen } if seen > INLINE_MAX => Err(ProtocolError::TooBigBulkString),
-        Header::NotYet { .. } => Ok(None),
+        Header::Incomplete { seen } if seen > INLINE_MAX => Err(ProtocolError::TooBigBulkString),
+        Header::Incomplete { .. } => Ok(None),
         Header::Bad => Err(ProtocolError::InvalidBulk),
         // Less than nothing is too much as well. A buffer is addressed by 32 bits, so 4 GiB is the end whatever the
         // parameter says.
@@ -463,7 +463,7 @@ fn inline(buf: &mut [u8], start: usize, ahead: bool, spans: &mut Vec<Span>) -> O
     }
     let before = spans.len();
     if is_plain(&buf[line.clone()]) {
-        words(buf, line, spans);
+        split_words(buf, line, spans);
         let any = spans.len() > before;
         return Some(if any { Step::Command { end } } else { Step::Skip { end } });
     }
@@ -491,7 +491,7 @@ fn is_plain(line: &[u8]) -> bool {
 }
 
 /// The words of a plain line, where they stand.
-fn words(buf: &[u8], line: std::ops::Range<usize>, spans: &mut Vec<Span>) {
+fn split_words(buf: &[u8], line: std::ops::Range<usize>, spans: &mut Vec<Span>) {
     let mut at = line.start;
     for word in buf[line].split(|byte| matches!(byte, b' ' | b'\t')) {
         if !word.is_empty() {

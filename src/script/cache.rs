@@ -30,8 +30,8 @@ pub struct ScriptFlags {
 
 impl ScriptFlags {
     /// What the first line of a script says, if it is well-formed.
-    pub fn declared(text: &[u8]) -> Option<ScriptFlags> {
-        shebang(text).ok()?.0
+    pub fn declared(source: &[u8]) -> Option<ScriptFlags> {
+        parse_shebang(source).ok()?.0
     }
 
     /// The names of those that are set.
@@ -71,23 +71,23 @@ pub struct Script {
     /// What it takes outside Lua.
     bytes: usize,
     /// When it was last used, in uses of any script.
-    used: u64,
+    last_used: u64,
 }
 
 /// How long a script stays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stay {
+pub enum Retention {
     /// SCRIPT LOAD, and what a master or the append only file says: until SCRIPT FLUSH.
-    ForGood,
+    Permanent,
     /// EVAL: as long as it is among those used last.
-    WhileUsed,
+    Evictable,
 }
 
 /// A digest is random enough to be its own hash.
 #[derive(Default)]
-struct OfDigest(u64);
+struct DigestHasher(u64);
 
-impl Hasher for OfDigest {
+impl Hasher for DigestHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
     }
@@ -102,12 +102,12 @@ impl Hasher for OfDigest {
 
 #[derive(Default)]
 pub struct Cache {
-    scripts: HashMap<Digest, Script, BuildHasherDefault<OfDigest>>,
+    scripts: HashMap<Digest, Script, BuildHasherDefault<DigestHasher>>,
     /// Texts that EVAL has brought lately, each in the place that its length names: to compare one costs a tenth of
     /// summing it up.
-    recent: [(Vec<u8>, Digest); RECENT],
+    recent: [(Vec<u8>, Digest); RECENT_SLOTS],
     /// The scripts of EVAL, the one whose noted use is the oldest on top.
-    passing: BinaryHeap<Reverse<(u64, Digest)>>,
+    lru: BinaryHeap<Reverse<(u64, Digest)>>,
     uses: u64,
     bytes: usize,
 }
@@ -115,10 +115,10 @@ pub struct Cache {
 /// What a script takes beside its text.
 const OVERHEAD: usize = 112;
 /// How many scripts of EVAL stay.
-const PASSING_MAX: usize = 500;
+const MAX_EVICTABLE: usize = 500;
 /// Of how many texts the digest is remembered, and how long they may be.
-const RECENT: usize = 16;
-const RECENT_LEN: usize = 4096;
+const RECENT_SLOTS: usize = 16;
+const RECENT_MAX_LEN: usize = 4096;
 
 impl Cache {
     pub fn len(&self) -> usize {
@@ -135,16 +135,16 @@ impl Cache {
     }
 
     /// The digest of a text that comes with EVAL.
-    pub fn digest_of(&mut self, text: &[u8]) -> Digest {
-        let (known, of_known) = &mut self.recent[text.len() % RECENT];
-        if known == text && !text.is_empty() {
-            return *of_known;
+    pub fn digest_of(&mut self, source: &[u8]) -> Digest {
+        let (known, known_digest) = &mut self.recent[source.len() % RECENT_SLOTS];
+        if known == source && !source.is_empty() {
+            return *known_digest;
         }
-        let digest = digest(text);
-        if text.len() <= RECENT_LEN {
+        let digest = digest(source);
+        if source.len() <= RECENT_MAX_LEN {
             known.clear();
-            known.extend_from_slice(text);
-            *of_known = digest;
+            known.extend_from_slice(source);
+            *known_digest = digest;
         }
         digest
     }
@@ -154,61 +154,67 @@ impl Cache {
     }
 
     /// A script, for whoever is about to run it.
-    pub fn take_up(&mut self, digest: &Digest) -> Option<&Script> {
+    pub fn get_and_touch(&mut self, digest: &Digest) -> Option<&Script> {
         let script = self.scripts.get_mut(digest)?;
         self.uses += 1;
-        script.used = self.uses;
+        script.last_used = self.uses;
         Some(script)
     }
 
     /// A script that is known already is not to go any more.
-    pub fn keep(&mut self, digest: &Digest) {
-        self.passing.retain(|Reverse((_, passing))| passing != digest);
+    pub fn make_permanent(&mut self, digest: &Digest) {
+        self.lru.retain(|Reverse((_, other))| other != digest);
     }
 
     /// Compiles a script that is not known and keeps it. Whether another had to go for it; the error is a reply.
-    pub fn add(&mut self, engine: &ScriptEngine, digest: Digest, text: &[u8], stay: Stay) -> Result<bool, Vec<u8>> {
-        let (flags, code) = shebang(text)?;
+    pub fn add(
+        &mut self,
+        engine: &ScriptEngine,
+        digest: Digest,
+        source: &[u8],
+        retention: Retention,
+    ) -> Result<bool, Vec<u8>> {
+        let (flags, code) = parse_shebang(source)?;
         let function = engine
             .compile(code, "@user_script")
             .map_err(|error| format!("ERR Error compiling script (new function): {error}").into_bytes())?;
-        let full = stay == Stay::WhileUsed && self.passing.len() >= PASSING_MAX;
-        let gone = if full { self.take_oldest() } else { None };
+        let full = retention == Retention::Evictable && self.lru.len() >= MAX_EVICTABLE;
+        let evicted = if full { self.evict_lru() } else { None };
         let number = engine
-            .keep(function, gone.as_ref().map(|script| script.number))
+            .store(function, evicted.as_ref().map(|script| script.number))
             .map_err(|error| format!("ERR Error keeping the script: {error}").into_bytes())?;
-        let bytes = text.len() + OVERHEAD;
+        let bytes = source.len() + OVERHEAD;
         self.bytes += bytes;
         self.uses += 1;
-        if stay == Stay::WhileUsed {
-            self.passing.push(Reverse((self.uses, digest)));
+        if retention == Retention::Evictable {
+            self.lru.push(Reverse((self.uses, digest)));
         }
-        self.scripts.insert(digest, Script { number, flags, bytes, used: self.uses });
-        Ok(gone.is_some())
+        self.scripts.insert(digest, Script { number, flags, bytes, last_used: self.uses });
+        Ok(evicted.is_some())
     }
 
     /// Takes the script of EVAL out that was used least lately.
-    fn take_oldest(&mut self) -> Option<Script> {
+    fn evict_lru(&mut self) -> Option<Script> {
         loop {
-            let Reverse((noted, digest)) = self.passing.pop()?;
-            let used = self.scripts.get(&digest)?.used;
-            if used == noted {
+            let Reverse((recorded_use, digest)) = self.lru.pop()?;
+            let used = self.scripts.get(&digest)?.last_used;
+            if used == recorded_use {
                 let script = self.scripts.remove(&digest)?;
                 self.bytes -= script.bytes;
                 return Some(script);
             }
-            self.passing.push(Reverse((used, digest)));
+            self.lru.push(Reverse((used, digest)));
         }
     }
 }
 
-pub fn digest(text: &[u8]) -> Digest {
-    Sha1::digest(text).into()
+pub fn digest(source: &[u8]) -> Digest {
+    Sha1::digest(source).into()
 }
 
 /// A digest as it is written, in either case.
-pub fn parse_digest(text: &[u8]) -> Option<Digest> {
-    let (pairs, rest) = text.as_chunks::<2>();
+pub fn parse_digest(hex: &[u8]) -> Option<Digest> {
+    let (pairs, rest) = hex.as_chunks::<2>();
     if pairs.len() != 20 || !rest.is_empty() {
         return None;
     }
@@ -221,20 +227,20 @@ pub fn parse_digest(text: &[u8]) -> Option<Digest> {
 }
 
 /// A digest as scripts are named.
-pub fn write_digest(digest: &Digest) -> String {
-    digits_of(digest).into_iter().map(char::from).collect()
+pub fn format_digest(digest: &Digest) -> String {
+    hex_digits(digest).into_iter().map(char::from).collect()
 }
 
 /// The same as bytes.
-pub fn digits_of(digest: &Digest) -> [u8; 40] {
+pub fn hex_digits(digest: &Digest) -> [u8; 40] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     std::array::from_fn(|at| DIGITS[usize::from(if at % 2 == 0 { digest[at / 2] >> 4 } else { digest[at / 2] & 15 })])
 }
 
 /// The flags of the first line, if it is one that speaks about the script, and the code: it begins with the line's end,
 /// so that lines count as they are written.
-fn shebang(text: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Vec<u8>> {
-    let Some(line) = text.strip_prefix(b"#!") else { return Ok((None, text)) };
+fn parse_shebang(source: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Vec<u8>> {
+    let Some(line) = source.strip_prefix(b"#!") else { return Ok((None, source)) };
     let end = line.iter().position(|byte| *byte == b'\n').ok_or(b"ERR Invalid script shebang".to_vec())?;
     let (line, code) = line.split_at(end);
     let mut words = line.split(|byte| byte.is_ascii_whitespace()).filter(|word| !word.is_empty());
@@ -261,27 +267,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_tells_what_a_script_may_do() {
-        assert_eq!(shebang(b"return 1").unwrap(), (None, b"return 1".as_slice()));
-        let (flags, code) = shebang(b"#!lua flags=no-writes,allow-oom\nreturn 1").unwrap();
+    fn shebang_flags_are_parsed_and_validated() {
+        assert_eq!(parse_shebang(b"return 1").unwrap(), (None, b"return 1".as_slice()));
+        let (flags, code) = parse_shebang(b"#!lua flags=no-writes,allow-oom\nreturn 1").unwrap();
         let expected = ScriptFlags { no_writes: true, allow_oom: true, ..ScriptFlags::default() };
         assert_eq!((flags, code), (Some(expected), b"\nreturn 1".as_slice()));
-        assert_eq!(shebang(b"#!lua\n").unwrap().0, Some(ScriptFlags::default()));
+        assert_eq!(parse_shebang(b"#!lua\n").unwrap().0, Some(ScriptFlags::default()));
         for bad in ["#!lua", "#!python\n", "#!lua flags=a\n", "#!lua x=1\n"] {
-            assert!(shebang(bad.as_bytes()).is_err(), "{bad}");
+            assert!(parse_shebang(bad.as_bytes()).is_err(), "{bad}");
         }
     }
 
     /// A cache with `count` scripts `return N`, and the engine that has them.
-    fn filled(count: usize, stay: Stay) -> (ScriptEngine, Cache) {
+    fn filled(count: usize, retention: Retention) -> (ScriptEngine, Cache) {
         let engine = ScriptEngine::new(("7.0.15", 0), 1, false).unwrap();
         let mut cache = Cache::default();
-        (0..count).for_each(|i| assert!(!add(&engine, &mut cache, i, stay)));
+        (0..count).for_each(|i| assert!(!add(&engine, &mut cache, i, retention)));
         (engine, cache)
     }
 
-    fn add(engine: &ScriptEngine, cache: &mut Cache, i: usize, stay: Stay) -> bool {
-        cache.add(engine, nth(i), format!("return {i}").as_bytes(), stay).unwrap()
+    fn add(engine: &ScriptEngine, cache: &mut Cache, i: usize, retention: Retention) -> bool {
+        cache.add(engine, nth(i), format!("return {i}").as_bytes(), retention).unwrap()
     }
 
     fn nth(i: usize) -> Digest {
@@ -289,32 +295,32 @@ mod tests {
     }
 
     #[test]
-    fn any_number_of_scripts_can_be_kept() {
-        assert_eq!(filled(9_000, Stay::ForGood).1.len(), 9_000);
+    fn permanent_scripts_are_not_limited_in_number() {
+        assert_eq!(filled(9_000, Retention::Permanent).1.len(), 9_000);
     }
 
     #[test]
-    fn of_the_scripts_of_eval_those_used_last_stay() {
-        let (engine, mut cache) = filled(PASSING_MAX, Stay::WhileUsed);
+    fn eval_scripts_are_evicted_in_lru_order() {
+        let (engine, mut cache) = filled(MAX_EVICTABLE, Retention::Evictable);
         let bytes = cache.memory();
-        add(&engine, &mut cache, 1_000, Stay::ForGood);
-        [5, 0, 1].iter().for_each(|i| assert!(cache.take_up(&nth(*i)).is_some()));
-        cache.keep(&nth(2));
+        add(&engine, &mut cache, 1_000, Retention::Permanent);
+        [5, 0, 1].iter().for_each(|i| assert!(cache.get_and_touch(&nth(*i)).is_some()));
+        cache.make_permanent(&nth(2));
         // One place is free, as script 2 needs none any more; then 3, 4, 6 and 7 go.
-        let gone: Vec<bool> = (2_000..2_005).map(|i| add(&engine, &mut cache, i, Stay::WhileUsed)).collect();
-        assert_eq!(gone, [false, true, true, true, true]);
+        let evicted: Vec<bool> = (2_000..2_005).map(|i| add(&engine, &mut cache, i, Retention::Evictable)).collect();
+        assert_eq!(evicted, [false, true, true, true, true]);
         let known = |i: &usize| cache.get(&nth(*i)).is_some();
         assert_eq!((0..10).filter(known).collect::<Vec<_>>(), [0, 1, 2, 5, 8, 9]);
-        assert_eq!((cache.len(), known(&1_000)), (PASSING_MAX + 2, true));
+        assert_eq!((cache.len(), known(&1_000)), (MAX_EVICTABLE + 2, true));
         // As much text as there was, and that of two scripts more.
         assert!(cache.memory() - bytes < 3 * (OVERHEAD + 12), "{}", cache.memory() - bytes);
     }
 
     #[test]
-    fn a_script_that_goes_leaves_nothing_in_lua() {
-        let (engine, mut cache) = filled(PASSING_MAX, Stay::WhileUsed);
+    fn evicted_script_is_freed_in_lua() {
+        let (engine, mut cache) = filled(MAX_EVICTABLE, Retention::Evictable);
         let memory = |cache: &mut Cache, from: usize| {
-            (from..from + 5_000).for_each(|i| _ = add(&engine, cache, i, Stay::WhileUsed));
+            (from..from + 5_000).for_each(|i| _ = add(&engine, cache, i, Retention::Evictable));
             engine.sandbox().lua.gc_collect().unwrap();
             engine.memory()
         };
@@ -322,13 +328,13 @@ mod tests {
         let after = memory(&mut cache, 20_000);
         assert!(after < before + 16_384, "{before} bytes, then {after}");
         let numbers = cache.scripts.values().map(|script| script.number);
-        assert_eq!(numbers.max(), Some(PASSING_MAX));
+        assert_eq!(numbers.max(), Some(MAX_EVICTABLE));
     }
 
     #[test]
-    fn digests_that_are_remembered_are_those_of_their_texts() {
+    fn recent_digest_cache_returns_correct_digests() {
         let mut cache = Cache::default();
-        let long = "x".repeat(RECENT_LEN + 1);
+        let long = "x".repeat(RECENT_MAX_LEN + 1);
         // Texts of one length, of lengths that share a place, and some that are too long, each twice in a row.
         let texts = ["", "return 1", "return 2", "return 1", &long[..24], &long, &long[1..], "return 1", ""];
         for text in texts.into_iter().flat_map(|text| [text, text]) {
@@ -337,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_read_in_either_case() {
+    fn digest_parsing_ignores_case() {
         let digest = digest(b"return 1");
-        let text = write_digest(&digest);
+        let text = format_digest(&digest);
         assert_eq!(text, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert_eq!(parse_digest(text.to_ascii_uppercase().as_bytes()), Some(digest));
         assert_eq!(parse_digest(&text.as_bytes()[1..]), None);

@@ -11,9 +11,9 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, ffi};
 
-use super::api::{ARGV_MAX, KEPT, NO_ARGUMENT, NO_HOST, Run, lua_of};
+use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext, lua_of};
 use super::convert::COUNTED;
-use super::raw::{Steps, bytes_at, complain, push_string};
+use super::raw::{StepBudget, bytes_at, push_string, raise_error};
 use super::{Verdict, debugger};
 use crate::base::{float, num};
 use crate::call::Args;
@@ -24,50 +24,50 @@ use crate::resp::{Argv, ReplyBuf};
 /// For Lua alone to call, as a function of the table `redis`.
 pub unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises; an error of the command is on top of the stack.
-    unsafe { if answer(state) { ffi::lua_error(state) } else { 1 } }
+    unsafe { if call_and_push_reply(state) { ffi::lua_error(state) } else { 1 } }
 }
 
 /// # Safety
 /// For Lua alone to call, as a function of the table `redis`.
 pub unsafe extern "C-unwind" fn pcall(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises.
-    unsafe { answer(state) };
+    unsafe { call_and_push_reply(state) };
     1
 }
 
 /// What came of a command.
-enum Ran {
+enum CommandOutcome {
     /// Where its reply lies, which stays there until the next command, and whether its buffer is to be given back.
     Replied(*const [u8], bool),
     /// It was not tried.
-    Wrong(&'static str),
+    Rejected(&'static str),
 }
 
 /// Runs the command that the arguments are, and puts its reply onto the stack. Whether that is an error.
 ///
 /// # Safety
 /// For functions that Lua calls; errors jump over them.
-unsafe fn answer(state: *mut ffi::lua_State) -> bool {
+unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
     // SAFETY: what `run` borrows it has given back. Nobody writes to the reply while values are made of it.
     unsafe {
-        let (ran, verdict) = run(lua_of(state), state);
+        let (outcome, verdict) = run(lua_of(state), state);
         if verdict == Verdict::Stop {
             // Sees to it that the script ends, with an error that comes at its next instruction.
-            if !Steps::of(state).look_up() {
+            if !StepBudget::of(state).check_timeout() {
                 ffi::lua_settop(state, -2);
             }
         }
-        match ran {
-            Ran::Wrong(text) => {
-                push_error(state, text.as_bytes(), false);
+        match outcome {
+            CommandOutcome::Rejected(message) => {
+                push_error(state, message.as_bytes(), false);
                 true
             }
-            Ran::Replied(reply, large) => {
+            CommandOutcome::Replied(reply, large) => {
                 let reply = &*reply;
                 push_reply(state, reply);
                 let failed = reply.first() == Some(&b'-');
                 if large {
-                    forget_large(lua_of(state));
+                    free_large_buffers(lua_of(state));
                 }
                 failed
             }
@@ -75,40 +75,42 @@ unsafe fn answer(state: *mut ffi::lua_State) -> bool {
     }
 }
 
-fn run(lua: &Lua, state: *mut ffi::lua_State) -> (Ran, Verdict) {
-    let Ok(Some(mut run)) = lua.try_app_data_mut::<Run>() else { return (Ran::Wrong(NO_HOST), Verdict::GoOn) };
+fn run(lua: &Lua, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
+    let Ok(Some(mut run)) = lua.try_app_data_mut::<RunContext>() else {
+        return (CommandOutcome::Rejected(NO_HOST), Verdict::Continue);
+    };
     let run = &mut *run;
     run.argv.clear();
     // SAFETY: these are the arguments, which stay on the stack.
     let count = unsafe { ffi::lua_gettop(state) };
     if count == 0 {
-        return (Ran::Wrong(NO_ARGUMENT), Verdict::GoOn);
+        return (CommandOutcome::Rejected(NO_ARGUMENT), Verdict::Continue);
     }
-    if let Some(wrong) = (1..=count).find_map(|at| push_argument(&mut run.argv, state, at)) {
-        return (Ran::Wrong(wrong), Verdict::GoOn);
+    if let Some(error) = (1..=count).find_map(|at| push_argument(&mut run.argv, state, at)) {
+        return (CommandOutcome::Rejected(error), Verdict::Continue);
     }
     run.reply.truncate(0);
     run.reply.proto = run.proto;
     let (argv, reply) = (&run.argv, &mut run.reply);
-    let Some(verdict) = run.lent.with(|host| host.call(Args::of(argv), reply)) else {
-        return (Ran::Wrong(NO_HOST), Verdict::GoOn);
+    let Some(verdict) = run.host.with(|host| host.call(Args::of(argv), reply)) else {
+        return (CommandOutcome::Rejected(NO_HOST), Verdict::Continue);
     };
     run.stopped |= verdict == Verdict::Stop;
-    if run.debugged {
-        debugger::tell_call(lua, Args::of(&run.argv), run.reply.bytes());
+    if run.debugging {
+        debugger::log_command(lua, Args::of(&run.argv), run.reply.bytes());
     }
-    let large = run.argv.memory() > KEPT || run.reply.capacity() > KEPT;
-    (Ran::Replied(run.reply.bytes(), large), verdict)
+    let large = run.argv.memory() > MAX_RETAINED_BYTES || run.reply.capacity() > MAX_RETAINED_BYTES;
+    (CommandOutcome::Replied(run.reply.bytes(), large), verdict)
 }
 
-fn forget_large(lua: &Lua) {
-    if let Ok(Some(mut run)) = lua.try_app_data_mut::<Run>() {
+fn free_large_buffers(lua: &Lua) {
+    if let Ok(Some(mut run)) = lua.try_app_data_mut::<RunContext>() {
         (run.argv, run.reply) = (Argv::new(), ReplyBuf::default());
     }
 }
 
 /// Before a longer argument is copied, all are added up: they may be more than [`ARGV_MAX`] together.
-const LONG: usize = 256 * 1024;
+const LONG_ARGUMENT_LEN: usize = 256 * 1024;
 
 /// What is wrong with it, if anything is.
 #[inline]
@@ -117,17 +119,21 @@ pub(super) fn push_argument(argv: &mut Argv, state: *mut ffi::lua_State, at: c_i
     unsafe {
         match ffi::lua_type(state, at) {
             ffi::LUA_TSTRING => {
-                let text = bytes_at(state, at);
-                let length = if text.len() > LONG { length_of_all(state) } else { argv.bytes().len() + text.len() };
+                let bytes = bytes_at(state, at);
+                let length = if bytes.len() > LONG_ARGUMENT_LEN {
+                    total_string_len(state)
+                } else {
+                    argv.bytes().len() + bytes.len()
+                };
                 if length > ARGV_MAX {
                     return Some("ERR The arguments of the command are too long");
                 }
-                argv.push(text);
+                argv.push(bytes);
             }
             ffi::LUA_TNUMBER => {
                 let number = ffi::lua_tonumber(state, at);
-                let is_whole = number.trunc() == number && number.abs() < 1e17;
-                if is_whole && !(number == 0.0 && number.is_sign_negative()) {
+                let is_integer = number.trunc() == number && number.abs() < 1e17;
+                if is_integer && !(number == 0.0 && number.is_sign_negative()) {
                     argv.push(num::format_i64(number as i64, &mut [0; num::MAX_DECIMAL_LEN]));
                 } else {
                     push_double(argv, number);
@@ -146,11 +152,11 @@ fn push_double(argv: &mut Argv, value: f64) {
 }
 
 /// Of all arguments that are texts.
-fn length_of_all(state: *mut ffi::lua_State) -> usize {
+fn total_string_len(state: *mut ffi::lua_State) -> usize {
     // SAFETY: the arguments are there. Only a text is asked for its length: a number would become one.
     unsafe {
-        let texts = (1..=ffi::lua_gettop(state)).filter(|at| ffi::lua_type(state, *at) == ffi::LUA_TSTRING);
-        texts.map(|at| ffi::lua_objlen(state, at)).sum()
+        let strings = (1..=ffi::lua_gettop(state)).filter(|at| ffi::lua_type(state, *at) == ffi::LUA_TSTRING);
+        strings.map(|at| ffi::lua_objlen(state, at)).sum()
     }
 }
 
@@ -192,7 +198,7 @@ impl Reader<'_> {
         // SAFETY: there is room for a value, and what has parts makes room for them.
         unsafe {
             let Ok(Some((element, rest))) = reader::next(self.bytes) else {
-                complain(state, b"a command gave no reply");
+                raise_error(state, b"a command gave no reply");
                 return;
             };
             self.bytes = rest;
@@ -293,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_a_value() {
+    fn replies_convert_to_lua_values() {
         let lua = Lua::new();
         let shown = |reply: &str, script: &str| {
             lua.globals().set("x", value(&lua, reply.as_bytes())).unwrap();

@@ -18,11 +18,11 @@ use crate::resp::reply::Deferred;
 use crate::resp::{Proto, ReplyBuf};
 
 /// What 7.0.15 can have on the stack of Lua while it writes an answer; what lies deeper becomes an error.
-const STACK: usize = 8000;
+const STACK_LIMIT: usize = 8000;
 /// What it wants free there for each value.
-const FREE: usize = 4;
+const SLOTS_PER_VALUE: usize = 4;
 /// What is there before the answer.
-const USED: usize = 2;
+const INITIAL_SLOTS: usize = 2;
 
 /// The field of an error that errorstats know already.
 pub const COUNTED: &CStr = c"ignore_error_stats_update";
@@ -68,7 +68,7 @@ impl Names {
     ///
     /// # Safety
     /// For functions that Lua calls, with room for a value.
-    pub unsafe fn keep(state: *mut ffi::lua_State) -> Names {
+    pub unsafe fn intern(state: *mut ffi::lua_State) -> Names {
         Names(NAMES.map(|name| {
             // SAFETY: as the caller promises; the registry takes the value from the stack.
             unsafe {
@@ -117,7 +117,7 @@ pub struct Writer<'a> {
 }
 
 /// A table whose elements are being written. It is on Lua's stack, and above it the key in a map or set.
-struct Open {
+struct OpenTable {
     kind: Kind,
     mark: Deferred,
     count: usize,
@@ -135,7 +135,7 @@ enum Kind {
     Set,
 }
 
-impl Open {
+impl OpenTable {
     /// Puts the next element onto the stack. What 7.0.15 has there below it beside the table; `None` after the last one.
     ///
     /// # Safety
@@ -188,18 +188,18 @@ impl Writer<'_> {
     pub unsafe fn write(&mut self, state: *mut ffi::lua_State, names: &Names) {
         // SAFETY: each step leaves the stack as the next one wants it.
         unsafe {
-            let Some(mut open) = self.begin(state, names, USED) else { return };
-            let mut around = Vec::new();
+            let Some(mut open) = self.begin(state, names, INITIAL_SLOTS) else { return };
+            let mut parents = Vec::new();
             loop {
                 if let Some(below) = open.push_next(state) {
                     if let Some(inner) = self.begin(state, names, open.used + below) {
-                        around.push(std::mem::replace(&mut open, inner));
+                        parents.push(std::mem::replace(&mut open, inner));
                     }
                     continue;
                 }
                 ffi::lua_settop(state, -2);
                 self.close(open);
-                match around.pop() {
+                match parents.pop() {
                     Some(outer) => open = outer,
                     None => return,
                 }
@@ -207,7 +207,7 @@ impl Writer<'_> {
         }
     }
 
-    fn close(&mut self, Open { kind, mark, count, .. }: Open) {
+    fn close(&mut self, OpenTable { kind, mark, count, .. }: OpenTable) {
         match kind {
             Kind::Array => self.reply.close_array(mark, count),
             Kind::Map | Kind::MapAtValue => self.reply.close_map(mark, count),
@@ -217,17 +217,17 @@ impl Writer<'_> {
 
     /// Writes a value without parts and takes it away, or opens one with parts.
     #[inline]
-    unsafe fn begin(&mut self, state: *mut ffi::lua_State, names: &Names, used: usize) -> Option<Open> {
+    unsafe fn begin(&mut self, state: *mut ffi::lua_State, names: &Names, used: usize) -> Option<OpenTable> {
         // SAFETY: the value is on top of the stack, and its type is asked for first.
         unsafe {
             match ffi::lua_type(state, -1) {
-                _ if used + FREE > STACK => self.error(b"ERR reached lua stack limit", false),
+                _ if used + SLOTS_PER_VALUE > STACK_LIMIT => self.error(b"ERR reached lua stack limit", false),
                 ffi::LUA_TSTRING => self.reply.bulk(bytes_at(state, -1)),
                 ffi::LUA_TNUMBER => self.reply.int(truncated(ffi::lua_tonumber(state, -1))),
                 ffi::LUA_TBOOLEAN => self.boolean(ffi::lua_toboolean(state, -1) != 0),
                 ffi::LUA_TTABLE => {
                     if let Some(kind) = self.table(state, names) {
-                        return Some(Open { kind, mark: self.reply.defer(), count: 0, used });
+                        return Some(OpenTable { kind, mark: self.reply.defer(), count: 0, used });
                     }
                 }
                 _ => self.reply.null(),
@@ -257,13 +257,13 @@ impl Writer<'_> {
     unsafe fn table(&mut self, state: *mut ffi::lua_State, names: &Names) -> Option<Kind> {
         // SAFETY: the table is on top of the stack. Its fields are looked at one by one, above it.
         unsafe {
-            if ffi::lua_checkstack(state, FREE as c_int) == 0 {
+            if ffi::lua_checkstack(state, SLOTS_PER_VALUE as c_int) == 0 {
                 self.error(b"ERR reached lua stack limit", false);
                 return None;
             }
-            for (name, type_of_name) in MEANINGS {
+            for (name, expected_type) in SPECIAL_FIELDS {
                 match name {
-                    _ if names.push_field(state, name) != type_of_name => {}
+                    _ if names.push_field(state, name) != expected_type => {}
                     Name::Map | Name::Set => {
                         ffi::lua_replace(state, -2);
                         ffi::lua_pushnil(state);
@@ -299,15 +299,15 @@ impl Writer<'_> {
                     self.reply.big_number(&bytes_at(state, -1).iter().map(blank).collect::<Vec<u8>>());
                 }
                 _ => {
-                    let is_text = names.push_field(state, Name::String) == ffi::LUA_TSTRING;
+                    let has_string = names.push_field(state, Name::String) == ffi::LUA_TSTRING;
                     ffi::lua_pushvalue(state, -2);
                     let has_format = names.push_field(state, Name::Format) == ffi::LUA_TSTRING;
-                    if is_text && has_format {
+                    if has_string && has_format {
                         let format = String::from_utf8_lossy(bytes_at(state, -1));
                         self.reply.verbatim(format.get(..3).unwrap_or("txt"), bytes_at(state, -3));
                     }
                     ffi::lua_settop(state, -4);
-                    return is_text && has_format;
+                    return has_string && has_format;
                 }
             }
         }
@@ -316,7 +316,7 @@ impl Writer<'_> {
 }
 
 /// Fields by which a table is something else than an array, if they are of these types.
-const MEANINGS: [(Name, c_int); 7] = [
+const SPECIAL_FIELDS: [(Name, c_int); 7] = [
     (Name::Err, ffi::LUA_TSTRING),
     (Name::Ok, ffi::LUA_TSTRING),
     (Name::Double, ffi::LUA_TNUMBER),
@@ -346,14 +346,14 @@ mod tests {
         let mut writer = Writer { reply: &mut reply, proto, on_error: &mut |_| errors += 1 };
         // SAFETY: the value is on the stack, and taken away.
         unsafe {
-            let write = |state| writer.write(state, &Names::keep(state));
+            let write = |state| writer.write(state, &Names::intern(state));
             lua.exec_raw::<()>(value, write).unwrap();
         }
         String::from_utf8(reply.bytes().to_vec()).unwrap()
     }
 
     #[test]
-    fn what_a_script_returns_is_a_reply() {
+    fn lua_return_values_convert_to_resp2_and_resp3() {
         let both = |script, resp2: &str, resp3: &str| {
             assert_eq!(returned(script, Proto::Resp2), resp2, "{script}");
             assert_eq!(returned(script, Proto::Resp3), resp3, "{script}");

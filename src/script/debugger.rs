@@ -10,7 +10,7 @@ use std::any::Any;
 
 use mlua::{Debug, Function, Lua, Value, VmState};
 
-use super::engine::reason;
+use super::engine::handler_message;
 use super::{frames, refusal};
 use crate::base::num;
 use crate::call::Args;
@@ -21,14 +21,14 @@ pub trait Console: Any {
     fn send(&mut self, reply: &[u8]);
 
     /// The next command. `None`: nobody is there any more.
-    fn ask(&mut self) -> Option<Vec<Vec<u8>>>;
+    fn read_command(&mut self) -> Option<Vec<Vec<u8>>>;
 
     /// Whether the script has been running for long since the last command.
-    fn waits_long(&self) -> bool;
+    fn timed_out(&self) -> bool;
 }
 
 /// What the debugger needs to run Lua code itself.
-pub struct Tools {
+pub struct EvalFunctions {
     /// See `sandbox.rs`.
     pub run: Function,
     pub pcall: Function,
@@ -36,31 +36,31 @@ pub struct Tools {
 
 pub struct Debugger {
     console: Box<dyn Console>,
-    tools: Option<Tools>,
+    eval_functions: Option<EvalFunctions>,
     source: Vec<Vec<u8>>,
     breakpoints: Vec<usize>,
     /// Where the script is, from 1.
     line: usize,
     /// It stops at the next line, and what it calls until then is told.
-    steps: bool,
+    stepping: bool,
     /// `redis.breakpoint()` was called.
-    called: bool,
+    break_requested: bool,
     /// Nobody is there any more.
-    alone: bool,
+    disconnected: bool,
     /// What the next answer consists of.
     lines: Vec<Vec<u8>>,
     /// Longer values are cut; 0: none.
-    longest: usize,
+    max_len: usize,
     hinted: bool,
 }
 
 /// The name of scripts, as Lua keeps it.
 const SCRIPT: &std::ffi::CStr = c"@user_script";
-const BREAKPOINTS: usize = 64;
-const LONGEST: usize = 256;
-const LEAST_LONGEST: usize = 60;
+const MAX_BREAKPOINTS: usize = 64;
+const DEFAULT_MAX_LEN: usize = 256;
+const MIN_MAX_LEN: usize = 60;
 /// Lines shown before and after the one in question.
-const AROUND: usize = 5;
+const CONTEXT_LINES: usize = 5;
 
 const HELP: &[&str] = &[
     "Commands of the debugger of scripts; the first letter is enough:",
@@ -82,55 +82,55 @@ const HELP: &[&str] = &[
 ];
 
 /// What follows from a command.
-enum Then {
-    Ask,
-    Run,
+enum ControlFlow {
+    Prompt,
+    Resume,
 }
 
 impl Debugger {
     /// A session about this script, which stops at its first line.
-    pub fn new(console: Box<dyn Console>, text: &[u8]) -> Debugger {
-        let end = text.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
+    pub fn new(console: Box<dyn Console>, script: &[u8]) -> Debugger {
+        let end = script.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
         Debugger {
             console,
-            tools: None,
-            source: text[..end].split(|&byte| byte == b'\n').map(<[u8]>::to_vec).collect(),
+            eval_functions: None,
+            source: script[..end].split(|&byte| byte == b'\n').map(<[u8]>::to_vec).collect(),
             breakpoints: Vec::new(),
             line: 0,
-            steps: true,
-            called: false,
-            alone: false,
+            stepping: true,
+            break_requested: false,
+            disconnected: false,
             lines: Vec::new(),
-            longest: LONGEST,
+            max_len: DEFAULT_MAX_LEN,
             hinted: false,
         }
     }
 
-    pub(super) fn equip(&mut self, tools: Tools) {
-        self.tools = Some(tools);
+    pub(super) fn set_eval_functions(&mut self, functions: EvalFunctions) {
+        self.eval_functions = Some(functions);
     }
 
     /// The script has ended. Whoever gave the console has it back.
     pub fn end(mut self) -> Box<dyn Console> {
-        self.say("<endsession>");
+        self.log("<endsession>");
         self.flush();
         self.console
     }
 
-    fn say(&mut self, line: impl Into<Vec<u8>>) {
+    fn log(&mut self, line: impl Into<Vec<u8>>) {
         self.lines.push(line.into());
     }
 
     /// A line with a value in it, which may be long.
-    fn say_cut(&mut self, mut line: Vec<u8>) {
-        let cut = self.longest > 0 && line.len() > self.longest;
-        if cut {
-            line.truncate(self.longest);
+    fn log_truncated(&mut self, mut line: Vec<u8>) {
+        let truncated = self.max_len > 0 && line.len() > self.max_len;
+        if truncated {
+            line.truncate(self.max_len);
             line.extend_from_slice(b" ...");
         }
-        self.say(line);
-        if cut && !std::mem::replace(&mut self.hinted, true) {
-            self.say("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.");
+        self.log(line);
+        if truncated && !std::mem::replace(&mut self.hinted, true) {
+            self.log("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.");
         }
     }
 
@@ -147,29 +147,29 @@ impl Debugger {
     }
 
     /// Nobody is there any more, and the script does not come to an end by itself.
-    fn is_lost(&self) -> bool {
-        self.alone && self.console.waits_long()
+    fn is_abandoned(&self) -> bool {
+        self.disconnected && self.console.timed_out()
     }
 
     /// The script comes to a line. Whether it stops there.
-    fn arrive(&mut self, line: usize) -> bool {
+    fn enter_line(&mut self, line: usize) -> bool {
         self.line = line;
-        let breakpoint = self.called || self.breakpoints.contains(&line);
+        let breakpoint = self.break_requested || self.breakpoints.contains(&line);
         let reason = match () {
-            () if self.alone => return false,
-            () if self.called => "redis.breakpoint() called",
+            () if self.disconnected => return false,
+            () if self.break_requested => "redis.breakpoint() called",
             () if breakpoint => "break point",
-            () if self.steps => "step over",
-            () if self.console.waits_long() => "timeout reached, infinite loop?",
+            () if self.stepping => "step over",
+            () if self.console.timed_out() => "timeout reached, infinite loop?",
             () => return false,
         };
-        (self.steps, self.called) = (false, false);
-        self.say(format!("* Stopped at {line}, stop reason = {reason}"));
-        self.say_line(line);
+        (self.stepping, self.break_requested) = (false, false);
+        self.log(format!("* Stopped at {line}, stop reason = {reason}"));
+        self.log_source_line(line);
         true
     }
 
-    fn say_line(&mut self, number: usize) {
+    fn log_source_line(&mut self, number: usize) {
         let Some(text) = number.checked_sub(1).and_then(|at| self.source.get(at)) else { return };
         let mark = match (number == self.line, self.breakpoints.contains(&number)) {
             (true, true) => "->#",
@@ -178,19 +178,19 @@ impl Debugger {
             (false, false) => "   ",
         };
         let line = [format!("{mark}{number:<3} ").as_bytes(), text].concat();
-        self.say(line);
+        self.log(line);
     }
 
-    fn say_around(&mut self, number: usize, around: usize) {
+    fn log_source_around(&mut self, number: usize, around: usize) {
         let last = number.saturating_add(around).min(self.source.len());
-        (number.saturating_sub(around).max(1)..=last).for_each(|line| self.say_line(line));
+        (number.saturating_sub(around).max(1)..=last).for_each(|line| self.log_source_line(line));
     }
 
     fn list(&mut self, words: &[Vec<u8>]) {
         let number = |at: usize| words.get(at).map(|word| num::parse_i64(word).unwrap_or(0));
         let line = number(1).and_then(|line| usize::try_from(line).ok()).filter(|line| *line > 0);
-        if let Ok(around) = usize::try_from(number(2).unwrap_or(AROUND as i64)) {
-            self.say_around(line.unwrap_or(self.line), around);
+        if let Ok(around) = usize::try_from(number(2).unwrap_or(CONTEXT_LINES as i64)) {
+            self.log_source_around(line.unwrap_or(self.line), around);
         }
     }
 
@@ -198,18 +198,18 @@ impl Debugger {
         if words.is_empty() {
             let set = std::mem::take(&mut self.breakpoints);
             match set.len() {
-                0 => self.say("No breakpoints set. Use 'b <line>' to add one."),
-                count => self.say(format!("{count} breakpoints set:")),
+                0 => self.log("No breakpoints set. Use 'b <line>' to add one."),
+                count => self.log(format!("{count} breakpoints set:")),
             }
             self.breakpoints = set.clone();
-            return set.into_iter().for_each(|line| self.say_line(line));
+            return set.into_iter().for_each(|line| self.log_source_line(line));
         }
         for word in words {
             match num::parse_i64(word) {
-                None => self.say([b"Invalid argument:'", word.as_slice(), b"'"].concat()),
+                None => self.log([b"Invalid argument:'", word.as_slice(), b"'"].concat()),
                 Some(0) => {
                     self.breakpoints.clear();
-                    self.say("All breakpoints removed.");
+                    self.log("All breakpoints removed.");
                 }
                 Some(line) => self.set_breakpoint(line.unsigned_abs() as usize, line > 0),
             }
@@ -219,47 +219,47 @@ impl Debugger {
     fn set_breakpoint(&mut self, line: usize, set: bool) {
         let known = self.breakpoints.iter().position(|other| *other == line);
         match (set, known) {
-            (true, None) if self.breakpoints.len() == BREAKPOINTS => self.say("Too many breakpoints set."),
-            (true, _) if line > self.source.len() => self.say("Wrong line number."),
+            (true, None) if self.breakpoints.len() == MAX_BREAKPOINTS => self.log("Too many breakpoints set."),
+            (true, _) if line > self.source.len() => self.log("Wrong line number."),
             (true, _) => {
                 if known.is_none() {
                     self.breakpoints.push(line);
                 }
-                self.say_around(line, 1);
+                self.log_source_around(line, 1);
             }
             (false, Some(at)) => {
                 self.breakpoints.remove(at);
-                self.say("Breakpoint removed.");
+                self.log("Breakpoint removed.");
             }
-            (false, None) => self.say("No breakpoint in the specified line."),
+            (false, None) => self.log("No breakpoint in the specified line."),
         }
     }
 
-    fn set_longest(&mut self, word: Option<&Vec<u8>>) {
+    fn set_max_len(&mut self, word: Option<&Vec<u8>>) {
         if let Some(word) = word {
-            let longest = num::parse_i64(word).and_then(|length| usize::try_from(length).ok()).unwrap_or(0);
-            self.longest = if longest == 0 { 0 } else { longest.max(LEAST_LONGEST) };
+            let max_len = num::parse_i64(word).and_then(|length| usize::try_from(length).ok()).unwrap_or(0);
+            self.max_len = if max_len == 0 { 0 } else { max_len.max(MIN_MAX_LEN) };
             self.hinted = true;
         }
-        match self.longest {
-            0 => self.say("<value> replies are unlimited."),
-            longest => self.say(format!("<value> replies are truncated at {longest} bytes.")),
+        match self.max_len {
+            0 => self.log("<value> replies are unlimited."),
+            max_len => self.log(format!("<value> replies are truncated at {max_len} bytes.")),
         }
     }
 }
 
-fn with<R>(lua: &Lua, f: impl FnOnce(&mut Debugger) -> R) -> Option<R> {
+fn with_debugger<R>(lua: &Lua, f: impl FnOnce(&mut Debugger) -> R) -> Option<R> {
     lua.try_app_data_mut::<Debugger>().ok().flatten().map(|mut debugger| f(&mut debugger))
 }
 
 /// `redis.breakpoint()`: whether somebody debugs.
 pub fn breakpoint(lua: &Lua) -> bool {
-    with(lua, |debugger| debugger.called = true).is_some()
+    with_debugger(lua, |debugger| debugger.break_requested = true).is_some()
 }
 
 /// `redis.debug()`.
-pub fn tell(lua: &Lua, values: impl Iterator<Item = Value>) {
-    let Some(line) = with(lua, |debugger| debugger.line) else { return };
+pub fn log_values(lua: &Lua, values: impl Iterator<Item = Value>) {
+    let Some(line) = with_debugger(lua, |debugger| debugger.line) else { return };
     let mut text = format!("<debug> line {line}: ").into_bytes();
     for (i, value) in values.enumerate() {
         if i > 0 {
@@ -267,68 +267,68 @@ pub fn tell(lua: &Lua, values: impl Iterator<Item = Value>) {
         }
         show::value(lua, &mut text, &value);
     }
-    with(lua, |debugger| debugger.say(text));
+    with_debugger(lua, |debugger| debugger.log(text));
 }
 
 /// A script has run a command: who steps hears of it.
-pub fn tell_call(lua: &Lua, args: Args<'_>, reply: &[u8]) {
-    with(lua, |debugger| {
-        if !debugger.steps {
+pub fn log_command(lua: &Lua, args: Args<'_>, reply: &[u8]) {
+    with_debugger(lua, |debugger| {
+        if !debugger.stepping {
             return;
         }
         let words: Vec<&[u8]> = args.iter().collect();
-        debugger.say([b"<redis> ", words.join(b" ".as_slice()).as_slice()].concat());
+        debugger.log([b"<redis> ", words.join(b" ".as_slice()).as_slice()].concat());
         let error = reply.strip_prefix(b"-").map(|line| line.strip_suffix(b"\r\n").unwrap_or(line));
         if let Some(error) = error {
             match error
                 .strip_prefix(b"ERR ")
                 .filter(|text| refusal::ALL.iter().any(|known| known.as_bytes()[4..] == **text))
             {
-                Some(refused) => return debugger.say([b"<error> ", refused].concat()),
-                None => debugger.say([b"<error> -", error].concat()),
+                Some(refused) => return debugger.log([b"<error> ", refused].concat()),
+                None => debugger.log([b"<error> -", error].concat()),
             }
         }
         let mut text = b"<reply> ".to_vec();
         show::reply(&mut text, reply);
-        debugger.say_cut(text);
+        debugger.log_truncated(text);
     });
 }
 
 /// Lua is about to run a line of whatever code.
 pub fn on_line(lua: &Lua, frame: &Debug) -> mlua::Result<VmState> {
-    let of_script = frame.source().source.is_some_and(|source| source.as_bytes() == SCRIPT.to_bytes());
-    let Some(line) = frame.current_line().filter(|_| of_script) else { return Ok(VmState::Continue) };
-    if with(lua, |debugger| debugger.is_lost()).unwrap_or(false) {
+    let in_script = frame.source().source.is_some_and(|source| source.as_bytes() == SCRIPT.to_bytes());
+    let Some(line) = frame.current_line().filter(|_| in_script) else { return Ok(VmState::Continue) };
+    if with_debugger(lua, |debugger| debugger.is_abandoned()).unwrap_or(false) {
         return Err(mlua::Error::runtime("nobody debugs this script any more"));
     }
-    if !with(lua, |debugger| debugger.arrive(line)).unwrap_or(false) {
+    if !with_debugger(lua, |debugger| debugger.enter_line(line)).unwrap_or(false) {
         return Ok(VmState::Continue);
     }
     loop {
-        let asked = with(lua, |debugger| {
+        let command = with_debugger(lua, |debugger| {
             debugger.flush();
-            debugger.console.ask()
+            debugger.console.read_command()
         });
-        let Some(Some(words)) = asked else {
+        let Some(Some(words)) = command else {
             // The script goes on by itself.
-            with(lua, |debugger| debugger.alone = true);
+            with_debugger(lua, |debugger| debugger.disconnected = true);
             return Ok(VmState::Continue);
         };
-        if let Then::Run = obey(lua, &words)? {
+        if let ControlFlow::Resume = execute_command(lua, &words)? {
             return Ok(VmState::Continue);
         }
     }
 }
 
-fn obey(lua: &Lua, words: &[Vec<u8>]) -> mlua::Result<Then> {
-    let Some((name, rest)) = words.split_first() else { return Ok(Then::Ask) };
+fn execute_command(lua: &Lua, words: &[Vec<u8>]) -> mlua::Result<ControlFlow> {
+    let Some((name, rest)) = words.split_first() else { return Ok(ControlFlow::Prompt) };
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     match name.as_str() {
         "s" | "step" | "n" | "next" => {
-            with(lua, |debugger| debugger.steps = true);
-            return Ok(Then::Run);
+            with_debugger(lua, |debugger| debugger.stepping = true);
+            return Ok(ControlFlow::Resume);
         }
-        "c" | "continue" => return Ok(Then::Run),
+        "c" | "continue" => return Ok(ControlFlow::Resume),
         "a" | "abort" => return Err(mlua::Error::runtime("script aborted for user request")),
         "t" | "trace" => trace(lua),
         "p" | "print" if rest.len() == 1 => print(lua, &rest[0])?,
@@ -336,37 +336,37 @@ fn obey(lua: &Lua, words: &[Vec<u8>]) -> mlua::Result<Then> {
         "e" | "eval" if !rest.is_empty() => eval(lua, &rest.join(b" ".as_slice()))?,
         "r" | "redis" if !rest.is_empty() => redis(lua, rest)?,
         _ => {
-            with(lua, |debugger| match name.as_str() {
-                "h" | "help" => HELP.iter().for_each(|line| debugger.say(*line)),
+            with_debugger(lua, |debugger| match name.as_str() {
+                "h" | "help" => HELP.iter().for_each(|line| debugger.log(*line)),
                 "l" | "list" => debugger.list(words),
-                "w" | "whole" => debugger.say_around(1, usize::MAX),
+                "w" | "whole" => debugger.log_source_around(1, usize::MAX),
                 "b" | "break" => debugger.breakpoints(rest),
-                "m" | "maxlen" => debugger.set_longest(rest.first()),
-                _ => debugger.say("<error> Unknown Redis Lua debugger command or wrong number of arguments."),
+                "m" | "maxlen" => debugger.set_max_len(rest.first()),
+                _ => debugger.log("<error> Unknown Redis Lua debugger command or wrong number of arguments."),
             });
         }
     }
-    Ok(Then::Ask)
+    Ok(ControlFlow::Prompt)
 }
 
 /// The functions of the script that are under way, the innermost first: their names and lines.
-fn frames_of_script(lua: &Lua) -> Vec<(Option<String>, usize)> {
-    let look = |level| {
+fn script_frames(lua: &Lua) -> Vec<(Option<String>, usize)> {
+    let frame_at = |level| {
         lua.inspect_stack(level, |frame| {
-            let of_script = frame.source().source.is_some_and(|source| source.as_bytes() == SCRIPT.to_bytes());
+            let in_script = frame.source().source.is_some_and(|source| source.as_bytes() == SCRIPT.to_bytes());
             let name = frame.names().name.map(|name| name.into_owned());
-            of_script.then(|| (name, frame.current_line().unwrap_or(0)))
+            in_script.then(|| (name, frame.current_line().unwrap_or(0)))
         })
     };
-    (0..).map_while(look).flatten().collect()
+    (0..).map_while(frame_at).flatten().collect()
 }
 
 fn trace(lua: &Lua) {
-    for (i, (name, line)) in frames_of_script(lua).into_iter().enumerate() {
+    for (i, (name, line)) in script_frames(lua).into_iter().enumerate() {
         let (word, name) = (if i == 0 { "In" } else { "From" }, name.unwrap_or_else(|| "top level".to_owned()));
-        with(lua, |debugger| {
-            debugger.say(format!("{word} {name}:"));
-            debugger.say_line(line);
+        with_debugger(lua, |debugger| {
+            debugger.log(format!("{word} {name}:"));
+            debugger.log_source_line(line);
         });
     }
 }
@@ -381,38 +381,38 @@ fn print_all(lua: &Lua) -> mlua::Result<()> {
             continue;
         }
         any = true;
-        say_value(lua, format!("<value> {name} = "), &value);
+        log_value(lua, format!("<value> {name} = "), &value);
     }
     if !any {
-        with(lua, |debugger| debugger.say("No local variables in the current context."));
+        with_debugger(lua, |debugger| debugger.log("No local variables in the current context."));
     }
     Ok(())
 }
 
 fn print(lua: &Lua, wanted: &[u8]) -> mlua::Result<()> {
-    for frame in 0..frames_of_script(lua).len() {
+    for frame in 0..script_frames(lua).len() {
         let mut index = 1;
         while let Some((name, value)) = frames::local(lua, SCRIPT, frame, index)? {
             index += 1;
             if name.as_bytes() == wanted {
-                say_value(lua, "<value> ".to_owned(), &value);
+                log_value(lua, "<value> ".to_owned(), &value);
                 return Ok(());
             }
         }
     }
     match wanted {
-        b"KEYS" | b"ARGV" => say_value(lua, "<value> ".to_owned(), &lua.globals().get(lua.create_string(wanted)?)?),
+        b"KEYS" | b"ARGV" => log_value(lua, "<value> ".to_owned(), &lua.globals().get(lua.create_string(wanted)?)?),
         _ => {
-            with(lua, |debugger| debugger.say("No such variable."));
+            with_debugger(lua, |debugger| debugger.log("No such variable."));
         }
     }
     Ok(())
 }
 
-fn say_value(lua: &Lua, before: String, value: &Value) {
-    let mut text = before.into_bytes();
+fn log_value(lua: &Lua, prefix: String, value: &Value) {
+    let mut text = prefix.into_bytes();
     show::value(lua, &mut text, value);
-    with(lua, |debugger| debugger.say_cut(text));
+    with_debugger(lua, |debugger| debugger.log_truncated(text));
 }
 
 /// Runs code: as an expression if it is one.
@@ -420,36 +420,38 @@ fn eval(lua: &Lua, code: &[u8]) -> mlua::Result<()> {
     let compile = |text: &[u8]| lua.load(text).set_name("@ldb_eval").set_mode(mlua::ChunkMode::Text).into_function();
     let failed = |text: &[u8]| {
         let text = text.strip_prefix(b"ERR ").unwrap_or(text);
-        with(lua, |debugger| debugger.say([b"<error> ", text].concat()));
+        with_debugger(lua, |debugger| debugger.log([b"<error> ", text].concat()));
     };
     let function = match compile(&[b"return ", code].concat()).or_else(|_| compile(code)) {
         Ok(function) => function,
         Err(error) => {
-            failed(super::api::words(&error).as_bytes());
+            failed(super::api::error_message(&error).as_bytes());
             return Ok(());
         }
     };
-    let Some(run) = with(lua, |debugger| debugger.tools.as_ref().map(|tools| tools.run.clone())).flatten() else {
+    let Some(run) =
+        with_debugger(lua, |debugger| debugger.eval_functions.as_ref().map(|tools| tools.run.clone())).flatten()
+    else {
         return Ok(());
     };
     match run.call::<(bool, Value)>(function)? {
-        (true, value) => say_value(lua, "<retval> ".to_owned(), &value),
-        (false, error) => failed(&reason(&error)),
+        (true, value) => log_value(lua, "<retval> ".to_owned(), &value),
+        (false, error) => failed(&handler_message(&error)),
     }
     Ok(())
 }
 
 /// Runs a command: what it answers is told as if the script had been stepped over it.
 fn redis(lua: &Lua, words: &[Vec<u8>]) -> mlua::Result<()> {
-    let pcall = with(lua, |debugger| {
-        debugger.steps = true;
-        debugger.tools.as_ref().map(|tools| tools.pcall.clone())
+    let pcall = with_debugger(lua, |debugger| {
+        debugger.stepping = true;
+        debugger.eval_functions.as_ref().map(|tools| tools.pcall.clone())
     });
     if let Some(Some(pcall)) = pcall {
         let words =
             words.iter().map(|word| lua.create_string(word).map(Value::String)).collect::<mlua::Result<Vec<_>>>()?;
         pcall.call::<Value>(mlua::MultiValue::from_vec(words))?;
     }
-    with(lua, |debugger| debugger.steps = false);
+    with_debugger(lua, |debugger| debugger.stepping = false);
     Ok(())
 }

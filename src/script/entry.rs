@@ -19,26 +19,26 @@ use crate::call::Args;
 
 /// A command that runs a script: behind its name, the script and the number of keys come these keys, and then arguments.
 #[derive(Clone, Copy)]
-pub struct Given<'a> {
+pub struct KeysAndArgs<'a> {
     pub args: Args<'a>,
     pub keys: usize,
 }
 
 const FIRST_KEY: usize = 3;
 
-impl<'a> Given<'a> {
+impl<'a> KeysAndArgs<'a> {
     pub fn keys(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         self.args.from(FIRST_KEY).take(self.keys)
     }
 
-    fn others(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+    fn non_keys(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.args.from(FIRST_KEY + self.keys)
     }
 }
 
 /// How a function finds its keys and arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Passed {
+pub enum ArgPassing {
     /// As `KEYS` and `ARGV`.
     Globals,
     Parameters,
@@ -47,30 +47,30 @@ pub enum Passed {
 /// What `enter` is told.
 struct Job<'a> {
     function: c_int,
-    given: Given<'a>,
-    passed: Passed,
+    args: KeysAndArgs<'a>,
+    passing: ArgPassing,
     /// The lists of the run before may be used again.
-    reuses: bool,
+    reuse_tables: bool,
 }
 
 /// The error that a script ended with, as far as answers tell of it.
 #[derive(Debug, Default)]
-pub struct Raised {
+pub struct ScriptError {
     /// What was raised in place of a table.
-    text: Option<Vec<u8>>,
+    raw_message: Option<Vec<u8>>,
     err: Option<Vec<u8>>,
     source: Option<Vec<u8>>,
     line: Option<Vec<u8>>,
     /// A command has raised it, so errorstats know it.
     pub counted: bool,
     /// There was too little memory.
-    pub starved: bool,
+    pub out_of_memory: bool,
 }
 
-impl Raised {
+impl ScriptError {
     /// The answer of the script of this name.
     pub fn message(self, name: &str) -> Vec<u8> {
-        if let Some(text) = self.text {
+        if let Some(text) = self.raw_message {
             return [format!("ERR Error running script {name}, ").as_bytes(), &text].concat();
         }
         let mut message = self.err.unwrap_or_else(|| b"ERR unknown error".to_vec());
@@ -89,7 +89,7 @@ impl Raised {
 /// A result on the stack, and how high that was before.
 #[must_use]
 pub struct Returned {
-    below: c_int,
+    base: c_int,
 }
 
 /// What stands ready in a Lua state, where the registry has it.
@@ -99,7 +99,7 @@ pub struct Entry {
     handler: c_int,
     names: Names,
     /// `KEYS` and `ARGV` have never been longer than the last run was given them, and that was short.
-    are_short: Cell<bool>,
+    tables_reusable: Cell<bool>,
 }
 
 impl Entry {
@@ -111,14 +111,14 @@ impl Entry {
             enter: 0,
             handler: 0,
             names: Names::default(),
-            are_short: Cell::default(),
+            tables_reusable: Cell::default(),
         };
         // SAFETY: outside a run this is the main thread of Lua, which lives as long as the whole state. Five values are on
         // the stack at most, and nothing at the end.
         unsafe {
             lua.exec_raw::<()>((handler, globals, functions), |state| {
                 entry.state = state;
-                entry.names = Names::keep(state);
+                entry.names = Names::intern(state);
                 ffi::lua_pushstring(state, c"KEYS".as_ptr());
                 ffi::lua_pushstring(state, c"ARGV".as_ptr());
                 ffi::lua_pushcclosure(state, enter, 4);
@@ -130,30 +130,30 @@ impl Entry {
     }
 
     /// Runs function number `function`. What it returned stays on the stack for `write`.
-    pub fn run(&self, (function, passed): (i64, Passed), given: Given<'_>) -> Result<Returned, Raised> {
-        let is_short = given.keys().len().max(given.others().len()) <= SHORT;
-        let reuses = if passed == Passed::Globals { self.are_short.replace(is_short) } else { false };
-        let mut job = Job { function: function as c_int, given, passed, reuses };
+    pub fn run(&self, (function, passing): (i64, ArgPassing), args: KeysAndArgs<'_>) -> Result<Returned, ScriptError> {
+        let is_short = args.keys().len().max(args.non_keys().len()) <= MAX_REUSED_LEN;
+        let reuse_tables = if passing == ArgPassing::Globals { self.tables_reusable.replace(is_short) } else { false };
+        let mut job = Job { function: function as c_int, args, passing, reuse_tables };
         let state = self.state;
         // SAFETY: an entry is used from outside Lua only, where the main thread has room for twenty values. The job outlives
         // the call. The result is on top, whatever came of the call.
         unsafe {
-            let below = ffi::lua_gettop(state);
+            let base = ffi::lua_gettop(state);
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, self.handler);
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, self.enter);
             ffi::lua_pushlightuserdata(state, (&raw mut job).cast());
-            let ended = ffi::lua_pcall(state, 1, 1, below + 1);
-            if ended == 0 {
-                return Ok(Returned { below });
+            let status = ffi::lua_pcall(state, 1, 1, base + 1);
+            if status == 0 {
+                return Ok(Returned { base });
             }
             let raised = read_error(state, &self.names);
-            ffi::lua_settop(state, below);
-            Err(Raised { starved: ended == ffi::LUA_ERRMEM, ..raised })
+            ffi::lua_settop(state, base);
+            Err(ScriptError { out_of_memory: status == ffi::LUA_ERRMEM, ..raised })
         }
     }
 
     /// Between two runs: the next one makes new lists.
-    pub fn forget_lists(&self, globals: &Table) {
+    pub fn drop_arg_tables(&self, globals: &Table) {
         for name in ["KEYS", "ARGV"] {
             // Without it they stay until the next run.
             let _ = globals.raw_set(name, mlua::Nil);
@@ -165,7 +165,7 @@ impl Entry {
         // SAFETY: the value is where `run` has left it.
         unsafe {
             writer.write(self.state, &self.names);
-            ffi::lua_settop(self.state, returned.below);
+            ffi::lua_settop(self.state, returned.base);
         }
     }
 }
@@ -176,18 +176,18 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: a function that Lua calls has room for twenty values, and here are five at most. Slices need no dropping.
     unsafe {
         let job = &*ffi::lua_touserdata(state, 1).cast::<Job<'_>>();
-        let given = job.given;
-        let parameters = match job.passed {
-            Passed::Globals => {
-                set_list(state, ffi::lua_upvalueindex(3), given.keys(), job.reuses);
-                set_list(state, ffi::lua_upvalueindex(4), given.others(), job.reuses);
+        let args = job.args;
+        let parameters = match job.passing {
+            ArgPassing::Globals => {
+                set_list(state, ffi::lua_upvalueindex(3), args.keys(), job.reuse_tables);
+                set_list(state, ffi::lua_upvalueindex(4), args.non_keys(), job.reuse_tables);
                 ffi::lua_rawgeti_(state, ffi::lua_upvalueindex(2), job.function);
                 0
             }
-            Passed::Parameters => {
+            ArgPassing::Parameters => {
                 ffi::lua_rawgeti_(state, ffi::lua_upvalueindex(2), job.function);
-                push_list(state, given.keys());
-                push_list(state, given.others());
+                push_list(state, args.keys());
+                push_list(state, args.non_keys());
                 2
             }
         };
@@ -197,7 +197,7 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// Lists that are not longer are used again.
-const SHORT: usize = 8;
+const MAX_REUSED_LEN: usize = 8;
 
 /// Sets a global of `enter`, whose name is at `name`, to a list of texts. No script leaves anything behind that knows the
 /// list of the run before. So if that has as many elements and nothing else, it gets new ones: to make a list, and to
@@ -209,15 +209,15 @@ const SHORT: usize = 8;
 unsafe fn set_list<'a>(
     state: *mut ffi::lua_State,
     name: c_int,
-    texts: impl ExactSizeIterator<Item = &'a [u8]>,
-    reuses: bool,
+    strings: impl ExactSizeIterator<Item = &'a [u8]>,
+    reuse_table: bool,
 ) {
     // SAFETY: four values are above the job at most, and nothing at the end.
     unsafe {
         ffi::lua_pushvalue(state, name);
         ffi::lua_rawget_(state, ffi::lua_upvalueindex(1));
-        if reuses && texts.len() <= SHORT && is_list_of(state, texts.len()) {
-            for (index, text) in texts.enumerate() {
+        if reuse_table && strings.len() <= MAX_REUSED_LEN && is_list_of(state, strings.len()) {
+            for (index, text) in strings.enumerate() {
                 ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len());
                 ffi::lua_rawseti_(state, -2, index as c_int + 1);
             }
@@ -226,7 +226,7 @@ unsafe fn set_list<'a>(
         }
         ffi::lua_settop(state, -2);
         ffi::lua_pushvalue(state, name);
-        push_list(state, texts);
+        push_list(state, strings);
         ffi::lua_rawset(state, ffi::lua_upvalueindex(1));
     }
 }
@@ -268,7 +268,7 @@ unsafe fn is_list_of(state: *mut ffi::lua_State, len: usize) -> bool {
 ///
 /// # Safety
 /// There is one, and room for two values more; `names` are those of this state.
-unsafe fn read_error(state: *mut ffi::lua_State, names: &Names) -> Raised {
+unsafe fn read_error(state: *mut ffi::lua_State, names: &Names) -> ScriptError {
     // SAFETY: as the caller promises. Lua itself would take memory to make a text of a number, which may raise an error.
     unsafe {
         let text = || match ffi::lua_type(state, -1) {
@@ -277,7 +277,7 @@ unsafe fn read_error(state: *mut ffi::lua_State, names: &Names) -> Raised {
             _ => None,
         };
         if ffi::lua_type(state, -1) != ffi::LUA_TTABLE {
-            return Raised { text: Some(text().unwrap_or_default()), ..Raised::default() };
+            return ScriptError { raw_message: Some(text().unwrap_or_default()), ..ScriptError::default() };
         }
         let field = |name| {
             names.push_field(state, name);
@@ -286,63 +286,63 @@ unsafe fn read_error(state: *mut ffi::lua_State, names: &Names) -> Raised {
             found
         };
         let (err, source, line) = (field(Name::Err), field(Name::Source), field(Name::Line));
-        Raised { err, source, line, counted: names.is_counted(state), ..Raised::default() }
+        ScriptError { err, source, line, counted: names.is_counted(state), ..ScriptError::default() }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::cache::{Cache, Stay, digest};
+    use super::super::cache::{Cache, Retention, digest};
     use super::super::{Host, ScriptEngine, Verdict};
     use super::*;
     use crate::resp::{Argv, ReplyBuf};
 
     /// A host that scripts have no use for.
-    struct Nobody;
+    struct NullHost;
 
-    impl Host for Nobody {
+    impl Host for NullHost {
         fn call(&mut self, _: Args<'_>, reply: &mut ReplyBuf) -> Verdict {
             reply.int(0);
-            Verdict::GoOn
+            Verdict::Continue
         }
 
         fn on_tick(&mut self) -> Verdict {
-            Verdict::GoOn
+            Verdict::Continue
         }
 
         fn log(&mut self, _: u8, _: Args<'_>) {}
 
-        fn replicate_to(&mut self, _: bool, _: bool) {}
+        fn set_propagation(&mut self, _: bool, _: bool) {}
 
-        fn allows(&mut self, _: Args<'_>) -> Option<bool> {
+        fn acl_allows(&mut self, _: Args<'_>) -> Option<bool> {
             None
         }
 
-        fn note_error(&mut self, _: &[u8]) {}
+        fn record_error(&mut self, _: &[u8]) {}
     }
 
     /// Runs scripts one after the other in one engine.
-    struct Runs(ScriptEngine, Cache);
+    struct Runner(ScriptEngine, Cache);
 
-    impl Runs {
-        fn new() -> Runs {
-            Runs::with(false)
+    impl Runner {
+        fn new() -> Runner {
+            Runner::with(false)
         }
 
-        fn with(deprecated: bool) -> Runs {
-            Runs(ScriptEngine::new(("7.0.15", 0), 1, deprecated).unwrap(), Cache::default())
+        fn with(deprecated: bool) -> Runner {
+            Runner(ScriptEngine::new(("7.0.15", 0), 1, deprecated).unwrap(), Cache::default())
         }
 
         fn run(&mut self, text: &str, keys: &[&str], others: &[&str]) -> String {
             let name = digest(text.as_bytes());
             if self.1.get(&name).is_none() {
-                self.1.add(&self.0, name, text.as_bytes(), Stay::ForGood).unwrap();
+                self.1.add(&self.0, name, text.as_bytes(), Retention::Permanent).unwrap();
             }
             let words = ["eval", "text", "number"].iter().chain(keys).chain(others).map(|word| word.as_bytes());
             let argv = Argv::from_args(&words.collect::<Vec<_>>());
-            let given = Given { args: Args::of(&argv), keys: keys.len() };
+            let given = KeysAndArgs { args: Args::of(&argv), keys: keys.len() };
             let mut reply = ReplyBuf::default();
-            match self.0.eval(self.1.get(&name).unwrap().number, given, &mut Nobody, &mut reply) {
+            match self.0.eval(self.1.get(&name).unwrap().number, given, &mut NullHost, &mut reply) {
                 Ok(()) => String::from_utf8(reply.bytes().to_vec()).unwrap().replace("\r\n", " "),
                 Err(raised) => String::from_utf8(raised.message("x")).unwrap(),
             }
@@ -350,8 +350,8 @@ mod tests {
     }
 
     #[test]
-    fn each_run_finds_its_own_keys_and_nothing_else() {
-        let mut runs = Runs::new();
+    fn keys_and_argv_do_not_leak_between_runs() {
+        let mut runs = Runner::new();
         let shown = "local t = {} for _, list in ipairs({KEYS, ARGV}) do t[#t + 1] = #list \
                      for k, v in pairs(list) do t[#t + 1] = k .. '=' .. v end end return table.concat(t, ' ')";
         let spoilers = [
@@ -379,8 +379,8 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_asks_for_more_than_there_is_fails() {
-        let mut runs = Runs::new();
+    fn oversized_allocation_fails_with_a_script_error() {
+        let mut runs = Runner::new();
         let much = "string.rep(string.rep('x', 1048576), 4097)";
         assert_eq!(runs.run(&format!("return #{much}"), &[], &[]), "ERR Error running script x, not enough memory");
         let caught = format!("local ok, e = pcall(function() return {much} end) return e");
@@ -388,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn no_finalizer_of_a_script_runs() {
-        let mut runs = Runs::with(true);
+    fn script_finalizers_never_run() {
+        let mut runs = Runner::with(true);
         let leave = "for i = 1, 100 do
                        local meta = getmetatable(newproxy(true))
                        meta.__gc = error
@@ -407,8 +407,8 @@ mod tests {
     }
 
     #[test]
-    fn errors_tell_what_and_where() {
-        let mut runs = Runs::new();
+    fn script_errors_include_message_and_location() {
+        let mut runs = Runner::new();
         let cases = [
             ("\nerror('a')", "ERR user_script:2: a script: x, on @user_script:2."),
             ("error({err = 'MY own'})", "MY own script: x, on @user_script:1."),
@@ -428,8 +428,8 @@ mod tests {
     }
 
     #[test]
-    fn a_large_run_is_forgotten_by_short_ones() {
-        let mut runs = Runs::new();
+    fn gc_frees_memory_of_a_large_run_during_short_runs() {
+        let mut runs = Runner::new();
         let text = "x".repeat(10_000_000);
         runs.run("return #ARGV[1]", &[], &[&text]);
         let fill = "for i = 1, 200000 do ARGV[i] = i end for i = 1, 200000 do ARGV[i] = nil end return 1";
@@ -441,8 +441,8 @@ mod tests {
     }
 
     #[test]
-    fn short_runs_leave_little_in_lua() {
-        let mut runs = Runs::new();
+    fn gc_keeps_the_heap_small_during_short_runs() {
+        let mut runs = Runner::new();
         let most = (0..5_000).map(|i| {
             runs.run("return {KEYS[1], {ARGV[1]}}", &["key"], &[&i.to_string()]);
             runs.0.memory()

@@ -8,16 +8,16 @@
 
 use mlua::{ChunkMode, Function, Lua, Table, Value};
 
-use super::api::words;
+use super::api::error_message;
 use super::cache::ScriptFlags;
-use super::library::{BAD_NAME, Registered, is_name};
-use super::raise::{self, Fail, Takes, function};
+use super::library::{BAD_NAME, RegisteredFunction, is_valid_name};
+use super::raise::{self, ArgCount, CallError, function};
 use super::sandbox::SOURCE;
-use super::{Given, Host, Raised, ScriptEngine};
+use super::{Host, KeysAndArgs, ScriptEngine, ScriptError};
 use crate::resp::ReplyBuf;
 
 /// A library's name in errors.
-const CODE_NAME: &str = "@user_function";
+const CHUNK_NAME: &str = "@user_function";
 
 pub struct FunctionEngine {
     engine: ScriptEngine,
@@ -30,9 +30,9 @@ pub struct FunctionEngine {
 
 /// What the library that is being loaded has registered.
 #[derive(Default)]
-struct Registering {
+struct LoadState {
     open: bool,
-    functions: Vec<Registered>,
+    functions: Vec<RegisteredFunction>,
     next: i64,
 }
 
@@ -40,9 +40,9 @@ impl FunctionEngine {
     pub fn new(engine: ScriptEngine) -> mlua::Result<FunctionEngine> {
         let sandbox = engine.sandbox();
         let lua = &sandbox.lua;
-        lua.set_app_data(Registering::default());
+        lua.set_app_data(LoadState::default());
         let environment: Table = sandbox.protect.call(sandbox.globals.clone())?;
-        let register = function(lua, Takes::Few, engine.functions().clone(), register)?;
+        let register = function(lua, ArgCount::Few, engine.functions().clone(), register)?;
         let api = lua.load(include_str!("library.lua")).set_name(SOURCE);
         let api = api.call((sandbox.redis.clone(), register, sandbox.protect.clone()))?;
         Ok(FunctionEngine { environment, api, next: 0, engine })
@@ -54,35 +54,36 @@ impl FunctionEngine {
     }
 
     /// Runs the code of a library; what it registered. On an error nothing of it is left.
-    pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Result<Vec<Registered>, Vec<u8>> {
+    pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Result<Vec<RegisteredFunction>, Vec<u8>> {
         let lua = &self.engine.sandbox().lua;
-        let chunk = lua.load(code).set_name(CODE_NAME).set_mode(ChunkMode::Text);
+        let chunk = lua.load(code).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(self.environment.clone()).into_function();
-        let chunk = chunk.map_err(|error| format!("Error compiling function: {}", words(&error)).into_bytes())?;
-        let begun = Registering { open: true, functions: Vec::new(), next: self.next };
-        lua.set_app_data(begun);
-        let globals = |table: &Table| match self.environment.metatable() {
+        let chunk =
+            chunk.map_err(|error| format!("Error compiling function: {}", error_message(&error)).into_bytes())?;
+        let load_state = LoadState { open: true, functions: Vec::new(), next: self.next };
+        lua.set_app_data(load_state);
+        let set_globals = |table: &Table| match self.environment.metatable() {
             Some(meta) => meta.raw_set("__index", table.clone()),
             None => Ok(()),
         };
-        let loaded = globals(&self.api).map_err(|error| words(&error).into_bytes());
+        let loaded = set_globals(&self.api).map_err(|error| error_message(&error).into_bytes());
         let loaded = loaded.and_then(|()| self.engine.load(&chunk, host));
-        let restored = globals(&self.engine.sandbox().globals);
-        let registered = lua.remove_app_data::<Registering>().unwrap_or_default();
-        lua.set_app_data(Registering::default());
+        let restored = set_globals(&self.engine.sandbox().globals);
+        let registered = lua.remove_app_data::<LoadState>().unwrap_or_default();
+        lua.set_app_data(LoadState::default());
         self.next = self.next.max(registered.next);
-        let loaded = loaded.and_then(|()| restored.map_err(|error| words(&error).into_bytes()));
+        let loaded = loaded.and_then(|()| restored.map_err(|error| error_message(&error).into_bytes()));
         match loaded {
             Ok(()) => Ok(registered.functions),
             Err(text) => {
-                self.forget(&registered.functions);
+                self.unregister(&registered.functions);
                 Err([b"Error registering functions: ".as_slice(), &text].concat())
             }
         }
     }
 
     /// These are not called any more.
-    pub fn forget(&mut self, functions: &[Registered]) {
+    pub fn unregister(&mut self, functions: &[RegisteredFunction]) {
         for function in functions {
             // Setting a field of a table that is there to nil takes no memory, and so cannot fail.
             let _ = self.engine.functions().raw_set(function.callback, Value::Nil);
@@ -93,71 +94,71 @@ impl FunctionEngine {
     pub fn call(
         &mut self,
         callback: i64,
-        given: Given<'_>,
+        args: KeysAndArgs<'_>,
         host: &mut dyn Host,
         reply: &mut ReplyBuf,
-    ) -> Result<(), Raised> {
-        self.engine.call(callback, given, host, reply)
+    ) -> Result<(), ScriptError> {
+        self.engine.call(callback, args, host, reply)
     }
 }
 
 /// An error as `redis.register_function` raises it.
-fn refuse<T>(lua: &Lua, text: &str) -> Result<T, Fail> {
-    Err(Fail::Raise(Value::Table(lua.create_table_from([("err", format!("ERR {text}"))])?)))
+fn register_error<T>(lua: &Lua, message: &str) -> Result<T, CallError> {
+    Err(CallError::Raise(Value::Table(lua.create_table_from([("err", format!("ERR {message}"))])?)))
 }
 
 /// What `redis.register_function` was given.
-struct Wish {
+struct RegisterArgs {
     name: Vec<u8>,
     callback: Function,
     description: Option<Vec<u8>>,
     flags: ScriptFlags,
 }
 
-fn register(given: &raise::Given<'_>) -> raise::Outcome {
-    let lua = given.lua;
-    let is_open = lua.app_data_ref::<Registering>().is_some_and(|registering| registering.open);
+fn register(args: &raise::LuaArgs<'_>) -> raise::CallResult {
+    let lua = args.lua;
+    let is_open = lua.app_data_ref::<LoadState>().is_some_and(|state| state.open);
     if !is_open {
-        return refuse(lua, "redis.register_function can only be called on FUNCTION LOAD command");
+        return register_error(lua, "redis.register_function can only be called on FUNCTION LOAD command");
     }
-    let wish = match given.len() {
-        1 => match given.get(1)? {
+    let parsed = match args.len() {
+        1 => match args.get(1)? {
             Value::Table(named) => named_arguments(lua, &named)?,
             _ => {
-                return refuse(
+                return register_error(
                     lua,
                     "calling redis.register_function with a single argument is only applicable to Lua table \
                      (representing named arguments).",
                 );
             }
         },
-        2 => two_arguments(given)?,
-        _ => return refuse(lua, "wrong number of arguments to redis.register_function"),
+        2 => positional_arguments(args)?,
+        _ => return register_error(lua, "wrong number of arguments to redis.register_function"),
     };
-    let Wish { name, callback, description, flags } = wish;
+    let RegisterArgs { name, callback, description, flags } = parsed;
     let name = match String::from_utf8(name) {
-        Ok(name) if is_name(name.as_bytes()) => name,
-        _ => return refuse(lua, BAD_NAME),
+        Ok(name) if is_valid_name(name.as_bytes()) => name,
+        _ => return register_error(lua, BAD_NAME),
     };
     let number = {
-        let Some(mut registering) = lua.app_data_mut::<Registering>() else { return refuse(lua, BAD_NAME) };
-        if registering.functions.iter().any(|function| function.name.eq_ignore_ascii_case(&name)) {
-            drop(registering);
-            return refuse(lua, "Function already exists in the library");
+        let Some(mut state) = lua.app_data_mut::<LoadState>() else { return register_error(lua, BAD_NAME) };
+        if state.functions.iter().any(|function| function.name.eq_ignore_ascii_case(&name)) {
+            drop(state);
+            return register_error(lua, "Function already exists in the library");
         }
-        registering.next += 1;
-        let callback = registering.next;
-        registering.functions.push(Registered { name, description, flags, callback });
+        state.next += 1;
+        let callback = state.next;
+        state.functions.push(RegisteredFunction { name, description, flags, callback });
         callback
     };
-    if let Value::Table(callbacks) = given.own() {
+    if let Value::Table(callbacks) = args.upvalue() {
         callbacks.raw_set(number, callback)?;
     }
     Ok(mlua::MultiValue::new())
 }
 
 /// A string, or a number as Lua prints it.
-fn text(lua: &Lua, value: &Value) -> mlua::Result<Option<Vec<u8>>> {
+fn coerce_to_bytes(lua: &Lua, value: &Value) -> mlua::Result<Option<Vec<u8>>> {
     match value {
         Value::String(_) | Value::Integer(_) | Value::Number(_) => {
             Ok(lua.coerce_string(value.clone())?.map(|text| text.as_bytes().to_vec()))
@@ -166,31 +167,33 @@ fn text(lua: &Lua, value: &Value) -> mlua::Result<Option<Vec<u8>>> {
     }
 }
 
-fn two_arguments(given: &raise::Given<'_>) -> Result<Wish, Fail> {
-    let lua = given.lua;
-    let Some(name) = text(lua, &given.get(1)?)? else {
-        return refuse(lua, "first argument to redis.register_function must be a string");
+fn positional_arguments(args: &raise::LuaArgs<'_>) -> Result<RegisterArgs, CallError> {
+    let lua = args.lua;
+    let Some(name) = coerce_to_bytes(lua, &args.get(1)?)? else {
+        return register_error(lua, "first argument to redis.register_function must be a string");
     };
-    match given.get(2)? {
-        Value::Function(callback) => Ok(Wish { name, callback, description: None, flags: ScriptFlags::default() }),
-        _ => refuse(lua, "second argument to redis.register_function must be a function"),
+    match args.get(2)? {
+        Value::Function(callback) => {
+            Ok(RegisterArgs { name, callback, description: None, flags: ScriptFlags::default() })
+        }
+        _ => register_error(lua, "second argument to redis.register_function must be a function"),
     }
 }
 
-fn named_arguments(lua: &Lua, named: &Table) -> Result<Wish, Fail> {
+fn named_arguments(lua: &Lua, named: &Table) -> Result<RegisterArgs, CallError> {
     let (mut name, mut callback, mut description, mut flags) = (None, None, None, ScriptFlags::default());
     for pair in named.pairs::<Value, Value>() {
         let (key, value) = pair?;
-        let key = text(lua, &key)?.unwrap_or_default().to_ascii_lowercase();
-        let refused = match (&key[..], value) {
-            (b"function_name", value) => match text(lua, &value)? {
+        let key = coerce_to_bytes(lua, &key)?.unwrap_or_default().to_ascii_lowercase();
+        let message = match (&key[..], value) {
+            (b"function_name", value) => match coerce_to_bytes(lua, &value)? {
                 Some(text) => {
                     name = Some(text);
                     continue;
                 }
                 None => "function_name argument given to redis.register_function must be a string",
             },
-            (b"description", value) => match text(lua, &value)? {
+            (b"description", value) => match coerce_to_bytes(lua, &value)? {
                 Some(text) => {
                     description = Some(text);
                     continue;
@@ -202,7 +205,7 @@ fn named_arguments(lua: &Lua, named: &Table) -> Result<Wish, Fail> {
                 continue;
             }
             (b"callback", _) => "callback argument given to redis.register_function must be a function",
-            (b"flags", Value::Table(list)) => match flags_of(&list)? {
+            (b"flags", Value::Table(list)) => match parse_flags(&list)? {
                 Some(read) => {
                     flags = read;
                     continue;
@@ -212,19 +215,19 @@ fn named_arguments(lua: &Lua, named: &Table) -> Result<Wish, Fail> {
             (b"flags", _) => "flags argument to redis.register_function must be a table representing function flags",
             _ => "unknown argument given to redis.register_function",
         };
-        return refuse(lua, refused);
+        return register_error(lua, message);
     }
     let Some(name) = name else {
-        return refuse(lua, "redis.register_function must get a function name argument");
+        return register_error(lua, "redis.register_function must get a function name argument");
     };
     match callback {
-        Some(callback) => Ok(Wish { name, callback, description, flags }),
-        None => refuse(lua, "redis.register_function must get a callback argument"),
+        Some(callback) => Ok(RegisterArgs { name, callback, description, flags }),
+        None => register_error(lua, "redis.register_function must get a callback argument"),
     }
 }
 
 /// The flags of a list, up to its first nil. `None`: one is unknown.
-fn flags_of(list: &Table) -> mlua::Result<Option<ScriptFlags>> {
+fn parse_flags(list: &Table) -> mlua::Result<Option<ScriptFlags>> {
     let mut flags = ScriptFlags::default();
     for at in 1.. {
         match list.raw_get(at)? {

@@ -11,17 +11,17 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
-use super::raw::{bytes_at, complain};
+use super::raw::{bytes_at, raise_error};
 
 /// The tables that nobody may change, each by the one that is shown for it.
 const REAL: c_int = ffi::lua_upvalueindex(1);
 /// What else a function needs; see the rows of [`open`].
-const OWN: c_int = ffi::lua_upvalueindex(2);
+const EXTRA: c_int = ffi::lua_upvalueindex(2);
 
 /// Adds the functions to what `sandbox.lua` is given, as `guards`, and their tables `real` and `bare`.
 pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
     let (guards, real, bare) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
-    let rows: [(&str, ffi::lua_CFunction, Value); 7] = [
+    let entries: [(&str, ffi::lua_CFunction, Value); 7] = [
         ("next", next, Value::Nil),
         ("pairs", pairs, lua.globals().raw_get("next")?),
         ("rawget", rawget, Value::Nil),
@@ -30,9 +30,9 @@ pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
         ("setmetatable", setmetatable, Value::Nil),
         ("pcall", pcall, shared.raw_get("message")?),
     ];
-    for (name, function, own) in rows {
+    for (name, function, extra) in entries {
         // SAFETY: the closure takes the two values from the stack.
-        let guard: Value = unsafe { lua.exec_raw((&real, own), |state| ffi::lua_pushcclosure(state, function, 2))? };
+        let guard: Value = unsafe { lua.exec_raw((&real, extra), |state| ffi::lua_pushcclosure(state, function, 2))? };
         guards.raw_set(name, guard)?;
     }
     shared.raw_set("guards", guards)?;
@@ -44,12 +44,12 @@ pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
 ///
 /// # Safety
 /// For the functions of `open`; errors jump over them. `among` is an upvalue, and a table.
-unsafe fn find(state: *mut ffi::lua_State, among: c_int) -> bool {
+unsafe fn find(state: *mut ffi::lua_State, map: c_int) -> bool {
     // SAFETY: as the caller promises.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         ffi::lua_pushvalue(state, 1);
-        ffi::lua_rawget(state, among) != ffi::LUA_TNIL
+        ffi::lua_rawget(state, map) != ffi::LUA_TNIL
     }
 }
 
@@ -104,7 +104,7 @@ unsafe extern "C-unwind" fn pairs(state: *mut ffi::lua_State) -> c_int {
             ffi::lua_pushvalue(state, REAL);
             ffi::lua_pushcclosure(state, next, 1);
         } else {
-            ffi::lua_pushvalue(state, OWN);
+            ffi::lua_pushvalue(state, EXTRA);
         }
         ffi::lua_pushvalue(state, 1);
         ffi::lua_pushnil(state);
@@ -128,7 +128,7 @@ unsafe extern "C-unwind" fn rawset(state: *mut ffi::lua_State) -> c_int {
         check_writable(state);
         ffi::lua_settop(state, 3);
         let is_finalizer = ffi::lua_type(state, 2) == ffi::LUA_TSTRING && bytes_at(state, 2) == b"__gc";
-        if !(is_finalizer && find(state, OWN)) {
+        if !(is_finalizer && find(state, EXTRA)) {
             ffi::lua_settop(state, 3);
             ffi::lua_rawset(state, 1);
         }
@@ -159,7 +159,7 @@ unsafe extern "C-unwind" fn setmetatable(state: *mut ffi::lua_State) -> c_int {
             return ffi::luaL_argerror(state, 2, c"nil or table expected".as_ptr());
         }
         if ffi::luaL_getmetafield_(state, 1, c"__metatable".as_ptr()) != 0 {
-            return complain(state, b"cannot change a protected metatable");
+            return raise_error(state, b"cannot change a protected metatable");
         }
         ffi::lua_settop(state, 2);
         ffi::lua_setmetatable(state, 1);
@@ -186,7 +186,7 @@ unsafe extern "C-unwind" fn pcall(state: *mut ffi::lua_State) -> c_int {
                 ffi::lua_rawget_(state, 2);
             }
             ffi::LUA_TUSERDATA => {
-                ffi::lua_pushvalue(state, OWN);
+                ffi::lua_pushvalue(state, EXTRA);
                 ffi::lua_pushvalue(state, 2);
                 ffi::lua_call(state, 1, 1);
             }

@@ -22,17 +22,17 @@ pub const BAD_NAME: &str = "Library names can only contain letters, numbers, or 
                             one character long";
 
 /// Whether a library or a function may have this name.
-pub fn is_name(name: &[u8]) -> bool {
+pub fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
 /// A name as it may stand in an error.
-fn shown(text: &[u8]) -> String {
-    String::from_utf8_lossy(text).into_owned()
+fn lossy_string(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 impl Header<'_> {
-    pub fn of(code: &[u8]) -> Result<Header<'_>, String> {
+    pub fn parse(code: &[u8]) -> Result<Header<'_>, String> {
         if !code.starts_with(b"#!") {
             return Err("Missing library metadata".to_owned());
         }
@@ -50,23 +50,23 @@ impl Header<'_> {
                         return Err("Invalid metadata value, name argument was given multiple times".to_owned());
                     }
                 }
-                _ => return Err(format!("Invalid metadata value given: {}", shown(word))),
+                _ => return Err(format!("Invalid metadata value given: {}", lossy_string(word))),
             }
         }
         let name = name.ok_or("Library name was not given")?;
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(BAD_NAME.to_owned());
         }
         if !engine.eq_ignore_ascii_case(b"lua") {
-            return Err(format!("Engine '{}' not found", shown(engine)));
+            return Err(format!("Engine '{}' not found", lossy_string(engine)));
         }
-        Ok(Header { name: shown(name), body })
+        Ok(Header { name: lossy_string(name), body })
     }
 }
 
 /// A function of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registered {
+pub struct RegisteredFunction {
     pub name: String,
     pub description: Option<Vec<u8>>,
     pub flags: ScriptFlags,
@@ -79,14 +79,14 @@ pub struct Library {
     pub name: String,
     /// As it was loaded, first line included.
     pub code: Vec<u8>,
-    pub functions: Vec<Registered>,
+    pub functions: Vec<RegisteredFunction>,
 }
 
 /// What a library and a function take beside their texts.
 const LIBRARY_OVERHEAD: usize = 112;
 const FUNCTION_OVERHEAD: usize = 96;
 /// Names that are not longer are made small without asking for memory.
-const SHORT: usize = 64;
+const MAX_INLINE_NAME_LEN: usize = 64;
 
 impl Library {
     fn memory(&self) -> usize {
@@ -152,19 +152,19 @@ impl Libraries {
     }
 
     /// The function of this name, in whatever case it is asked for.
-    pub fn function(&self, name: &[u8]) -> Option<&Registered> {
+    pub fn function(&self, name: &[u8]) -> Option<&RegisteredFunction> {
         let library = self.list.get(&self.functions.get(&name.to_ascii_lowercase())?.0)?;
         library.functions.iter().find(|function| function.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// The same, for whoever is about to call it.
     pub fn callable(&self, name: &[u8]) -> Option<Callable> {
-        let mut short = [0; SHORT];
+        let mut short = [0; MAX_INLINE_NAME_LEN];
         let found = match short.get_mut(..name.len()) {
-            Some(small) => {
-                small.copy_from_slice(name);
-                small.make_ascii_lowercase();
-                self.functions.get(&*small)
+            Some(lowercase) => {
+                lowercase.copy_from_slice(name);
+                lowercase.make_ascii_lowercase();
+                self.functions.get(&*lowercase)
             }
             None => self.functions.get(&name.to_ascii_lowercase()),
         };
@@ -172,8 +172,8 @@ impl Libraries {
     }
 
     /// The function of `library` that another library has already; the one that it would replace does not count.
-    pub fn taken<'l>(&self, library: &'l Library) -> Option<&'l str> {
-        let other = |function: &&'l Registered| {
+    pub fn conflicting_function<'l>(&self, library: &'l Library) -> Option<&'l str> {
+        let other = |function: &&'l RegisteredFunction| {
             let owner = self.functions.get(&function.name.to_ascii_lowercase().into_bytes());
             owner.is_some_and(|(owner, _)| *owner != library.name)
         };
@@ -203,22 +203,22 @@ impl Libraries {
     /// Else it gets those that had to go.
     pub fn join(&mut self, new: Vec<Library>, policy: Policy) -> Result<Vec<Library>, (String, Vec<Library>)> {
         if policy == Policy::Flush {
-            let gone = std::mem::take(self);
+            let removed = std::mem::take(self);
             new.into_iter().for_each(|library| self.insert(library));
-            return Ok(gone.list.into_values().collect());
+            return Ok(removed.list.into_values().collect());
         }
         let clash = new.iter().find(|library| policy == Policy::Append && self.contains(&library.name));
         if let Some(library) = clash {
             return Err((format!("Library {} already exists", library.name), new));
         }
-        let gone: Vec<Library> = new.iter().filter_map(|library| self.remove(&library.name)).collect();
-        if let Some(function) = new.iter().find_map(|library| self.taken(library)) {
-            let text = format!("Function {function} already exists");
-            gone.into_iter().for_each(|library| self.insert(library));
-            return Err((text, new));
+        let removed: Vec<Library> = new.iter().filter_map(|library| self.remove(&library.name)).collect();
+        if let Some(function) = new.iter().find_map(|library| self.conflicting_function(library)) {
+            let message = format!("Function {function} already exists");
+            removed.into_iter().for_each(|library| self.insert(library));
+            return Err((message, new));
         }
         new.into_iter().for_each(|library| self.insert(library));
-        Ok(gone)
+        Ok(removed)
     }
 }
 
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     fn library(name: &str, functions: &[&str]) -> Library {
-        let function = |name: &&str| Registered {
+        let function = |name: &&str| RegisteredFunction {
             name: (*name).to_owned(),
             description: None,
             flags: ScriptFlags::default(),
@@ -241,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line() {
-        let header = Header::of(b"#!LUA NAME=\"lib\"\nreturn 1").unwrap();
+    fn library_header_is_parsed_and_validated() {
+        let header = Header::parse(b"#!LUA NAME=\"lib\"\nreturn 1").unwrap();
         assert_eq!(header, Header { name: "lib".to_owned(), body: b"\nreturn 1" });
         let refused = [
             ("return 1", "Missing library metadata"),
@@ -257,27 +257,27 @@ mod tests {
             ("#!js name=x\n", "Engine 'js' not found"),
         ];
         for (code, error) in refused {
-            assert_eq!(Header::of(code.as_bytes()).unwrap_err(), error, "{code}");
+            assert_eq!(Header::parse(code.as_bytes()).unwrap_err(), error, "{code}");
         }
     }
 
     #[test]
-    fn functions_are_found_in_any_case() {
+    fn function_lookup_ignores_case() {
         let mut libraries = Libraries::default();
         libraries.insert(library("lib", &["One", "two"]));
         assert_eq!(libraries.function(b"ONE").unwrap().name, "One");
         assert!(libraries.function(b"three").is_none());
         assert!(libraries.function(b"\xff").is_none());
         assert_eq!((libraries.len(), libraries.function_count()), (1, 2));
-        assert_eq!(libraries.taken(&library("other", &["ONE"])), Some("ONE"));
-        assert_eq!(libraries.taken(&library("lib", &["ONE"])), None);
+        assert_eq!(libraries.conflicting_function(&library("other", &["ONE"])), Some("ONE"));
+        assert_eq!(libraries.conflicting_function(&library("lib", &["ONE"])), None);
         assert!(libraries.memory() > 0);
         libraries.remove("lib");
         assert_eq!((libraries.len(), libraries.function_count(), libraries.memory()), (0, 0, 0));
     }
 
     #[test]
-    fn many_come_in_or_none() {
+    fn library_join_is_all_or_nothing() {
         let mut libraries = Libraries::default();
         libraries.insert(library("a", &["f1"]));
         libraries.insert(library("b", &["f2"]));
@@ -287,10 +287,10 @@ mod tests {
         assert_eq!(error.0, "Function F2 already exists");
         assert_eq!((names(&libraries), libraries.function_count()), (vec!["a", "b"], 2));
         assert!(libraries.function(b"f1").is_some(), "what had to go is back");
-        let gone = libraries.join(vec![library("a", &["f9"])], Policy::Replace).unwrap();
-        assert_eq!((gone.len(), libraries.function_count()), (1, 2));
+        let removed = libraries.join(vec![library("a", &["f9"])], Policy::Replace).unwrap();
+        assert_eq!((removed.len(), libraries.function_count()), (1, 2));
         assert!(libraries.function(b"f1").is_none());
-        let gone = libraries.join(vec![library("z", &["f1"])], Policy::Flush).unwrap();
-        assert_eq!((gone.len(), names(&libraries)), (2, vec!["z"]));
+        let removed = libraries.join(vec![library("z", &["f1"])], Policy::Flush).unwrap();
+        assert_eq!((removed.len(), names(&libraries)), (2, vec!["z"]));
     }
 }

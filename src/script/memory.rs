@@ -14,21 +14,21 @@ use std::os::raw::c_void;
 use mlua::{Lua, ffi};
 
 /// Blocks from this size on may be refused. The stack that a function in C has is far smaller.
-const LARGE: usize = 1024 * 1024;
+const MIN_FALLIBLE_SIZE: usize = 1024 * 1024;
 /// No block is larger, whatever the machine promises: it may end the server when a script fills what it was promised. No
 /// command takes a text of this length.
-const LARGEST: usize = 4 << 30;
+const MAX_ALLOCATION_SIZE: usize = 4 << 30;
 
 /// A state that has its blocks from here. mlua's own function ends the process where one is refused; and as it does not
 /// know this one, it expects errors wherever it asks Lua for something. To be dropped before the state: what belongs to
 /// its function mlua frees only if it finds that again.
-pub struct Memory {
+pub struct AllocatorGuard {
     state: *mut ffi::lua_State,
-    before: (ffi::lua_Alloc, *mut c_void),
+    previous: (ffi::lua_Alloc, *mut c_void),
 }
 
-impl Memory {
-    pub fn of(lua: &Lua) -> mlua::Result<Memory> {
+impl AllocatorGuard {
+    pub fn install(lua: &Lua) -> mlua::Result<AllocatorGuard> {
         let mut found = None;
         // SAFETY: outside a run this is the main thread of Lua. `allocate` goes on with the blocks of mlua's function, which
         // have this layout too.
@@ -37,16 +37,16 @@ impl Memory {
                 let mut data = std::ptr::null_mut();
                 let function = ffi::lua_getallocf(state, &raw mut data);
                 ffi::lua_setallocf(state, allocate, std::ptr::null_mut());
-                found = Some(Memory { state, before: (function, data) });
+                found = Some(AllocatorGuard { state, previous: (function, data) });
             })?;
         }
         found.ok_or_else(|| mlua::Error::runtime("Lua has no allocator"))
     }
 }
 
-impl Drop for Memory {
+impl Drop for AllocatorGuard {
     fn drop(&mut self) {
-        let (function, data) = self.before;
+        let (function, data) = self.previous;
         // SAFETY: the state is there still, as `of` was told.
         unsafe { ffi::lua_setallocf(self.state, function, data) };
     }
@@ -57,7 +57,7 @@ impl Drop for Memory {
 unsafe extern "C" fn allocate(_: *mut c_void, old: *mut c_void, old_size: usize, size: usize) -> *mut c_void {
     let layout = |size| Layout::from_size_align(size, ffi::SYS_MIN_ALIGN);
     let (Ok(before), Ok(after)) = (layout(old_size), layout(size)) else { return std::ptr::null_mut() };
-    if size > LARGEST {
+    if size > MAX_ALLOCATION_SIZE {
         return std::ptr::null_mut();
     }
     // SAFETY: as the caller promises; no block of zero bytes is asked for.
@@ -72,7 +72,7 @@ unsafe extern "C" fn allocate(_: *mut c_void, old: *mut c_void, old_size: usize,
             (false, _) => realloc(old.cast(), before, size),
         }
     };
-    if block.is_null() && size < LARGE {
+    if block.is_null() && size < MIN_FALLIBLE_SIZE {
         handle_alloc_error(after);
     }
     block.cast()

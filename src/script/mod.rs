@@ -1,6 +1,6 @@
 //! Scripts: a Lua 5.1 state, and the boundary between it and the server that runs it.
 //!
-//! *Duty:* [`Host`], all that an engine can ask of the server; [`Rights`], what a script may do; the engine itself
+//! *Duty:* [`Host`], all that an engine can ask of the server; [`ScriptPermissions`], what a script may do; the engine itself
 //! ([`ScriptEngine`]), what scripts find around them (`sandbox`, `guards`, `api`), the way into a script and out of it
 //! (`entry`, `convert`), and the scripts that are known (`cache`). *Does not know:* the server, its clients, the
 //! keyspace.
@@ -18,17 +18,17 @@ mod entry;
 mod frames;
 pub mod functions;
 mod guards;
-mod lend;
 pub mod library;
 pub mod libs;
 mod memory;
 pub mod raise;
 mod raw;
 mod sandbox;
+mod scoped_host;
 mod standard;
 
 pub use engine::ScriptEngine;
-pub use entry::{Given, Raised};
+pub use entry::{KeysAndArgs, ScriptError};
 pub use mlua::Function;
 
 use crate::call::Args;
@@ -44,20 +44,20 @@ pub mod refusal {
 
 /// What a script may do, as it or the command that runs it says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
+pub struct ScriptPermissions {
     /// Commands that write are refused (EVAL_RO, the flag `no-writes`).
     pub read_only: bool,
     /// Commands that take memory run even above `maxmemory` (the flag `allow-oom`).
-    pub any_memory: bool,
+    pub allow_oom: bool,
     /// On a node of a cluster all its keys must be of one slot: it says something about itself, and not the flag
     /// `allow-cross-slot-keys`.
-    pub one_slot: bool,
+    pub single_slot: bool,
 }
 
 /// Whether a script that takes long goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    GoOn,
+    Continue,
     /// The engine ends the script with an error, as soon as it can.
     Stop,
 }
@@ -75,11 +75,11 @@ pub trait Host {
     fn log(&mut self, level: u8, words: Args<'_>);
 
     /// Who hears of what the script writes from here on (`redis.set_repl`).
-    fn replicate_to(&mut self, aof: bool, replicas: bool);
+    fn set_propagation(&mut self, aof: bool, replicas: bool);
 
     /// Whether the caller may run this command (`redis.acl_check_cmd`); `None`: there is no such command.
-    fn allows(&mut self, args: Args<'_>) -> Option<bool>;
+    fn acl_allows(&mut self, args: Args<'_>) -> Option<bool>;
 
     /// The script answers with this error, which no command has raised.
-    fn note_error(&mut self, message: &[u8]);
+    fn record_error(&mut self, message: &[u8]);
 }

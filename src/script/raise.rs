@@ -17,14 +17,14 @@ use super::engine::spend;
 use mlua::{Function, IntoLua, IntoLuaMulti, Lua, MultiValue, Result, Table, Value, ffi};
 
 /// How many arguments arrive one by one. Functions of a fixed number of parameters ignore the rest, as in C.
-const DIRECT: c_int = 250;
+const MAX_DIRECT_ARGS: c_int = 250;
 
 /// Texts that are shorter all together take no time that is worth counting.
-const SHORT: usize = 1024;
+const MAX_UNCOUNTED_BYTES: usize = 1024;
 
 /// How a function failed.
 #[derive(Debug)]
-pub enum Fail {
+pub enum CallError {
     /// `luaL_error`: the position of the caller, and this.
     Error(Vec<u8>),
     /// `luaL_argerror`: which argument, and what is wrong with it.
@@ -35,20 +35,20 @@ pub enum Fail {
     Engine(mlua::Error),
 }
 
-impl From<mlua::Error> for Fail {
-    fn from(error: mlua::Error) -> Fail {
-        Fail::Engine(error)
+impl From<mlua::Error> for CallError {
+    fn from(error: mlua::Error) -> CallError {
+        CallError::Engine(error)
     }
 }
 
 /// Shorthand for [`Fail::Error`].
-pub fn fail<T>(text: impl Into<Vec<u8>>) -> std::result::Result<T, Fail> {
-    Err(Fail::Error(text.into()))
+pub fn fail<T>(message: impl Into<Vec<u8>>) -> std::result::Result<T, CallError> {
+    Err(CallError::Error(message.into()))
 }
 
 /// Shorthand for [`Fail::Argument`].
-pub fn bad_argument<T>(at: usize, text: impl Into<Vec<u8>>) -> std::result::Result<T, Fail> {
-    Err(Fail::Argument(at, text.into()))
+pub fn bad_argument<T>(at: usize, message: impl Into<Vec<u8>>) -> std::result::Result<T, CallError> {
+    Err(CallError::Argument(at, message.into()))
 }
 
 /// The type of a value, as Lua calls it.
@@ -66,15 +66,15 @@ pub fn type_name(value: &Value) -> &'static str {
 }
 
 /// What a function was called with. Arguments count from 1.
-pub struct Given<'a> {
+pub struct LuaArgs<'a> {
     pub lua: &'a Lua,
-    own: Value,
+    upvalue: Value,
     direct: MultiValue,
     packed: Option<Table>,
     len: usize,
 }
 
-impl Given<'_> {
+impl LuaArgs<'_> {
     pub fn len(&self) -> usize {
         self.len
     }
@@ -84,8 +84,8 @@ impl Given<'_> {
     }
 
     /// The value that was bound to the function when it was made.
-    pub fn own(&self) -> &Value {
-        &self.own
+    pub fn upvalue(&self) -> &Value {
+        &self.upvalue
     }
 
     /// An argument, nil when there is none.
@@ -97,13 +97,13 @@ impl Given<'_> {
     }
 
     /// `luaL_typerror`.
-    pub fn wrong_type<T>(&self, at: usize, expected: &str) -> std::result::Result<T, Fail> {
+    pub fn wrong_type<T>(&self, at: usize, expected: &str) -> std::result::Result<T, CallError> {
         let got = if at > self.len { "no value" } else { type_name(&self.get(at)?) };
         bad_argument(at, format!("{expected} expected, got {got}"))
     }
 
     /// A number, or a string that spells one.
-    pub fn number(&self, at: usize) -> std::result::Result<f64, Fail> {
+    pub fn number(&self, at: usize) -> std::result::Result<f64, CallError> {
         match self.get(at)? {
             Value::Integer(i) => Ok(i as f64),
             Value::Number(n) => Ok(n),
@@ -116,12 +116,12 @@ impl Given<'_> {
     }
 
     /// A number without its fraction, as C converts it.
-    pub fn integer(&self, at: usize) -> std::result::Result<i64, Fail> {
+    pub fn integer(&self, at: usize) -> std::result::Result<i64, CallError> {
         self.number(at).map(truncate)
     }
 
     /// A string, or a number as Lua prints it.
-    pub fn string(&self, at: usize) -> std::result::Result<mlua::String, Fail> {
+    pub fn string(&self, at: usize) -> std::result::Result<mlua::String, CallError> {
         match self.get(at)? {
             Value::String(s) => Ok(s),
             value @ (Value::Integer(_) | Value::Number(_)) => match self.lua.coerce_string(value)? {
@@ -141,7 +141,7 @@ pub fn truncate(value: f64) -> i64 {
 
 /// What a function may be given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takes {
+pub enum ArgCount {
     /// A few arguments.
     Few,
     /// As many as the caller has.
@@ -149,52 +149,52 @@ pub enum Takes {
 }
 
 /// The outcome of a function.
-pub type Outcome = std::result::Result<MultiValue, Fail>;
+pub type CallResult = std::result::Result<MultiValue, CallError>;
 
 /// A function of Lua that runs `body`. `own` is bound to it, and lives as long as Lua knows the function.
-pub fn function<F>(lua: &Lua, takes: Takes, own: impl IntoLua, body: F) -> Result<Function>
+pub fn function<F>(lua: &Lua, arg_count: ArgCount, upvalue: impl IntoLua, body: F) -> Result<Function>
 where
-    F: Fn(&Given<'_>) -> Outcome + 'static,
+    F: Fn(&LuaArgs<'_>) -> CallResult + 'static,
 {
     let inner = lua.create_function(move |lua, mut values: MultiValue| {
-        let own = values.pop_front().unwrap_or(Value::Nil);
-        let packed = match takes {
-            Takes::Few => None,
-            Takes::Many => values.pop_front().and_then(|v| v.as_table().cloned()),
+        let upvalue = values.pop_front().unwrap_or(Value::Nil);
+        let packed = match arg_count {
+            ArgCount::Few => None,
+            ArgCount::Many => values.pop_front().and_then(|v| v.as_table().cloned()),
         };
-        let len = match (takes, values.front()) {
-            (Takes::Many, Some(Value::Integer(len))) => usize::try_from(*len).unwrap_or(0),
+        let len = match (arg_count, values.front()) {
+            (ArgCount::Many, Some(Value::Integer(len))) => usize::try_from(*len).unwrap_or(0),
             _ => values.len(),
         };
-        let given = Given { lua, own, direct: values, packed, len };
-        let bytes = given.direct.iter().map(|value| value.as_string().map_or(0, |text| text.as_bytes().len())).sum();
-        if bytes > SHORT {
+        let args = LuaArgs { lua, upvalue, direct: values, packed, len };
+        let bytes = args.direct.iter().map(|value| value.as_string().map_or(0, |text| text.as_bytes().len())).sum();
+        if bytes > MAX_UNCOUNTED_BYTES {
             spend(lua, bytes)?;
         }
-        match body(&given) {
+        match body(&args) {
             Ok(mut values) => {
                 values.push_front(Value::Boolean(true));
                 Ok(values)
             }
-            Err(fail) => (false, describe(lua, fail)?).into_lua_multi(lua),
+            Err(fail) => (false, error_value(lua, fail)?).into_lua_multi(lua),
         }
     })?;
-    let many = takes == Takes::Many;
+    let many = arg_count == ArgCount::Many;
     // SAFETY: the closure gets its three values on the stack, and leaves one, the C closure that binds them.
-    unsafe { lua.exec_raw((inner, own, many), |state| ffi::lua_pushcclosure(state, enter, 3)) }
+    unsafe { lua.exec_raw((inner, upvalue, many), |state| ffi::lua_pushcclosure(state, enter, 3)) }
 }
 
 /// The value to raise. Level 0 is the Rust function, 1 the C closure around it, 2 who called it.
-fn describe(lua: &Lua, fail: Fail) -> Result<Value> {
+fn error_value(lua: &Lua, fail: CallError) -> Result<Value> {
     let text = match fail {
-        Fail::Raise(value) => return Ok(value),
-        Fail::Engine(error) => return Err(error),
-        Fail::Error(text) => [position(lua, 2).as_bytes(), &text].concat(),
-        Fail::Argument(at, text) => {
-            let mut whole = (position(lua, 2) + &argument(lua, at)).into_bytes();
-            whole.extend_from_slice(&text);
-            whole.push(b')');
-            whole
+        CallError::Raise(value) => return Ok(value),
+        CallError::Engine(error) => return Err(error),
+        CallError::Error(text) => [position(lua, 2).as_bytes(), &text].concat(),
+        CallError::Argument(at, text) => {
+            let mut message = (position(lua, 2) + &bad_argument_prefix(lua, at)).into_bytes();
+            message.extend_from_slice(&text);
+            message.push(b')');
+            message
         }
     };
     Ok(Value::String(lua.create_string(text)?))
@@ -210,7 +210,7 @@ pub fn position(lua: &Lua, level: usize) -> String {
 }
 
 /// Which argument is bad, up to the bracket before the reason.
-fn argument(lua: &Lua, at: usize) -> String {
+fn bad_argument_prefix(lua: &Lua, at: usize) -> String {
     let (name, method) = lua
         .inspect_stack(1, |debug| {
             let names = debug.names();
@@ -236,8 +236,8 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
     unsafe {
         if ffi::lua_toboolean(state, ffi::lua_upvalueindex(3)) != 0 {
             pack(state);
-        } else if ffi::lua_gettop(state) > DIRECT {
-            ffi::lua_settop(state, DIRECT);
+        } else if ffi::lua_gettop(state) > MAX_DIRECT_ARGS {
+            ffi::lua_settop(state, MAX_DIRECT_ARGS);
         }
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
@@ -266,13 +266,13 @@ pub fn native(lua: &Lua, inner: Function) -> Result<Function> {
 unsafe fn pack(state: *mut ffi::lua_State) {
     // SAFETY: a C function has 20 slots of stack beside its arguments, and no more than two are taken.
     unsafe {
-        let given = ffi::lua_gettop(state);
-        ffi::lua_createtable(state, given, 0);
+        let arg_count = ffi::lua_gettop(state);
+        ffi::lua_createtable(state, arg_count, 0);
         ffi::lua_insert(state, 1);
-        for at in (1..=given).rev() {
+        for at in (1..=arg_count).rev() {
             ffi::lua_rawseti(state, 1, at as _);
         }
-        ffi::lua_pushinteger(state, given as _);
+        ffi::lua_pushinteger(state, arg_count as _);
     }
 }
 
@@ -348,19 +348,19 @@ mod tests {
 
     fn lua() -> Lua {
         let lua = Lua::new();
-        let echo = function(&lua, Takes::Many, Value::Nil, |given| {
-            let last = given.get(given.len())?;
-            (given.len(), last).into_lua_multi(given.lua).map_err(Fail::from)
+        let echo = function(&lua, ArgCount::Many, Value::Nil, |args| {
+            let last = args.get(args.len())?;
+            (args.len(), last).into_lua_multi(args.lua).map_err(CallError::from)
         });
         lua.globals().set("echo", echo.unwrap()).unwrap();
-        let own = function(&lua, Takes::Few, "bound", |given| Ok(MultiValue::from_iter([given.own().clone()])));
+        let own = function(&lua, ArgCount::Few, "bound", |args| Ok(MultiValue::from_iter([args.upvalue().clone()])));
         lua.globals().set("own", own.unwrap()).unwrap();
-        let bad = function(&lua, Takes::Few, Value::Nil, |given| {
-            given.number(1)?;
+        let bad = function(&lua, ArgCount::Few, Value::Nil, |args| {
+            args.number(1)?;
             fail("not today")
         });
         lua.globals().set("bad", bad.unwrap()).unwrap();
-        let table = function(&lua, Takes::Few, Value::Nil, |given| Err(Fail::Raise(given.get(1)?)));
+        let table = function(&lua, ArgCount::Few, Value::Nil, |args| Err(CallError::Raise(args.get(1)?)));
         lua.globals().set("throw", table.unwrap()).unwrap();
         lua
     }
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn many_arguments_are_no_danger() {
+    fn thousands_of_arguments_do_not_exhaust_mlua_references() {
         let lua = lua();
         let many = "local t = {} for i = 1, 7900 do t[i] = 'a' .. i end local n, last = echo(unpack(t)) \
                     return n .. last";

@@ -17,29 +17,29 @@ use mlua::{AnyUserData, Function, Lua, Table, Value, ffi};
 use crate::base::copy;
 
 /// Steps between two looks at the time: some 5 ms.
-const BETWEEN_LOOKS: usize = 2_000_000;
+const STEPS_PER_CHECK: usize = 2_000_000;
 /// How many bytes are copied or compared in the time of a step.
-pub const BYTES_IN_A_STEP: usize = 16;
+pub const BYTES_PER_STEP: usize = 16;
 
 /// Where the registry has what [`closure`] binds.
 const COUNTER: &str = "steps";
-const LOOK_UP: &str = "look up";
+const TIMEOUT_CHECK: &str = "look up";
 
 /// Once in each state, before the first [`closure`]. `look_up` raises an error when the script is to end.
-pub fn begin(lua: &Lua, look_up: Function) -> mlua::Result<()> {
-    lua.set_named_registry_value(COUNTER, block(lua, BETWEEN_LOOKS)?)?;
-    lua.set_named_registry_value(LOOK_UP, look_up)
+pub fn init(lua: &Lua, timeout_check: Function) -> mlua::Result<()> {
+    lua.set_named_registry_value(COUNTER, new_userdata(lua, STEPS_PER_CHECK)?)?;
+    lua.set_named_registry_value(TIMEOUT_CHECK, timeout_check)
 }
 
 /// A list of texts.
 ///
 /// # Safety
 /// For functions that Lua calls; errors jump over them. `texts` needs no dropping.
-pub unsafe fn push_list<'a>(state: *mut ffi::lua_State, texts: impl ExactSizeIterator<Item = &'a [u8]>) {
+pub unsafe fn push_list<'a>(state: *mut ffi::lua_State, strings: impl ExactSizeIterator<Item = &'a [u8]>) {
     // SAFETY: the table and one text at a time are on the stack, and then the table alone.
     unsafe {
-        ffi::lua_createtable(state, c_int::try_from(texts.len()).unwrap_or(0), 0);
-        for (index, text) in texts.enumerate() {
+        ffi::lua_createtable(state, c_int::try_from(strings.len()).unwrap_or(0), 0);
+        for (index, text) in strings.enumerate() {
             ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len());
             ffi::lua_rawseti(state, -2, index as i64 + 1);
         }
@@ -47,7 +47,7 @@ pub unsafe fn push_list<'a>(state: *mut ffi::lua_State, texts: impl ExactSizeIte
 }
 
 /// Plain data in a block of Lua's.
-pub fn block<T: Copy>(lua: &Lua, data: T) -> mlua::Result<AnyUserData> {
+pub fn new_userdata<T: Copy>(lua: &Lua, data: T) -> mlua::Result<AnyUserData> {
     const { assert!(align_of::<T>() <= 8) };
     // SAFETY: the block has this size, and Lua aligns for all plain types.
     unsafe { lua.exec_raw((), |state| ffi::lua_newuserdata(state, size_of::<T>()).cast::<T>().write(data)) }
@@ -57,13 +57,13 @@ pub fn block<T: Copy>(lua: &Lua, data: T) -> mlua::Result<AnyUserData> {
 ///
 /// # Safety
 /// It is one.
-pub unsafe fn with_block<T: Copy, R>(block: &AnyUserData, act: impl FnOnce(&mut T) -> R) -> R {
+pub unsafe fn with_userdata<T: Copy, R>(userdata: &AnyUserData, f: impl FnOnce(&mut T) -> R) -> R {
     // SAFETY: a block does not move, and lives as long as this value. A copy is lent, so `act` may do what it likes.
     unsafe {
-        let place = block.to_pointer().cast::<T>().cast_mut();
-        let mut data = place.read();
-        let result = act(&mut data);
-        place.write(data);
+        let data_ptr = userdata.to_pointer().cast::<T>().cast_mut();
+        let mut data = data_ptr.read();
+        let result = f(&mut data);
+        data_ptr.write(data);
         result
     }
 }
@@ -72,39 +72,44 @@ pub unsafe fn with_block<T: Copy, R>(block: &AnyUserData, act: impl FnOnce(&mut 
 ///
 /// # Safety
 /// `function` expects an `own` like this one.
-pub unsafe fn closure(lua: &Lua, function: ffi::lua_CFunction, own: Value) -> mlua::Result<Function> {
+pub unsafe fn closure(lua: &Lua, function: ffi::lua_CFunction, upvalue: Value) -> mlua::Result<Function> {
     let counter: AnyUserData = lua.named_registry_value(COUNTER)?;
-    let look_up: Function = lua.named_registry_value(LOOK_UP)?;
+    let timeout_check: Function = lua.named_registry_value(TIMEOUT_CHECK)?;
     // SAFETY: the closure takes the three values from the stack.
-    unsafe { lua.exec_raw((counter, look_up, own), |state| ffi::lua_pushcclosure(state, function, 3)) }
+    unsafe { lua.exec_raw((counter, timeout_check, upvalue), |state| ffi::lua_pushcclosure(state, function, 3)) }
 }
 
 /// A function in C, and its name.
-pub type Row = (&'static str, ffi::lua_CFunction);
+pub type CFunctionEntry = (&'static str, ffi::lua_CFunction);
 
 /// Puts a [`closure`] of each into a table.
 ///
 /// # Safety
 /// All expect an `own` like this one.
-pub unsafe fn fill(lua: &Lua, table: &Table, rows: &[Row], own: &Value) -> mlua::Result<()> {
-    for (name, function) in rows {
+pub unsafe fn register_functions(
+    lua: &Lua,
+    table: &Table,
+    entries: &[CFunctionEntry],
+    upvalue: &Value,
+) -> mlua::Result<()> {
+    for (name, function) in entries {
         // SAFETY: as the caller promises.
-        table.raw_set(*name, unsafe { closure(lua, *function, own.clone())? })?;
+        table.raw_set(*name, unsafe { closure(lua, *function, upvalue.clone())? })?;
     }
     Ok(())
 }
 
 /// Lets the hook of this state look up at the end of each cycle of the collector, beside its count of instructions:
 /// few instructions can join or copy texts for minutes, but not without leaving some to collect.
-pub fn watch_memory(lua: &Lua) -> mlua::Result<()> {
+pub fn hook_gc_cycles(lua: &Lua) -> mlua::Result<()> {
     // SAFETY: the closure leaves nothing on the stack.
     unsafe {
         lua.exec_raw((), |state| {
             ffi::lua_createtable(state, 0, 1);
             ffi::lua_pushvalue(state, -1);
-            ffi::lua_pushcclosure(state, collected, 1);
+            ffi::lua_pushcclosure(state, on_gc_cycle, 1);
             ffi::lua_setfield(state, -2, c"__gc".as_ptr());
-            leave_behind(state);
+            create_gc_sentinel(state);
         })
     }
 }
@@ -113,7 +118,7 @@ pub fn watch_memory(lua: &Lua) -> mlua::Result<()> {
 ///
 /// # Safety
 /// For functions that Lua calls; errors jump over them.
-unsafe fn leave_behind(state: *mut ffi::lua_State) {
+unsafe fn create_gc_sentinel(state: *mut ffi::lua_State) {
     // SAFETY: the value has its metatable before it leaves the stack.
     unsafe {
         ffi::lua_newuserdata(state, 0);
@@ -124,13 +129,13 @@ unsafe fn leave_behind(state: *mut ffi::lua_State) {
 }
 
 /// # Safety
-/// For Lua's collector to call, as the closure of `watch_memory`. Hooks do not run in it, but right after it.
-unsafe extern "C-unwind" fn collected(state: *mut ffi::lua_State) -> c_int {
+/// For Lua's collector to call, as the closure of `hook_gc_cycles`. Hooks do not run in it, but right after it.
+unsafe extern "C-unwind" fn on_gc_cycle(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the hook stays what it is, only sooner.
     unsafe {
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
-        leave_behind(state);
-        set_count(state, 1);
+        create_gc_sentinel(state);
+        set_hook_count(state, 1);
     }
     0
 }
@@ -139,30 +144,30 @@ unsafe extern "C-unwind" fn collected(state: *mut ffi::lua_State) -> c_int {
 ///
 /// # Safety
 /// The state is one that runs.
-unsafe fn set_count(state: *mut ffi::lua_State, count: c_int) {
+unsafe fn set_hook_count(state: *mut ffi::lua_State, count: c_int) {
     // SAFETY: as the caller promises.
     unsafe { ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::lua_gethookmask(state), count) };
 }
 
 /// The same for the state that runs now.
-pub fn look_after(lua: &Lua, instructions: u32) -> mlua::Result<()> {
+pub fn schedule_hook(lua: &Lua, instructions: u32) -> mlua::Result<()> {
     // SAFETY: nothing is left on the stack.
-    unsafe { lua.exec_raw((), |state| set_count(state, instructions as c_int)) }
+    unsafe { lua.exec_raw((), |state| set_hook_count(state, instructions as c_int)) }
 }
 
 /// What is left until the next look. It lies in the first upvalue of each function; the second is what looks up.
 #[derive(Clone, Copy)]
-pub struct Steps {
+pub struct StepBudget {
     state: *mut ffi::lua_State,
     left: *mut usize,
 }
 
-impl Steps {
+impl StepBudget {
     /// # Safety
     /// For functions of [`closure`], while they run.
-    pub unsafe fn of(state: *mut ffi::lua_State) -> Steps {
+    pub unsafe fn of(state: *mut ffi::lua_State) -> StepBudget {
         // SAFETY: `closure` has put it there.
-        Steps { state, left: unsafe { ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast() } }
+        StepBudget { state, left: unsafe { ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast() } }
     }
 
     /// `false`: the script is to end, and the error to raise is on the stack.
@@ -174,14 +179,14 @@ impl Steps {
                 *self.left -= steps;
                 return true;
             }
-            *self.left = BETWEEN_LOOKS;
+            *self.left = STEPS_PER_CHECK;
         }
-        self.look_up()
+        self.check_timeout()
     }
 
     /// Looks up at once; the answer is as for `spend`.
     #[cold]
-    pub fn look_up(self) -> bool {
+    pub fn check_timeout(self) -> bool {
         // SAFETY: as `of` was promised. What looks up is called protected, in the one place of the stack that callers
         // leave.
         unsafe {
@@ -204,60 +209,60 @@ impl Steps {
 }
 
 /// How long a text may be that needs no memory of Lua's.
-const SHORT: usize = 512;
+const INLINE_CAPACITY: usize = 512;
 /// What is copied between two looks.
-pub const SLICE: usize = 8 * 1024 * 1024;
+pub const COPY_CHUNK_LEN: usize = 8 * 1024 * 1024;
 
 /// A text in the making. A long one lies in a block of Lua's, which is freed by its collector.
-pub struct Text {
+pub struct LuaBuffer {
     pub state: *mut ffi::lua_State,
-    pub steps: Steps,
+    pub steps: StepBudget,
     /// The place on the stack of the block.
     slot: c_int,
-    long: *mut u8,
-    room: usize,
+    heap: *mut u8,
+    capacity: usize,
     pub len: usize,
-    short: [MaybeUninit<u8>; SHORT],
+    inline: [MaybeUninit<u8>; INLINE_CAPACITY],
 }
 
 /// Each function here is for callers that errors of Lua may jump over.
-impl Text {
+impl LuaBuffer {
     /// Takes the next place on the stack.
-    pub unsafe fn begin(state: *mut ffi::lua_State) -> Text {
+    pub unsafe fn new(state: *mut ffi::lua_State) -> LuaBuffer {
         // SAFETY: callers are functions of `closure`, and have a free place on the stack.
         let (slot, steps) = unsafe {
             ffi::lua_pushnil(state);
-            (ffi::lua_gettop(state), Steps::of(state))
+            (ffi::lua_gettop(state), StepBudget::of(state))
         };
-        Text {
+        LuaBuffer {
             state,
             steps,
             slot,
-            long: std::ptr::null_mut(),
-            room: SHORT,
+            heap: std::ptr::null_mut(),
+            capacity: INLINE_CAPACITY,
             len: 0,
-            short: [MaybeUninit::uninit(); SHORT],
+            inline: [MaybeUninit::uninit(); INLINE_CAPACITY],
         }
     }
 
     pub fn bytes(&mut self) -> *mut u8 {
-        if self.long.is_null() { self.short.as_mut_ptr().cast() } else { self.long }
+        if self.heap.is_null() { self.inline.as_mut_ptr().cast() } else { self.heap }
     }
 
     /// Makes room for so many bytes more.
     #[inline]
-    pub unsafe fn reserve(&mut self, more: usize) {
-        if more <= self.room - self.len {
+    pub unsafe fn reserve(&mut self, additional: usize) {
+        if additional <= self.capacity - self.len {
             return;
         }
-        let needed = self.len.saturating_add(more);
-        let room = needed.max(self.room.saturating_mul(2));
+        let needed = self.len.saturating_add(additional);
+        let capacity = needed.max(self.capacity.saturating_mul(2));
         // SAFETY: the old block stays on the stack until its bytes are in the new one.
         unsafe {
-            let long = ffi::lua_newuserdata(self.state, room).cast::<u8>();
-            std::ptr::copy_nonoverlapping(self.bytes(), long, self.len);
+            let heap = ffi::lua_newuserdata(self.state, capacity).cast::<u8>();
+            std::ptr::copy_nonoverlapping(self.bytes(), heap, self.len);
             ffi::lua_replace(self.state, self.slot);
-            (self.long, self.room) = (long, room);
+            (self.heap, self.capacity) = (heap, capacity);
         }
     }
 
@@ -270,9 +275,9 @@ impl Text {
             copy::short(bytes, self.bytes().add(self.len));
         }
         self.len += bytes.len();
-        if bytes.len() > BYTES_IN_A_STEP {
+        if bytes.len() > BYTES_PER_STEP {
             // SAFETY: as the caller promises.
-            unsafe { self.steps.spend_or_raise(bytes.len() / BYTES_IN_A_STEP) };
+            unsafe { self.steps.spend_or_raise(bytes.len() / BYTES_PER_STEP) };
         }
     }
 
@@ -283,7 +288,7 @@ impl Text {
     }
 
     /// Leaves the text on the stack as a string.
-    pub unsafe fn end(mut self) {
+    pub unsafe fn finish(mut self) {
         // SAFETY: as the caller promises.
         unsafe { self.push_copy() };
     }
@@ -313,7 +318,7 @@ pub unsafe fn number(state: *mut ffi::lua_State, at: c_int) -> f64 {
         if ffi::lua_type(state, at) == ffi::LUA_TNUMBER {
             ffi::lua_tonumber(state, at)
         } else {
-            spelled_number(state, at)
+            number_from_string(state, at)
         }
     }
 }
@@ -321,19 +326,19 @@ pub unsafe fn number(state: *mut ffi::lua_State, at: c_int) -> f64 {
 /// # Safety
 /// As for [`number`].
 #[cold]
-unsafe fn spelled_number(state: *mut ffi::lua_State, at: c_int) -> f64 {
+unsafe fn number_from_string(state: *mut ffi::lua_State, at: c_int) -> f64 {
     // SAFETY: as the caller promises.
     unsafe {
-        Steps::of(state).spend_or_raise(bytes_at(state, at).len());
+        StepBudget::of(state).spend_or_raise(bytes_at(state, at).len());
         ffi::luaL_checknumber(state, at)
     }
 }
 
 /// # Safety
 /// For functions that Lua calls; errors jump over them.
-pub unsafe fn push_string(state: *mut ffi::lua_State, text: &[u8]) {
+pub unsafe fn push_string(state: *mut ffi::lua_State, bytes: &[u8]) {
     // SAFETY: Lua copies the bytes.
-    unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len()) };
+    unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
 }
 
 /// The bytes of a string on the stack.
@@ -353,11 +358,11 @@ pub unsafe fn bytes_at<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a [u8] {
 ///
 /// # Safety
 /// For functions that Lua calls; the error jumps over them.
-pub unsafe fn complain(state: *mut ffi::lua_State, what: &[u8]) -> c_int {
+pub unsafe fn raise_error(state: *mut ffi::lua_State, message: &[u8]) -> c_int {
     // SAFETY: the two texts are on the stack when they are joined.
     unsafe {
         ffi::luaL_where(state, 1);
-        ffi::lua_pushlstring(state, what.as_ptr().cast(), what.len());
+        ffi::lua_pushlstring(state, message.as_ptr().cast(), message.len());
         ffi::lua_concat(state, 2);
         ffi::lua_error(state)
     }

@@ -13,7 +13,7 @@
 use mlua::{Function, Lua, LuaOptions, StdLib, Table};
 
 use super::engine::tick;
-use super::memory::Memory;
+use super::memory::AllocatorGuard;
 use super::{api, guards, libs, raw, standard};
 
 /// The name of `sandbox.lua` as Lua sees it.
@@ -22,7 +22,7 @@ pub const SOURCE: &str = "=sandbox";
 /// What the sandbox consists of, for whoever runs scripts in it.
 pub struct Sandbox {
     /// Before the state, as it is to go first.
-    _memory: Memory,
+    _allocator: AllocatorGuard,
     pub lua: Lua,
     /// The table of globals itself, which scripts cannot reach.
     pub globals: Table,
@@ -41,20 +41,20 @@ pub fn new(version: (&str, u32), seed: u32, deprecated: bool) -> mlua::Result<Sa
     // With `false` mlua would put a `pcall` of its own in place of Lua's, which ends the process where Lua's raises an
     // error: when calls are nested as deep as C allows.
     let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(true))?;
-    let memory = Memory::of(&lua)?;
+    let allocator = AllocatorGuard::install(&lua)?;
     let globals = lua.globals();
-    let look_up = lua.create_function(|lua, ()| tick(lua).map(|_| ()))?;
-    raw::begin(&lua, look_up.clone())?;
+    let timeout_check = lua.create_function(|lua, ()| tick(lua).map(|_| ()))?;
+    raw::init(&lua, timeout_check.clone())?;
     standard::open(&lua)?;
     libs::random::open(&lua, seed)?;
     let shared = api::raw(&lua, version)?;
-    shared.raw_set("look_up", look_up)?;
+    shared.raw_set("look_up", timeout_check)?;
     guards::open(&lua, &shared)?;
     let setup = lua.load(include_str!("sandbox.lua")).set_name(SOURCE);
-    let (shown, run, handler, redis, protect): (Table, Function, Function, Table, Function) =
+    let (globals_proxy, run, handler, redis, protect): (Table, Function, Function, Table, Function) =
         setup.call((shared, libs(&lua)?, deprecated))?;
-    lua.set_globals(shown)?;
-    Ok(Sandbox { _memory: memory, lua, globals, run, handler, redis, protect })
+    lua.set_globals(globals_proxy)?;
+    Ok(Sandbox { _allocator: allocator, lua, globals, run, handler, redis, protect })
 }
 
 /// The libraries in Rust, by the name under which scripts find them.

@@ -10,9 +10,9 @@
 
 mod files;
 
-use crate::acl::log::{Context, Reason, Refusal};
-use crate::acl::user::may_stay;
-use crate::acl::{AccessLog, CmdId, Commands, Denied, Grammar, Heard, Request, Touched, User, UserId, Users};
+use crate::acl::log::{Context, Denial, Reason};
+use crate::acl::user::allows_subscriptions;
+use crate::acl::{AccessLog, ChannelArg, CmdId, Commands, Denied, KeyArg, Request, RuleContext, User, UserId, Users};
 use crate::call::{Args, CmdError, MissingPermission};
 use crate::command::spec::extract_keys;
 use crate::config::{AclPubsubDefault, Config};
@@ -30,20 +30,20 @@ pub struct AclState {
 impl AclState {
     pub fn new(registry: &Registry) -> AclState {
         let commands = Commands::new(registry.entries().map(|(_, command)| command.spec));
-        let users = Users::new(Grammar { commands: &commands, all_channels: false });
+        let users = Users::new(RuleContext { commands: &commands, all_channels: false });
         AclState { commands, users, log: AccessLog::default() }
     }
 
     /// What rules mean under this configuration.
-    pub fn grammar(&self, config: &Config) -> Grammar<'_> {
+    pub fn grammar(&self, config: &Config) -> RuleContext<'_> {
         let all_channels = config.acl_pubsub_default == AclPubsubDefault::Allchannels;
-        Grammar { commands: &self.commands, all_channels }
+        RuleContext { commands: &self.commands, all_channels }
     }
 
     /// Whoever connects is in without a word.
     pub fn allows_anonymous(&self) -> bool {
         let user = self.users.default_user();
-        user.any_password && user.enabled
+        user.nopass && user.enabled
     }
 
     pub fn name_of(&self, user: Option<UserId>) -> Option<&[u8]> {
@@ -65,14 +65,14 @@ pub fn no_permission(denied: Denied, name: &'static str) -> CmdError {
 }
 
 /// Where a command has names of channels.
-fn channels<'a>(command: &str, args: Args<'a>) -> Vec<Heard<'a>> {
+fn channels<'a>(command: &str, args: Args<'a>) -> Vec<ChannelArg<'a>> {
     let (end, is_pattern) = match command {
         "publish" | "spublish" => (2, false),
         "subscribe" | "ssubscribe" => (args.len(), false),
         "psubscribe" => (args.len(), true),
         _ => return Vec::new(),
     };
-    (1..end.min(args.len())).map(|at| Heard { at, name: args.get(at), is_pattern }).collect()
+    (1..end.min(args.len())).map(|at| ChannelArg { at, name: args.get(at), is_pattern }).collect()
 }
 
 impl Server {
@@ -92,7 +92,7 @@ impl Server {
         let mut request = Request { command: CmdId(command_id.0), first_arg, keys: Vec::new(), channels: Vec::new() };
         if user.selectors.iter().any(|selector| !selector.all_keys) {
             let found = extract_keys(spec, args).into_iter();
-            request.keys = found.map(|(at, flags)| Touched { at, name: args.get(at), flags }).collect();
+            request.keys = found.map(|(at, flags)| KeyArg { at, name: args.get(at), flags }).collect();
         }
         if user.selectors.iter().any(|selector| !selector.all_channels) {
             request.channels = channels(spec.name, args);
@@ -197,7 +197,7 @@ impl Server {
         args: Args<'_>,
     ) {
         let client = denied_client_info(self, slot, args.total_len()).into_bytes();
-        let denial = Refusal { reason, context, object, username, client };
+        let denial = Denial { reason, context, object, username, client };
         self.acl.log.add(denial, self.clock.now(), self.config.acllog_max_len);
     }
 
@@ -241,11 +241,11 @@ impl Server {
     /// A user is no longer what it was `before`: closes who listens as this user to a channel that it lost.
     fn close_denied_subscribers(&mut self, id: UserId, before: &User, current_slot: usize) {
         let now = self.acl.users.get(id);
-        let Some(allowed) = now.and_then(|now| User::channels_left(before, now)) else { return };
+        let Some(allowed) = now.and_then(|now| User::channels_after_revocation(before, now)) else { return };
         let stays = |client: &Client| {
             let Some(subscriptions) = &client.subscriptions else { return true };
             let names = subscriptions.channels.iter().chain(&subscriptions.shard_channels).map(|name| (&**name, false));
-            may_stay(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
+            allows_subscriptions(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
         };
         let gone = self.clients_where(|client| client.user == Some(id) && !stays(client));
         gone.into_iter().for_each(|slot| self.close_for_acl_change(slot, current_slot));

@@ -373,7 +373,7 @@ impl Server {
 
     /// Protected mode lets nobody else in while there is no password.
     pub(super) fn protected_mode_allows(&self, stream: &Stream) -> bool {
-        let open = !self.config.protected_mode || !self.acl.users.default_user().any_password;
+        let open = !self.config.protected_mode || !self.acl.users.default_user().nopass;
         open || stream.is_unix() || is_loopback(stream.peer())
     }
 

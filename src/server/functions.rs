@@ -13,7 +13,7 @@ use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::resp::ReplyBuf;
 use crate::script::functions::FunctionEngine;
 use crate::script::library::{Header, Libraries, Library, Policy};
-use crate::script::{Given, Host, ScriptEngine, Verdict};
+use crate::script::{Host, KeysAndArgs, ScriptEngine, Verdict};
 use crate::server::scripting::ScriptMode;
 use crate::sys::clock::{ns_since, ticks};
 
@@ -59,7 +59,7 @@ impl Functions {
     /// Compiles a library and takes it in; its name. `replace`: in the place of one of the same name.
     fn load(&mut self, code: &[u8], replace: bool, from: Source) -> Result<String, Vec<u8>> {
         let library = self.prepare(code, from, |libraries, name| replace || !libraries.contains(name))?;
-        if let Some(function) = self.libraries.taken(&library) {
+        if let Some(function) = self.libraries.conflicting_function(&library) {
             let text = format!("Function {function} already exists");
             self.unregister(&library);
             return Err(text.into_bytes());
@@ -79,7 +79,7 @@ impl Functions {
         from: Source,
         name_allowed: impl FnOnce(&Libraries, &str) -> bool,
     ) -> Result<Library, Vec<u8>> {
-        let Header { name, body } = Header::of(code).map_err(String::into_bytes)?;
+        let Header { name, body } = Header::parse(code).map_err(String::into_bytes)?;
         if !name_allowed(&self.libraries, &name) {
             return Err(format!("Library '{name}' already exists").into_bytes());
         }
@@ -96,7 +96,7 @@ impl Functions {
         let mut new = Libraries::default();
         for code in sources {
             let library = self.prepare(code, from, |_, name| !new.contains(name)).and_then(|library| {
-                match new.taken(&library).map(|function| format!("Function {function} already exists")) {
+                match new.conflicting_function(&library).map(|function| format!("Function {function} already exists")) {
                     Some(text) => {
                         self.unregister(&library);
                         Err(text.into_bytes())
@@ -131,7 +131,7 @@ impl Functions {
 
     fn unregister(&mut self, library: &Library) {
         if let Some(engine) = &mut self.engine {
-            engine.forget(&library.functions);
+            engine.unregister(&library.functions);
         }
     }
 }
@@ -153,7 +153,7 @@ struct LoadHost {
 impl Host for LoadHost {
     fn call(&mut self, _: Args<'_>, reply: &mut ReplyBuf) -> Verdict {
         reply.error(b"ERR redis.call/pcall can only be called inside a script invocation");
-        Verdict::GoOn
+        Verdict::Continue
     }
 
     fn on_tick(&mut self) -> Verdict {
@@ -161,7 +161,7 @@ impl Host for LoadHost {
         match self.from {
             Source::Client if ms > LOAD_TIMEOUT_MS => Verdict::Stop,
             Source::Checker if ms > CHECK_TIMEOUT_MS => Verdict::Stop,
-            _ => Verdict::GoOn,
+            _ => Verdict::Continue,
         }
     }
 
@@ -169,13 +169,13 @@ impl Host for LoadHost {
         super::script_host::script_log(level, words);
     }
 
-    fn replicate_to(&mut self, _: bool, _: bool) {}
+    fn set_propagation(&mut self, _: bool, _: bool) {}
 
-    fn allows(&mut self, _: Args<'_>) -> Option<bool> {
+    fn acl_allows(&mut self, _: Args<'_>) -> Option<bool> {
         None
     }
 
-    fn note_error(&mut self, _: &[u8]) {}
+    fn record_error(&mut self, _: &[u8]) {}
 }
 
 fn to_cmd_error(text: Vec<u8>) -> CmdError {
@@ -256,7 +256,7 @@ impl Server {
         let Some(mut engine) = self.functions.engine.take() else {
             return Err(CmdError::Fixed("ERR Function not found"));
         };
-        let given = Given { args: call.args, keys };
+        let given = KeysAndArgs { args: call.args, keys };
         self.declare_keys(call.caller.client, given.keys());
         let result = self.run_script(call, ScriptKind::Function, permissions, |host, reply| {
             engine.call(function.callback, given, host, reply)

@@ -22,7 +22,7 @@ use crate::call::{Call, ClientRef, CmdError, CmdResult};
 use crate::net::Stream;
 use crate::net::stream::Moved;
 use crate::resp::{Batch, Limits, request};
-use crate::script::cache::{Stay, digest};
+use crate::script::cache::{Retention, digest};
 use crate::script::debugger::{Console, Debugger};
 use crate::sys::clock::{self, ns_since, ticks};
 use crate::sys::fork::{self, Pid};
@@ -105,7 +105,7 @@ impl Console for Terminal {
         }
     }
 
-    fn ask(&mut self) -> Option<Vec<Vec<u8>>> {
+    fn read_command(&mut self) -> Option<Vec<Vec<u8>>> {
         let mut buffer = [0; 4096];
         loop {
             if let Some(words) = self.take_request().ok()? {
@@ -120,7 +120,7 @@ impl Console for Terminal {
         }
     }
 
-    fn waits_long(&self) -> bool {
+    fn timed_out(&self) -> bool {
         ns_since(self.last_input) / 1_000_000 >= self.timeout_ms
     }
 }
@@ -216,7 +216,7 @@ impl Server {
         let mut debugger = Some(Debugger::new(Box::new(terminal), call.arg(1)));
         let result = key_count(call).and_then(|keys| {
             let digest = digest(call.arg(1));
-            self.load_script(digest, call.arg(1), Stay::WhileUsed)?;
+            self.load_script(digest, call.arg(1), Retention::Evictable)?;
             self.scripts.attach(&mut debugger)?;
             self.script_run.debugged = true;
             let result = self.eval(call, &digest, keys, mode);

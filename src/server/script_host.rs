@@ -21,7 +21,7 @@ use crate::call::{Args, Caller, CmdError, Effects, Origin};
 use crate::cluster::Slot;
 use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, NOSCRIPT, STALE, WRITE};
 use crate::resp::{Argv, ReplyBuf};
-use crate::script::{Host, Rights, Verdict, refusal};
+use crate::script::{Host, ScriptPermissions, Verdict, refusal};
 use crate::sys::clock::{ns_since, ticks};
 
 /// What the server knows of scripts while none, or one, runs.
@@ -101,7 +101,7 @@ struct ScriptHost<'a> {
     command: Args<'a>,
     caller: Caller,
     fx: &'a mut Effects,
-    permissions: Rights,
+    permissions: ScriptPermissions,
     must_obey: bool,
     /// A command that writes has been called.
     written: bool,
@@ -127,7 +127,7 @@ impl Server {
         (kind, command): (ScriptKind, Args<'_>),
         caller: Caller,
         fx: &mut Effects,
-        permissions: Rights,
+        permissions: ScriptPermissions,
         run: impl FnOnce(&mut dyn Host) -> R,
     ) -> R {
         let must_obey = caller.must_obey();
@@ -225,7 +225,7 @@ impl Host for ScriptHost<'_> {
             }
         }
         // When the command ended has been measured already, so a quick script pays nothing for this.
-        if self.srv.exec.last_ticks() < self.next_check { Verdict::GoOn } else { self.on_tick() }
+        if self.srv.exec.last_ticks() < self.next_check { Verdict::Continue } else { self.on_tick() }
     }
 
     fn on_tick(&mut self) -> Verdict {
@@ -238,7 +238,7 @@ impl Host for ScriptHost<'_> {
         script_log(level, words);
     }
 
-    fn replicate_to(&mut self, aof: bool, replicas: bool) {
+    fn set_propagation(&mut self, aof: bool, replicas: bool) {
         self.repl_targets = match (aof, replicas) {
             (true, true) => Some(Targets::ALL),
             (true, false) => Some(Targets::AOF),
@@ -247,13 +247,13 @@ impl Host for ScriptHost<'_> {
         };
     }
 
-    fn allows(&mut self, args: Args<'_>) -> Option<bool> {
+    fn acl_allows(&mut self, args: Args<'_>) -> Option<bool> {
         let command_id = self.srv.registry.lookup(args).ok()?;
         let user = self.restricted().and_then(|client| client.user);
         Some(self.srv.acl_check(user, command_id, args).is_ok())
     }
 
-    fn note_error(&mut self, message: &[u8]) {
+    fn record_error(&mut self, message: &[u8]) {
         self.srv.stats.count_error(message);
     }
 }
@@ -262,13 +262,13 @@ impl ScriptHost<'_> {
     /// Serves others if the script has been running for long. Whether it goes on.
     fn check_slow_script(&mut self) -> Verdict {
         if self.srv.script_run.debugged {
-            return Verdict::GoOn;
+            return Verdict::Continue;
         }
         let limit = self.srv.config.busy_reply_threshold;
-        let Some(running) = &mut self.srv.script_run.running else { return Verdict::GoOn };
+        let Some(running) = &mut self.srv.script_run.running else { return Verdict::Continue };
         let ms = running.elapsed_ms();
         if limit == 0 || ms < limit {
-            return Verdict::GoOn;
+            return Verdict::Continue;
         }
         if !running.slow {
             running.slow = true;
@@ -280,7 +280,7 @@ impl ScriptHost<'_> {
         if killed {
             log::info!("Lua script killed by user with SCRIPT KILL.");
         }
-        if killed || self.srv.event_loop.exit.is_some() { Verdict::Stop } else { Verdict::GoOn }
+        if killed || self.srv.event_loop.exit.is_some() { Verdict::Stop } else { Verdict::Continue }
     }
 
     /// Others may ask for the script now.
@@ -370,7 +370,7 @@ impl ScriptHost<'_> {
         {
             return Err("ERR Script attempted to execute a command while the cluster is down");
         }
-        match slot.filter(|_| self.permissions.one_slot) {
+        match slot.filter(|_| self.permissions.single_slot) {
             Some(slot) if *self.srv.script_run.slot.get_or_insert(slot) != slot => {
                 Err("ERR Script attempted to access keys that do not hash to the same slot")
             }
@@ -450,7 +450,7 @@ fn min_replicas(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
 }
 
 fn memory(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
-    let needs_memory = flags.has(DENYOOM) && !host.written && !host.must_obey && !host.permissions.any_memory;
+    let needs_memory = flags.has(DENYOOM) && !host.written && !host.must_obey && !host.permissions.allow_oom;
     if needs_memory && host.srv.exec.has_flag(SlowPathFlags::MEMORY) && host.srv.evict.out_of_memory {
         return Err(CmdError::Oom);
     }

@@ -14,9 +14,9 @@ use super::version::{REDIS_VERSION, version_number};
 use crate::call::{Args, Call, Caller, CmdError, CmdResult};
 use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, STALE, WRITE};
 use crate::resp::ReplyBuf;
-use crate::script::cache::{Cache, Digest, ScriptFlags, Stay, digest, parse_digest, write_digest};
+use crate::script::cache::{Cache, Digest, Retention, ScriptFlags, digest, format_digest, parse_digest};
 use crate::script::debugger::Debugger;
-use crate::script::{Given, Host, Raised, Rights, ScriptEngine};
+use crate::script::{Host, KeysAndArgs, ScriptEngine, ScriptError, ScriptPermissions};
 
 #[derive(Default)]
 pub struct Scripts {
@@ -68,10 +68,10 @@ impl Server {
     }
 
     /// Compiles a script, if it is not known yet.
-    pub fn load_script(&mut self, digest: Digest, source: &[u8], retention: Stay) -> CmdResult {
+    pub fn load_script(&mut self, digest: Digest, source: &[u8], retention: Retention) -> CmdResult {
         if self.scripts.cache.get(&digest).is_some() {
-            if retention == Stay::ForGood {
-                self.scripts.cache.keep(&digest);
+            if retention == Retention::Permanent {
+                self.scripts.cache.make_permanent(&digest);
             }
             return Ok(());
         }
@@ -100,10 +100,10 @@ impl Server {
             return Err(CmdError::Fixed("ERR A script runs already"));
         }
         let unknown = CmdError::Fixed("NOSCRIPT No matching script. Please use EVAL.");
-        let Some(script) = self.scripts.cache.take_up(digest).copied() else { return Err(unknown) };
+        let Some(script) = self.scripts.cache.get_and_touch(digest).copied() else { return Err(unknown) };
         let permissions = self.script_permissions(script.flags, mode, *call.caller)?;
         let Some(mut engine) = self.scripts.engine.take() else { return Err(unknown) };
-        let given = Given { args: call.args, keys };
+        let given = KeysAndArgs { args: call.args, keys };
         self.declare_keys(call.caller.client, given.keys());
         let result = self.run_script(call, ScriptKind::Script, permissions, |host, reply| {
             engine.eval(script.number, given, host, reply)
@@ -117,8 +117,8 @@ impl Server {
         &mut self,
         call: &mut Call<'_>,
         kind: ScriptKind,
-        permissions: Rights,
-        run: impl FnOnce(&mut dyn Host, &mut ReplyBuf) -> Result<(), Raised>,
+        permissions: ScriptPermissions,
+        run: impl FnOnce(&mut dyn Host, &mut ReplyBuf) -> Result<(), ScriptError>,
     ) -> CmdResult {
         let Call { args, caller, reply, fx, .. } = call;
         let start = reply.len();
@@ -141,7 +141,7 @@ impl Server {
         let given = command.opt(1).unwrap_or_default();
         match (kind, parse_digest(given)) {
             // No text of a script looks like a digest: it would be no Lua.
-            (ScriptKind::Script, known) => write_digest(&known.unwrap_or_else(|| digest(given))),
+            (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
             (ScriptKind::Function, _) => match self.functions.libraries().function(given) {
                 Some(function) => function.name.clone(),
                 None => String::from_utf8_lossy(given).into_owned(),
@@ -155,7 +155,7 @@ impl Server {
         flags: Option<ScriptFlags>,
         mode: ScriptMode,
         caller: Caller,
-    ) -> Result<Rights, CmdError> {
+    ) -> Result<ScriptPermissions, CmdError> {
         let stale = self.exec.has_flag(SlowPathFlags::STALE);
         let read_only = mode == ScriptMode::ReadOnly;
         let Some(flags) = flags else {
@@ -164,7 +164,7 @@ impl Server {
                 let text = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
                 return Err(CmdError::Fixed(text));
             }
-            return Ok(Rights { read_only, ..Rights::default() });
+            return Ok(ScriptPermissions { read_only, ..ScriptPermissions::default() });
         };
         if flags.no_cluster && self.cluster.is_some() {
             return Err(CmdError::Fixed("ERR Can not run script on cluster, 'no-cluster' flag is set."));
@@ -187,13 +187,17 @@ impl Server {
                 return Err(CmdError::NoReplicas);
             }
         }
-        let any_memory = flags.allow_oom || flags.no_writes;
-        if !any_memory && !must_obey && self.exec.has_flag(SlowPathFlags::MEMORY) && self.evict.out_of_memory {
+        let allow_oom = flags.allow_oom || flags.no_writes;
+        if !allow_oom && !must_obey && self.exec.has_flag(SlowPathFlags::MEMORY) && self.evict.out_of_memory {
             return Err(CmdError::Fixed(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));
         }
-        Ok(Rights { read_only: read_only || flags.no_writes, any_memory, one_slot: !flags.allow_cross_slot_keys })
+        Ok(ScriptPermissions {
+            read_only: read_only || flags.no_writes,
+            allow_oom,
+            single_slot: !flags.allow_cross_slot_keys,
+        })
     }
 
     fn script_may_write(&self) -> Result<(), CmdError> {

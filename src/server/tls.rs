@@ -251,7 +251,7 @@ impl Server {
             TlsAuthClientsUser::Uri => certificate.uris,
         };
         let users = &self.acl.users;
-        let known = names.iter().find_map(|name| users.vouched_for(name.as_bytes()).map(|id| (name.clone(), id)));
+        let known = names.iter().find_map(|name| users.find_enabled(name.as_bytes()).map(|id| (name.clone(), id)));
         match known {
             Some((name, id)) => {
                 log::debug!("TLS: a certificate lets in the user '{}'", name.escape_debug());

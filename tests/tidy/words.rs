@@ -26,7 +26,7 @@ pub const UNSAFE: &[&str] = &[
     "src/command/bitmap/words.rs",
     "src/value/hll/dense.rs",
     // The host of a script's run, where functions that outlive the run find it.
-    "src/script/lend.rs",
+    "src/script/scoped_host.rs",
     // Errors of Lua are jumps in C: one C closure stands between Lua and the functions in Rust.
     "src/script/raise.rs",
     // Local variables are reached through C only.

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_hold_the_same_bytes_as_one_buffer() {
+    fn reply_blocks_hold_the_same_bytes_as_a_flat_buffer() {
         let mut source = vec![0; 3 * BLOCK];
         Rng::new(1).fill(&mut source);
         for seed in 0..40 {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn capacity_follows_the_unsent_bytes() {
+    fn reply_capacity_is_proportional_to_unsent_bytes() {
         for size in [3, 1_000, 17_000, 100_000] {
             let (mut reply, value) = (ReplyBuf::in_blocks(Proto::Resp2), vec![b'v'; size]);
             while reply.len() < 5 << 20 {

@@ -15,7 +15,7 @@ impl Argv {
     }
 
     /// For so many arguments, of so many bytes together.
-    pub fn with_room(count: usize, bytes: usize) -> Argv {
+    pub fn with_capacity(count: usize, bytes: usize) -> Argv {
         Argv { bytes: Vec::with_capacity(bytes), spans: Vec::with_capacity(count) }
     }
 

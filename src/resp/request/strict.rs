@@ -6,7 +6,7 @@
 //! *Invariants:* as in the parser of the wire, no byte is looked at twice, and promises reserve nothing.
 //! *Counterpart in C Redis:* `processRESP` of `redis-check-aof.c`.
 
-use super::{BATCH_MAX, Batch, Cut, Parsed, Partial, Span};
+use super::{BATCH_MAX, Batch, ParseState, Parsed, Partial, Span};
 
 /// The greatest length and count: a buffer is addressed by 32 bits.
 pub const STRICT_MAX: u32 = i32::MAX as u32;
@@ -37,24 +37,24 @@ pub fn parse_strict(
             return (at, StrictEnd::BatchFull);
         }
         let first = batch.spans.len();
-        let mut before = partial.take();
-        let mut cut = match &mut before {
-            Some(before) => before.resume(at, &mut batch.spans),
+        let mut saved = partial.take();
+        let mut state = match &mut saved {
+            Some(saved) => saved.resume(at, &mut batch.spans),
             None => match line(buf, at, b'*') {
                 Line::Number(0, _) | Line::Bad => return (at, StrictEnd::NotACommand),
-                Line::Number(count, end) => Cut { at: end, args_left: count, bulk_len: None },
-                Line::NotYet => return (at, StrictEnd::NeedMore),
+                Line::Number(count, end) => ParseState { at: end, args_left: count, bulk_len: None },
+                Line::Incomplete => return (at, StrictEnd::NeedMore),
             },
         };
-        if !cut_args(buf, &mut cut, &mut batch.spans) {
+        if !parse_args(buf, &mut state, &mut batch.spans) {
             batch.spans.truncate(first);
             return (at, StrictEnd::NotACommand);
         }
-        if cut.args_left > 0 {
-            *partial = Some(Partial::save(before, at, first, cut, &mut batch.spans));
+        if state.args_left > 0 {
+            *partial = Some(Partial::save(saved, at, first, state, &mut batch.spans));
             return (at, StrictEnd::NeedMore);
         }
-        at = cut.at;
+        at = state.at;
         let count = (batch.spans.len() - first) as u32;
         batch.commands.push(Parsed { first: first as u32, count, end: at as u32 });
     }
@@ -63,31 +63,31 @@ pub fn parse_strict(
 
 /// Cuts arguments until there are no more, or no more bytes. False: these are no arguments.
 #[inline]
-fn cut_args(buf: &[u8], cut: &mut Cut, spans: &mut Vec<Span>) -> bool {
-    while cut.args_left > 0 {
-        let len = match cut.bulk_len {
+fn parse_args(buf: &[u8], state: &mut ParseState, spans: &mut Vec<Span>) -> bool {
+    while state.args_left > 0 {
+        let len = match state.bulk_len {
             Some(len) => len,
-            None => match line(buf, cut.at, b'$') {
+            None => match line(buf, state.at, b'$') {
                 Line::Number(len, end) => {
-                    cut.at = end;
+                    state.at = end;
                     len
                 }
-                Line::NotYet => return true,
+                Line::Incomplete => return true,
                 Line::Bad => return false,
             },
         };
-        let end = cut.at + len as usize;
+        let end = state.at + len as usize;
         let Some(line_end) = buf.get(end..end + 2) else {
-            cut.bulk_len = Some(len);
+            state.bulk_len = Some(len);
             return true;
         };
         if line_end != b"\r\n" {
             return false;
         }
-        spans.push(Span { at: cut.at as u32, len });
-        cut.at = end + 2;
-        cut.bulk_len = None;
-        cut.args_left -= 1;
+        spans.push(Span { at: state.at as u32, len });
+        state.at = end + 2;
+        state.bulk_len = None;
+        state.args_left -= 1;
     }
     true
 }
@@ -95,7 +95,7 @@ fn cut_args(buf: &[u8], cut: &mut Cut, spans: &mut Vec<Span>) -> bool {
 /// A line of a mark and a number, with the offset behind it.
 enum Line {
     Number(u32, usize),
-    NotYet,
+    Incomplete,
     Bad,
 }
 
@@ -113,7 +113,7 @@ fn line(buf: &[u8], at: usize, mark: u8) -> Line {
 
 fn long_line(buf: &[u8], at: usize, mark: u8) -> Line {
     match &buf[at..] {
-        [] => return Line::NotYet,
+        [] => return Line::Incomplete,
         [first, ..] if *first != mark => return Line::Bad,
         [_, b'0', next, ..] if *next != b'\r' => return Line::Bad,
         _ => {}
@@ -128,7 +128,7 @@ fn long_line(buf: &[u8], at: usize, mark: u8) -> Line {
         }
     }
     match &rest[digits..] {
-        [] | [b'\r'] if digits > 0 || rest.is_empty() => Line::NotYet,
+        [] | [b'\r'] if digits > 0 || rest.is_empty() => Line::Incomplete,
         [b'\r', b'\n', ..] if digits > 0 => Line::Number(value as u32, at + 1 + digits + 2),
         _ => Line::Bad,
     }

@@ -4,7 +4,7 @@ use super::*;
 
 const LIMITS: Limits = Limits { max_bulk: 512 << 20, authenticated: true };
 
-fn all(input: &[u8], limits: Limits) -> (Vec<Vec<Vec<u8>>>, End, usize) {
+fn parse_all(input: &[u8], limits: Limits) -> (Vec<Vec<Vec<u8>>>, End, usize) {
     let mut buf = input.to_vec();
     let (mut batch, mut partial, mut from, mut out) = (Batch::default(), None, 0, vec![]);
     loop {
@@ -21,9 +21,9 @@ fn all(input: &[u8], limits: Limits) -> (Vec<Vec<Vec<u8>>>, End, usize) {
 }
 
 #[test]
-fn a_pipeline_of_both_forms_is_cut_in_order() {
+fn pipeline_of_multibulk_and_inline_commands_parses_in_order() {
     let input = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\nPING \"a b\" 'c'\r\n\r\n*0\r\n*-1\r\nECHO x\n";
-    let (commands, end, consumed) = all(input, LIMITS);
+    let (commands, end, consumed) = parse_all(input, LIMITS);
     assert_eq!(commands.len(), 3);
     assert_eq!(commands[0], [b"GET".to_vec(), b"k".to_vec()]);
     assert_eq!(commands[1], [b"PING".to_vec(), b"a b".to_vec(), b"c".to_vec()]);
@@ -32,7 +32,7 @@ fn a_pipeline_of_both_forms_is_cut_in_order() {
 }
 
 #[test]
-fn a_command_cut_at_every_byte_comes_out_whole() {
+fn command_split_at_any_byte_parses_completely() {
     let input = b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$12\r\nhello\r\nworld\r\n*1\r\n$4\r\nPING\r\n";
     for cut in 0..input.len() {
         let (mut batch, mut partial) = (Batch::default(), None);
@@ -51,8 +51,8 @@ fn a_command_cut_at_every_byte_comes_out_whole() {
 }
 
 #[test]
-fn what_is_no_request_is_named() {
-    let open = Limits { authenticated: false, ..LIMITS };
+fn malformed_requests_return_specific_protocol_errors() {
+    let unauthenticated = Limits { authenticated: false, ..LIMITS };
     let cases: &[(&[u8], Limits, ProtocolError)] = &[
         (b"*x\r\n", LIMITS, ProtocolError::InvalidCount),
         (b"*2147483648\r\n", LIMITS, ProtocolError::InvalidCount),
@@ -63,25 +63,25 @@ fn what_is_no_request_is_named() {
         (b"*1\r\n$3\r\nPING\r\n", LIMITS, ProtocolError::WrongBulkLength),
         (b"*1\r\n$5\r\nPING\r\n*1\r\n", LIMITS, ProtocolError::WrongBulkLength),
         (b"*1\r\n$4\r\nPING\n\n", LIMITS, ProtocolError::WrongBulkLength),
-        (b"*11\r\n", open, ProtocolError::UnauthenticatedCount),
-        (b"*1\r\n$16385\r\n", open, ProtocolError::UnauthenticatedBulk),
+        (b"*11\r\n", unauthenticated, ProtocolError::UnauthenticatedCount),
+        (b"*1\r\n$16385\r\n", unauthenticated, ProtocolError::UnauthenticatedBulk),
         (b"set \"\"\"test\r\n", LIMITS, ProtocolError::UnbalancedQuotes),
     ];
     for (input, limits, error) in cases {
-        assert_eq!(all(input, *limits).1, End::Error(*error), "{}", input.escape_ascii());
+        assert_eq!(parse_all(input, *limits).1, End::Error(*error), "{}", input.escape_ascii());
     }
 }
 
 #[test]
-fn endless_headers_end_at_64_kilobytes() {
+fn unterminated_headers_are_rejected_after_64_kib() {
     let long = |head: &[u8]| [head, &[b'1'; INLINE_MAX + 8]].concat();
-    assert_eq!(all(&long(b"*"), LIMITS).1, End::Error(ProtocolError::TooBigCountString));
-    assert_eq!(all(&long(b"*1\r\n$"), LIMITS).1, End::Error(ProtocolError::TooBigBulkString));
-    assert_eq!(all(&long(b"a"), LIMITS).1, End::Error(ProtocolError::TooBigInline));
+    assert_eq!(parse_all(&long(b"*"), LIMITS).1, End::Error(ProtocolError::TooBigCountString));
+    assert_eq!(parse_all(&long(b"*1\r\n$"), LIMITS).1, End::Error(ProtocolError::TooBigBulkString));
+    assert_eq!(parse_all(&long(b"a"), LIMITS).1, End::Error(ProtocolError::TooBigInline));
 }
 
 #[test]
-fn a_promise_reserves_nothing() {
+fn declared_lengths_do_not_allocate() {
     let (mut batch, mut partial) = (Batch::default(), None);
     let mut buf = b"*2000000000\r\n$536870912\r\nabc".to_vec();
     let progress = parse(&mut buf, 0, &mut partial, LIMITS, &mut batch);
@@ -91,7 +91,7 @@ fn a_promise_reserves_nothing() {
 
 /// A client that blocks at the first command has the rest parsed again, so nothing of it may have been changed.
 #[test]
-fn what_is_parsed_ahead_can_be_parsed_again() {
+fn parsing_ahead_leaves_the_buffer_unchanged() {
     let input = b"BLPOP q 0\r\nSET  a b\r\nECHO \"x y\"\r\nSET c d\r\n";
     let mut buf = input.to_vec();
     let (mut batch, mut partial) = (Batch::default(), None);
@@ -106,10 +106,10 @@ fn what_is_parsed_ahead_can_be_parsed_again() {
 
 /// The parser of logs agrees with that of the wire on everything that is written as it must be, wherever it is cut.
 #[test]
-fn the_strict_parser_cuts_the_same_commands() {
+fn strict_parser_matches_network_parser_on_valid_input() {
     let input: &[u8] = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$12\r\nhello\r\nworld\r\n*1\r\n$4\r\nPING\r\n*11\r\n$1\r\na\r\n\
         $1\r\nb\r\n$1\r\nc\r\n$1\r\nd\r\n$1\r\ne\r\n$1\r\nf\r\n$1\r\ng\r\n$1\r\nh\r\n$1\r\ni\r\n$1\r\nj\r\n$1\r\nk\r\n";
-    let (expected, _, _) = all(input, LIMITS);
+    let (expected, _, _) = parse_all(input, LIMITS);
     for cut in 0..=input.len() {
         let (mut batch, mut partial, mut out) = (Batch::default(), None, vec![]);
         let mut from = 0;
@@ -127,7 +127,7 @@ fn the_strict_parser_cuts_the_same_commands() {
 }
 
 #[test]
-fn the_strict_parser_takes_nothing_on_trust() {
+fn strict_parser_rejects_non_canonical_input() {
     let loose: [&[u8]; 14] = [
         b"PING\r\n",
         b"*0\r\n",
@@ -161,7 +161,7 @@ fn the_strict_parser_takes_nothing_on_trust() {
 }
 
 #[test]
-fn the_short_way_takes_what_the_general_way_takes() {
+fn fast_path_agrees_with_the_general_parser() {
     let long = format!("*2\r\n$4\r\nECHO\r\n$99\r\n{}\r\n", "x".repeat(99));
     let samples = [
         b"*2\r\n$3\r\nGET\r\n$12\r\nhello\r\nworld\r\n".as_slice(),
@@ -169,7 +169,7 @@ fn the_short_way_takes_what_the_general_way_takes() {
         b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$0\r\n\r\n",
         long.as_bytes(),
     ];
-    let mut taken = 0;
+    let mut accepted = 0;
     let mut compare = |text: &[u8]| {
         let (mut short, mut general) = (vec![Span { at: 7, len: 7 }], vec![Span { at: 7, len: 7 }]);
         let end = short_command(text, 0, &mut short);
@@ -178,7 +178,7 @@ fn the_short_way_takes_what_the_general_way_takes() {
             (Some(_), _) => panic!("{}", text.escape_ascii()),
             (None, _) => assert_eq!(short.len(), 1),
         }
-        taken += end.is_some() as usize;
+        accepted += end.is_some() as usize;
     };
     for sample in samples {
         for at in 0..sample.len() {
@@ -190,30 +190,31 @@ fn the_short_way_takes_what_the_general_way_takes() {
             }
         }
     }
-    assert!(taken > samples.len(), "contents and line feeds may be anything");
+    assert!(accepted > samples.len(), "contents and line feeds may be anything");
 }
 
 /// Reads commands as a connection does that sets arguments of 100 bytes or more apart. Tells also how many it has set apart.
-fn read_setting_apart(input: &[u8], cuts: &[usize]) -> (Vec<Vec<Vec<u8>>>, usize, End) {
+fn read_with_big_args(input: &[u8], cuts: &[usize]) -> (Vec<Vec<Vec<u8>>>, usize, End) {
     let (mut batch, mut partial, mut buf) = (Batch::default(), None::<Box<Partial>>, Vec::new());
-    let (mut commands, mut apart, mut end) = (Vec::new(), 0, End::NeedMore);
+    let (mut commands, mut big_arg_count, mut end) = (Vec::new(), 0, End::NeedMore);
     for piece in cuts.windows(2) {
         if let Some(partial) = partial.as_mut().filter(|partial| partial.bulk_len() >= 100) {
-            partial.put_first(&mut buf);
+            partial.isolate_big_arg(&mut buf);
         }
         buf.extend_from_slice(&input[piece[0]..piece[1]]);
         if let Some(partial) = &mut partial {
-            if partial.is_first_and_half(&buf) {
+            if partial.is_reading_big_arg(&buf) {
                 continue;
             }
-            partial.set_apart(&mut buf);
+            partial.detach_big_arg(&mut buf);
         }
         let progress = parse(&mut buf, 0, &mut partial, LIMITS, &mut batch);
         for i in 0..batch.len() {
             let spans = batch.spans(batch.command(i));
-            let arg = |span: &Span| span.number_apart().map_or_else(|| span.of(&buf), |number| batch.apart.get(number));
+            let arg =
+                |span: &Span| span.big_arg_index().map_or_else(|| span.of(&buf), |number| batch.big_args.get(number));
             commands.push(spans.iter().map(|span| arg(span).to_vec()).collect());
-            apart += spans.iter().filter_map(|span| span.number_apart()).count();
+            big_arg_count += spans.iter().filter_map(|span| span.big_arg_index()).count();
         }
         buf.drain(..progress.consumed);
         end = progress.end;
@@ -221,7 +222,7 @@ fn read_setting_apart(input: &[u8], cuts: &[usize]) -> (Vec<Vec<Vec<u8>>>, usize
             break;
         }
     }
-    (commands, apart, end)
+    (commands, big_arg_count, end)
 }
 
 fn wire(commands: &[Vec<Vec<u8>>]) -> Vec<u8> {
@@ -234,8 +235,8 @@ fn wire(commands: &[Vec<Vec<u8>>]) -> Vec<u8> {
 }
 
 #[test]
-fn arguments_are_the_same_whichever_are_set_apart() {
-    let (mut rng, mut all_apart) = (crate::base::rng::Rng::new(4), 0);
+fn detaching_big_args_does_not_change_parsed_commands() {
+    let (mut rng, mut total_big_args) = (crate::base::rng::Rng::new(4), 0);
     for _ in 0..2000 {
         let arg = |rng: &mut crate::base::rng::Rng| {
             let len = [0, 3, 99, 100, 300, 5000][rng.index(6)];
@@ -245,15 +246,15 @@ fn arguments_are_the_same_whichever_are_set_apart() {
         let input = wire(&commands);
         let mut cuts: Vec<_> = (0..rng.below(60)).map(|_| rng.index(input.len())).chain([0, input.len()]).collect();
         cuts.sort_unstable();
-        let (found, apart, end) = read_setting_apart(&input, &cuts);
+        let (found, big_arg_count, end) = read_with_big_args(&input, &cuts);
         assert!(found == commands && end == End::NeedMore, "{cuts:?}");
-        all_apart += apart;
+        total_big_args += big_arg_count;
     }
-    assert!(all_apart > 2000);
+    assert!(total_big_args > 2000);
 }
 
 #[test]
-fn the_spans_of_many_arguments_are_not_copied_for_each_piece() {
+fn spans_of_many_arguments_are_not_copied_on_each_read() {
     let command: Vec<_> = (0..20_000).map(|n| n.to_string().into_bytes()).collect();
     let mut input = wire(std::slice::from_ref(&command));
     let (mut batch, mut partial, len) = (Batch::default(), None, input.len());
@@ -263,24 +264,24 @@ fn the_spans_of_many_arguments_are_not_copied_for_each_piece() {
         assert!(batch.spans.capacity() < 10_000, "they have moved to the partial");
     }
     parse(&mut input[..len - 1], 0, &mut partial, LIMITS, &mut batch);
-    assert_eq!(partial.as_ref().map(|partial| partial.arguments()), Some(command[..19_999].concat().len()));
+    assert_eq!(partial.as_ref().map(|partial| partial.argument_bytes()), Some(command[..19_999].concat().len()));
     parse(&mut input, 0, &mut partial, LIMITS, &mut batch);
     assert!(batch.spans(batch.command(0)).iter().map(|span| span.of(&input)).eq(&command));
 }
 
 #[test]
-fn an_argument_apart_must_end_where_it_says() {
+fn big_arg_must_end_with_crlf_at_its_declared_length() {
     let mut input = wire(&[vec![b"ECHO".to_vec(), vec![b'v'; 200]]]);
     let len = input.len();
     input[len - 2] = b'x';
-    assert_eq!(read_setting_apart(&input, &[0, 50, len]), (Vec::new(), 0, End::Error(ProtocolError::WrongBulkLength)));
+    assert_eq!(read_with_big_args(&input, &[0, 50, len]), (Vec::new(), 0, End::Error(ProtocolError::WrongBulkLength)));
 }
 
 #[test]
-fn arguments_apart_count_for_the_size_of_a_request() {
+fn big_args_count_towards_the_request_size_limit() {
     let limits = Limits { max_bulk: u64::MAX, ..LIMITS };
-    for (apart, expected) in [(0, Ok(())), (3 << 30, Err(ProtocolError::TooBigRequest))] {
-        let mut cut = Cut { at: 0, args_left: 1, bulk_len: None };
-        assert_eq!(cut_args(b"$2000000000\r\n", &mut cut, apart, limits, &mut Vec::new()), expected);
+    for (big_arg_bytes, expected) in [(0, Ok(())), (3 << 30, Err(ProtocolError::TooBigRequest))] {
+        let mut state = ParseState { at: 0, args_left: 1, bulk_len: None };
+        assert_eq!(parse_args(b"$2000000000\r\n", &mut state, big_arg_bytes, limits, &mut Vec::new()), expected);
     }
 }

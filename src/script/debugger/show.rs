@@ -9,7 +9,7 @@ use crate::base::quote::repr;
 use crate::resp::reader::{self, Element};
 
 /// Tables in tables that are shown.
-const DEPTH: usize = 10;
+const MAX_DEPTH: usize = 10;
 
 /// Appends a value as it would be written in Lua, more or less.
 pub fn value(lua: &Lua, out: &mut Vec<u8>, shown: &Value) {
@@ -17,7 +17,7 @@ pub fn value(lua: &Lua, out: &mut Vec<u8>, shown: &Value) {
 }
 
 fn nested(lua: &Lua, out: &mut Vec<u8>, shown: &Value, depth: usize) {
-    if depth == DEPTH {
+    if depth == MAX_DEPTH {
         return out.extend_from_slice(b"<max recursion level reached! Nested table?>");
     }
     let kind = match shown {
@@ -42,7 +42,7 @@ fn nested(lua: &Lua, out: &mut Vec<u8>, shown: &Value, depth: usize) {
 
 /// `{1; 2}` where the keys count from 1, in the order in which Lua has them; else `{["key"]=value; ...}`.
 fn table(lua: &Lua, out: &mut Vec<u8>, table: &mlua::Table, depth: usize) {
-    let (mut counted, mut keyed) = (vec![b'{'], vec![b'{']);
+    let (mut as_list, mut as_map) = (vec![b'{'], vec![b'{']);
     let mut is_list = true;
     for (i, pair) in table.pairs::<Value, Value>().enumerate() {
         let Ok((key, value)) = pair else { break };
@@ -50,17 +50,17 @@ fn table(lua: &Lua, out: &mut Vec<u8>, table: &mlua::Table, depth: usize) {
         is_list &=
             matches!(&key, Value::Integer(n) if *n == next) || matches!(&key, Value::Number(n) if *n == next as f64);
         if i > 0 {
-            counted.extend_from_slice(b"; ");
-            keyed.extend_from_slice(b"; ");
+            as_list.extend_from_slice(b"; ");
+            as_map.extend_from_slice(b"; ");
         }
-        keyed.push(b'[');
-        nested(lua, &mut keyed, &key, depth + 1);
-        keyed.extend_from_slice(b"]=");
-        let before = keyed.len();
-        nested(lua, &mut keyed, &value, depth + 1);
-        counted.extend_from_slice(&keyed[before..]);
+        as_map.push(b'[');
+        nested(lua, &mut as_map, &key, depth + 1);
+        as_map.extend_from_slice(b"]=");
+        let before = as_map.len();
+        nested(lua, &mut as_map, &value, depth + 1);
+        as_list.extend_from_slice(&as_map[before..]);
     }
-    out.extend_from_slice(if is_list { &counted } else { &keyed });
+    out.extend_from_slice(if is_list { &as_list } else { &as_map });
     out.push(b'}');
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_shown_as_the_reference_shows_them() {
+    fn debugger_formats_replies_like_redis() {
         assert_eq!(human(b"$11\r\nHello World\r\n"), "\"Hello World\"");
         assert_eq!(human(b"+OK\r\n"), "\"+OK\"");
         assert_eq!(human(b"*3\r\n$-1\r\n*-1\r\n$1\r\n5\r\n"), "[NULL,NULL,\"5\"]");

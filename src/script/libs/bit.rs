@@ -12,7 +12,7 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
-use crate::script::raw::{Row, fill, number, push_string};
+use crate::script::raw::{CFunctionEntry, number, push_string, register_functions};
 
 const MAGIC: f64 = 6_755_399_441_055_744.0;
 
@@ -29,7 +29,7 @@ macro_rules! function {
 }
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let rows: [Row; 12] = [
+    let entries: [CFunctionEntry; 12] = [
         ("tobit", function!(map, |b| b)),
         ("bnot", function!(map, |b| !b)),
         ("band", function!(fold, |a, b| a & b)),
@@ -45,7 +45,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     ];
     let table = lua.create_table()?;
     // SAFETY: these functions have no upvalue of their own.
-    unsafe { fill(lua, &table, &rows, &Value::Nil)? };
+    unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     Ok(table)
 }
 
@@ -98,7 +98,7 @@ mod tests {
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();
-        crate::script::raw::begin(&lua, lua.load("").into_function().unwrap()).unwrap();
+        crate::script::raw::init(&lua, lua.load("").into_function().unwrap()).unwrap();
         lua.globals().set("bit", open(&lua).unwrap()).unwrap();
         let all = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                    return table.concat(r, ' ') end ";
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_become_32_bits() {
+    fn bit_tobit_reduces_numbers_to_32_bits() {
         let code = "bit.tobit(2^31), bit.tobit(2^32+5), bit.tobit(1.5), bit.tobit(2.5), bit.tobit(-1), \
                     bit.tobit('12'), bit.tobit('0x10'), bit.tobit(2^53), bit.tobit(1e300), bit.tobit(-2^31-1)";
         assert_eq!(eval(code), "-2147483648 5 2 2 -1 12 16 0 -2013235812 2147483647");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn operations() {
+    fn bit_operations_return_signed_32_bit_results() {
         let code = "bit.bnot(0), bit.band(7,3,1), bit.bor(1,2,4), bit.bxor(1,3,5), bit.lshift(1,31), \
                     bit.lshift(1,32), bit.rshift(-1,1), bit.rshift(-1,0), bit.arshift(-8,1), bit.rol(1,33), \
                     bit.ror(1,1), bit.bswap(0x12345678), bit.lshift(1,-1)";
@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn hexadecimal() {
+    fn bit_tohex_honors_width_and_case() {
         let code = "bit.tohex(1), bit.tohex(-1), bit.tohex(-1,4), bit.tohex(-1,-4), bit.tohex(255,100), \
                     bit.tohex(0xabcdef,-8), bit.tohex(1,-2147483648), bit.tohex(255,2.5), bit.tohex(255,0)";
         assert_eq!(eval(code), "00000001 ffffffff ffff FFFF 000000ff 00ABCDEF 00000001 ff ");
     }
 
     #[test]
-    fn wrong_arguments_are_named_in_the_order_of_c() {
+    fn bit_reports_bad_arguments_in_the_same_order_as_c() {
         let number = |at, to, got| format!("user_script:1: bad argument #{at} to '{to}' (number expected, got {got})");
         assert_eq!(error("bit.band()"), number(1, "band", "no value"));
         assert_eq!(error("bit.band({},{})"), number(1, "band", "table"));

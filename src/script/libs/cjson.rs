@@ -12,14 +12,14 @@ mod encode;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::super::raise::{Fail, Given, Outcome, bad_argument, fail};
-use super::super::raw::{block, closure, with_block};
+use super::super::raise::{CallError, CallResult, LuaArgs, bad_argument, fail};
+use super::super::raw::{closure, new_userdata, with_userdata};
 use super::{reply, single, table};
 
 /// What to do with NaN and infinity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Invalid {
-    Refuse,
+enum NonFiniteMode {
+    Reject,
     Write,
     Null,
 }
@@ -34,7 +34,7 @@ struct Settings {
     decode_depth: i64,
     precision: i64,
     keep_buffer: bool,
-    encode_invalid: Invalid,
+    encode_invalid: NonFiniteMode,
     decode_invalid: bool,
 }
 
@@ -48,25 +48,25 @@ impl Default for Settings {
             decode_depth: 1000,
             precision: 14,
             keep_buffer: true,
-            encode_invalid: Invalid::Refuse,
+            encode_invalid: NonFiniteMode::Reject,
             decode_invalid: true,
         }
     }
 }
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let rows: [super::Row; 8] = [
+    let entries: [super::FunctionEntry; 8] = [
         ("encode_sparse_array", sparse_array),
-        ("encode_max_depth", |given| integer(given, 1, i64::from(i32::MAX), |s| &mut s.encode_depth)),
-        ("decode_max_depth", |given| integer(given, 1, i64::from(i32::MAX), |s| &mut s.decode_depth)),
-        ("encode_number_precision", |given| integer(given, 1, 14, |s| &mut s.precision)),
-        ("encode_keep_buffer", |given| switch(given, |s| &mut s.keep_buffer)),
+        ("encode_max_depth", |args| integer(args, 1, i64::from(i32::MAX), |s| &mut s.encode_depth)),
+        ("decode_max_depth", |args| integer(args, 1, i64::from(i32::MAX), |s| &mut s.decode_depth)),
+        ("encode_number_precision", |args| integer(args, 1, 14, |s| &mut s.precision)),
+        ("encode_keep_buffer", |args| switch(args, |s| &mut s.keep_buffer)),
         ("encode_invalid_numbers", encode_invalid),
-        ("decode_invalid_numbers", |given| switch(given, |s| &mut s.decode_invalid)),
-        ("new", |given| single(Value::Table(open(given.lua)?))),
+        ("decode_invalid_numbers", |args| switch(args, |s| &mut s.decode_invalid)),
+        ("new", |args| single(Value::Table(open(args.lua)?))),
     ];
-    let settings = Value::UserData(block(lua, Settings::default())?);
-    let table = table(lua, settings.clone(), &rows)?;
+    let settings = Value::UserData(new_userdata(lua, Settings::default())?);
+    let table = table(lua, settings.clone(), &entries)?;
     // SAFETY: both expect such settings.
     let (encode, decode) =
         unsafe { (closure(lua, encode::encode, settings.clone())?, closure(lua, decode::decode, settings)?) };
@@ -78,38 +78,41 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-fn with<T>(given: &Given<'_>, act: impl FnOnce(&mut Settings) -> Result<T, Fail>) -> Result<T, Fail> {
-    match given.own() {
+fn with_settings<T>(
+    args: &LuaArgs<'_>,
+    act: impl FnOnce(&mut Settings) -> Result<T, CallError>,
+) -> Result<T, CallError> {
+    match args.upvalue() {
         // SAFETY: it is the block that `open` has bound.
-        Value::UserData(own) => unsafe { with_block(own, act) },
+        Value::UserData(userdata) => unsafe { with_userdata(userdata, act) },
         _ => fail("cjson has lost its settings"),
     }
 }
 
-fn at_most(given: &Given<'_>, most: usize) -> Result<(), Fail> {
-    if given.len() > most { bad_argument(most + 1, "found too many arguments") } else { Ok(()) }
+fn check_max_args(args: &LuaArgs<'_>, max: usize) -> Result<(), CallError> {
+    if args.len() > max { bad_argument(max + 1, "found too many arguments") } else { Ok(()) }
 }
 
 /// Sets what is not nil; the setting as it is then.
-fn set_integer(given: &Given<'_>, at: usize, range: (i64, i64), place: &mut i64) -> Result<Value, Fail> {
-    if !given.get(at)?.is_nil() {
-        let value = given.integer(at)? as i32 as i64;
+fn set_integer(args: &LuaArgs<'_>, at: usize, range: (i64, i64), setting: &mut i64) -> Result<Value, CallError> {
+    if !args.get(at)?.is_nil() {
+        let value = args.integer(at)? as i32 as i64;
         if value < range.0 || value > range.1 {
             return bad_argument(1, format!("expected integer between {} and {}", range.0, range.1));
         }
-        *place = value;
+        *setting = value;
     }
-    Ok(Value::Integer(*place))
+    Ok(Value::Integer(*setting))
 }
 
 /// One of the words, or a boolean for the first two; None for nil.
-fn choice(given: &Given<'_>, at: usize, words: &[&str]) -> Result<Option<usize>, Fail> {
-    match given.get(at)? {
+fn choice(args: &LuaArgs<'_>, at: usize, options: &[&str]) -> Result<Option<usize>, CallError> {
+    match args.get(at)? {
         Value::Nil => Ok(None),
         Value::Boolean(on) => Ok(Some(usize::from(on))),
         _ => {
-            let text = given.string(at)?;
-            match words.iter().position(|word| text.as_bytes() == word.as_bytes()) {
+            let text = args.string(at)?;
+            match options.iter().position(|word| text.as_bytes() == word.as_bytes()) {
                 Some(found) => Ok(Some(found)),
                 None => bad_argument(at, [b"invalid option '", &text.as_bytes()[..], b"'"].concat()),
             }
@@ -117,49 +120,49 @@ fn choice(given: &Given<'_>, at: usize, words: &[&str]) -> Result<Option<usize>,
     }
 }
 
-fn integer(given: &Given<'_>, least: i64, most: i64, place: fn(&mut Settings) -> &mut i64) -> Outcome {
-    at_most(given, 1)?;
-    single(with(given, |settings| set_integer(given, 1, (least, most), place(settings)))?)
+fn integer(args: &LuaArgs<'_>, min: i64, max: i64, setting: fn(&mut Settings) -> &mut i64) -> CallResult {
+    check_max_args(args, 1)?;
+    single(with_settings(args, |settings| set_integer(args, 1, (min, max), setting(settings)))?)
 }
 
-fn set_switch(given: &Given<'_>, at: usize, place: &mut bool) -> Result<Value, Fail> {
-    if let Some(chosen) = choice(given, at, &["off", "on"])? {
-        *place = chosen == 1;
+fn set_switch(args: &LuaArgs<'_>, at: usize, setting: &mut bool) -> Result<Value, CallError> {
+    if let Some(chosen) = choice(args, at, &["off", "on"])? {
+        *setting = chosen == 1;
     }
-    Ok(Value::Boolean(*place))
+    Ok(Value::Boolean(*setting))
 }
 
-fn switch(given: &Given<'_>, place: fn(&mut Settings) -> &mut bool) -> Outcome {
-    at_most(given, 1)?;
-    single(with(given, |settings| set_switch(given, 1, place(settings)))?)
+fn switch(args: &LuaArgs<'_>, setting: fn(&mut Settings) -> &mut bool) -> CallResult {
+    check_max_args(args, 1)?;
+    single(with_settings(args, |settings| set_switch(args, 1, setting(settings)))?)
 }
 
-fn sparse_array(given: &Given<'_>) -> Outcome {
-    at_most(given, 3)?;
-    let values = with(given, |settings| {
+fn sparse_array(args: &LuaArgs<'_>) -> CallResult {
+    check_max_args(args, 3)?;
+    let values = with_settings(args, |settings| {
         let range = (0, i64::from(i32::MAX));
-        let convert = set_switch(given, 1, &mut settings.convert_sparse)?;
-        let ratio = set_integer(given, 2, range, &mut settings.sparse_ratio)?;
-        Ok([convert, ratio, set_integer(given, 3, range, &mut settings.sparse_safe)?])
+        let convert = set_switch(args, 1, &mut settings.convert_sparse)?;
+        let ratio = set_integer(args, 2, range, &mut settings.sparse_ratio)?;
+        Ok([convert, ratio, set_integer(args, 3, range, &mut settings.sparse_safe)?])
     })?;
     Ok(MultiValue::from_iter(values))
 }
 
-fn encode_invalid(given: &Given<'_>) -> Outcome {
-    at_most(given, 1)?;
-    let now = with(given, |settings| {
-        match choice(given, 1, &["off", "on", "null"])? {
-            Some(0) => settings.encode_invalid = Invalid::Refuse,
-            Some(1) => settings.encode_invalid = Invalid::Write,
-            Some(_) => settings.encode_invalid = Invalid::Null,
+fn encode_invalid(args: &LuaArgs<'_>) -> CallResult {
+    check_max_args(args, 1)?;
+    let now = with_settings(args, |settings| {
+        match choice(args, 1, &["off", "on", "null"])? {
+            Some(0) => settings.encode_invalid = NonFiniteMode::Reject,
+            Some(1) => settings.encode_invalid = NonFiniteMode::Write,
+            Some(_) => settings.encode_invalid = NonFiniteMode::Null,
             None => {}
         }
         Ok(settings.encode_invalid)
     })?;
     match now {
-        Invalid::Refuse => reply(given, false),
-        Invalid::Write => reply(given, true),
-        Invalid::Null => reply(given, "null"),
+        NonFiniteMode::Reject => reply(args, false),
+        NonFiniteMode::Write => reply(args, true),
+        NonFiniteMode::Null => reply(args, "null"),
     }
 }
 

@@ -12,17 +12,17 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
-use super::LONGEST;
-use crate::script::raw::{Row, Steps, Text, bytes_at, complain, fill, string};
+use super::MAX_OUTPUT_LEN;
+use crate::script::raw::{CFunctionEntry, LuaBuffer, StepBudget, bytes_at, raise_error, register_functions, string};
 
 const MAX_NESTING: usize = 16;
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let rows: [Row; 4] =
+    let entries: [CFunctionEntry; 4] =
         [("pack", pack), ("unpack", unpack), ("unpack_one", unpack_one), ("unpack_limit", unpack_limit)];
     let table = lua.create_table()?;
     // SAFETY: these functions have no upvalue of their own.
-    unsafe { fill(lua, &table, &rows, &Value::Nil)? };
+    unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     table.raw_set("_NAME", "cmsgpack")?;
     table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     table.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
@@ -35,27 +35,27 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
 unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the arguments stay where they are; a copy of one at a time is on top.
     unsafe {
-        let given = ffi::lua_gettop(state);
-        if given == 0 {
+        let arg_count = ffi::lua_gettop(state);
+        if arg_count == 0 {
             return ffi::luaL_argerror(state, 0, c"MessagePack pack needs input.".as_ptr());
         }
-        if ffi::lua_checkstack(state, given) == 0 {
+        if ffi::lua_checkstack(state, arg_count) == 0 {
             return ffi::luaL_argerror(state, 0, c"Too many arguments for MessagePack pack.".as_ptr());
         }
-        let mut packer = Packer { state, out: Text::begin(state) };
-        for at in 1..=given {
+        let mut packer = Packer { state, out: LuaBuffer::new(state) };
+        for at in 1..=arg_count {
             ffi::lua_pushvalue(state, at);
             packer.value(0);
             ffi::lua_settop(state, -2);
         }
-        packer.out.end();
+        packer.out.finish();
     }
     1
 }
 
 struct Packer {
     state: *mut ffi::lua_State,
-    out: Text,
+    out: LuaBuffer,
 }
 
 /// All functions are for callers that errors of Lua may jump over.
@@ -66,14 +66,14 @@ impl Packer {
         // SAFETY: there is a value, and a table makes room for its own.
         unsafe {
             self.out.steps.spend_or_raise(8);
-            if self.out.len > LONGEST {
-                complain(state, b"MessagePack output is too long");
+            if self.out.len > MAX_OUTPUT_LEN {
+                raise_error(state, b"MessagePack output is too long");
             }
             match ffi::lua_type(state, -1) {
                 ffi::LUA_TSTRING => {
-                    let text = bytes_at(state, -1);
-                    self.head(text.len(), (0xa0, 32), Some(0xd9), 0xda);
-                    self.out.push(text);
+                    let bytes = bytes_at(state, -1);
+                    self.header(bytes.len(), (0xa0, 32), Some(0xd9), 0xda);
+                    self.out.push(bytes);
                 }
                 ffi::LUA_TBOOLEAN => self.out.push(&[0xc2 + ffi::lua_toboolean(state, -1) as u8]),
                 ffi::LUA_TNUMBER => self.number(ffi::lua_tonumber(state, -1)),
@@ -84,7 +84,7 @@ impl Packer {
     }
 
     /// The type and the length: in one byte, if there are less than `short.1`; with one byte more, two, or four.
-    unsafe fn head(&mut self, len: usize, short: (u8, usize), one: Option<u8>, two: u8) {
+    unsafe fn header(&mut self, len: usize, short: (u8, usize), one: Option<u8>, two: u8) {
         let [.., a, b, c, d] = (len as u64).to_be_bytes();
         // SAFETY: as for the type.
         unsafe {
@@ -100,7 +100,7 @@ impl Packer {
     unsafe fn number(&mut self, n: f64) {
         // SAFETY: as for the type.
         unsafe {
-            if let Some(whole) = whole(n) {
+            if let Some(whole) = exact_integer(n) {
                 return self.integer(whole);
             }
             let narrow = n as f32;
@@ -137,7 +137,7 @@ impl Packer {
     /// An array if its keys are 1 to n, else a map.
     unsafe fn table(&mut self, level: usize) {
         let state = self.state;
-        let (mut count, mut most, mut is_array) = (0usize, 0i64, true);
+        let (mut count, mut max_index, mut is_array) = (0usize, 0i64, true);
         // SAFETY: a key and a value are on the stack above the table while it is walked.
         unsafe {
             ffi::luaL_checkstack_(state, 4, c"in function mp_encode_lua_table".as_ptr());
@@ -145,23 +145,23 @@ impl Packer {
             while ffi::lua_next(state, -2) != 0 {
                 count += 1;
                 let is_number = is_array && ffi::lua_type(state, -2) == ffi::LUA_TNUMBER;
-                match if is_number { whole(ffi::lua_tonumber(state, -2)) } else { None } {
-                    Some(index) if index > 0 => most = most.max(index),
+                match if is_number { exact_integer(ffi::lua_tonumber(state, -2)) } else { None } {
+                    Some(index) if index > 0 => max_index = max_index.max(index),
                     _ => is_array = false,
                 }
                 ffi::lua_settop(state, -2);
                 self.out.steps.spend_or_raise(2);
             }
-            if is_array && most == count as i64 {
-                self.head(count, (0x90, 16), None, 0xdc);
-                for index in 1..=most {
+            if is_array && max_index == count as i64 {
+                self.header(count, (0x90, 16), None, 0xdc);
+                for index in 1..=max_index {
                     ffi::lua_rawgeti(state, -1, index);
                     self.value(level + 1);
                     ffi::lua_settop(state, -2);
                 }
                 return;
             }
-            self.head(count, (0x80, 16), None, 0xde);
+            self.header(count, (0x80, 16), None, 0xde);
             ffi::lua_pushnil(state);
             while ffi::lua_next(state, -2) != 0 {
                 ffi::lua_pushvalue(state, -2);
@@ -175,7 +175,7 @@ impl Packer {
 }
 
 /// The integer that a number is.
-fn whole(n: f64) -> Option<i64> {
+fn exact_integer(n: f64) -> Option<i64> {
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
     ((-LIMIT..LIMIT).contains(&n) && n.trunc() == n).then_some(n as i64)
 }
@@ -227,7 +227,7 @@ unsafe fn unpack_from(state: *mut ffi::lua_State, limit: i64, offset: i64) -> c_
             return ffi::luaL_error(state, text.as_ptr(), offset as c_int, len);
         }
         let all = limit == 0 && offset == 0;
-        let mut unpacker = Unpacker { state, steps: Steps::of(state), bytes, at: offset as usize };
+        let mut unpacker = Unpacker { state, steps: StepBudget::of(state), bytes, at: offset as usize };
         let mut count = 0;
         while unpacker.at < bytes.len() && (all || i64::from(count) < limit) {
             unpacker.value();
@@ -247,7 +247,7 @@ const TOO_MANY: &std::ffi::CStr = c"too many return values at once; use unpack_o
 
 struct Unpacker<'a> {
     state: *mut ffi::lua_State,
-    steps: Steps,
+    steps: StepBudget,
     bytes: &'a [u8],
     at: usize,
 }
@@ -258,7 +258,7 @@ impl<'a> Unpacker<'a> {
         let start = self.at;
         if len > (self.bytes.len() - start) as u64 {
             // SAFETY: as for the type.
-            unsafe { complain(self.state, b"Missing bytes in input.") };
+            unsafe { raise_error(self.state, b"Missing bytes in input.") };
         }
         self.at += len as usize;
         &self.bytes[start..self.at]
@@ -283,7 +283,7 @@ impl<'a> Unpacker<'a> {
                 0xe0..=0xff => ffi::lua_pushinteger(state, i64::from(mark as i8)),
                 0x80..=0x8f => self.map(u64::from(mark & 15)),
                 0x90..=0x9f => self.array(u64::from(mark & 15)),
-                0xa0..=0xbf => self.text(u64::from(mark & 31)),
+                0xa0..=0xbf => self.string(u64::from(mark & 31)),
                 0xc0 => ffi::lua_pushnil(state),
                 0xc2 | 0xc3 => ffi::lua_pushboolean(state, c_int::from(mark == 0xc3)),
                 0xca => ffi::lua_pushnumber(state, f64::from(f32::from_bits(self.unsigned(4) as u32))),
@@ -296,7 +296,7 @@ impl<'a> Unpacker<'a> {
                 }
                 0xd9..=0xdb => {
                     let len = self.unsigned(1 << (mark - 0xd9));
-                    self.text(len);
+                    self.string(len);
                 }
                 0xdc | 0xdd => {
                     let len = self.unsigned(2 << (mark - 0xdc));
@@ -306,16 +306,16 @@ impl<'a> Unpacker<'a> {
                     let len = self.unsigned(2 << (mark - 0xde));
                     self.map(len);
                 }
-                _ => _ = complain(state, b"Bad data format in input."),
+                _ => _ = raise_error(state, b"Bad data format in input."),
             }
         }
     }
 
-    unsafe fn text(&mut self, len: u64) {
+    unsafe fn string(&mut self, len: u64) {
         // SAFETY: there is room for one value, and Lua copies the bytes.
         unsafe {
-            let text = self.take(len);
-            ffi::lua_pushlstring(self.state, text.as_ptr().cast(), text.len());
+            let bytes = self.take(len);
+            ffi::lua_pushlstring(self.state, bytes.as_ptr().cast(), bytes.len());
         }
     }
 
@@ -349,11 +349,11 @@ impl<'a> Unpacker<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::raw::begin;
+    use crate::script::raw::init;
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();
-        begin(&lua, lua.create_function(|_, ()| Ok(())).unwrap()).unwrap();
+        init(&lua, lua.create_function(|_, ()| Ok(())).unwrap()).unwrap();
         lua.globals().set("cmsgpack", open(&lua).unwrap()).unwrap();
         let help = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                     return table.concat(r, ' ') end \
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers() {
+    fn cmsgpack_packs_numbers_in_the_smallest_format() {
         let code = "hex(pack(1,-1,127,128,255,256,65535,65536,4294967295,4294967296))";
         assert_eq!(eval(code), "01ff7fcc80ccffcd0100cdffffce00010000ceffffffffcf0000000100000000");
         let code = "hex(pack(-32,-33,-128,-129,-32768,-32769,-2147483648,-2147483649))";
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn tables() {
+    fn cmsgpack_packs_tables_as_arrays_or_maps() {
         let code = "hex(pack(true,false,nil,{},{1,2},{a=1},{['1']=1},{[0]=1},{[1.5]=1}))";
         assert_eq!(eval(code), "c3c2c09092010281a1610181a131018100 01".replace(' ', "") + "81ca3fc0000001");
         let deep = "(function() local t = {} for i = 1, 20 do t = {t} end return hex(pack(t)) end)()";
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_can_be_unpacked() {
+    fn cmsgpack_values_round_trip() {
         let code = "unpack_(pack(1, 'two', 3.25, true, nil, ('x'):rep(300):sub(1, 3)))";
         assert_eq!(eval(code), "1 two 3.25 true nil xxx");
         let code = "(function() local t = unpack_(pack({a={1,{b='c'}}, [7]=8})) return t.a[2].b .. t[7] end)()";
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_a_stream() {
+    fn cmsgpack_unpack_one_and_unpack_limit_return_the_next_offset() {
         assert_eq!(eval("one('\\1\\2\\3')"), "1 1");
         assert_eq!(eval("one('\\1\\2\\3', 2)"), "-1 3");
         assert_eq!(eval("one('\\1\\2\\3', 3)"), "-1");
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn cmsgpack_rejects_invalid_input() {
         let at = |text: &str| format!("user_script:1: {text}");
         assert_eq!(error("cmsgpack.pack()"), at("bad argument #0 to 'pack' (MessagePack pack needs input.)"));
         assert_eq!(error("cmsgpack.unpack()"), at("bad argument #1 to 'unpack' (string expected, got no value)"));

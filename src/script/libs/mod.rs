@@ -17,26 +17,26 @@ pub use number::format_g;
 
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 
-use super::raise::{Fail, Given, Outcome, Takes, function};
+use super::raise::{ArgCount, CallError, CallResult, LuaArgs, function};
 
 /// How long what a library makes may become, in bytes: as long as a value of Redis.
-const LONGEST: usize = 512 * 1024 * 1024;
+const MAX_OUTPUT_LEN: usize = 512 * 1024 * 1024;
 
 /// A function that scripts call seldom, and its name.
-type Row = (&'static str, fn(&Given<'_>) -> Outcome);
+type FunctionEntry = (&'static str, fn(&LuaArgs<'_>) -> CallResult);
 
-fn table(lua: &Lua, own: Value, rows: &[Row]) -> mlua::Result<Table> {
+fn table(lua: &Lua, upvalue: Value, entries: &[FunctionEntry]) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    for (name, body) in rows {
-        table.raw_set(*name, function(lua, Takes::Few, own.clone(), *body)?)?;
+    for (name, body) in entries {
+        table.raw_set(*name, function(lua, ArgCount::Few, upvalue.clone(), *body)?)?;
     }
     Ok(table)
 }
 
-fn reply(given: &Given<'_>, values: impl IntoLuaMulti) -> Outcome {
-    values.into_lua_multi(given.lua).map_err(Fail::from)
+fn reply(args: &LuaArgs<'_>, values: impl IntoLuaMulti) -> CallResult {
+    values.into_lua_multi(args.lua).map_err(CallError::from)
 }
 
-fn single(value: Value) -> Outcome {
+fn single(value: Value) -> CallResult {
     Ok(MultiValue::from_iter([value]))
 }

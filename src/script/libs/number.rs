@@ -9,37 +9,37 @@ use crate::base::float::parse_f64;
 use crate::base::num::{IntBuf, MAX_DECIMAL_LEN, format_i64};
 
 /// `value` as `%.{precision}g`, for a precision of at most 14.
-pub fn format_g(value: f64, precision: usize, room: &mut [u8; 32]) -> &[u8] {
+pub fn format_g(value: f64, precision: usize, buf: &mut [u8; 32]) -> &[u8] {
     let precision = precision.clamp(1, 14);
     let is_small = value.is_finite() && value.abs() < POWERS[precision];
     if is_small && value.trunc() == value && !(value == 0.0 && value.is_sign_negative()) {
-        let digits: &mut IntBuf = (&mut room[..MAX_DECIMAL_LEN]).try_into().expect("a prefix");
+        let digits: &mut IntBuf = (&mut buf[..MAX_DECIMAL_LEN]).try_into().expect("a prefix");
         return format_i64(value as i64, digits);
     }
-    let mut out = Out { room, len: 0 };
+    let mut out = FixedWriter { buf, len: 0 };
     // It cannot fail: no number of 14 digits takes 32 bytes.
     let _ = write_g(&mut out, value, precision);
-    let Out { room, len } = out;
-    &room[..len]
+    let FixedWriter { buf, len } = out;
+    &buf[..len]
 }
 
 const POWERS: [f64; 15] = [1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14];
 
-struct Out<'a> {
-    room: &'a mut [u8; 32],
+struct FixedWriter<'a> {
+    buf: &'a mut [u8; 32],
     len: usize,
 }
 
-impl Write for Out<'_> {
+impl Write for FixedWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let place = self.room.get_mut(self.len..self.len + text.len()).ok_or(fmt::Error)?;
-        place.copy_from_slice(text.as_bytes());
+        let dest = self.buf.get_mut(self.len..self.len + text.len()).ok_or(fmt::Error)?;
+        dest.copy_from_slice(text.as_bytes());
         self.len += text.len();
         Ok(())
     }
 }
 
-fn write_g(out: &mut Out<'_>, value: f64, precision: usize) -> fmt::Result {
+fn write_g(out: &mut FixedWriter<'_>, value: f64, precision: usize) -> fmt::Result {
     if value.is_nan() {
         return out.write_str(if value.is_sign_negative() { "-nan" } else { "nan" });
     }
@@ -47,9 +47,10 @@ fn write_g(out: &mut Out<'_>, value: f64, precision: usize) -> fmt::Result {
         return out.write_str(if value < 0.0 { "-inf" } else { "inf" });
     }
     // The fewest digits that tell the number from its neighbours are those of `%g` too, if they are few enough.
-    let (mut shortest, mut exact) = (Out { room: &mut [0; 32], len: 0 }, Out { room: &mut [0; 32], len: 0 });
+    let (mut shortest, mut exact) =
+        (FixedWriter { buf: &mut [0; 32], len: 0 }, FixedWriter { buf: &mut [0; 32], len: 0 });
     write!(shortest, "{value:e}")?;
-    let digits = shortest.room[..shortest.len].iter().take_while(|byte| **byte != b'e');
+    let digits = shortest.buf[..shortest.len].iter().take_while(|byte| **byte != b'e');
     let is_short = digits.filter(|byte| byte.is_ascii_digit()).count() <= precision && value.abs() > f64::MIN_POSITIVE;
     let scientific = if is_short || value == 0.0 {
         shortest
@@ -57,7 +58,7 @@ fn write_g(out: &mut Out<'_>, value: f64, precision: usize) -> fmt::Result {
         write!(exact, "{value:.*e}", precision - 1)?;
         exact
     };
-    let text = std::str::from_utf8(&scientific.room[..scientific.len]).map_err(|_| fmt::Error)?;
+    let text = std::str::from_utf8(&scientific.buf[..scientific.len]).map_err(|_| fmt::Error)?;
     let (mantissa, exponent) = text.split_once('e').ok_or(fmt::Error)?;
     let exponent: i32 = exponent.parse().map_err(|_| fmt::Error)?;
     let mantissa = if mantissa.contains('.') { mantissa.trim_end_matches('0').trim_end_matches('.') } else { mantissa };
@@ -86,35 +87,35 @@ fn write_g(out: &mut Out<'_>, value: f64, precision: usize) -> fmt::Result {
 
 /// The number that `text` begins with, and its length: decimal, hexadecimal, `inf`, `infinity`, `nan`, `nan(chars)`,
 /// with a sign or without. No blanks in front.
-pub fn leading_number(text: &[u8]) -> Option<(f64, usize)> {
-    if let Some(found) = small_integer(text) {
+pub fn leading_number(input: &[u8]) -> Option<(f64, usize)> {
+    if let Some(found) = small_integer(input) {
         return Some(found);
     }
-    let signed = matches!(text.first(), Some(b'+' | b'-'));
+    let signed = matches!(input.first(), Some(b'+' | b'-'));
     let start = usize::from(signed);
-    let negative = text.first() == Some(&b'-');
-    let rest = &text[start..];
-    let (value, len) = named(rest).or_else(|| hexadecimal(rest)).or_else(|| decimal(rest))?;
+    let negative = input.first() == Some(&b'-');
+    let rest = &input[start..];
+    let (value, len) = inf_or_nan(rest).or_else(|| hexadecimal(rest)).or_else(|| decimal(rest))?;
     Some((if negative { -value } else { value }, start + len))
 }
 
 /// A few digits with nothing behind them that could belong to the number.
-fn small_integer(text: &[u8]) -> Option<(f64, usize)> {
-    let signed = usize::from(text.first() == Some(&b'-'));
+fn small_integer(input: &[u8]) -> Option<(f64, usize)> {
+    let signed = usize::from(input.first() == Some(&b'-'));
     let (mut value, mut at) = (0u64, signed);
-    while let Some(digit @ b'0'..=b'9') = text.get(at) {
+    while let Some(digit @ b'0'..=b'9') = input.get(at) {
         value = value.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
         at += 1;
     }
-    let goes_on = matches!(text.get(at), Some(b'.' | b'e' | b'E' | b'x' | b'X'));
-    if at == signed || at - signed > 15 || goes_on {
+    let continues = matches!(input.get(at), Some(b'.' | b'e' | b'E' | b'x' | b'X'));
+    if at == signed || at - signed > 15 || continues {
         return None;
     }
     Some((if signed == 1 { -(value as f64) } else { value as f64 }, at))
 }
 
-fn named(text: &[u8]) -> Option<(f64, usize)> {
-    let begins = |word: &[u8]| text.get(..word.len()).is_some_and(|t| t.eq_ignore_ascii_case(word));
+fn inf_or_nan(input: &[u8]) -> Option<(f64, usize)> {
+    let begins = |word: &[u8]| input.get(..word.len()).is_some_and(|t| t.eq_ignore_ascii_case(word));
     if begins(b"infinity") {
         return Some((f64::INFINITY, 8));
     }
@@ -124,46 +125,46 @@ fn named(text: &[u8]) -> Option<(f64, usize)> {
     if !begins(b"nan") {
         return None;
     }
-    let inner = text[3..].iter().skip(1).take_while(|b| b.is_ascii_alphanumeric() || **b == b'_').count();
-    let closed = text.get(3) == Some(&b'(') && text.get(4 + inner) == Some(&b')');
+    let inner = input[3..].iter().skip(1).take_while(|b| b.is_ascii_alphanumeric() || **b == b'_').count();
+    let closed = input.get(3) == Some(&b'(') && input.get(4 + inner) == Some(&b')');
     Some((f64::NAN, if closed { inner + 5 } else { 3 }))
 }
 
 /// Digits, perhaps with a point among them: how long they are, and whether there is a digit.
-fn mantissa(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<usize> {
-    let whole = text.iter().take_while(|b| is_digit(b)).count();
-    if text.get(whole) != Some(&b'.') {
+fn mantissa(input: &[u8], is_digit: fn(&u8) -> bool) -> Option<usize> {
+    let whole = input.iter().take_while(|b| is_digit(b)).count();
+    if input.get(whole) != Some(&b'.') {
         return (whole > 0).then_some(whole);
     }
-    let fraction = text[whole + 1..].iter().take_while(|b| is_digit(b)).count();
+    let fraction = input[whole + 1..].iter().take_while(|b| is_digit(b)).count();
     (whole + fraction > 0).then_some(whole + 1 + fraction)
 }
 
 /// The length of an exponent such as `e+12`, 0 if there is none.
-fn exponent(text: &[u8], mark: u8) -> usize {
-    if !text.first().is_some_and(|b| b.eq_ignore_ascii_case(&mark)) {
+fn exponent(input: &[u8], mark: u8) -> usize {
+    if !input.first().is_some_and(|b| b.eq_ignore_ascii_case(&mark)) {
         return 0;
     }
-    let sign = usize::from(matches!(text.get(1), Some(b'+' | b'-')));
-    let digits = text[1 + sign..].iter().take_while(|b| b.is_ascii_digit()).count();
+    let sign = usize::from(matches!(input.get(1), Some(b'+' | b'-')));
+    let digits = input[1 + sign..].iter().take_while(|b| b.is_ascii_digit()).count();
     if digits == 0 { 0 } else { 1 + sign + digits }
 }
 
-fn decimal(text: &[u8]) -> Option<(f64, usize)> {
-    let digits = mantissa(text, u8::is_ascii_digit)?;
-    let len = digits + exponent(&text[digits..], b'e');
-    let value = std::str::from_utf8(&text[..len]).ok()?.parse().ok()?;
+fn decimal(input: &[u8]) -> Option<(f64, usize)> {
+    let digits = mantissa(input, u8::is_ascii_digit)?;
+    let len = digits + exponent(&input[digits..], b'e');
+    let value = std::str::from_utf8(&input[..len]).ok()?.parse().ok()?;
     Some((value, len))
 }
 
-fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
-    if text.first() != Some(&b'0') || !text.get(1).is_some_and(|b| b.eq_ignore_ascii_case(&b'x')) {
+fn hexadecimal(input: &[u8]) -> Option<(f64, usize)> {
+    if input.first() != Some(&b'0') || !input.get(1).is_some_and(|b| b.eq_ignore_ascii_case(&b'x')) {
         return None;
     }
-    let digits = mantissa(&text[2..], u8::is_ascii_hexdigit)? + 2;
-    let power = exponent(&text[digits..], b'p');
-    let small = text[digits..digits + power].contains(&b'-');
-    let value = parse_f64(&text[..digits + power]).unwrap_or(if small { 0.0 } else { f64::INFINITY });
+    let digits = mantissa(&input[2..], u8::is_ascii_hexdigit)? + 2;
+    let power = exponent(&input[digits..], b'p');
+    let small = input[digits..digits + power].contains(&b'-');
+    let value = parse_f64(&input[..digits + power]).unwrap_or(if small { 0.0 } else { f64::INFINITY });
     Some((value, digits + power))
 }
 
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn as_printf_prints() {
+    fn format_g_matches_printf() {
         let cases = [
             (0.0, 14, "0"),
             (-0.0, 14, "-0"),
@@ -206,7 +207,7 @@ mod tests {
 
     /// `%.14g` of C, as Lua prints numbers.
     #[test]
-    fn random_numbers_are_as_c_prints_them() {
+    fn format_g_matches_lua_tostring_for_random_numbers() {
         let lua = mlua::Lua::new();
         let tostring: mlua::Function = lua.globals().get("tostring").unwrap();
         let mut rng = Rng::new(4);
@@ -222,7 +223,7 @@ mod tests {
 
     /// Those that are whole take a way of their own, in `src/script/include/redstart_lua.h`.
     #[test]
-    fn lua_joins_numbers_as_c_prints_them() {
+    fn lua_concatenation_formats_numbers_like_printf() {
         let lua = mlua::Lua::new();
         let both = lua.load("local n = ... return '' .. n, string.format('%.14g', n)").into_function().unwrap();
         let near_powers = (0..21).flat_map(|power| [-1.0, -0.5, 0.0, 1.0].map(|step| 10f64.powi(power) + step));
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn as_strtod_reads() {
+    fn leading_number_matches_strtod() {
         assert_eq!(leading_number(b"-0,").map(|n| n.0.to_bits()), Some((-0.0f64).to_bits()));
         assert_eq!(leading_number(b"0123456789012345"), Some((123_456_789_012_345.0, 16)));
         assert_eq!(leading_number(b"9007199254740993]"), Some((9_007_199_254_740_992.0, 16)));

@@ -10,7 +10,7 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
-use crate::script::raw::{block, complain, fill, number};
+use crate::script::raw::{new_userdata, number, raise_error, register_functions};
 
 const MAX: u32 = i32::MAX as u32;
 
@@ -40,9 +40,9 @@ impl Generator {
 /// Puts the functions into the library `math` of this state.
 pub fn open(lua: &Lua, seed: u32) -> mlua::Result<()> {
     let math: Table = lua.globals().raw_get("math")?;
-    let generator = Value::UserData(block(lua, Generator::new(seed))?);
+    let generator = Value::UserData(new_userdata(lua, Generator::new(seed))?);
     // SAFETY: both expect a generator.
-    unsafe { fill(lua, &math, &[("random", random), ("randomseed", randomseed)], &generator) }
+    unsafe { register_functions(lua, &math, &[("random", random), ("randomseed", randomseed)], &generator) }
 }
 
 /// # Safety
@@ -50,18 +50,18 @@ pub fn open(lua: &Lua, seed: u32) -> mlua::Result<()> {
 unsafe extern "C-unwind" fn random(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises; all values here are numbers.
     unsafe {
-        let share = (*Generator::of(state)).next();
+        let fraction = (*Generator::of(state)).next();
         let result = match ffi::lua_gettop(state) {
-            0 => share,
+            0 => fraction,
             last @ (1 | 2) => {
                 let low = if last == 2 { number(state, 1).trunc() } else { 1.0 };
                 let high = number(state, last).trunc();
                 if low > high {
                     return ffi::luaL_argerror(state, last, c"interval is empty".as_ptr());
                 }
-                (share * (high - low + 1.0)).floor() + low
+                (fraction * (high - low + 1.0)).floor() + low
             }
-            _ => return complain(state, b"wrong number of arguments"),
+            _ => return raise_error(state, b"wrong number of arguments"),
         };
         ffi::lua_pushnumber(state, result);
     }

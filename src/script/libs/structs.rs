@@ -12,9 +12,11 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
-use super::LONGEST;
+use super::MAX_OUTPUT_LEN;
 use crate::script::raise::truncate;
-use crate::script::raw::{Row, Steps, Text, complain, fill, number, push_string, string};
+use crate::script::raw::{
+    CFunctionEntry, LuaBuffer, StepBudget, number, push_string, raise_error, register_functions, string,
+};
 
 const MAX_ALIGN: u64 = 8;
 const MAX_INT_SIZE: u64 = 32;
@@ -22,19 +24,19 @@ const MAX_INT_SIZE: u64 = 32;
 const ARGUMENTS: c_int = 3;
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let rows: [Row; 3] = [("pack", pack), ("unpack", unpack), ("size", size)];
+    let entries: [CFunctionEntry; 3] = [("pack", pack), ("unpack", unpack), ("size", size)];
     let table = lua.create_table()?;
     // SAFETY: these functions have no upvalue of their own.
-    unsafe { fill(lua, &table, &rows, &Value::Nil)? };
+    unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
     Ok(table)
 }
 
 /// The format, read letter by letter, and what its control letters said.
 struct Format<'a> {
     state: *mut ffi::lua_State,
-    steps: Steps,
+    steps: StepBudget,
     rest: &'a [u8],
-    little: bool,
+    little_endian: bool,
     align: u64,
 }
 
@@ -42,7 +44,7 @@ struct Format<'a> {
 impl Format<'_> {
     unsafe fn new(state: *mut ffi::lua_State) -> Self {
         // SAFETY: the first argument stays on the stack.
-        unsafe { Format { state, steps: Steps::of(state), rest: string(state, 1), little: true, align: 1 } }
+        unsafe { Format { state, steps: StepBudget::of(state), rest: string(state, 1), little_endian: true, align: 1 } }
     }
 
     /// The next letter, and how many bytes it stands for (0 for `s`, `c0` and control letters).
@@ -77,7 +79,7 @@ impl Format<'_> {
             unsafe {
                 self.steps.spend_or_raise(1);
                 if number > i32::MAX as u64 {
-                    complain(self.state, b"integral size overflow");
+                    raise_error(self.state, b"integral size overflow");
                 }
             }
             (found, self.rest) = (Some(number), rest);
@@ -86,12 +88,12 @@ impl Format<'_> {
     }
 
     /// How many bytes stand before an item of this size at this place.
-    fn padding(&self, place: u64, letter: u8, size: u64) -> u64 {
+    fn padding(&self, offset: u64, letter: u8, size: u64) -> u64 {
         if size == 0 || letter == b'c' {
             return 0;
         }
         let size = size.min(self.align);
-        size.wrapping_sub(place & (size - 1)) & (size - 1)
+        size.wrapping_sub(offset & (size - 1)) & (size - 1)
     }
 
     unsafe fn control(&mut self, letter: u8) {
@@ -100,8 +102,8 @@ impl Format<'_> {
         unsafe {
             match letter {
                 b' ' => {}
-                b'>' => self.little = false,
-                b'<' => self.little = true,
+                b'>' => self.little_endian = false,
+                b'<' => self.little_endian = true,
                 b'!' => {
                     self.align = self.number(MAX_ALIGN);
                     if !self.align.is_power_of_two() {
@@ -144,9 +146,9 @@ unsafe extern "C-unwind" fn size(state: *mut ffi::lua_State) -> c_int {
 /// # Safety
 /// An error of Lua may jump over the caller.
 #[inline]
-unsafe fn put(out: &mut Text, value: u64, size: u64, little: bool) {
+unsafe fn write_integer(out: &mut LuaBuffer, value: u64, size: u64, little: bool) {
     let (mut bytes, size) = ([0; MAX_INT_SIZE as usize], size as usize);
-    let coded = if little {
+    let encoded = if little {
         bytes[..8].copy_from_slice(&value.to_le_bytes());
         &bytes[..size]
     } else {
@@ -155,7 +157,7 @@ unsafe fn put(out: &mut Text, value: u64, size: u64, little: bool) {
         &bytes[end - size..]
     };
     // SAFETY: as the caller promises.
-    unsafe { out.push(coded) };
+    unsafe { out.push(encoded) };
 }
 
 /// A double as C on x86-64 makes an unsigned long of it: by way of a signed one when it is negative.
@@ -172,24 +174,24 @@ unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
         let mut format = Format::new(state);
         // An argument that is missing is called "nil", as in the original.
         ffi::lua_pushnil(state);
-        let mut out = Text::begin(state);
+        let mut out = LuaBuffer::new(state);
         let mut last = 1;
         let mut argument = || {
             last += 1;
             last
         };
         while let Some((letter, size)) = format.next() {
-            let (padding, little) = (format.padding(out.len as u64, letter, size), format.little);
+            let (padding, little) = (format.padding(out.len as u64, letter, size), format.little_endian);
             if padding > 0 {
-                put(&mut out, 0, padding, little);
+                write_integer(&mut out, 0, padding, little);
             }
             match letter {
                 b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
-                    put(&mut out, to_unsigned(number(state, argument())), size, little);
+                    write_integer(&mut out, to_unsigned(number(state, argument())), size, little);
                 }
                 b'x' => out.push(&[0]),
-                b'f' => put(&mut out, (number(state, argument()) as f32).to_bits().into(), size, little),
-                b'd' => put(&mut out, number(state, argument()).to_bits(), size, little),
+                b'f' => write_integer(&mut out, (number(state, argument()) as f32).to_bits().into(), size, little),
+                b'd' => write_integer(&mut out, number(state, argument()).to_bits(), size, little),
                 b'c' | b's' => {
                     let at = argument();
                     let text = string(state, at);
@@ -204,19 +206,19 @@ unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
                 }
                 _ => format.control(letter),
             }
-            if out.len > LONGEST {
-                return complain(state, b"the result is too long");
+            if out.len > MAX_OUTPUT_LEN {
+                return raise_error(state, b"the result is too long");
             }
         }
-        out.end();
+        out.finish();
     }
     1
 }
 
 /// An integer of any size: of more than eight bytes the lowest eight count. The sign is where C's shift, which takes
 /// the lowest six bits of its count, finds it.
-fn get(bytes: &[u8], little: bool, signed: bool) -> f64 {
-    let value = whole(bytes, little);
+fn read_integer(bytes: &[u8], little: bool, signed: bool) -> f64 {
+    let value = read_u64(bytes, little);
     if !signed {
         return value as f64;
     }
@@ -242,18 +244,20 @@ unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
             at = at.wrapping_add(format.padding(at, letter, size));
             let Some(bytes) = field(at, size) else { return too_short() };
             if ffi::lua_checkstack(state, 2) == 0 {
-                return complain(state, b"stack overflow (too many results)");
+                return raise_error(state, b"stack overflow (too many results)");
             }
             match letter {
                 b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
-                    ffi::lua_pushnumber(state, get(bytes, format.little, letter.is_ascii_lowercase()));
+                    ffi::lua_pushnumber(state, read_integer(bytes, format.little_endian, letter.is_ascii_lowercase()));
                 }
                 b'x' => {}
-                b'f' => ffi::lua_pushnumber(state, f64::from(f32::from_bits(whole(bytes, format.little) as u32))),
-                b'd' => ffi::lua_pushnumber(state, f64::from_bits(whole(bytes, format.little))),
+                b'f' => {
+                    ffi::lua_pushnumber(state, f64::from(f32::from_bits(read_u64(bytes, format.little_endian) as u32)))
+                }
+                b'd' => ffi::lua_pushnumber(state, f64::from_bits(read_u64(bytes, format.little_endian))),
                 b'c' => {
                     if size == 0 {
-                        size = to_unsigned(previous(state));
+                        size = to_unsigned(pop_length(state));
                     }
                     let Some(text) = field(at, size) else { return too_short() };
                     format.steps.spend_or_raise(text.len());
@@ -263,7 +267,7 @@ unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
                     let rest = &data[at as usize..];
                     let end = memchr::memchr(0, rest);
                     format.steps.spend_or_raise(end.unwrap_or(rest.len()));
-                    let Some(end) = end else { return complain(state, b"unfinished string in data") };
+                    let Some(end) = end else { return raise_error(state, b"unfinished string in data") };
                     push_string(state, &rest[..end]);
                     size = end as u64 + 1;
                 }
@@ -276,7 +280,7 @@ unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-fn whole(bytes: &[u8], little: bool) -> u64 {
+fn read_u64(bytes: &[u8], little: bool) -> u64 {
     let join = |sum: u64, byte: &u8| (sum << 8) | u64::from(*byte);
     if little { bytes.iter().rev().fold(0, join) } else { bytes.iter().fold(0, join) }
 }
@@ -285,11 +289,11 @@ fn whole(bytes: &[u8], little: bool) -> u64 {
 ///
 /// # Safety
 /// For `unpack`; errors jump over it.
-unsafe fn previous(state: *mut ffi::lua_State) -> f64 {
+unsafe fn pop_length(state: *mut ffi::lua_State) -> f64 {
     // SAFETY: only a result is taken from the stack.
     unsafe {
         if ffi::lua_gettop(state) == ARGUMENTS || ffi::lua_isnumber(state, -1) == 0 {
-            complain(state, b"format 'c0' needs a previous size");
+            raise_error(state, b"format 'c0' needs a previous size");
         }
         let length = ffi::lua_tonumber(state, -1);
         ffi::lua_settop(state, -2);
@@ -303,7 +307,7 @@ mod tests {
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();
-        crate::script::raw::begin(&lua, lua.load("").into_function().unwrap()).unwrap();
+        crate::script::raw::init(&lua, lua.load("").into_function().unwrap()).unwrap();
         lua.globals().set("struct", open(&lua).unwrap()).unwrap();
         let help = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                     return table.concat(r, ' ') end \
@@ -318,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn packing() {
+    fn struct_pack_encodes_all_formats() {
         let cases = [
             (
                 "p('bBhHlLTiI',1,2,3,4,5,6,7,8,9)",
@@ -344,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn struct_size_includes_padding() {
         let code = "struct.size('y'), struct.size('c10'), struct.size('!bihld'), struct.size('bihld'), \
                     struct.size('b!4d'), struct.size('!16bi16'), struct.size('!'), \
                     struct.size('c2147483647c2147483647')";
@@ -352,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn unpacking() {
+    fn struct_unpack_decodes_all_formats() {
         let cases = [
             (r"struct.unpack('bBhHi','\255\255\255\255\255\255\255\255\255\255')", "-1 255 -1 65535 -1 11"),
             (r"struct.unpack('>bBhHi','\255\255\1\2\3\4\5\6\7\8')", "-1 255 258 772 84281096 11"),
@@ -376,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn struct_rejects_invalid_formats_and_arguments() {
         let cases = [
             ("struct.pack('ii',1)", "bad argument #3 to 'pack' (number expected, got nil)"),
             ("struct.pack('si',('a'):rep(600))", "bad argument #3 to 'pack' (number expected, got nil)"),

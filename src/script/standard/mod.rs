@@ -15,14 +15,14 @@ mod tests;
 
 use mlua::{Lua, Table, Value};
 
-use super::raw::{self, Row};
+use super::raw::{self, CFunctionEntry};
 
 /// Puts the functions into the libraries `string` and `table` of this state.
 pub fn open(lua: &Lua) -> mlua::Result<()> {
-    for (library, rows) in [("string", strings::ROWS), ("table", tables::ROWS)] {
+    for (library, entries) in [("string", strings::FUNCTIONS), ("table", tables::FUNCTIONS)] {
         let library: Table = lua.globals().raw_get(library)?;
         // SAFETY: these functions have no upvalue of their own.
-        unsafe { raw::fill(lua, &library, rows, &Value::Nil)? };
+        unsafe { raw::register_functions(lua, &library, entries, &Value::Nil)? };
     }
     Ok(())
 }

@@ -7,14 +7,14 @@
 //! end of the text stands a zero.
 //! *Counterpart in C Redis:* `match` and what it calls in `deps/lua/src/lstrlib.c`.
 
-use crate::script::raw::BYTES_IN_A_STEP;
+use crate::script::raw::BYTES_PER_STEP;
 
 /// How many captures a pattern may have.
-pub const MOST_CAPTURES: usize = 32;
+pub const MAX_CAPTURES: usize = 32;
 
 /// Why a search ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum MatchError {
     /// What is wrong with the pattern.
     Pattern(&'static str),
     /// The caller wants no more.
@@ -22,7 +22,7 @@ pub enum Trouble {
 }
 
 /// What a search spends, and whom it asks when that is gone.
-pub trait Pace {
+pub trait Budget {
     /// `false`: the search is to end.
     fn spend(&mut self, steps: usize) -> bool;
 }
@@ -32,41 +32,47 @@ pub enum Capture {
     /// From here on, to an end that is still to come.
     Open(usize),
     /// From here on, so many bytes.
-    Text(usize, usize),
+    Closed(usize, usize),
     /// `()`: the place itself.
-    Place(usize),
+    Position(usize),
 }
 
 /// Something else to try when the way that was taken fails.
 #[derive(Clone, Copy)]
-enum Other {
+enum Backtrack {
     /// Repetitions, one less: where they begin, how many are left to give back, the pattern behind them.
     Fewer(usize, usize, usize),
     /// One repetition more of the item at this place of the pattern, if it fits here.
     More(usize, usize),
     /// Go on here with the pattern from there.
-    Without(usize, usize),
+    SkipOptional(usize, usize),
     /// Nothing, but the last capture has not begun.
-    Forget,
+    DropCapture,
     /// Nothing, but this capture has not ended.
     Reopen(usize),
 }
 
 /// How many of these fit without a heap.
-const FEW: usize = 12;
+const INLINE_BACKTRACKS: usize = 12;
 
 /// Where a match lies and what it has captured. It owns nothing, so errors of Lua may jump over it.
-pub struct Found {
+pub struct Match {
     pub start: usize,
     pub end: usize,
     level: usize,
-    captures: [Capture; MOST_CAPTURES],
-    few: [Other; FEW],
+    captures: [Capture; MAX_CAPTURES],
+    inline_stack: [Backtrack; INLINE_BACKTRACKS],
 }
 
-impl Found {
-    pub fn new() -> Found {
-        Found { start: 0, end: 0, level: 0, captures: [Capture::Open(0); MOST_CAPTURES], few: [Other::Forget; FEW] }
+impl Match {
+    pub fn new() -> Match {
+        Match {
+            start: 0,
+            end: 0,
+            level: 0,
+            captures: [Capture::Open(0); MAX_CAPTURES],
+            inline_stack: [Backtrack::DropCapture; INLINE_BACKTRACKS],
+        }
     }
 
     pub fn captures(&self) -> &[Capture] {
@@ -77,16 +83,16 @@ impl Found {
 /// A text and a pattern for it.
 #[derive(Clone, Copy)]
 pub struct Search<'a> {
-    text: &'a [u8],
+    subject: &'a [u8],
     pattern: &'a [u8],
     /// Only a match that begins where the search does counts.
     pub anchored: bool,
     /// What each match begins with, if the pattern says so.
-    first: First,
+    first: FirstByte,
 }
 
 #[derive(Clone, Copy)]
-enum First {
+enum FirstByte {
     Unknown,
     Byte(u8),
     /// As `class_bit` gives it.
@@ -106,39 +112,41 @@ enum Item<'a> {
 
 impl<'a> Search<'a> {
     /// `may_be_anchored`: a `^` in front is no byte like others.
-    pub fn new(text: &'a [u8], pattern: &'a [u8], may_be_anchored: bool) -> Search<'a> {
+    pub fn new(subject: &'a [u8], pattern: &'a [u8], may_be_anchored: bool) -> Search<'a> {
         let pattern = &pattern[..pattern.iter().position(|byte| *byte == 0).unwrap_or(pattern.len())];
         if may_be_anchored && let Some(rest) = pattern.strip_prefix(b"^") {
-            return Search { text, pattern: rest, anchored: true, first: First::Unknown };
+            return Search { subject, pattern: rest, anchored: true, first: FirstByte::Unknown };
         }
         let first = match pattern {
-            [b'%', _, b'*' | b'?' | b'-', ..] => First::Unknown,
-            [b'%', class, ..] => class_bit(*class).map_or(First::Unknown, |(bit, wanted)| First::Class(bit, wanted)),
-            [b'$' | b'.' | b'(' | b')' | b'[' | b'%', ..] | [_, b'*' | b'?' | b'-', ..] | [] => First::Unknown,
-            [byte, ..] => First::Byte(*byte),
+            [b'%', _, b'*' | b'?' | b'-', ..] => FirstByte::Unknown,
+            [b'%', class, ..] => {
+                class_bit(*class).map_or(FirstByte::Unknown, |(bit, wanted)| FirstByte::Class(bit, wanted))
+            }
+            [b'$' | b'.' | b'(' | b')' | b'[' | b'%', ..] | [_, b'*' | b'?' | b'-', ..] | [] => FirstByte::Unknown,
+            [byte, ..] => FirstByte::Byte(*byte),
         };
-        Search { text, pattern, anchored: false, first }
+        Search { subject, pattern, anchored: false, first }
     }
 
     /// The first match that begins at `from` or later.
-    pub fn next(&self, from: usize, found: &mut Found, pace: &mut impl Pace) -> Result<bool, Trouble> {
+    pub fn next(&self, from: usize, found: &mut Match, budget: &mut impl Budget) -> Result<bool, MatchError> {
         let mut start = from;
-        while start <= self.text.len() {
+        while start <= self.subject.len() {
             match self.first {
-                First::Unknown => {}
-                First::Byte(first) => {
-                    let Some(ahead) = memchr::memchr(first, &self.text[start..]) else { break };
-                    spent(ahead / BYTES_IN_A_STEP, pace)?;
+                FirstByte::Unknown => {}
+                FirstByte::Byte(first) => {
+                    let Some(ahead) = memchr::memchr(first, &self.subject[start..]) else { break };
+                    charge(ahead / BYTES_PER_STEP, budget)?;
                     start += ahead;
                 }
-                First::Class(bit, wanted) => {
-                    let next = self.text[start..].iter().take(LOOK_AHEAD);
+                FirstByte::Class(bit, wanted) => {
+                    let next = self.subject[start..].iter().take(LOOK_AHEAD);
                     let ahead = next.take_while(|byte| (CLASSES[usize::from(**byte)] & bit != 0) != wanted).count();
-                    spent(ahead, pace)?;
+                    charge(ahead, budget)?;
                     start += ahead;
                 }
             }
-            if let Some(end) = (Attempt { search: self, found, many: Vec::new(), count: 0 }).run(start, pace)? {
+            if let Some(end) = (Attempt { search: self, found, overflow: Vec::new(), count: 0 }).run(start, budget)? {
                 (found.start, found.end) = (start, end);
                 return Ok(true);
             }
@@ -150,22 +158,22 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    fn at(&self, place: usize) -> u8 {
-        self.pattern.get(place).copied().unwrap_or(0)
+    fn at(&self, pos: usize) -> u8 {
+        self.pattern.get(pos).copied().unwrap_or(0)
     }
 
     /// Where the pattern goes on behind the item that begins here.
     #[inline(always)]
-    fn item_end(&self, place: usize) -> Result<usize, Trouble> {
-        match self.at(place) {
-            b'%' if self.at(place + 1) == 0 => Err(Trouble::Pattern("malformed pattern (ends with '%')")),
-            b'%' => Ok(place + 2),
+    fn item_end(&self, pos: usize) -> Result<usize, MatchError> {
+        match self.at(pos) {
+            b'%' if self.at(pos + 1) == 0 => Err(MatchError::Pattern("malformed pattern (ends with '%')")),
+            b'%' => Ok(pos + 2),
             b'[' => {
-                let mut at = place + 1 + usize::from(self.at(place + 1) == b'^');
+                let mut at = pos + 1 + usize::from(self.at(pos + 1) == b'^');
                 // A bracket that comes first is a member.
                 loop {
                     match self.at(at) {
-                        0 => return Err(Trouble::Pattern("malformed pattern (missing ']')")),
+                        0 => return Err(MatchError::Pattern("malformed pattern (missing ']')")),
                         b'%' if self.at(at + 1) != 0 => at += 2,
                         _ => at += 1,
                     }
@@ -174,16 +182,16 @@ impl<'a> Search<'a> {
                     }
                 }
             }
-            _ => Ok(place + 1),
+            _ => Ok(pos + 1),
         }
     }
 
     #[inline(always)]
-    fn item(&self, place: usize, end: usize) -> Item<'a> {
-        match self.at(place) {
+    fn item(&self, pos: usize, end: usize) -> Item<'a> {
+        match self.at(pos) {
             b'.' => Item::Any,
-            b'%' => Item::Class(self.at(place + 1)),
-            b'[' => Item::Set(&self.pattern[place + 1..end - 1]),
+            b'%' => Item::Class(self.at(pos + 1)),
+            b'[' => Item::Set(&self.pattern[pos + 1..end - 1]),
             byte => Item::Byte(byte),
         }
     }
@@ -191,10 +199,10 @@ impl<'a> Search<'a> {
 
 impl Item<'_> {
     #[inline(always)]
-    fn fits(&self, byte: u8) -> bool {
+    fn matches(&self, byte: u8) -> bool {
         match self {
             Item::Any => true,
-            Item::Byte(own) => *own == byte,
+            Item::Byte(expected) => *expected == byte,
             Item::Class(class) => in_class(byte, *class),
             Item::Set(set) => in_set(byte, set),
         }
@@ -202,17 +210,17 @@ impl Item<'_> {
 
     /// How many bytes in front fit.
     #[inline(always)]
-    fn run(&self, text: &[u8]) -> usize {
+    fn count_matches(&self, bytes: &[u8]) -> usize {
         let first = match self {
             Item::Any => None,
-            Item::Byte(own) => text.iter().position(|byte| byte != own),
+            Item::Byte(expected) => bytes.iter().position(|byte| byte != expected),
             Item::Class(class) => match class_bit(*class) {
-                Some((bit, wanted)) => text.iter().position(|byte| (CLASSES[usize::from(*byte)] & bit != 0) != wanted),
-                None => text.iter().position(|byte| byte != class),
+                Some((bit, wanted)) => bytes.iter().position(|byte| (CLASSES[usize::from(*byte)] & bit != 0) != wanted),
+                None => bytes.iter().position(|byte| byte != class),
             },
-            Item::Set(set) => text.iter().position(|byte| !in_set(*byte, set)),
+            Item::Set(set) => bytes.iter().position(|byte| !in_set(*byte, set)),
         };
-        first.unwrap_or(text.len())
+        first.unwrap_or(bytes.len())
     }
 }
 
@@ -276,11 +284,11 @@ fn in_set(byte: u8, set: &[u8]) -> bool {
         None => (true, set),
     };
     let mut at = 0;
-    while let Some(own) = set.get(at) {
-        let (fits, len) = match (own, set.get(at + 1), set.get(at + 2)) {
+    while let Some(expected) = set.get(at) {
+        let (fits, len) = match (expected, set.get(at + 1), set.get(at + 2)) {
             (b'%', Some(class), _) => (in_class(byte, *class), 2),
             (low, Some(b'-'), Some(high)) => (*low <= byte && byte <= *high, 3),
-            _ => (*own == byte, 1),
+            _ => (*expected == byte, 1),
         };
         if fits {
             return wanted;
@@ -293,113 +301,113 @@ fn in_set(byte: u8, set: &[u8]) -> bool {
 /// One attempt to match, from one place of the text on.
 struct Attempt<'s, 'a> {
     search: &'s Search<'a>,
-    found: &'s mut Found,
+    found: &'s mut Match,
     /// What there is to try beyond the `FEW`.
-    many: Vec<Other>,
+    overflow: Vec<Backtrack>,
     count: usize,
 }
 
 /// How it goes on: at this place of the text and of the pattern, or not at all.
-type Way = Option<(usize, usize)>;
+type NextState = Option<(usize, usize)>;
 
 impl Attempt<'_, '_> {
     #[inline(always)]
-    fn push(&mut self, other: Other) {
-        match self.found.few.get_mut(self.count) {
-            Some(place) => *place = other,
-            None => self.many.push(other),
+    fn push(&mut self, entry: Backtrack) {
+        match self.found.inline_stack.get_mut(self.count) {
+            Some(slot) => *slot = entry,
+            None => self.overflow.push(entry),
         }
         self.count += 1;
     }
 
-    fn pop(&mut self) -> Option<Other> {
+    fn pop(&mut self) -> Option<Backtrack> {
         self.count = self.count.checked_sub(1)?;
-        if self.count < FEW { Some(self.found.few[self.count]) } else { self.many.pop() }
+        if self.count < INLINE_BACKTRACKS { Some(self.found.inline_stack[self.count]) } else { self.overflow.pop() }
     }
 
     /// Where the match ends.
-    fn run(mut self, start: usize, pace: &mut impl Pace) -> Result<Option<usize>, Trouble> {
+    fn run(mut self, start: usize, budget: &mut impl Budget) -> Result<Option<usize>, MatchError> {
         self.found.level = 0;
-        let (mut at, mut place) = (start, 0);
+        let (mut at, mut pos) = (start, 0);
         loop {
-            if place >= self.search.pattern.len() {
+            if pos >= self.search.pattern.len() {
                 return Ok(Some(at));
             }
             let mut steps = 1;
-            let mut way = self.step(at, place, &mut steps)?;
-            while way.is_none() {
-                let Some(other) = self.pop() else { return spent(steps, pace).map(|()| None) };
+            let mut next = self.step(at, pos, &mut steps)?;
+            while next.is_none() {
+                let Some(entry) = self.pop() else { return charge(steps, budget).map(|()| None) };
                 steps += 1;
-                way = self.instead(other, &mut steps)?;
+                next = self.backtrack(entry, &mut steps)?;
             }
-            spent(steps, pace)?;
-            (at, place) = way.unwrap_or_default();
+            charge(steps, budget)?;
+            (at, pos) = next.unwrap_or_default();
         }
     }
 
     /// Matches what stands at this place of the pattern.
-    fn step(&mut self, at: usize, place: usize, steps: &mut usize) -> Result<Way, Trouble> {
+    fn step(&mut self, at: usize, pos: usize, steps: &mut usize) -> Result<NextState, MatchError> {
         let search = self.search;
-        match (search.at(place), search.at(place + 1)) {
-            (b'(', b')') => self.begin(Capture::Place(at)).map(|()| Some((at, place + 2))),
-            (b'(', _) => self.begin(Capture::Open(at)).map(|()| Some((at, place + 1))),
+        match (search.at(pos), search.at(pos + 1)) {
+            (b'(', b')') => self.start_capture(Capture::Position(at)).map(|()| Some((at, pos + 2))),
+            (b'(', _) => self.start_capture(Capture::Open(at)).map(|()| Some((at, pos + 1))),
             (b')', _) => {
                 let open = |capture: &Capture| matches!(capture, Capture::Open(_));
                 let Some(last) = self.found.captures().iter().rposition(open) else {
-                    return Err(Trouble::Pattern("invalid pattern capture"));
+                    return Err(MatchError::Pattern("invalid pattern capture"));
                 };
                 if let Capture::Open(start) = self.found.captures[last] {
-                    self.found.captures[last] = Capture::Text(start, at - start);
+                    self.found.captures[last] = Capture::Closed(start, at - start);
                 }
-                self.push(Other::Reopen(last));
-                Ok(Some((at, place + 1)))
+                self.push(Backtrack::Reopen(last));
+                Ok(Some((at, pos + 1)))
             }
-            (b'%', b'b') => Ok(self.balance(at, place + 2, steps)?.map(|end| (end, place + 4))),
-            (b'%', b'f') => self.frontier(at, place + 2),
-            (b'%', digit @ b'0'..=b'9') => Ok(self.again(at, digit, steps)?.map(|end| (end, place + 2))),
-            (b'$', 0) => Ok(Some((at, place + 1)).filter(|_| at == search.text.len())),
-            _ => self.repeat(at, place, steps),
+            (b'%', b'b') => Ok(self.balance(at, pos + 2, steps)?.map(|end| (end, pos + 4))),
+            (b'%', b'f') => self.frontier(at, pos + 2),
+            (b'%', digit @ b'0'..=b'9') => Ok(self.back_reference(at, digit, steps)?.map(|end| (end, pos + 2))),
+            (b'$', 0) => Ok(Some((at, pos + 1)).filter(|_| at == search.subject.len())),
+            _ => self.repeat(at, pos, steps),
         }
     }
 
-    fn begin(&mut self, capture: Capture) -> Result<(), Trouble> {
-        let Some(place) = self.found.captures.get_mut(self.found.level) else {
-            return Err(Trouble::Pattern("too many captures"));
+    fn start_capture(&mut self, capture: Capture) -> Result<(), MatchError> {
+        let Some(slot) = self.found.captures.get_mut(self.found.level) else {
+            return Err(MatchError::Pattern("too many captures"));
         };
-        *place = capture;
+        *slot = capture;
         self.found.level += 1;
-        self.push(Other::Forget);
+        self.push(Backtrack::DropCapture);
         Ok(())
     }
 
     /// An item for one byte, with what says how often.
-    fn repeat(&mut self, at: usize, place: usize, steps: &mut usize) -> Result<Way, Trouble> {
+    fn repeat(&mut self, at: usize, pos: usize, steps: &mut usize) -> Result<NextState, MatchError> {
         let search = self.search;
-        let end = search.item_end(place)?;
-        *steps += end - place;
-        let item = search.item(place, end);
-        let fits = |at: usize| search.text.get(at).is_some_and(|byte| item.fits(*byte));
-        let how = search.at(end);
-        if let b'*' | b'+' = how {
-            let most = item.run(&search.text[at..]);
-            *steps += if let Item::Set(set) = item { most.saturating_mul(set.len()) } else { most };
-            let least = usize::from(how == b'+');
-            if most < least {
+        let end = search.item_end(pos)?;
+        *steps += end - pos;
+        let item = search.item(pos, end);
+        let fits = |at: usize| search.subject.get(at).is_some_and(|byte| item.matches(*byte));
+        let quantifier = search.at(end);
+        if let b'*' | b'+' = quantifier {
+            let max = item.count_matches(&search.subject[at..]);
+            *steps += if let Item::Set(set) = item { max.saturating_mul(set.len()) } else { max };
+            let min = usize::from(quantifier == b'+');
+            if max < min {
                 return Ok(None);
             }
-            if most > least {
-                self.push(Other::Fewer(at + least, most - least, end + 1));
+            if max > min {
+                self.push(Backtrack::Fewer(at + min, max - min, end + 1));
             }
-            return Ok(Some((at + most, end + 1)));
+            return Ok(Some((at + max, end + 1)));
         }
-        match how {
+        match quantifier {
             b'?' if fits(at) => {
-                self.push(Other::Without(at, end + 1));
+                self.push(Backtrack::SkipOptional(at, end + 1));
                 Ok(Some((at + 1, end + 1)))
             }
             b'?' => Ok(Some((at, end + 1))),
             b'-' => {
-                self.push(Other::More(at, place));
+                self.push(Backtrack::More(at, pos));
                 Ok(Some((at, end + 1)))
             }
             _ => Ok(Some((at + 1, end)).filter(|_| fits(at))),
@@ -409,8 +417,8 @@ impl Attempt<'_, '_> {
     /// What the next byte must fit for the pattern to go on from this place, where that is plain to see and nothing on the
     /// way can be wrong with the pattern.
     #[inline]
-    fn needed(&self, place: usize) -> Option<Item<'_>> {
-        let rest = match (&self.search.pattern[place..], self.found.captures()) {
+    fn required_item(&self, pos: usize) -> Option<Item<'_>> {
+        let rest = match (&self.search.pattern[pos..], self.found.captures()) {
             ([b')', rest @ ..], [.., Capture::Open(_)]) | (rest, _) => rest,
         };
         match rest {
@@ -422,32 +430,32 @@ impl Attempt<'_, '_> {
     }
 
     /// The next thing to try.
-    fn instead(&mut self, other: Other, steps: &mut usize) -> Result<Way, Trouble> {
-        match other {
-            Other::Fewer(start, mut left, place) => {
-                if let Some(next) = self.needed(place) {
-                    let fitting = self.search.text[start..start + left].iter().rposition(|byte| next.fits(*byte));
+    fn backtrack(&mut self, entry: Backtrack, steps: &mut usize) -> Result<NextState, MatchError> {
+        match entry {
+            Backtrack::Fewer(start, mut left, pos) => {
+                if let Some(next) = self.required_item(pos) {
+                    let fitting = self.search.subject[start..start + left].iter().rposition(|byte| next.matches(*byte));
                     *steps += left - fitting.unwrap_or(0);
                     let Some(fitting) = fitting else { return Ok(None) };
                     left = fitting + 1;
                 }
                 if left > 1 {
-                    self.push(Other::Fewer(start, left - 1, place));
+                    self.push(Backtrack::Fewer(start, left - 1, pos));
                 }
-                return Ok(Some((start + left - 1, place)));
+                return Ok(Some((start + left - 1, pos)));
             }
-            Other::More(at, place) => {
-                let end = self.search.item_end(place)?;
-                let item = self.search.item(place, end);
-                if self.search.text.get(at).is_some_and(|byte| item.fits(*byte)) {
-                    self.push(Other::More(at + 1, place));
+            Backtrack::More(at, pos) => {
+                let end = self.search.item_end(pos)?;
+                let item = self.search.item(pos, end);
+                if self.search.subject.get(at).is_some_and(|byte| item.matches(*byte)) {
+                    self.push(Backtrack::More(at + 1, pos));
                     return Ok(Some((at + 1, end + 1)));
                 }
             }
-            Other::Without(at, place) => return Ok(Some((at, place))),
-            Other::Forget => self.found.level -= 1,
-            Other::Reopen(capture) => {
-                if let Capture::Text(start, _) = self.found.captures[capture] {
+            Backtrack::SkipOptional(at, pos) => return Ok(Some((at, pos))),
+            Backtrack::DropCapture => self.found.level -= 1,
+            Backtrack::Reopen(capture) => {
+                if let Capture::Closed(start, _) = self.found.captures[capture] {
                     self.found.captures[capture] = Capture::Open(start);
                 }
             }
@@ -456,17 +464,17 @@ impl Attempt<'_, '_> {
     }
 
     /// `%b`: from one byte to the other that closes it.
-    fn balance(&self, at: usize, place: usize, steps: &mut usize) -> Result<Option<usize>, Trouble> {
-        let (open, close) = (self.search.at(place), self.search.at(place + 1));
+    fn balance(&self, at: usize, pos: usize, steps: &mut usize) -> Result<Option<usize>, MatchError> {
+        let (open, close) = (self.search.at(pos), self.search.at(pos + 1));
         if open == 0 || close == 0 {
-            return Err(Trouble::Pattern("unbalanced pattern"));
+            return Err(MatchError::Pattern("unbalanced pattern"));
         }
-        let text = self.search.text;
-        if text.get(at) != Some(&open) {
+        let subject = self.search.subject;
+        if subject.get(at) != Some(&open) {
             return Ok(None);
         }
         let mut depth = 1usize;
-        for (ahead, byte) in text[at + 1..].iter().enumerate() {
+        for (ahead, byte) in subject[at + 1..].iter().enumerate() {
             if *byte == close {
                 depth -= 1;
                 if depth == 0 {
@@ -477,37 +485,37 @@ impl Attempt<'_, '_> {
                 depth += 1;
             }
         }
-        *steps += text.len() - at;
+        *steps += subject.len() - at;
         Ok(None)
     }
 
     /// `%f`: the byte before is not in the set, the one here is.
-    fn frontier(&self, at: usize, place: usize) -> Result<Way, Trouble> {
-        if self.search.at(place) != b'[' {
-            return Err(Trouble::Pattern("missing '[' after '%f' in pattern"));
+    fn frontier(&self, at: usize, pos: usize) -> Result<NextState, MatchError> {
+        if self.search.at(pos) != b'[' {
+            return Err(MatchError::Pattern("missing '[' after '%f' in pattern"));
         }
-        let end = self.search.item_end(place)?;
-        let set = &self.search.pattern[place + 1..end - 1];
-        let byte = |at: Option<usize>| at.and_then(|at| self.search.text.get(at)).copied().unwrap_or(0);
+        let end = self.search.item_end(pos)?;
+        let set = &self.search.pattern[pos + 1..end - 1];
+        let byte = |at: Option<usize>| at.and_then(|at| self.search.subject.get(at)).copied().unwrap_or(0);
         let crossed = !in_set(byte(at.checked_sub(1)), set) && in_set(byte(Some(at)), set);
         Ok(crossed.then_some((at, end)))
     }
 
     /// `%1`: what a capture holds, once more.
-    fn again(&self, at: usize, digit: u8, steps: &mut usize) -> Result<Option<usize>, Trouble> {
+    fn back_reference(&self, at: usize, digit: u8, steps: &mut usize) -> Result<Option<usize>, MatchError> {
         let index = usize::from(digit).checked_sub(usize::from(b'1'));
         match index.and_then(|index| self.found.captures().get(index)) {
-            None | Some(Capture::Open(_)) => Err(Trouble::Pattern("invalid capture index")),
-            Some(Capture::Place(_)) => Ok(None),
-            Some(Capture::Text(start, len)) => {
-                *steps += len / BYTES_IN_A_STEP;
-                let text = self.search.text;
-                Ok(text[at..].starts_with(&text[*start..start + len]).then_some(at + len))
+            None | Some(Capture::Open(_)) => Err(MatchError::Pattern("invalid capture index")),
+            Some(Capture::Position(_)) => Ok(None),
+            Some(Capture::Closed(start, len)) => {
+                *steps += len / BYTES_PER_STEP;
+                let subject = self.search.subject;
+                Ok(subject[at..].starts_with(&subject[*start..start + len]).then_some(at + len))
             }
         }
     }
 }
 
-fn spent(steps: usize, pace: &mut impl Pace) -> Result<(), Trouble> {
-    if pace.spend(steps) { Ok(()) } else { Err(Trouble::Stopped) }
+fn charge(steps: usize, budget: &mut impl Budget) -> Result<(), MatchError> {
+    if budget.spend(steps) { Ok(()) } else { Err(MatchError::Stopped) }
 }

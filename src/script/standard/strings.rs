@@ -9,11 +9,11 @@ use std::os::raw::c_int;
 use memchr::memmem::{self, Finder};
 use mlua::ffi;
 
-use super::Row;
-use super::pattern::{Capture, Found, Pace, Search, Trouble};
-use crate::script::raw::{BYTES_IN_A_STEP, SLICE, Steps, Text, bytes_at, complain, string};
+use super::CFunctionEntry;
+use super::pattern::{Budget, Capture, Match, MatchError, Search};
+use crate::script::raw::{BYTES_PER_STEP, COPY_CHUNK_LEN, LuaBuffer, StepBudget, bytes_at, raise_error, string};
 
-pub const ROWS: &[Row] = &[
+pub const FUNCTIONS: &[CFunctionEntry] = &[
     ("find", find),
     ("match", match_),
     ("gmatch", gmatch),
@@ -26,9 +26,9 @@ pub const ROWS: &[Row] = &[
     ("reverse", reverse),
 ];
 
-impl Pace for Steps {
+impl Budget for StepBudget {
     fn spend(&mut self, steps: usize) -> bool {
-        Steps::spend(*self, steps)
+        StepBudget::spend(*self, steps)
     }
 }
 
@@ -50,99 +50,99 @@ unsafe extern "C-unwind" fn match_(state: *mut ffi::lua_State) -> c_int {
 }
 
 /// A place in a text as scripts count them, from the end if it is negative, as an offset.
-fn offset(place: i64, len: usize) -> usize {
-    let place = if place < 0 { place.saturating_add(len as i64 + 1) } else { place };
-    usize::try_from(place.saturating_sub(1)).unwrap_or(0).min(len)
+fn offset(pos: i64, len: usize) -> usize {
+    let pos = if pos < 0 { pos.saturating_add(len as i64 + 1) } else { pos };
+    usize::try_from(pos.saturating_sub(1)).unwrap_or(0).min(len)
 }
 
 /// # Safety
 /// For functions that Lua calls; errors jump over it.
-unsafe fn search(state: *mut ffi::lua_State, places: bool) -> c_int {
+unsafe fn search(state: *mut ffi::lua_State, is_find: bool) -> c_int {
     // SAFETY: the arguments stay on the stack while their bytes are used, and what a search allocates is gone when it
     // returns.
     unsafe {
-        let (text, pattern) = (string(state, 1), string(state, 2));
-        let from = offset(ffi::luaL_optinteger(state, 3, 1), text.len());
+        let (subject, pattern) = (string(state, 1), string(state, 2));
+        let from = offset(ffi::luaL_optinteger(state, 3, 1), subject.len());
         let is_plain = |pattern: &[u8]| !pattern.iter().take_while(|b| **b != 0).any(|b| SPECIAL.contains(b));
-        if places && (ffi::lua_toboolean(state, 4) != 0 || is_plain(pattern)) {
-            return match find_plain(&text[from..], pattern, Steps::of(state)) {
+        if is_find && (ffi::lua_toboolean(state, 4) != 0 || is_plain(pattern)) {
+            return match find_plain(&subject[from..], pattern, StepBudget::of(state)) {
                 Ok(Some(ahead)) => {
                     ffi::lua_pushinteger(state, (from + ahead + 1) as i64);
                     ffi::lua_pushinteger(state, (from + ahead + pattern.len()) as i64);
                     2
                 }
-                Ok(None) => nothing(state),
-                Err(trouble) => raise(state, trouble),
+                Ok(None) => return_nil(state),
+                Err(error) => raise(state, error),
             };
         }
-        let mut found = Found::new();
-        match Search::new(text, pattern, true).next(from, &mut found, &mut Steps::of(state)) {
-            Ok(true) if places => {
+        let mut found = Match::new();
+        match Search::new(subject, pattern, true).next(from, &mut found, &mut StepBudget::of(state)) {
+            Ok(true) if is_find => {
                 ffi::lua_pushinteger(state, found.start as i64 + 1);
                 ffi::lua_pushinteger(state, found.end as i64);
-                2 + push_captures(state, text, &found, false)
+                2 + push_captures(state, subject, &found, false)
             }
-            Ok(true) => push_captures(state, text, &found, true),
-            Ok(false) => nothing(state),
-            Err(trouble) => raise(state, trouble),
+            Ok(true) => push_captures(state, subject, &found, true),
+            Ok(false) => return_nil(state),
+            Err(error) => raise(state, error),
         }
     }
 }
 
 /// # Safety
 /// There is room on the stack.
-unsafe fn nothing(state: *mut ffi::lua_State) -> c_int {
+unsafe fn return_nil(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises.
     unsafe { ffi::lua_pushnil(state) };
     1
 }
 
 /// In so short a text it is no use to prepare the search.
-const LITTLE: usize = 200;
+const SHORT_SUBJECT_LEN: usize = 200;
 
 /// A long text is searched slice by slice.
-fn find_plain(text: &[u8], wanted: &[u8], steps: Steps) -> Result<Option<usize>, Trouble> {
-    if let ([first, others @ ..], ..=LITTLE) = (wanted, text.len()) {
+fn find_plain(subject: &[u8], needle: &[u8], steps: StepBudget) -> Result<Option<usize>, MatchError> {
+    if let ([first, others @ ..], ..=SHORT_SUBJECT_LEN) = (needle, subject.len()) {
         let mut at = 0;
-        while let Some(ahead) = memchr::memchr(*first, &text[at..]) {
+        while let Some(ahead) = memchr::memchr(*first, &subject[at..]) {
             at += ahead + 1;
-            if text[at..].starts_with(others) {
+            if subject[at..].starts_with(others) {
                 return Ok(Some(at - 1));
             }
         }
         return Ok(None);
     }
-    if text.len() <= SLICE {
-        let found = memmem::find(text, wanted);
-        let go_on = steps.spend(found.unwrap_or(text.len()) / BYTES_IN_A_STEP);
-        return if go_on { Ok(found) } else { Err(Trouble::Stopped) };
+    if subject.len() <= COPY_CHUNK_LEN {
+        let found = memmem::find(subject, needle);
+        let keep_running = steps.spend(found.unwrap_or(subject.len()) / BYTES_PER_STEP);
+        return if keep_running { Ok(found) } else { Err(MatchError::Stopped) };
     }
-    let finder = Finder::new(wanted);
-    let slice = SLICE.max(4 * wanted.len());
+    let finder = Finder::new(needle);
+    let slice = COPY_CHUNK_LEN.max(4 * needle.len());
     let mut at = 0;
     loop {
-        let end = text.len().min(at + slice);
-        if let Some(ahead) = finder.find(&text[at..end]) {
+        let end = subject.len().min(at + slice);
+        if let Some(ahead) = finder.find(&subject[at..end]) {
             return Ok(Some(at + ahead));
         }
-        if !steps.spend((end - at) / BYTES_IN_A_STEP) {
-            return Err(Trouble::Stopped);
+        if !steps.spend((end - at) / BYTES_PER_STEP) {
+            return Err(MatchError::Stopped);
         }
-        if end == text.len() {
+        if end == subject.len() {
             return Ok(None);
         }
-        at = end + 1 - wanted.len();
+        at = end + 1 - needle.len();
     }
 }
 
 /// # Safety
 /// For functions that Lua calls; the error jumps over them.
-unsafe fn raise(state: *mut ffi::lua_State, trouble: Trouble) -> c_int {
+unsafe fn raise(state: *mut ffi::lua_State, error: MatchError) -> c_int {
     // SAFETY: a text that Lua copies; when the script is to end, the error is on the stack already.
     unsafe {
-        match trouble {
-            Trouble::Pattern(what) => complain(state, what.as_bytes()),
-            Trouble::Stopped => ffi::lua_error(state),
+        match error {
+            MatchError::Pattern(message) => raise_error(state, message.as_bytes()),
+            MatchError::Stopped => ffi::lua_error(state),
         }
     }
 }
@@ -151,13 +151,13 @@ unsafe fn raise(state: *mut ffi::lua_State, trouble: Trouble) -> c_int {
 ///
 /// # Safety
 /// For functions that Lua calls; errors jump over them. The match is one of this text.
-unsafe fn push_captures(state: *mut ffi::lua_State, text: &[u8], found: &Found, wanted: bool) -> c_int {
-    let count = found.captures().len().max(usize::from(wanted)) as c_int;
+unsafe fn push_captures(state: *mut ffi::lua_State, subject: &[u8], found: &Match, push_whole_match: bool) -> c_int {
+    let count = found.captures().len().max(usize::from(push_whole_match)) as c_int;
     // SAFETY: there is room on the stack before anything is pushed.
     unsafe {
         ffi::luaL_checkstack(state, count, c"too many captures".as_ptr());
         for index in 0..count {
-            push_capture(state, text, found, index as usize);
+            push_capture(state, subject, found, index as usize);
         }
     }
     count
@@ -167,23 +167,23 @@ unsafe fn push_captures(state: *mut ffi::lua_State, text: &[u8], found: &Found, 
 ///
 /// # Safety
 /// As `push_captures`, with room for one value.
-unsafe fn push_capture(state: *mut ffi::lua_State, text: &[u8], found: &Found, index: usize) {
+unsafe fn push_capture(state: *mut ffi::lua_State, subject: &[u8], found: &Match, index: usize) {
     let push = |bytes: &[u8]| {
         // SAFETY: Lua copies the bytes.
         unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
     };
     match found.captures().get(index) {
-        None if index == 0 => push(&text[found.start..found.end]),
-        Some(Capture::Text(start, len)) => push(&text[*start..start + len]),
+        None if index == 0 => push(&subject[found.start..found.end]),
+        Some(Capture::Closed(start, len)) => push(&subject[*start..start + len]),
         // SAFETY: as the caller promises.
-        Some(Capture::Place(at)) => unsafe { ffi::lua_pushinteger(state, *at as i64 + 1) },
+        Some(Capture::Position(at)) => unsafe { ffi::lua_pushinteger(state, *at as i64 + 1) },
         Some(Capture::Open(_)) => {
             // SAFETY: as the caller promises.
-            unsafe { complain(state, b"unfinished capture") };
+            unsafe { raise_error(state, b"unfinished capture") };
         }
         None => {
             // SAFETY: as the caller promises.
-            unsafe { complain(state, b"invalid capture index") };
+            unsafe { raise_error(state, b"invalid capture index") };
         }
     }
 }
@@ -209,22 +209,22 @@ unsafe extern "C-unwind" fn gmatch(state: *mut ffi::lua_State) -> c_int {
 /// # Safety
 /// For Lua alone to call, as the closure that `gmatch` makes.
 unsafe extern "C-unwind" fn next_match(state: *mut ffi::lua_State) -> c_int {
-    let (text, pattern, next) = (ffi::lua_upvalueindex(3), ffi::lua_upvalueindex(4), ffi::lua_upvalueindex(5));
+    let (subject, pattern, next) = (ffi::lua_upvalueindex(3), ffi::lua_upvalueindex(4), ffi::lua_upvalueindex(5));
     // SAFETY: the upvalues are as `gmatch` made them.
     unsafe {
-        let (text, pattern) = (bytes_at(state, text), bytes_at(state, pattern));
+        let (subject, pattern) = (bytes_at(state, subject), bytes_at(state, pattern));
         let from = ffi::lua_tointeger(state, next) as usize;
-        let mut found = Found::new();
-        match Search::new(text, pattern, false).next(from, &mut found, &mut Steps::of(state)) {
+        let mut found = Match::new();
+        match Search::new(subject, pattern, false).next(from, &mut found, &mut StepBudget::of(state)) {
             Ok(true) => {
                 // An empty match is not found twice.
                 let next_from = found.end + usize::from(found.end == found.start);
                 ffi::lua_pushinteger(state, next_from as i64);
                 ffi::lua_replace(state, next);
-                push_captures(state, text, &found, true)
+                push_captures(state, subject, &found, true)
             }
             Ok(false) => 0,
-            Err(trouble) => raise(state, trouble),
+            Err(error) => raise(state, error),
         }
     }
 }
@@ -235,28 +235,28 @@ unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the arguments stay where they are while their bytes are used; what a search allocates is gone when it
     // returns, so a replacing function may raise errors.
     unsafe {
-        let (text, pattern) = (string(state, 1), string(state, 2));
+        let (subject, pattern) = (string(state, 1), string(state, 2));
         let kind = ffi::lua_type(state, 3);
-        let most = ffi::luaL_optinteger(state, 4, text.len() as i64 + 1) as c_int;
+        let max_count = ffi::luaL_optinteger(state, 4, subject.len() as i64 + 1) as c_int;
         if !matches!(kind, ffi::LUA_TNUMBER | ffi::LUA_TSTRING | ffi::LUA_TFUNCTION | ffi::LUA_TTABLE) {
             return ffi::luaL_argerror(state, 3, c"string/function/table expected".as_ptr());
         }
-        let search = Search::new(text, pattern, true);
-        let mut out = Text::begin(state);
-        let mut found = Found::new();
+        let search = Search::new(subject, pattern, true);
+        let mut out = LuaBuffer::new(state);
+        let mut found = Match::new();
         let (mut from, mut count) = (0, 0);
-        while count < most {
-            match search.next(from, &mut found, &mut Steps::of(state)) {
+        while count < max_count {
+            match search.next(from, &mut found, &mut StepBudget::of(state)) {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(trouble) => return raise(state, trouble),
+                Err(error) => return raise(state, error),
             }
             count += 1;
-            out.push(&text[from..found.start]);
-            replace(&mut out, kind, text, &found);
+            out.push(&subject[from..found.start]);
+            replace(&mut out, kind, subject, &found);
             from = found.end;
             if found.end == found.start {
-                let Some(byte) = text.get(from) else { break };
+                let Some(byte) = subject.get(from) else { break };
                 out.push(&[*byte]);
                 from += 1;
             }
@@ -264,8 +264,8 @@ unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
                 break;
             }
         }
-        out.push(&text[from..]);
-        out.end();
+        out.push(&subject[from..]);
+        out.finish();
         ffi::lua_pushinteger(state, i64::from(count));
     }
     2
@@ -275,24 +275,24 @@ unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
 ///
 /// # Safety
 /// As `push_captures`; the third argument is of this kind.
-unsafe fn replace(out: &mut Text, kind: c_int, text: &[u8], found: &Found) {
+unsafe fn replace(out: &mut LuaBuffer, kind: c_int, subject: &[u8], found: &Match) {
     let state = out.state;
     // SAFETY: one value is on the stack beside the arguments and the text, until it has been added.
     unsafe {
         match kind {
             ffi::LUA_TFUNCTION => {
                 ffi::lua_pushvalue(state, 3);
-                let given = push_captures(state, text, found, true);
-                ffi::lua_call(state, given, 1);
+                let arg_count = push_captures(state, subject, found, true);
+                ffi::lua_call(state, arg_count, 1);
             }
             ffi::LUA_TTABLE => {
-                push_capture(state, text, found, 0);
+                push_capture(state, subject, found, 0);
                 ffi::lua_gettable(state, 3);
             }
-            _ => return fill_in(out, bytes_at(state, 3), text, found),
+            _ => return expand_template(out, bytes_at(state, 3), subject, found),
         }
         if ffi::lua_toboolean(state, -1) == 0 {
-            out.push(&text[found.start..found.end]);
+            out.push(&subject[found.start..found.end]);
         } else if ffi::lua_isstring(state, -1) == 0 {
             let name = ffi::luaL_typename(state, -1);
             ffi::luaL_error(state, c"invalid replacement value (a %s)".as_ptr(), name);
@@ -307,27 +307,27 @@ unsafe fn replace(out: &mut Text, kind: c_int, text: &[u8], found: &Found) {
 ///
 /// # Safety
 /// As `replace`.
-unsafe fn fill_in(out: &mut Text, mut with: &[u8], text: &[u8], found: &Found) {
-    while let Some(mark) = memchr::memchr(b'%', with) {
+unsafe fn expand_template(out: &mut LuaBuffer, mut template: &[u8], subject: &[u8], found: &Match) {
+    while let Some(mark) = memchr::memchr(b'%', template) {
         // Behind the end stands a zero.
-        let code = with.get(mark + 1).copied().unwrap_or(0);
+        let code = template.get(mark + 1).copied().unwrap_or(0);
         // SAFETY: as the caller promises; a capture is on the stack until it has been added.
         unsafe {
-            out.push(&with[..mark]);
+            out.push(&template[..mark]);
             match code {
-                b'0' => out.push(&text[found.start..found.end]),
+                b'0' => out.push(&subject[found.start..found.end]),
                 b'1'..=b'9' => {
-                    push_capture(out.state, text, found, usize::from(code - b'1'));
+                    push_capture(out.state, subject, found, usize::from(code - b'1'));
                     out.push(bytes_at(out.state, -1));
                     ffi::lua_settop(out.state, -2);
                 }
                 _ => out.push(&[code]),
             }
         }
-        with = with.get(mark + 2..).unwrap_or_default();
+        template = template.get(mark + 2..).unwrap_or_default();
     }
     // SAFETY: as the caller promises.
-    unsafe { out.push(with) };
+    unsafe { out.push(template) };
 }
 
 /// # Safety
@@ -335,62 +335,62 @@ unsafe fn fill_in(out: &mut Text, mut with: &[u8], text: &[u8], found: &Found) {
 unsafe extern "C-unwind" fn rep(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the text repeats its own beginning, which lies before what is written.
     unsafe {
-        let text = string(state, 1);
+        let input = string(state, 1);
         let times = usize::try_from(ffi::luaL_checkinteger(state, 2) as c_int).unwrap_or(0);
-        let mut out = Text::begin(state);
-        let Some(len) = text.len().checked_mul(times) else { return raise(state, NO_MEMORY) };
+        let mut out = LuaBuffer::new(state);
+        let Some(len) = input.len().checked_mul(times) else { return raise(state, NO_MEMORY) };
         out.reserve(len);
         if len > 0 {
-            out.push(text);
+            out.push(input);
         }
         while out.len < len {
-            let more = (len - out.len).min(out.len).min(SLICE / text.len().min(SLICE) * text.len());
+            let more = (len - out.len).min(out.len).min(COPY_CHUNK_LEN / input.len().min(COPY_CHUNK_LEN) * input.len());
             let bytes = out.bytes();
             std::ptr::copy_nonoverlapping(bytes, bytes.add(out.len), more);
             out.len += more;
-            out.steps.spend_or_raise(more / BYTES_IN_A_STEP);
+            out.steps.spend_or_raise(more / BYTES_PER_STEP);
         }
-        out.end();
+        out.finish();
     }
     1
 }
 
-const NO_MEMORY: Trouble = Trouble::Pattern("not enough memory");
+const NO_MEMORY: MatchError = MatchError::Pattern("not enough memory");
 
 /// # Safety
 /// For Lua alone to call.
 unsafe extern "C-unwind" fn lower(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises.
-    unsafe { changed(state, |slice| slice.make_ascii_lowercase(), false) }
+    unsafe { transform_chunks(state, |slice| slice.make_ascii_lowercase(), false) }
 }
 
 /// # Safety
 /// For Lua alone to call.
 unsafe extern "C-unwind" fn upper(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises.
-    unsafe { changed(state, |slice| slice.make_ascii_uppercase(), false) }
+    unsafe { transform_chunks(state, |slice| slice.make_ascii_uppercase(), false) }
 }
 
 /// # Safety
 /// For Lua alone to call.
 unsafe extern "C-unwind" fn reverse(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as the caller promises.
-    unsafe { changed(state, |slice| slice.reverse(), true) }
+    unsafe { transform_chunks(state, |slice| slice.reverse(), true) }
 }
 
 /// The first argument, changed slice by slice; `backwards`: the last slice comes first.
 ///
 /// # Safety
 /// For functions that Lua calls; errors jump over them.
-unsafe fn changed(state: *mut ffi::lua_State, change: fn(&mut [u8]), backwards: bool) -> c_int {
+unsafe fn transform_chunks(state: *mut ffi::lua_State, change: fn(&mut [u8]), backwards: bool) -> c_int {
     // SAFETY: there is room for the whole text, and each slice has been written when it is changed.
     unsafe {
-        let text = string(state, 1);
-        let mut out = Text::begin(state);
-        out.reserve(text.len());
-        let mut rest = text;
+        let input = string(state, 1);
+        let mut out = LuaBuffer::new(state);
+        out.reserve(input.len());
+        let mut rest = input;
         while !rest.is_empty() {
-            let len = rest.len().min(SLICE);
+            let len = rest.len().min(COPY_CHUNK_LEN);
             let (slice, others) = if backwards {
                 let (others, slice) = rest.split_at(rest.len() - len);
                 (slice, others)
@@ -402,7 +402,7 @@ unsafe fn changed(state: *mut ffi::lua_State, change: fn(&mut [u8]), backwards: 
             change(std::slice::from_raw_parts_mut(out.bytes().add(start), len));
             rest = others;
         }
-        out.end();
+        out.finish();
     }
     1
 }

@@ -9,10 +9,11 @@ use std::os::raw::c_int;
 
 use mlua::ffi;
 
-use super::Row;
-use crate::script::raw::{BYTES_IN_A_STEP, Steps, Text, bytes_at, string};
+use super::CFunctionEntry;
+use crate::script::raw::{BYTES_PER_STEP, LuaBuffer, StepBudget, bytes_at, string};
 
-pub const ROWS: &[Row] = &[("concat", concat), ("insert", insert), ("remove", remove), ("maxn", maxn), ("sort", sort)];
+pub const FUNCTIONS: &[CFunctionEntry] =
+    &[("concat", concat), ("insert", insert), ("remove", remove), ("maxn", maxn), ("sort", sort)];
 
 /// The first argument, which must be a table, and its length.
 ///
@@ -31,11 +32,11 @@ unsafe fn length(state: *mut ffi::lua_State) -> c_int {
 unsafe extern "C-unwind" fn concat(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: what is joined stays on the stack while its bytes are used.
     unsafe {
-        let between = if ffi::lua_type(state, 2) <= ffi::LUA_TNIL { &[] } else { string(state, 2) };
+        let separator = if ffi::lua_type(state, 2) <= ffi::LUA_TNIL { &[] } else { string(state, 2) };
         let len = length(state);
         let first = ffi::luaL_optinteger(state, 3, 1) as c_int;
         let last = ffi::luaL_optinteger(state, 4, i64::from(len)) as c_int;
-        let mut out = Text::begin(state);
+        let mut out = LuaBuffer::new(state);
         for index in first..=last {
             ffi::lua_rawgeti_(state, 1, index);
             let text = bytes_at(state, -1);
@@ -47,11 +48,11 @@ unsafe extern "C-unwind" fn concat(state: *mut ffi::lua_State) -> c_int {
             out.push(text);
             ffi::lua_settop(state, -2);
             if index < last {
-                out.push(between);
+                out.push(separator);
             }
             out.steps.spend_or_raise(2);
         }
-        out.end();
+        out.finish();
     }
     1
 }
@@ -61,23 +62,23 @@ unsafe extern "C-unwind" fn concat(state: *mut ffi::lua_State) -> c_int {
 unsafe extern "C-unwind" fn insert(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: one value at a time is on the stack beside the arguments.
     unsafe {
-        let steps = Steps::of(state);
+        let steps = StepBudget::of(state);
         let mut end = length(state).wrapping_add(1);
-        let place = match ffi::lua_gettop(state) {
+        let pos = match ffi::lua_gettop(state) {
             2 => end,
             3 => {
-                let place = ffi::luaL_checkinteger(state, 2) as c_int;
-                end = end.max(place);
-                for index in (place..end).rev() {
+                let pos = ffi::luaL_checkinteger(state, 2) as c_int;
+                end = end.max(pos);
+                for index in (pos..end).rev() {
                     ffi::lua_rawgeti_(state, 1, index);
                     ffi::lua_rawseti_(state, 1, index + 1);
                     steps.spend_or_raise(2);
                 }
-                place
+                pos
             }
             _ => return ffi::luaL_error(state, c"wrong number of arguments to 'insert'".as_ptr()),
         };
-        ffi::lua_rawseti_(state, 1, place);
+        ffi::lua_rawseti_(state, 1, pos);
     }
     0
 }
@@ -87,14 +88,14 @@ unsafe extern "C-unwind" fn insert(state: *mut ffi::lua_State) -> c_int {
 unsafe extern "C-unwind" fn remove(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: two values at a time are on the stack beside the arguments.
     unsafe {
-        let steps = Steps::of(state);
+        let steps = StepBudget::of(state);
         let end = length(state);
-        let place = ffi::luaL_optinteger(state, 2, i64::from(end)) as c_int;
-        if !(1..=end).contains(&place) {
+        let pos = ffi::luaL_optinteger(state, 2, i64::from(end)) as c_int;
+        if !(1..=end).contains(&pos) {
             return 0;
         }
-        ffi::lua_rawgeti_(state, 1, place);
-        for index in place..end {
+        ffi::lua_rawgeti_(state, 1, pos);
+        for index in pos..end {
             ffi::lua_rawgeti_(state, 1, index + 1);
             ffi::lua_rawseti_(state, 1, index);
             steps.spend_or_raise(2);
@@ -108,21 +109,21 @@ unsafe extern "C-unwind" fn remove(state: *mut ffi::lua_State) -> c_int {
 /// # Safety
 /// For Lua alone to call.
 unsafe extern "C-unwind" fn maxn(state: *mut ffi::lua_State) -> c_int {
-    let mut most = 0f64;
+    let mut max_key = 0f64;
     // SAFETY: a key, and for a moment its value, are on the stack beside the arguments.
     unsafe {
-        let steps = Steps::of(state);
+        let steps = StepBudget::of(state);
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         ffi::lua_pushnil(state);
         while ffi::lua_next(state, 1) != 0 {
             ffi::lua_settop(state, -2);
             if ffi::lua_type(state, -1) == ffi::LUA_TNUMBER {
                 let key = ffi::lua_tonumber(state, -1);
-                most = if key > most { key } else { most };
+                max_key = if key > max_key { key } else { max_key };
             }
             steps.spend_or_raise(2);
         }
-        ffi::lua_pushnumber(state, most);
+        ffi::lua_pushnumber(state, max_key);
     }
     1
 }
@@ -139,10 +140,10 @@ unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
         }
         ffi::lua_settop(state, 2);
         ffi::lua_rawgeti_(state, 1, 1);
-        let of_texts = ffi::lua_type(state, -1) == ffi::LUA_TSTRING;
+        let sorts_strings = ffi::lua_type(state, -1) == ffi::LUA_TSTRING;
         ffi::lua_settop(state, 2);
         let by_function = ffi::lua_type(state, 2) == ffi::LUA_TFUNCTION;
-        Sort { state, steps: Steps::of(state), by_function, of_texts }.range(1, len);
+        Sort { state, steps: StepBudget::of(state), by_function, sorts_strings }.quicksort(1, len);
     }
     0
 }
@@ -151,10 +152,10 @@ unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
 #[derive(Clone, Copy)]
 struct Sort {
     state: *mut ffi::lua_State,
-    steps: Steps,
+    steps: StepBudget,
     by_function: bool,
     /// Then a comparison takes as long as they are.
-    of_texts: bool,
+    sorts_strings: bool,
 }
 
 /// All functions are for callers that errors of Lua may jump over.
@@ -179,8 +180,8 @@ impl Sort {
         // SAFETY: both are there, and room for three more.
         unsafe {
             if !self.by_function {
-                let compared = if self.of_texts { ffi::lua_objlen(state, a) } else { 0 };
-                self.steps.spend_or_raise(2 + compared / BYTES_IN_A_STEP);
+                let compared = if self.sorts_strings { ffi::lua_objlen(state, a) } else { 0 };
+                self.steps.spend_or_raise(2 + compared / BYTES_PER_STEP);
                 return ffi::lua_lessthan(state, a, b) != 0;
             }
             self.steps.spend_or_raise(2);
@@ -195,52 +196,52 @@ impl Sort {
     }
 
     /// Exchanges two elements if that at `high` comes before that at `low`.
-    unsafe fn order(self, low: c_int, high: c_int) -> bool {
+    unsafe fn sort_pair(self, low: c_int, high: c_int) -> bool {
         // SAFETY: two values come onto the stack and go again.
         unsafe {
             self.push(low);
             self.push(high);
-            let exchanged = self.is_before(-1, -2);
-            if exchanged {
+            let swapped = self.is_before(-1, -2);
+            if swapped {
                 self.store(low, high);
             } else {
                 ffi::lua_settop(self.state, -3);
             }
-            exchanged
+            swapped
         }
     }
 
     /// Quicksort, with the middle one of the first, the last and the middle element to divide by.
-    unsafe fn range(self, mut low: c_int, mut high: c_int) {
+    unsafe fn quicksort(self, mut low: c_int, mut high: c_int) {
         // SAFETY: each step leaves the stack as high as it was.
         unsafe {
             while low < high {
-                self.order(low, high);
+                self.sort_pair(low, high);
                 if high - low == 1 {
                     return;
                 }
                 let middle = low + (high - low) / 2;
-                if !self.order(low, middle) {
-                    self.order(middle, high);
+                if !self.sort_pair(low, middle) {
+                    self.sort_pair(middle, high);
                 }
                 if high - low == 2 {
                     return;
                 }
-                let divided = self.divide(low, middle, high);
+                let pivot = self.partition(low, middle, high);
                 // The smaller part first, so that few calls are ever under way.
-                if divided - low < high - divided {
-                    self.range(low, divided - 1);
-                    low = divided + 1;
+                if pivot - low < high - pivot {
+                    self.quicksort(low, pivot - 1);
+                    low = pivot + 1;
                 } else {
-                    self.range(divided + 1, high);
-                    high = divided - 1;
+                    self.quicksort(pivot + 1, high);
+                    high = pivot - 1;
                 }
             }
         }
     }
 
     /// Brings what comes before the middle element to the front. Where that element is then.
-    unsafe fn divide(self, low: c_int, middle: c_int, high: c_int) -> c_int {
+    unsafe fn partition(self, low: c_int, middle: c_int, high: c_int) -> c_int {
         let state = self.state;
         // SAFETY: the middle element stays on the stack, and above it come one or two others.
         unsafe {
@@ -253,7 +254,7 @@ impl Sort {
                 up += 1;
                 self.push(up);
                 while self.is_before(-1, -2) {
-                    self.within(up <= high);
+                    self.check_in_range(up <= high);
                     ffi::lua_settop(state, -2);
                     up += 1;
                     self.push(up);
@@ -261,7 +262,7 @@ impl Sort {
                 down -= 1;
                 self.push(down);
                 while self.is_before(-3, -1) {
-                    self.within(down >= low);
+                    self.check_in_range(down >= low);
                     ffi::lua_settop(state, -2);
                     down -= 1;
                     self.push(down);
@@ -280,8 +281,8 @@ impl Sort {
     }
 
     /// Only a function that contradicts itself leads out of the range.
-    unsafe fn within(self, is_within: bool) {
-        if !is_within {
+    unsafe fn check_in_range(self, in_range: bool) {
+        if !in_range {
             // SAFETY: a text of C without arguments.
             unsafe { ffi::luaL_error(self.state, c"invalid order function for sorting".as_ptr()) };
         }

@@ -5,15 +5,15 @@ use mlua::{Lua, MultiValue, Value, VmState};
 use super::*;
 
 /// A state with these functions, which looks up with `look_up`, and one with those of Lua.
-fn states(look_up: &str) -> (Lua, Lua) {
+fn states(timeout_check: &str) -> (Lua, Lua) {
     let (ours, plain) = (Lua::new(), Lua::new());
-    raw::begin(&ours, ours.load(look_up).into_function().unwrap()).unwrap();
+    raw::init(&ours, ours.load(timeout_check).into_function().unwrap()).unwrap();
     open(&ours).unwrap();
     (ours, plain)
 }
 
 /// What a text of Lua gives: its results, or the words of its error.
-fn shown(lua: &Lua, code: &str) -> String {
+fn eval_to_string(lua: &Lua, code: &str) -> String {
     let all = lua.load(code).set_name("@script").eval::<MultiValue>().unwrap();
     let words = all.iter().map(|value| match value {
         Value::String(text) => format!("{:?}", text.as_bytes().to_vec().escape_ascii().to_string()),
@@ -23,10 +23,10 @@ fn shown(lua: &Lua, code: &str) -> String {
 }
 
 #[track_caller]
-fn same(ours: &Lua, plain: &Lua, body: &str) -> String {
+fn assert_same(ours: &Lua, plain: &Lua, body: &str) -> String {
     let code = format!("return pcall(function() {body} end)");
-    let got = shown(ours, &code);
-    assert_eq!(got, shown(plain, &code), "{body}");
+    let got = eval_to_string(ours, &code);
+    assert_eq!(got, eval_to_string(plain, &code), "{body}");
     got
 }
 
@@ -39,8 +39,8 @@ impl Random {
         (self.0 >> 33) as usize % end
     }
 
-    fn text(&mut self, pieces: &[&str], most: usize) -> String {
-        (0..self.below(most + 1)).map(|_| pieces[self.below(pieces.len())]).collect()
+    fn text(&mut self, pieces: &[&str], max_pieces: usize) -> String {
+        (0..self.below(max_pieces + 1)).map(|_| pieces[self.below(pieces.len())]).collect()
     }
 }
 
@@ -52,7 +52,7 @@ const PIECES: &[&str] = &[
 const TEXT: &[&str] = &["a", "b", "c", "ab", "aab", "1", "23", " ", "(", ")", "_", "]", "%", ".", "\\0", "\\200", "A"];
 
 #[test]
-fn random_patterns_give_what_they_give_in_lua() {
+fn random_patterns_match_like_stock_lua() {
     let (ours, plain) = states("");
     let mut random = Random(21);
     let (mut found, mut wrong) = (0, 0);
@@ -72,7 +72,7 @@ fn random_patterns_give_what_they_give_in_lua() {
                      t[#t + 1] = tostring(a) .. tostring(b) end return #t, table.concat(t, '|')"
             ),
         ] {
-            let got = same(&ours, &plain, &call);
+            let got = assert_same(&ours, &plain, &call);
             found += usize::from(got.starts_with("true") && got != "true nil");
             wrong += usize::from(got.contains("malformed") || got.contains("capture"));
         }
@@ -81,7 +81,7 @@ fn random_patterns_give_what_they_give_in_lua() {
 }
 
 #[test]
-fn arguments_are_taken_and_refused_as_in_lua() {
+fn argument_handling_matches_stock_lua() {
     let (ours, plain) = states("");
     for body in [
         "return string.find()",
@@ -138,12 +138,12 @@ fn arguments_are_taken_and_refused_as_in_lua() {
         "return table.sort(nil)",
         "return table.sort({1, 2, 3, 4, 5, 6, 7, 8}, function() return true end)",
     ] {
-        same(&ours, &plain, body);
+        assert_same(&ours, &plain, body);
     }
 }
 
 #[test]
-fn sorting_compares_in_the_order_of_lua() {
+fn table_sort_compares_in_the_same_order_as_stock_lua() {
     let (ours, plain) = states("");
     let mut random = Random(5);
     for len in (0..60).chain([200, 1000]) {
@@ -154,24 +154,24 @@ fn sorting_compares_in_the_order_of_lua() {
              table.sort(t, function(a, b) seen[#seen + 1] = a[2] .. '<' .. b[2] return a[1] < b[1] end) \
              for i, v in ipairs(t) do t[i] = v[2] end return table.concat(t, ','), table.concat(seen, ' ')"
         );
-        same(&ours, &plain, &body);
-        same(&ours, &plain, &format!("local t = {{{values}}} table.sort(t) return table.concat(t, ',')"));
+        assert_same(&ours, &plain, &body);
+        assert_same(&ours, &plain, &format!("local t = {{{values}}} table.sort(t) return table.concat(t, ',')"));
     }
 }
 
 #[test]
-fn a_text_longer_than_a_slice_is_whole() {
+fn string_functions_work_across_chunk_boundaries() {
     let (ours, _) = states("");
     let code = "local s = string.rep('abc', 4000000) .. 'xyz' \
                 return #s, s:find('cxy', 1, true), s:upper():sub(-4), s:reverse():sub(1, 5), s:find('x()y') , \
                        s:sub(8388600, 8388620), s:reverse():reverse() == s, (select(2, s:gsub('b', 'B')))";
     let wanted = "12000003 12000000 \"CXYZ\" \"zyxcb\" 12000001 \"cabcabcabcabcabcabcab\" true 4000000";
-    assert_eq!(shown(&ours, code), wanted);
+    assert_eq!(eval_to_string(&ours, code), wanted);
 }
 
 /// Each of these would take from a second to centuries.
 #[test]
-fn what_takes_long_looks_up() {
+fn slow_string_and_table_functions_run_timeout_checks() {
     for body in [
         "string.find(string.rep('a', 100), string.rep('a?', 100) .. string.rep('a', 101))",
         "string.match(string.rep('a', 30000), '.-.-.-b')",
@@ -188,13 +188,17 @@ fn what_takes_long_looks_up() {
         // Without the error of these functions the instructions themselves would end it, much later.
         let triggers = mlua::HookTriggers::new().every_nth_instruction(20_000_000);
         ours.set_global_hook(triggers, |_, _| Err::<VmState, _>(mlua::Error::runtime("late"))).unwrap();
-        assert_eq!(shown(&ours, &format!("return pcall(function() {body} end)")), "false \"enough\"", "{body}");
+        assert_eq!(
+            eval_to_string(&ours, &format!("return pcall(function() {body} end)")),
+            "false \"enough\"",
+            "{body}"
+        );
     }
 }
 
 #[test]
-fn a_pattern_may_be_as_long_as_it_likes() {
+fn long_pattern_does_not_overflow_the_stack() {
     let (ours, _) = states("");
     let code = "local n = 300000 return string.find(string.rep('a', n), string.rep('a?', n) .. '$')";
-    assert_eq!(shown(&ours, code), "1 300000");
+    assert_eq!(eval_to_string(&ours, code), "1 300000");
 }

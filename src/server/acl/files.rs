@@ -61,13 +61,13 @@ impl Server {
         // What a start has made of `default` counts for nothing if there is a line about it.
         let mut user = User::new(name, grammar);
         if name == DEFAULT {
-            user.apply(grammar, b"reset").map_err(|error| error.text().to_owned())?;
+            user.apply(grammar, b"reset").map_err(|error| error.message().to_owned())?;
         }
         for rule in &rules {
             self.warn_of_first_args(rule);
             user.apply(grammar, rule).map_err(|error| {
                 let rule = rule.escape_ascii();
-                format!("Error loading ACL rule '{rule}' for the user named '{shown}': {}", error.text())
+                format!("Error loading ACL rule '{rule}' for the user named '{shown}': {}", error.message())
             })?;
         }
         if !user.enabled {

@@ -88,7 +88,7 @@ impl Client {
             return;
         }
         // Room for a large argument that is on its way.
-        let is_awaited = self.partial.as_ref().is_some_and(|partial| partial.wanted() >= capacity);
+        let is_awaited = self.partial.as_ref().is_some_and(|partial| partial.required_len() >= capacity);
         if now_ms.saturating_sub(self.last_seen_ms) > IDLE_MS {
             self.input.shrink_to(len);
         } else if !is_awaited && capacity > KEPT_INPUT_MIN && capacity / 2 > peak {

@@ -14,8 +14,8 @@ use crate::base::errors::reason;
 use crate::call::{Args, Effects};
 use crate::net::stream::Moved;
 use crate::repl::replica::CloseReason;
-use crate::resp::request::{self, End, ROOM_BEHIND};
-use crate::resp::{Apart, Argv, Batch, ProtocolError, ReplyBuf};
+use crate::resp::request::{self, End, TRAILING_CAPACITY};
+use crate::resp::{Argv, Batch, BigArgs, ProtocolError, ReplyBuf};
 use crate::server::Server;
 use crate::server::dispatch;
 use crate::server::event_loop::Ready;
@@ -52,8 +52,8 @@ impl Client {
             // Each time the bytes may be copied, which holds others: so a large argument gets all its room at once, and
             // from its beginning if the client has sent such a one of late. One of many does not, or each would copy all
             // before it.
-            let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.wanted() / 2);
-            let wanted = partial.map_or(0, |partial| partial.room());
+            let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.required_len() / 2);
+            let wanted = partial.map_or(0, |partial| partial.capacity_hint());
             let is_near = capacity >= PREALLOC_THRESHOLD || wanted / 2 <= doubled.max(self.input_peak as usize);
             let target = if wanted >= needed && is_near { wanted } else { doubled };
             self.input.reserve_exact(target - len);
@@ -62,7 +62,7 @@ impl Client {
 
     /// Bytes that must come before a half command gets on.
     fn bytes_needed(&self) -> usize {
-        self.partial.as_ref().map_or(0, |partial| partial.wanted().saturating_sub(self.input.len()))
+        self.partial.as_ref().map_or(0, |partial| partial.required_len().saturating_sub(self.input.len()))
     }
 
     /// The most that the next read to the shared buffer should bring.
@@ -73,9 +73,9 @@ impl Client {
             // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
             0 if capacity >= KEPT_INPUT_MIN => BIG_HEAD_READ,
             // Options follow, or a key and the next large bulk.
-            1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_apart()) => BIG_HEAD_READ,
+            1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_with_big_arg()) => BIG_HEAD_READ,
             // A master's stream stays in one buffer. Options behind a large bulk have room there; commands have none.
-            BIG_BULK.. if (1..=ROOM_BEHIND).contains(&(capacity - len)) => capacity - len,
+            BIG_BULK.. if (1..=TRAILING_CAPACITY).contains(&(capacity - len)) => capacity - len,
             _ => usize::MAX,
         }
     }
@@ -85,14 +85,14 @@ impl Client {
     #[inline]
     fn leftover_to_prepend(&self, room: usize) -> usize {
         let is_short = (1..=room / 4).contains(&self.input.len())
-            && self.partial.as_ref().is_some_and(|partial| partial.wanted() < BIG_BULK)
+            && self.partial.as_ref().is_some_and(|partial| partial.required_len() < BIG_BULK)
             && !self.flags.has(Flags(Flags::STOPPED.0 | Flags::MASTER.0));
         if is_short { self.input.len() } else { 0 }
     }
 
     /// Keeps the buffer of a finished command's big argument, because the next one is likely to be as long.
     #[cold]
-    fn reuse_buffer(&mut self, big_args: Apart) {
+    fn reuse_buffer(&mut self, big_args: BigArgs) {
         // The caller holds the buffer of the request, and moves the rest of it here.
         debug_assert!(self.input.is_empty());
         self.input = big_args.into_first().filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
@@ -329,7 +329,7 @@ impl Server {
         if let Some(partial) = &mut client.partial
             && !client.flags.has(Flags::MASTER)
         {
-            partial.put_first(&mut client.input);
+            partial.isolate_big_arg(&mut client.input);
         }
     }
 
@@ -340,11 +340,11 @@ impl Server {
         let client = &mut self.clients[slot];
         let mut input = std::mem::take(&mut client.input);
         if let Some(partial) = &mut client.partial {
-            if partial.is_first_and_half(&input) {
+            if partial.is_reading_big_arg(&input) {
                 client.input = input;
                 return;
             }
-            partial.set_apart(&mut input);
+            partial.detach_big_arg(&mut input);
         }
         let consumed = self.process(slot, &mut input);
         let client = &mut self.clients[slot];
@@ -390,7 +390,7 @@ impl Server {
         let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
         let mut partial = self.clients[slot].partial.take();
         let mut reply = self.take_reply(slot);
-        self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.bytes_apart());
+        self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.big_arg_bytes());
         let mut at = 0;
         loop {
             let limits = self.request_limits(slot);
@@ -446,8 +446,8 @@ impl Server {
                 self.resolve_refs_if_needed(slot, prefetcher.get(i), args, reply, &mut fx.bulk_refs);
             }
             dispatch::dispatch(self, slot, prefetcher.get(i), args, reply, fx);
-            if !batch.apart.is_empty() {
-                self.clients[slot].reuse_buffer(std::mem::take(&mut batch.apart));
+            if !batch.big_args.is_empty() {
+                self.clients[slot].reuse_buffer(std::mem::take(&mut batch.big_args));
             }
             // What the command pushed to its own client follows its reply.
             self.append_pending_pushes(slot, reply);

@@ -65,10 +65,10 @@ impl Server {
         let client = &self.clients[slot];
         let exempt = Flags(Flags::CLOSE_ASAP.0 | Flags::MASTER.0);
         // Arguments that are whole are input no more: each may be as large as it likes within its own limit.
-        let parsed = client.partial.as_ref().map_or(0, |partial| partial.cut());
+        let parsed = client.partial.as_ref().map_or(0, |partial| partial.parsed_len());
         let unparsed = client.input.len().saturating_sub(parsed) as u64;
         let to_queue =
-            client.partial.as_ref().filter(|_| client.flags.has(Flags::MULTI)).map_or(0, |it| it.arguments());
+            client.partial.as_ref().filter(|_| client.flags.has(Flags::MULTI)).map_or(0, |it| it.argument_bytes());
         let queued =
             (client.transaction.as_ref().map_or(0, |transaction| transaction.argument_bytes) + to_queue) as u64;
         if unparsed + queued > self.config.client_query_buffer_limit && !client.flags.has(exempt) {

@@ -44,7 +44,7 @@ impl Memory {
         let waits = client.blocked.as_ref().map_or(0, |blocked| blocked.argument_memory());
         let postponed = client.postponed.as_ref().map_or(0, |argv| argv.memory());
         let partial = client.partial.as_ref().map_or(0, |p| size_of_val(&**p) + p.memory());
-        let (parsed, arguments) = client.partial.as_ref().map_or((0, 0), |p| (p.cut(), p.arguments()));
+        let (parsed, arguments) = client.partial.as_ref().map_or((0, 0), |p| (p.parsed_len(), p.argument_bytes()));
         let input = client.input.len().saturating_sub(parsed);
         Memory {
             input,

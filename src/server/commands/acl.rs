@@ -306,10 +306,11 @@ fn setuser(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let rules = merge_selectors(&words).map_err(|start| {
         CmdError::text([b"ERR Unmatched parenthesis in acl selector starting at '", words[start], b"'."].concat())
     })?;
-    let changed = srv.acl.users.changed(name, &rules, srv.acl.grammar(&srv.config)).map_err(|(index, error)| {
-        let head = b"ERR Error in ACL SETUSER modifier '".as_slice();
-        CmdError::text([head, &rules[index], b"': ", error.text().as_bytes()].concat())
-    })?;
+    let changed =
+        srv.acl.users.with_rules_applied(name, &rules, srv.acl.grammar(&srv.config)).map_err(|(index, error)| {
+            let head = b"ERR Error in ACL SETUSER modifier '".as_slice();
+            CmdError::text([head, &rules[index], b"': ", error.message().as_bytes()].concat())
+        })?;
     rules.iter().for_each(|rule| srv.warn_of_first_args(rule));
     srv.put_user(changed, call.caller.client.slot as usize);
     call.reply.ok();

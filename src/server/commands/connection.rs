@@ -93,7 +93,7 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 
 fn auth(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     match call.args.len() {
-        2 if srv.acl.users.default_user().any_password => return Err(CmdError::Fixed(NO_PASSWORD)),
+        2 if srv.acl.users.default_user().nopass => return Err(CmdError::Fixed(NO_PASSWORD)),
         2 => srv.authenticate(call, DEFAULT, call.arg(1))?,
         3 => srv.authenticate(call, call.arg(1), call.arg(2))?,
         _ => return Err(CmdError::Syntax),

@@ -6,7 +6,7 @@
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::script::cache::{Stay, parse_digest};
+use crate::script::cache::{Retention, parse_digest};
 use crate::server::Server;
 use crate::server::scripting::ScriptMode;
 
@@ -90,7 +90,7 @@ fn eval(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     let keys = key_count(call)?;
     let digest = srv.scripts.digest_of(call.arg(1));
     // Redis before 7 writes EVAL once to its file and to replicas, and EVALSHA from then on.
-    let retention = if call.caller.must_obey() { Stay::ForGood } else { Stay::WhileUsed };
+    let retention = if call.caller.must_obey() { Retention::Permanent } else { Retention::Evictable };
     srv.load_script(digest, call.arg(1), retention)?;
     srv.eval(call, &digest, keys, mode)
 }

@@ -9,7 +9,7 @@ use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::rdb::{FunctionsError, downgrade_functions, dump_functions, parse_functions};
 use crate::resp::ReplyBuf;
-use crate::script::library::{Library, Policy, Registered};
+use crate::script::library::{Library, Policy, RegisteredFunction};
 use crate::server::Server;
 use crate::server::functions::Source;
 use crate::server::script_host::ScriptKind;
@@ -213,7 +213,7 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-fn write_function(reply: &mut ReplyBuf, function: &Registered) {
+fn write_function(reply: &mut ReplyBuf, function: &RegisteredFunction) {
     reply.map(3);
     reply.bulk(b"name");
     reply.bulk(function.name.as_bytes());

@@ -6,7 +6,7 @@
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
-use crate::script::cache::{Stay, digest, parse_digest, write_digest};
+use crate::script::cache::{Retention, digest, format_digest, parse_digest};
 use crate::server::Server;
 use crate::server::ldb::DebugMode;
 use crate::server::script_host::ScriptKind;
@@ -47,8 +47,8 @@ pub const LOAD: ServerCommand = command(
 
 fn load(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let digest = digest(call.arg(2));
-    srv.load_script(digest, call.arg(2), Stay::ForGood)?;
-    call.reply.bulk(write_digest(&digest).as_bytes());
+    srv.load_script(digest, call.arg(2), Retention::Permanent)?;
+    call.reply.bulk(format_digest(&digest).as_bytes());
     Ok(())
 }
 

@@ -32,7 +32,7 @@ fn eval() -> (ScriptKind, Args<'static>) {
 }
 
 /// Runs the requests as one script; their replies, and the effects of the whole.
-fn run(srv: &mut Server, permissions: Rights, script: &[&str]) -> (Vec<String>, Effects) {
+fn run(srv: &mut Server, permissions: ScriptPermissions, script: &[&str]) -> (Vec<String>, Effects) {
     let mut fx = Effects::default();
     let caller = srv.clients[0].caller(0);
     let replies = srv.host_script(eval(), caller, &mut fx, permissions, |host| {
@@ -53,7 +53,8 @@ fn script_is_one_execution_unit() {
     srv.exec.effect_mask.ops = true;
     srv.exec.effect_mask.touched = true;
     srv.exec.effect_mask.events = Class::STRING;
-    let (replies, mut fx) = run(&mut srv, Rights::default(), &["SET a 1", "INCR a", "SETEX b 10 x", "GET a"]);
+    let (replies, mut fx) =
+        run(&mut srv, ScriptPermissions::default(), &["SET a 1", "INCR a", "SETEX b 10 x", "GET a"]);
     assert_eq!(replies, ["+OK\r\n", ":2\r\n", "+OK\r\n", "$1\r\n2\r\n"]);
     assert_eq!((fx.dirty, fx.touched.len(), fx.events.len(), fx.replicate), (3, 3, 3, Replicate::Rewritten));
     let mut stream = Vec::new();
@@ -72,7 +73,7 @@ fn script_commands_have_their_own_pre_execution_checks() {
     let (mut srv, _far) = server();
     let script = ["NOSUCH a", "GET", "SUBSCRIBE c", "EXEC", "GET a", "CLIENT ID"];
     let refused = "-ERR This Redis command is not allowed from script\r\n";
-    let (replies, fx) = run(&mut srv, Rights::default(), &script);
+    let (replies, fx) = run(&mut srv, ScriptPermissions::default(), &script);
     assert_eq!(replies[0], "-ERR Unknown Redis command called from script\r\n");
     assert_eq!(replies[1], "-ERR Wrong number of args calling Redis command from script\r\n");
     assert_eq!(replies[2..], [refused, refused, "$-1\r\n", refused]);
@@ -80,8 +81,8 @@ fn script_commands_have_their_own_pre_execution_checks() {
     let rejected = |srv: &Server, name: &[u8]| srv.registry.entry(srv.registry.command(name).unwrap()).stats.rejected;
     assert_eq!((rejected(&srv, b"get"), rejected(&srv, b"subscribe")), (1, 1));
     srv.script_run.allow_noscript = true;
-    assert_eq!(run(&mut srv, Rights::default(), &["CLIENT ID"]).0, [":1\r\n"]);
-    let reader = Rights { read_only: true, ..Rights::default() };
+    assert_eq!(run(&mut srv, ScriptPermissions::default(), &["CLIENT ID"]).0, [":1\r\n"]);
+    let reader = ScriptPermissions { read_only: true, ..ScriptPermissions::default() };
     let (replies, _) = run(&mut srv, reader, &["SET a 1", "PUBLISH c m", "EXISTS a"]);
     let refused = "-ERR Write commands are not allowed from read-only scripts.\r\n";
     assert_eq!(replies, [refused, refused, ":0\r\n"]);
@@ -93,8 +94,11 @@ fn script_oom_check_applies_only_before_the_first_write() {
     srv.exec.set_flag(SlowPathFlags::MEMORY, true);
     srv.evict.out_of_memory = true;
     let oom = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
-    assert_eq!(run(&mut srv, Rights::default(), &["SET a 1", "DEL a", "SET a 1"]).0, [oom, ":0\r\n", "+OK\r\n"]);
-    let any = Rights { any_memory: true, ..Rights::default() };
+    assert_eq!(
+        run(&mut srv, ScriptPermissions::default(), &["SET a 1", "DEL a", "SET a 1"]).0,
+        [oom, ":0\r\n", "+OK\r\n"]
+    );
+    let any = ScriptPermissions { allow_oom: true, ..ScriptPermissions::default() };
     assert_eq!(run(&mut srv, any, &["SET a 2"]).0, ["+OK\r\n"]);
 }
 
@@ -115,11 +119,11 @@ fn script_never_blocks_and_select_does_not_affect_the_caller() {
         ("WAIT 1 0", ":0\r\n"),
         ("WAITAOF 0 1 0", "*2\r\n:0\r\n:0\r\n"),
     ];
-    let (replies, fx) = run(&mut srv, Rights::default(), &waiting.map(|(request, _)| request));
+    let (replies, fx) = run(&mut srv, ScriptPermissions::default(), &waiting.map(|(request, _)| request));
     assert_eq!(replies, waiting.map(|(_, reply)| reply));
     assert!(fx.block.is_none());
     let script = ["SELECT 3", "SET k v", "SELECT 99", "GET k"];
-    let (replies, _) = run(&mut srv, Rights::default(), &script);
+    let (replies, _) = run(&mut srv, ScriptPermissions::default(), &script);
     assert_eq!(replies[3], "$1\r\nv\r\n");
     assert!(!srv.clients[0].flags.has(ClientFlags::BLOCKED));
     assert_eq!((srv.clients[0].db, srv.ks.db(DbId(3)).entries.len()), (DbId(0), 1));
@@ -128,7 +132,7 @@ fn script_never_blocks_and_select_does_not_affect_the_caller() {
 #[test]
 fn script_error_keeps_earlier_writes() {
     let (mut srv, _far) = server();
-    let (replies, fx) = run(&mut srv, Rights::default(), &["SET a x", "INCR a", "APPEND a y"]);
+    let (replies, fx) = run(&mut srv, ScriptPermissions::default(), &["SET a x", "INCR a", "APPEND a y"]);
     assert_eq!(replies[1], "-ERR value is not an integer or out of range\r\n");
     assert_eq!((replies[2].as_str(), fx.dirty), (":2\r\n", 2));
 }
@@ -143,7 +147,7 @@ fn slow_script_serves_other_clients() {
     srv.config.busy_reply_threshold = 1;
     let reply = srv.take_reply(0);
     srv.open_unit();
-    let verdict = srv.host_script(eval(), caller, &mut fx, Rights::default(), |host| {
+    let verdict = srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
         host.call(Args::of(&Argv::from_args(&[b"SET", b"a", b"1"])), &mut ReplyBuf::default());
         let (mut before, mut after) = (ReplyBuf::default(), ReplyBuf::default());
         host.call(Args::of(&Argv::from_args(&[b"TIME"])), &mut before);
@@ -154,7 +158,7 @@ fn slow_script_serves_other_clients() {
         verdict
     });
     srv.close_unit();
-    assert_eq!((verdict, srv.exec.has_flag(SlowPathFlags::BUSY)), (Verdict::GoOn, false));
+    assert_eq!((verdict, srv.exec.has_flag(SlowPathFlags::BUSY)), (Verdict::Continue, false));
     let mut received = [0; 256];
     let n = far[1].read(&mut received).unwrap();
     let received = String::from_utf8_lossy(&received[..n]);
@@ -170,7 +174,7 @@ fn slow_script_serves_other_clients() {
     assert_eq!(&received[..n], b"+PONG\r\n");
     assert_eq!(fx.dirty, 1);
     srv.event_loop.exit = Some(0);
-    let verdict = srv.host_script(eval(), caller, &mut fx, Rights::default(), |host| {
+    let verdict = srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
         std::thread::sleep(std::time::Duration::from_millis(3));
         host.on_tick()
     });
@@ -183,12 +187,12 @@ fn slow_script_serves_other_clients_between_its_commands() {
     srv.config.busy_reply_threshold = 5;
     let (caller, mut fx) = (srv.clients[0].caller(0), Effects::default());
     let reply = srv.take_reply(0);
-    srv.host_script(eval(), caller, &mut fx, Rights::default(), |host| {
+    srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
         let mut call = |line: &[&[u8]]| host.call(Args::of(&Argv::from_args(line)), &mut ReplyBuf::default());
         for _ in 0..3 {
             std::thread::sleep(std::time::Duration::from_millis(6));
             far[1].write_all(b"PING\r\n").unwrap();
-            assert_eq!(call(&[b"GET", b"a"]), Verdict::GoOn);
+            assert_eq!(call(&[b"GET", b"a"]), Verdict::Continue);
             let mut received = [0; 256];
             let n = far[1].read(&mut received).unwrap();
             assert!(received[..n].starts_with(b"-BUSY "), "{}", String::from_utf8_lossy(&received[..n]));
@@ -213,10 +217,10 @@ fn expire_del_latency_is_recorded_only_with_the_latency_monitor_on() {
         srv.config.latency_monitor_threshold = threshold;
         srv.refresh_effect_mask();
         let fill = format!("HSET h f {}", "x".repeat(600));
-        run(&mut srv, Rights::default(), &[&fill, "PEXPIRE h 1"]);
+        run(&mut srv, ScriptPermissions::default(), &[&fill, "PEXPIRE h 1"]);
         std::thread::sleep(std::time::Duration::from_millis(3));
         srv.clock.refresh();
-        let (replies, mut fx) = run(&mut srv, Rights::default(), &["EXISTS h"]);
+        let (replies, mut fx) = run(&mut srv, ScriptPermissions::default(), &["EXISTS h"]);
         assert_eq!(replies, [":0\r\n"]);
         let timed = fx.garbage.iter().filter(|garbage| garbage.timed).count();
         fx.garbage.iter_mut().for_each(|garbage| garbage.what = Box::new(Slow));
@@ -238,13 +242,13 @@ fn aof_commands(fx: &Effects) -> Vec<String> {
 #[test]
 fn lazy_expiry_is_propagated_despite_set_repl_none() {
     let (mut srv, _far) = server();
-    run(&mut srv, Rights::default(), &["SET over 1 PX 1", "HSET h f 1 g 1", "HPEXPIRE h 1 FIELDS 1 f"]);
+    run(&mut srv, ScriptPermissions::default(), &["SET over 1 PX 1", "HSET h f 1 g 1", "HPEXPIRE h 1 FIELDS 1 f"]);
     std::thread::sleep(std::time::Duration::from_millis(3));
     srv.clock.refresh();
     srv.exec.effect_mask.ops = true;
     let (caller, mut fx) = (srv.clients[0].caller(0), Effects::default());
-    srv.host_script(eval(), caller, &mut fx, Rights::default(), |host| {
-        host.replicate_to(false, false);
+    srv.host_script(eval(), caller, &mut fx, ScriptPermissions::default(), |host| {
+        host.set_propagation(false, false);
         for line in [&[b"SET".as_slice(), b"a", b"1"][..], &[b"INCR", b"over"], &[b"HSET", b"h", b"f", b"2"]] {
             host.call(Args::of(&Argv::from_args(line)), &mut ReplyBuf::default());
         }
@@ -255,12 +259,12 @@ fn lazy_expiry_is_propagated_despite_set_repl_none() {
 #[test]
 fn aof_script_affects_no_client_and_sees_expired_keys() {
     let (mut srv, _far) = server();
-    run(&mut srv, Rights::default(), &["SET n 5 PX 1"]);
+    run(&mut srv, ScriptPermissions::default(), &["SET n 5 PX 1"]);
     std::thread::sleep(std::time::Duration::from_millis(3));
     srv.clock.refresh();
     let caller = Caller { origin: Origin::Aof, ..Caller::default() };
     let mut replies = ReplyBuf::default();
-    srv.host_script(eval(), caller, &mut Effects::default(), Rights::default(), |host| {
+    srv.host_script(eval(), caller, &mut Effects::default(), ScriptPermissions::default(), |host| {
         for line in [&[b"INCR".as_slice(), b"n"][..], &[b"SELECT", b"3"], &[b"PING"], &[b"SET", b"k", b"v"]] {
             host.call(Args::of(&Argv::from_args(line)), &mut replies);
         }

@@ -7,7 +7,7 @@
 
 use crate::base::errors::reason;
 use crate::resp::encode;
-use crate::resp::reader::End;
+use crate::resp::reader::ReplyScanner;
 use crate::sentinel::{Action, Address, Event, Facts, Level, LinkEvent, LinkId, Refusal, Sentinel};
 use crate::server::Server;
 use crate::server::links::{self, Owner, Target};
@@ -17,7 +17,7 @@ use crate::sys::fork::exit_now;
 pub struct Connection {
     link: links::LinkId,
     /// How far the next reply has been looked at.
-    end: End,
+    end: ReplyScanner,
     to: Address,
 }
 
@@ -110,7 +110,7 @@ impl Server {
         let target = Target { host: &to.host, port: to.port, source, limit_us: Some(CONNECT_US), tls };
         let link = self.links.open(&mut self.net, Owner::Watched(id), &target, self.clock.mono_us());
         if let Some(node) = &mut self.sentinel {
-            node.connections.insert(id, Connection { link, end: End::default(), to });
+            node.connections.insert(id, Connection { link, end: ReplyScanner::default(), to });
         }
     }
 
@@ -161,9 +161,9 @@ impl Server {
             && let Some(conn) = node.connections.get_mut(&id)
         {
             let (link, input) = (conn.link, self.links.input(conn.link));
-            match conn.end.find(input) {
+            match conn.end.find_end(input) {
                 Ok(Some(length)) => {
-                    conn.end = End::default();
+                    conn.end = ReplyScanner::default();
                     node.core.on_reply(&facts, id, &input[..length]);
                     self.links.take(link, length);
                     self.run_sentinel_actions();

@@ -59,7 +59,7 @@ pub fn run(options: &Options, file: &[u8], how: Debugging) -> Result<i32, Stop> 
     }
 }
 
-/// Lines for the debugger. [`Then::GoOn`]: the session has ended.
+/// Lines for the debugger. [`ControlFlow::Continue`]: the session has ended.
 fn debug(talk: &mut Talk<'_>, source: &mut dyn Source, how: Debugging) -> Result<Then, Stop> {
     while let Some(line) = source.line("lua debugger> ", Help::default())? {
         let Some((args, times)) = lines::taken_apart(words(&line))? else { continue };

@@ -13,7 +13,7 @@ use super::{Stop, connected, utf8_text};
 use crate::base::errors::reason;
 use crate::base::rng::Rng;
 use crate::resp::encode;
-use crate::resp::reader::{self, Element, End};
+use crate::resp::reader::{self, Element, ReplyScanner};
 use crate::sys::clock;
 
 #[derive(Default)]
@@ -99,7 +99,7 @@ fn fill_first(to_send: &mut Vec<u8>) -> Result<usize, Stop> {
 fn take(arrived: &mut Vec<u8>, mark: &[u8], count: &mut Count) -> Result<bool, Stop> {
     let malformed = |_| Stop::with("Error reading replies from server");
     let mut at = 0;
-    while let Some(len) = End::default().find(&arrived[at..]).map_err(malformed)? {
+    while let Some(len) = ReplyScanner::default().find_end(&arrived[at..]).map_err(malformed)? {
         match reader::next(&arrived[at..]).map_err(malformed)? {
             Some((Element::Bulk(text), _)) if text == mark => return Ok(true),
             Some((Element::Error(text), _)) => {

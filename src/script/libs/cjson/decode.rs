@@ -11,10 +11,10 @@ use mlua::ffi;
 
 use super::super::number::leading_number;
 use super::Settings;
-use crate::script::raw::{Text, complain, string};
+use crate::script::raw::{LuaBuffer, raise_error, string};
 
 /// Tables within tables that no setting allows to pass: each takes two places on Lua's stack and some of the C stack.
-const DEEPEST: i64 = 3900;
+const MAX_DEPTH: i64 = 3900;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Token<'a> {
@@ -62,17 +62,17 @@ pub unsafe extern "C-unwind" fn decode(state: *mut ffi::lua_State) -> c_int {
         if ffi::lua_gettop(state) != 1 {
             return ffi::luaL_argerror(state, 1, c"expected 1 argument".as_ptr());
         }
-        let text = string(state, 1);
-        if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
-            return complain(state, b"JSON parser does not support UTF-16 or UTF-32");
+        let input = string(state, 1);
+        if input.len() >= 2 && (input[0] == 0 || input[1] == 0) {
+            return raise_error(state, b"JSON parser does not support UTF-16 or UTF-32");
         }
         let settings = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast::<Settings>();
-        let mut reader = Reader { state, settings, text, at: 0, index: 0, scratch: Text::begin(state) };
+        let mut reader = Reader { state, settings, input, at: 0, token_start: 0, scratch: LuaBuffer::new(state) };
         let first = reader.next();
         reader.value(first, 0);
         match reader.next() {
             Token::End => 1,
-            other => reader.refuse("the end", other),
+            other => reader.raise_unexpected("the end", other),
         }
     }
 }
@@ -80,20 +80,20 @@ pub unsafe extern "C-unwind" fn decode(state: *mut ffi::lua_State) -> c_int {
 struct Reader<'a> {
     state: *mut ffi::lua_State,
     settings: Settings,
-    text: &'a [u8],
+    input: &'a [u8],
     at: usize,
     /// Where the last token began, or where its error is.
-    index: usize,
+    token_start: usize,
     /// The last string, if it had escapes.
-    scratch: Text,
+    scratch: LuaBuffer,
 }
 
 /// All functions that can raise an error are for callers that it may jump over.
 impl<'a> Reader<'a> {
-    unsafe fn refuse(&self, expected: &str, found: Token<'_>) -> c_int {
-        let mut room = [0; 128];
+    unsafe fn raise_unexpected(&self, expected: &str, found: Token<'_>) -> c_int {
+        let mut buf = [0; 128];
         // SAFETY: as for the type.
-        unsafe { complain(self.state, words(&mut room, expected, found.name(), self.index + 1)) }
+        unsafe { raise_error(self.state, format_unexpected(&mut buf, expected, found.name(), self.token_start + 1)) }
     }
 
     /// Puts the value that begins with this token onto the stack.
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
                 Token::Null => ffi::lua_pushlightuserdata(state, std::ptr::null_mut()),
                 Token::ObjectBegin | Token::ArrayBegin => {
                     let depth = depth + 1;
-                    if depth > self.settings.decode_depth.min(DEEPEST) || ffi::lua_checkstack(state, 4) == 0 {
+                    if depth > self.settings.decode_depth.min(MAX_DEPTH) || ffi::lua_checkstack(state, 4) == 0 {
                         let (depth, at) = (depth as c_int, self.at as c_int);
                         let text = c"Found too many nested data structures (%d) at character %d";
                         ffi::luaL_error(state, text.as_ptr(), depth, at);
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
                     ffi::lua_createtable(state, 0, 0);
                     if token == Token::ObjectBegin { self.object(depth) } else { self.array(depth) }
                 }
-                other => _ = self.refuse("value", other),
+                other => _ = self.raise_unexpected("value", other),
             }
         }
     }
@@ -142,11 +142,11 @@ impl<'a> Reader<'a> {
             loop {
                 match token {
                     Token::Plain(_) | Token::Unescaped => self.push_string(token),
-                    other => _ = self.refuse("object key string", other),
+                    other => _ = self.raise_unexpected("object key string", other),
                 }
                 match self.next() {
                     Token::Colon => {}
-                    other => _ = self.refuse("colon", other),
+                    other => _ = self.raise_unexpected("colon", other),
                 }
                 let first = self.next();
                 self.value(first, depth);
@@ -154,7 +154,7 @@ impl<'a> Reader<'a> {
                 match self.next() {
                     Token::ObjectEnd => return,
                     Token::Comma => token = self.next(),
-                    other => _ = self.refuse("comma or object end", other),
+                    other => _ = self.raise_unexpected("comma or object end", other),
                 }
             }
         }
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
                 match self.next() {
                     Token::ArrayEnd => return,
                     Token::Comma => token = self.next(),
-                    other => _ = self.refuse("comma or array end", other),
+                    other => _ = self.raise_unexpected("comma or array end", other),
                 }
             }
         }
@@ -183,11 +183,11 @@ impl<'a> Reader<'a> {
     /// The byte `ahead` places on; a zero byte beyond the end.
     #[inline]
     fn peek(&self, ahead: usize) -> u8 {
-        self.text.get(self.at + ahead).copied().unwrap_or(0)
+        self.input.get(self.at + ahead).copied().unwrap_or(0)
     }
 
     fn error(&mut self, what: &'static str) -> Token<'a> {
-        self.index = self.at;
+        self.token_start = self.at;
         Token::Error(what)
     }
 
@@ -196,8 +196,8 @@ impl<'a> Reader<'a> {
             self.at += 1;
         }
         // SAFETY: as for the type.
-        unsafe { self.scratch.steps.spend_or_raise(4 + (self.at - self.index) / 4) };
-        self.index = self.at;
+        unsafe { self.scratch.steps.spend_or_raise(4 + (self.at - self.token_start) / 4) };
+        self.token_start = self.at;
         let simple = match self.peek(0) {
             0 => return Token::End,
             b'{' => Token::ObjectBegin,
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
     fn word(&mut self) -> Token<'a> {
         let words = [("true", Token::Boolean(true)), ("false", Token::Boolean(false)), ("null", Token::Null)];
         for (word, token) in words {
-            if self.text[self.at..].starts_with(word.as_bytes()) {
+            if self.input[self.at..].starts_with(word.as_bytes()) {
                 self.at += word.len();
                 return token;
             }
@@ -240,7 +240,7 @@ impl<'a> Reader<'a> {
         if self.peek(0) == b'+' {
             return true;
         }
-        let rest = &self.text[self.at + usize::from(self.peek(0) == b'-')..];
+        let rest = &self.input[self.at + usize::from(self.peek(0) == b'-')..];
         let second = rest.get(1).copied().unwrap_or(0);
         match rest.first() {
             Some(b'0') => second | 0x20 == b'x' || second.is_ascii_digit(),
@@ -250,7 +250,7 @@ impl<'a> Reader<'a> {
     }
 
     fn number(&mut self) -> Token<'a> {
-        match leading_number(&self.text[self.at..]) {
+        match leading_number(&self.input[self.at..]) {
             Some((number, len)) => {
                 self.at += len;
                 Token::Number(number)
@@ -263,7 +263,7 @@ impl<'a> Reader<'a> {
         self.at += 1;
         let mut escaped = false;
         loop {
-            let rest = &self.text[self.at..];
+            let rest = &self.input[self.at..];
             let plain = memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
             self.at += plain;
             let end = self.peek(0);
@@ -312,7 +312,7 @@ impl<'a> Reader<'a> {
     }
 
     fn hex4(&self, ahead: usize) -> Option<u32> {
-        let digits = self.text.get(self.at + ahead..self.at + ahead + 4)?;
+        let digits = self.input.get(self.at + ahead..self.at + ahead + 4)?;
         digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
     }
 
@@ -333,11 +333,11 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn words<'r>(room: &'r mut [u8; 128], expected: &str, found: &str, at: usize) -> &'r [u8] {
+fn format_unexpected<'r>(buf: &'r mut [u8; 128], expected: &str, found: &str, at: usize) -> &'r [u8] {
     use std::io::Write;
-    let mut rest = &mut room[..];
+    let mut rest = &mut buf[..];
     // It cannot fail: the longest words leave room for any number.
     let _ = write!(rest, "Expected {expected} but found {found} at character {at}");
     let left = rest.len();
-    &room[..128 - left]
+    &buf[..128 - left]
 }

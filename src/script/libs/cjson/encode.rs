@@ -9,13 +9,13 @@ use std::os::raw::c_int;
 
 use mlua::ffi;
 
-use super::super::LONGEST;
+use super::super::MAX_OUTPUT_LEN;
 use super::super::number::format_g;
-use super::{Invalid, Settings};
-use crate::script::raw::{SLICE, Text, bytes_at, complain};
+use super::{NonFiniteMode, Settings};
+use crate::script::raw::{COPY_CHUNK_LEN, LuaBuffer, bytes_at, raise_error};
 
 /// Nesting that no setting allows to pass: each level takes some of the C stack.
-const DEEPEST: i64 = 2500;
+const MAX_DEPTH: i64 = 2500;
 
 /// # Safety
 /// For Lua alone to call, as a closure that is bound to its settings.
@@ -26,10 +26,10 @@ pub unsafe extern "C-unwind" fn encode(state: *mut ffi::lua_State) -> c_int {
             return ffi::luaL_argerror(state, 1, c"expected 1 argument".as_ptr());
         }
         let settings = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast::<Settings>();
-        let mut encoder = Encoder { state, settings, out: Text::begin(state) };
+        let mut encoder = Encoder { state, settings, out: LuaBuffer::new(state) };
         ffi::lua_pushvalue(state, 1);
         encoder.value(0);
-        encoder.out.end();
+        encoder.out.finish();
     }
     1
 }
@@ -37,7 +37,7 @@ pub unsafe extern "C-unwind" fn encode(state: *mut ffi::lua_State) -> c_int {
 struct Encoder {
     state: *mut ffi::lua_State,
     settings: Settings,
-    out: Text,
+    out: LuaBuffer,
 }
 
 /// All functions are for callers that errors of Lua may jump over.
@@ -48,8 +48,8 @@ impl Encoder {
         // SAFETY: there is a value, and room for those that a table needs.
         unsafe {
             self.out.steps.spend_or_raise(8);
-            if self.out.len > LONGEST {
-                complain(state, b"Cannot serialise, the text is too long");
+            if self.out.len > MAX_OUTPUT_LEN {
+                raise_error(state, b"Cannot serialise, the text is too long");
             }
             match ffi::lua_type(state, -1) {
                 ffi::LUA_TNIL => self.out.push(b"null"),
@@ -60,25 +60,25 @@ impl Encoder {
                 ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(state, -1).is_null() => self.out.push(b"null"),
                 ffi::LUA_TTABLE => {
                     let depth = depth + 1;
-                    if depth > self.settings.encode_depth.min(DEEPEST) || ffi::lua_checkstack(state, 4) == 0 {
-                        complain(state, format_depth(depth, &mut [0; 64]));
+                    if depth > self.settings.encode_depth.min(MAX_DEPTH) || ffi::lua_checkstack(state, 4) == 0 {
+                        raise_error(state, format_depth(depth, &mut [0; 64]));
                     }
                     match self.array_length() {
                         Some(len) => self.array(len, depth),
                         None => self.object(depth),
                     }
                 }
-                _ => self.cannot(c"type not supported"),
+                _ => self.raise_unserializable(c"type not supported"),
             }
         }
     }
 
     /// Refuses the value on top of the stack.
-    unsafe fn cannot(&self, why: &std::ffi::CStr) {
+    unsafe fn raise_unserializable(&self, reason: &std::ffi::CStr) {
         // SAFETY: the two texts are of C, and Lua copies them.
         unsafe {
             let name = ffi::luaL_typename(self.state, -1);
-            ffi::luaL_error(self.state, c"Cannot serialise %s: %s".as_ptr(), name, why.as_ptr());
+            ffi::luaL_error(self.state, c"Cannot serialise %s: %s".as_ptr(), name, reason.as_ptr());
         }
     }
 
@@ -86,19 +86,19 @@ impl Encoder {
         // SAFETY: as for the type.
         unsafe {
             match self.settings.encode_invalid {
-                Invalid::Refuse if !number.is_finite() => self.cannot(c"must not be NaN or Inf"),
-                Invalid::Null if !number.is_finite() => self.out.push(b"null"),
-                Invalid::Write if number.is_nan() => self.out.push(b"nan"),
+                NonFiniteMode::Reject if !number.is_finite() => self.raise_unserializable(c"must not be NaN or Inf"),
+                NonFiniteMode::Null if !number.is_finite() => self.out.push(b"null"),
+                NonFiniteMode::Write if number.is_nan() => self.out.push(b"nan"),
                 _ => self.out.push(format_g(number, self.settings.precision as usize, &mut [0; 32])),
             }
         }
     }
 
-    unsafe fn string(&mut self, text: &[u8]) {
+    unsafe fn string(&mut self, bytes: &[u8]) {
         // SAFETY: as for the type; the text stays on the stack.
         unsafe {
             self.out.push(b"\"");
-            for slice in text.chunks(SLICE) {
+            for slice in bytes.chunks(COPY_CHUNK_LEN) {
                 self.escaped(slice);
             }
             self.out.push(b"\"");
@@ -128,7 +128,7 @@ impl Encoder {
     /// object.
     unsafe fn array_length(&self) -> Option<i64> {
         let state = self.state;
-        let (mut most, mut items) = (0i64, 0i64);
+        let (mut max_index, mut items) = (0i64, 0i64);
         // SAFETY: a key and a value are on the stack above the table while it is walked.
         unsafe {
             ffi::lua_pushnil(state);
@@ -139,20 +139,20 @@ impl Encoder {
                     ffi::lua_settop(state, -3);
                     return None;
                 }
-                most = most.max(key as i64);
+                max_index = max_index.max(key as i64);
                 items += 1;
                 ffi::lua_settop(state, -2);
                 self.out.steps.spend_or_raise(2);
             }
             let (ratio, safe) = (self.settings.sparse_ratio, self.settings.sparse_safe);
-            if ratio > 0 && most > items.saturating_mul(ratio) && most > safe {
+            if ratio > 0 && max_index > items.saturating_mul(ratio) && max_index > safe {
                 if !self.settings.convert_sparse {
-                    self.cannot(c"excessively sparse array");
+                    self.raise_unserializable(c"excessively sparse array");
                 }
                 return None;
             }
         }
-        Some(most).filter(|most| *most > 0)
+        Some(max_index).filter(|max_index| *max_index > 0)
     }
 
     unsafe fn array(&mut self, len: i64, depth: i64) {
@@ -196,7 +196,7 @@ impl Encoder {
                     }
                     _ => {
                         ffi::lua_settop(state, -2);
-                        self.cannot(c"table key must be a number or string");
+                        self.raise_unserializable(c"table key must be a number or string");
                     }
                 }
                 self.out.push(b":");
@@ -208,13 +208,13 @@ impl Encoder {
     }
 }
 
-fn format_depth(depth: i64, room: &mut [u8; 64]) -> &[u8] {
+fn format_depth(depth: i64, buf: &mut [u8; 64]) -> &[u8] {
     use std::io::Write;
-    let mut rest = &mut room[..];
+    let mut rest = &mut buf[..];
     // It cannot fail: there is room for any number.
     let _ = write!(rest, "Cannot serialise, excessive nesting ({depth})");
     let left = rest.len();
-    &room[..64 - left]
+    &buf[..64 - left]
 }
 
 /// What stands behind the backslash for each byte; 0: it stands for itself.

@@ -3,11 +3,11 @@
 use mlua::Lua;
 
 use super::open;
-use crate::script::raw::begin;
+use crate::script::raw::init;
 
 fn eval(code: &str) -> String {
     let lua = Lua::new();
-    begin(&lua, lua.create_function(|_, ()| Ok(())).unwrap()).unwrap();
+    init(&lua, lua.create_function(|_, ()| Ok(())).unwrap()).unwrap();
     lua.globals().set("cjson", open(&lua).unwrap()).unwrap();
     let help = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                 return table.concat(r, ' ') end local e, d = cjson.encode, cjson.decode ";
@@ -20,7 +20,7 @@ fn error(code: &str) -> String {
 }
 
 #[test]
-fn encoding() {
+fn cjson_encode_matches_redis() {
     let cases = [
         ("e({{},{}})", "[{},{}]"),
         ("e(-0.0)", "-0"),
@@ -41,7 +41,7 @@ fn encoding() {
 }
 
 #[test]
-fn what_cannot_be_encoded() {
+fn cjson_encode_rejects_unserializable_values() {
     let cases = [
         ("cjson.encode()", "bad argument #1 to 'encode' (expected 1 argument)"),
         ("e(1/0)", "Cannot serialise number: must not be NaN or Inf"),
@@ -57,7 +57,7 @@ fn what_cannot_be_encoded() {
 }
 
 #[test]
-fn settings() {
+fn cjson_settings_are_applied_and_validated() {
     assert_eq!(eval("cjson.encode_sparse_array()"), "false 2 10");
     assert_eq!(eval("cjson.encode_sparse_array(true, 4, 5)"), "true 4 5");
     assert_eq!(
@@ -89,7 +89,7 @@ fn settings() {
 }
 
 #[test]
-fn decoding() {
+fn cjson_decode_matches_redis() {
     let cases = [
         ("d(12)", "12"),
         ("d('1.5e3')", "1500"),
@@ -105,7 +105,7 @@ fn decoding() {
 }
 
 #[test]
-fn what_cannot_be_decoded() {
+fn cjson_decode_rejects_malformed_input() {
     let cases = [
         ("''", "value but found T_END at character 1"),
         ("' '", "value but found T_END at character 2"),

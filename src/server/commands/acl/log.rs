@@ -48,7 +48,7 @@ fn log(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn show(entry: &Entry, now: Millis, reply: &mut ReplyBuf) {
-    let denial = &entry.what;
+    let denial = &entry.denial;
     reply.map(10);
     reply.bulk(b"count");
     reply.int(entry.count as i64);

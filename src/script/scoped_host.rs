@@ -16,29 +16,29 @@ use std::ptr::NonNull;
 use super::Host;
 
 #[derive(Default)]
-pub struct Lent {
+pub struct ScopedHost {
     host: Option<NonNull<dyn Host>>,
 }
 
 /// Takes the host back, however the run ends. `reach` finds the place in which it was put.
-struct Return<F: Fn(Option<NonNull<dyn Host>>)>(F);
+struct ClearOnDrop<F: Fn(Option<NonNull<dyn Host>>)>(F);
 
-impl<F: Fn(Option<NonNull<dyn Host>>)> Drop for Return<F> {
+impl<F: Fn(Option<NonNull<dyn Host>>)> Drop for ClearOnDrop<F> {
     fn drop(&mut self) {
         (self.0)(None);
     }
 }
 
-impl Lent {
+impl ScopedHost {
     /// Runs `run` while the host is in the place that `put` fills.
-    pub fn lend<R>(host: &mut dyn Host, put: impl Fn(Lent), run: impl FnOnce() -> R) -> R {
+    pub fn scope<R>(host: &mut dyn Host, install: impl Fn(ScopedHost), run: impl FnOnce() -> R) -> R {
         let host: NonNull<dyn Host + '_> = NonNull::from(host);
         // SAFETY: only the lifetime changes. The pointer is used through `Lent::with` alone, and is taken out of its
         // place before this function, which borrows the host mutably, returns or unwinds.
         let host: NonNull<dyn Host + 'static> = unsafe { std::mem::transmute(host) };
-        let put = |host| put(Lent { host });
-        put(Some(host));
-        let _taken_back = Return(put);
+        let install = |host| install(ScopedHost { host });
+        install(Some(host));
+        let _guard = ClearOnDrop(install);
         run()
     }
 

@@ -5,14 +5,14 @@
 
 /// In the order of the command; [`Span::apart`](super::Span::apart) stands for one of them.
 #[derive(Clone, Debug, Default)]
-pub struct Apart {
+pub struct BigArgs {
     buffers: Vec<Vec<u8>>,
     /// Of all of them as they came.
     bytes: usize,
     capacity: usize,
 }
 
-impl Apart {
+impl BigArgs {
     /// Returns the number of the argument.
     pub(super) fn push(&mut self, arg: Vec<u8>) -> usize {
         self.bytes += arg.len();
@@ -26,8 +26,8 @@ impl Apart {
         self.buffers.is_empty()
     }
 
-    pub fn get(&self, number: usize) -> &[u8] {
-        &self.buffers[number]
+    pub fn get(&self, index: usize) -> &[u8] {
+        &self.buffers[index]
     }
 
     /// Returns the buffer of the first argument, for reuse.
