@@ -25,14 +25,14 @@ pub fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
     let mut value_expected = false;
     for (index, arg) in args.iter().map(AsRef::as_ref).enumerate() {
         let next = args.get(index + 1).map(AsRef::as_ref);
-        let is_at_an_end = index == 0 || next.is_none();
+        let is_first_or_last = index == 0 || next.is_none();
         if index == 0 && !arg.starts_with(b"-") {
             // An empty variable between quotes names no file.
             line.file = Some(arg.to_vec()).filter(|name| !name.is_empty());
-        } else if arg == b"-" && is_at_an_end {
+        } else if arg == b"-" && is_first_or_last {
             line.stdin = true;
         } else if !value_expected && arg.starts_with(b"--") {
-            value_expected = line.name(arg, next);
+            value_expected = line.start_option(arg, next);
         } else {
             quote::repr(&mut line.options, arg);
             line.options.push(b' ');
@@ -44,20 +44,20 @@ pub fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
 
 impl CommandLine {
     /// Begins a line with `--name` or `--name value`; says whether the next argument must be a value.
-    fn name(&mut self, arg: &[u8], next: Option<&[u8]>) -> bool {
+    fn start_option(&mut self, arg: &[u8], next: Option<&[u8]>) -> bool {
         if !self.options.is_empty() {
             self.options.push(b'\n');
         }
         self.options.extend(&arg[2..]);
         self.options.push(b' ');
-        let is_alone = quote::split_args(arg).is_some_and(|words| words.len() == 1);
+        let is_name_only = quote::split_args(arg).is_some_and(|words| words.len() == 1);
         let no_value_follows = next.is_none_or(|next| next.starts_with(b"--"));
         // Quirk: `--save` may lack its value, which older releases allowed (`save_and_sentinel_may_lack_a_value`).
-        if is_alone && no_value_follows && arg.eq_ignore_ascii_case(b"--save") {
+        if is_name_only && no_value_follows && arg.eq_ignore_ascii_case(b"--save") {
             self.options.extend(b"\"\"");
             return false;
         }
-        is_alone && !(no_value_follows && arg.eq_ignore_ascii_case(b"--sentinel"))
+        is_name_only && !(no_value_follows && arg.eq_ignore_ascii_case(b"--sentinel"))
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_argument_without_a_dash_is_the_file() {
+    fn first_argument_without_dash_is_the_config_file() {
         let line = command_line(&["redis.conf", "--port", "6380", "-"]);
         assert_eq!(line.file.as_deref(), Some(&b"redis.conf"[..]));
         assert!(line.stdin);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn several_values_belong_to_one_name() {
+    fn option_accepts_multiple_values() {
         assert_eq!(options(&["--save", "900", "1", "--port", "1"]), "save \"900\" \"1\" \nport \"1\" ");
         assert_eq!(
             options(&["x", "loglevel", "verbose", "--maxmemory '7mb'"]),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_without_a_value_takes_the_next_argument() {
+    fn option_without_value_consumes_next_argument() {
         assert_eq!(options(&["--port", "--bla", "--loglevel", "verbose"]), "port \"--bla\" \nloglevel \"verbose\" ");
         assert_eq!(options(&["--a", "--b", "--c"]), "a \"--b\" \nc ");
         assert_eq!(options(&["--port 1", "--loglevel debug"]), "port 1 \nloglevel debug ");
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_cannot_become_another_line() {
+    fn option_value_cannot_inject_a_line() {
         assert_eq!(options(&["--requirepass", "a\nport 1"]), "requirepass \"a\\nport 1\" ");
     }
 }

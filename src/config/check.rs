@@ -8,7 +8,7 @@
 
 use super::fields::Config;
 use super::finding::{Finding, Severity};
-use super::parse::Loaded;
+use super::parse::LoadedConfig;
 use super::values::{AppendFsync, LogLevel, Origin};
 
 /// Shorter passwords are guessed within reach of a fast network.
@@ -23,40 +23,40 @@ pub struct Facts {
 }
 
 /// All that is to be said about `loaded`.
-pub fn check(loaded: &Loaded, facts: &Facts) -> Vec<Finding> {
-    let mut review = Review { loaded, findings: Vec::new() };
-    review.exposure();
-    review.memory(facts);
-    review.persistence();
-    review.replication();
-    review.process();
-    review.findings.sort_by_key(|finding| finding.severity);
-    review.findings
+pub fn check(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
+    let mut checker = Checker { loaded, findings: Vec::new() };
+    checker.check_security();
+    checker.check_memory(facts);
+    checker.check_persistence();
+    checker.check_replication();
+    checker.check_process();
+    checker.findings.sort_by_key(|finding| finding.severity);
+    checker.findings
 }
 
-struct Review<'a> {
-    loaded: &'a Loaded,
+struct Checker<'a> {
+    loaded: &'a LoadedConfig,
     findings: Vec<Finding>,
 }
 
-impl Review<'_> {
+impl Checker<'_> {
     fn config(&self) -> &Config {
         &self.loaded.config
     }
 
     /// Says `reason` where `name` was given, or of the whole if it was not.
-    fn say(&mut self, severity: Severity, name: &str, reason: impl Into<String>, suggestion: &str) {
-        let nowhere = Origin::default();
-        let origin = self.loaded.origin_of(name).unwrap_or(&nowhere);
-        let finding = Finding::new(severity, origin, reason).suggesting(Some(suggestion.to_owned()));
+    fn report(&mut self, severity: Severity, name: &str, reason: impl Into<String>, suggestion: &str) {
+        let no_origin = Origin::default();
+        let origin = self.loaded.origin_of(name).unwrap_or(&no_origin);
+        let finding = Finding::new(severity, origin, reason).with_suggestion(Some(suggestion.to_owned()));
         self.findings.push(finding);
     }
 
     fn warn(&mut self, name: &str, reason: impl Into<String>, suggestion: &str) {
-        self.say(Severity::Warning, name, reason, suggestion);
+        self.report(Severity::Warning, name, reason, suggestion);
     }
 
-    fn exposure(&mut self) {
+    fn check_security(&mut self) {
         let config = self.config();
         let has_users = !config.user.is_empty() || !config.aclfile.is_empty();
         let is_open = config.requirepass.is_empty() && !has_users && !config.protected_mode;
@@ -72,11 +72,11 @@ impl Review<'_> {
         let len = self.config().requirepass.len();
         if (1..SHORT_PASSWORD).contains(&len) {
             let reason = format!("a password of {len} bytes can be guessed");
-            self.say(Severity::Note, "requirepass", reason, "redis-cli ACL GENPASS makes a good one");
+            self.report(Severity::Note, "requirepass", reason, "redis-cli ACL GENPASS makes a good one");
         }
     }
 
-    fn memory(&mut self, facts: &Facts) {
+    fn check_memory(&mut self, facts: &Facts) {
         let limits =
             [(facts.cgroup_limit_bytes, "the control group's limit"), (facts.ram_bytes, "this machine's memory")];
         let known = limits.into_iter().filter_map(|(bytes, what)| Some((bytes?, what)));
@@ -91,7 +91,7 @@ impl Review<'_> {
         }
     }
 
-    fn persistence(&mut self) {
+    fn check_persistence(&mut self) {
         let config = self.config();
         if !config.appendonly && config.appendfsync == AppendFsync::Always {
             let reason = "appendfsync always has no effect, because the append only file is off";
@@ -99,7 +99,7 @@ impl Review<'_> {
         }
     }
 
-    fn replication(&mut self) {
+    fn check_replication(&mut self) {
         let config = self.config();
         // A cluster node falls back to its own requirepass.
         if config.replicaof.is_some() && !config.requirepass.is_empty() && config.masterauth.is_empty() {
@@ -109,24 +109,29 @@ impl Review<'_> {
         }
     }
 
-    fn process(&mut self) {
+    fn check_process(&mut self) {
         let config = self.config();
-        let is_unseen = config.daemonize && config.logfile.is_empty() && !config.syslog_enabled;
+        let has_no_log = config.daemonize && config.logfile.is_empty() && !config.syslog_enabled;
         let is_debug = config.loglevel == LogLevel::Debug;
         let [master, replica, child] = config.oom_score_adj_values;
-        let is_falling = replica < master || child < replica;
+        let is_decreasing = replica < master || child < replica;
         let io_threads = config.io_threads;
         if io_threads > 1 {
             let reason = format!("io-threads {io_threads} has no effect: one thread does all network I/O");
             self.warn("io-threads", reason, "remove it; to use more cores, run several servers or a cluster");
         }
-        if is_unseen {
+        if has_no_log {
             self.warn("daemonize", "a daemon without logfile or syslog logs nowhere", "set logfile");
         }
         if is_debug {
-            self.say(Severity::Note, "loglevel", "loglevel debug is for development: the log grows fast", "use notice");
+            self.report(
+                Severity::Note,
+                "loglevel",
+                "loglevel debug is for development: the log grows fast",
+                "use notice",
+            );
         }
-        if is_falling {
+        if is_decreasing {
             let reason = "oom-score-adj-values should rise from master to replica to child: \
                           an unprivileged process cannot lower its score";
             self.warn("oom-score-adj-values", reason, "0 200 800 is the default");
@@ -153,47 +158,50 @@ mod tests {
     }
 
     /// Severity, line and first word of the reason of each finding about `text`.
-    fn told(text: &str) -> Vec<(Severity, u32, String)> {
+    fn summarize(text: &str) -> Vec<(Severity, u32, String)> {
         let first_word = |reason: &str| reason.split(' ').next().unwrap().to_owned();
         let findings = findings(text, &Facts::default());
         findings.iter().map(|finding| (finding.severity, finding.line, first_word(&finding.reason))).collect()
     }
 
     #[test]
-    fn defaults_are_beyond_reproach() {
-        assert_eq!(told(""), []);
+    fn default_config_has_no_findings() {
+        assert_eq!(summarize(""), []);
     }
 
     #[test]
-    fn a14_debug_is_noted_once() {
-        assert_eq!(told("loglevel debug\n"), [(Severity::Note, 1, "loglevel".to_owned())]);
+    fn a14_loglevel_debug_causes_one_note() {
+        assert_eq!(summarize("loglevel debug\n"), [(Severity::Note, 1, "loglevel".to_owned())]);
     }
 
     #[test]
-    fn a19_appendfsync_without_an_append_only_file_is_one_warning() {
-        assert_eq!(told("appendonly no\nappendfsync always\n"), [(Severity::Warning, 2, "appendfsync".to_owned())]);
-        assert_eq!(told("appendonly yes\nappendfsync always\n"), []);
-        assert_eq!(told("appendfsync no\n"), []);
-        assert_eq!(told("appendfsync everysec\n"), [], "every shipped file says so");
+    fn a19_appendfsync_always_without_aof_causes_one_warning() {
+        assert_eq!(
+            summarize("appendonly no\nappendfsync always\n"),
+            [(Severity::Warning, 2, "appendfsync".to_owned())]
+        );
+        assert_eq!(summarize("appendonly yes\nappendfsync always\n"), []);
+        assert_eq!(summarize("appendfsync no\n"), []);
+        assert_eq!(summarize("appendfsync everysec\n"), [], "every shipped file says so");
     }
 
     #[test]
-    fn an_open_server_is_warned_about() {
+    fn unprotected_server_causes_a_warning() {
         let open = "protected-mode no\n";
-        assert_eq!(told(open), [(Severity::Warning, 1, "everyone".to_owned())]);
-        assert_eq!(told(&format!("{open}bind 0.0.0.0\n")).len(), 1);
-        assert_eq!(told(&format!("{open}bind 127.0.0.1 -::1\n")), []);
-        assert_eq!(told(&format!("{open}requirepass 0123456789abcdef\n")), []);
-        assert_eq!(told(&format!("{open}aclfile users.acl\n")), []);
+        assert_eq!(summarize(open), [(Severity::Warning, 1, "everyone".to_owned())]);
+        assert_eq!(summarize(&format!("{open}bind 0.0.0.0\n")).len(), 1);
+        assert_eq!(summarize(&format!("{open}bind 127.0.0.1 -::1\n")), []);
+        assert_eq!(summarize(&format!("{open}requirepass 0123456789abcdef\n")), []);
+        assert_eq!(summarize(&format!("{open}aclfile users.acl\n")), []);
     }
 
     #[test]
-    fn a12_short_passwords_are_noted() {
-        assert_eq!(told("requirepass johnny\n"), [(Severity::Note, 1, "a".to_owned())]);
+    fn a12_short_password_causes_a_note() {
+        assert_eq!(summarize("requirepass johnny\n"), [(Severity::Note, 1, "a".to_owned())]);
     }
 
     #[test]
-    fn maxmemory_beyond_the_smaller_limit_is_warned_about() {
+    fn maxmemory_above_ram_or_cgroup_limit_causes_a_warning() {
         let facts = Facts { ram_bytes: Some(8 << 30), cgroup_limit_bytes: Some(1 << 30) };
         let found = findings("maxmemory 2gb\n", &facts);
         assert_eq!(found.len(), 1);
@@ -205,28 +213,28 @@ mod tests {
     fn replicas_with_a_password_need_masterauth_outside_a_cluster() {
         let password = "requirepass 0123456789abcdef\n";
         assert_eq!(
-            told(&format!("{password}slaveof 10.5.6.195 6379\n")),
+            summarize(&format!("{password}slaveof 10.5.6.195 6379\n")),
             [(Severity::Warning, 2, "requirepass".to_owned())]
         );
-        assert_eq!(told(&format!("{password}cluster-enabled yes\n")), []);
-        assert_eq!(told(&format!("{password}slaveof 10.5.6.195 6379\nmasterauth x\n")), []);
+        assert_eq!(summarize(&format!("{password}cluster-enabled yes\n")), []);
+        assert_eq!(summarize(&format!("{password}slaveof 10.5.6.195 6379\nmasterauth x\n")), []);
     }
 
     #[test]
-    fn a_daemon_that_logs_nowhere_is_warned_about() {
-        assert_eq!(told("daemonize yes\n").len(), 1);
-        assert_eq!(told("daemonize yes\nlogfile redis.log\n"), []);
+    fn daemonize_without_log_causes_a_warning() {
+        assert_eq!(summarize("daemonize yes\n").len(), 1);
+        assert_eq!(summarize("daemonize yes\nlogfile redis.log\n"), []);
     }
 
     #[test]
     fn io_threads_above_one_cause_a_warning() {
-        assert_eq!(told("io-threads 4\n"), [(Severity::Warning, 1, "io-threads".to_owned())]);
-        assert_eq!(told("io-threads 1\n"), []);
+        assert_eq!(summarize("io-threads 4\n"), [(Severity::Warning, 1, "io-threads".to_owned())]);
+        assert_eq!(summarize("io-threads 1\n"), []);
     }
 
     #[test]
-    fn falling_oom_scores_are_warned_about() {
-        assert_eq!(told("oom-score-adj-values 0 -1 5\n").len(), 1);
-        assert_eq!(told("oom-score-adj-values 5 5 5\n"), []);
+    fn decreasing_oom_scores_cause_a_warning() {
+        assert_eq!(summarize("oom-score-adj-values 0 -1 5\n").len(), 1);
+        assert_eq!(summarize("oom-score-adj-values 5 5 5\n"), []);
     }
 }

@@ -8,19 +8,19 @@
 
 use super::directive::{Change, Directive, Flags};
 use super::fields::Config;
-use super::later::{self, Later};
+use super::newer::{self, UnsupportedDirective};
 use super::table::{lookup, table};
 use crate::base::glob::{self, Case};
 
 /// The text of an error reply, code included, without the leading `-` and the line end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CmdText(pub Vec<u8>);
+pub struct ErrorReplyText(pub Vec<u8>);
 
-impl CmdText {
+impl ErrorReplyText {
     /// Line ends would break the protocol, so they become blanks.
-    fn new(parts: &[&[u8]]) -> CmdText {
+    fn new(parts: &[&[u8]]) -> ErrorReplyText {
         let blank = |byte: u8| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte };
-        CmdText(parts.concat().into_iter().map(blank).collect())
+        ErrorReplyText(parts.concat().into_iter().map(blank).collect())
     }
 }
 
@@ -36,20 +36,20 @@ pub struct SetContext {
 /// What a request can name.
 #[derive(Clone, Copy)]
 enum Parameter {
-    Ours(&'static Directive),
+    Supported(&'static Directive),
     /// It has no effect, and any value.
-    Later(&'static Later),
+    Unsupported(&'static UnsupportedDirective),
 }
 
 impl Parameter {
     fn find(name: &[u8]) -> Option<Parameter> {
-        lookup(name).map(Parameter::Ours).or_else(|| later::find(name).map(Parameter::Later))
+        lookup(name).map(Parameter::Supported).or_else(|| newer::find(name).map(Parameter::Unsupported))
     }
 
     fn get(self, config: &Config) -> Vec<u8> {
         match self {
-            Parameter::Ours(directive) => directive.get(config),
-            Parameter::Later(later) => later.get(config),
+            Parameter::Supported(directive) => directive.get(config),
+            Parameter::Unsupported(later) => later.get(config),
         }
     }
 }
@@ -75,16 +75,17 @@ pub fn get_many<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(Vec<u8>
         let matches = |name: &str| glob::matches(pattern, name.as_bytes(), Case::Insensitive);
         for directive in table().filter(|directive| !directive.has(Flags::HIDDEN)) {
             let names = directive.names().filter(|name| matches(name));
-            names.for_each(|name| add(name.as_bytes(), Parameter::Ours(directive)));
+            names.for_each(|name| add(name.as_bytes(), Parameter::Supported(directive)));
         }
-        let given = config.later.keys().filter(|name| matches(name)).filter_map(|name| later::find(name.as_bytes()));
-        given.for_each(|later| add(later.name.as_bytes(), Parameter::Later(later)));
+        let given =
+            config.unsupported.keys().filter(|name| matches(name)).filter_map(|name| newer::find(name.as_bytes()));
+        given.for_each(|later| add(later.name.as_bytes(), Parameter::Unsupported(later)));
     }
     found
 }
 
 /// The words that CONFIG SET's one value stands for.
-pub fn words_of(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
+pub fn split_value(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
     if !directive.has(Flags::MULTI_ARG) {
         vec![value.to_vec()]
     } else if value.is_empty() {
@@ -100,20 +101,21 @@ pub fn set_many<B: AsRef<[u8]>>(
     config: &Config,
     pairs: &[(B, B)],
     context: SetContext,
-) -> Result<(Option<Config>, Vec<&'static Directive>), CmdText> {
-    let parameters = settable(pairs, context)?;
+) -> Result<(Option<Config>, Vec<&'static Directive>), ErrorReplyText> {
+    let parameters = resolve_settable(pairs, context)?;
     let mut next: Option<Config> = None;
     let mut changed = Vec::new();
     for (parameter, (name, value)) in parameters.into_iter().zip(pairs) {
         let value = value.as_ref();
-        if matches!(parameter, Parameter::Ours(it) if it.is_at(next.as_ref().unwrap_or(config), value)) {
+        if matches!(parameter, Parameter::Supported(it) if it.is_already_set_to(next.as_ref().unwrap_or(config), value))
+        {
             continue;
         }
         let next = next.get_or_insert_with(|| config.clone());
         let directive = match parameter {
-            Parameter::Ours(directive) => directive,
-            Parameter::Later(later) => {
-                next.later.insert(later.name, value.to_vec());
+            Parameter::Supported(directive) => directive,
+            Parameter::Unsupported(later) => {
+                next.unsupported.insert(later.name, value.to_vec());
                 continue;
             }
         };
@@ -131,25 +133,33 @@ pub fn set_one(
     directive: &Directive,
     (name, value): (&[u8], &[u8]),
     context: SetContext,
-) -> Result<Change, CmdText> {
-    settable(&[(name, value)], context)?;
-    if directive.is_at(config, value) { Ok(Change::Same) } else { set_value(config, directive, name, value) }
+) -> Result<Change, ErrorReplyText> {
+    resolve_settable(&[(name, value)], context)?;
+    if directive.is_already_set_to(config, value) {
+        Ok(Change::Same)
+    } else {
+        set_value(config, directive, name, value)
+    }
 }
 
-fn set_value(config: &mut Config, directive: &Directive, name: &[u8], value: &[u8]) -> Result<Change, CmdText> {
-    let outcome = directive.set(config, &words_of(directive, value));
+fn set_value(config: &mut Config, directive: &Directive, name: &[u8], value: &[u8]) -> Result<Change, ErrorReplyText> {
+    let outcome = directive.set(config, &split_value(directive, value));
     outcome.map_err(|error| set_failed(&name.to_ascii_lowercase(), error.0.as_bytes()))
 }
 
 /// The parameters that `pairs` name, when each of them may be set now. The first refusal counts.
-fn settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Result<Vec<Parameter>, CmdText> {
+fn resolve_settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Result<Vec<Parameter>, ErrorReplyText> {
     let mut parameters: Vec<Parameter> = Vec::with_capacity(pairs.len());
     for (name, _) in pairs {
         let name = name.as_ref();
         let Some(parameter) = Parameter::find(name) else {
-            return Err(CmdText::new(&[b"ERR Unknown option or number of arguments for CONFIG SET - '", name, b"'"]));
+            return Err(ErrorReplyText::new(&[
+                b"ERR Unknown option or number of arguments for CONFIG SET - '",
+                name,
+                b"'",
+            ]));
         };
-        let has = |flag| matches!(parameter, Parameter::Ours(directive) if directive.has(flag));
+        let has = |flag| matches!(parameter, Parameter::Supported(directive) if directive.has(flag));
         if has(Flags::IMMUTABLE) {
             return Err(set_failed(name, b"can't set immutable config"));
         }
@@ -157,9 +167,9 @@ fn settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Result<Vec
             return Err(set_failed(name, b"can't set protected config"));
         }
         if has(Flags::DENY_LOADING) && context.loading {
-            return Err(CmdText::new(&[b"LOADING Redis is loading the dataset in memory"]));
+            return Err(ErrorReplyText::new(&[b"LOADING Redis is loading the dataset in memory"]));
         }
-        // Quirk: an alias beside its directive is no duplicate; the later value wins (`aliases_are_no_duplicates`).
+        // Quirk: an alias beside its directive is no duplicate; the later value wins (`set_does_not_treat_alias_as_duplicate`).
         let same_name = |(earlier, _): &(B, B)| earlier.as_ref().eq_ignore_ascii_case(name);
         if pairs[..parameters.len()].iter().any(same_name) {
             return Err(set_failed(name, b"duplicate parameter"));
@@ -170,19 +180,19 @@ fn settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Result<Vec
 }
 
 /// The refusal of a value that was good in itself, but could not be put into effect.
-pub fn apply_failed(directive: &Directive, reason: &str) -> CmdText {
+pub fn apply_failed(directive: &Directive, reason: &str) -> ErrorReplyText {
     set_failed(directive.name.as_bytes(), reason.as_bytes())
 }
 
-fn set_failed(name: &[u8], reason: &[u8]) -> CmdText {
-    CmdText::new(&[b"ERR CONFIG SET failed (possibly related to argument '", name, b"') - ", reason])
+fn set_failed(name: &[u8], reason: &[u8]) -> ErrorReplyText {
+    ErrorReplyText::new(&[b"ERR CONFIG SET failed (possibly related to argument '", name, b"') - ", reason])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const AT_REST: SetContext = SetContext { loading: false, protected: false };
+    const DEFAULT_CONTEXT: SetContext = SetContext { loading: false, protected: false };
 
     fn names(patterns: &[&str]) -> Vec<String> {
         let found = get_many(&Config::default(), patterns);
@@ -190,13 +200,13 @@ mod tests {
     }
 
     fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<Vec<&'static str>, String> {
-        set_in(config, pairs, AT_REST)
+        set_in(config, pairs, DEFAULT_CONTEXT)
     }
 
     fn set_in(config: &mut Config, pairs: &[(&str, &str)], context: SetContext) -> Result<Vec<&'static str>, String> {
         match set_many(config, pairs, context) {
-            Ok((wished, changed)) => {
-                *config = wished.unwrap_or_else(|| config.clone());
+            Ok((updated, changed)) => {
+                *config = updated.unwrap_or_else(|| config.clone());
                 Ok(changed.into_iter().map(|directive| directive.name).collect())
             }
             Err(text) => Err(String::from_utf8(text.0).unwrap()),
@@ -204,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn get_finds_names_patterns_and_aliases_once() {
+    fn get_returns_each_matching_name_or_alias_once() {
         assert_eq!(names(&["SAVE", "save"]), ["SAVE"]);
         assert_eq!(
             names(&["repl-ping-*", "REPL-ping-slave-period"]),
@@ -219,29 +229,29 @@ mod tests {
     }
 
     #[test]
-    fn hidden_parameters_show_when_named_in_full() {
+    fn get_returns_hidden_parameters_only_by_exact_name() {
         assert_eq!(names(&["key-load-delay"]), ["key-load-delay"]);
         assert!(names(&["key-load-dela?"]).is_empty());
     }
 
     #[test]
-    fn star_shows_the_192_names_of_7_0_15_and_ours() {
+    fn get_star_returns_all_redis_7_0_15_and_redstart_names() {
         assert_eq!(names(&["*"]).len(), 192 + 22);
     }
 
     #[test]
-    fn what_later_releases_have_shows_by_name_and_when_it_was_set() {
+    fn get_returns_newer_directives_by_exact_name_or_once_set() {
         assert_eq!(names(&["primaryauth", "MPTCP", "mp*"]), ["primaryauth", "MPTCP"]);
         let mut config = Config::default();
         assert_eq!(set(&mut config, &[("mptcp", "yes"), ("primaryuser", "u")]), Ok(vec!["masteruser"]));
         let found = get_many(&config, &["m*tcp", "masteruser"]);
         assert_eq!(found, [(b"mptcp".to_vec(), b"yes".to_vec()), (b"masteruser".to_vec(), b"u".to_vec())]);
-        let refusal = "ERR CONFIG SET failed (possibly related to argument 'MPTCP') - duplicate parameter";
-        assert_eq!(set(&mut config, &[("mptcp", "no"), ("MPTCP", "no")]), Err(refusal.to_owned()));
+        let expected_error = "ERR CONFIG SET failed (possibly related to argument 'MPTCP') - duplicate parameter";
+        assert_eq!(set(&mut config, &[("mptcp", "no"), ("MPTCP", "no")]), Err(expected_error.to_owned()));
     }
 
     #[test]
-    fn several_parameters_are_set_and_the_changed_ones_told() {
+    fn set_multiple_parameters_returns_the_changed_ones() {
         let mut config = Config::default();
         let pairs = [("maxmemory", "12.5gb"), ("timeout", "0"), ("SAVE", "3000 5"), ("slave-priority", "7")];
         assert_eq!(set(&mut config, &pairs), Ok(vec!["maxmemory", "save", "replica-priority"]));
@@ -250,17 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_value_leaves_everything_as_it_was() {
+    fn set_with_one_invalid_value_changes_nothing() {
         let mut config = Config::default();
         let pairs = [("maxmemory", "1"), ("maxmemory-clients", "200%"), ("client-query-buffer-limit", "bad")];
-        let refusal = "ERR CONFIG SET failed (possibly related to argument 'maxmemory-clients') - \
+        let expected_error = "ERR CONFIG SET failed (possibly related to argument 'maxmemory-clients') - \
                        percentage argument must be less or equal to 100";
-        assert_eq!(set(&mut config, &pairs), Err(refusal.to_owned()));
+        assert_eq!(set(&mut config, &pairs), Err(expected_error.to_owned()));
         assert_eq!(config, Config::default());
     }
 
     #[test]
-    fn what_may_not_be_set_is_refused_under_the_name_given() {
+    fn set_errors_use_the_requested_name() {
         let mut config = Config::default();
         let cases = [
             (
@@ -276,19 +286,19 @@ mod tests {
             ),
             (("save", "9001"), "ERR CONFIG SET failed (possibly related to argument 'save') - Invalid save parameters"),
         ];
-        for (pair, refusal) in cases {
-            assert_eq!(set(&mut config, &[pair]), Err(refusal.to_owned()));
+        for (pair, expected_error) in cases {
+            assert_eq!(set(&mut config, &[pair]), Err(expected_error.to_owned()));
         }
     }
 
     #[test]
-    fn the_same_name_twice_is_refused() {
-        let refusal = "ERR CONFIG SET failed (possibly related to argument 'SaVe') - duplicate parameter";
-        assert_eq!(set(&mut Config::default(), &[("save", ""), ("SaVe", "")]), Err(refusal.to_owned()));
+    fn set_rejects_duplicate_parameter() {
+        let expected_error = "ERR CONFIG SET failed (possibly related to argument 'SaVe') - duplicate parameter";
+        assert_eq!(set(&mut Config::default(), &[("save", ""), ("SaVe", "")]), Err(expected_error.to_owned()));
     }
 
     #[test]
-    fn aliases_are_no_duplicates() {
+    fn set_does_not_treat_alias_as_duplicate() {
         let mut config = Config::default();
         let pairs = [("replica-priority", "1"), ("slave-priority", "2")];
         assert!(set(&mut config, &pairs).is_ok());
@@ -296,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn protected_parameters_open_to_some_clients() {
+    fn set_of_protected_parameter_requires_permission() {
         let mut config = Config::default();
         assert!(set(&mut config, &[("dbfilename", "x")]).is_err());
         let allowed = SetContext { loading: false, protected: true };
@@ -304,15 +314,15 @@ mod tests {
     }
 
     #[test]
-    fn loading_forbids_some_parameters() {
+    fn set_rejects_some_parameters_while_loading() {
         let loading = SetContext { loading: true, protected: true };
-        let refusal = "LOADING Redis is loading the dataset in memory";
-        assert_eq!(set_in(&mut Config::default(), &[("appendonly", "yes")], loading), Err(refusal.to_owned()));
+        let expected_error = "LOADING Redis is loading the dataset in memory";
+        assert_eq!(set_in(&mut Config::default(), &[("appendonly", "yes")], loading), Err(expected_error.to_owned()));
         assert_eq!(set_in(&mut Config::default(), &[("loglevel", "debug")], loading), Ok(vec!["loglevel"]));
     }
 
     #[test]
-    fn lists_are_split_at_single_blanks() {
+    fn set_splits_lists_at_single_spaces() {
         let mut config = Config::default();
         assert!(set(&mut config, &[("save", "900  1")]).is_err());
         assert_eq!(set(&mut config, &[("save", "")]), Ok(vec!["save"]));

@@ -8,7 +8,7 @@
 //! *Counterpart in C Redis:* `standardConfig`, `typeInterface` and the functions per type in `config.c`.
 
 use super::fields::Config;
-use super::number::Form;
+use super::number::NumberFormat;
 use std::borrow::Cow;
 
 /// What a directive is like, apart from its value.
@@ -74,7 +74,7 @@ impl std::fmt::Display for ConfigError {
     }
 }
 
-pub type Outcome = Result<(), ConfigError>;
+pub type ConfigResult = Result<(), ConfigError>;
 
 /// How words become a value, and where that value is.
 #[derive(Clone, Copy)]
@@ -88,7 +88,7 @@ pub enum Kind {
         put: fn(&mut Config, i128),
         min: i128,
         max: i128,
-        form: Form,
+        format: NumberFormat,
     },
     Choice {
         get: fn(&Config) -> &'static str,
@@ -108,7 +108,7 @@ pub enum Kind {
     /// A grammar of its own, over all words.
     Special {
         get: fn(&Config) -> String,
-        put: fn(&mut Config, &[Vec<u8>]) -> Outcome,
+        put: fn(&mut Config, &[Vec<u8>]) -> ConfigResult,
     },
 }
 
@@ -120,7 +120,7 @@ pub struct Directive {
     pub flags: Flags,
     pub kind: Kind,
     /// A refusal that the kind's grammar does not know, asked before the value is stored.
-    check: Option<fn(&[u8]) -> Outcome>,
+    check: Option<fn(&[u8]) -> ConfigResult>,
 }
 
 impl Directive {
@@ -140,7 +140,7 @@ impl Directive {
         self.flags(Flags::IMMUTABLE)
     }
 
-    pub(super) const fn check(self, check: fn(&[u8]) -> Outcome) -> Directive {
+    pub(super) const fn check(self, check: fn(&[u8]) -> ConfigResult) -> Directive {
         Directive { check: Some(check), ..self }
     }
 
@@ -149,7 +149,7 @@ impl Directive {
     }
 
     /// Whether `name` is this directive's name or alias, in any case.
-    pub fn is_called(&self, name: &[u8]) -> bool {
+    pub fn matches_name(&self, name: &[u8]) -> bool {
         let is = |known: &str| known.len() == name.len() && known.as_bytes().eq_ignore_ascii_case(name);
         is(self.name) || self.alias.is_some_and(is)
     }
@@ -163,7 +163,7 @@ impl Directive {
     pub fn get(&self, config: &Config) -> Vec<u8> {
         match self.kind {
             Kind::YesNo { get, .. } => if get(config) { "yes" } else { "no" }.into(),
-            Kind::Number { get, form, .. } => form.text(get(config)).into_bytes(),
+            Kind::Number { get, format, .. } => format.format(get(config)).into_bytes(),
             Kind::Choice { get, .. } => get(config).into(),
             Kind::Text { get, .. } => get(config).into(),
             Kind::Bytes { get, .. } => get(config).to_vec(),
@@ -172,13 +172,13 @@ impl Directive {
     }
 
     /// Whether setting the value that there is counts as a change.
-    fn repeats(&self) -> bool {
+    fn always_reapplies(&self) -> bool {
         self.has(Flags::VOLATILE) || self.has(Flags::REPEATABLE)
     }
 
     /// Whether `text` is what it is set to, word for word.
-    pub fn is_at(&self, config: &Config, text: &[u8]) -> bool {
-        !self.repeats() && !self.has(Flags::MULTI_ARG) && self.get(config) == text
+    pub fn is_already_set_to(&self, config: &Config, text: &[u8]) -> bool {
+        !self.always_reapplies() && !self.has(Flags::MULTI_ARG) && self.get(config) == text
     }
 
     /// Reads `words` as this directive's new value. Several words suit only [`Flags::MULTI_ARG`].
@@ -194,30 +194,30 @@ impl Directive {
             return Err("wrong number of arguments".into());
         };
         let before = self.get(config);
-        self.put_word(config, word)?;
-        let same = !self.repeats() && before == self.get(config);
+        self.set_single(config, word)?;
+        let same = !self.always_reapplies() && before == self.get(config);
         Ok(if same { Change::Same } else { Change::Changed })
     }
 
-    fn put_word(&self, config: &mut Config, word: &[u8]) -> Outcome {
+    fn set_single(&self, config: &mut Config, word: &[u8]) -> ConfigResult {
         match self.kind {
             Kind::YesNo { put, .. } => {
                 let value = yes_or_no(word)?;
-                self.checked(word)?;
+                self.validate(word)?;
                 put(config, value);
             }
-            Kind::Number { put, min, max, form, .. } => {
-                let value = form.parse(word)?;
-                form.within(value, min, max)?;
+            Kind::Number { put, min, max, format, .. } => {
+                let value = format.parse(word)?;
+                format.check_range(value, min, max)?;
                 put(config, value);
             }
             Kind::Choice { put, names, .. } => {
                 if !put(config, word) {
-                    return Err(one_of(&names(config)));
+                    return Err(one_of_error(&names(config)));
                 }
             }
             Kind::Text { put, .. } => {
-                self.checked(word)?;
+                self.validate(word)?;
                 let text = std::str::from_utf8(word).map_err(|_| ConfigError::from("argument must be UTF-8 text"))?;
                 put(config, text.to_owned());
             }
@@ -227,7 +227,7 @@ impl Directive {
         Ok(())
     }
 
-    fn checked(&self, word: &[u8]) -> Outcome {
+    fn validate(&self, word: &[u8]) -> ConfigResult {
         self.check.map_or(Ok(()), |check| check(word))
     }
 }
@@ -256,6 +256,6 @@ fn yes_or_no(word: &[u8]) -> Result<bool, ConfigError> {
 }
 
 /// The refusal of a word that is none of `names`.
-pub(super) fn one_of(names: &[&str]) -> ConfigError {
+pub(super) fn one_of_error(names: &[&str]) -> ConfigError {
     format!("argument(s) must be one of the following: {}", names.join(", ")).into()
 }

@@ -143,19 +143,19 @@ config! {
     enable_debug_command: ProtectedAction = ProtectedAction::No,
     enable_module_command: ProtectedAction = ProtectedAction::No,
     /// `user NAME RULE…` lines.
-    user: Vec<KeptLine> = Vec::new(),
+    user: Vec<RawDirective> = Vec::new(),
     /// `rename-command OLD NEW` lines.
-    rename_command: Vec<KeptLine> = Vec::new(),
+    rename_command: Vec<RawDirective> = Vec::new(),
     /// `loadmodule PATH ARG…` lines.
-    loadmodule: Vec<KeptLine> = Vec::new(),
+    loadmodule: Vec<RawDirective> = Vec::new(),
     /// `MODULE.PARAMETER VALUE…` lines; the name is the first word.
-    module_parameters: Vec<KeptLine> = Vec::new(),
+    module_parameters: Vec<RawDirective> = Vec::new(),
     /// What was given to directives of later releases that have no effect here, by their names.
-    later: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
+    unsupported: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
     /// What included files gave, by the directives' names: a rewrite leaves those files as they are.
     included: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new(),
     /// `sentinel …` lines, kept in sentinel mode only.
-    sentinel: Vec<KeptLine> = Vec::new(),
+    sentinel: Vec<RawDirective> = Vec::new(),
 
     // Memory.
     /// Bytes; 0 is no limit.

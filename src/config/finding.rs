@@ -56,7 +56,7 @@ impl Finding {
         }
     }
 
-    pub fn suggesting(self, suggestion: Option<String>) -> Finding {
+    pub fn with_suggestion(self, suggestion: Option<String>) -> Finding {
         Finding { suggestion, ..self }
     }
 
@@ -74,9 +74,9 @@ impl Finding {
             block += &format!("Location: {}:{}\n", self.source, self.line);
         }
         if self.line > 0 {
-            let place = if self.source == main { String::new() } else { format!(" of {}", self.source) };
-            let text = shown(&self.text);
-            block += &format!("Reading the configuration file, at line {}{place}\n>>> '{text}'\n", self.line);
+            let source_suffix = if self.source == main { String::new() } else { format!(" of {}", self.source) };
+            let text = redact(&self.text);
+            block += &format!("Reading the configuration file, at line {}{source_suffix}\n>>> '{text}'\n", self.line);
         }
         block += &format!("{}\n", self.reason);
         if let Some(suggestion) = &self.suggestion {
@@ -88,15 +88,15 @@ impl Finding {
 
 /// A line without what must not be read by whoever reads the log: a password, also behind a name that is misspelt, and
 /// the rules of a user.
-fn shown(line: &str) -> Cow<'_, str> {
+fn redact(line: &str) -> Cow<'_, str> {
     let name = line.split_whitespace().next().unwrap_or_default();
-    let meant = nearest_name(name.as_bytes()).unwrap_or(name);
-    let is_user = meant.eq_ignore_ascii_case("user");
-    if meant.eq_ignore_ascii_case("sentinel") {
-        let about = line.split_whitespace().nth(1).unwrap_or_default().to_ascii_lowercase();
-        return if about.contains("pass") { format!("{name} {about} (redacted)").into() } else { line.into() };
+    let intended = nearest_name(name.as_bytes()).unwrap_or(name);
+    let is_user = intended.eq_ignore_ascii_case("user");
+    if intended.eq_ignore_ascii_case("sentinel") {
+        let option = line.split_whitespace().nth(1).unwrap_or_default().to_ascii_lowercase();
+        return if option.contains("pass") { format!("{name} {option} (redacted)").into() } else { line.into() };
     }
-    if is_user || [name, meant].iter().any(|name| is_secret(name.as_bytes())) {
+    if is_user || [name, intended].iter().any(|name| is_secret(name.as_bytes())) {
         return format!("{name} (redacted)").into();
     }
     line.into()
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_not_repeated() {
+    fn secrets_are_redacted() {
         let cases = [
             ("requirepass a b", "requirepass (redacted)"),
             ("REQUIREPAS a", "REQUIREPAS (redacted)"),
@@ -147,7 +147,7 @@ mod tests {
             ("", ""),
         ];
         for (line, expected) in cases {
-            assert_eq!(shown(line), expected);
+            assert_eq!(redact(line), expected);
         }
     }
 }

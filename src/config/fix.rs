@@ -40,7 +40,7 @@ pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
         let origin = Origin { source: source.to_owned(), line: number, text };
         let done = correction.line.map_or("switched off".to_owned(), |new| format!("now: {new}"));
-        findings.push(Finding::new(Severity::Note, &origin, correction.why).suggesting(Some(done)));
+        findings.push(Finding::new(Severity::Note, &origin, correction.why).with_suggestion(Some(done)));
     }
     (fixed, findings)
 }
@@ -81,16 +81,16 @@ fn correct(line: &[u8]) -> Option<Correction> {
     let words = quote::split_args(line)?;
     let name = words.first()?;
     if let Some(obsolete) = obsolete::find(name) {
-        return Some(Correction { why: format!("obsolete: {}", obsolete.instead), line: None });
+        return Some(Correction { why: format!("obsolete: {}", obsolete.advice), line: None });
     }
-    if lookup(name).is_none() || is_good(line) {
+    if lookup(name).is_none() || is_valid_line(line) {
         return None;
     }
     let repair = repair(line)?;
     Some(Correction { why: repair.why.to_owned(), line: Some(repair.line) })
 }
 
-fn is_good(line: &[u8]) -> bool {
+fn is_valid_line(line: &[u8]) -> bool {
     let mut loader = Loader::new(Mode::Server);
     parse_lines(line, "", &mut loader, &mut |_| Ok(Vec::new()));
     loader.finish().findings.is_empty()
@@ -129,13 +129,13 @@ mod tests {
     }
 
     #[test]
-    fn a20_obsolete_lines_are_switched_off() {
+    fn a20_obsolete_lines_are_commented_out() {
         let expected = "# glueoutputbuf yes   # obsolete: replies are always gathered before they are sent\n";
         assert_eq!(fixed("glueoutputbuf yes\n"), expected);
     }
 
     #[test]
-    fn each_correction_is_told() {
+    fn each_correction_is_reported() {
         let (_, findings) = fix(b"\nsave 9001\nvm-enabled no\n", "redis.conf");
         let lines: Vec<String> = findings.iter().map(Finding::to_string).collect();
         assert_eq!(lines[0], "redis.conf:2: note: seconds and changes ran together (now: save 900 1)");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_good_or_uncertain_stays() {
+    fn valid_and_ambiguous_lines_are_unchanged() {
         for text in
             ["", "port 6379", "save 1234\n", "maxmemroy 1gb\n", "maxmemory 100xb\r\n", "save \"\"\n", "user \"x\n"]
         {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_are_kept_and_a_missing_one_does_not_join_lines() {
+    fn line_endings_are_preserved_and_added_where_needed() {
         let comment = "# save 9001   # seconds and changes ran together";
         assert_eq!(fixed("save 9001\r\nport 1\r\n"), format!("{comment}\r\nsave 900 1\r\nport 1\r\n"));
         assert_eq!(fixed("save 9001"), format!("{comment}\nsave 900 1"));

@@ -6,12 +6,12 @@
 //! 13421772800, `0.3gb` is no whole number of bytes, `100xb` has no known unit.
 //! *Counterpart in C Redis:* `numericParseString`, `numericBoundaryCheck`, `memtoull`.
 
-use super::directive::{ConfigError, Outcome};
+use super::directive::{ConfigError, ConfigResult};
 use crate::base::num;
 
 /// How a number is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum NumberFormat {
     Integer,
     /// Bytes, with an optional unit.
     Memory,
@@ -21,38 +21,42 @@ pub enum Form {
     Octal,
 }
 
-impl Form {
+impl NumberFormat {
     /// The number that `word` spells.
     pub fn parse(self, word: &[u8]) -> Result<i128, ConfigError> {
-        let (value, refusal) = match self {
-            Form::Integer => (num::parse_i64(word).map(i128::from), "argument couldn't be parsed into an integer"),
-            Form::Memory => (parse_memory(word), "argument must be a memory value"),
-            Form::MemoryOrPercent => {
+        let (value, message) = match self {
+            NumberFormat::Integer => {
+                (num::parse_i64(word).map(i128::from), "argument couldn't be parsed into an integer")
+            }
+            NumberFormat::Memory => (parse_memory(word), "argument must be a memory value"),
+            NumberFormat::MemoryOrPercent => {
                 (parse_memory(word).or_else(|| parse_percent(word)), "argument must be a memory or percent value")
             }
-            Form::Octal => (parse_octal(word), "argument couldn't be parsed as an octal number"),
+            NumberFormat::Octal => (parse_octal(word), "argument couldn't be parsed as an octal number"),
         };
-        value.ok_or_else(|| refusal.into())
+        value.ok_or_else(|| message.into())
     }
 
     /// Refuses a `value` outside of `min` to `max`.
-    pub fn within(self, value: i128, min: i128, max: i128) -> Outcome {
+    pub fn check_range(self, value: i128, min: i128, max: i128) -> ConfigResult {
         if (min..=max).contains(&value) {
             return Ok(());
         }
         Err(match self {
-            Form::MemoryOrPercent if value < 0 => format!("percentage argument must be less or equal to {}", -min),
-            Form::Octal => format!("argument must be between {min:o} and {max:o} inclusive"),
+            NumberFormat::MemoryOrPercent if value < 0 => {
+                format!("percentage argument must be less or equal to {}", -min)
+            }
+            NumberFormat::Octal => format!("argument must be between {min:o} and {max:o} inclusive"),
             _ => format!("argument must be between {min} and {max} inclusive"),
         }
         .into())
     }
 
     /// The text of `value`, which [`Form::parse`] reads back.
-    pub fn text(self, value: i128) -> String {
+    pub fn format(self, value: i128) -> String {
         match self {
-            Form::MemoryOrPercent if value < 0 => format!("{}%", -value),
-            Form::Octal => format!("{value:o}"),
+            NumberFormat::MemoryOrPercent if value < 0 => format!("{}%", -value),
+            NumberFormat::Octal => format!("{value:o}"),
             _ => value.to_string(),
         }
     }
@@ -159,17 +163,17 @@ mod tests {
 
     #[test]
     fn huge_sizes_do_not_wrap() {
-        let value = Form::Memory.parse(b"18446744073709551616").unwrap();
-        assert!(Form::Memory.within(value, 0, i128::from(u64::MAX)).is_err());
-        let value = Form::Memory.parse(b"999999999999999999999999gb").unwrap();
-        assert!(Form::Memory.within(value, 0, i128::from(u64::MAX)).is_err());
-        assert!(Form::Memory.parse(b"9999999999999999999999999999999999").is_err());
+        let value = NumberFormat::Memory.parse(b"18446744073709551616").unwrap();
+        assert!(NumberFormat::Memory.check_range(value, 0, i128::from(u64::MAX)).is_err());
+        let value = NumberFormat::Memory.parse(b"999999999999999999999999gb").unwrap();
+        assert!(NumberFormat::Memory.check_range(value, 0, i128::from(u64::MAX)).is_err());
+        assert!(NumberFormat::Memory.parse(b"9999999999999999999999999999999999").is_err());
     }
 
     #[test]
-    fn integers_are_canonical_and_lenient_ones_are_not() {
+    fn integer_parsing_is_strict_except_in_parse_lenient() {
         for text in ["", "+1", " 1", "01", "1 ", "0x10", "1.0"] {
-            assert!(Form::Integer.parse(text.as_bytes()).is_err(), "{text}");
+            assert!(NumberFormat::Integer.parse(text.as_bytes()).is_err(), "{text}");
         }
         assert_eq!(parse_lenient(b"+01"), Some(1));
         assert_eq!(parse_lenient(b" -7"), Some(-7));
@@ -178,10 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn octal_bounds_are_told_in_octal() {
-        assert_eq!(Form::Octal.parse(b"770").unwrap(), 0o770);
-        assert!(Form::Octal.parse(b"8").is_err());
-        let refusal = Form::Octal.within(0o1000, 0, 0o777).unwrap_err();
-        assert_eq!(refusal.to_string(), "argument must be between 0 and 777 inclusive");
+    fn octal_bounds_are_reported_in_octal() {
+        assert_eq!(NumberFormat::Octal.parse(b"770").unwrap(), 0o770);
+        assert!(NumberFormat::Octal.parse(b"8").is_err());
+        let error = NumberFormat::Octal.check_range(0o1000, 0, 0o777).unwrap_err();
+        assert_eq!(error.to_string(), "argument must be between 0 and 777 inclusive");
     }
 }

@@ -11,36 +11,36 @@ pub struct Obsolete {
     /// The last release series that accepted it. `None` if Redis 8.8 still accepts and ignores it.
     pub last_release: Option<&'static str>,
     /// What took its place.
-    pub instead: &'static str,
+    pub advice: &'static str,
 }
 
-const fn gone(name: &'static str, last_release: &'static str, instead: &'static str) -> Obsolete {
-    Obsolete { name, last_release: Some(last_release), instead }
+const fn removed(name: &'static str, last_release: &'static str, advice: &'static str) -> Obsolete {
+    Obsolete { name, last_release: Some(last_release), advice }
 }
 
-const fn ignored(name: &'static str, instead: &'static str) -> Obsolete {
-    Obsolete { name, last_release: None, instead }
+const fn ignored(name: &'static str, advice: &'static str) -> Obsolete {
+    Obsolete { name, last_release: None, advice }
 }
 
 const VM: &str = "virtual memory is gone: limit memory with maxmemory and maxmemory-policy";
 
 pub static OBSOLETE: [Obsolete; 17] = [
-    gone("glueoutputbuf", "2.4", "replies are always gathered before they are sent"),
-    gone("shareobjects", "1.3", "small integers are shared without being asked"),
-    gone("shareobjectspoolsize", "1.3", "small integers are shared without being asked"),
-    gone("vm-enabled", "2.4", VM),
-    gone("vm-max-memory", "2.4", VM),
-    gone("vm-max-threads", "2.4", VM),
-    gone("vm-page-size", "2.4", VM),
-    gone("vm-pages", "2.4", VM),
-    gone("vm-swap-file", "2.4", VM),
-    gone("really-use-vm", "2.4", VM),
-    gone("hash-max-zipmap-entries", "2.4", "use hash-max-listpack-entries"),
-    gone("hash-max-zipmap-value", "2.4", "use hash-max-listpack-value"),
+    removed("glueoutputbuf", "2.4", "replies are always gathered before they are sent"),
+    removed("shareobjects", "1.3", "small integers are shared without being asked"),
+    removed("shareobjectspoolsize", "1.3", "small integers are shared without being asked"),
+    removed("vm-enabled", "2.4", VM),
+    removed("vm-max-memory", "2.4", VM),
+    removed("vm-max-threads", "2.4", VM),
+    removed("vm-page-size", "2.4", VM),
+    removed("vm-pages", "2.4", VM),
+    removed("vm-swap-file", "2.4", VM),
+    removed("really-use-vm", "2.4", VM),
+    removed("hash-max-zipmap-entries", "2.4", "use hash-max-listpack-entries"),
+    removed("hash-max-zipmap-value", "2.4", "use hash-max-listpack-value"),
     ignored("list-max-ziplist-entries", "use list-max-listpack-size"),
     ignored("list-max-ziplist-value", "use list-max-listpack-size"),
     ignored("lua-replicate-commands", "scripts always replicate by their effects"),
-    gone("gopher-enabled", "6.2", "the Gopher protocol is gone"),
+    removed("gopher-enabled", "6.2", "the Gopher protocol is gone"),
     ignored("io-threads-do-reads", "one thread reads and writes, whatever io-threads says"),
 ];
 

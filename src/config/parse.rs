@@ -12,11 +12,11 @@
 use super::directive::{ConfigError, Directive, Flags};
 use super::fields::Config;
 use super::finding::{Finding, Severity};
-use super::later;
+use super::newer;
 use super::obsolete::{self, Obsolete};
 use super::repair::{nearest_name, repair};
 use super::table::{lookup, special};
-use super::values::{ConfigObsolete, KeptLine, Origin};
+use super::values::{ConfigObsolete, Origin, RawDirective};
 use crate::base::{quote, text_file};
 
 /// Deeper includes are taken for a circle.
@@ -52,10 +52,10 @@ pub enum Mode {
 }
 
 /// Directives that mean nothing to a sentinel, since they are about a data set.
-pub const ABOUT_DATA: [&str; 4] = ["save", "appendonly", "replicaof", "cluster-enabled"];
+pub const DATASET_DIRECTIVES: [&str; 4] = ["save", "appendonly", "replicaof", "cluster-enabled"];
 
 /// What a sentinel has where its file says nothing. It is there for others to ask, on whatever machine they are.
-fn of_sentinel() -> Config {
+fn sentinel_defaults() -> Config {
     Config { port: 26_379, protected_mode: false, save: Vec::new(), ..Config::default() }
 }
 
@@ -63,7 +63,7 @@ fn of_sentinel() -> Config {
 pub struct Loader {
     config: Config,
     findings: Vec<Finding>,
-    given: Vec<(&'static Directive, Origin)>,
+    origins: Vec<(&'static Directive, Origin)>,
     /// Which findings are about obsolete names; how bad they are is only known at the end.
     obsolete: Vec<(&'static str, usize)>,
     mode: Mode,
@@ -74,19 +74,19 @@ pub struct Loader {
 
 /// What came of the reading.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     pub config: Config,
     /// In the order of the lines; findings about the whole come last.
     pub findings: Vec<Finding>,
     /// The line that gave each parameter that is not at its built-in value, in order; later lines of one parameter
     /// come later.
-    pub given: Vec<(&'static Directive, Origin)>,
+    pub origins: Vec<(&'static Directive, Origin)>,
 }
 
-impl Loaded {
+impl LoadedConfig {
     /// The line that decided `name`, if any did.
     pub fn origin_of(&self, name: &str) -> Option<&Origin> {
-        let given = self.given.iter().rev().find(|(directive, _)| directive.name == name);
+        let given = self.origins.iter().rev().find(|(directive, _)| directive.name == name);
         given.map(|(_, origin)| origin)
     }
 }
@@ -95,7 +95,7 @@ impl Loaded {
 pub fn parse_lines(text: &[u8], source: &str, loader: &mut Loader, read: &mut ReadInclude<'_>) {
     if text_file::is_utf16(text) {
         let origin = Origin { source: source.to_owned(), line: 1, text: String::new() };
-        return loader.refuse(&origin, text_file::UTF16_ERROR, None);
+        return loader.add_error(&origin, text_file::UTF16_ERROR, None);
     }
     let text = if source == ARGUMENTS { text.into() } else { text_file::normalize(text) };
     for (index, line) in text.split(|&byte| byte == b'\n').enumerate() {
@@ -105,7 +105,7 @@ pub fn parse_lines(text: &[u8], source: &str, loader: &mut Loader, read: &mut Re
         }
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
         let text = String::from_utf8_lossy(line).into_owned();
-        loader.line(line, Origin { source: source.to_owned(), line: number, text }, read);
+        loader.parse_line(line, Origin { source: source.to_owned(), line: number, text }, read);
     }
 }
 
@@ -118,60 +118,60 @@ fn trim(line: &[u8]) -> &[u8] {
 
 impl Loader {
     pub fn new(mode: Mode) -> Loader {
-        let (findings, given, obsolete) = (Vec::new(), Vec::new(), Vec::new());
-        let config = if mode == Mode::Sentinel { of_sentinel() } else { Config::default() };
-        Loader { config, findings, given, obsolete, mode, depth: 0, save_is_included: false }
+        let (findings, origins, obsolete) = (Vec::new(), Vec::new(), Vec::new());
+        let config = if mode == Mode::Sentinel { sentinel_defaults() } else { Config::default() };
+        Loader { config, findings, origins, obsolete, mode, depth: 0, save_is_included: false }
     }
 
     /// One line that is neither blank nor a comment.
-    fn line(&mut self, line: &[u8], origin: Origin, read: &mut ReadInclude<'_>) {
-        let Some(words) = quote::split_args(line) else {
-            return self.refuse(&origin, UNBALANCED, None);
+    fn parse_line(&mut self, parse_line: &[u8], origin: Origin, read: &mut ReadInclude<'_>) {
+        let Some(words) = quote::split_args(parse_line) else {
+            return self.add_error(&origin, UNBALANCED, None);
         };
         let Some((name, values)) = words.split_first() else {
             return;
         };
         let obsolete = obsolete::find(name);
         if let Some(obsolete) = obsolete {
-            self.note_obsolete(obsolete, &origin);
+            self.record_obsolete(obsolete, &origin);
         }
-        if let Some(later) = later::find(name) {
+        if let Some(later) = newer::find(name) {
             let value = values.join(&b' ');
-            let complaint = later.complaint(&value).map(|text| Finding::new(Severity::Warning, &origin, text));
-            self.findings.extend(complaint);
-            self.config.later.insert(later.name, value);
+            let warning = later.warning(&value).map(|text| Finding::new(Severity::Warning, &origin, text));
+            self.findings.extend(warning);
+            self.config.unsupported.insert(later.name, value);
             return;
         }
         if let Some(directive) = lookup(name) {
-            return match self.set_here(directive, values, &origin) {
-                Ok(()) => self.given.push((directive, origin)),
-                Err(error) => self.refuse(&origin, &error.0, suggestion(line, &error.0)),
+            return match self.set_with_fallback(directive, values, &origin) {
+                Ok(()) => self.origins.push((directive, origin)),
+                Err(error) => self.add_error(&origin, &error.0, suggestion(parse_line, &error.0)),
             };
         }
         if obsolete.is_some() {
             return;
         }
-        if let Err(reason) = self.other_line(&name.to_ascii_lowercase(), values, &origin, read) {
-            let hint = if reason == NO_SENTINEL { Some(START_SENTINEL.to_owned()) } else { unknown_name(name) };
-            self.refuse(&origin, &reason, hint);
+        if let Err(reason) = self.parse_other_line(&name.to_ascii_lowercase(), values, &origin, read) {
+            let hint = if reason == NO_SENTINEL { Some(START_SENTINEL.to_owned()) } else { suggest_name(name) };
+            self.add_error(&origin, &reason, hint);
         }
     }
 
-    fn refuse(&mut self, origin: &Origin, reason: &str, suggestion: Option<String>) {
-        self.findings.push(Finding::new(Severity::Error, origin, reason).suggesting(suggestion));
+    fn add_error(&mut self, origin: &Origin, reason: &str, suggestion: Option<String>) {
+        self.findings.push(Finding::new(Severity::Error, origin, reason).with_suggestion(suggestion));
     }
 
     /// Sets a value, or what a value of another release comes to.
-    fn set_here(
+    fn set_with_fallback(
         &mut self,
         directive: &'static Directive,
         values: &[Vec<u8>],
         origin: &Origin,
     ) -> Result<(), ConfigError> {
         let Err(error) = self.set(directive, values) else { return Ok(()) };
-        let Some((here, told)) = later::value_here(directive.name, values) else { return Err(error) };
-        self.set(directive, &here).map_err(|_| error)?;
-        self.findings.push(Finding::new(Severity::Warning, origin, told));
+        let Some((fallback, warning)) = newer::fallback_value(directive.name, values) else { return Err(error) };
+        self.set(directive, &fallback).map_err(|_| error)?;
+        self.findings.push(Finding::new(Severity::Warning, origin, warning));
         Ok(())
     }
 
@@ -187,18 +187,18 @@ impl Loader {
         if directive.name == "save" {
             return self.add_save_points(values);
         }
-        let folder = if directive.name == "dir" { self.config.dir.clone() } else { String::new() };
+        let previous_dir = if directive.name == "dir" { self.config.dir.clone() } else { String::new() };
         directive.set(&mut self.config, values)?;
         // Each `dir` goes on from where the one before has led.
-        if !folder.is_empty() && !self.config.dir.starts_with('/') {
-            self.config.dir = format!("{folder}/{}", self.config.dir);
+        if !previous_dir.is_empty() && !self.config.dir.starts_with('/') {
+            self.config.dir = format!("{previous_dir}/{}", self.config.dir);
         }
         Ok(())
     }
 
     fn add_save_points(&mut self, values: &[Vec<u8>]) -> Result<(), ConfigError> {
         let points = special::parse_save(values)?;
-        let is_first = !self.given.iter().any(|(directive, _)| directive.name == "save");
+        let is_first = !self.origins.iter().any(|(directive, _)| directive.name == "save");
         let removes_all = matches!(values, [only] if only.is_empty());
         if std::mem::take(&mut self.save_is_included) || is_first || removes_all {
             self.config.save.clear();
@@ -208,14 +208,14 @@ impl Loader {
     }
 
     /// Lines that are no parameters.
-    fn other_line(
+    fn parse_other_line(
         &mut self,
         name: &[u8],
         values: &[Vec<u8>],
         origin: &Origin,
         read: &mut ReadInclude<'_>,
     ) -> Result<(), String> {
-        let kept = || KeptLine { words: values.to_vec(), origin: origin.clone() };
+        let kept = || RawDirective { words: values.to_vec(), origin: origin.clone() };
         match (name, values) {
             (b"include", [pattern]) => self.include(pattern, read)?,
             (b"rename-command", [_, _]) => self.config.rename_command.push(kept()),
@@ -229,7 +229,7 @@ impl Loader {
             (dotted, []) if dotted.contains(&b'.') => return Err("Module config specified without value".to_owned()),
             (dotted, _) if dotted.contains(&b'.') => {
                 let words = std::iter::once(name.to_vec()).chain(values.iter().cloned()).collect();
-                self.config.module_parameters.push(KeptLine { words, origin: origin.clone() });
+                self.config.module_parameters.push(RawDirective { words, origin: origin.clone() });
             }
             _ => return Err(BAD_DIRECTIVE.to_owned()),
         }
@@ -243,13 +243,13 @@ impl Loader {
         let pattern = std::str::from_utf8(pattern).map_err(|_| "the name of an included file must be UTF-8 text")?;
         let failed = |why: String| format!("Fatal error, can't open config file '{pattern}': {why}");
         let texts = read(Include { pattern, dir: &self.config.dir }).map_err(failed)?;
-        let (before, save_was_included) = (self.given.len(), std::mem::take(&mut self.save_is_included));
+        let (before, save_was_included) = (self.origins.len(), std::mem::take(&mut self.save_is_included));
         self.depth += 1;
         for (name, text) in texts {
             parse_lines(&text, &name, self, read);
         }
         self.depth -= 1;
-        let given = self.given[before..].iter().map(|(directive, _)| directive);
+        let given = self.origins[before..].iter().map(|(directive, _)| directive);
         self.save_is_included = save_was_included || given.clone().any(|directive| directive.name == "save");
         let values = given.map(|directive| (directive.name, directive.get(&self.config)));
         self.config.included.extend(values.collect::<Vec<_>>());
@@ -257,24 +257,24 @@ impl Loader {
     }
 
     /// Ends the reading: what can only be judged when every line is known.
-    pub fn finish(mut self) -> Loaded {
-        self.judge_obsolete();
+    pub fn finish(mut self) -> LoadedConfig {
+        self.apply_obsolete_policy();
         if self.mode == Mode::Sentinel {
-            self.do_without_data();
+            self.ignore_dataset_directives();
         }
         if self.config.cluster_enabled && self.config.replicaof.is_some() {
-            let given = self.given.iter().rev().find(|(directive, _)| directive.name == "replicaof");
+            let given = self.origins.iter().rev().find(|(directive, _)| directive.name == "replicaof");
             let origin = given.map(|(_, origin)| origin.clone()).unwrap_or_default();
             let advice = "remove this line; a cluster node becomes a replica with CLUSTER REPLICATE";
-            self.refuse(&origin, "replicaof directive not allowed in cluster mode", Some(advice.to_owned()));
+            self.add_error(&origin, "replicaof directive not allowed in cluster mode", Some(advice.to_owned()));
         }
-        Loaded { config: self.config, findings: self.findings, given: self.given }
+        LoadedConfig { config: self.config, findings: self.findings, origins: self.origins }
     }
 
     /// A sentinel has no data set, so what files say of one is not done, and told.
-    fn do_without_data(&mut self) {
-        for (directive, origin) in &self.given {
-            if ABOUT_DATA.contains(&directive.name) {
+    fn ignore_dataset_directives(&mut self) {
+        for (directive, origin) in &self.origins {
+            if DATASET_DIRECTIVES.contains(&directive.name) {
                 let reason = format!("{} has no effect: a sentinel has no data set", directive.name);
                 self.findings.push(Finding::new(Severity::Warning, origin, reason));
             }
@@ -284,17 +284,17 @@ impl Loader {
     }
 
     /// One finding for each obsolete name, at its first line.
-    fn note_obsolete(&mut self, obsolete: &'static Obsolete, origin: &Origin) {
+    fn record_obsolete(&mut self, obsolete: &'static Obsolete, origin: &Origin) {
         if self.obsolete.iter().any(|(name, _)| *name == obsolete.name) {
             return;
         }
         self.obsolete.push((obsolete.name, self.findings.len()));
         let finding = Finding::new(Severity::Warning, origin, obsolete.reason());
-        self.findings.push(finding.suggesting(Some(obsolete.instead.to_owned())));
+        self.findings.push(finding.with_suggestion(Some(obsolete.advice.to_owned())));
     }
 
     /// Does with the obsolete names as `config-obsolete` says.
-    fn judge_obsolete(&mut self) {
+    fn apply_obsolete_policy(&mut self) {
         match self.config.config_obsolete {
             ConfigObsolete::Warn => {}
             ConfigObsolete::Refuse => {
@@ -319,7 +319,7 @@ fn suggestion(line: &[u8], reason: &str) -> Option<String> {
 }
 
 /// The nearest known name, when the name itself is not known.
-fn unknown_name(name: &[u8]) -> Option<String> {
+fn suggest_name(name: &[u8]) -> Option<String> {
     let known = nearest_name(name)?;
     let differs = !known.as_bytes().eq_ignore_ascii_case(name);
     differs.then(|| format!("there is no directive '{}', did you mean: {known}", String::from_utf8_lossy(name)))

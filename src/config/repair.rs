@@ -10,7 +10,7 @@ use super::table::{lookup, table};
 use crate::base::quote;
 
 /// Lines that are no parameters, but known names.
-pub const LINES: [&str; 5] = ["include", "rename-command", "user", "loadmodule", "sentinel"];
+pub const NON_TABLE_DIRECTIVES: [&str; 5] = ["include", "rename-command", "user", "loadmodule", "sentinel"];
 
 /// The save points that ever were in the shipped file or built in.
 const KNOWN_SAVE_POINTS: [(&str, &str); 5] =
@@ -59,21 +59,24 @@ fn without_comment(line: &[u8], name: &[u8], values: &[Vec<u8>]) -> Option<Repai
     let hash = line.windows(2).position(blank_then_hash)?;
     let kept = String::from_utf8(line[..hash].trim_ascii_end().to_vec()).ok()?;
     // A quoted `#` further to the left would make the cut wrong; then nothing is certain.
-    let as_meant = quote::split_args(kept.as_bytes())?.get(1..)? == &values[..comment];
-    as_meant.then_some(Repair { line: kept, why: "a comment needs a line of its own" })
+    let values_match = quote::split_args(kept.as_bytes())?.get(1..)? == &values[..comment];
+    values_match.then_some(Repair { line: kept, why: "a comment needs a line of its own" })
 }
 
 /// The known name that `name` is most like, if it is like one.
 pub fn nearest_name(name: &[u8]) -> Option<&'static str> {
-    nearest(name, table().flat_map(|directive| directive.names()).chain(LINES))
+    nearest(name, table().flat_map(|directive| directive.names()).chain(NON_TABLE_DIRECTIVES))
 }
 
 /// The one of `known` that `name` is most like, in any case: of directives, and of file names when one is missing.
 pub fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_ascii_lowercase();
-    let tolerated = (name.len() / 4).clamp(1, 4);
+    let max_distance = (name.len() / 4).clamp(1, 4);
     let ranked = known.map(|known| (distance(&name, known.to_ascii_lowercase().as_bytes()), known));
-    ranked.filter(|(distance, _)| *distance <= tolerated).min_by_key(|(distance, _)| *distance).map(|(_, known)| known)
+    ranked
+        .filter(|(distance, _)| *distance <= max_distance)
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, known)| known)
 }
 
 /// How many insertions, deletions, replacements and swaps of neighbours lead from `a` to `b`.
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_blanks_of_known_save_points_come_back() {
+    fn missing_space_in_known_save_point_is_restored() {
         for (bad, good) in [
             ("save 9001", "save 900 1"),
             ("save\t30010", "save 300 10"),
@@ -120,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn known_save_points_do_not_run_into_one_another() {
+    fn known_save_points_are_unambiguous_without_the_space() {
         let mut joined = KNOWN_SAVE_POINTS.map(|(seconds, changes)| format!("{seconds}{changes}"));
         joined.sort();
         assert!(joined.windows(2).all(|pair| pair[0] != pair[1]));
     }
 
     #[test]
-    fn comments_behind_a_value_are_cut_off_when_the_rest_is_good() {
+    fn trailing_comment_is_removed_if_the_rest_is_valid() {
         assert_eq!(repaired("save 900 1 # text").as_deref(), Some("save 900 1"));
         assert_eq!(repaired("port 6379\t#text").as_deref(), Some("port 6379"));
         assert_eq!(repaired("requirepass \"a #b\" #c"), None);
@@ -136,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn near_names_are_found_and_far_ones_are_not() {
+    fn nearest_name_finds_only_similar_names() {
         assert_eq!(nearest_name(b"maxmemroy"), Some("maxmemory"));
         assert_eq!(nearest_name(b"max-memory"), Some("maxmemory"));
         assert_eq!(nearest_name(b"Prot"), Some("port"));
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn b2_a_long_dash_in_a_file_name_is_near() {
+    fn b2_file_name_with_em_dash_matches_hyphenated_name() {
         let files = ["redis.conf", "redis-test.conf"];
         assert_eq!(nearest("redis\u{2014}test.conf".as_bytes(), files.into_iter()), Some("redis-test.conf"));
     }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 use super::directive::{Directive, Kind};
 use super::fields::Config;
-use super::later;
-use super::number::Form;
-use super::parse::ABOUT_DATA;
+use super::newer;
+use super::number::NumberFormat;
+use super::parse::DATASET_DIRECTIVES;
 use super::table::{lookup, table};
 use super::values::ClientClass;
 use crate::base::{quote, text_file};
@@ -33,72 +33,73 @@ const MAY_BE_EMPTY: [&str; 3] = ["logfile", "aclfile", "ignore-warnings"];
 struct Line {
     text: Vec<u8>,
     /// It is written even where the old text has no line for it.
-    wanted: bool,
+    force: bool,
 }
 
 /// The new text. `users`: the lines that are to be about users. `all`: parameters at their defaults are written too.
 pub fn rewrite(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool) -> Vec<u8> {
-    rewritten(old, config, users, all, &[]).into_bytes()
+    rewrite_lines(old, config, users, all, &[]).into_bytes()
 }
 
 /// The same for a sentinel, with all `sentinel` lines that are to be in the text. What means nothing to it stays.
-pub fn rewrite_sentinel(old: &[u8], config: &Config, users: &[Vec<u8>], own: &[Vec<u8>]) -> Vec<u8> {
-    let mut text = rewritten(old, config, users, false, &ABOUT_DATA);
-    own.iter().for_each(|line| text.put_own(line));
-    text.blank_own();
+pub fn rewrite_sentinel(old: &[u8], config: &Config, users: &[Vec<u8>], sentinel_lines: &[Vec<u8>]) -> Vec<u8> {
+    let mut text = rewrite_lines(old, config, users, false, &DATASET_DIRECTIVES);
+    sentinel_lines.iter().for_each(|line| text.put_sentinel_line(line));
+    text.blank_pending_sentinel_lines();
     text.into_bytes()
 }
 
-fn rewritten(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool, but: &[&str]) -> Text {
-    let mut text = Text::read(old);
+fn rewrite_lines(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool, skip: &[&str]) -> RewriteState {
+    let mut text = RewriteState::read(old);
     let default = Config::default();
-    for directive in table().filter(|directive| !but.contains(&directive.name)) {
-        let lines = match text.is_overruled(directive, config) {
+    for directive in table().filter(|directive| !skip.contains(&directive.name)) {
+        let lines = match text.is_overridden_by_include(directive, config) {
             true => {
                 text.blank_until_include(directive.name);
-                overruling_line(directive, config)
+                overriding_line(directive, config)
             }
             false => lines(directive, config, &default),
         };
         for line in lines {
             text.put(directive.name, line, all);
         }
-        text.blank_rest(directive.name);
+        text.blank_pending(directive.name);
     }
-    for (name, value) in &config.later {
-        text.keep(name, value);
+    for (name, value) in &config.unsupported {
+        text.put_unsupported(name, value);
     }
     for line in users {
-        text.put(USER, Line { text: line.clone(), wanted: true }, all);
+        text.put(USER, Line { text: line.clone(), force: true }, all);
     }
-    text.blank_rest(USER);
+    text.blank_pending(USER);
     text
 }
 
 /// What a `sentinel` line is about: a parameter, or one of a master. Where several lines are about the same, as those of
 /// known replicas are, any of them may take the place of any other.
-fn subject(words: &[Vec<u8>]) -> Vec<u8> {
-    let own = &words[1..words.len().min(if words.len() > 3 { 3 } else { 2 })];
-    let mut subject = own.join(&b' ');
-    subject[..own[0].len()].make_ascii_lowercase();
-    subject
+fn sentinel_line_key(words: &[Vec<u8>]) -> Vec<u8> {
+    let key_words = &words[1..words.len().min(if words.len() > 3 { 3 } else { 2 })];
+    let mut key = key_words.join(&b' ');
+    key[..key_words[0].len()].make_ascii_lowercase();
+    key
 }
 
 /// A file's lines, and which of them are about which parameter.
-struct Text {
+struct RewriteState {
     lines: Vec<Vec<u8>>,
     /// Line numbers that have not been written anew yet, last first.
-    about: BTreeMap<&'static str, Vec<usize>>,
+    pending: BTreeMap<&'static str, Vec<usize>>,
     /// The same for `sentinel` lines, by their subject.
-    own: BTreeMap<Vec<u8>, Vec<usize>>,
+    pending_sentinel: BTreeMap<Vec<u8>, Vec<usize>>,
     last_include: Option<usize>,
     has_marker: bool,
 }
 
-impl Text {
-    fn read(old: &[u8]) -> Text {
-        let (about, own) = (BTreeMap::new(), BTreeMap::new());
-        let mut text = Text { lines: Vec::new(), about, own, last_include: None, has_marker: false };
+impl RewriteState {
+    fn read(old: &[u8]) -> RewriteState {
+        let (pending, pending_sentinel) = (BTreeMap::new(), BTreeMap::new());
+        let mut text =
+            RewriteState { lines: Vec::new(), pending, pending_sentinel, last_include: None, has_marker: false };
         let old = &*text_file::normalize(old);
         if old.is_empty() {
             return text;
@@ -114,20 +115,20 @@ impl Text {
             let words = quote::split_args(line);
             let name = words.as_ref().and_then(|words| words.first());
             let directive = name.and_then(|name| lookup(name).map(|directive| directive.name));
-            match directive.or_else(|| name.and_then(|name| later::find(name)).map(|later| later.name)) {
+            match directive.or_else(|| name.and_then(|name| newer::find(name)).map(|later| later.name)) {
                 Some(directive) => {
                     text.lines.push(line.to_vec());
-                    text.about.entry(directive).or_default().insert(0, number);
+                    text.pending.entry(directive).or_default().insert(0, number);
                 }
                 None if name.is_some_and(|name| name.eq_ignore_ascii_case(USER.as_bytes())) => {
                     text.lines.push(line.to_vec());
-                    text.about.entry(USER).or_default().insert(0, number);
+                    text.pending.entry(USER).or_default().insert(0, number);
                 }
                 None if name.is_some_and(|name| name.eq_ignore_ascii_case(SENTINEL)) => {
                     text.lines.push(line.to_vec());
                     let words = words.as_deref().filter(|words| words.len() > 1);
-                    let subject = words.map(subject).unwrap_or_default();
-                    text.own.entry(subject).or_default().insert(0, number);
+                    let key = words.map(sentinel_line_key).unwrap_or_default();
+                    text.pending_sentinel.entry(key).or_default().insert(0, number);
                 }
                 None if name.is_some_and(|name| KEPT.iter().any(|kept| kept.eq_ignore_ascii_case(name))) => {
                     text.lines.push(line.to_vec());
@@ -143,13 +144,13 @@ impl Text {
 
     /// Whether an included file says otherwise, so that only a line behind it counts. Save points are always written anew:
     /// which of them are those of the file cannot be told.
-    fn is_overruled(&self, directive: &Directive, config: &Config) -> bool {
+    fn is_overridden_by_include(&self, directive: &Directive, config: &Config) -> bool {
         let included = self.last_include.and_then(|_| config.included.get(directive.name));
         included.is_some_and(|value| directive.name == "save" || *value != directive.get(config))
     }
 
     fn blank_until_include(&mut self, name: &str) {
-        let Some(numbers) = self.about.get_mut(name) else { return };
+        let Some(numbers) = self.pending.get_mut(name) else { return };
         let is_after = |number: &usize| Some(*number) > self.last_include;
         numbers.iter().filter(|number| !is_after(number)).for_each(|number| self.lines[*number].clear());
         numbers.retain(is_after);
@@ -157,9 +158,9 @@ impl Text {
 
     /// Writes a line in the place of the first old one about the same parameter, or else at the end.
     fn put(&mut self, name: &'static str, line: Line, all: bool) {
-        if let Some(number) = self.about.get_mut(name).and_then(Vec::pop) {
+        if let Some(number) = self.pending.get_mut(name).and_then(Vec::pop) {
             self.lines[number] = line.text;
-        } else if line.wanted || all {
+        } else if line.force || all {
             self.append(line.text);
         }
     }
@@ -176,17 +177,17 @@ impl Text {
     }
 
     /// Writes a `sentinel` line. One that says the same already stays as somebody has written it.
-    fn put_own(&mut self, line: &[u8]) {
+    fn put_sentinel_line(&mut self, line: &[u8]) {
         let words = quote::split_args(line).filter(|words| words.len() > 1).unwrap_or_default();
         if words.is_empty() {
             return;
         }
-        let numbers = self.own.entry(subject(&words)).or_default();
-        let says_it = |number: &usize| {
-            let said = quote::split_args(&self.lines[*number]).unwrap_or_default();
-            said.len() == words.len() && said[0].eq_ignore_ascii_case(&words[0]) && said[2..] == words[2..]
+        let numbers = self.pending_sentinel.entry(sentinel_line_key(&words)).or_default();
+        let is_equivalent = |number: &usize| {
+            let existing = quote::split_args(&self.lines[*number]).unwrap_or_default();
+            existing.len() == words.len() && existing[0].eq_ignore_ascii_case(&words[0]) && existing[2..] == words[2..]
         };
-        if let Some(at) = numbers.iter().rposition(says_it) {
+        if let Some(at) = numbers.iter().rposition(is_equivalent) {
             numbers.remove(at);
         } else if let Some(number) = numbers.pop() {
             self.lines[number] = line.to_vec();
@@ -195,24 +196,24 @@ impl Text {
         }
     }
 
-    fn blank_own(&mut self) {
-        for number in std::mem::take(&mut self.own).into_values().flatten() {
+    fn blank_pending_sentinel_lines(&mut self) {
+        for number in std::mem::take(&mut self.pending_sentinel).into_values().flatten() {
             self.lines[number].clear();
         }
     }
 
     /// A directive of a later release: its lines stay as they are while the last of them says what was set.
-    fn keep(&mut self, name: &'static str, value: &[u8]) {
-        let last = self.about.get(name).and_then(|numbers| numbers.first()).map(|number| &self.lines[*number]);
-        let said = last.and_then(|line| quote::split_args(line)).map(|words| words[1..].join(&b' '));
-        if said.as_deref() != Some(value) {
-            self.put(name, Line { text: [name.as_bytes(), b" ", &quoted(value)].concat(), wanted: true }, false);
-            self.blank_rest(name);
+    fn put_unsupported(&mut self, name: &'static str, value: &[u8]) {
+        let last = self.pending.get(name).and_then(|numbers| numbers.first()).map(|number| &self.lines[*number]);
+        let existing = last.and_then(|line| quote::split_args(line)).map(|words| words[1..].join(&b' '));
+        if existing.as_deref() != Some(value) {
+            self.put(name, Line { text: [name.as_bytes(), b" ", &quoted(value)].concat(), force: true }, false);
+            self.blank_pending(name);
         }
     }
 
-    fn blank_rest(&mut self, name: &str) {
-        for number in self.about.remove(name).unwrap_or_default() {
+    fn blank_pending(&mut self, name: &str) {
+        for number in self.pending.remove(name).unwrap_or_default() {
             self.lines[number].clear();
         }
     }
@@ -232,18 +233,17 @@ impl Text {
 /// A parameter's lines; none, if a file without any says what is true.
 fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> {
     let is_default = directive.get(config) == directive.get(default);
-    let one =
-        |value: &[u8]| vec![Line { text: [directive.name.as_bytes(), b" ", value].concat(), wanted: !is_default }];
+    let one = |value: &[u8]| vec![Line { text: [directive.name.as_bytes(), b" ", value].concat(), force: !is_default }];
     match directive.kind {
         Kind::YesNo { .. } | Kind::Choice { .. } => one(&directive.get(config)),
-        Kind::Number { get, form, .. } => one(number_text(get(config), form).as_bytes()),
+        Kind::Number { get, format, .. } => one(number_text(get(config), format).as_bytes()),
         Kind::Text { .. } | Kind::Bytes { .. } => {
             let value = directive.get(config);
             if value.is_empty() && is_default && !MAY_BE_EMPTY.contains(&directive.name) {
                 return Vec::new();
             }
-            let wanted = !is_default || directive.name == "dir";
-            one(&quoted(&value)).into_iter().map(|line| Line { wanted, ..line }).collect()
+            let force = !is_default || directive.name == "dir";
+            one(&quoted(&value)).into_iter().map(|line| Line { force, ..line }).collect()
         }
         Kind::Special { .. } => match directive.name {
             "save" => save_lines(config),
@@ -252,7 +252,7 @@ fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> 
             // In a cluster nodes.conf says who the master is, and a start refuses this line.
             "replicaof" if config.cluster_enabled => Vec::new(),
             "latency-tracking-info-percentiles" => {
-                one(&or_quotes(directive.get(config))).into_iter().map(|line| Line { wanted: true, ..line }).collect()
+                one(&or_quotes(directive.get(config))).into_iter().map(|line| Line { force: true, ..line }).collect()
             }
             "notify-keyspace-events" => one(&quoted(&directive.get(config))),
             _ => one(&or_quotes(directive.get(config))),
@@ -261,14 +261,14 @@ fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> 
 }
 
 /// The line that gives a parameter whatever was said before; none for the master of a cluster's node, as above.
-fn overruling_line(directive: &Directive, config: &Config) -> Vec<Line> {
+fn overriding_line(directive: &Directive, config: &Config) -> Vec<Line> {
     let value = match (directive.name, directive.kind) {
         ("replicaof", _) if config.cluster_enabled => return Vec::new(),
         ("replicaof", _) if config.replicaof.is_none() => b"no one".to_vec(),
         (_, Kind::Text { .. } | Kind::Bytes { .. }) => quoted(&directive.get(config)),
         _ => or_quotes(directive.get(config)),
     };
-    vec![Line { text: [directive.name.as_bytes(), b" ", &value].concat(), wanted: true }]
+    vec![Line { text: [directive.name.as_bytes(), b" ", &value].concat(), force: true }]
 }
 
 fn quoted(value: &[u8]) -> Vec<u8> {
@@ -281,10 +281,10 @@ fn or_quotes(value: Vec<u8>) -> Vec<u8> {
     if value.is_empty() { b"\"\"".to_vec() } else { value }
 }
 
-fn number_text(value: i128, form: Form) -> String {
-    match form {
-        Form::Memory | Form::MemoryOrPercent if value >= 0 => memory_text(value as u64),
-        form => form.text(value),
+fn number_text(value: i128, format: NumberFormat) -> String {
+    match format {
+        NumberFormat::Memory | NumberFormat::MemoryOrPercent if value >= 0 => memory_text(value as u64),
+        format => format.format(value),
     }
 }
 
@@ -305,7 +305,7 @@ fn save_lines(config: &Config) -> Vec<Line> {
         // Without this line the built-in save points would come back.
         texts.push("save \"\"".to_owned());
     }
-    texts.into_iter().map(|text| Line { text: text.into_bytes(), wanted: true }).collect()
+    texts.into_iter().map(|text| Line { text: text.into_bytes(), force: true }).collect()
 }
 
 fn output_limit_lines(config: &Config, default: &Config) -> Vec<Line> {
@@ -314,7 +314,7 @@ fn output_limit_lines(config: &Config, default: &Config) -> Vec<Line> {
         let name = if class == ClientClass::Replica { "replica" } else { class.name() };
         let (hard, soft) = (memory_text(limit.hard), memory_text(limit.soft));
         let text = format!("client-output-buffer-limit {name} {hard} {soft} {}", limit.soft_seconds);
-        Line { text: text.into_bytes(), wanted: limit != default.output_limit(class) }
+        Line { text: text.into_bytes(), force: limit != default.output_limit(class) }
     };
     ClientClass::ALL.map(line).into()
 }
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_what_they_are_now_or_nowhere() {
+    fn user_lines_are_replaced_or_removed() {
         let config = Config::default();
         let old = b"user a on\nport 1\nuser b off\nuser c on\n";
         let rewritten = |users: &[Vec<u8>]| String::from_utf8(rewrite(old, &config, users, false)).unwrap();
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_order_and_lines_of_others_stay() {
+    fn comments_order_and_non_table_lines_are_preserved() {
         let old = "# head\n\nPORT 7000\n  # about memory\nmaxmemory 1gb\ninclude other.conf\nrename-command a b\n\
                    user alice on\nloadmodule x.so 1\nmaxmemory-policy   allkeys-lru\n";
         let new = "# head\n\nport 7001\n# about memory\nmaxmemory 100mb\ninclude other.conf\nrename-command a b\n\
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_back_at_its_default_keeps_its_line_and_no_value_loses_it() {
+    fn default_value_keeps_its_line_and_unset_value_removes_it() {
         let marker = "# Generated by CONFIG REWRITE\n";
         assert_eq!(rewritten("timeout 5\n", &[("timeout", "0")]), format!("timeout 0\n\n{marker}"));
         assert_eq!(rewritten("requirepass x\n", &[("requirepass", "")]), format!("\n{marker}"));
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_use_the_lines_they_had() {
+    fn list_directives_reuse_their_existing_lines() {
         let old = "save 1 1\n#\nsave 2 2\nsave 3 3\n";
         let new = rewritten(old, &[("save", "9 9 8 8")]);
         assert!(new.starts_with("save 9 9\n#\nsave 8 8\n\n"), "{new}");
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_later_releases_stay_until_they_are_no_longer_true() {
+    fn newer_directives_are_rewritten_only_when_changed() {
         let old = "rdma-bind  a 'b'\n#\nrdma-bind c\nprimaryuser u\n";
         assert!(rewritten(old, &[]).starts_with("rdma-bind  a 'b'\n#\nrdma-bind c\nmasteruser \"u\"\n"));
         let new = rewritten(old, &[("rdma-bind", "d e"), ("mptcp", "no"), ("repl-mptcp", "yes")]);
@@ -433,16 +433,16 @@ mod tests {
     }
 
     #[test]
-    fn a_sentinel_writes_what_it_knows_where_it_stood() {
+    fn sentinel_lines_are_rewritten_in_place() {
         let old = "port 5000\nsave 1 1\n# ours\nSENTINEL resolve-hostnames  no\nsentinel monitor a 127.0.0.1 1 2\n\
                    # theirs\nsentinel monitor b 127.0.0.1 2 2\nsentinel known-replica b 127.0.0.1 3\n\
                    sentinel auth-pass b secret\n";
         let mut loader = Loader::new(Mode::Sentinel);
         parse_lines(old.as_bytes(), "sentinel.conf", &mut loader, &mut |_| Ok(Vec::new()));
         let loaded = loader.finish();
-        let told: Vec<&str> = loaded.findings.iter().map(|finding| finding.reason.as_str()).collect();
-        assert_eq!(told, ["save has no effect: a sentinel has no data set"]);
-        let own = [
+        let reasons: Vec<&str> = loaded.findings.iter().map(|finding| finding.reason.as_str()).collect();
+        assert_eq!(reasons, ["save has no effect: a sentinel has no data set"]);
+        let sentinel_lines = [
             "sentinel resolve-hostnames no",
             "sentinel myid x",
             "sentinel monitor b 127.0.0.1 3 2",
@@ -450,15 +450,19 @@ mod tests {
             "sentinel known-replica b 127.0.0.1 2",
             "sentinel known-replica b 127.0.0.1 4",
         ];
-        let own = own.map(|line| line.as_bytes().to_vec());
-        let new = rewrite_sentinel(old.as_bytes(), &loaded.config, &[], &own);
+        let sentinel_lines = sentinel_lines.map(|line| line.as_bytes().to_vec());
+        let new = rewrite_sentinel(old.as_bytes(), &loaded.config, &[], &sentinel_lines);
         let text = String::from_utf8(new.clone()).unwrap();
         let before = "port 5000\nsave 1 1\n# ours\nSENTINEL resolve-hostnames  no\nsentinel monitor a 127.0.0.1 1 2\n\
                       # theirs\nsentinel monitor b 127.0.0.1 3 2\nsentinel known-replica b 127.0.0.1 2\n\n\
                       # Generated by CONFIG REWRITE\nprotected-mode no\n";
         assert!(text.starts_with(before), "{text}");
         assert!(text.ends_with("\nsentinel myid x\nsentinel known-replica b 127.0.0.1 4\n"), "{text}");
-        assert_eq!(rewrite_sentinel(&new, &loaded.config, &[], &own), new, "rewriting twice is rewriting once");
+        assert_eq!(
+            rewrite_sentinel(&new, &loaded.config, &[], &sentinel_lines),
+            new,
+            "rewriting twice is rewriting once"
+        );
     }
 
     /// Reads `text`, where `include` means `included`.
@@ -472,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_counts_more_than_what_an_included_file_says() {
+    fn changed_value_overrides_included_file() {
         let included = "save 900 1\ntimeout 5\nrequirepass x\nreplicaof a 1\nbind 127.0.0.1\nmaxmemory 1gb\n";
         let context = SetContext { loading: false, protected: true };
         for old in ["save 1 1\ntimeout 1\ninclude x\n", "include x\nsave 1 1\nsave 2 2\ntimeout 7\n", "include x"] {
@@ -497,20 +501,20 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_at_the_beginning_hides_no_line() {
+    fn byte_order_mark_does_not_hide_the_first_line() {
         let new = rewrite(b"\xef\xbb\xbfinclude other.conf\r\nport 1\r\n", &Config::default(), &[], false);
         assert!(new.starts_with(b"include other.conf\nport 6379\n"), "{}", String::from_utf8_lossy(&new));
     }
 
     #[test]
-    fn what_is_not_understood_becomes_a_comment() {
+    fn unknown_lines_are_commented_out() {
         let config = Config::default();
         let new = String::from_utf8(rewrite(b"nonsense 1\nport \"6\n", &config, &[], false)).unwrap();
         assert!(new.starts_with("# ??? nonsense 1\n# ??? port \"6\n"), "{new}");
     }
 
     #[test]
-    fn everything_can_be_written() {
+    fn rewrite_of_all_parameters_round_trips() {
         let config = Config { dir: "/".to_owned(), ..Config::default() };
         let new = String::from_utf8(rewrite(b"", &config, &[], true)).unwrap();
         assert!(new.starts_with("# Generated by CONFIG REWRITE\n"));

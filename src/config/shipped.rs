@@ -5,14 +5,14 @@
 //! *Does not know:* whether the words around the lines are right.
 //! *Counterpart in C Redis:* none; there the shipped file and the table are kept in step by hand.
 
-use super::parse::{Loaded, Loader, Mode, parse_lines};
+use super::parse::{LoadedConfig, Loader, Mode, parse_lines};
 use super::table::{lookup, table};
 use super::{Config, Flags};
 use std::collections::BTreeSet;
 
 const SHIPPED: &str = include_str!("../../conf/redis.conf");
 
-fn load(text: &str) -> Loaded {
+fn load(text: &str) -> LoadedConfig {
     let mut loader = Loader::new(Mode::Server);
     parse_lines(text.as_bytes(), "redis.conf", &mut loader, &mut |_| Ok(Vec::new()));
     loader.finish()
@@ -36,7 +36,7 @@ fn the_shipped_file_states_the_defaults() {
 }
 
 #[test]
-fn its_examples_are_good() {
+fn shipped_file_examples_are_valid() {
     for line in examples() {
         assert_eq!(load(line).findings, [], "{line}");
     }
@@ -44,9 +44,9 @@ fn its_examples_are_good() {
 }
 
 #[test]
-fn it_shows_every_parameter_that_still_means_something() {
+fn shipped_file_lists_every_current_parameter() {
     let loaded = load(SHIPPED);
-    let active = loaded.given.iter().map(|(directive, _)| directive.name);
+    let active = loaded.origins.iter().map(|(directive, _)| directive.name);
     let shown: BTreeSet<&str> = active.chain(examples().filter_map(|line| line.split(' ').next())).collect();
     for directive in table().filter(|directive| !directive.has(Flags::HIDDEN)) {
         let is_obsolete = super::obsolete::find(directive.name.as_bytes()).is_some();

@@ -200,7 +200,7 @@ pub enum ClusterVoters {
     /// The masters with slots; where they are fewer than three, a list of nodes.
     Auto,
     Masters,
-    These(Vec<RunId>),
+    Nodes(Vec<RunId>),
 }
 
 /// `propagation-error-behavior`: what happens when a propagated command fails.
@@ -354,7 +354,7 @@ impl NotifyFlags {
     /// The letters that CONFIG GET prints.
     pub fn letters(self) -> String {
         let pick = |&(letter, flag): &(u8, NotifyFlags)| self.contains(flag).then_some(char::from(letter));
-        // Quirk: `n` is not printed beside `A`, though `A` does not include it (`new_events_vanish_beside_all`).
+        // Quirk: `n` is not printed beside `A`, though `A` does not include it (`notify_flag_n_is_not_printed_with_flag_a`).
         let mut text: String = if self.contains(NotifyFlags::ALL) {
             "A".to_owned()
         } else {
@@ -417,7 +417,7 @@ pub struct Origin {
 /// A line that configuration can only keep for the part of the server that understands it (`user`,
 /// `rename-command`, `loadmodule`, `sentinel`, a module's own parameters): its words after the directive's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptLine {
+pub struct RawDirective {
     pub words: Vec<Vec<u8>>,
     pub origin: Origin,
 }

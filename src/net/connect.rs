@@ -21,7 +21,7 @@ pub fn connect(addresses: &[SocketAddr], source: Option<IpAddr>) -> io::Result<(
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for (at, address) in addresses.iter().enumerate() {
         let bound = source.filter(|ip| ip.is_ipv4() == address.is_ipv4()).map(|ip| connect_from(*address, ip));
-        match bound.unwrap_or_else(|| begin(*address)).or_else(|_| begin(*address)) {
+        match bound.unwrap_or_else(|| connect_unbound(*address)).or_else(|_| connect_unbound(*address)) {
             Ok(stream) => return Ok((stream, &addresses[at + 1..])),
             Err(error) => last = error,
         }
@@ -29,7 +29,7 @@ pub fn connect(addresses: &[SocketAddr], source: Option<IpAddr>) -> io::Result<(
     Err(last)
 }
 
-fn begin(address: SocketAddr) -> io::Result<Stream> {
+fn connect_unbound(address: SocketAddr) -> io::Result<Stream> {
     mio::net::TcpStream::connect(address).map(Stream::from)
 }
 
@@ -41,11 +41,11 @@ fn connect_from(address: SocketAddr, source: IpAddr) -> io::Result<Stream> {
         SocketAddr::V4(a) => bind(fd.as_raw_fd(), &SockaddrIn::from(a))?,
         SocketAddr::V6(a) => bind(fd.as_raw_fd(), &SockaddrIn6::from(a))?,
     }
-    let begun = match address {
+    let result = match address {
         SocketAddr::V4(a) => connect_fd(fd.as_raw_fd(), &SockaddrIn::from(a)),
         SocketAddr::V6(a) => connect_fd(fd.as_raw_fd(), &SockaddrIn6::from(a)),
     };
-    match begun {
+    match result {
         Ok(()) | Err(Errno::EINPROGRESS) => {
             let stream = std::net::TcpStream::from(fd);
             Ok(mio::net::TcpStream::from_std(stream).into())

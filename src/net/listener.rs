@@ -34,7 +34,7 @@ pub enum Listener {
 
 impl Listener {
     pub fn tcp(address: SocketAddr, backlog: u32) -> io::Result<Listener> {
-        let fd = bound(address)?;
+        let fd = bind_socket(address)?;
         listen(fd.as_fd(), backlog)?;
         Ok(Listener::Tcp(TcpListener::from_std(std::net::TcpListener::from(fd))))
     }
@@ -50,7 +50,7 @@ impl Listener {
     /// Listens on a Unix socket, replacing a stale one of that name; `AddrInUse` if somebody listens there, or if it is
     /// no socket. `permissions` of 0 leave them to the umask.
     pub fn unix(path: &Path, permissions: u32, backlog: u32) -> io::Result<Listener> {
-        if is_socket(path) && !is_answered(path) {
+        if is_socket(path) && !has_listener(path) {
             fs::remove_file(path)?;
         }
         let fd = open(AddressFamily::Unix)?;
@@ -109,7 +109,7 @@ impl Listener {
 }
 
 /// A socket that has an address, and does not listen yet.
-fn bound(address: SocketAddr) -> io::Result<OwnedFd> {
+fn bind_socket(address: SocketAddr) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let fd = open(family)?;
     // Without it the port may be busy for a minute after a restart, which `bind` tells.
@@ -117,10 +117,10 @@ fn bound(address: SocketAddr) -> io::Result<OwnedFd> {
     match address {
         SocketAddr::V4(a) => bind(fd.as_raw_fd(), &SockaddrIn::from(a))?,
         SocketAddr::V6(a) => {
-            let alone = setsockopt(&fd, sockopt::Ipv6V6Only, &true);
+            let v6_only = setsockopt(&fd, sockopt::Ipv6V6Only, &true);
             // Where IPv6 cannot be had without IPv4, whose listener has the port already, there is none.
             bind(fd.as_raw_fd(), &SockaddrIn6::from(a))
-                .map_err(|error| alone.map_or(Errno::EAFNOSUPPORT, |()| error))?;
+                .map_err(|error| v6_only.map_or(Errno::EAFNOSUPPORT, |()| error))?;
         }
     }
     Ok(fd)
@@ -132,13 +132,13 @@ fn open(family: AddressFamily) -> io::Result<OwnedFd> {
 
 /// Whether this machine has the address. No port that anybody could want is touched, and nobody can connect.
 pub fn try_address(address: SocketAddr) -> io::Result<()> {
-    bound(SocketAddr::new(address.ip(), 0)).map(drop)
+    bind_socket(SocketAddr::new(address.ip(), 0)).map(drop)
 }
 
 /// Returns true if a listener prevents binding to the address. The probe never listens, so it does not disturb a server
 /// that is starting.
 pub fn is_address_in_use(address: SocketAddr) -> bool {
-    bound(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    bind_socket(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// Opens a blocking connection to a plain TCP listener on this machine. Linux connects to the loopback address in place of
@@ -151,7 +151,7 @@ pub fn connect_to_local(address: SocketAddr, timeout: Duration) -> io::Result<st
 
 /// Returns true if a process listens on the Unix socket.
 pub fn is_socket_in_use(path: &Path) -> bool {
-    is_socket(path) && is_answered(path)
+    is_socket(path) && has_listener(path)
 }
 
 /// Returns the pid of the process that listens on the Unix socket, if it is in this PID namespace.
@@ -171,7 +171,7 @@ pub fn try_socket(path: &Path) -> io::Result<()> {
 
 /// Removes the file of a Unix socket that was closed. If it is answered all the same, it is somebody else's by now.
 pub fn remove_socket(path: &Path) {
-    if is_socket(path) && !is_answered(path) {
+    if is_socket(path) && !has_listener(path) {
         // If it stays, the next start replaces it.
         let _ = fs::remove_file(path);
     }
@@ -182,7 +182,7 @@ fn is_socket(path: &Path) -> bool {
 }
 
 /// Whether a process listens there. A socket without one refuses; one whose queue is full would let us wait.
-fn is_answered(path: &Path) -> bool {
+fn has_listener(path: &Path) -> bool {
     match UnixStream::connect(path).map_err(|error| error.kind()) {
         Err(io::ErrorKind::ConnectionRefused) => false,
         Err(io::ErrorKind::PermissionDenied) => is_listed(path, &fs::read_to_string(SOCKETS).unwrap_or_default()),
@@ -192,13 +192,13 @@ fn is_answered(path: &Path) -> bool {
 
 /// The kernel's list of Unix sockets: seven fields, of which the fourth tells who listens, and the name.
 const SOCKETS: &str = "/proc/net/unix";
-const LISTENS: &str = "00010000";
+const LISTENING_FLAG: &str = "00010000";
 
 /// Whether somebody listens under this name, or under a relative one that may mean the same file.
 fn is_listed(path: &Path, sockets: &str) -> bool {
     sockets.lines().any(|line| {
         let mut fields = line.split(' ').filter(|field| !field.is_empty());
-        let listens = fields.nth(3) == Some(LISTENS);
+        let listens = fields.nth(3) == Some(LISTENING_FLAG);
         let name = fields.skip(3).collect::<Vec<_>>().join(" ");
         let name = Path::new(&name);
         listens && (name == path || name.is_relative() && name.file_name() == path.file_name())
@@ -243,7 +243,7 @@ mod tests {
     use nix::sys::socket::getsockopt;
 
     #[test]
-    fn a_mark_is_on_the_socket_and_on_what_it_accepts() {
+    fn accepted_connections_inherit_the_socket_mark() {
         let listener = Listener::tcp(SocketAddr::from(([127, 0, 0, 1], 0)), 5).unwrap();
         match listener.mark(7) {
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::PermissionDenied),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_that_is_answered_is_not_taken() {
+    fn unix_socket_in_use_is_not_replaced() {
         let path = std::env::temp_dir().join(format!("redstart-unix-{}", std::process::id()));
         let first = Listener::unix(&path, 0o700, 5).unwrap();
         assert_eq!(Listener::unix(&path, 0, 5).err().unwrap().kind(), io::ErrorKind::AddrInUse);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_list_is_read() {
+    fn proc_net_unix_is_parsed() {
         let list = "Num       RefCount Protocol Flags    Type St Inode Path\n\
             000000005ef6e4c7: 00000002 00000000 00010000 0001 01 17045 /run/my redis.sock\n\
             000000005ef6e4c8: 00000003 00000000 00000000 0001 03 17046 /run/other.sock\n\
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_is_as_large_as_one_likes() {
+    fn any_backlog_size_is_accepted() {
         drop(Listener::tcp(SocketAddr::from(([127, 0, 0, 1], 0)), u32::MAX).unwrap());
     }
 }

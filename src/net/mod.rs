@@ -7,12 +7,12 @@
 pub mod connect;
 pub mod listener;
 pub mod reactor;
-pub mod resting;
 pub mod stream;
+pub mod suspended;
 mod timer;
 pub mod tls;
 
 pub use listener::Listener;
 pub use reactor::{Reactor, Ready};
-pub use resting::Resting;
 pub use stream::Stream;
+pub use suspended::SuspendedListeners;

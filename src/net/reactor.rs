@@ -40,14 +40,14 @@ pub struct Reactor<R> {
 const TIMER: Token = Token(usize::MAX);
 
 /// Events taken from the kernel at a time.
-const EVENTS: usize = 1024;
+const MAX_EVENTS: usize = 1024;
 
 /// Urgent data is asked for only to know of it: the kernel reports it whenever it reports that something has come.
-const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
+const STREAM_INTERESTS: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
 
 impl<R: Copy> Reactor<R> {
     pub fn new() -> io::Result<Reactor<R>> {
-        Ok(Reactor { poll: Poll::new()?, events: Events::with_capacity(EVENTS), routes: Slab::new(), timer: None })
+        Ok(Reactor { poll: Poll::new()?, events: Events::with_capacity(MAX_EVENTS), routes: Slab::new(), timer: None })
     }
 
     /// Makes [`Reactor::sleep`] cheaper. It works without.
@@ -61,7 +61,7 @@ impl<R: Copy> Reactor<R> {
     /// Registers a stream for both directions; the token is its name from now on.
     pub fn add(&mut self, source: &mut impl Source, route: R) -> io::Result<Token> {
         let token = Token(self.routes.insert(route));
-        let registered = self.poll.registry().register(source, token, BOTH);
+        let registered = self.poll.registry().register(source, token, STREAM_INTERESTS);
         if let Err(error) = registered {
             self.routes.remove(token.0);
             return Err(error);
@@ -99,17 +99,17 @@ impl<R: Copy> Reactor<R> {
     /// `now_us` is of the monotonic clock.
     pub fn sleep(&mut self, now_us: u64, at_most_us: u64, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
         let timer = self.timer.as_mut().filter(|_| at_most_us > 0);
-        let is_timed = timer.is_some_and(|timer| timer.end_within(now_us, at_most_us).is_ok());
+        let is_timed = timer.is_some_and(|timer| timer.fire_within(now_us, at_most_us).is_ok());
         self.poll((!is_timed).then(|| Duration::from_micros(at_most_us)), ready)
     }
 
     /// Whether the kernel had no more events than the last wait took.
-    pub fn saw_all(&self) -> bool {
-        self.events.iter().count() < EVENTS
+    pub fn fetched_all_events(&self) -> bool {
+        self.events.iter().count() < MAX_EVENTS
     }
 
     fn poll(&mut self, timeout: Option<Duration>, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
-        super::tls::new_turn();
+        super::tls::reset_handshake_budget();
         match self.poll.poll(&mut self.events, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             other => other?,
@@ -123,7 +123,7 @@ impl<R: Copy> Reactor<R> {
                     drain: event.is_read_closed() || event.is_error() || event.is_priority(),
                 });
             } else if let (TIMER, Some(timer)) = (event.token(), &mut self.timer) {
-                timer.has_ended();
+                timer.on_fired();
             }
         }
         Ok(())
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleep_ends_in_time_whatever_became_of_the_one_before() {
+    fn sleep_times_out_regardless_of_how_previous_sleep_ended() {
         let mut net = Reactor::new().unwrap();
         net.add_timer().unwrap();
         let (mut ours, mut theirs) = UnixStream::pair().unwrap();

@@ -23,27 +23,27 @@ use crate::sys::socket;
 const KEEPALIVE_MAX: u32 = 32_767;
 
 /// Plain bytes that are asked for at a time where much is to come.
-const MORE_SIZE: usize = 64 * 1024;
+const TLS_READ_CHUNK: usize = 64 * 1024;
 
 /// Bytes that the kernel gathers before it wakes us, where so many are sure to come. To be woken for each packet takes as
 /// long as to copy it.
-const GATHERED: usize = 256 * 1024;
+const LOW_WATER_MARK: usize = 256 * 1024;
 
 pub struct Stream {
     socket: Socket,
     /// The last read has left something, or may have.
     more: bool,
     /// Reads go on until nothing comes, however short they are.
-    drains: bool,
+    draining: bool,
     /// The kernel keeps quiet about less than [`GATHERED`] bytes.
-    gathers: bool,
+    low_water_raised: bool,
 }
 
 enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(Box<Tls>),
-    Nowhere,
+    Null,
 }
 
 impl Socket {
@@ -51,26 +51,26 @@ impl Socket {
         match self {
             Socket::Tcp(s) => Some(s),
             Socket::Tls(tls) => Some(tls.socket()),
-            Socket::Unix(_) | Socket::Nowhere => None,
+            Socket::Unix(_) | Socket::Null => None,
         }
     }
 }
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Stream {
-        Stream { socket: Socket::Tcp(socket), more: false, drains: false, gathers: false }
+        Stream { socket: Socket::Tcp(socket), more: false, draining: false, low_water_raised: false }
     }
 }
 
 impl From<UnixStream> for Stream {
     fn from(socket: UnixStream) -> Stream {
-        Stream { socket: Socket::Unix(socket), more: false, drains: false, gathers: false }
+        Stream { socket: Socket::Unix(socket), more: false, draining: false, low_water_raised: false }
     }
 }
 
 /// How a read or a write ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moved {
+pub enum IoStatus {
     Bytes(usize),
     /// The kernel has nothing for us now, or no room.
     WouldBlock,
@@ -80,34 +80,34 @@ pub enum Moved {
 
 impl Stream {
     /// No connection, or none any more: it is at its end, and takes whatever is written.
-    pub const fn nowhere() -> Stream {
-        Stream { socket: Socket::Nowhere, more: false, drains: false, gathers: false }
+    pub const fn null() -> Stream {
+        Stream { socket: Socket::Null, more: false, draining: false, low_water_raised: false }
     }
 
     #[inline]
-    pub fn read(&mut self, buf: &mut [u8]) -> io::Result<Moved> {
+    pub fn read(&mut self, buf: &mut [u8]) -> io::Result<IoStatus> {
         match &mut self.socket {
-            Socket::Nowhere => return Ok(Moved::Closed),
-            Socket::Tls(tls) => return Stream::read_tls(tls, buf, &mut self.more, &mut self.drains),
+            Socket::Null => return Ok(IoStatus::Closed),
+            Socket::Tls(tls) => return Stream::read_tls(tls, buf, &mut self.more, &mut self.draining),
             Socket::Tcp(_) | Socket::Unix(_) => {}
         }
         match socket::recv(self.fd(), buf) {
-            Ok(0) => Ok(Moved::Closed),
+            Ok(0) => Ok(IoStatus::Closed),
             Ok(n) => {
-                self.more = n == buf.len() || self.drains;
-                Ok(Moved::Bytes(n))
+                self.more = n == buf.len() || self.draining;
+                Ok(IoStatus::Bytes(n))
             }
             Err(error) => {
-                (self.more, self.drains) = (false, false);
-                moved(Err(error))
+                (self.more, self.draining) = (false, false);
+                to_io_status(Err(error))
             }
         }
     }
 
-    fn read_tls(tls: &mut Tls, buf: &mut [u8], more: &mut bool, drains: &mut bool) -> io::Result<Moved> {
-        let outcome = tls.read(buf, *drains);
+    fn read_tls(tls: &mut Tls, buf: &mut [u8], more: &mut bool, draining: &mut bool) -> io::Result<IoStatus> {
+        let outcome = tls.read(buf, *draining);
         *more = tls.may_have_more();
-        *drains &= matches!(outcome, Ok(Moved::Bytes(_))) || *more;
+        *draining &= matches!(outcome, Ok(IoStatus::Bytes(_))) || *more;
         outcome
     }
 
@@ -121,29 +121,31 @@ impl Stream {
     /// proves nothing until one finds nothing.
     #[inline]
     pub fn drain(&mut self) {
-        self.drains = true;
+        self.draining = true;
     }
 
     /// So many bytes must come before any are of use; 0 if that is not known. If they are many, the kernel may keep quiet
     /// about the first ones. Whoever says so says it anew after each read, and looks now and then for what a slow peer has
     /// sent.
-    pub fn expect(&mut self, missing: usize) {
+    pub fn expect_bytes(&mut self, missing: usize) {
         let Socket::Tcp(tcp) = &self.socket else { return };
         // The mark must be reached with room to spare, also where the kernel does not enlarge the buffer for it.
-        let has_room = || getsockopt(&tcp.as_fd(), sockopt::RcvBuf).is_ok_and(|room| room >= 4 * GATHERED);
-        self.gather(missing >= GATHERED && (self.gathers || has_room()));
+        let has_room = || getsockopt(&tcp.as_fd(), sockopt::RcvBuf).is_ok_and(|room| room >= 4 * LOW_WATER_MARK);
+        self.set_low_water_raised(missing >= LOW_WATER_MARK && (self.low_water_raised || has_room()));
     }
 
-    fn gather(&mut self, gathers: bool) {
+    fn set_low_water_raised(&mut self, raised: bool) {
         // A kernel that refuses the mark wakes us for each packet.
-        if gathers != self.gathers && socket::set_low_water(self.fd(), if gathers { GATHERED } else { 1 }).is_ok() {
-            self.gathers = gathers;
+        if raised != self.low_water_raised
+            && socket::set_low_water(self.fd(), if raised { LOW_WATER_MARK } else { 1 }).is_ok()
+        {
+            self.low_water_raised = raised;
         }
     }
 
     /// Whether something may have come that the kernel keeps quiet about.
-    pub fn gathers(&self) -> bool {
-        self.gathers
+    pub fn is_low_water_raised(&self) -> bool {
+        self.low_water_raised
     }
 
     /// Waits until there is something to read, or for `write` room to write, at most so long.
@@ -153,7 +155,7 @@ impl Stream {
             Socket::Unix(s) => s.as_fd(),
             Socket::Tls(tls) if tls.may_have_more() && !write => return,
             Socket::Tls(tls) => tls.socket().as_fd(),
-            Socket::Nowhere => return,
+            Socket::Null => return,
         };
         let mut fds = [PollFd::new(fd, if write { PollFlags::POLLOUT } else { PollFlags::POLLIN })];
         // Rounded up: a wait of no time at all would be one of many.
@@ -174,8 +176,8 @@ impl Stream {
 
     fn over_tls(self, begin: impl FnOnce(TcpStream) -> io::Result<Tls>) -> io::Result<Stream> {
         match self.socket {
-            Socket::Tcp(socket) => Ok(Stream { socket: Socket::Tls(Box::new(begin(socket)?)), ..Stream::nowhere() }),
-            socket => Ok(Stream { socket, ..Stream::nowhere() }),
+            Socket::Tcp(socket) => Ok(Stream { socket: Socket::Tls(Box::new(begin(socket)?)), ..Stream::null() }),
+            socket => Ok(Stream { socket, ..Stream::null() }),
         }
     }
 
@@ -187,9 +189,9 @@ impl Stream {
         }
         match (stream.peer_addr(), &mut self.socket) {
             (Ok(_), Socket::Tls(tls)) => {
-                let there = tls.is_connected();
+                let connected = tls.is_connected();
                 self.more = tls.may_have_more();
-                there
+                connected
             }
             (Ok(_), _) => Ok(true),
             (Err(error), _) if error.kind() == io::ErrorKind::NotConnected => Ok(false),
@@ -199,64 +201,64 @@ impl Stream {
 
     /// Reads into the room behind what `buf` holds, which the caller has made, until `max` bytes have come or there
     /// are no more. What has come is in `buf`, whatever the end; `Bytes` says that there may be more.
-    pub fn read_more(&mut self, buf: &mut Vec<u8>, max: usize) -> io::Result<Moved> {
+    pub fn read_more(&mut self, buf: &mut Vec<u8>, max: usize) -> io::Result<IoStatus> {
         if let Socket::Tls(_) = self.socket {
             return self.read_more_tls(buf, max);
         }
-        if let Socket::Nowhere = self.socket {
-            return Ok(Moved::Closed);
+        if let Socket::Null = self.socket {
+            return Ok(IoStatus::Closed);
         }
         let mut left = max;
         while left > 0 {
             match socket::recv_append(self.fd(), buf, left) {
-                Ok(0) => return Ok(Moved::Closed),
+                Ok(0) => return Ok(IoStatus::Closed),
                 Ok(n) => left -= n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    self.drains = false;
-                    return moved(Err(error));
+                    self.draining = false;
+                    return to_io_status(Err(error));
                 }
             }
         }
-        Ok(Moved::Bytes(max))
+        Ok(IoStatus::Bytes(max))
     }
 
-    fn read_more_tls(&mut self, buf: &mut Vec<u8>, max: usize) -> io::Result<Moved> {
+    fn read_more_tls(&mut self, buf: &mut Vec<u8>, max: usize) -> io::Result<IoStatus> {
         let end = buf.len() + max;
         while buf.len() < end {
             let start = buf.len();
-            buf.resize(end.min(start + MORE_SIZE), 0);
+            buf.resize(end.min(start + TLS_READ_CHUNK), 0);
             let outcome = self.read(&mut buf[start..]);
-            buf.truncate(start + if let Ok(Moved::Bytes(count)) = outcome { count } else { 0 });
+            buf.truncate(start + if let Ok(IoStatus::Bytes(count)) = outcome { count } else { 0 });
             match outcome? {
-                Moved::Bytes(_) if self.more => {}
-                Moved::Bytes(_) => return Ok(Moved::WouldBlock),
+                IoStatus::Bytes(_) if self.more => {}
+                IoStatus::Bytes(_) => return Ok(IoStatus::WouldBlock),
                 ended => return Ok(ended),
             }
         }
-        Ok(Moved::Bytes(max))
+        Ok(IoStatus::Bytes(max))
     }
 
     #[inline]
-    pub fn write(&mut self, buf: &[u8]) -> io::Result<Moved> {
+    pub fn write(&mut self, buf: &[u8]) -> io::Result<IoStatus> {
         match &mut self.socket {
-            Socket::Nowhere => return Ok(Moved::Bytes(buf.len())),
+            Socket::Null => return Ok(IoStatus::Bytes(buf.len())),
             Socket::Tls(tls) => return tls.write(buf),
             Socket::Tcp(_) | Socket::Unix(_) => {}
         }
-        moved(socket::send(self.fd(), buf))
+        to_io_status(socket::send(self.fd(), buf))
     }
 
     /// Writes pieces in a row, as far as the kernel takes them.
-    pub fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<Moved> {
-        moved(match &mut self.socket {
+    pub fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<IoStatus> {
+        to_io_status(match &mut self.socket {
             Socket::Tcp(s) => s.write_vectored(pieces),
             Socket::Unix(s) => s.write_vectored(pieces),
             // The first piece that has anything: whoever writes comes back with the others.
             Socket::Tls(tls) => {
                 return tls.write(pieces.iter().find(|piece| !piece.is_empty()).map_or(&[], |piece| piece));
             }
-            Socket::Nowhere => Ok(pieces.iter().map(|piece| piece.len()).sum()),
+            Socket::Null => Ok(pieces.iter().map(|piece| piece.len()).sum()),
         })
     }
 
@@ -281,7 +283,7 @@ impl Stream {
             Socket::Tcp(s) => s.as_raw_fd(),
             Socket::Unix(s) => s.as_raw_fd(),
             Socket::Tls(tls) => tls.socket().as_raw_fd(),
-            Socket::Nowhere => -1,
+            Socket::Null => -1,
         }
     }
 
@@ -290,8 +292,8 @@ impl Stream {
         matches!(self.socket, Socket::Tcp(_) | Socket::Unix(_))
     }
 
-    pub fn is_nowhere(&self) -> bool {
-        matches!(self.socket, Socket::Nowhere)
+    pub fn is_null(&self) -> bool {
+        matches!(self.socket, Socket::Null)
     }
 
     pub fn is_tls(&self) -> bool {
@@ -299,8 +301,8 @@ impl Stream {
     }
 
     /// TLS has not come about yet.
-    pub fn is_shaking_hands(&self) -> bool {
-        matches!(&self.socket, Socket::Tls(tls) if tls.is_shaking_hands())
+    pub fn is_handshaking(&self) -> bool {
+        matches!(&self.socket, Socket::Tls(tls) if tls.is_handshaking())
     }
 
     /// What the other side has shown of itself.
@@ -343,32 +345,32 @@ impl Stream {
     }
 
     /// Ends the connection for its peer at once, although it is closed here later.
-    pub fn hang_up(&mut self) {
+    pub fn shutdown(&mut self) {
         // If it cannot be done, the peer has gone already.
         let _ = match &mut self.socket {
             Socket::Tcp(s) => s.shutdown(Shutdown::Both),
             Socket::Unix(s) => s.shutdown(Shutdown::Both),
             Socket::Tls(tls) => {
-                tls.say_goodbye();
+                tls.send_close_notify();
                 tls.socket().shutdown(Shutdown::Both)
             }
-            Socket::Nowhere => Ok(()),
+            Socket::Null => Ok(()),
         };
     }
 
     /// Another process goes on with the connection: it is closed here without a word.
-    pub fn leave_to_another(&mut self) {
+    pub fn hand_off(&mut self) {
         if let Socket::Tls(tls) = &mut self.socket {
-            tls.leave_to_another();
+            tls.hand_off();
         }
     }
 
     /// Writes something that matters only if it arrives now. What does not fit at once is lost.
-    pub fn write_in_passing(&mut self, text: &[u8]) {
+    pub fn write_best_effort(&mut self, text: &[u8]) {
         // Whoever cannot hear it will say so by closing.
         let _ = self.write(text);
         if let Socket::Tls(tls) = &mut self.socket {
-            tls.forget_owed();
+            tls.abandon_retry();
         }
     }
 }
@@ -383,11 +385,11 @@ pub fn is_loopback(address: Option<SocketAddr>) -> bool {
 }
 
 #[inline]
-fn moved(result: io::Result<usize>) -> io::Result<Moved> {
+fn to_io_status(result: io::Result<usize>) -> io::Result<IoStatus> {
     match result {
-        Ok(n) => Ok(Moved::Bytes(n)),
-        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Ok(Moved::WouldBlock),
-        Err(e) if e.kind() == io::ErrorKind::Interrupted => Ok(Moved::WouldBlock),
+        Ok(n) => Ok(IoStatus::Bytes(n)),
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Ok(IoStatus::WouldBlock),
+        Err(e) if e.kind() == io::ErrorKind::Interrupted => Ok(IoStatus::WouldBlock),
         Err(e) => Err(e),
     }
 }
@@ -398,7 +400,7 @@ impl Source for Stream {
             Socket::Tcp(s) => s.register(registry, token, interests),
             Socket::Unix(s) => s.register(registry, token, interests),
             Socket::Tls(tls) => tls.socket_mut().register(registry, token, interests),
-            Socket::Nowhere => Ok(()),
+            Socket::Null => Ok(()),
         }
     }
 
@@ -407,7 +409,7 @@ impl Source for Stream {
             Socket::Tcp(s) => s.reregister(registry, token, interests),
             Socket::Unix(s) => s.reregister(registry, token, interests),
             Socket::Tls(tls) => tls.socket_mut().reregister(registry, token, interests),
-            Socket::Nowhere => Ok(()),
+            Socket::Null => Ok(()),
         }
     }
 
@@ -416,7 +418,7 @@ impl Source for Stream {
             Socket::Tcp(s) => s.deregister(registry),
             Socket::Unix(s) => s.deregister(registry),
             Socket::Tls(tls) => tls.socket_mut().deregister(registry),
-            Socket::Nowhere => Ok(()),
+            Socket::Null => Ok(()),
         }
     }
 }
@@ -438,23 +440,23 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_keeps_quiet_only_while_much_is_missing() {
+    fn low_water_mark_is_raised_only_while_many_bytes_are_expected() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let near = listener.accept().unwrap().0;
         peer.write_all(b"few").unwrap();
         assert_eq!(near.peek(&mut [0; 3]).unwrap(), 3);
         let mut stream = Stream::from(TcpStream::from_std(near.try_clone().unwrap()));
-        let is_told = || poll(&mut [PollFd::new(near.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1);
-        stream.gather(true);
-        stream.expect(GATHERED);
-        assert!(stream.gathers() && !is_told());
-        stream.expect(GATHERED - 1);
-        assert!(!stream.gathers() && is_told());
+        let is_readable = || poll(&mut [PollFd::new(near.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1);
+        stream.set_low_water_raised(true);
+        stream.expect_bytes(LOW_WATER_MARK);
+        assert!(stream.is_low_water_raised() && !is_readable());
+        stream.expect_bytes(LOW_WATER_MARK - 1);
+        assert!(!stream.is_low_water_raised() && is_readable());
     }
 
     #[test]
-    fn a_read_that_urgent_data_cut_short_is_not_the_last() {
+    fn reading_continues_after_short_read_caused_by_urgent_data() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let near = listener.accept().unwrap().0;
@@ -470,18 +472,18 @@ mod tests {
         assert!(ready(&mut net).iter().any(|ready| ready.readable && ready.drain));
         stream.drain();
         let mut buf = [0; 16];
-        assert_eq!((stream.read(&mut buf).unwrap(), &buf[..3]), (Moved::Bytes(3), b"one".as_slice()));
+        assert_eq!((stream.read(&mut buf).unwrap(), &buf[..3]), (IoStatus::Bytes(3), b"one".as_slice()));
         assert!(stream.may_have_more());
-        assert_eq!((stream.read(&mut buf).unwrap(), &buf[..3]), (Moved::Bytes(3), b"two".as_slice()));
-        assert_eq!(stream.read(&mut buf).unwrap(), Moved::WouldBlock);
+        assert_eq!((stream.read(&mut buf).unwrap(), &buf[..3]), (IoStatus::Bytes(3), b"two".as_slice()));
+        assert_eq!(stream.read(&mut buf).unwrap(), IoStatus::WouldBlock);
 
         peer.write_all(b"three").unwrap();
         assert!(ready(&mut net).iter().all(|ready| !ready.drain));
-        assert_eq!(stream.read(&mut buf).unwrap(), Moved::Bytes(5));
+        assert_eq!(stream.read(&mut buf).unwrap(), IoStatus::Bytes(5));
         assert!(!stream.may_have_more(), "a short read has taken all that was there");
         peer.write_all(&[0; 16]).unwrap();
         ready(&mut net);
-        assert_eq!(stream.read(&mut buf).unwrap(), Moved::Bytes(16));
+        assert_eq!(stream.read(&mut buf).unwrap(), IoStatus::Bytes(16));
         assert!(stream.may_have_more());
     }
 }

@@ -33,7 +33,7 @@ impl Timer {
 
     /// Sees to it that the event comes within so many microseconds, which are more than 0. `now_us` may be a while ago.
     #[inline]
-    pub fn end_within(&mut self, now_us: u64, span_us: u64) -> nix::Result<()> {
+    pub fn fire_within(&mut self, now_us: u64, span_us: u64) -> nix::Result<()> {
         let span_us = span_us.next_multiple_of(STEP_US);
         if self.ends_us.is_some_and(|ends_us| ends_us <= now_us + span_us + STEP_US) {
             return Ok(());
@@ -44,7 +44,7 @@ impl Timer {
     }
 
     /// Its event has come. Nothing need be read: to be set again clears it.
-    pub fn has_ended(&mut self) {
+    pub fn on_fired(&mut self) {
         self.ends_us = None;
     }
 }

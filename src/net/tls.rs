@@ -29,9 +29,9 @@ pub use chain::Chain;
 pub use files::{Certificate, Identity};
 /// The client's side for those who wait for each answer.
 pub use rustls::ClientConnection as Caller;
-pub use settings::{Acceptor, Asks, Connector, Settings, Terms};
+pub use settings::{Acceptor, ClientAuth, Connector, Settings, TlsContext};
 
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::sys::clock::monotonic_ns;
 use crate::sys::socket;
 
@@ -40,14 +40,14 @@ const READ_SIZE: usize = 64 * 1024;
 /// Plain bytes that are enciphered at a time: whole records.
 const WRITE_SIZE: usize = 64 * 1024;
 /// The most that a record adds to 16 kB of plain bytes.
-const RECORD: usize = 16 * 1024;
+const MAX_RECORD_SIZE: usize = 16 * 1024;
 const RECORD_OVERHEAD: usize = 64;
 /// The most that is kept of a handshake that has not come whole: more than any chain of certificates takes.
 const HANDSHAKE_MAX: usize = 100 * 1024;
 /// The first byte of every connection with TLS.
 const HANDSHAKE: u8 = 22;
 /// Handshakes are begun for so long in one turn: each costs as much as a hundred commands.
-const HANDSHAKES_PER_TURN: Duration = Duration::from_millis(1);
+const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// Records on their way in or out.
@@ -57,7 +57,7 @@ thread_local! {
 }
 
 /// A new turn of the event loop: handshakes may take their time again.
-pub fn new_turn() {
+pub fn reset_handshake_budget() {
     SPENT_NS.set(0);
 }
 
@@ -76,15 +76,15 @@ pub struct Tls {
     /// Records that are not whole yet.
     incoming: Vec<u8>,
     /// Plain bytes for which there was no room, and how many of them have been taken.
-    plain: Vec<u8>,
-    taken: usize,
+    plaintext: Vec<u8>,
+    plaintext_pos: usize,
     /// Records that the kernel has not taken yet.
     outgoing: Vec<u8>,
     /// Plain bytes that these stand for.
-    owed: usize,
+    unreported_len: usize,
     /// The kernel may have more.
     more: bool,
-    said_goodbye: bool,
+    close_notify_done: bool,
 }
 
 enum Session {
@@ -104,10 +104,10 @@ impl Session {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    ShakingHands,
+    Handshaking,
     Open,
     /// The other side has said its last word.
-    HeardLast,
+    PeerClosed,
 }
 
 /// A session that may write.
@@ -117,9 +117,9 @@ enum Traffic<'a> {
 }
 
 /// What a step of the protocol asks for.
-enum Next {
-    Again,
-    Input,
+enum StepResult {
+    Continue,
+    NeedInput,
     Failed(rustls::Error),
 }
 
@@ -137,9 +137,20 @@ impl Tls {
     }
 
     fn new(socket: TcpStream, session: Session) -> Tls {
-        let (incoming, plain, outgoing) = (Vec::new(), Vec::new(), Vec::new());
-        let phase = Phase::ShakingHands;
-        Tls { socket, session, phase, incoming, plain, taken: 0, outgoing, owed: 0, more: false, said_goodbye: false }
+        let (incoming, plaintext, outgoing) = (Vec::new(), Vec::new(), Vec::new());
+        let phase = Phase::Handshaking;
+        Tls {
+            socket,
+            session,
+            phase,
+            incoming,
+            plaintext,
+            plaintext_pos: 0,
+            outgoing,
+            unreported_len: 0,
+            more: false,
+            close_notify_done: false,
+        }
     }
 
     pub fn socket(&self) -> &TcpStream {
@@ -150,119 +161,119 @@ impl Tls {
         &mut self.socket
     }
 
-    pub fn is_shaking_hands(&self) -> bool {
-        self.phase == Phase::ShakingHands
+    pub fn is_handshaking(&self) -> bool {
+        self.phase == Phase::Handshaking
     }
 
     /// Something can be read although no event will tell.
     #[inline]
     pub fn may_have_more(&self) -> bool {
-        self.more || self.taken < self.plain.len() || self.phase == Phase::HeardLast
+        self.more || self.plaintext_pos < self.plaintext.len() || self.phase == Phase::PeerClosed
     }
 
     /// The certificate that the other side has shown, once it was found good.
     pub fn peer_certificate(&self) -> Option<Certificate> {
-        let shown = match &self.session {
+        let chain = match &self.session {
             Session::Server(session) => session.peer_certificates(),
             Session::Client(session) => session.peer_certificates(),
         };
-        Certificate::of(shown?.first()?).ok()
+        Certificate::from_der(chain?.first()?).ok()
     }
 
     /// Goes on with the handshake of who connects; whether it is done.
     pub fn is_connected(&mut self) -> io::Result<bool> {
-        if self.phase == Phase::ShakingHands {
+        if self.phase == Phase::Handshaking {
             if self.incoming.is_empty() {
                 // Who connects has the first word.
-                self.decipher(&mut [], &mut [])?;
+                self.decrypt(&mut [], &mut [])?;
             }
-            match self.take_in(&mut [], true)? {
-                Moved::Closed => return Err(io::Error::from_raw_os_error(libc::ECONNRESET)),
-                Moved::Bytes(_) | Moved::WouldBlock => {}
+            match self.read_records(&mut [], true)? {
+                IoStatus::Closed => return Err(io::Error::from_raw_os_error(libc::ECONNRESET)),
+                IoStatus::Bytes(_) | IoStatus::WouldBlock => {}
             }
         }
-        Ok(self.phase != Phase::ShakingHands && self.flush()?)
+        Ok(self.phase != Phase::Handshaking && self.flush()?)
     }
 
     /// Plain bytes that have come. `drains`: a short read from the kernel is not its last.
-    pub fn read(&mut self, buf: &mut [u8], drains: bool) -> io::Result<Moved> {
-        let left = &self.plain[self.taken..];
+    pub fn read(&mut self, buf: &mut [u8], draining: bool) -> io::Result<IoStatus> {
+        let left = &self.plaintext[self.plaintext_pos..];
         if !left.is_empty() {
             let count = left.len().min(buf.len());
             buf[..count].copy_from_slice(&left[..count]);
-            self.taken += count;
-            if self.taken == self.plain.len() {
-                (self.plain, self.taken) = (Vec::new(), 0);
+            self.plaintext_pos += count;
+            if self.plaintext_pos == self.plaintext.len() {
+                (self.plaintext, self.plaintext_pos) = (Vec::new(), 0);
                 // An event may have told of more, and this read did not look.
                 self.more = true;
             }
-            return Ok(Moved::Bytes(count));
+            return Ok(IoStatus::Bytes(count));
         }
-        let begins = self.phase == Phase::ShakingHands && matches!(self.session, Session::Server(_));
-        if !begins {
-            return self.take_in(buf, drains);
+        let is_server_handshake = self.phase == Phase::Handshaking && matches!(self.session, Session::Server(_));
+        if !is_server_handshake {
+            return self.read_records(buf, draining);
         }
         self.flush()?;
         // Whoever has to wait is read again in the next turn.
-        self.more = SPENT_NS.get() > HANDSHAKES_PER_TURN.as_nanos() as u64;
+        self.more = SPENT_NS.get() > HANDSHAKE_BUDGET.as_nanos() as u64;
         if self.more {
-            return Ok(Moved::WouldBlock);
+            return Ok(IoStatus::WouldBlock);
         }
         let began_ns = monotonic_ns();
-        let outcome = self.take_in(buf, drains);
+        let outcome = self.read_records(buf, draining);
         SPENT_NS.set(SPENT_NS.get() + monotonic_ns() - began_ns);
         outcome
     }
 
     /// Takes records from the kernel until there are plain bytes or no more records.
-    fn take_in(&mut self, buf: &mut [u8], drains: bool) -> io::Result<Moved> {
-        if self.phase == Phase::HeardLast {
-            return Ok(Moved::Closed);
+    fn read_records(&mut self, buf: &mut [u8], draining: bool) -> io::Result<IoStatus> {
+        if self.phase == Phase::PeerClosed {
+            return Ok(IoStatus::Closed);
         }
         with_records(|records| {
             loop {
-                let begun = self.incoming.len();
-                records.resize(records.len().max(begun + READ_SIZE), 0);
-                records[..begun].copy_from_slice(&self.incoming);
-                let room = records.len() - begun;
-                let got = match socket::recv(self.socket.as_raw_fd(), &mut records[begun..]) {
+                let buffered = self.incoming.len();
+                records.resize(records.len().max(buffered + READ_SIZE), 0);
+                records[..buffered].copy_from_slice(&self.incoming);
+                let room = records.len() - buffered;
+                let got = match socket::recv(self.socket.as_raw_fd(), &mut records[buffered..]) {
                     Ok(0) => {
                         self.more = false;
-                        return Ok(Moved::Closed);
+                        return Ok(IoStatus::Closed);
                     }
                     Ok(got) => got,
                     Err(error) => {
                         self.more = error.kind() == ErrorKind::Interrupted;
                         let nothing = self.more || error.kind() == ErrorKind::WouldBlock;
-                        return if nothing { Ok(Moved::WouldBlock) } else { Err(error) };
+                        return if nothing { Ok(IoStatus::WouldBlock) } else { Err(error) };
                     }
                 };
-                self.more = got == room || drains;
-                let came = self.decipher(&mut records[..begun + got], buf)?;
-                if came > 0 {
-                    return Ok(Moved::Bytes(came));
+                self.more = got == room || draining;
+                let decrypted = self.decrypt(&mut records[..buffered + got], buf)?;
+                if decrypted > 0 {
+                    return Ok(IoStatus::Bytes(decrypted));
                 }
-                if self.phase == Phase::HeardLast {
-                    return Ok(Moved::Closed);
+                if self.phase == Phase::PeerClosed {
+                    return Ok(IoStatus::Closed);
                 }
                 if !self.more {
-                    return Ok(Moved::WouldBlock);
+                    return Ok(IoStatus::WouldBlock);
                 }
             }
         })
     }
 
     /// Deals with whole records. Their plain bytes go to `buf`, and what has no room there to `plain`.
-    fn decipher(&mut self, records: &mut [u8], buf: &mut [u8]) -> io::Result<usize> {
+    fn decrypt(&mut self, records: &mut [u8], buf: &mut [u8]) -> io::Result<usize> {
         // With TLS 1.3 what a client shows of itself comes enciphered: its first byte is another one.
         let is_tls = self.session.has_version() || records.first() == Some(&HANDSHAKE);
-        let (mut at, mut came) = (0, 0);
+        let (mut at, mut decrypted) = (0, 0);
         let outcome = loop {
-            let plain = &mut self.plain;
+            let plain = &mut self.plaintext;
             let take = |bytes: &[u8]| {
-                let fits = bytes.len().min(buf.len() - came);
-                buf[came..came + fits].copy_from_slice(&bytes[..fits]);
-                came += fits;
+                let fits = bytes.len().min(buf.len() - decrypted);
+                buf[decrypted..decrypted + fits].copy_from_slice(&bytes[..fits]);
+                decrypted += fits;
                 plain.extend_from_slice(&bytes[fits..]);
             };
             let (phase, out) = (&mut self.phase, &mut self.outgoing);
@@ -272,9 +283,9 @@ impl Tls {
             };
             at += used;
             match next {
-                Next::Again => {}
-                Next::Input => break Ok(came),
-                Next::Failed(error) => break Err(error),
+                StepResult::Continue => {}
+                StepResult::NeedInput => break Ok(decrypted),
+                StepResult::Failed(error) => break Err(error),
             }
         };
         let rest = &records[at..];
@@ -284,18 +295,18 @@ impl Tls {
             self.incoming.clear();
             self.incoming.extend_from_slice(rest);
         }
-        if self.phase == Phase::ShakingHands && self.incoming.len() > HANDSHAKE_MAX {
+        if self.phase == Phase::Handshaking && self.incoming.len() > HANDSHAKE_MAX {
             return Err(io::Error::new(ErrorKind::InvalidData, "the handshake does not end"));
         }
         match outcome {
-            Ok(came) => {
+            Ok(decrypted) => {
                 self.flush()?;
-                Ok(came)
+                Ok(decrypted)
             }
             Err(error) => {
-                self.said_goodbye = true;
+                self.close_notify_done = true;
                 if is_tls {
-                    self.say_why();
+                    self.send_alert();
                 }
                 Err(handshake_error(error))
             }
@@ -303,7 +314,7 @@ impl Tls {
     }
 
     /// The other side learns why the connection ends. One that does not speak TLS would not understand.
-    fn say_why(&mut self) {
+    fn send_alert(&mut self) {
         // Only what is queued: the session may remember messages of an input that is gone.
         let has_more = |session: &Session| match session {
             Session::Server(session) => session.wants_write(),
@@ -321,24 +332,28 @@ impl Tls {
     }
 
     /// Writes as much as the kernel takes whole; what it has begun to take is offered again.
-    pub fn write(&mut self, buf: &[u8]) -> io::Result<Moved> {
-        if !self.flush()? || self.phase == Phase::ShakingHands {
-            return Ok(Moved::WouldBlock);
+    pub fn write(&mut self, buf: &[u8]) -> io::Result<IoStatus> {
+        if !self.flush()? || self.phase == Phase::Handshaking {
+            return Ok(IoStatus::WouldBlock);
         }
-        let written = self.owed.min(buf.len());
-        self.owed -= written;
+        let written = self.unreported_len.min(buf.len());
+        self.unreported_len -= written;
         if written > 0 {
-            return Ok(Moved::Bytes(written));
+            return Ok(IoStatus::Bytes(written));
         }
         let plain = &buf[..buf.len().min(WRITE_SIZE)];
         with_records(|records| {
-            let needed = plain.len() + (plain.len() / RECORD + 1) * RECORD_OVERHEAD;
+            let needed = plain.len() + (plain.len() / MAX_RECORD_SIZE + 1) * RECORD_OVERHEAD;
             records.resize(records.len().max(needed), 0);
-            let length = self.encipher(plain, records)?;
+            let length = self.encrypt(plain, records)?;
             if !self.outgoing.is_empty() {
                 self.outgoing.extend_from_slice(&records[..length]);
-                self.owed = plain.len();
-                return Ok(if self.flush()? { Moved::Bytes(take(&mut self.owed)) } else { Moved::WouldBlock });
+                self.unreported_len = plain.len();
+                return Ok(if self.flush()? {
+                    IoStatus::Bytes(take(&mut self.unreported_len))
+                } else {
+                    IoStatus::WouldBlock
+                });
             }
             let mut sent = 0;
             while sent < length {
@@ -347,29 +362,32 @@ impl Tls {
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {
                         self.outgoing.extend_from_slice(&records[sent..length]);
-                        self.owed = plain.len();
-                        return Ok(Moved::WouldBlock);
+                        self.unreported_len = plain.len();
+                        return Ok(IoStatus::WouldBlock);
                     }
                     Err(error) => return Err(error),
                 }
             }
-            Ok(Moved::Bytes(plain.len()))
+            Ok(IoStatus::Bytes(plain.len()))
         })
     }
 
     /// Writes the records of these bytes; what the protocol itself has to say before them goes to `outgoing`.
-    fn encipher(&mut self, plain: &[u8], records: &mut [u8]) -> io::Result<usize> {
-        self.speak(|traffic| match traffic {
+    fn encrypt(&mut self, plain: &[u8], records: &mut [u8]) -> io::Result<usize> {
+        self.with_write_traffic(|traffic| match traffic {
             Traffic::Server(mut traffic) => traffic.encrypt(plain, records),
             Traffic::Client(mut traffic) => traffic.encrypt(plain, records),
         })
     }
 
     /// Has the session write something as soon as it may.
-    fn speak(&mut self, write: impl FnOnce(Traffic<'_>) -> Result<usize, EncryptError>) -> io::Result<usize> {
+    fn with_write_traffic(
+        &mut self,
+        write: impl FnOnce(Traffic<'_>) -> Result<usize, EncryptError>,
+    ) -> io::Result<usize> {
         loop {
-            let came = &mut self.plain;
-            let take = |bytes: &[u8]| came.extend_from_slice(bytes);
+            let plaintext = &mut self.plaintext;
+            let take = |bytes: &[u8]| plaintext.extend_from_slice(bytes);
             let (phase, out) = (&mut self.phase, &mut self.outgoing);
             let (used, next) = match &mut self.session {
                 Session::Server(session) => match session.process_tls_records(&mut self.incoming) {
@@ -387,22 +405,22 @@ impl Tls {
             };
             self.incoming.drain(..used);
             match next {
-                Next::Again => {}
-                Next::Input => return Err(ErrorKind::NotConnected.into()),
-                Next::Failed(error) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
+                StepResult::Continue => {}
+                StepResult::NeedInput => return Err(ErrorKind::NotConnected.into()),
+                StepResult::Failed(error) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
             }
         }
     }
 
     /// Tells the other side that nothing more comes: otherwise it would have to suspect that somebody cut the
     /// connection.
-    pub fn say_goodbye(&mut self) {
-        if self.phase == Phase::ShakingHands || self.said_goodbye || !self.outgoing.is_empty() {
+    pub fn send_close_notify(&mut self) {
+        if self.phase == Phase::Handshaking || self.close_notify_done || !self.outgoing.is_empty() {
             return;
         }
-        self.said_goodbye = true;
+        self.close_notify_done = true;
         let mut record = [0; 2 * RECORD_OVERHEAD];
-        let length = self.speak(|traffic| match traffic {
+        let length = self.with_write_traffic(|traffic| match traffic {
             Traffic::Server(mut traffic) => traffic.queue_close_notify(&mut record),
             Traffic::Client(mut traffic) => traffic.queue_close_notify(&mut record),
         });
@@ -413,14 +431,14 @@ impl Tls {
     }
 
     /// A child has the session now: a record from here would stand in the place of its next one.
-    pub fn leave_to_another(&mut self) {
-        self.said_goodbye = true;
+    pub fn hand_off(&mut self) {
+        self.close_notify_done = true;
         self.outgoing = Vec::new();
     }
 
     /// What the last write has begun is not offered again. It leaves all the same, before anything else.
-    pub fn forget_owed(&mut self) {
-        self.owed = 0;
+    pub fn abandon_retry(&mut self) {
+        self.unreported_len = 0;
     }
 
     /// Whether the kernel has taken all records that there are.
@@ -444,7 +462,7 @@ impl Tls {
 
 impl Drop for Tls {
     fn drop(&mut self) {
-        self.say_goodbye();
+        self.send_close_notify();
     }
 }
 
@@ -470,14 +488,14 @@ fn step<Data>(
     phase: &mut Phase,
     out: &mut Vec<u8>,
     mut take: impl FnMut(&[u8]),
-) -> (usize, Next) {
+) -> (usize, StepResult) {
     let mut used = status.discard;
     let next = match status.state {
-        Err(error) => Next::Failed(error),
+        Err(error) => StepResult::Failed(error),
         Ok(ConnectionState::ReadTraffic(mut traffic)) => loop {
             match traffic.next_record() {
-                None => break Next::Again,
-                Some(Err(error)) => break Next::Failed(error),
+                None => break StepResult::Continue,
+                Some(Err(error)) => break StepResult::Failed(error),
                 Some(Ok(record)) => {
                     take(record.payload);
                     used += record.discard;
@@ -495,25 +513,25 @@ fn step<Data>(
                 Ok(length) => out.truncate(start + length),
                 Err(_) => out.truncate(start),
             }
-            Next::Again
+            StepResult::Continue
         }
         Ok(ConnectionState::TransmitTlsData(data)) => {
             // It stands in `out`, which leaves before anything else.
             data.done();
-            Next::Again
+            StepResult::Continue
         }
         Ok(ConnectionState::WriteTraffic(_)) => {
-            if *phase == Phase::ShakingHands {
+            if *phase == Phase::Handshaking {
                 *phase = Phase::Open;
             }
-            Next::Input
+            StepResult::NeedInput
         }
         Ok(ConnectionState::PeerClosed) => {
-            *phase = Phase::HeardLast;
-            Next::Again
+            *phase = Phase::PeerClosed;
+            StepResult::Continue
         }
         // Early data is never asked for.
-        Ok(_) => Next::Input,
+        Ok(_) => StepResult::NeedInput,
     };
     (used, next)
 }

@@ -28,7 +28,7 @@ use crate::acl::UserId;
 use crate::base::errors::reason;
 use crate::call::{Caller, ClientId, ClientRef, CmdError, CmdResult, DbId, Origin};
 use crate::net::Stream;
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::pubsub::Subscriptions;
 use crate::resp::{Argv, Partial, Proto, ReplyBuf};
 use crate::server::Server;
@@ -201,7 +201,7 @@ impl Client {
 
     /// Writes once, up to `len` of the unsent bytes.
     #[inline]
-    fn write_replies(&mut self, len: usize) -> std::io::Result<Moved> {
+    fn write_replies(&mut self, len: usize) -> std::io::Result<IoStatus> {
         if let Some(unsent) = self.reply.contiguous_unsent() {
             return self.stream.write(&unsent[..len]);
         }
@@ -314,7 +314,7 @@ impl Server {
         let mut left = upto.saturating_sub(client.reply.sent).min(at_most);
         while left > 0 && !client.flags.has(Flags::WRITE_BLOCKED) {
             match client.write_replies(left) {
-                Ok(Moved::Bytes(n)) => {
+                Ok(IoStatus::Bytes(n)) => {
                     client.reply.advance(n);
                     left -= n;
                     client.last_seen_ms = now_ms;

@@ -48,7 +48,7 @@ impl Clients {
 
     /// Somebody whose commands come from no connection, for as long as they run. Its id is that of the server itself.
     pub fn insert_fake_client(&mut self) -> ClientRef {
-        let mut client = Client::new(ClientId(0), Stream::nowhere(), mio::Token(usize::MAX), 0);
+        let mut client = Client::new(ClientId(0), Stream::null(), mio::Token(usize::MAX), 0);
         client.flags.set(Flags::AUTHENTICATED);
         client.executing = true;
         let slot = self.insert(client);
@@ -279,7 +279,7 @@ mod tests {
         let mut clients = Clients::default();
         for slot in 0..4 {
             let id = clients.next_id();
-            assert_eq!(clients.insert(Client::new(id, Stream::nowhere(), mio::Token(slot), 0)), slot);
+            assert_eq!(clients.insert(Client::new(id, Stream::null(), mio::Token(slot), 0)), slot);
             clients.schedule_write(slot);
         }
         clients[2].flags.set(Flags::REPLICA);

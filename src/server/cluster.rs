@@ -120,7 +120,7 @@ pub fn settings(config: &Config) -> Settings {
         voters: match &config.cluster_voters {
             ClusterVoters::Auto => Policy::Auto,
             ClusterVoters::Masters => Policy::Masters,
-            ClusterVoters::These(nodes) => Policy::Explicit(nodes.clone()),
+            ClusterVoters::Nodes(nodes) => Policy::Explicit(nodes.clone()),
         },
         is_tls: config.tls_cluster,
         address: Address {

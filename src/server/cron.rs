@@ -49,7 +49,7 @@ impl Server {
         }
         self.migrations.close_idle(now_us);
         self.retry_accepts();
-        self.look_at_certificates();
+        self.reload_changed_certificates();
         if self.config.activerehashing {
             self.rebalance_tables();
         }
@@ -108,7 +108,7 @@ impl Server {
         let idle_slots: Vec<usize> = self
             .clients
             .iter()
-            .filter(|(_, c)| !c.flags.has(exempt) && !c.stream.gathers() && idle(c.last_seen_ms))
+            .filter(|(_, c)| !c.flags.has(exempt) && !c.stream.is_low_water_raised() && idle(c.last_seen_ms))
             .map(|(slot, _)| slot)
             .collect();
         for slot in idle_slots {

@@ -141,7 +141,7 @@ impl Server {
         self.capture_lease_deadline();
         self.ks.access.tick(self.clock.steady());
         let poll_ms = self.clock.mono_us() / 1000;
-        let saw_all = self.net.saw_all();
+        let saw_all = self.net.fetched_all_events();
         self.requeue_deferred_events();
         while let Some(event) = self.event_loop.ready.pop_front() {
             self.handle_or_defer_event(event);
@@ -347,14 +347,14 @@ impl Server {
     /// Lets a connection in, or tells it why not.
     pub(super) fn admit(&mut self, mut stream: Stream) {
         if self.clients.open_count() >= self.config.maxclients as usize {
-            stream.write_in_passing(b"-ERR max number of clients reached\r\n");
+            stream.write_best_effort(b"-ERR max number of clients reached\r\n");
             self.stats.rejected_connections += 1;
             return;
         }
         let peer = stream.peer();
         // With TLS nobody can be told before the handshake.
         if !stream.is_tls() && !self.protected_mode_allows(&stream) {
-            stream.write_in_passing(PROTECTED);
+            stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;
             return;
         }

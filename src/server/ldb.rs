@@ -20,7 +20,7 @@ use super::scripting::ScriptMode;
 use crate::base::errors::reason;
 use crate::call::{Call, ClientRef, CmdError, CmdResult};
 use crate::net::Stream;
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::resp::{Batch, Limits, request};
 use crate::script::cache::{Retention, digest};
 use crate::script::debugger::{Console, Debugger};
@@ -95,7 +95,7 @@ impl Console for Terminal {
         let (mut sent, began) = (0, ticks());
         while sent < reply.len() {
             match self.stream.write(&reply[sent..]) {
-                Ok(Moved::Bytes(count)) => sent += count,
+                Ok(IoStatus::Bytes(count)) => sent += count,
                 Ok(_) if Duration::from_nanos(ns_since(began)) < WRITE_TIMEOUT => {
                     self.stream.wait(true, POLL_INTERVAL);
                 }
@@ -113,9 +113,9 @@ impl Console for Terminal {
                 return Some(words);
             }
             match self.stream.read(&mut buffer).ok()? {
-                Moved::Bytes(count) => self.input.extend_from_slice(&buffer[..count]),
-                Moved::WouldBlock if !signals::shutdown_requested() => self.stream.wait(false, POLL_INTERVAL),
-                Moved::WouldBlock | Moved::Closed => return None,
+                IoStatus::Bytes(count) => self.input.extend_from_slice(&buffer[..count]),
+                IoStatus::WouldBlock if !signals::shutdown_requested() => self.stream.wait(false, POLL_INTERVAL),
+                IoStatus::WouldBlock | IoStatus::Closed => return None,
             }
         }
     }
@@ -148,7 +148,7 @@ impl Server {
             0 => DEFAULT_TIMEOUT_MS,
             ms => ms,
         };
-        let stream = std::mem::replace(&mut self.clients[slot].stream, Stream::nowhere());
+        let stream = std::mem::replace(&mut self.clients[slot].stream, Stream::null());
         let terminal = Terminal::of(stream, timeout_ms);
         if debug_mode == DebugMode::Forked {
             return self.debug_in_child(call, terminal, mode);
@@ -201,7 +201,7 @@ impl Server {
         self.stats.total_forks += 1;
         self.ldb.children.push(pid);
         // The child has the connection now.
-        self.clients[slot].stream.leave_to_another();
+        self.clients[slot].stream.hand_off();
         self.clients.close_asap(slot);
         Ok(())
     }

@@ -18,7 +18,7 @@ use std::os::fd::RawFd;
 use slab::Slab;
 
 use super::event_loop::{Reactor, Ready, Route};
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::net::tls::Connector;
 use crate::net::{Stream, connect};
 use crate::sys::lookup::Lookup;
@@ -162,19 +162,19 @@ impl Links {
         let plan =
             ConnectPlan { source: to.source, others: Vec::new(), next_us: u64::MAX, end_us, tls: to.tls.cloned() };
         if let Ok(ip) = to.host.parse::<IpAddr>() {
-            let id = self.insert(owner, State::Up, Stream::nowhere());
+            let id = self.insert(owner, State::Up, Stream::null());
             self.try_addresses(net, id, plan, &[SocketAddr::new(ip, to.port)], now_us);
             return id;
         }
         match Lookup::begin(to.host, to.port) {
             Ok(lookup) => {
-                let id = self.insert(owner, State::LookingUp(lookup, plan), Stream::nowhere());
+                let id = self.insert(owner, State::LookingUp(lookup, plan), Stream::null());
                 self.lookups.push(id);
                 self.due_us = self.due_us.min(end_us);
                 id
             }
             Err(error) => {
-                let id = self.insert(owner, State::Failed(false, error), Stream::nowhere());
+                let id = self.insert(owner, State::Failed(false, error), Stream::null());
                 self.enqueue(id);
                 id
             }
@@ -223,7 +223,7 @@ impl Links {
     /// Ends a link whose owner then hears that it is closed.
     pub fn cut(&mut self, id: LinkId) {
         if let Some(link) = self.find(id) {
-            link.stream.hang_up();
+            link.stream.shutdown();
             link.readable = true;
             self.enqueue(id);
         }
@@ -508,7 +508,7 @@ impl Links {
         let link = self.links.get_mut(id.slot as usize)?;
         self.last_reader = Some(id);
         let ended = match link.stream.read(link.input.read_space(&mut self.buffer)) {
-            Ok(Moved::Bytes(count)) => {
+            Ok(IoStatus::Bytes(count)) => {
                 link.input.commit_read(count);
                 link.readable = link.stream.may_have_more();
                 if link.readable {
@@ -516,7 +516,7 @@ impl Links {
                 }
                 return Some(Event::Input(count));
             }
-            Ok(Moved::WouldBlock) => {
+            Ok(IoStatus::WouldBlock) => {
                 link.readable = link.stream.may_have_more();
                 if link.readable {
                     self.enqueue(id);
@@ -524,7 +524,7 @@ impl Links {
                 self.reclaim_buffer();
                 return None;
             }
-            Ok(Moved::Closed) => None,
+            Ok(IoStatus::Closed) => None,
             Err(error) => Some(error),
         };
         self.close(net, id);
@@ -561,7 +561,7 @@ impl Link {
         let end = self.out.len().min(self.sent + WRITE_SIZE);
         while self.sent < end {
             match self.stream.write(&self.out[self.sent..end]) {
-                Ok(Moved::Bytes(n)) => self.sent += n,
+                Ok(IoStatus::Bytes(n)) => self.sent += n,
                 _ => break,
             }
         }

@@ -144,7 +144,7 @@ impl Server {
             return Ok(());
         }
         log::info!("Writing initial AOF before exiting.");
-        super::startup::tell_manager("STATUS=Writing the first append only file\n");
+        super::startup::notify_supervisor("STATUS=Writing the first append only file\n");
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
@@ -156,7 +156,7 @@ impl Server {
         }
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
         signals::set_stopping(false);
-        super::startup::tell_manager("STATUS=Error trying to save the data, can't exit\n");
+        super::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
         Err(error)
     }
 
@@ -205,7 +205,7 @@ impl Server {
         let mut saved = save;
         if save {
             log::info!("Saving the final RDB snapshot before exiting.");
-            super::startup::tell_manager("STATUS=Saving the final RDB snapshot\n");
+            super::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
             if let Err(error) = self.save_now() {
                 log::warn!("Error trying to save the DB, can't exit: {error}");
                 self.fail_shutdown_unless_forced(error, options)?;
@@ -221,11 +221,11 @@ impl Server {
         self.serve_replicas();
         self.write_replies();
         // Who finds its connection closed shall not find somebody who listens.
-        self.withdraw();
+        self.stop_listening();
         if saved {
             self.record_equal_snapshot();
         }
-        super::startup::tell_manager("STOPPING=1\n");
+        super::startup::notify_supervisor("STOPPING=1\n");
         log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });
         self.event_loop.exit = Some(0);
         self.exec.set_flag(SlowPathFlags::EXITING, true);

@@ -49,7 +49,7 @@ impl Options {
         match name {
             "--sni" => self.name = Some(text),
             "--cacert" => self.settings.ca_file = text,
-            "--cacertdir" => self.settings.ca_folder = text,
+            "--cacertdir" => self.settings.ca_dir = text,
             "--cert" => self.identity.certificate = text,
             "--key" => self.identity.key = text,
             "--tls-ciphers" => self.settings.ciphers = text,
@@ -67,7 +67,7 @@ impl Options {
                 // No server can be verified, and the warnings give the reason.
                 terms.warnings.iter().for_each(|warning| eprintln!("{warning}."));
             }
-            let own = (!self.identity.is_empty()).then(|| terms.identity(&self.identity)).transpose()?;
+            let own = (!self.identity.is_empty()).then(|| terms.load_identity(&self.identity)).transpose()?;
             let connector = terms.connector(own.as_ref(), self.name.as_deref(), self.insecure)?;
             CONNECTOR.get_or_init(|| connector);
         }

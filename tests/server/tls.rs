@@ -35,7 +35,7 @@ fn caller(port: u16, name: &str) -> std::io::Result<Secure> {
         key: file(&format!("{name}.key")),
         ..Identity::default()
     };
-    let shown = (!name.is_empty()).then(|| terms.identity(&files).unwrap());
+    let shown = (!name.is_empty()).then(|| terms.load_identity(&files).unwrap());
     let connector = terms.connector(shown.as_ref(), None, false).unwrap();
     let socket = TcpStream::connect(("127.0.0.1", port))?;
     socket.set_read_timeout(Some(Duration::from_secs(30)))?;

@@ -9,14 +9,14 @@ fn no_files(_: Include<'_>) -> Result<Vec<(String, Vec<u8>)>, String> {
     Err("No such file or directory".to_owned())
 }
 
-fn load_with(text: &[u8], args: &[&str], read: &mut ReadInclude<'_>) -> Loaded {
+fn load_with(text: &[u8], args: &[&str], read: &mut ReadInclude<'_>) -> LoadedConfig {
     let mut loader = Loader::new(Mode::Server);
     parse_lines(text, "redis.conf", &mut loader, read);
     parse_lines(&command_line(args).options, ARGUMENTS, &mut loader, read);
     loader.finish()
 }
 
-fn load(text: &str) -> Loaded {
+fn load(text: &str) -> LoadedConfig {
     load_with(text.as_bytes(), &[], &mut no_files)
 }
 
@@ -40,13 +40,13 @@ fn points(config: &Config) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn nothing_is_the_default() {
+fn empty_file_gives_the_default_config() {
     assert_eq!(config(""), Config::default());
     assert_eq!(config("# port 1\n\n  \t# x\n"), Config::default());
 }
 
 #[test]
-fn a10_tabs_crlf_bom_and_trailing_blanks_do_not_matter() {
+fn a10_tabs_crlf_bom_and_trailing_spaces_are_accepted() {
     let parsed = load_with(b"\xef\xbb\xbfport\t6380\r\n  timeout 300 \t\r\nloglevel\t \tdebug", &[], &mut no_files);
     assert_eq!(parsed.findings, []);
     let expected = Config { port: 6380, timeout: 300, loglevel: crate::config::LogLevel::Debug, ..Config::default() };
@@ -54,13 +54,13 @@ fn a10_tabs_crlf_bom_and_trailing_blanks_do_not_matter() {
 }
 
 #[test]
-fn names_and_their_aliases_are_taken_in_any_case_and_the_last_line_wins() {
+fn names_and_aliases_ignore_case_and_last_line_wins() {
     assert_eq!(config("Port 1\nPORT 2\n").port, 2);
     assert_eq!(config("hash-max-listpack-entries 20\nhash-max-ziplist-entries 21\n").hash_max_listpack_entries, 21);
 }
 
 #[test]
-fn quotes_and_escapes_are_those_of_the_inline_protocol() {
+fn quoting_follows_the_inline_protocol() {
     assert_eq!(config(r#"requirepass "a \"b\" \x00\xff""#).requirepass, b"a \"b\" \x00\xff");
     assert_eq!(config("logfile ''").logfile, "");
     assert_eq!(config(r#"proc-title-template 'it\'s {port}'"#).proc_title_template, "it's {port}");
@@ -68,7 +68,7 @@ fn quotes_and_escapes_are_those_of_the_inline_protocol() {
 }
 
 #[test]
-fn save_lines_replace_the_built_in_points_and_add_up() {
+fn save_lines_replace_the_defaults_and_accumulate() {
     assert_eq!(points(&config("port 1\n")), [(3600, 1), (300, 100), (60, 10_000)]);
     assert_eq!(points(&config("save 100 100\n")), [(100, 100)]);
     assert_eq!(points(&config("save \"900 1\"\nsave 60 2 30 5\n")), [(900, 1), (60, 2), (30, 5)]);
@@ -84,11 +84,11 @@ fn a17_run_together_save_points_are_refused_with_the_exact_suggestion() {
     let text = "daemonize no\nsave 9001\nsave 30010\nsave 6010000\nsave 1234\n";
     let loaded = load(text);
     assert!(is_fatal(&loaded.findings));
-    let told: Vec<(u32, &str, Option<&str>)> =
+    let reported: Vec<(u32, &str, Option<&str>)> =
         loaded.findings.iter().map(|f| (f.line, f.reason.as_str(), f.suggestion.as_deref())).collect();
     let reason = "Invalid save parameters";
     assert_eq!(
-        told,
+        reported,
         [
             (2, reason, Some("seconds and changes ran together, did you mean: save 900 1")),
             (3, reason, Some("seconds and changes ran together, did you mean: save 300 10")),
@@ -99,7 +99,7 @@ fn a17_run_together_save_points_are_refused_with_the_exact_suggestion() {
 }
 
 #[test]
-fn the_fatal_block_is_that_of_7_0_15_once_for_each_error() {
+fn each_error_prints_a_redis_7_0_15_fatal_block() {
     let loaded = load_with(b"# c\nsave 9001\nfoo bar\n", &["--port", "--bla"], &mut no_files);
     let text = fatal_text(&loaded.findings, "redis.conf", "7.0.15");
     let expected = "\n*** FATAL CONFIG FILE ERROR (Redis 7.0.15) ***\n\
@@ -127,11 +127,11 @@ fn a20_obsolete_directives_are_accepted_with_one_warning_each() {
 }
 
 #[test]
-fn a_file_of_a_later_release_loads_and_what_it_asks_for_in_vain_is_told() {
+fn newer_directives_load_and_warn_if_not_default() {
     let loaded = load("set-max-listpack-entries 128\nhash-seed \"\"\nprimaryauth x\n");
     assert!(loaded.findings.is_empty(), "{:?}", loaded.findings);
-    let later = [("hash-seed", b"".to_vec()), ("set-max-listpack-entries", b"128".to_vec())].into();
-    assert_eq!(loaded.config, Config { masterauth: b"x".to_vec(), later, ..Config::default() });
+    let unsupported = [("hash-seed", b"".to_vec()), ("set-max-listpack-entries", b"128".to_vec())].into();
+    assert_eq!(loaded.config, Config { masterauth: b"x".to_vec(), unsupported, ..Config::default() });
     let loaded = load("unixsocketgroup www\nbio-cpulist 0-1\nmptcp no\n");
     let lines: Vec<String> = loaded.findings.iter().map(ToString::to_string).collect();
     let expected = "redis.conf:1: warning: 'unixsocketgroup' has no effect: it came with Valkey, and this server goes on \
@@ -140,7 +140,7 @@ fn a_file_of_a_later_release_loads_and_what_it_asks_for_in_vain_is_told() {
 }
 
 #[test]
-fn values_of_later_releases_become_the_nearest_one_here() {
+fn newer_values_fall_back_to_the_closest_supported_value() {
     let loaded = load("maxmemory-policy Allkeys-LRM\nnotify-keyspace-events KEAo\nshutdown-on-sigterm \"safe now\"\n");
     assert_eq!(loaded.config.maxmemory_policy, crate::config::MaxmemoryPolicy::AllkeysLru);
     assert_eq!(loaded.config.notify_keyspace_events.letters(), "AKE");
@@ -152,7 +152,7 @@ fn values_of_later_releases_become_the_nearest_one_here() {
 }
 
 #[test]
-fn config_obsolete_decides_wherever_it_stands() {
+fn config_obsolete_applies_to_earlier_lines() {
     let text = "vm-enabled no\nport x\nlist-max-ziplist-entries 5\n";
     let severities = |more: &str| {
         let findings = load(&format!("{text}{more}")).findings;
@@ -165,14 +165,14 @@ fn config_obsolete_decides_wherever_it_stands() {
 }
 
 #[test]
-fn a_parameter_that_ended_later_still_sets_its_field() {
+fn obsolete_directive_in_the_table_still_sets_its_field() {
     let loaded = load("io-threads-do-reads yes\n");
     assert!(loaded.config.io_threads_do_reads);
     assert_eq!(loaded.findings.len(), 1);
 }
 
 #[test]
-fn every_error_of_a_text_is_told() {
+fn all_errors_in_a_file_are_reported() {
     let loaded = load("port x\ntimeout 1 2\nmaxmemory 100xb\nloglevel loud\nmaxmemory 12.5gb\n");
     let reasons: Vec<&str> = loaded.findings.iter().map(|finding| finding.reason.as_str()).collect();
     assert_eq!(
@@ -199,10 +199,10 @@ fn suggestions_name_the_nearest_directive_the_units_and_stray_comments() {
 }
 
 #[test]
-fn included_texts_take_the_place_of_their_line() {
-    let mut asked = Vec::new();
+fn include_is_expanded_in_place() {
+    let mut requests = Vec::new();
     let mut read = |include: Include<'_>| {
-        asked.push((include.pattern.to_owned(), include.dir.to_owned()));
+        requests.push((include.pattern.to_owned(), include.dir.to_owned()));
         match include.pattern {
             "conf.d/*" => Ok(vec![
                 ("conf.d/a".to_owned(), b"port 2\ntimeout 2\n".to_vec()),
@@ -214,10 +214,10 @@ fn included_texts_take_the_place_of_their_line() {
     let text = b"port 1\ndir /var\ninclude conf.d/*\ntimeout 4\ninclude /nope\ninclude a b\n";
     let loaded = load_with(text, &[], &mut read);
     assert_eq!((loaded.config.port, loaded.config.timeout), (3, 4));
-    assert_eq!(asked, [("conf.d/*".to_owned(), "/var".to_owned()), ("/nope".to_owned(), "/var".to_owned())]);
-    let told: Vec<String> = loaded.findings.iter().map(ToString::to_string).collect();
+    assert_eq!(requests, [("conf.d/*".to_owned(), "/var".to_owned()), ("/nope".to_owned(), "/var".to_owned())]);
+    let reported: Vec<String> = loaded.findings.iter().map(ToString::to_string).collect();
     assert_eq!(
-        told,
+        reported,
         [
             "conf.d/b:2: error: Bad directive or wrong number of arguments",
             "redis.conf:5: error: Fatal error, can't open config file '/nope': No such file or directory",
@@ -228,7 +228,7 @@ fn included_texts_take_the_place_of_their_line() {
 }
 
 #[test]
-fn save_points_of_an_included_file_are_replaced_by_those_behind_it() {
+fn included_save_points_are_replaced_by_later_save_lines() {
     let mut read = |include: Include<'_>| {
         let text = if include.pattern == "a" { "save 1 1\n" } else { "save 2 2\nsave 3 3\n" };
         Ok(vec![(include.pattern.to_owned(), text.as_bytes().to_vec())])
@@ -242,7 +242,7 @@ fn save_points_of_an_included_file_are_replaced_by_those_behind_it() {
 }
 
 #[test]
-fn folders_lead_on_from_one_another() {
+fn relative_dir_is_resolved_against_previous_dir() {
     let dir = |text: &str, args: &[&str]| load_with(text.as_bytes(), args, &mut no_files).config.dir;
     assert_eq!(dir("dir data\n", &[]), "data");
     assert_eq!(dir("dir /data\ndir ./6380\n", &[]), "/data/./6380");
@@ -251,7 +251,7 @@ fn folders_lead_on_from_one_another() {
 }
 
 #[test]
-fn a_circle_of_includes_ends() {
+fn include_cycle_is_an_error() {
     let mut read = |_: Include<'_>| Ok(vec![("self.conf".to_owned(), b"include self.conf\n".to_vec())]);
     let loaded = load_with(b"include self.conf\n", &[], &mut read);
     assert_eq!(loaded.findings.len(), 1);
@@ -259,7 +259,7 @@ fn a_circle_of_includes_ends() {
 }
 
 #[test]
-fn lines_for_other_parts_are_kept_with_their_place() {
+fn lines_for_other_subsystems_are_stored_with_their_origin() {
     let parsed = config(
         "user alice on >secret ~*\nrename-command FLUSHALL \"\"\nloadmodule /m.so a b\nuser bob off\nmod.par 1 2\n",
     );
@@ -273,7 +273,7 @@ fn lines_for_other_parts_are_kept_with_their_place() {
 }
 
 #[test]
-fn sentinel_lines_belong_to_sentinel_mode() {
+fn sentinel_lines_require_sentinel_mode() {
     let (line, reason, hint) = finding("port 1\nsentinel monitor m 1.2.3.4 1 2\nsentinel down-after-milliseconds m 9");
     assert_eq!((line, reason.as_str()), (2, "sentinel directive while not in sentinel mode"));
     assert!(hint.contains("--sentinel"), "{hint}");
@@ -284,7 +284,7 @@ fn sentinel_lines_belong_to_sentinel_mode() {
 }
 
 #[test]
-fn a_replica_cannot_be_in_a_cluster() {
+fn replicaof_is_rejected_in_cluster_mode() {
     let (line, reason, _) = finding("cluster-enabled yes\nreplicaof a 1\n");
     assert_eq!((line, reason.as_str()), (2, "replicaof directive not allowed in cluster mode"));
     let block = load("cluster-enabled yes\nreplicaof a 1\n").findings[0].fatal_block("redis.conf", "7.0.15");
@@ -292,7 +292,7 @@ fn a_replica_cannot_be_in_a_cluster() {
 }
 
 #[test]
-fn arguments_come_after_the_file() {
+fn arguments_override_the_file() {
     let args = ["redis.conf", "--maxmemory 700mb", "--save", "--shutdown-on-sigint", "nosave", "force", "now"];
     let loaded = load_with(b"maxmemory 1gb\nsave 900 1\n", &args, &mut no_files);
     assert_eq!(loaded.findings, []);
@@ -304,26 +304,26 @@ fn arguments_come_after_the_file() {
 }
 
 /// What the first finding about `args` says: the line and the reason.
-fn refused(args: &[&str]) -> String {
+fn first_error(args: &[&str]) -> String {
     let findings = load_with(b"", args, &mut no_files).findings;
     format!("'{}' {}", findings[0].text, findings[0].reason)
 }
 
 #[test]
-fn refused_arguments_show_as_the_line_they_make() {
-    assert_eq!(refused(&["--port"]), "'port' wrong number of arguments");
-    assert_eq!(refused(&["--port", "6379", "6380"]), "'port \"6379\" \"6380\"' wrong number of arguments");
+fn invalid_arguments_are_reported_as_config_lines() {
+    assert_eq!(first_error(&["--port"]), "'port' wrong number of arguments");
+    assert_eq!(first_error(&["--port", "6379", "6380"]), "'port \"6379\" \"6380\"' wrong number of arguments");
     assert_eq!(
-        refused(&["--port", "--loglevel", "verbose"]),
+        first_error(&["--port", "--loglevel", "verbose"]),
         "'port \"--loglevel\" \"verbose\"' wrong number of arguments"
     );
-    assert!(refused(&["--shutdown-on-sigint"]).starts_with("'shutdown-on-sigint' argument(s) must be one of"));
+    assert!(first_error(&["--shutdown-on-sigint"]).starts_with("'shutdown-on-sigint' argument(s) must be one of"));
     assert_eq!(
-        refused(&["--replicaof", "--127.0.0.1", "abc"]),
+        first_error(&["--replicaof", "--127.0.0.1", "abc"]),
         "'replicaof \"--127.0.0.1\" \"abc\"' Invalid master port"
     );
     assert_eq!(
-        refused(&["--replicaof", "--127.0.0.1", "--abc"]),
+        first_error(&["--replicaof", "--127.0.0.1", "--abc"]),
         "'replicaof \"--127.0.0.1\"' wrong number of arguments"
     );
 }
@@ -339,7 +339,7 @@ fn arguments_without_dashes_and_single_strings_work_as_in_7_0_15() {
 }
 
 #[test]
-fn a21_the_seeds_file_starts_after_fixing() {
+fn a21_broken_sample_file_loads_after_fix() {
     let text = "daemonize\tyes\nport\t6379\nrequirepass\tjohnny\ntimeout\t300\nloglevel\tdebug\nlogfile\tredis.log\n\
                 databases\t16\nsave\t9001\nsave\t30010\nsave\t6010000\nrdbcompression\tyes\ndbfilename\tdump.rdb\n\
                 appendonly\tno\nappendfsync\talways\nglueoutputbuf\tyes\nshareobjects\tno\n\
@@ -348,8 +348,8 @@ fn a21_the_seeds_file_starts_after_fixing() {
     let errors: Vec<u32> =
         loaded.findings.iter().filter(|f| f.severity == Severity::Error).map(|finding| finding.line).collect();
     assert_eq!(errors, [8, 9, 10]);
-    let (fixed, told) = crate::config::fix::fix(text.as_bytes(), "redis.conf");
-    assert_eq!(told.len(), 6);
+    let (fixed, corrections) = crate::config::fix::fix(text.as_bytes(), "redis.conf");
+    assert_eq!(corrections.len(), 6);
     let loaded = load(std::str::from_utf8(&fixed).unwrap());
     assert_eq!(loaded.findings, []);
     assert_eq!(points(&loaded.config), [(900, 1), (300, 10), (60, 10_000)]);

@@ -7,10 +7,10 @@
 //! *Counterpart in C Redis:* the same rows of `static_configs[]`.
 
 use crate::config::directive::{Directive, Flags, Kind};
-use crate::config::number::Form;
+use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
-pub(super) const ROWS: &[Directive] = &[
+pub(super) const DIRECTIVES: &[Directive] = &[
     secret!("requirepass", requirepass),
     text!("aclfile", aclfile).immutable(),
     number!("acllog-max-len", acllog_max_len, 0, i64::MAX),

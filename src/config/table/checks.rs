@@ -4,74 +4,74 @@
 //! *Does not know:* other directives' values; checks across directives are `config::check`'s.
 //! *Counterpart in C Redis:* the `isValid…` functions of `config.c`.
 
-use crate::config::directive::Outcome;
+use crate::config::directive::ConfigResult;
 
 /// One more than the longest host name.
 const HOST_NAME_LIMIT: usize = 256;
 
-fn refuse_when(refused: bool, text: &'static str) -> Outcome {
-    if refused { Err(text.into()) } else { Ok(()) }
+fn reject_if(is_invalid: bool, text: &'static str) -> ConfigResult {
+    if is_invalid { Err(text.into()) } else { Ok(()) }
 }
 
 fn is_path(name: &[u8]) -> bool {
     name.iter().any(|byte| matches!(byte, b'/' | b'\\'))
 }
 
-pub(super) fn dbfilename(name: &[u8]) -> Outcome {
-    refuse_when(is_path(name), "dbfilename can't be a path, just a filename")
+pub(super) fn dbfilename(name: &[u8]) -> ConfigResult {
+    reject_if(is_path(name), "dbfilename can't be a path, just a filename")
 }
 
-pub(super) fn appendfilename(name: &[u8]) -> Outcome {
-    refuse_when(name.is_empty(), "appendfilename can't be empty")?;
-    refuse_when(is_path(name), "appendfilename can't be a path, just a filename")
+pub(super) fn appendfilename(name: &[u8]) -> ConfigResult {
+    reject_if(name.is_empty(), "appendfilename can't be empty")?;
+    reject_if(is_path(name), "appendfilename can't be a path, just a filename")
 }
 
-pub(super) fn appenddirname(name: &[u8]) -> Outcome {
-    refuse_when(name.is_empty(), "appenddirname can't be empty")?;
-    refuse_when(is_path(name), "appenddirname can't be a path, just a dirname")
+pub(super) fn appenddirname(name: &[u8]) -> ConfigResult {
+    reject_if(name.is_empty(), "appenddirname can't be empty")?;
+    reject_if(is_path(name), "appenddirname can't be a path, just a dirname")
 }
 
-pub(super) fn announced_hostname(name: &[u8]) -> Outcome {
-    refuse_when(name.len() >= HOST_NAME_LIMIT, "Hostnames must be less than 256 characters")?;
+pub(super) fn announced_hostname(name: &[u8]) -> ConfigResult {
+    reject_if(name.len() >= HOST_NAME_LIMIT, "Hostnames must be less than 256 characters")?;
     let fits = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.');
-    refuse_when(!name.iter().all(fits), "Hostnames may only contain alphanumeric characters, hyphens or dots")
+    reject_if(!name.iter().all(fits), "Hostnames may only contain alphanumeric characters, hyphens or dots")
 }
 
-pub(super) fn optional_ipv4(text: &[u8]) -> Outcome {
+pub(super) fn optional_ipv4(text: &[u8]) -> ConfigResult {
     let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<core::net::Ipv4Addr>().is_ok();
-    refuse_when(!is_valid, "Invalid IPv4 address")
+    reject_if(!is_valid, "Invalid IPv4 address")
 }
 
-pub(super) fn optional_ipv6(text: &[u8]) -> Outcome {
+pub(super) fn optional_ipv6(text: &[u8]) -> ConfigResult {
     let is_valid = text.is_empty() || String::from_utf8_lossy(text).parse::<core::net::Ipv6Addr>().is_ok();
-    refuse_when(!is_valid, "Invalid IPv6 address")
+    reject_if(!is_valid, "Invalid IPv6 address")
 }
 
 /// INFO shows it as the rest of a line.
-pub(super) fn availability_zone(name: &[u8]) -> Outcome {
-    refuse_when(name.iter().any(u8::is_ascii_control), "the name of a zone is one line")
+pub(super) fn availability_zone(name: &[u8]) -> ConfigResult {
+    reject_if(name.iter().any(u8::is_ascii_control), "the name of a zone is one line")
 }
 
-pub(super) fn proc_title_template(template: &[u8]) -> Outcome {
-    let leaves_text = title_leaves_text(template);
-    let refusal = "template format is invalid or contains unknown variables";
-    refuse_when(leaves_text != Some(true), refusal)
+pub(super) fn proc_title_template(template: &[u8]) -> ConfigResult {
+    let is_nonblank = is_title_nonblank(template);
+    let message = "template format is invalid or contains unknown variables";
+    reject_if(is_nonblank != Some(true), message)
 }
 
 /// Whether `template` is sure to give a title that is not blank; `None` when it is malformed. `{{` is a brace.
-fn title_leaves_text(template: &[u8]) -> Option<bool> {
-    let mut leaves_text = false;
+fn is_title_nonblank(template: &[u8]) -> Option<bool> {
+    let mut is_nonblank = false;
     let mut rest = template;
     while let Some((&byte, tail)) = rest.split_first() {
         rest = tail;
         if byte != b'{' {
-            leaves_text |= byte != b' ';
+            is_nonblank |= byte != b' ';
         } else if let Some(tail) = rest.strip_prefix(b"{") {
-            leaves_text = true;
+            is_nonblank = true;
             rest = tail;
         } else {
             let end = rest.iter().position(|&byte| byte == b'}')?;
-            leaves_text |= match &rest[..end] {
+            is_nonblank |= match &rest[..end] {
                 b"listen-addr" | b"port" | b"tls-port" | b"config-file" => true,
                 b"title" | b"server-mode" | b"unixsocket" => false,
                 _ => return None,
@@ -79,7 +79,7 @@ fn title_leaves_text(template: &[u8]) -> Option<bool> {
             rest = &rest[end + 1..];
         }
     }
-    Some(leaves_text)
+    Some(is_nonblank)
 }
 
 #[cfg(test)]
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn host_names_have_a_length_and_an_alphabet() {
+    fn hostname_length_and_characters_are_validated() {
         assert!(announced_hostname(b"a-1.example").is_ok());
         assert!(announced_hostname(b"").is_ok());
         assert!(announced_hostname(b"a b").is_err());

@@ -8,10 +8,10 @@
 
 use super::{checks, special};
 use crate::config::directive::{Directive, Kind};
-use crate::config::number::Form;
+use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
-pub(super) const ROWS: &[Directive] = &[
+pub(super) const DIRECTIVES: &[Directive] = &[
     yes_no!("cluster-enabled", cluster_enabled).immutable(),
     text!("cluster-config-file", cluster_config_file).immutable(),
     number!("cluster-node-timeout", cluster_node_timeout, 0, i64::MAX),
@@ -35,6 +35,6 @@ pub(super) const ROWS: &[Directive] = &[
     yes_no!("cluster-require-full-coverage", cluster_require_full_coverage),
     yes_no!("cluster-allow-reads-when-down", cluster_allow_reads_when_down),
     yes_no!("cluster-allow-pubsubshard-when-down", cluster_allow_pubsubshard_when_down),
-    number!("cluster-link-sendbuf-limit", cluster_link_sendbuf_limit, 0, u64::MAX, Form::Memory),
+    number!("cluster-link-sendbuf-limit", cluster_link_sendbuf_limit, 0, u64::MAX, NumberFormat::Memory),
     yes_no!("cluster-slot-stats-enabled", cluster_slot_stats_enabled),
 ];

@@ -6,7 +6,7 @@
 //! *Counterpart in C Redis:* `static_configs[]`, `lookupConfig`.
 
 use super::directive::{Directive, Flags};
-use super::later::name_here;
+use super::newer::canonical_name;
 
 /// `yes` or `no`.
 macro_rules! yes_no {
@@ -18,9 +18,9 @@ macro_rules! yes_no {
 /// A number within bounds that its field's type covers; a `Form` other than the plain one may follow.
 macro_rules! number {
     ($name:literal, $field:ident, $min:expr, $max:expr) => {
-        number!($name, $field, $min, $max, Form::Integer)
+        number!($name, $field, $min, $max, NumberFormat::Integer)
     };
-    ($name:literal, $field:ident, $min:expr, $max:expr, $form:expr) => {
+    ($name:literal, $field:ident, $min:expr, $max:expr, $format:expr) => {
         Directive::new(
             $name,
             Kind::Number {
@@ -28,7 +28,7 @@ macro_rules! number {
                 put: |c, value| c.$field = value.try_into().expect("the bounds lie within the field's type"),
                 min: $min as i128,
                 max: $max as i128,
-                form: $form,
+                format: $format,
             },
         )
     };
@@ -66,35 +66,35 @@ macro_rules! secret {
 mod access;
 mod checks;
 mod cluster;
+mod diagnostics;
 mod memory;
 mod network;
-mod observation;
 mod persistence;
 mod process;
 mod replication;
 pub(super) mod special;
 
-const THEMES: [&[Directive]; 8] = [
-    network::ROWS,
-    process::ROWS,
-    access::ROWS,
-    memory::ROWS,
-    observation::ROWS,
-    persistence::ROWS,
-    replication::ROWS,
-    cluster::ROWS,
+const GROUPS: [&[Directive]; 8] = [
+    network::DIRECTIVES,
+    process::DIRECTIVES,
+    access::DIRECTIVES,
+    memory::DIRECTIVES,
+    diagnostics::DIRECTIVES,
+    persistence::DIRECTIVES,
+    replication::DIRECTIVES,
+    cluster::DIRECTIVES,
 ];
 
 /// Every directive.
 pub fn table() -> impl Iterator<Item = &'static Directive> {
-    static TABLE: [&[Directive]; 8] = THEMES;
+    static TABLE: [&[Directive]; 8] = GROUPS;
     TABLE.iter().copied().flatten()
 }
 
 /// The directive called `name`, by its name, its alias or the name of a later release, in any case.
 pub fn lookup(name: &[u8]) -> Option<&'static Directive> {
-    let name = name_here(name);
-    table().find(|directive| directive.is_called(name))
+    let name = canonical_name(name);
+    table().find(|directive| directive.matches_name(name))
 }
 
 /// Whether the value of what a request calls `name` must not be shown: also a key's password, which 7.0.15 shows.

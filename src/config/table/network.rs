@@ -7,12 +7,12 @@
 
 use super::special;
 use crate::config::directive::{Directive, Flags, Kind};
-use crate::config::number::Form;
+use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
 const LARGEST_LIMIT: i64 = i64::MAX;
 
-pub(super) const ROWS: &[Directive] = &[
+pub(super) const DIRECTIVES: &[Directive] = &[
     special::BIND,
     text!("bind-source-addr", bind_source_addr),
     number!("port", port, 0, 65535),
@@ -21,14 +21,14 @@ pub(super) const ROWS: &[Directive] = &[
     number!("timeout", timeout, 0, i32::MAX),
     yes_no!("protected-mode", protected_mode),
     text!("unixsocket", unixsocket).immutable(),
-    number!("unixsocketperm", unixsocketperm, 0, 0o777, Form::Octal).immutable(),
+    number!("unixsocketperm", unixsocketperm, 0, 0o777, NumberFormat::Octal).immutable(),
     number!("socket-mark-id", socket_mark_id, 0, u32::MAX).immutable(),
     number!("maxclients", maxclients, 1, u32::MAX),
     number!("io-threads", io_threads, 1, 256).immutable().flags(Flags::DEBUG),
     yes_no!("io-threads-do-reads", io_threads_do_reads).immutable().flags(Flags::DEBUG),
-    number!("client-query-buffer-limit", client_query_buffer_limit, 1 << 20, LARGEST_LIMIT, Form::Memory)
+    number!("client-query-buffer-limit", client_query_buffer_limit, 1 << 20, LARGEST_LIMIT, NumberFormat::Memory)
         .flags(Flags::DEBUG),
-    number!("proto-max-bulk-len", proto_max_bulk_len, 1 << 20, LARGEST_LIMIT, Form::Memory).flags(Flags::DEBUG),
+    number!("proto-max-bulk-len", proto_max_bulk_len, 1 << 20, LARGEST_LIMIT, NumberFormat::Memory).flags(Flags::DEBUG),
     special::CLIENT_OUTPUT_BUFFER_LIMIT,
     number!("tls-port", tls_port, 0, 65535),
     text!("tls-cert-file", tls_cert_file).flags(Flags::VOLATILE),

@@ -7,10 +7,10 @@
 
 use super::{checks, special};
 use crate::config::directive::{Directive, Flags, Kind};
-use crate::config::number::Form;
+use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
-pub(super) const ROWS: &[Directive] = &[
+pub(super) const DIRECTIVES: &[Directive] = &[
     text!("dir", dir).flags(Flags::PROTECTED).flags(Flags::DENY_LOADING),
     text!("dbfilename", dbfilename).flags(Flags::PROTECTED).check(checks::dbfilename),
     special::SAVE,
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Directive] = &[
     choice!("appendfsync", appendfsync),
     yes_no!("no-appendfsync-on-rewrite", no_appendfsync_on_rewrite),
     number!("auto-aof-rewrite-percentage", auto_aof_rewrite_percentage, 0, i32::MAX),
-    number!("auto-aof-rewrite-min-size", auto_aof_rewrite_min_size, 0, i64::MAX, Form::Memory),
+    number!("auto-aof-rewrite-min-size", auto_aof_rewrite_min_size, 0, i64::MAX, NumberFormat::Memory),
     yes_no!("aof-load-truncated", aof_load_truncated),
     yes_no!("aof-use-rdb-preamble", aof_use_rdb_preamble),
     yes_no!("aof-timestamp-enabled", aof_timestamp_enabled),

@@ -8,16 +8,16 @@
 
 use super::{checks, special};
 use crate::config::directive::{Directive, Flags, Kind};
-use crate::config::number::Form;
+use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
-pub(super) const ROWS: &[Directive] = &[
+pub(super) const DIRECTIVES: &[Directive] = &[
     yes_no!("daemonize", daemonize).immutable(),
     choice!("supervised", supervised).immutable(),
     text!("pidfile", pidfile).immutable(),
     choice!("loglevel", loglevel),
     text!("logfile", logfile).immutable(),
-    number!("logfile-max-size", logfile_max_size, 0, u64::MAX, Form::Memory),
+    number!("logfile-max-size", logfile_max_size, 0, u64::MAX, NumberFormat::Memory),
     yes_no!("syslog-enabled", syslog_enabled).immutable(),
     text!("syslog-ident", syslog_ident).immutable(),
     choice!("syslog-facility", syslog_facility).immutable(),

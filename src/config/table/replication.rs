@@ -7,10 +7,10 @@
 
 use super::special;
 use crate::config::directive::{Directive, Flags, Kind};
-use crate::config::number::Form;
+use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
-pub(super) const ROWS: &[Directive] = &[
+pub(super) const DIRECTIVES: &[Directive] = &[
     special::REPLICAOF,
     secret!("masterauth", masterauth),
     text!("masteruser", masteruser).flags(Flags::SENSITIVE),
@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Directive] = &[
     number!("replica-announce-port", replica_announce_port, 0, 65535).alias("slave-announce-port"),
     number!("repl-timeout", repl_timeout, 1, i32::MAX),
     number!("repl-ping-replica-period", repl_ping_replica_period, 1, i32::MAX).alias("repl-ping-slave-period"),
-    number!("repl-backlog-size", repl_backlog_size, 1, i64::MAX, Form::Memory),
+    number!("repl-backlog-size", repl_backlog_size, 1, i64::MAX, NumberFormat::Memory),
     number!("repl-backlog-ttl", repl_backlog_ttl, 0, i64::MAX),
     yes_no!("repl-disable-tcp-nodelay", repl_disable_tcp_nodelay),
     yes_no!("repl-diskless-sync", repl_diskless_sync).flags(Flags::DEBUG),

@@ -6,9 +6,9 @@
 //! *Counterpart in C Redis:* the `setConfig…Option`/`getConfig…Option` pairs of `config.c`.
 
 use crate::base::ids::RunId;
-use crate::config::directive::{ConfigError, Directive, Flags, Kind, Outcome, one_of};
+use crate::config::directive::{ConfigError, ConfigResult, Directive, Flags, Kind, one_of_error};
 use crate::config::fields::Config;
-use crate::config::number::{Form, parse_lenient, parse_memory};
+use crate::config::number::{NumberFormat, parse_lenient, parse_memory};
 use crate::config::values::{
     ClientClass, ClusterVoters, MasterAddr, NotifyFlags, OutputLimit, SavePoint, ShutdownFlags,
 };
@@ -18,13 +18,17 @@ const WRONG_COUNT: &str = "wrong number of arguments";
 const INVALID_SAVE: &str = "Invalid save parameters";
 
 /// A row for one of the grammars below.
-const fn row(name: &'static str, get: fn(&Config) -> String, put: fn(&mut Config, &[Vec<u8>]) -> Outcome) -> Directive {
+const fn custom(
+    name: &'static str,
+    get: fn(&Config) -> String,
+    put: fn(&mut Config, &[Vec<u8>]) -> ConfigResult,
+) -> Directive {
     Directive::new(name, Kind::Special { get, put })
 }
 
-pub(super) const BIND: Directive = row("bind", |config| config.bind.join(" "), set_bind).flags(Flags::MULTI_ARG);
+pub(super) const BIND: Directive = custom("bind", |config| config.bind.join(" "), set_bind).flags(Flags::MULTI_ARG);
 
-fn set_bind(config: &mut Config, words: &[Vec<u8>]) -> Outcome {
+fn set_bind(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     if words.len() > BIND_MAX {
         return Err("Too many bind addresses specified.".into());
     }
@@ -39,13 +43,13 @@ fn utf8(word: &[u8]) -> Result<String, ConfigError> {
     String::from_utf8(word.to_vec()).map_err(|_| "argument must be UTF-8 text".into())
 }
 
-pub(super) const SAVE: Directive = row("save", save_text, |config, words| {
+pub(super) const SAVE: Directive = custom("save", save_text, |config, words| {
     config.save = parse_save(words)?;
     Ok(())
 })
 .flags(Flags::MULTI_ARG);
 
-pub(super) const CLUSTER_VOTERS: Directive = row("cluster-voters", voters_text, |config, words| {
+pub(super) const CLUSTER_VOTERS: Directive = custom("cluster-voters", voters_text, |config, words| {
     config.cluster_voters = parse_voters(words)?;
     Ok(())
 })
@@ -55,7 +59,7 @@ fn voters_text(config: &Config) -> String {
     match &config.cluster_voters {
         ClusterVoters::Auto => "auto".to_owned(),
         ClusterVoters::Masters => "masters".to_owned(),
-        ClusterVoters::These(nodes) => nodes.iter().map(RunId::to_string).collect::<Vec<_>>().join(" "),
+        ClusterVoters::Nodes(nodes) => nodes.iter().map(RunId::to_string).collect::<Vec<_>>().join(" "),
     }
 }
 
@@ -68,11 +72,11 @@ fn parse_voters(words: &[Vec<u8>]) -> Result<ClusterVoters, ConfigError> {
     }
     let nodes: Option<Vec<RunId>> = words.iter().map(|word| RunId::parse(word)).collect();
     let nodes = nodes.ok_or("argument must be 'auto', 'masters' or the ids of nodes")?;
-    let is_twice = |at: usize| nodes[..at].contains(&nodes[at]);
-    if nodes.len().is_multiple_of(2) || (0..nodes.len()).any(is_twice) {
+    let is_duplicate = |at: usize| nodes[..at].contains(&nodes[at]);
+    if nodes.len().is_multiple_of(2) || (0..nodes.len()).any(is_duplicate) {
         return Err("voters are an odd number of different nodes".into());
     }
-    Ok(ClusterVoters::These(nodes))
+    Ok(ClusterVoters::Nodes(nodes))
 }
 
 /// Pairs of seconds and changes; one empty word is no pair.
@@ -83,8 +87,8 @@ pub(in crate::config) fn parse_save(words: &[Vec<u8>]) -> Result<Vec<SavePoint>,
     if !words.len().is_multiple_of(2) {
         return Err(INVALID_SAVE.into());
     }
-    let number = |word: &[u8], least: i64| {
-        let value = parse_lenient(word).filter(|&value| value >= least);
+    let number = |word: &[u8], min: i64| {
+        let value = parse_lenient(word).filter(|&value| value >= min);
         value.and_then(|value| u64::try_from(value).ok()).ok_or_else(|| ConfigError::from(INVALID_SAVE))
     };
     let point = |pair: &[Vec<u8>]| Ok(SavePoint { seconds: number(&pair[0], 1)?, changes: number(&pair[1], 0)? });
@@ -97,17 +101,17 @@ fn save_text(config: &Config) -> String {
 }
 
 pub(super) const CLIENT_OUTPUT_BUFFER_LIMIT: Directive =
-    row("client-output-buffer-limit", output_limit_text, set_output_limits).flags(Flags::MULTI_ARG);
+    custom("client-output-buffer-limit", output_limit_text, set_output_limits).flags(Flags::MULTI_ARG);
 
-fn set_output_limits(config: &mut Config, words: &[Vec<u8>]) -> Outcome {
+fn set_output_limits(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     if !words.len().is_multiple_of(4) {
         return Err("Wrong number of arguments in buffer limit configuration.".into());
     }
     let mut limits = config.client_output_buffer_limit;
-    for row in words.chunks_exact(4) {
-        let class = ClientClass::parse(&row[0])
+    for entry in words.chunks_exact(4) {
+        let class = ClientClass::parse(&entry[0])
             .ok_or(ConfigError::from("Invalid client class specified in buffer limit configuration."))?;
-        limits[class.index()] = parse_output_limit(&row[1..])
+        limits[class.index()] = parse_output_limit(&entry[1..])
             .ok_or(ConfigError::from("Error in hard, soft or soft_seconds setting in buffer limit configuration."))?;
     }
     config.client_output_buffer_limit = limits;
@@ -122,29 +126,29 @@ fn parse_output_limit(words: &[Vec<u8>]) -> Option<OutputLimit> {
 }
 
 fn output_limit_text(config: &Config) -> String {
-    let rows = ClientClass::ALL.map(|class| {
+    let entries = ClientClass::ALL.map(|class| {
         let limit = config.output_limit(class);
         format!("{} {} {} {}", class.name(), limit.hard, limit.soft, limit.soft_seconds)
     });
-    rows.join(" ")
+    entries.join(" ")
 }
 
 /// `hz` is a wish: what is beyond its range is brought into it, not refused.
-pub(super) const HZ: Directive = row(
+pub(super) const HZ: Directive = custom(
     "hz",
     |config| config.hz.to_string(),
     |config, words| {
         let [word] = words else {
             return Err(WRONG_COUNT.into());
         };
-        let wish = Form::Integer.parse(word)?;
-        Form::Integer.within(wish, 0, i128::from(i32::MAX))?;
-        config.hz = u32::try_from(wish.clamp(1, 500)).expect("clamped to a small range");
+        let requested = NumberFormat::Integer.parse(word)?;
+        NumberFormat::Integer.check_range(requested, 0, i128::from(i32::MAX))?;
+        config.hz = u32::try_from(requested.clamp(1, 500)).expect("clamped to a small range");
         Ok(())
     },
 );
 
-pub(super) const SHUTDOWN_ON_SIGINT: Directive = row(
+pub(super) const SHUTDOWN_ON_SIGINT: Directive = custom(
     "shutdown-on-sigint",
     |config| config.shutdown_on_sigint.text(),
     |config, words| {
@@ -154,7 +158,7 @@ pub(super) const SHUTDOWN_ON_SIGINT: Directive = row(
 )
 .flags(Flags::MULTI_ARG);
 
-pub(super) const SHUTDOWN_ON_SIGTERM: Directive = row(
+pub(super) const SHUTDOWN_ON_SIGTERM: Directive = custom(
     "shutdown-on-sigterm",
     |config| config.shutdown_on_sigterm.text(),
     |config, words| {
@@ -165,7 +169,7 @@ pub(super) const SHUTDOWN_ON_SIGTERM: Directive = row(
 .flags(Flags::MULTI_ARG);
 
 fn parse_shutdown(words: &[Vec<u8>]) -> Result<ShutdownFlags, ConfigError> {
-    let flags = ShutdownFlags::parse(words).ok_or_else(|| one_of(&ShutdownFlags::NAMES))?;
+    let flags = ShutdownFlags::parse(words).ok_or_else(|| one_of_error(&ShutdownFlags::NAMES))?;
     if flags.save && flags.nosave {
         return Err("shutdown options SAVE and NOSAVE can't be used simultaneously".into());
     }
@@ -173,9 +177,9 @@ fn parse_shutdown(words: &[Vec<u8>]) -> Result<ShutdownFlags, ConfigError> {
 }
 
 pub(super) const OOM_SCORE_ADJ_VALUES: Directive =
-    row("oom-score-adj-values", oom_values_text, set_oom_values).flags(Flags::MULTI_ARG);
+    custom("oom-score-adj-values", oom_values_text, set_oom_values).flags(Flags::MULTI_ARG);
 
-fn set_oom_values(config: &mut Config, words: &[Vec<u8>]) -> Outcome {
+fn set_oom_values(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let words: &[Vec<u8>; 3] = words.try_into().map_err(|_| ConfigError::from(WRONG_COUNT))?;
     let mut values = [0; 3];
     for (value, word) in values.iter_mut().zip(words) {
@@ -192,7 +196,7 @@ fn oom_values_text(config: &Config) -> String {
     config.oom_score_adj_values.map(|value| value.to_string()).join(" ")
 }
 
-pub(super) const NOTIFY_KEYSPACE_EVENTS: Directive = row(
+pub(super) const NOTIFY_KEYSPACE_EVENTS: Directive = custom(
     "notify-keyspace-events",
     |config| config.notify_keyspace_events.letters(),
     |config, words| {
@@ -206,9 +210,9 @@ pub(super) const NOTIFY_KEYSPACE_EVENTS: Directive = row(
 );
 
 pub(super) const REPLICAOF: Directive =
-    row("replicaof", replicaof_text, set_replicaof).alias("slaveof").immutable().flags(Flags::MULTI_ARG);
+    custom("replicaof", replicaof_text, set_replicaof).alias("slaveof").immutable().flags(Flags::MULTI_ARG);
 
-fn set_replicaof(config: &mut Config, words: &[Vec<u8>]) -> Outcome {
+fn set_replicaof(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let [host, port] = words else {
         return Err(WRONG_COUNT.into());
     };
@@ -227,9 +231,9 @@ fn replicaof_text(config: &Config) -> String {
 }
 
 pub(super) const LATENCY_TRACKING_INFO_PERCENTILES: Directive =
-    row("latency-tracking-info-percentiles", percentiles_text, set_percentiles).flags(Flags::MULTI_ARG);
+    custom("latency-tracking-info-percentiles", percentiles_text, set_percentiles).flags(Flags::MULTI_ARG);
 
-fn set_percentiles(config: &mut Config, words: &[Vec<u8>]) -> Outcome {
+fn set_percentiles(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let mut percentiles = Vec::with_capacity(words.len());
     if !matches!(words, [only] if only.is_empty()) {
         for word in words {
@@ -265,10 +269,10 @@ mod tests {
     }
 
     /// What setting `line` leads to: the printed value, or the refusal.
-    fn set(row: &Directive, line: &str) -> String {
+    fn set(directive: &Directive, line: &str) -> String {
         let mut config = Config::default();
-        match row.set(&mut config, &words(line)) {
-            Ok(_) => String::from_utf8(row.get(&config)).unwrap(),
+        match directive.set(&mut config, &words(line)) {
+            Ok(_) => String::from_utf8(directive.get(&config)).unwrap(),
             Err(error) => error.to_string(),
         }
     }
@@ -284,19 +288,19 @@ mod tests {
 
     #[test]
     fn output_limits_change_only_the_classes_named() {
-        let row = &CLIENT_OUTPUT_BUFFER_LIMIT;
+        let directive = &CLIENT_OUTPUT_BUFFER_LIMIT;
         let normal = "normal 0 0 0 slave 1073741824 2000 3 pubsub 33554432 8388608 60";
-        assert_eq!(set(row, "Replica 1gb 2k 3"), normal);
-        assert_eq!(set(row, "normal 1 2"), "Wrong number of arguments in buffer limit configuration.");
-        assert_eq!(set(row, "master 1 2 3"), "Invalid client class specified in buffer limit configuration.");
-        let refusal = "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
+        assert_eq!(set(directive, "Replica 1gb 2k 3"), normal);
+        assert_eq!(set(directive, "normal 1 2"), "Wrong number of arguments in buffer limit configuration.");
+        assert_eq!(set(directive, "master 1 2 3"), "Invalid client class specified in buffer limit configuration.");
+        let expected_error = "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
         for bad in ["normal x 2 3", "normal 1 -2 3", "normal 1 2 -3", "normal 1 2 3s"] {
-            assert_eq!(set(row, bad), refusal, "{bad}");
+            assert_eq!(set(directive, bad), expected_error, "{bad}");
         }
     }
 
     #[test]
-    fn a_refused_list_leaves_the_old_values() {
+    fn invalid_list_keeps_the_old_value() {
         let mut config = Config::default();
         assert!(OOM_SCORE_ADJ_VALUES.set(&mut config, &words("1 2 x")).is_err());
         assert!(LATENCY_TRACKING_INFO_PERCENTILES.set(&mut config, &words("1 101")).is_err());
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn new_events_vanish_beside_all() {
+    fn notify_flag_n_is_not_printed_with_flag_a() {
         assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "KEA"), "AKE");
         assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "g$lshzxetdK"), "AK");
         assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "AnmK"), "AKm");
@@ -314,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn hz_is_brought_into_range() {
+    fn hz_is_clamped() {
         assert_eq!(set(&HZ, "1000"), "500");
         assert_eq!(set(&HZ, "0"), "1");
         assert_eq!(set(&HZ, "-1"), "argument must be between 0 and 2147483647 inclusive");
@@ -325,10 +329,10 @@ mod tests {
     fn shutdown_flags_combine_except_save_with_nosave() {
         assert_eq!(set(&SHUTDOWN_ON_SIGINT, "force NOSAVE"), "nosave force");
         assert_eq!(set(&SHUTDOWN_ON_SIGINT, "default"), "default");
-        let refusal = "shutdown options SAVE and NOSAVE can't be used simultaneously";
-        assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "save nosave"), refusal);
-        let refusal = "argument(s) must be one of the following: default, save, nosave, now, force";
-        assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "later"), refusal);
+        let expected_error = "shutdown options SAVE and NOSAVE can't be used simultaneously";
+        assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "save nosave"), expected_error);
+        let expected_error = "argument(s) must be one of the following: default, save, nosave, now, force";
+        assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "later"), expected_error);
     }
 
     #[test]
@@ -341,10 +345,10 @@ mod tests {
 
     #[test]
     fn percentiles_print_without_trailing_zeros() {
-        let row = &LATENCY_TRACKING_INFO_PERCENTILES;
-        assert_eq!(set(row, "50.5 0.001 100 1e1"), "50.5 0.001 100 10");
-        assert_eq!(set(row, ""), "");
-        assert_eq!(set(row, "x"), "Invalid latency-tracking-info-percentiles parameters");
+        let directive = &LATENCY_TRACKING_INFO_PERCENTILES;
+        assert_eq!(set(directive, "50.5 0.001 100 1e1"), "50.5 0.001 100 10");
+        assert_eq!(set(directive, ""), "");
+        assert_eq!(set(directive, "x"), "Invalid latency-tracking-info-percentiles parameters");
     }
 
     #[test]

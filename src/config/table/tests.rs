@@ -6,7 +6,7 @@ use crate::config::table::{lookup, table};
 use std::collections::BTreeSet;
 
 /// Parameters that 7.0.15 does not have; those of COMMANDLOG, SLOT-STATS and zones are Valkey's, `locale-collate` came with 7.2.
-const OURS: [&str; 22] = [
+const EXTENSIONS: [&str; 22] = [
     "aof-checksum",
     "availability-zone",
     "cluster-announce-client-ipv4",
@@ -31,21 +31,21 @@ const OURS: [&str; 22] = [
     "tls-auto-reload-interval",
 ];
 
-struct Fact {
+struct RedisDirective {
     name: &'static str,
     flags: &'static str,
     default: &'static str,
 }
 
-fn facts() -> Vec<Fact> {
+fn redis_directives() -> Vec<RedisDirective> {
     let lines = include_str!("../../../tests/data/config-defaults-7.0.15.txt").lines();
-    let facts = lines.filter(|line| !line.starts_with('#')).map(|line| {
+    let directives = lines.filter(|line| !line.starts_with('#')).map(|line| {
         let [name, flags, default] = line.splitn(3, '\t').collect::<Vec<_>>()[..] else {
             panic!("a fact has three columns: {line}");
         };
-        Fact { name, flags, default }
+        RedisDirective { name, flags, default }
     });
-    facts.collect()
+    directives.collect()
 }
 
 fn text(directive: &Directive, config: &Config) -> String {
@@ -63,32 +63,32 @@ fn set_text(directive: &Directive, config: &mut Config, text: &str) -> Result<Ch
 }
 
 #[test]
-fn the_names_are_those_of_7_0_15_and_ours() {
+fn names_match_redis_7_0_15_plus_extensions() {
     let known: BTreeSet<&str> = table().flat_map(Directive::names).collect();
-    let expected: BTreeSet<&str> = facts().iter().map(|fact| fact.name).chain(OURS).collect();
+    let expected: BTreeSet<&str> = redis_directives().iter().map(|redis| redis.name).chain(EXTENSIONS).collect();
     assert_eq!(known, expected);
     assert_eq!(table().flat_map(Directive::names).count(), known.len(), "no name twice");
     let shown = table().filter(|directive| !directive.has(Flags::HIDDEN)).flat_map(Directive::names).count();
-    assert_eq!(shown, 192 + OURS.len());
+    assert_eq!(shown, 192 + EXTENSIONS.len());
 }
 
 #[test]
-fn every_default_is_that_of_7_0_15() {
+fn defaults_match_redis_7_0_15() {
     let config = Config::default();
-    for fact in facts() {
-        let directive = lookup(fact.name.as_bytes()).unwrap();
-        let expected = match fact.name {
+    for redis in redis_directives() {
+        let directive = lookup(redis.name.as_bytes()).unwrap();
+        let expected = match redis.name {
             "bind" => "* -::*",
             "port" => "6379",
             "dir" => "",
-            _ => fact.default,
+            _ => redis.default,
         };
-        assert_eq!(text(directive, &config), expected, "{}", fact.name);
+        assert_eq!(text(directive, &config), expected, "{}", redis.name);
     }
 }
 
 #[test]
-fn every_flag_is_that_of_7_0_15() {
+fn flags_match_redis_7_0_15() {
     let names = [
         (Flags::IMMUTABLE, "immutable"),
         (Flags::MULTI_ARG, "multi_arg"),
@@ -99,17 +99,17 @@ fn every_flag_is_that_of_7_0_15() {
         (Flags::DEBUG, "debug"),
         (Flags::VOLATILE, "volatile"),
     ];
-    for fact in facts() {
-        let directive = lookup(fact.name.as_bytes()).unwrap();
+    for redis in redis_directives() {
+        let directive = lookup(redis.name.as_bytes()).unwrap();
         let ours: BTreeSet<&str> =
             names.iter().filter(|(flag, _)| directive.has(*flag)).map(|(_, name)| *name).collect();
-        let theirs: BTreeSet<&str> = fact.flags.split(',').filter(|name| *name != "-").collect();
-        assert_eq!(ours, theirs, "{}", fact.name);
+        let theirs: BTreeSet<&str> = redis.flags.split(',').filter(|name| *name != "-").collect();
+        assert_eq!(ours, theirs, "{}", redis.name);
     }
 }
 
 #[test]
-fn names_are_found_in_any_case_and_by_alias() {
+fn lookup_ignores_case_and_accepts_aliases() {
     assert_eq!(lookup(b"SlaveOf").unwrap().name, "replicaof");
     assert_eq!(lookup(b"lua-time-limit").unwrap().name, "busy-reply-threshold");
     assert_eq!(lookup(b"hash-max-ziplist-value").unwrap().name, "hash-max-listpack-value");
@@ -121,7 +121,7 @@ fn names_are_found_in_any_case_and_by_alias() {
 fn another_value(directive: &Directive, config: &Config) -> String {
     match directive.kind {
         Kind::YesNo { get, .. } => if get(config) { "no" } else { "yes" }.to_owned(),
-        Kind::Number { get, min, max, form, .. } => form.text(if get(config) == max { min } else { max }),
+        Kind::Number { get, min, max, format, .. } => format.format(if get(config) == max { min } else { max }),
         Kind::Choice { names, .. } => {
             let now = text(directive, config);
             names(config).into_iter().find(|name| *name != now).unwrap().to_owned()
@@ -152,7 +152,7 @@ fn settable() -> impl Iterator<Item = &'static Directive> {
 }
 
 #[test]
-fn what_is_printed_is_read_back_as_the_same_value() {
+fn formatted_values_round_trip() {
     for directive in settable() {
         let mut config = Config::default();
         let default = text(directive, &config);
@@ -172,7 +172,7 @@ fn what_is_printed_is_read_back_as_the_same_value() {
 }
 
 #[test]
-fn each_directive_has_a_field_of_its_own() {
+fn each_directive_sets_only_its_own_field() {
     for directive in settable() {
         let mut config = Config::default();
         set_text(directive, &mut config, &another_value(directive, &Config::default())).unwrap();
@@ -184,27 +184,27 @@ fn each_directive_has_a_field_of_its_own() {
 }
 
 #[test]
-fn numbers_keep_to_their_bounds() {
+fn numeric_bounds_are_enforced() {
     for directive in table() {
-        let Kind::Number { min, max, form, .. } = directive.kind else {
+        let Kind::Number { min, max, format, .. } = directive.kind else {
             continue;
         };
         let mut config = Config::default();
         for bound in [min, max] {
-            let spelled = form.text(bound);
+            let spelled = format.format(bound);
             set_text(directive, &mut config, &spelled).unwrap();
             assert_eq!(text(directive, &config), spelled, "{}", directive.name);
         }
         let before = config.clone();
         for beyond in [min - 1, max + 1] {
-            assert!(set_text(directive, &mut config, &form.text(beyond)).is_err(), "{} {beyond}", directive.name);
+            assert!(set_text(directive, &mut config, &format.format(beyond)).is_err(), "{} {beyond}", directive.name);
         }
         assert_eq!(config, before, "{}", directive.name);
     }
 }
 
 #[test]
-fn voters_are_an_odd_number_of_different_nodes() {
+fn cluster_voters_requires_odd_number_of_distinct_nodes() {
     let [a, b] = ["a".repeat(40), "b".repeat(40)];
     let set = |text: &str| set_text(lookup(b"cluster-voters").unwrap(), &mut Config::default(), text);
     assert_eq!(set(&a), Ok(Change::Changed));
@@ -217,7 +217,7 @@ fn voters_are_an_odd_number_of_different_nodes() {
 }
 
 #[test]
-fn refusals_have_the_texts_of_7_0_15() {
+fn error_messages_match_redis_7_0_15() {
     let cases = [
         ("port", "70000", "argument must be between 0 and 65535 inclusive"),
         ("port", "x", "argument couldn't be parsed into an integer"),
@@ -235,22 +235,22 @@ fn refusals_have_the_texts_of_7_0_15() {
         ("proc-title-template", "{foo}", "template format is invalid or contains unknown variables"),
         ("hz", "-1", "argument must be between 0 and 2147483647 inclusive"),
     ];
-    for (name, value, refusal) in cases {
+    for (name, value, error) in cases {
         let directive = lookup(name.as_bytes()).unwrap();
         let outcome = set_text(directive, &mut Config::default(), value);
-        assert_eq!(outcome, Err(refusal.to_owned()), "{name} {value}");
+        assert_eq!(outcome, Err(error.to_owned()), "{name} {value}");
     }
 }
 
 #[test]
-fn one_word_is_one_argument() {
+fn single_value_directive_rejects_two_arguments() {
     let two = [b"1".to_vec(), b"2".to_vec()];
-    let refusal = lookup(b"timeout").unwrap().set(&mut Config::default(), &two).unwrap_err();
-    assert_eq!(refusal.to_string(), "wrong number of arguments");
+    let error = lookup(b"timeout").unwrap().set(&mut Config::default(), &two).unwrap_err();
+    assert_eq!(error.to_string(), "wrong number of arguments");
 }
 
 #[test]
-fn text_that_is_not_utf8_is_refused_but_passwords_are_bytes() {
+fn strings_must_be_utf8_but_passwords_are_binary_safe() {
     let bytes = [vec![0xff, 0x00]];
     assert!(lookup(b"logfile").unwrap().set(&mut Config::default(), &bytes).is_err());
     let mut config = Config::default();
@@ -259,7 +259,7 @@ fn text_that_is_not_utf8_is_refused_but_passwords_are_bytes() {
 }
 
 #[test]
-fn naming_a_certificate_again_is_a_change() {
+fn setting_same_tls_cert_file_counts_as_a_change() {
     let directive = lookup(b"tls-cert-file").unwrap();
     let mut config = Config::default();
     assert_eq!(set_text(directive, &mut config, "a.pem"), Ok(Change::Changed));
@@ -269,7 +269,7 @@ fn naming_a_certificate_again_is_a_change() {
 }
 
 #[test]
-fn a_percentage_of_maxmemory_limits_clients() {
+fn maxmemory_clients_accepts_a_percentage_of_maxmemory() {
     let mut config = Config { maxmemory: 1000, ..Config::default() };
     set_text(lookup(b"maxmemory-clients").unwrap(), &mut config, "5%").unwrap();
     assert_eq!(config.maxmemory_clients_bytes(), 50);

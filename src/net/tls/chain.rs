@@ -12,58 +12,62 @@ use crate::sys::x509::X509;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
     /// Issuers that the file brings.
-    brought: usize,
+    issuers_in_file: usize,
     /// Certificates of the file that have signed nothing in it.
-    loose: usize,
-    end: End,
+    unrelated: usize,
+    end: ChainEnd,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum End {
+enum ChainEnd {
     /// Signed by itself: there is nothing behind it.
     #[default]
-    Itself,
+    SelfSigned,
     /// An authority that is known here.
-    Known,
+    TrustedCa,
     /// Nobody here knows who has signed the last one.
-    Open { last: String, issuer: String },
+    UnknownIssuer { last: String, issuer: String },
 }
 
 impl Chain {
-    pub fn of(shown: &[CertificateDer<'_>], known: &[CertificateDer<'_>]) -> Chain {
+    pub fn of(presented: &[CertificateDer<'_>], known: &[CertificateDer<'_>]) -> Chain {
         let mut left: Vec<_> =
-            shown.iter().filter_map(|der| Some((X509::parse(der)?, files::parse(der).ok()?))).collect();
+            presented.iter().filter_map(|der| Some((X509::parse(der)?, files::parse(der).ok()?))).collect();
         if left.is_empty() {
             return Chain::default();
         }
         let issuers: Vec<X509> = known.iter().filter_map(|der| X509::parse(der)).collect();
         let is_known = |fields| known.iter().any(|der| files::parse(der).is_ok_and(|known| known == fields));
-        let ((mut last, mut fields), mut brought) = (left.remove(0), 0);
+        let ((mut last, mut fields), mut issuers_in_file) = (left.remove(0), 0);
         let end = loop {
             if issuers.iter().any(|issuer| last.is_signed_by(issuer)) || is_known(fields.clone()) {
-                break End::Known;
+                break ChainEnd::TrustedCa;
             }
             if last.names_as_issuer(&last) {
-                break End::Itself;
+                break ChainEnd::SelfSigned;
             }
             let Some(next) = left.iter().position(|(issuer, _)| last.is_signed_by(issuer)) else {
                 let inner = fields.tbs_certificate();
-                break End::Open { last: inner.subject().to_string(), issuer: inner.issuer().to_string() };
+                break ChainEnd::UnknownIssuer {
+                    last: inner.subject().to_string(),
+                    issuer: inner.issuer().to_string(),
+                };
             };
             (last, fields) = left.remove(next);
-            brought += 1;
+            issuers_in_file += 1;
         };
-        Chain { brought, loose: left.len(), end }
+        Chain { issuers_in_file, unrelated: left.len(), end }
     }
 
     /// What is missing, as far as that can be known: the file has other certificates in its place, or the chain `before`
     /// this one led to a known authority, or had somebody between it and its authority.
-    pub fn lacks(&self, before: Option<&Chain>) -> Option<String> {
-        let End::Open { last, issuer } = &self.end else { return None };
-        let led_further =
-            before.is_some_and(|before| before.end == End::Known || before.brought > 0 && self.brought == 0);
-        let has_others_instead = self.loose > before.map_or(0, |before| before.loose);
-        (led_further || has_others_instead)
+    pub fn missing_issuer(&self, before: Option<&Chain>) -> Option<String> {
+        let ChainEnd::UnknownIssuer { last, issuer } = &self.end else { return None };
+        let was_more_complete = before.is_some_and(|before| {
+            before.end == ChainEnd::TrustedCa || before.issuers_in_file > 0 && self.issuers_in_file == 0
+        });
+        let has_new_unrelated = self.unrelated > before.map_or(0, |before| before.unrelated);
+        (was_more_complete || has_new_unrelated)
             .then(|| format!("the file lacks the certificate of '{issuer}', which has signed '{last}'"))
     }
 }
@@ -80,12 +84,12 @@ mod tests {
         names.iter().flat_map(|name| certificates(Path::new(&file(name))).unwrap()).collect()
     }
 
-    fn chain(shown: &[&str], known: &[&str]) -> Chain {
-        Chain::of(&read(shown), &read(known))
+    fn chain(presented: &[&str], known: &[&str]) -> Chain {
+        Chain::of(&read(presented), &read(known))
     }
 
     #[test]
-    fn a_chain_leads_to_an_authority_or_to_its_own_end() {
+    fn complete_chain_ends_at_a_ca_or_self_signed_certificate() {
         let whole: [(&[&str], &[&str]); 7] = [
             (&["server"], &["ca"]),
             (&["plain"], &["other", "ca"]),
@@ -95,26 +99,26 @@ mod tests {
             (&["leaf", "root", "middle"], &[]),
             (&["leaf"], &["middle"]),
         ];
-        for (shown, known) in whole {
-            let chain = chain(shown, known);
-            assert!(!matches!(chain.end, End::Open { .. }), "{shown:?} {known:?}: {chain:?}");
+        for (presented, known) in whole {
+            let chain = chain(presented, known);
+            assert!(!matches!(chain.end, ChainEnd::UnknownIssuer { .. }), "{presented:?} {known:?}: {chain:?}");
         }
         // `other` has the name of `ca`, and has signed nothing.
-        assert!(matches!(chain(&["server"], &["other"]).end, End::Open { .. }));
+        assert!(matches!(chain(&["server"], &["other"]).end, ChainEnd::UnknownIssuer { .. }));
     }
 
     #[test]
-    fn what_is_missing_is_known_by_what_there_is() {
+    fn missing_issuer_is_detected_from_previous_chain_or_unrelated_certs() {
         let alone = chain(&["leaf"], &["root"]);
-        assert_eq!(alone.lacks(None), None, "clients may know who has signed it");
-        assert_eq!(alone.lacks(Some(&alone)), None, "and so they did before");
-        assert_eq!(chain(&["leaf", "middle"], &[]).lacks(Some(&chain(&["leaf", "middle"], &[]))), None);
+        assert_eq!(alone.missing_issuer(None), None, "clients may know who has signed it");
+        assert_eq!(alone.missing_issuer(Some(&alone)), None, "and so they did before");
+        assert_eq!(chain(&["leaf", "middle"], &[]).missing_issuer(Some(&chain(&["leaf", "middle"], &[]))), None);
         let missing = "the file lacks the certificate of 'CN=middle.localhost', which has signed 'CN=leaf.localhost'";
         for before in [chain(&["leaf", "middle"], &[]), chain(&["server"], &["ca"])] {
-            assert_eq!(alone.lacks(Some(&before)).as_deref(), Some(missing), "{before:?}");
+            assert_eq!(alone.missing_issuer(Some(&before)).as_deref(), Some(missing), "{before:?}");
         }
         let other = chain(&["leaf", "root"], &["ca"]);
-        assert_eq!(other.lacks(None).as_deref(), Some(missing), "another in its place");
-        assert_eq!(other.lacks(Some(&other)), None, "and so it was before");
+        assert_eq!(other.missing_issuer(None).as_deref(), Some(missing), "another in its place");
+        assert_eq!(other.missing_issuer(Some(&other)), None, "and so it was before");
     }
 }

@@ -188,8 +188,8 @@ fn decrypt_pbes2(text: &str, password: &str) -> Option<Vec<u8>> {
 pub struct Certificate {
     /// Hexadecimal, as OpenSSL prints it.
     pub serial: String,
-    pub from: SystemTime,
-    pub until: SystemTime,
+    pub not_before: SystemTime,
+    pub not_after: SystemTime,
     /// The name of its subject.
     pub common_name: Option<String>,
     /// Addresses that it also stands for.
@@ -197,7 +197,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    pub fn of(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
+    pub fn from_der(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
         let parsed = parse(bytes).map_err(|error| format!("no certificate: {error}"))?;
         let inner = parsed.tbs_certificate();
         let names = inner.get_extension::<SubjectAltName>().ok().flatten();
@@ -208,8 +208,8 @@ impl Certificate {
         });
         Ok(Certificate {
             serial: inner.serial_number().as_bytes().iter().map(|byte| format!("{byte:02X}")).collect(),
-            from: inner.validity().not_before.to_system_time(),
-            until: inner.validity().not_after.to_system_time(),
+            not_before: inner.validity().not_before.to_system_time(),
+            not_after: inner.validity().not_after.to_system_time(),
             common_name: inner.subject().common_name().ok().flatten().map(String::from),
             uris: uris.collect(),
         })
@@ -218,15 +218,15 @@ impl Certificate {
     pub fn check_dates(&self) -> Result<(), &'static str> {
         let now = SystemTime::now();
         match () {
-            () if now < self.from => Err("the certificate is not valid yet"),
-            () if now > self.until => Err("the certificate has expired"),
+            () if now < self.not_before => Err("the certificate is not valid yet"),
+            () if now > self.not_after => Err("the certificate has expired"),
             () => Ok(()),
         }
     }
 
     /// Seconds until it expires; negative since when it has.
     pub fn expires_in(&self) -> i64 {
-        match self.until.duration_since(SystemTime::now()) {
+        match self.not_after.duration_since(SystemTime::now()) {
             Ok(left) => left.as_secs() as i64,
             Err(gone) => -(gone.duration().as_secs() as i64),
         }

@@ -1,4 +1,4 @@
-//! [`Settings`] and what comes of them: [`Terms`], of which an [`Acceptor`] is made for those who connect, and a
+//! [`Settings`] and what comes of them: [`TlsContext`], of which an [`Acceptor`] is made for those who connect, and a
 //! [`Connector`] for where we connect to.
 //!
 //! *Duty:* read the files, choose protocols and ciphers, say what is wrong. *Does not know:* which directive or flag says
@@ -25,7 +25,7 @@ use super::trust::{TrustStore, Verifier};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub ca_file: String,
-    pub ca_folder: String,
+    pub ca_dir: String,
     /// In the words of OpenSSL.
     pub protocols: String,
     pub ciphers: String,
@@ -34,10 +34,10 @@ pub struct Settings {
 
 /// Whether those who connect are asked for a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asks {
-    Nobody,
-    WhoHasOne,
-    Everybody,
+pub enum ClientAuth {
+    Off,
+    Optional,
+    Required,
 }
 
 /// For connections that others open.
@@ -60,26 +60,26 @@ impl Connector {
 }
 
 /// What the settings say, read once for all that is made of it.
-pub struct Terms {
+pub struct TlsContext {
     provider: Arc<CryptoProvider>,
     versions: Vec<&'static SupportedProtocolVersion>,
     /// The certificates that are trusted: those of this machine unless others are named.
     pub trusted: Vec<CertificateDer<'static>>,
-    are_named: bool,
+    has_configured_cas: bool,
     store: Arc<TrustStore>,
     /// Parts of the settings that are ignored, each as a sentence without its final period.
     pub warnings: Vec<String>,
 }
 
 impl Settings {
-    pub fn read(&self) -> Result<Terms, String> {
+    pub fn read(&self) -> Result<TlsContext, String> {
         let (mut provider, mut warnings) = (aws_lc_rs::default_provider(), Vec::new());
         let versions = ciphers::protocols(&self.protocols, &mut warnings)?;
         provider.cipher_suites = ciphers::suites(&self.ciphers, &self.ciphersuites, &versions, &mut warnings)?;
-        let are_named = !self.ca_file.is_empty() || !self.ca_folder.is_empty();
+        let has_configured_cas = !self.ca_file.is_empty() || !self.ca_dir.is_empty();
         let trusted = self.trusted(&mut warnings)?;
         let store = Arc::new(TrustStore::new(&trusted));
-        Ok(Terms { provider: Arc::new(provider), versions, trusted, are_named, store, warnings })
+        Ok(TlsContext { provider: Arc::new(provider), versions, trusted, has_configured_cas, store, warnings })
     }
 
     fn trusted(&self, warnings: &mut Vec<String>) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -87,10 +87,10 @@ impl Settings {
         if !self.ca_file.is_empty() {
             trusted.extend(certificates(Path::new(&self.ca_file))?);
         }
-        if !self.ca_folder.is_empty() {
-            trusted.extend(certificates_of_dir(Path::new(&self.ca_folder), warnings));
+        if !self.ca_dir.is_empty() {
+            trusted.extend(certificates_of_dir(Path::new(&self.ca_dir), warnings));
         }
-        if self.ca_file.is_empty() && self.ca_folder.is_empty() {
+        if self.ca_file.is_empty() && self.ca_dir.is_empty() {
             let found = SYSTEM_BUNDLES.iter().find_map(|path| certificates(Path::new(path)).ok());
             trusted = found.unwrap_or_default();
         }
@@ -98,30 +98,30 @@ impl Settings {
     }
 }
 
-impl Terms {
+impl TlsContext {
     /// Reads what a side shows of itself; a key that does not fit is an error.
-    pub fn identity(&self, files: &Identity) -> Result<Arc<CertifiedKey>, String> {
+    pub fn load_identity(&self, files: &Identity) -> Result<Arc<CertifiedKey>, String> {
         files.load(&self.provider)
     }
 
     pub fn acceptor(
         &self,
-        own: &Arc<CertifiedKey>,
-        asks: Asks,
-        own_order: bool,
-        resumes: bool,
+        certified_key: &Arc<CertifiedKey>,
+        client_auth: ClientAuth,
+        prefer_server_ciphers: bool,
+        session_resumption: bool,
     ) -> Result<Acceptor, String> {
-        let clients = match asks {
-            Asks::Nobody => WebPkiClientVerifier::no_client_auth(),
-            asks => self.verifier(true, asks == Asks::Everybody),
+        let clients = match client_auth {
+            ClientAuth::Off => WebPkiClientVerifier::no_client_auth(),
+            client_auth => self.verifier(true, client_auth == ClientAuth::Required),
         };
         let builder = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&self.versions)
             .map_err(|error| error.to_string())?;
-        let mut config = builder.with_client_cert_verifier(clients).with_cert_resolver(resolver(own));
-        config.ignore_client_order = own_order;
+        let mut config = builder.with_client_cert_verifier(clients).with_cert_resolver(resolver(certified_key));
+        config.ignore_client_order = prefer_server_ciphers;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        if resumes {
+        if session_resumption {
             config.ticketer = aws_lc_rs::Ticketer::new().map_err(|error| error.to_string())?;
         } else {
             config.send_tls13_tickets = 0;
@@ -132,18 +132,18 @@ impl Terms {
     /// `name`: what the server is told to whom the connection goes. `anybody`: no certificate is too bad.
     pub fn connector(
         &self,
-        own: Option<&Arc<CertifiedKey>>,
+        certified_key: Option<&Arc<CertifiedKey>>,
         name: Option<&str>,
-        anybody: bool,
+        insecure: bool,
     ) -> Result<Connector, String> {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&self.versions)
             .map_err(|error| error.to_string())?
             .dangerous()
-            .with_custom_certificate_verifier(self.verifier(!anybody, false));
-        let mut config = match own {
+            .with_custom_certificate_verifier(self.verifier(!insecure, false));
+        let mut config = match certified_key {
             None => builder.with_no_client_auth(),
-            Some(own) => builder.with_client_cert_resolver(resolver(own)),
+            Some(certified_key) => builder.with_client_cert_resolver(resolver(certified_key)),
         };
         config.resumption = Resumption::in_memory_sessions(32);
         // rustls sends no SNI for an IP address, and it cannot send a name that is not a valid DNS name.
@@ -162,10 +162,10 @@ impl Terms {
     }
 
     /// How far the certificates of `own` lead.
-    pub fn chain(&self, own: &CertifiedKey) -> Chain {
+    pub fn chain(&self, certified_key: &CertifiedKey) -> Chain {
         // Those of the machine say little about whom clients know: they are older or newer than theirs.
-        let named = if self.are_named { self.trusted.as_slice() } else { &[] };
-        Chain::of(&own.cert, named)
+        let configured = if self.has_configured_cas { self.trusted.as_slice() } else { &[] };
+        Chain::of(&certified_key.cert, configured)
     }
 }
 
@@ -177,6 +177,6 @@ const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-fn resolver(own: &Arc<CertifiedKey>) -> Arc<SingleCertAndKey> {
-    Arc::new(SingleCertAndKey::from(Arc::clone(own)))
+fn resolver(certified_key: &Arc<CertifiedKey>) -> Arc<SingleCertAndKey> {
+    Arc::new(SingleCertAndKey::from(Arc::clone(certified_key)))
 }

@@ -24,11 +24,11 @@ fn pair(protocols: &str) -> (Stream, Stream) {
 }
 
 /// The same with a client that shows the certificate of this name, or none.
-fn pair_with(protocols: &str, shown: Option<&str>) -> (Stream, Stream) {
-    let terms = settings(protocols).read().unwrap();
-    let own = |name| terms.identity(&identity(name)).unwrap();
-    let acceptor = terms.acceptor(&own("server"), Asks::Everybody, false, true).unwrap();
-    let connector = terms.connector(shown.map(own).as_ref(), None, false).unwrap();
+fn pair_with(protocols: &str, client_cert: Option<&str>) -> (Stream, Stream) {
+    let context = settings(protocols).read().unwrap();
+    let own = |name| context.load_identity(&identity(name)).unwrap();
+    let acceptor = context.acceptor(&own("server"), ClientAuth::Required, false, true).unwrap();
+    let connector = context.connector(client_cert.map(own).as_ref(), None, false).unwrap();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let near = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (far, _) = listener.accept().unwrap();
@@ -38,172 +38,176 @@ fn pair_with(protocols: &str, shown: Option<&str>) -> (Stream, Stream) {
         Stream::from(TcpStream::from_std(socket))
     });
     let [near, far] = ends;
-    TWO_ENDS.set(Some(near.duplicate().unwrap()));
+    CLIENT_SOCKET.set(Some(near.duplicate().unwrap()));
     (far.accept_tls(&acceptor).unwrap(), near.connect_tls(&connector).unwrap())
 }
 
 /// One direction: what is written on one end, and what has come at the other.
-struct Way {
+struct Transfer {
     bytes: Vec<u8>,
     written: usize,
-    came: Vec<u8>,
+    received: Vec<u8>,
 }
 
-impl Way {
-    fn go_on(&mut self, from: &mut Stream, to: &mut Stream, rng: &mut Rng) {
+impl Transfer {
+    fn step(&mut self, from: &mut Stream, to: &mut Stream, rng: &mut Rng) {
         let end = self.bytes.len().min(self.written + 1 + rng.below(200_000) as usize);
-        if let Moved::Bytes(count) = from.write(&self.bytes[self.written..end]).unwrap() {
+        if let IoStatus::Bytes(count) = from.write(&self.bytes[self.written..end]).unwrap() {
             self.written += count;
         }
         let mut buf = vec![0; 1 + rng.below(70_000) as usize];
-        if let Moved::Bytes(count) = to.read(&mut buf).unwrap() {
-            self.came.extend_from_slice(&buf[..count]);
+        if let IoStatus::Bytes(count) = to.read(&mut buf).unwrap() {
+            self.received.extend_from_slice(&buf[..count]);
         }
     }
 }
 
 #[test]
-fn what_is_written_arrives_in_order() {
+fn data_arrives_intact_and_in_order() {
     for (seed, protocols) in [(1, "TLSv1.2"), (2, "TLSv1.3"), (3, "")] {
         let mut rng = Rng::new(seed);
         let (mut server, mut client) = pair(protocols);
         while !client.is_connected().unwrap() {
-            assert_eq!(server.read(&mut [0; 16]).unwrap(), Moved::WouldBlock);
+            assert_eq!(server.read(&mut [0; 16]).unwrap(), IoStatus::WouldBlock);
             client.wait(false, Duration::from_millis(5));
-            new_turn();
+            reset_handshake_budget();
         }
-        let mut ways = [0, 1].map(|_| {
+        let mut transfers = [0, 1].map(|_| {
             let bytes = (0..1_000_000 + rng.below(500_000)).map(|_| rng.below(256) as u8).collect();
-            Way { bytes, written: 0, came: Vec::new() }
+            Transfer { bytes, written: 0, received: Vec::new() }
         });
-        while ways.iter().any(|way| way.came.len().min(way.written) < way.bytes.len()) {
-            new_turn();
-            ways[0].go_on(&mut client, &mut server, &mut rng);
-            ways[1].go_on(&mut server, &mut client, &mut rng);
+        while transfers.iter().any(|transfer| transfer.received.len().min(transfer.written) < transfer.bytes.len()) {
+            reset_handshake_budget();
+            transfers[0].step(&mut client, &mut server, &mut rng);
+            transfers[1].step(&mut server, &mut client, &mut rng);
         }
-        assert!(ways.iter().all(|way| way.came == way.bytes), "{protocols}");
+        assert!(transfers.iter().all(|transfer| transfer.received == transfer.bytes), "{protocols}");
         assert_eq!(server.peer_certificate().unwrap().common_name.as_deref(), Some("plain"));
         // Who leaves says so, and what he said before is heard.
-        while client.write(b"bye").unwrap() != Moved::Bytes(3) {}
+        while client.write(b"bye").unwrap() != IoStatus::Bytes(3) {}
         drop(client);
         let mut buf = [0; 16];
-        while server.read(&mut buf).unwrap() != Moved::Bytes(3) {}
+        while server.read(&mut buf).unwrap() != IoStatus::Bytes(3) {}
         assert!(buf.starts_with(b"bye"));
-        while server.read(&mut buf).unwrap() != Moved::Closed {}
+        while server.read(&mut buf).unwrap() != IoStatus::Closed {}
     }
 }
 
 #[test]
-fn who_is_refused_hears_why() {
+fn rejected_client_receives_an_alert() {
     for protocols in ["TLSv1.2", "TLSv1.3"] {
         let (mut server, mut client) = pair_with(protocols, None);
-        let mut hear = || if client.is_connected()? { client.read(&mut [0; 16]) } else { Ok(Moved::WouldBlock) };
-        let refusal = loop {
-            new_turn();
-            assert!(hear().is_ok(), "{protocols}");
-            if let Err(refusal) = server.read(&mut [0; 16]) {
-                break refusal.to_string();
+        let mut poll_client =
+            || if client.is_connected()? { client.read(&mut [0; 16]) } else { Ok(IoStatus::WouldBlock) };
+        let server_error = loop {
+            reset_handshake_budget();
+            assert!(poll_client().is_ok(), "{protocols}");
+            if let Err(server_error) = server.read(&mut [0; 16]) {
+                break server_error.to_string();
             }
         };
-        assert_eq!(refusal, "peer sent no certificates", "{protocols}");
+        assert_eq!(server_error, "peer sent no certificates", "{protocols}");
         drop(server);
-        let heard = loop {
-            match hear() {
-                Ok(Moved::WouldBlock) => {}
+        let client_error = loop {
+            match poll_client() {
+                Ok(IoStatus::WouldBlock) => {}
                 ended => break ended.expect_err("no word").to_string(),
             }
         };
-        assert!(heard.contains("CertificateRequired"), "{protocols}: {heard}");
+        assert!(client_error.contains("CertificateRequired"), "{protocols}: {client_error}");
     }
 }
 
 #[test]
-fn a_crowd_that_connects_leaves_others_their_turn() {
+fn handshake_is_deferred_when_the_budget_is_used_up() {
     let (mut server, mut client) = pair("");
     assert!(!client.is_connected().unwrap());
     SPENT_NS.set(1_000_000_000);
-    assert_eq!(server.read(&mut [0; 16]).unwrap(), Moved::WouldBlock);
+    assert_eq!(server.read(&mut [0; 16]).unwrap(), IoStatus::WouldBlock);
     assert!(server.may_have_more() && !client.is_connected().unwrap(), "it is asked again in the next turn");
-    new_turn();
+    reset_handshake_budget();
     while !client.is_connected().unwrap() {
-        assert_eq!(server.read(&mut [0; 16]).unwrap(), Moved::WouldBlock);
-        new_turn();
+        assert_eq!(server.read(&mut [0; 16]).unwrap(), IoStatus::WouldBlock);
+        reset_handshake_budget();
     }
 }
 
 #[test]
-fn a_key_must_fit_and_be_open() {
-    let terms = settings("").read().unwrap();
-    let refusal = |identity| terms.identity(&identity).err().unwrap();
+fn key_must_match_certificate_and_decrypt() {
+    let context = settings("").read().unwrap();
+    let load_error = |identity| context.load_identity(&identity).err().unwrap();
     let with_key =
         |key: &str, password: &str| Identity { key: file(key), password: password.into(), ..identity("server") };
-    assert!(refusal(with_key("client.key", "")).contains("is not the key of"));
-    assert!(refusal(with_key("sealed.key", "")).contains("no password is configured"));
-    assert!(refusal(with_key("sealed.key", "wrong")).contains("the password is wrong"));
-    assert!(refusal(with_key("ca.crt", "")).contains("Failed to load private key"));
-    let expired = Certificate::of(&terms.identity(&identity("expired")).unwrap().cert[0]).unwrap();
+    assert!(load_error(with_key("client.key", "")).contains("is not the key of"));
+    assert!(load_error(with_key("sealed.key", "")).contains("no password is configured"));
+    assert!(load_error(with_key("sealed.key", "wrong")).contains("the password is wrong"));
+    assert!(load_error(with_key("ca.crt", "")).contains("Failed to load private key"));
+    let expired = Certificate::from_der(&context.load_identity(&identity("expired")).unwrap().cert[0]).unwrap();
     assert_eq!(expired.check_dates(), Err("the certificate has expired"));
     for key in ["sealed.key", "sealed-des3.key"] {
-        assert!(terms.identity(&with_key(key, "sesame")).is_ok(), "{key}");
+        assert!(context.load_identity(&with_key(key, "sesame")).is_ok(), "{key}");
     }
 }
 
 #[test]
-fn text_around_certificates_and_keys_may_be_anything() {
-    let folder = std::env::temp_dir().join(format!("redstart-pem-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+fn arbitrary_text_before_pem_blocks_is_ignored() {
+    let dir = std::env::temp_dir().join(format!("redstart-pem-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
     let put = |name: &str, before: &[u8]| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, [before, &std::fs::read(file(name)).unwrap()].concat()).unwrap();
         path.display().to_string()
     };
     for before in [b"\xef\xbb\xbf".as_slice(), b"friendlyName: K\xf6nig\n"] {
         let files =
             Identity { certificate: put("server.crt", before), key: put("server.key", before), ..Identity::default() };
-        settings("").read().unwrap().identity(&files).unwrap();
+        settings("").read().unwrap().load_identity(&files).unwrap();
     }
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 /// What a stranger may send first, and what somebody whom we know may send later.
 #[test]
-fn nonsense_ends_the_connection_and_nothing_else() {
+fn malformed_records_fail_the_connection() {
     // Two messages in one record, of which the first is none.
     let two: &[u8] = &[22, 3, 1, 0, 8, 1, 0, 0, 0, 1, 0, 0, 0];
     let endless = [22, 3, 1, 0, 1, 1].repeat(40_000);
     for bytes in [two, b"GET / HTTP/1.1\r\n\r\n", &[22, 3, 1, 255, 255, 0], &[21, 3, 3, 0, 2, 2, 40]] {
         let (server, _client) = pair("");
-        assert!(end_of(server, bytes).is_err(), "{bytes:?}");
+        assert!(send_raw_and_read(server, bytes).is_err(), "{bytes:?}");
     }
     let (server, _client) = pair("");
-    assert!(end_of(server, &endless).is_err());
+    assert!(send_raw_and_read(server, &endless).is_err());
     let (mut server, mut client) = pair("");
     while !client.is_connected().unwrap() {
         server.read(&mut [0; 16]).unwrap();
-        new_turn();
+        reset_handshake_budget();
     }
     assert!(
-        end_of(server, &[23, 3, 3, 0, 20, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20])
-            .is_err()
+        send_raw_and_read(
+            server,
+            &[23, 3, 3, 0, 20, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20]
+        )
+        .is_err()
     );
 }
 
 /// How a connection takes bytes that its client never meant: they come over the client's own socket.
-fn end_of(mut server: Stream, bytes: &[u8]) -> io::Result<Moved> {
-    let peer = TWO_ENDS.take().expect("the client's socket");
+fn send_raw_and_read(mut server: Stream, bytes: &[u8]) -> io::Result<IoStatus> {
+    let peer = CLIENT_SOCKET.take().expect("the client's socket");
     let mut at = 0;
     loop {
-        new_turn();
+        reset_handshake_budget();
         if at < bytes.len() {
             at += socket::send(peer.as_raw_fd(), &bytes[at..]).unwrap_or(0);
         }
         match server.read(&mut [0; 16])? {
-            Moved::WouldBlock => {}
+            IoStatus::WouldBlock => {}
             ended => return Ok(ended),
         }
     }
 }
 
 thread_local! {
-    static TWO_ENDS: Cell<Option<std::os::fd::OwnedFd>> = const { Cell::new(None) };
+    static CLIENT_SOCKET: Cell<Option<std::os::fd::OwnedFd>> = const { Cell::new(None) };
 }

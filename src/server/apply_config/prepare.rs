@@ -13,7 +13,7 @@ use std::path::Path;
 
 use crate::base::errors::reason;
 use crate::config::{Config, OomScoreAdj};
-use crate::net::{Listener, Resting};
+use crate::net::{Listener, SuspendedListeners};
 use crate::server::tls::Tls;
 use crate::server::{Server, startup};
 use crate::sys::{alloc, collate, fork, process};
@@ -122,7 +122,7 @@ pub fn certificates(_: &Server, new_config: &mut Config) -> Result<PreparedChang
         log::warn!("Failed to configure TLS: {reason}");
         "Unable to update TLS configuration. Check server logs.".to_owned()
     })?;
-    let tls = tls.with_warnings();
+    let tls = tls.log_warnings();
     Ok(PreparedChange::new(move |srv| srv.tls = tls))
 }
 
@@ -133,7 +133,7 @@ pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, 
     let conflicting = old().filter(|listener| {
         listener.local_port().is_some_and(|port| port == new_config.port || port == new_config.tls_port)
     });
-    let opened = Resting::begin(conflicting, new_config.tcp_backlog)
+    let opened = SuspendedListeners::suspend(conflicting, new_config.tcp_backlog)
         .map_err(|error| error.to_string())
         .and_then(|suspended| startup::open_tcp(new_config).map(|fresh| (suspended, fresh)));
     let (suspended, fresh) = opened.map_err(|error| {

@@ -13,7 +13,7 @@ impl Server {
     /// Ends a connection other than the one whose command runs. Its peer hears of it before whoever asked for it does,
     /// so that what is asked there next shows it.
     pub fn kill_client(&mut self, slot: usize) {
-        self.clients[slot].stream.hang_up();
+        self.clients[slot].stream.shutdown();
         self.unlink_client(slot);
         self.clients.close_asap(slot);
     }
@@ -54,8 +54,8 @@ impl Server {
     /// Closes the connection of a client that stays for a while without one.
     fn disconnect(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
-        if !client.executing && !client.stream.is_nowhere() {
-            let mut stream = std::mem::replace(&mut client.stream, Stream::nowhere());
+        if !client.executing && !client.stream.is_null() {
+            let mut stream = std::mem::replace(&mut client.stream, Stream::null());
             self.net.remove(&mut stream, client.token);
         }
     }

@@ -57,7 +57,7 @@ impl Server {
             let (input, output) = (client.input.capacity(), client.output_memory());
             let peak = &mut self.clients.cron.peaks[second];
             *peak = (peak.0.max(input), peak.1.max(output));
-            if self.clients[slot].stream.gathers() {
+            if self.clients[slot].stream.is_low_water_raised() {
                 self.clients.schedule_read(slot);
             }
             self.update_client_memory(slot);

@@ -12,7 +12,7 @@ use super::{BatchScratch, Client, Flags};
 use crate::base::copy;
 use crate::base::errors::reason;
 use crate::call::{Args, Effects};
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::repl::replica::CloseReason;
 use crate::resp::request::{self, End, TRAILING_CAPACITY};
 use crate::resp::{Argv, Batch, BigArgs, ProtocolError, ReplyBuf};
@@ -121,7 +121,7 @@ impl Server {
             self.clients[slot].stream.drain();
         }
         // What is left of our part of a handshake is written by reading.
-        let resume_handshake = ready.writable && self.clients[slot].stream.is_shaking_hands();
+        let resume_handshake = ready.writable && self.clients[slot].stream.is_handshaking();
         if ready.readable || ready.drain || resume_handshake {
             self.read_client(slot);
         }
@@ -158,19 +158,19 @@ impl Server {
         }
         let client = &mut self.clients[slot];
         let mut buffer = std::mem::take(&mut self.exec.buffers.read);
-        let in_handshake = client.requests == 0 && client.stream.is_shaking_hands();
+        let in_handshake = client.requests == 0 && client.stream.is_handshaking();
         let room = buffer.len().min(client.next_read_limit());
         let leftover = client.leftover_to_prepend(room);
         let mut got = client.stream.read(&mut buffer[leftover..room]);
         self.stats.reads_processed += 1;
-        if in_handshake && !self.clients[slot].stream.is_shaking_hands() && !self.greet_over_tls(slot) {
+        if in_handshake && !self.clients[slot].stream.is_handshaking() && !self.on_tls_handshake_complete(slot) {
             // What it said does not count.
-            got = Ok(Moved::WouldBlock);
+            got = Ok(IoStatus::WouldBlock);
         }
         let client = &mut self.clients[slot];
         let mut read_more = false;
         match got {
-            Ok(Moved::Bytes(n)) => {
+            Ok(IoStatus::Bytes(n)) => {
                 self.stats.net_input_bytes += n as u64;
                 client.received += n as u64;
                 let more = client.stream.may_have_more();
@@ -191,9 +191,9 @@ impl Server {
                 }
             }
             // A handshake that has to wait for its turn.
-            Ok(Moved::WouldBlock) if client.stream.may_have_more() => self.clients.schedule_read(slot),
-            Ok(Moved::WouldBlock) => {}
-            Ok(Moved::Closed) => self.handle_eof(slot),
+            Ok(IoStatus::WouldBlock) if client.stream.may_have_more() => self.clients.schedule_read(slot),
+            Ok(IoStatus::WouldBlock) => {}
+            Ok(IoStatus::Closed) => self.handle_eof(slot),
             Err(error) => self.handle_read_error(slot, &error),
         }
         self.exec.buffers.read = buffer;
@@ -236,7 +236,7 @@ impl Server {
         if self.drain_master_input(slot) {
             return;
         }
-        match self.clients[slot].stream.is_shaking_hands() {
+        match self.clients[slot].stream.is_handshaking() {
             true => log::warn!("Error accepting a client connection: {} {}", reason(error), self.describe(slot)),
             false => log::debug!("Reading from client: {} {}", reason(error), self.describe(slot)),
         }
@@ -281,8 +281,8 @@ impl Server {
         self.isolate_big_arg(slot);
         let received = self.clients[slot].received;
         let mut left = if self.clients.memory_limit == 0 { BIG_READ } else { BIG_READ_WITH_LIMIT };
-        let mut ended = Ok(Moved::Bytes(0));
-        while left > 0 && matches!(ended, Ok(Moved::Bytes(_))) {
+        let mut ended = Ok(IoStatus::Bytes(0));
+        while left > 0 && matches!(ended, Ok(IoStatus::Bytes(_))) {
             let client = &mut self.clients[slot];
             let (before, missing) = (client.input.len(), client.bytes_needed());
             if missing == 0 {
@@ -307,20 +307,20 @@ impl Server {
         if has_sent {
             client.last_seen_ms = self.clock.mono_us() / 1000;
         }
-        let is_open = matches!(ended, Ok(Moved::Bytes(_) | Moved::WouldBlock));
+        let is_open = matches!(ended, Ok(IoStatus::Bytes(_) | IoStatus::WouldBlock));
         // The stream of a master is also read in other ways, while it may not run.
         let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.has(Flags::MASTER);
-        client.stream.expect(if may_gather { missing } else { 0 });
+        client.stream.expect_bytes(if may_gather { missing } else { 0 });
         if missing == 0 {
             self.process_input(slot);
         }
         match &ended {
-            Ok(Moved::Closed) => self.handle_eof(slot),
+            Ok(IoStatus::Closed) => self.handle_eof(slot),
             Err(error) => self.handle_read_error(slot, error),
-            Ok(Moved::Bytes(_) | Moved::WouldBlock) => {}
+            Ok(IoStatus::Bytes(_) | IoStatus::WouldBlock) => {}
         }
         self.check_input_limit(slot);
-        matches!(ended, Ok(Moved::Bytes(_)))
+        matches!(ended, Ok(IoStatus::Bytes(_)))
     }
 
     /// A large bulk gets the buffer for itself, but for that of a master: its stream is passed on as it came.

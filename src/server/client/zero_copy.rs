@@ -10,7 +10,7 @@ use std::io::IoSlice;
 use super::{Client, Flags, WRITE_MAX};
 use crate::call::{Args, BulkRef, BulkRefs, DbId};
 use crate::keyspace::{Entries, EntryRef, View};
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::prefetch::Prefetched;
@@ -85,7 +85,7 @@ impl Server {
         if can_send {
             self.stats.writes_processed += 1;
             // Whoever writes the rest meets the error, too.
-            if let Ok(Moved::Bytes(count)) = client.stream.write_vectored(&io_slices(reply, &strings)) {
+            if let Ok(IoStatus::Bytes(count)) = client.stream.write_vectored(&io_slices(reply, &strings)) {
                 written = count;
             }
         }

@@ -12,7 +12,7 @@ use super::{ServerCommand, ServerHandler};
 use crate::base::errors::reason;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::config::{Change, CmdText, SetContext, command, get_many, later, lookup, rewrite, set_many, set_one};
+use crate::config::{Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, rewrite, set_many, set_one};
 use crate::net::stream::is_loopback;
 use crate::server::Server;
 use crate::server::apply_config::can_fail_to_apply;
@@ -93,7 +93,7 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         protected: srv.config.enable_protected_configs.allows(|| srv.is_local(call.caller.client.slot as usize)),
     };
     srv.publish_events(call.fx);
-    let to_error = |text: CmdText| CmdError::text(text.0);
+    let to_error = |text: ErrorReplyText| CmdError::text(text.0);
     if let [pair] = pairs[..]
         && let Some(directive) = lookup(pair.0).filter(|directive| !can_fail_to_apply(directive))
     {
@@ -108,7 +108,7 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         })?;
     }
     for (name, value) in pairs {
-        if let Some(warning) = later::find(name).and_then(|later| later.complaint(value)) {
+        if let Some(warning) = newer::find(name).and_then(|later| later.warning(value)) {
             log::warn!("CONFIG SET: {warning}");
         }
     }

@@ -77,7 +77,7 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
         }
     }
     // Where nobody speaks TLS there is nothing to tell.
-    if !srv.tls.shown.is_empty() && (all || default || names("tls")) {
+    if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {
         out.section("TLS");
         tls::write(srv, &mut out);
     }

@@ -4,7 +4,7 @@ use super::InfoWriter;
 use crate::server::Server;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
-    for (kind, certificate) in &srv.tls.shown {
+    for (kind, certificate) in &srv.tls.certificates {
         out.line(format_args!("tls_{kind}_cert_serial"), &certificate.serial);
         out.line(format_args!("tls_{kind}_cert_expires_in_seconds"), certificate.expires_in());
     }

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::net::tls::Connector;
 use crate::net::{Stream, connect};
 use crate::sys::clock::monotonic_ns;
@@ -76,9 +76,9 @@ impl Read for BlockingIo<'_> {
         let timeout = Timeout::new(self.limit);
         loop {
             match self.stream.read(buf)? {
-                Moved::Bytes(count) => return Ok(count),
-                Moved::Closed => return Ok(0),
-                Moved::WouldBlock => timeout.wait(self.stream, false, self.on_idle)?,
+                IoStatus::Bytes(count) => return Ok(count),
+                IoStatus::Closed => return Ok(0),
+                IoStatus::WouldBlock => timeout.wait(self.stream, false, self.on_idle)?,
             }
         }
     }
@@ -89,9 +89,9 @@ impl Write for BlockingIo<'_> {
         let timeout = Timeout::new(self.limit);
         loop {
             match self.stream.write(buf)? {
-                Moved::Bytes(count) => return Ok(count),
-                Moved::Closed => return Ok(0),
-                Moved::WouldBlock => timeout.wait(self.stream, true, self.on_idle)?,
+                IoStatus::Bytes(count) => return Ok(count),
+                IoStatus::Closed => return Ok(0),
+                IoStatus::WouldBlock => timeout.wait(self.stream, true, self.on_idle)?,
             }
         }
     }

@@ -25,7 +25,7 @@ impl Harness {
 
     /// A link to a name that has several addresses.
     fn open_one_of(&mut self, addresses: &[SocketAddr]) -> LinkId {
-        let id = self.links.insert(Owner::Master, State::Up, Stream::nowhere());
+        let id = self.links.insert(Owner::Master, State::Up, Stream::null());
         let plan = ConnectPlan {
             source: None,
             others: Vec::new(),
@@ -300,7 +300,7 @@ fn release_returns_stream_with_unread_and_unsent_bytes() {
     let Released { mut stream, unread, unsent: rest } = harness.links.release(&mut harness.net, id).unwrap();
     assert_eq!((unread.as_slice(), rest.len()), (b"ead".as_slice(), unsent));
     let mut buf = [0; 8];
-    assert_eq!((stream.read(&mut buf).unwrap(), &buf[..4]), (Moved::Bytes(4), b"tail".as_slice()));
+    assert_eq!((stream.read(&mut buf).unwrap(), &buf[..4]), (IoStatus::Bytes(4), b"tail".as_slice()));
     // And comes back.
     let id = harness.links.adopt(&mut harness.net, Owner::Master, stream).unwrap();
     peer.write_all(b"again").unwrap();

@@ -20,7 +20,7 @@ use std::io::IoSlice;
 
 use crate::base::errors::reason;
 use crate::call::ClientRef;
-use crate::net::stream::{Moved, Stream};
+use crate::net::stream::{IoStatus, Stream};
 use crate::repl::Backlog;
 use crate::repl::master::{Options, Peer, PeerId, PeerState};
 use crate::repl::replica::link_failure::quote;
@@ -183,7 +183,7 @@ impl Server {
                 return;
             }
             match write_from(&replication.backlog, at, &mut client.stream) {
-                Ok(Moved::Bytes(n)) => {
+                Ok(IoStatus::Bytes(n)) => {
                     self.stats.net_repl_output_bytes += n as u64;
                     client.sent += n as u64;
                     replication.replicas.wrote(id, n as u64, &mut replication.backlog);
@@ -262,7 +262,7 @@ impl Server {
     }
 }
 
-fn write_from(backlog: &Backlog, at: u64, stream: &mut Stream) -> std::io::Result<Moved> {
+fn write_from(backlog: &Backlog, at: u64, stream: &mut Stream) -> std::io::Result<IoStatus> {
     let mut io_slices = [IoSlice::new(&[]); MAX_SLICES];
     let slices = backlog.slices_from(at).expect("what a cursor stands at is held");
     let mut count = 0;

@@ -31,7 +31,7 @@ use crate::server::blocking::UnblockReason;
 use crate::server::checks::SlowPathFlags;
 use crate::server::client::Flags;
 use crate::server::links::{LinkId, Released};
-use crate::server::startup::tell_manager;
+use crate::server::startup::notify_supervisor;
 use crate::sys::log::{Role, set_role};
 use disk::FsyncTracker;
 pub use local_expires::LocalExpires;
@@ -363,7 +363,7 @@ impl Server {
         self.begin_stream(db);
         self.record_applied_offset();
         self.update_cluster_data_state();
-        tell_manager("STATUS=MASTER <-> REPLICA sync: Finished with success. Ready to accept connections\n");
+        notify_supervisor("STATUS=MASTER <-> REPLICA sync: Finished with success. Ready to accept connections\n");
     }
 
     /// Ends the connections of all replicas of this server.

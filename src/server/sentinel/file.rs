@@ -10,22 +10,22 @@ use crate::base::errors::reason;
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
-use crate::config::parse::Loaded;
-use crate::config::values::KeptLine;
+use crate::config::parse::LoadedConfig;
+use crate::config::values::RawDirective;
 use crate::config::{Finding, Severity};
 use crate::sentinel::{Facts, Sentinel, config_file};
 use crate::server::Server;
 
 /// What the lines make of a sentinel, and what is wrong with them. `locate` says where a host is.
 pub(super) fn read(
-    lines: &[KeptLine],
+    lines: &[RawDirective],
     facts: &Facts,
     rng: &mut Rng,
     mut resolve: impl FnMut(&str) -> IpAddr,
 ) -> (Sentinel, Vec<Finding>) {
     let mut core = Sentinel::new(RunId::random(rng), rng.next_u64());
     let mut findings = Vec::new();
-    let mut ordered: Vec<&KeptLine> = lines.iter().filter(|line| !is_superseded(line, lines)).collect();
+    let mut ordered: Vec<&RawDirective> = lines.iter().filter(|line| !is_superseded(line, lines)).collect();
     ordered.sort_by_key(|line| config_file::load_phase(&line.words));
     for line in ordered {
         let host = config_file::host(&line.words).and_then(|host| std::str::from_utf8(host).ok());
@@ -42,21 +42,22 @@ pub(super) fn read(
 
 /// Returns true for a line of an included file or the command line that a rewrite has copied into the sentinel's own
 /// file, which is the one with `myid`. Reading both would fail as a duplicate.
-fn is_superseded(line: &KeptLine, all: &[KeptLine]) -> bool {
+fn is_superseded(line: &RawDirective, all: &[RawDirective]) -> bool {
     let is =
-        |line: &KeptLine, name: &str| line.words.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        |line: &RawDirective, name: &str| line.words.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));
     let Some(own) = all.iter().find(|it| is(it, "myid")).map(|it| &it.origin.source) else { return false };
     // The words that identify the subject of a line.
     let subjects = [("monitor", 1..2), ("rename-command", 1..3), ("known-sentinel", 4..5)];
     subjects.into_iter().filter(|(name, _)| line.origin.source != *own && is(line, name)).any(|(name, subject)| {
-        let is_copy = |it: &KeptLine| is(it, name) && it.words.get(subject.clone()) == line.words.get(subject.clone());
+        let is_copy =
+            |it: &RawDirective| is(it, name) && it.words.get(subject.clone()) == line.words.get(subject.clone());
         all.iter().any(|it| it.origin.source == *own && is_copy(it))
     })
 }
 
 /// Judges the `sentinel` lines with everything else that is wrong with a configuration. Whether there are the programs
 /// that they name is seen later, from the folder that `dir` says.
-pub fn validate(loaded: &mut Loaded) {
+pub fn validate(loaded: &mut LoadedConfig) {
     let facts = Facts { now: Millis(0), wall: Millis(0), is_executable: |_| true };
     let unresolved = |_: &str| Ipv4Addr::UNSPECIFIED.into();
     let (_, findings) = read(&loaded.config.sentinel, &facts, &mut Rng::new(1), unresolved);

@@ -14,11 +14,11 @@ use crate::config::Mode;
 use crate::config::arguments::{CommandLine, command_line};
 use crate::server::version;
 
-pub enum Asked {
+pub enum StartupMode {
     Serve(CommandLine, Mode),
-    Say { text: String, code: i32 },
-    Refuse(String),
-    Check { file: PathBuf, fix: bool, mode: Mode },
+    Print { text: String, code: i32 },
+    UsageError(String),
+    CheckConfig { file: PathBuf, fix: bool, mode: Mode },
     TestMemory { megabytes: usize },
     CheckSystem,
 }
@@ -43,35 +43,35 @@ Examples:
        redis-server /etc/redis/6379.conf --loglevel verbose -
 ";
 
-pub fn understand(argv: &[OsString]) -> Asked {
+pub fn parse(argv: &[OsString]) -> StartupMode {
     let program = argv.first().and_then(|a| Path::new(a).file_name()).unwrap_or_default().to_string_lossy();
     let args: Vec<&[u8]> = argv.iter().skip(1).map(|a| a.as_bytes()).collect();
     let is_sentinel = program.contains("redis-sentinel") || args.contains(&b"--sentinel".as_slice());
     let mode = if is_sentinel { Mode::Sentinel } else { Mode::Server };
     match args.as_slice() {
-        [b"-v" | b"--version", ..] => Asked::Say { text: version::line(), code: 0 },
-        [b"-h" | b"--help", ..] => Asked::Say { text: USAGE.to_owned(), code: 1 },
+        [b"-v" | b"--version", ..] => StartupMode::Print { text: version::line(), code: 0 },
+        [b"-h" | b"--help", ..] => StartupMode::Print { text: USAGE.to_owned(), code: 1 },
         [b"--check-config", rest @ ..] => check_config(rest, mode),
         [b"--test-memory", rest @ ..] => test_memory(rest),
-        [b"--check-system"] => Asked::CheckSystem,
-        _ => Asked::Serve(command_line(&args), mode),
+        [b"--check-system"] => StartupMode::CheckSystem,
+        _ => StartupMode::Serve(command_line(&args), mode),
     }
 }
 
-fn test_memory(rest: &[&[u8]]) -> Asked {
+fn test_memory(rest: &[&[u8]]) -> StartupMode {
     let megabytes = rest.first().filter(|_| rest.len() == 1).and_then(|word| num::parse_i64(word));
     match megabytes.and_then(|megabytes| usize::try_from(megabytes).ok()).filter(|megabytes| *megabytes > 0) {
-        Some(megabytes) => Asked::TestMemory { megabytes },
-        None => Asked::Refuse("Usage: redis-server --test-memory <megabytes>".to_owned()),
+        Some(megabytes) => StartupMode::TestMemory { megabytes },
+        None => StartupMode::UsageError("Usage: redis-server --test-memory <megabytes>".to_owned()),
     }
 }
 
-fn check_config(rest: &[&[u8]], mode: Mode) -> Asked {
+fn check_config(rest: &[&[u8]], mode: Mode) -> StartupMode {
     let path = |name: &[u8]| PathBuf::from(OsStr::from_bytes(name));
     let rest: Vec<&[u8]> = rest.iter().copied().filter(|word| *word != b"--sentinel").collect();
     match rest.as_slice() {
-        [file] => Asked::Check { file: path(file), fix: false, mode },
-        [file, b"--fix"] | [b"--fix", file] => Asked::Check { file: path(file), fix: true, mode },
-        _ => Asked::Refuse("Usage: redis-server --check-config /path/to/redis.conf [--fix]".to_owned()),
+        [file] => StartupMode::CheckConfig { file: path(file), fix: false, mode },
+        [file, b"--fix"] | [b"--fix", file] => StartupMode::CheckConfig { file: path(file), fix: true, mode },
+        _ => StartupMode::UsageError("Usage: redis-server --check-config /path/to/redis.conf [--fix]".to_owned()),
     }
 }

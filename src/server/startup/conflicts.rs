@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::files;
-use crate::config::parse::Loaded;
+use crate::config::parse::LoadedConfig;
 use crate::config::values::Origin;
 use crate::config::{Config, Finding, Severity};
 use crate::net::listener;
@@ -45,7 +45,7 @@ struct BusyEndpoint {
 }
 
 struct ConflictCheck<'a> {
-    loaded: &'a Loaded,
+    loaded: &'a LoadedConfig,
     config: &'a Config,
     /// The checked file as the user named it, and its absolute path.
     name: &'a str,
@@ -58,7 +58,7 @@ struct ConflictCheck<'a> {
 }
 
 /// Returns a finding for each port, socket, data file and pid file of the configuration that another process holds.
-pub fn find(loaded: &Loaded, name: &str, path: Option<&Path>) -> Vec<Finding> {
+pub fn find(loaded: &LoadedConfig, name: &str, path: Option<&Path>) -> Vec<Finding> {
     let config = &loaded.config;
     let mut check =
         ConflictCheck { loaded, config, name, path, own_pids: vec![], own_server_listens: false, findings: vec![] };
@@ -159,7 +159,7 @@ impl ConflictCheck<'_> {
                 LockError::Held { holder: Some(_), .. } => Severity::Error,
                 _ => Severity::Warning,
             };
-            let reason = files::taken(self.config, &data, (name, directive), self.path, &error);
+            let reason = files::lock_conflict_error(self.config, &data, (name, directive), self.path, &error);
             self.report(severity, directive, reason);
         }
     }

@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::open::{self, socket_refusal};
-use super::{Refusal, Source, says, users};
+use super::open::{self, unix_socket_error};
+use super::{StartupConfig, StartupError, banner, users};
 use crate::aof::manifest::manifest_name;
 use crate::base::errors::reason;
 use crate::base::glob::{self, Case};
@@ -25,15 +25,15 @@ use crate::sys::files::{may_create, may_write};
 use crate::sys::process;
 
 /// Reads all sources of a configuration. The text of a refusal is what belongs on standard error.
-pub fn load(line: &CommandLine, mode: Mode) -> Result<Source, Refusal> {
+pub fn load(line: &CommandLine, mode: Mode) -> Result<StartupConfig, StartupError> {
     let mut loader = Loader::new(mode);
     let mut file = None;
     let mut name = String::new();
     if let Some(path) = &line.file {
         name = String::from_utf8_lossy(path).into_owned();
         let path = Path::new(OsStr::from_bytes(path));
-        let text = fs::read(path).map_err(|error| missing(&name, &error))?;
-        file = from_root(path);
+        let text = fs::read(path).map_err(|error| unreadable_config_error(&name, &error))?;
+        file = to_absolute(path);
         parse::parse_lines(&text, &name, &mut loader, &mut read_include);
     }
     if line.stdin {
@@ -42,7 +42,7 @@ pub fn load(line: &CommandLine, mode: Mode) -> Result<Source, Refusal> {
         parse::parse_lines(&text, parse::STDIN, &mut loader, &mut read_include);
     }
     parse::parse_lines(&line.options, parse::ARGUMENTS, &mut loader, &mut read_include);
-    let source = judged(loader, file, mode);
+    let source = finish_and_validate(loader, file, mode);
     if finding::is_fatal(&source.loaded.findings) {
         let mut parts = vec![finding::fatal_text(&source.loaded.findings, &name, REDIS_VERSION)];
         parts.extend(fix::hints(&source.loaded.findings, mode));
@@ -53,27 +53,27 @@ pub fn load(line: &CommandLine, mode: Mode) -> Result<Source, Refusal> {
 
 /// What was read, with everything that is wrong with its lines. The working folder is that of the configuration from here
 /// on, as other names count from there.
-pub fn judged(loader: Loader, file: Option<PathBuf>, mode: Mode) -> Source {
+pub fn finish_and_validate(loader: Loader, file: Option<PathBuf>, mode: Mode) -> StartupConfig {
     let mut loaded = loader.finish();
-    users::judge(&mut loaded, mode);
-    open::judge_names(&mut loaded, mode);
-    says::judge_modules(&mut loaded);
+    users::validate(&mut loaded, mode);
+    open::validate_renames(&mut loaded, mode);
+    banner::reject_modules(&mut loaded);
     if mode == Mode::Sentinel {
         sentinel::validate(&mut loaded);
     }
-    let place = match enter_dir(&mut loaded.config) {
+    let checked = match enter_dir(&mut loaded.config) {
         Err(reason) => Err(("dir", reason)),
-        Ok(()) => find_log(&loaded.config).map_err(|reason| ("logfile", reason)),
+        Ok(()) => check_log_writable(&loaded.config).map_err(|reason| ("logfile", reason)),
     };
-    if let Err((name, reason)) = place {
+    if let Err((name, reason)) = checked {
         let origin = loaded.origin_of(name).cloned().unwrap_or_default();
         loaded.findings.push(Finding::new(Severity::Error, &origin, reason));
     }
-    Source { loaded, file, mode }
+    StartupConfig { loaded, file, mode }
 }
 
 /// A sentinel must keep what it knows and whom it voted for, and this is where.
-pub fn find_memory(source: &Source) -> Result<(), Refusal> {
+pub fn check_sentinel_config_writable(source: &StartupConfig) -> Result<(), StartupError> {
     let Some(file) = source.file.as_deref().filter(|_| source.mode == Mode::Sentinel) else {
         return match source.mode {
             Mode::Server => Ok(()),
@@ -87,32 +87,32 @@ pub fn find_memory(source: &Source) -> Result<(), Refusal> {
 
 /// The absolute path of a file. A link stays one, since it may lead elsewhere by the time of a rewrite; but names like
 /// `/dev/stdin` mean what is open now.
-pub fn from_root(name: &Path) -> Option<PathBuf> {
+pub fn to_absolute(name: &Path) -> Option<PathBuf> {
     if name.starts_with("/dev") || name.starts_with("/proc") {
         return fs::canonicalize(name).ok();
     }
     if name.is_absolute() {
         return Some(name.to_owned());
     }
-    let (mut folder, mut rest) = (std::env::current_dir().ok()?, name);
+    let (mut dir, mut rest) = (std::env::current_dir().ok()?, name);
     while let Ok(above) = rest.strip_prefix("..") {
-        folder.pop();
+        dir.pop();
         rest = above;
     }
-    std::path::absolute(folder.join(rest)).ok()
+    std::path::absolute(dir.join(rest)).ok()
 }
 
 /// The message for a main file that cannot be read. If there is none of the name, the nearest name that there is may be
 /// meant.
-pub fn missing(name: &str, error: &io::Error) -> Refusal {
+pub fn unreadable_config_error(name: &str, error: &io::Error) -> StartupError {
     let path = Path::new(name);
-    let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let listed = if error.kind() == ErrorKind::NotFound { fs::read_dir(folder).ok() } else { None };
+    let dir = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let listed = if error.kind() == ErrorKind::NotFound { fs::read_dir(dir).ok() } else { None };
     let names: Vec<String> =
         listed.into_iter().flatten().flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     let wanted = path.file_name().unwrap_or_default().to_string_lossy();
     let near = repair::nearest(wanted.as_bytes(), names.iter().map(String::as_str));
-    let hint = near.map_or_else(String::new, |n| format!("\nDid you mean '{}'?", folder.join(n).display()));
+    let hint = near.map_or_else(String::new, |n| format!("\nDid you mean '{}'?", dir.join(n).display()));
     format!(
         "\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\nCan't open config file '{name}': {}{hint}",
         reason(error)
@@ -141,15 +141,15 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
             found.iter_mut().for_each(|p| p.push(part));
             continue;
         }
-        let matching = |folder: &PathBuf| -> Vec<PathBuf> {
-            let open = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
+        let matching = |dir: &PathBuf| -> Vec<PathBuf> {
+            let open = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
             let names = fs::read_dir(open).into_iter().flatten().flatten().map(|e| e.file_name());
             let wanted = |n: &std::ffi::OsString| {
                 let name = n.to_string_lossy();
                 let hidden = name.starts_with('.') && !text.starts_with('.');
                 !hidden && glob::matches(text.as_bytes(), name.as_bytes(), Case::Sensitive)
             };
-            names.filter(wanted).map(|n| folder.join(n)).collect()
+            names.filter(wanted).map(|n| dir.join(n)).collect()
         };
         found = found.iter().flat_map(matching).collect();
     }
@@ -160,7 +160,7 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
 
 /// Makes `dir` the working folder, and an absolute path. Where that cannot be told, because the folder was removed or its
 /// name is no UTF-8, it stays the folder where the process is.
-fn enter_dir(config: &mut Config) -> Result<(), Refusal> {
+fn enter_dir(config: &mut Config) -> Result<(), StartupError> {
     if !config.dir.is_empty() {
         std::env::set_current_dir(&config.dir).map_err(|error| {
             format!("Can't chdir to '{}': {} (as user {})", config.dir, reason(&error), process::user_name())
@@ -172,38 +172,38 @@ fn enter_dir(config: &mut Config) -> Result<(), Refusal> {
 }
 
 /// Whether there can be a log.
-fn find_log(config: &Config) -> Result<(), Refusal> {
+fn check_log_writable(config: &Config) -> Result<(), StartupError> {
     match config.logfile.as_str() {
         "" => Ok(()),
-        file => may_write(Path::new(file)).map_err(|error| log_refusal(config, &error)),
+        file => may_write(Path::new(file)).map_err(|error| log_open_error(config, &error)),
     }
 }
 
 /// Whether there is a place for the other files that a start makes: the Unix socket, the append only folder.
-pub fn find_places(config: &Config) -> Result<(), Refusal> {
+pub fn check_paths(config: &Config) -> Result<(), StartupError> {
     if !config.unixsocket.is_empty() {
         listener::try_socket(Path::new(&config.unixsocket))
-            .map_err(|error| socket_refusal(&config.unixsocket, &error))?;
+            .map_err(|error| unix_socket_error(&config.unixsocket, &error))?;
     }
     if !config.appendonly {
         return Ok(());
     }
-    let folder = Path::new(&config.dir).join(&config.appenddirname);
-    let manifest = folder.join(manifest_name(&config.appendfilename));
-    let had = match fs::metadata(&folder) {
+    let aof_dir = Path::new(&config.dir).join(&config.appenddirname);
+    let manifest = aof_dir.join(manifest_name(&config.appendfilename));
+    let checked = match fs::metadata(&aof_dir) {
         Ok(meta) if !meta.is_dir() => Err(io::Error::from_raw_os_error(libc::ENOTDIR)),
         Ok(_) if manifest.exists() => Ok(()),
         Ok(_) => may_create(&manifest),
-        Err(_) => may_create(&folder),
+        Err(_) => may_create(&aof_dir),
     };
-    had.map_err(|error| {
+    checked.map_err(|error| {
         let (dir, why, user) = (&config.appenddirname, reason(&error), process::user_name());
         format!("Can't open or create append-only dir {dir}: {why} (in {}, as user {user})", config.dir)
     })
 }
 
 /// Why there is no log.
-pub fn log_refusal(config: &Config, error: &io::Error) -> Refusal {
+pub fn log_open_error(config: &Config, error: &io::Error) -> StartupError {
     format!(
         "Can't open the log file: {} (logfile '{}', as user {})",
         reason(error),
@@ -213,7 +213,7 @@ pub fn log_refusal(config: &Config, error: &io::Error) -> Refusal {
 }
 
 /// Like [`lock_data`], but waits a few seconds for a server that is still exiting.
-pub fn lock_data_at_start(config: &Config, file: Option<&Path>) -> Result<Vec<FileLock>, Refusal> {
+pub fn lock_data_at_start(config: &Config, file: Option<&Path>) -> Result<Vec<FileLock>, StartupError> {
     const WAIT: Duration = Duration::from_secs(3);
     const RETRY_EVERY: Duration = Duration::from_millis(20);
     let (mut locks, deadline) = (Vec::new(), Instant::now() + WAIT);
@@ -237,31 +237,31 @@ pub fn lock_data(
     file: Option<&Path>,
     in_use: &[PathBuf],
     held: &mut Vec<FileLock>,
-) -> Result<(), Refusal> {
+) -> Result<(), StartupError> {
     let info = LockInfo {
         pid: std::process::id() as i32,
         port: config.main_port(),
         config: file.map(|f| f.display().to_string()).unwrap_or_default(),
     };
-    let (mut fresh, mut kept, mut conflicts, mut failure) = (Vec::new(), Vec::new(), Vec::new(), None);
-    for (folder, name, directive, hold) in files_to_lock(config) {
+    let (mut acquired, mut kept, mut conflicts, mut failure) = (Vec::new(), Vec::new(), Vec::new(), None);
+    for (dir, name, directive, hold) in files_to_lock(config) {
         if directive == "appendfilename" {
             // If the AOF directory cannot be created there is nothing to lock. Creating the AOF reports the error.
-            let _ = fs::create_dir(&folder);
-            if !folder.is_dir() {
+            let _ = fs::create_dir(&dir);
+            if !dir.is_dir() {
                 continue;
             }
         }
-        let data = folder.join(name);
-        let side = FileLock::path_for(&data).ok();
-        let known = held.iter_mut().find(|lock| Some(lock.path()) == side.as_deref());
+        let data = dir.join(name);
+        let lock_path = FileLock::path_for(&data).ok();
+        let known = held.iter_mut().find(|lock| Some(lock.path()) == lock_path.as_deref());
         let locked = match known {
             Some(lock) => lock.set_mode(hold).map(|()| kept.push(lock.path().to_owned())),
-            None => FileLock::acquire(&data, hold, &info).map(|lock| fresh.push(lock)),
+            None => FileLock::acquire(&data, hold, &info).map(|lock| acquired.push(lock)),
         };
         match locked {
             Err(error @ LockError::Held { .. }) => {
-                conflicts.push(taken(config, &data, (name, directive), file, &error))
+                conflicts.push(lock_conflict_error(config, &data, (name, directive), file, &error))
             }
             Err(LockError::Io { error, .. }) => failure = Some((data, error)),
             Ok(()) => {}
@@ -278,11 +278,11 @@ pub fn lock_data(
             process::user_name()
         );
     }
-    let in_use: Vec<PathBuf> = in_use.iter().filter_map(|folder| folder.canonicalize().ok()).collect();
-    let is_in_use = |lock: &FileLock| in_use.iter().any(|folder| lock.path().parent() == Some(folder));
-    held.retain(|lock| kept.iter().any(|side| lock.path() == side) || is_in_use(lock));
+    let in_use: Vec<PathBuf> = in_use.iter().filter_map(|dir| dir.canonicalize().ok()).collect();
+    let is_in_use = |lock: &FileLock| in_use.iter().any(|dir| lock.path().parent() == Some(dir));
+    held.retain(|lock| kept.iter().any(|lock_path| lock.path() == lock_path) || is_in_use(lock));
     held.iter().for_each(|lock| lock.update(&info));
-    held.append(&mut fresh);
+    held.append(&mut acquired);
     Ok(())
 }
 
@@ -291,8 +291,8 @@ pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, LockM
     let dir = Path::new(&config.dir);
     let mut wanted = Vec::new();
     if config.file_lock && config.appendonly {
-        let folder = dir.join(&config.appenddirname);
-        wanted.push((folder, config.appendfilename.as_str(), "appendfilename", LockMode::Exclusive));
+        let aof_dir = dir.join(&config.appenddirname);
+        wanted.push((aof_dir, config.appendfilename.as_str(), "appendfilename", LockMode::Exclusive));
     }
     if config.file_lock && !config.save.is_empty() && !config.dbfilename.is_empty() {
         // With an append only file the snapshot is not what the next start loads.
@@ -303,13 +303,13 @@ pub fn files_to_lock(config: &Config) -> Vec<(PathBuf, &str, &'static str, LockM
 }
 
 /// Another instance has a data file: names it, and what to change.
-pub fn taken(
+pub fn lock_conflict_error(
     config: &Config,
     data: &Path,
     (name, directive): (&str, &str),
     file: Option<&Path>,
     error: &LockError,
-) -> Refusal {
+) -> StartupError {
     format!(
         "Another running instance writes {} ({error}). Change '{directive} {name}' or 'dir {}' in {} so that each \
          instance has its own files, or set 'file-lock no' if they may overwrite each other.",

@@ -5,12 +5,12 @@
 //! standard error, and ends in exit code 1. *Counterpart in C Redis:* `main`, `initServer`.
 
 mod arguments;
+mod banner;
+mod check_config;
 mod conflicts;
 mod files;
-mod manager;
 mod open;
-mod says;
-mod trial;
+mod supervisor;
 mod users;
 
 use std::ffi::OsString;
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 use crate::base::errors::reason;
 use crate::config::arguments::CommandLine;
-use crate::config::parse::Loaded;
+use crate::config::parse::LoadedConfig;
 use crate::config::{Config, Mode, fix};
 use crate::server::Server;
 use crate::server::diagnostics::register_crash_sections;
@@ -29,35 +29,35 @@ use crate::sys::log as server_log;
 use crate::sys::temp_files::TempNames;
 use crate::sys::{affinity, crash, fork, kernel, process, signals, title};
 
-pub use arguments::Asked;
+pub use arguments::StartupMode;
 pub use files::lock_data;
-pub use manager::tell_manager;
 pub use open::{build, open_tcp};
+pub use supervisor::notify_supervisor;
 
 /// Runs a server as the command line says; returns the exit code.
 pub fn main() -> i32 {
     let argv = title::init();
     crate::sys::process::remember_start_dir();
-    match arguments::understand(&argv) {
-        Asked::Say { text, code } => {
+    match arguments::parse(&argv) {
+        StartupMode::Print { text, code } => {
             print!("{text}");
             code
         }
-        Asked::Refuse(text) => refuse(&text),
-        Asked::Check { file, fix, mode } => trial::check_config(&argv, &file, fix, mode),
-        Asked::TestMemory { megabytes } => says::test_memory(megabytes),
-        Asked::CheckSystem => says::check_system(),
-        Asked::Serve(line, mode) => serve(&argv, line, mode),
+        StartupMode::UsageError(text) => fail(&text),
+        StartupMode::CheckConfig { file, fix, mode } => check_config::check_config(&argv, &file, fix, mode),
+        StartupMode::TestMemory { megabytes } => banner::test_memory(megabytes),
+        StartupMode::CheckSystem => banner::check_system(),
+        StartupMode::Serve(line, mode) => serve(&argv, line, mode),
     }
 }
 
 /// What a failed start leaves to say.
-type Refusal = String;
+type StartupError = String;
 
 fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
     let source = match files::load(&line, mode) {
         Ok(source) => source,
-        Err(text) => return refuse(&text),
+        Err(text) => return fail(&text),
     };
     let mut daemon = None;
     match start(argv, &source, &mut daemon) {
@@ -73,12 +73,12 @@ fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
         }
         Err(reason) => {
             // What led to it stands in the log alone, where somebody who starts a server may not look.
-            let mut told = server_log::take_captured_warnings();
+            let mut messages = server_log::take_captured_warnings();
             log::warn!("{reason}");
-            told.push(reason);
+            messages.push(reason);
             match daemon.take() {
-                Some(daemon) => daemon.failed(&told.join("\n")),
-                None => _ = refuse(&told.join("\n")),
+                Some(daemon) => daemon.failed(&messages.join("\n")),
+                None => _ = fail(&messages.join("\n")),
             }
             1
         }
@@ -86,15 +86,15 @@ fn serve(argv: &[OsString], line: CommandLine, mode: Mode) -> i32 {
 }
 
 /// Says why there is no server; the exit code.
-fn refuse(text: &str) -> i32 {
+fn fail(text: &str) -> i32 {
     // Whether somebody reads it or not.
     let _ = writeln!(std::io::stderr(), "{text}");
     1
 }
 
 /// A configuration, and where it came from.
-pub struct Source {
-    pub loaded: Loaded,
+pub struct StartupConfig {
+    pub loaded: LoadedConfig,
     /// The absolute path of the main file.
     pub file: Option<PathBuf>,
     pub mode: Mode,
@@ -104,31 +104,31 @@ pub struct Source {
 /// `aside` is what a server does on the way that others do notice.
 fn prepare(
     argv: &[OsString],
-    source: &Source,
-    aside: impl FnOnce(&mut Config) -> Result<Clock, Refusal>,
-) -> Result<Box<Server>, Refusal> {
+    source: &StartupConfig,
+    setup_process: impl FnOnce(&mut Config) -> Result<Clock, StartupError>,
+) -> Result<Box<Server>, StartupError> {
     let mut config = source.loaded.config.clone();
-    let clock = aside(&mut config)?;
-    files::find_places(&config)?;
+    let clock = setup_process(&mut config)?;
+    files::check_paths(&config)?;
     let mut srv = open::build(argv, config, source.file.clone(), clock, source.mode)?;
     srv.load_users()?;
     Ok(srv)
 }
 
-fn start(argv: &[OsString], source: &Source, daemon: &mut Option<Daemon>) -> Result<Box<Server>, Refusal> {
+fn start(argv: &[OsString], source: &StartupConfig, daemon: &mut Option<Daemon>) -> Result<Box<Server>, StartupError> {
     let (mut background, mut locks) = (false, Vec::new());
     let mut srv = prepare(argv, source, |config| {
         open_log(config)?;
-        files::find_memory(source)?;
-        let supervised = manager::supervision(config);
+        files::check_sentinel_config_writable(source)?;
+        let supervised = supervisor::init_supervision(config);
         background = config.daemonize && !supervised;
         if background {
-            *daemon = Some(go_to_background(config)?);
+            *daemon = Some(daemonize(config)?);
         }
         if background || !config.logfile.is_empty() {
             server_log::capture_warnings();
         }
-        let clock = begin(config, source)?;
+        let clock = init_process(config, source)?;
         locks = files::lock_data_at_start(config, source.file.as_deref())?;
         Ok(clock)
     })?;
@@ -138,27 +138,27 @@ fn start(argv: &[OsString], source: &Source, daemon: &mut Option<Daemon>) -> Res
         let number = srv.ks.rng.next_u64() as u32;
         srv.identity.temp_names = TempNames::claim(&srv.data_dir(), number);
     }
-    match come_up(&mut srv, background, daemon) {
+    match listen_and_load(&mut srv, background, daemon) {
         Ok(()) => {
             // Of one that ended before there was a handler no signal tells.
             fork::reap_unknown_children(|pid| srv.is_child(pid));
             Ok(srv)
         }
         Err(reason) => {
-            srv.withdraw();
+            srv.stop_listening();
             srv.release_for_exit();
             Err(reason)
         }
     }
 }
 
-fn go_to_background(config: &Config) -> Result<Daemon, Refusal> {
+fn daemonize(config: &Config) -> Result<Daemon, StartupError> {
     let log_file = (!config.logfile.is_empty()).then(|| PathBuf::from(&config.logfile));
     daemon::daemonize(log_file.as_deref()).map_err(|error| format!("Can't go to the background: {}", reason(&error)))
 }
 
 /// The process becomes that of a server: signals, crash report, limits.
-fn begin(config: &mut Config, source: &Source) -> Result<Clock, Refusal> {
+fn init_process(config: &mut Config, source: &StartupConfig) -> Result<Clock, StartupError> {
     signals::install().map_err(|error| format!("Can't install signal handlers: {}", reason(&error)))?;
     crash::install(crate::server::version::REDIS_VERSION, config.crash_log_enabled);
     crash::set_exit_on_panic(config.use_exit_on_panic);
@@ -166,7 +166,7 @@ fn begin(config: &mut Config, source: &Source) -> Result<Clock, Refusal> {
     // As the reference: before it knows what it is. Only a sentinel does from the beginning.
     let is_sentinel = source.mode == Mode::Sentinel;
     server_log::set_role(if is_sentinel { server_log::Role::Sentinel } else { server_log::Role::Child });
-    says::starting(config, source, &clock);
+    banner::log_starting(config, source, &clock);
     for finding in &source.loaded.findings {
         log::warn!("{finding}");
     }
@@ -182,15 +182,15 @@ fn begin(config: &mut Config, source: &Source) -> Result<Clock, Refusal> {
 }
 
 /// Others can find the server from here on, and it loads its data.
-fn come_up(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> Result<(), Refusal> {
+fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> Result<(), StartupError> {
     srv.listen_all()?;
-    open::announce_process(srv, background);
-    says::kernel_advice(srv);
-    says::mode(srv);
+    open::set_pidfile_and_title(srv, background);
+    banner::warn_about_kernel_settings(srv);
+    banner::log_mode(srv);
     if srv.sentinel.is_some() {
-        return watch_masters(srv);
+        return start_sentinel(srv);
     }
-    tell_manager("STATUS=Loading the data set\n");
+    notify_supervisor("STATUS=Loading the data set\n");
     if let Some(daemon) = daemon {
         daemon.loading();
     }
@@ -202,11 +202,11 @@ fn come_up(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> R
         return Ok(());
     }
     srv.cluster_loaded()?;
-    bind_processors(&srv.config);
+    set_cpu_affinity(&srv.config);
     srv.follow_configured_master();
     srv.resume_lease();
-    says::ready(srv);
-    tell_manager(if srv.replication.is_replica() {
+    banner::log_ready(srv);
+    notify_supervisor(if srv.replication.is_replica() {
         "STATUS=Ready to accept connections in read-only mode. Waiting for MASTER <-> REPLICA sync\nREADY=1\n"
     } else {
         "STATUS=Ready to accept connections\nREADY=1\n"
@@ -215,22 +215,22 @@ fn come_up(srv: &mut Server, background: bool, daemon: &mut Option<Daemon>) -> R
 }
 
 /// The same for a sentinel, which has no data to load.
-fn watch_masters(srv: &mut Server) -> Result<(), Refusal> {
+fn start_sentinel(srv: &mut Server) -> Result<(), StartupError> {
     srv.start_sentinel()?;
-    bind_processors(&srv.config);
-    says::ready(srv);
-    tell_manager("STATUS=Ready to accept connections\nREADY=1\n");
+    set_cpu_affinity(&srv.config);
+    banner::log_ready(srv);
+    notify_supervisor("STATUS=Ready to accept connections\nREADY=1\n");
     Ok(())
 }
 
 /// Last: what was started before, the background thread, has a list of its own.
-fn bind_processors(config: &Config) {
+fn set_cpu_affinity(config: &Config) {
     if let Err(error) = affinity::bind_thread(&config.server_cpulist) {
         log::warn!("{}", affinity::failure_message("server_cpulist", &config.server_cpulist, &error));
     }
 }
 
-pub fn open_log(config: &Config) -> Result<(), Refusal> {
+pub fn open_log(config: &Config) -> Result<(), StartupError> {
     let syslog = config.syslog_enabled.then(|| server_log::SyslogOptions {
         ident: config.syslog_ident.clone(),
         facility: crate::config::Choice::name(config.syslog_facility).to_owned(),
@@ -241,7 +241,7 @@ pub fn open_log(config: &Config) -> Result<(), Refusal> {
         syslog,
         max_size: config.logfile_max_size,
     };
-    server_log::init(options).map_err(|error| files::log_refusal(config, &error))
+    server_log::init(options).map_err(|error| files::log_open_error(config, &error))
 }
 
 /// The log's level for a configured one.
@@ -260,7 +260,7 @@ pub fn log_level(level: crate::config::LogLevel) -> server_log::Level {
 pub const RESERVED_FDS: u64 = 32;
 
 /// Raises the limit of open files to what `maxclients` needs, or lowers `maxclients` to what there is.
-fn limit_clients(config: &mut Config) -> Result<(), Refusal> {
+fn limit_clients(config: &mut Config) -> Result<(), StartupError> {
     let wanted = config.maxclients as u64 + RESERVED_FDS;
     let Ok(limit) = process::adjust_nofile_limit(wanted) else {
         return Ok(());

@@ -8,13 +8,13 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use super::Refusal;
+use super::StartupError;
 use crate::base::errors::reason;
 use crate::base::ids::RunId;
 use crate::base::rng::Rng;
 use crate::cluster::Slot;
-use crate::config::parse::Loaded;
-use crate::config::{Config, Finding, KeptLine, Mode, Severity};
+use crate::config::parse::LoadedConfig;
+use crate::config::{Config, Finding, Mode, RawDirective, Severity};
 use crate::keyspace::Keyspace;
 use crate::net::Listener;
 use crate::net::listener::{addresses, remove_socket};
@@ -39,7 +39,7 @@ pub fn build(
     file: Option<PathBuf>,
     clock: Clock,
     mode: Mode,
-) -> Result<Box<Server>, Refusal> {
+) -> Result<Box<Server>, StartupError> {
     alloc::claim_main_thread();
     // Random by the kernel's doing, as a client must not be able to guess it; no file is needed for that.
     let mut rng = Rng::new(RandomState::new().hash_one(std::process::id()));
@@ -60,7 +60,7 @@ pub fn build(
         Mode::Server => None,
         Mode::Sentinel => Some(Box::new(SentinelNode::read(&config, &clock, &mut rng)?)),
     };
-    let tls = Tls::read(&config).map_err(|reason| format!("Failed to configure TLS: {reason}"))?.with_warnings();
+    let tls = Tls::read(&config).map_err(|reason| format!("Failed to configure TLS: {reason}"))?.log_warnings();
     let list = &config.bio_cpulist;
     let bio = Bio::start(list, |error| log::warn!("{}", affinity::failure_message("bio_cpulist", list, &error)))
         .map_err(|e| format!("Can't start the background thread: {}", reason(&e)))?;
@@ -122,7 +122,7 @@ fn keyspace(config: &Config, clock: &Clock, seed: u64) -> Keyspace {
 }
 
 /// Says which `rename-command` lines no server can follow.
-pub fn judge_names(loaded: &mut Loaded, mode: Mode) {
+pub fn validate_renames(loaded: &mut LoadedConfig, mode: Mode) {
     if loaded.config.rename_command.is_empty() {
         return;
     }
@@ -135,7 +135,7 @@ pub fn judge_names(loaded: &mut Loaded, mode: Mode) {
 }
 
 /// Does what a `rename-command` line says.
-fn rename(line: &KeptLine, registry: &mut Registry) -> Result<(), Refusal> {
+fn rename(line: &RawDirective, registry: &mut Registry) -> Result<(), StartupError> {
     let [old, new] = line.words.as_slice() else { return Ok(()) };
     if registry.command(old).is_none() {
         return Err(format!("rename-command: no such command '{}'", old.escape_ascii()));
@@ -148,15 +148,15 @@ fn rename(line: &KeptLine, registry: &mut Registry) -> Result<(), Refusal> {
 
 impl Server {
     /// Opens all listening sockets of the configuration.
-    pub fn listen_all(&mut self) -> Result<(), Refusal> {
-        find_entrance(&self.config)?;
+    pub fn listen_all(&mut self) -> Result<(), StartupError> {
+        check_has_endpoint(&self.config)?;
         for listener in open_tcp(&self.config)? {
             self.add_listener(listener)?;
         }
         if !self.config.unixsocket.is_empty() {
             let path = self.config.unixsocket.clone();
             let listener = Listener::unix(Path::new(&path), self.config.unixsocketperm, self.config.tcp_backlog);
-            let listener = listener.map_err(|error| socket_refusal(&path, &error))?;
+            let listener = listener.map_err(|error| unix_socket_error(&path, &error))?;
             // `dir` may change.
             self.identity.unix_socket = std::path::absolute(&path).ok();
             self.add_listener(listener)?;
@@ -165,7 +165,7 @@ impl Server {
     }
 
     /// Stops listening and removes the Unix socket. The pid file stays until [`Server::release_for_exit`].
-    pub fn withdraw(&mut self) {
+    pub fn stop_listening(&mut self) {
         if self.identity.pidfile.is_some() {
             log::info!("Removing the pid file.");
         }
@@ -190,7 +190,7 @@ impl Server {
     }
 
     /// Watches one more listening socket.
-    pub fn add_listener(&mut self, mut listener: Listener) -> Result<(), Refusal> {
+    pub fn add_listener(&mut self, mut listener: Listener) -> Result<(), StartupError> {
         let mark = self.config.socket_mark_id;
         if mark != 0
             && let Err(error) = listener.mark(mark)
@@ -206,7 +206,7 @@ impl Server {
 }
 
 /// A server whom nobody can reach does not start.
-pub fn find_entrance(config: &Config) -> Result<(), Refusal> {
+pub fn check_has_endpoint(config: &Config) -> Result<(), StartupError> {
     let has_port = config.main_port() != 0 && !config.bind.is_empty();
     if !has_port && config.unixsocket.is_empty() {
         return Err("Configured to not listen anywhere, exiting. Set 'port' and 'bind', or 'unixsocket'.".to_owned());
@@ -215,7 +215,7 @@ pub fn find_entrance(config: &Config) -> Result<(), Refusal> {
 }
 
 /// Why there is no Unix socket, and what to change.
-pub fn socket_refusal(path: &str, error: &io::Error) -> Refusal {
+pub fn unix_socket_error(path: &str, error: &io::Error) -> StartupError {
     let hint = match error.kind() {
         ErrorKind::AddrInUse => "; a running server has it, or it is no socket: change 'unixsocket'",
         _ => "",
@@ -224,20 +224,20 @@ pub fn socket_refusal(path: &str, error: &io::Error) -> Refusal {
 }
 
 /// The listening sockets of `bind`, `port` and `tls-port`.
-pub fn open_tcp(config: &Config) -> Result<Vec<Listener>, Refusal> {
-    let open = |port| at_each_address(config, port, |address| Listener::tcp(address, config.tcp_backlog));
+pub fn open_tcp(config: &Config) -> Result<Vec<Listener>, StartupError> {
+    let open = |port| open_on_each_address(config, port, |address| Listener::tcp(address, config.tcp_backlog));
     let mut listeners = open(config.port)?;
     listeners.extend(open(config.tls_port)?.into_iter().map(Listener::for_tls));
     Ok(listeners)
 }
 
 /// Has `open` make a socket for this port at each address of `bind`.
-pub fn at_each_address<T>(
+pub fn open_on_each_address<T>(
     config: &Config,
     port: u16,
     open: impl Fn(SocketAddr) -> io::Result<T>,
-) -> Result<Vec<T>, Refusal> {
-    let refusal = || format!("Failed listening on port {port} (tcp), aborting.");
+) -> Result<Vec<T>, StartupError> {
+    let listen_error = || format!("Failed listening on port {port} (tcp), aborting.");
     if port == 0 {
         return Ok(Vec::new());
     }
@@ -250,13 +250,13 @@ pub fn at_each_address<T>(
         };
         if let Err(error) = open_name(name, port, &open, &mut sockets) {
             log::warn!("Could not create server TCP listening socket {name}:{port}: {}", reason(&error));
-            if !(lacks_family(&error) || optional && error.kind() == ErrorKind::AddrNotAvailable) {
-                return Err(refusal());
+            if !(is_family_unsupported(&error) || optional && error.kind() == ErrorKind::AddrNotAvailable) {
+                return Err(listen_error());
             }
         }
     }
     if sockets.is_empty() && !config.bind.is_empty() {
-        return Err(refusal());
+        return Err(listen_error());
     }
     Ok(sockets.into_iter().map(|(_, socket)| socket).collect())
 }
@@ -280,7 +280,9 @@ fn open_name<T>(
                 sockets.push((address, socket));
                 served = true;
             }
-            Err(error) if lacks_family(&error) || error.kind() == ErrorKind::AddrNotAvailable => missing = Some(error),
+            Err(error) if is_family_unsupported(&error) || error.kind() == ErrorKind::AddrNotAvailable => {
+                missing = Some(error)
+            }
             Err(error) => return Err(error),
         }
     }
@@ -288,13 +290,13 @@ fn open_name<T>(
 }
 
 /// This machine does without IPv6, or without IPv4.
-fn lacks_family(error: &io::Error) -> bool {
+fn is_family_unsupported(error: &io::Error) -> bool {
     let missing = [libc::EAFNOSUPPORT, libc::EPFNOSUPPORT, libc::EPROTONOSUPPORT, libc::ESOCKTNOSUPPORT];
     error.raw_os_error().is_some_and(|errno| missing.contains(&errno) || errno == libc::ENOPROTOOPT)
 }
 
 /// The pidfile and the title: what the process shows of itself.
-pub fn announce_process(srv: &mut Server, background: bool) {
+pub fn set_pidfile_and_title(srv: &mut Server, background: bool) {
     if let Some(path) = pidfile(&srv.config, background) {
         match PidFile::write(Path::new(&path)) {
             Ok(file) => {

@@ -20,7 +20,7 @@ use super::replies::Replies;
 use super::requests::Request;
 use super::topology::{self, Asked};
 use crate::base::rng::Rng;
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::net::{Reactor, Ready, Stream};
 use crate::resp::encode;
 use crate::sys::clock::{monotonic_ns, ns_to_ticks, ticks, ticks_to_ns};
@@ -161,7 +161,7 @@ impl<'a> Worker<'a> {
         for at in 0..self.load.clients_of(number) {
             // All nodes have their turn, whether there are more of them or of threads.
             let node = (at * threads + number) % nodes;
-            let stream = Stream::nowhere();
+            let stream = Stream::null();
             let (phase, replies, unsent) = (Phase::Free, Replies::default(), Vec::new());
             let token = Token(0);
             self.connections.push(Connection { stream, token, node, phase, pending: 0, start: 0, replies, unsent });
@@ -321,9 +321,9 @@ impl<'a> Worker<'a> {
         loop {
             let connection = &mut self.connections[at];
             let len = match connection.stream.read(&mut self.buffer) {
-                Ok(Moved::Bytes(len)) => len,
-                Ok(Moved::WouldBlock) => return Ok(()),
-                Ok(Moved::Closed) => return self.lost(at, "Server closed the connection"),
+                Ok(IoStatus::Bytes(len)) => len,
+                Ok(IoStatus::WouldBlock) => return Ok(()),
+                Ok(IoStatus::Closed) => return self.lost(at, "Server closed the connection"),
                 Err(error) => return self.lost(at, &reason(&error)),
             };
             let now = ticks();
@@ -355,7 +355,7 @@ impl<'a> Worker<'a> {
             return Err(format!("Error: {why}"));
         }
         self.net.remove(&mut connection.stream, connection.token);
-        (connection.phase, connection.stream) = (Phase::Gone, Stream::nowhere());
+        (connection.phase, connection.stream) = (Phase::Gone, Stream::null());
         Ok(())
     }
 
@@ -459,9 +459,9 @@ fn unconnected(name: &str, error: &io::Error) -> String {
 #[inline]
 fn put(connection: &mut Connection, bytes: &[u8]) -> Result<(), String> {
     let written = match connection.stream.write(bytes) {
-        Ok(Moved::Bytes(written)) => written,
-        Ok(Moved::WouldBlock) => 0,
-        Ok(Moved::Closed) => return Err("Server closed the connection".to_owned()),
+        Ok(IoStatus::Bytes(written)) => written,
+        Ok(IoStatus::WouldBlock) => 0,
+        Ok(IoStatus::Closed) => return Err("Server closed the connection".to_owned()),
         Err(error) => return Err(reason(&error)),
     };
     if written < bytes.len() {

@@ -18,7 +18,7 @@ use slab::Slab;
 
 use super::http::{self, Rules, Wanted};
 use super::options::Listen;
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::net::{Listener, Reactor, Stream};
 use crate::sys::pipe;
 
@@ -207,10 +207,10 @@ impl Guest {
         let mut piece = [0; 4096];
         loop {
             let len = match self.stream.read(&mut piece) {
-                Ok(Moved::Bytes(len)) => len,
-                Ok(Moved::WouldBlock) => return true,
+                Ok(IoStatus::Bytes(len)) => len,
+                Ok(IoStatus::WouldBlock) => return true,
                 // Who has said all may still want to hear the answer.
-                Ok(Moved::Closed) => return matches!(self.state, State::Hears { events: false, .. }),
+                Ok(IoStatus::Closed) => return matches!(self.state, State::Hears { events: false, .. }),
                 Err(_) => return false,
             };
             // What comes behind a request is nothing to us.
@@ -259,9 +259,9 @@ impl Guest {
                 }
             };
             match self.stream.write(rest) {
-                Ok(Moved::Bytes(len)) => *sent += len,
-                Ok(Moved::WouldBlock) => return true,
-                Ok(Moved::Closed) | Err(_) => return false,
+                Ok(IoStatus::Bytes(len)) => *sent += len,
+                Ok(IoStatus::WouldBlock) => return true,
+                Ok(IoStatus::Closed) | Err(_) => return false,
             }
         }
     }

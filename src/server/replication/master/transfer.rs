@@ -15,7 +15,7 @@ use super::FileTransfer;
 use super::sync::log_line;
 use crate::base::errors::reason;
 use crate::base::ids::RunId;
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::repl::master::{Job, PeerId};
 use crate::server::Server;
 use crate::server::client::Flags;
@@ -99,7 +99,7 @@ impl Server {
                 }
             };
             match client.stream.write(&chunk[..got]) {
-                Ok(Moved::Bytes(n)) => {
+                Ok(IoStatus::Bytes(n)) => {
                     sending.at += n as u64;
                     self.stats.net_repl_output_bytes += n as u64;
                     client.sent += n as u64;
@@ -206,7 +206,7 @@ impl Server {
         let before = *sent;
         while *sent < pipe.chunk.len() {
             match client.stream.write(&pipe.chunk[*sent..]) {
-                Ok(Moved::Bytes(n)) => {
+                Ok(IoStatus::Bytes(n)) => {
                     *sent += n;
                     self.stats.net_repl_output_bytes += n as u64;
                     client.sent += n as u64;

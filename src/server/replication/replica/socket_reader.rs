@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::receive::IncomingRdb;
 use crate::net::Stream;
-use crate::net::stream::Moved;
+use crate::net::stream::IoStatus;
 use crate::repl::replica::transfer::{Kind, Piece, Transfer};
 use crate::sys::clock;
 
@@ -69,15 +69,17 @@ impl SocketPayloadReader {
             let before = self.buffer.len();
             self.buffer.resize(before + READ_SIZE, 0);
             let got = self.stream.read(&mut self.buffer[before..]);
-            self.buffer.truncate(before + if let Ok(Moved::Bytes(n)) = got { n } else { 0 });
+            self.buffer.truncate(before + if let Ok(IoStatus::Bytes(n)) = got { n } else { 0 });
             self.send_keepalive();
             match got? {
-                Moved::Bytes(n) => {
+                IoStatus::Bytes(n) => {
                     self.read += n as u64;
                     return Ok(());
                 }
-                Moved::Closed => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")),
-                Moved::WouldBlock => {}
+                IoStatus::Closed => {
+                    return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed"));
+                }
+                IoStatus::WouldBlock => {}
             }
             let waited_ms = (clock::monotonic_ns() - began) / 1_000_000;
             if waited_ms >= self.timeout_ms {
@@ -95,7 +97,7 @@ impl SocketPayloadReader {
         let now = clock::monotonic_ns();
         if now - self.newline_ns >= NEWLINE_NS {
             self.newline_ns = now;
-            self.stream.write_in_passing(b"\n");
+            self.stream.write_best_effort(b"\n");
         }
     }
 

@@ -10,7 +10,7 @@ use crate::sentinel::{Action, Address, LinkEvent, Purpose};
 
 const SHIPPED: &str = include_str!("../../../../conf/sentinel.conf");
 
-fn load(text: impl AsRef<[u8]>) -> Loaded {
+fn load(text: impl AsRef<[u8]>) -> LoadedConfig {
     let mut loader = Loader::new(Mode::Sentinel);
     parse_lines(text.as_ref(), "sentinel.conf", &mut loader, &mut |_| Ok(Vec::new()));
     let mut loaded = loader.finish();
@@ -18,7 +18,7 @@ fn load(text: impl AsRef<[u8]>) -> Loaded {
     loaded
 }
 
-fn lines(loaded: &Loaded) -> Vec<Vec<u8>> {
+fn lines(loaded: &LoadedConfig) -> Vec<Vec<u8>> {
     let facts = Facts { now: Millis(0), wall: Millis(0), is_executable: |_| true };
     let unresolved = |_: &str| Ipv4Addr::UNSPECIFIED.into();
     read(&loaded.config.sentinel, &facts, &mut Rng::new(1), unresolved).0.config_lines()
@@ -29,7 +29,7 @@ fn shipped_sentinel_conf_has_defaults_and_valid_examples() {
     let (loaded, bare) = (load(SHIPPED), load("sentinel monitor mymaster 127.0.0.1 6379 2"));
     assert_eq!(loaded.findings, []);
     assert_eq!(lines(&loaded), lines(&bare), "a default is not written");
-    let plain = |loaded: &Loaded| crate::config::Config { sentinel: Vec::new(), ..loaded.config.clone() };
+    let plain = |loaded: &LoadedConfig| crate::config::Config { sentinel: Vec::new(), ..loaded.config.clone() };
     assert_eq!(plain(&loaded), plain(&bare));
     let names = ["sentinel ", "requirepass ", "pidfile ", "dir "];
     let examples = SHIPPED.lines().filter_map(|line| line.strip_prefix("# "));

@@ -9,7 +9,7 @@ use crate::sys::notify;
 
 /// Whether a service manager waits for word from us; then this process does not go to the background. One that the
 /// configuration names and that has not started this process is none.
-pub fn supervision(config: &Config) -> bool {
+pub fn init_supervision(config: &Config) -> bool {
     let (by_systemd, by_upstart) = (notify::is_supervised_systemd(), notify::is_supervised_upstart());
     match config.supervised {
         Supervised::No => false,
@@ -23,18 +23,18 @@ pub fn supervision(config: &Config) -> bool {
             true
         }
         Supervised::Auto => false,
-        Supervised::Systemd => missing("systemd", "NOTIFY_SOCKET"),
-        Supervised::Upstart => missing("upstart", "UPSTART_JOB"),
+        Supervised::Systemd => warn_not_supervised("systemd", "NOTIFY_SOCKET"),
+        Supervised::Upstart => warn_not_supervised("upstart", "UPSTART_JOB"),
     }
 }
 
-fn missing(manager: &str, variable: &str) -> bool {
+fn warn_not_supervised(manager: &str, variable: &str) -> bool {
     log::warn!("{manager} supervision requested, but {variable} not found: {manager} has not started this process.");
     false
 }
 
 /// Sends a state such as `READY=1` or `STATUS=...` to systemd, if that has started this process.
-pub fn tell_manager(state: &str) {
+pub fn notify_supervisor(state: &str) {
     if let Err(error) = notify::send_state(state) {
         log::warn!("Telling the service manager failed: {}", reason(&error));
     }

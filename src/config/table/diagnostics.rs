@@ -7,10 +7,10 @@
 
 use super::special;
 use crate::config::directive::{Directive, Flags, Kind};
-use crate::config::number::Form;
+use crate::config::number::NumberFormat;
 use crate::config::values::Choice;
 
-pub(super) const ROWS: &[Directive] = &[
+pub(super) const DIRECTIVES: &[Directive] = &[
     number!("slowlog-log-slower-than", slowlog_log_slower_than, -1, i64::MAX).alias("commandlog-execution-slower-than"),
     number!("slowlog-max-len", slowlog_max_len, 0, i64::MAX).alias("commandlog-slow-execution-max-len"),
     number!("commandlog-request-larger-than", commandlog_request_larger_than, -1, i64::MAX),

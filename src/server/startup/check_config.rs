@@ -7,7 +7,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::{Source, conflicts, files, open, prepare};
+use super::{StartupConfig, conflicts, files, open, prepare};
 use crate::base::errors::reason;
 use crate::config::parse::{self, Loader, Mode};
 use crate::config::values::Origin;
@@ -27,7 +27,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     let text = match std::fs::read(path) {
         Ok(text) => text,
         Err(error) => {
-            eprintln!("{}", files::missing(file, &error));
+            eprintln!("{}", files::unreadable_config_error(file, &error));
             return 1;
         }
     };
@@ -46,17 +46,17 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
         text
     };
     // Resolved before `judged` changes the working directory.
-    let absolute_path = files::from_root(path);
+    let absolute_path = files::to_absolute(path);
     let mut loader = Loader::new(mode);
     parse::parse_lines(&text, file, &mut loader, &mut files::read_include);
-    let source = files::judged(loader, None, mode);
+    let source = files::finish_and_validate(loader, None, mode);
     let mut findings = source.loaded.findings.clone();
     if mode == Mode::Server {
         // All of these are about a data set.
-        findings.extend(check::check(&source.loaded, &machine()));
+        findings.extend(check::check(&source.loaded, &machine_facts()));
     }
     if !finding::is_fatal(&findings) {
-        findings.extend(obstacle(argv, &source, file));
+        findings.extend(dry_run_error(argv, &source, file));
         findings.extend(conflicts::find(&source.loaded, file, absolute_path.as_deref()));
     }
     findings.sort_by_key(|finding| finding.severity);
@@ -68,7 +68,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
 }
 
 /// What ends a start for which every line is good.
-fn obstacle(argv: &[OsString], source: &Source, file: &str) -> Option<Finding> {
+fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str) -> Option<Finding> {
     // What a start says on its way is part of the reason, and nothing else of it is to be seen.
     let silent = LogOptions { file: Some("/dev/null".into()), ..LogOptions::default() };
     let prepared = server_log::init(silent).map_err(|error| error.to_string()).and_then(|()| {
@@ -78,16 +78,16 @@ fn obstacle(argv: &[OsString], source: &Source, file: &str) -> Option<Finding> {
     // Only the addresses are tried here. `conflicts` reports ports that are in use.
     let prepared = prepared.and_then(|srv| srv.check_cluster_config().map(|()| srv));
     let tried = prepared.and_then(|srv| {
-        open::find_entrance(&srv.config)?;
-        open::at_each_address(&srv.config, srv.config.port, listener::try_address)?;
-        open::at_each_address(&srv.config, srv.config.tls_port, listener::try_address)
+        open::check_has_endpoint(&srv.config)?;
+        open::open_on_each_address(&srv.config, srv.config.port, listener::try_address)?;
+        open::open_on_each_address(&srv.config, srv.config.tls_port, listener::try_address)
     });
     let origin = Origin { source: file.to_owned(), ..Origin::default() };
     let reason = [server_log::take_captured_warnings(), vec![tried.err()?]].concat().join(" ");
     Some(Finding::new(Severity::Error, &origin, reason))
 }
 
-fn machine() -> check::Facts {
+fn machine_facts() -> check::Facts {
     check::Facts {
         ram_bytes: Some(kernel::total_ram()).filter(|n| *n > 0),
         cgroup_limit_bytes: kernel::cgroup_memory_limit(),

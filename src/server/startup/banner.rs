@@ -4,8 +4,8 @@
 //! refusal of what this release cannot do yet. *Counterpart in C Redis:* `redisAsciiArt`,
 //! `linuxMemoryWarnings`, `checkTcpBacklogSettings`.
 
-use super::{Source, files};
-use crate::config::parse::Loaded;
+use super::{StartupConfig, files};
+use crate::config::parse::LoadedConfig;
 use crate::config::{AppendFsync, Config, Finding, Mode, Severity};
 use crate::server::Server;
 use crate::server::version::{REDIS_VERSION, REDSTART_VERSION};
@@ -13,16 +13,16 @@ use crate::sys::clock::Clock;
 use crate::sys::{kernel, log as server_log, memory_test};
 
 /// Refuses a configuration that promises what is not built: a server that silently did without would lose data.
-pub fn judge_modules(loaded: &mut Loaded) {
+pub fn reject_modules(loaded: &mut LoadedConfig) {
     let text = "loadmodule: modules are not part of this release yet. Remove the directive to start without.";
-    let refused = loaded.config.loadmodule.iter().map(|line| Finding::new(Severity::Error, &line.origin, text));
-    loaded.findings.extend(refused);
+    let errors = loaded.config.loadmodule.iter().map(|line| Finding::new(Severity::Error, &line.origin, text));
+    loaded.findings.extend(errors);
 }
 
 /// A `maxmemory` below this leaves hardly any room beside the server itself.
 const SMALL_MAXMEMORY: u64 = 1 << 20;
 
-pub fn starting(config: &Config, source: &Source, clock: &Clock) {
+pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
     let pid = std::process::id();
     log::info!("oO0OoO0OoO0Oo Redis is starting oO0OoO0OoO0Oo");
     log::info!(
@@ -31,7 +31,7 @@ pub fn starting(config: &Config, source: &Source, clock: &Clock) {
         usize::BITS
     );
     // Arguments and standard input are a configuration, too.
-    match source.file.is_some() || !source.loaded.given.is_empty() {
+    match source.file.is_some() || !source.loaded.origins.is_empty() {
         true => log::info!("Configuration loaded"),
         false => log::warn!(
             "Warning: no config file specified, using the default config. In order to specify a config file use \
@@ -49,13 +49,13 @@ pub fn starting(config: &Config, source: &Source, clock: &Clock) {
         );
     }
     if source.mode == Mode::Server {
-        let follows = config.replicaof.is_some();
-        server_log::set_role(if follows { server_log::Role::Replica } else { server_log::Role::Master });
+        let is_replica = config.replicaof.is_some();
+        server_log::set_role(if is_replica { server_log::Role::Replica } else { server_log::Role::Master });
     }
     log::info!("monotonic clock: {}", clock.description());
 }
 
-pub fn mode(srv: &Server) {
+pub fn log_mode(srv: &Server) {
     let (mode, port) = (srv.mode(), srv.config.main_port());
     if srv.config.always_show_logo || (files::on_terminal() && srv.config.logfile.is_empty()) {
         server_log::log_text(&logo(mode, port));
@@ -90,7 +90,7 @@ fn logo(mode: &str, port: u16) -> String {
 }
 
 /// Kernel settings that will hurt, one line each.
-pub fn kernel_advice(srv: &Server) {
+pub fn warn_about_kernel_settings(srv: &Server) {
     let config = &srv.config;
     let checks = kernel::kernel_checks();
     if checks.somaxconn.is_some_and(|max| max < config.tcp_backlog) && config.main_port() != 0 {
@@ -121,7 +121,7 @@ pub fn kernel_advice(srv: &Server) {
     }
 }
 
-pub fn ready(srv: &Server) {
+pub fn log_ready(srv: &Server) {
     if srv.config.port != 0 {
         log::info!("Ready to accept connections tcp");
     }
@@ -138,8 +138,8 @@ const ROUNDS: u32 = 50;
 
 /// `--test-memory`: the exit code.
 pub fn test_memory(megabytes: usize) -> i32 {
-    let told = |round| println!("Round {round} of {ROUNDS} over {megabytes} MB");
-    match memory_test::test_free_memory(megabytes.saturating_mul(1 << 20), ROUNDS, told) {
+    let report_round = |round| println!("Round {round} of {ROUNDS} over {megabytes} MB");
+    match memory_test::test_free_memory(megabytes.saturating_mul(1 << 20), ROUNDS, report_round) {
         None => {
             eprintln!("This machine does not give {megabytes} MB.");
             1
@@ -160,7 +160,7 @@ pub fn test_memory(megabytes: usize) -> i32 {
 /// `--check-system`: whether the kernel is set as a server wants it; the exit code.
 pub fn check_system() -> i32 {
     let checks = kernel::kernel_checks();
-    let rows = [
+    let results = [
         (
             "clocksource",
             checks
@@ -182,8 +182,8 @@ pub fn check_system() -> i32 {
              /sys/kernel/mm/transparent_hugepage/enabled",
         ),
     ];
-    for (name, good, advice) in rows {
+    for (name, good, advice) in results {
         println!("[{name}] {}", if good { "OK" } else { advice });
     }
-    i32::from(!rows.iter().all(|(_, good, _)| *good))
+    i32::from(!results.iter().all(|(_, good, _)| *good))
 }

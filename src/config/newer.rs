@@ -1,0 +1,212 @@
+//! Directives that came after 7.0.15, in Redis or in Valkey: a file that was written for those loads here as well.
+//!
+//! *Duty:* the lists of them. Some are another name of a directive of ours. The others ask for something that is not
+//! here, or not to be chosen: they have no effect, but are kept, shown and written back ([`Config::later`]). As long as
+//! they ask for nothing there is nothing to say, else a warning. Values that directives of ours have elsewhere become
+//! the nearest one here. *Does not know:* who asks. *Counterpart in C Redis:* none.
+
+use super::fields::Config;
+
+/// A directive of a later release that has no effect here.
+#[derive(Debug)]
+pub struct UnsupportedDirective {
+    pub name: &'static str,
+    /// Who brought it.
+    since: &'static str,
+    /// Its default there, with which it asks for nothing.
+    default: &'static str,
+}
+
+const fn entry(since: &'static str, name: &'static str, default: &'static str) -> UnsupportedDirective {
+    UnsupportedDirective { name, since, default }
+}
+
+/// Names of later releases, and the directives of ours that they mean.
+static RENAMED: &[(&str, &str)] = &[
+    ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
+    ("bgsave-cpulist", "bgsave_cpulist"),
+    ("bio-cpulist", "bio_cpulist"),
+    ("server-cpulist", "server_cpulist"),
+    ("lua-enable-insecure-api", "lua-enable-deprecated-api"),
+    ("primaryauth", "masterauth"),
+    ("primaryuser", "masteruser"),
+];
+
+#[rustfmt::skip]
+static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
+    entry("Redis 7.2", "cluster-announce-human-nodename", ""),
+    entry("Redis 7.2", "set-max-listpack-entries", "128"),
+    entry("Redis 7.2", "set-max-listpack-value", "64"),
+    entry("Redis 7.4", "hide-user-data-from-log", "no"),
+    entry("Redis 7.4", "max-new-connections-per-cycle", "10"),
+    entry("Redis 7.4", "max-new-tls-connections-per-cycle", "1"),
+    entry("Redis 8.0", "cluster-compatibility-sample-ratio", "0"),
+    entry("Redis 8.0", "repl-rdb-channel", "no"),
+    entry("Redis 8.0", "replica-full-sync-buffer-limit", "0"),
+    entry("Redis 8", "vset-force-single-threaded-execution", "no"),
+    entry("Redis 8.4", "aof-load-corrupt-tail-max-size", "0"),
+    entry("Redis 8.4", "cluster-slot-migration-handoff-max-lag-bytes", "1048576"),
+    entry("Redis 8.4", "cluster-slot-migration-write-pause-timeout", "10000"),
+    entry("Redis 8.4", "lookahead", "16"),
+    entry("Redis 8.6", "key-memory-histograms", "no"),
+    entry("Redis 8.6", "stream-idmp-duration", "100"),
+    entry("Redis 8.6", "stream-idmp-maxsize", "100"),
+    entry("Redis 8.8", "array-slice-size", "4096"),
+    entry("Redis 8.8", "array-sparse-kmax", "10"),
+    entry("Redis 8.8", "array-sparse-kmin", "5"),
+    entry("Redis 8.8", "slowlog-entry-max-argc", "32"),
+    entry("Redis 8.8", "slowlog-entry-max-string-len", "128"),
+    entry("Valkey", "cluster-blacklist-ttl", "60"),
+    entry("Valkey", "cluster-manual-failover-timeout", "5000"),
+    entry("Valkey", "dual-channel-replication-enabled", "no"),
+    entry("Valkey", "enable-debug-assert", "no"),
+    entry("Valkey", "extended-redis-compatibility", "no"),
+    entry("Valkey", "prefetch-batch-max-size", "16"),
+    entry("Valkey", "rdb-version-check", "strict"),
+    entry("Valkey", "active-defrag-cycle-us", "500"),
+    entry("Valkey", "hash-seed", ""),
+    entry("Valkey", "import-mode", "no"),
+    entry("Valkey", "log-format", "legacy"),
+    entry("Valkey", "log-timestamp-format", "legacy"),
+    entry("Valkey", "rdma-bind", ""),
+    entry("Valkey", "rdma-completion-vector", "-1"),
+    entry("Valkey", "rdma-port", "0"),
+    entry("Valkey", "rdma-rx-size", "1048576"),
+    entry("Valkey", "unixsocketgroup", ""),
+    entry("Valkey", "cluster-config-save-behavior", "sync"),
+    entry("Valkey", "cluster-databases", "1"),
+    entry("Valkey", "cluster-slot-migration-log-max-len", "1000"),
+    entry("Valkey", "mptcp", "no"),
+    entry("Valkey", "repl-mptcp", "no"),
+    entry("Valkey", "slot-migration-max-failover-repl-bytes", "0"),
+];
+
+/// A value that a directive of ours has elsewhere.
+struct UnsupportedValue {
+    directive: &'static str,
+    value: &'static str,
+    /// Why it is not known here.
+    why: &'static str,
+    /// What a file that has it gets; empty for one of several that is left out.
+    fallback: &'static str,
+}
+
+const fn value(
+    directive: &'static str,
+    value: &'static str,
+    why: &'static str,
+    fallback: &'static str,
+) -> UnsupportedValue {
+    UnsupportedValue { directive, value, why, fallback }
+}
+
+const REDIS_8: &str = "came with Redis 8";
+const VALKEY: &str = "came with Valkey";
+const EVENTS: &str = "notify-keyspace-events";
+
+static UNSUPPORTED_VALUES: &[UnsupportedValue] = &[
+    value("cluster-slot-stats-enabled", "cpu", REDIS_8, "yes"),
+    value("cluster-slot-stats-enabled", "mem", REDIS_8, "yes"),
+    value("cluster-slot-stats-enabled", "net", REDIS_8, "yes"),
+    value("maxmemory-policy", "allkeys-lrm", REDIS_8, "allkeys-lru"),
+    value("maxmemory-policy", "volatile-lrm", REDIS_8, "volatile-lru"),
+    value("repl-diskless-load", "flush-before-load", VALKEY, "on-empty-db"),
+    value("repl-diskless-load", "flushdb", REDIS_8, "on-empty-db"),
+    value("shutdown-on-sigint", "failover", VALKEY, "default"),
+    value("shutdown-on-sigint", "safe", VALKEY, "default"),
+    value("shutdown-on-sigterm", "failover", VALKEY, "default"),
+    value("shutdown-on-sigterm", "safe", VALKEY, "default"),
+    value(EVENTS, "a", REDIS_8, ""),
+    value(EVENTS, "c", REDIS_8, ""),
+    value(EVENTS, "o", REDIS_8, ""),
+    value(EVENTS, "I", REDIS_8, ""),
+    value(EVENTS, "S", REDIS_8, ""),
+    value(EVENTS, "T", REDIS_8, ""),
+    value(EVENTS, "V", REDIS_8, ""),
+];
+
+/// The words that a refused value becomes, and what is to be said of that. `None`: no other release has it either.
+pub fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<Vec<u8>>, String)> {
+    let text = words.join(&b' ');
+    // Each letter is a value of its own there.
+    let letters = directive == EVENTS;
+    let parts: Vec<&[u8]> = if letters { text.chunks(1).collect() } else { text.split(|b| *b == b' ').collect() };
+    let (mut mapped, mut warnings): (Vec<Vec<u8>>, Vec<String>) = Default::default();
+    for part in parts {
+        let matches_part = |entry: &&UnsupportedValue| match letters {
+            true => entry.value.as_bytes() == part,
+            false => entry.value.as_bytes().eq_ignore_ascii_case(part),
+        };
+        let known = UNSUPPORTED_VALUES.iter().filter(|entry| entry.directive == directive).find(matches_part);
+        let word = known.map_or(part, |entry| entry.fallback.as_bytes());
+        if letters || !mapped.iter().any(|earlier| earlier == word) {
+            mapped.push(word.to_vec());
+        }
+        warnings.extend(known.map(|entry| {
+            let instead =
+                if entry.fallback.is_empty() { "it".to_owned() } else { format!("it, with '{}'", entry.fallback) };
+            format!("'{directive} {}' {}: this server goes on without {instead}", entry.value, entry.why)
+        }));
+    }
+    let mapped = if letters { vec![mapped.concat()] } else { mapped };
+    (!warnings.is_empty()).then(|| (mapped, warnings.join("; ")))
+}
+
+/// The name that a directive has here, whatever a later release calls it.
+pub fn canonical_name(name: &[u8]) -> &[u8] {
+    let known = RENAMED.iter().find(|(later, _)| later.as_bytes().eq_ignore_ascii_case(name));
+    known.map_or(name, |(_, ours)| ours.as_bytes())
+}
+
+/// The directive without effect that is called `name`, in any case.
+pub fn find(name: &[u8]) -> Option<&'static UnsupportedDirective> {
+    UNSUPPORTED_DIRECTIVES.iter().find(|later| later.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+impl UnsupportedDirective {
+    /// What somebody has set it to, or its default.
+    pub fn get(&self, config: &Config) -> Vec<u8> {
+        config.unsupported.get(self.name).cloned().unwrap_or_else(|| self.default.into())
+    }
+
+    /// What is said of one that asks for something that is not here; nothing if it does not.
+    pub fn warning(&self, value: &[u8]) -> Option<String> {
+        let text = || {
+            format!("'{}' has no effect: it came with {}, and this server goes on without it", self.name, self.since)
+        };
+        (value != self.default.as_bytes()).then(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::table::{lookup, table};
+
+    #[test]
+    fn unsupported_values_map_to_supported_ones() {
+        let words = |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
+        for entry in UNSUPPORTED_VALUES {
+            let directive = lookup(entry.directive.as_bytes()).unwrap();
+            let mut config = Config::default();
+            assert!(directive.set(&mut config, &words(entry.value)).is_err(), "{} {}", entry.directive, entry.value);
+            let (fallback, warning) = fallback_value(entry.directive, &words(entry.value)).unwrap();
+            assert!(directive.set(&mut config, &fallback).is_ok(), "{warning}");
+        }
+        assert_eq!(fallback_value("cluster-slot-stats-enabled", &words("cpu net")).unwrap().0, words("yes"));
+        assert_eq!(fallback_value("shutdown-on-sigterm", &words("safe now")).unwrap().0, words("default now"));
+        assert_eq!(fallback_value(EVENTS, &words("KEAoS")).unwrap().0, words("KEA"));
+        assert!(fallback_value("maxmemory-policy", &words("lru")).is_none());
+    }
+
+    #[test]
+    fn newer_names_are_not_in_the_table_and_renamed_ones_resolve() {
+        for name in UNSUPPORTED_DIRECTIVES.iter().map(|later| later.name).chain(RENAMED.iter().map(|(later, _)| *later))
+        {
+            assert!(!table().any(|ours| ours.matches_name(name.as_bytes())), "{name}");
+        }
+        for (later, ours) in RENAMED {
+            assert!(lookup(later.as_bytes()).is_some_and(|found| found.matches_name(ours.as_bytes())), "{later}");
+        }
+    }
+}
