@@ -4,7 +4,7 @@
 use redstart::server::{functions, startup, version};
 
 fn main() {
-    std::process::exit(match redstart::tools::called() {
+    std::process::exit(match redstart::tools::invoked_tool() {
         Some((tool, argv)) => tool.run(&argv, version::REDIS_VERSION, functions::check_libraries),
         None => startup::main(),
     });

@@ -22,7 +22,7 @@ use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStringExt;
 
-use super::connection::{Place, Server, Session, elements, reason};
+use super::connection::{Endpoint, Server, Session, elements, reason};
 use crate::base::rng::Rng;
 use crate::resp::reader::Element;
 use crate::sys::clock::{self, Clock};
@@ -77,7 +77,7 @@ fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
         io::stdin().read_to_end(&mut last).map_err(|error| format!("Error: standard input: {}", reason(&error)))?;
         options.command.push(last);
     }
-    options.server.tls.put_in_force()?;
+    options.server.tls.install()?;
     let mut sides = vec![if options.cluster { cluster(&options, out)? } else { single(&options.server)? }];
     if let Some(server) = &options.versus {
         sides.push(single(server)?);
@@ -100,11 +100,11 @@ fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
 }
 
 /// A connection that has logged in.
-fn enter(server: &Server, place: &Place) -> Result<Session, String> {
+fn enter(server: &Server, place: &Endpoint) -> Result<Session, String> {
     let failed = |error: &io::Error| format!("Could not connect to Redis at {place}: {}", reason(error));
-    let mut session = Session::open_by(place, server.reach).map_err(|error| failed(&error))?;
+    let mut session = Session::open(place, server.connect_options).map_err(|error| failed(&error))?;
     if let Some(auth) = server.login.auth() {
-        let reply = session.ask(&auth).map_err(|error| failed(&error))?;
+        let reply = session.call(&auth).map_err(|error| failed(&error))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
             return Err(format!("Node {place} replied with error:\n{}", String::from_utf8_lossy(text)));
         }
@@ -112,9 +112,9 @@ fn enter(server: &Server, place: &Place) -> Result<Session, String> {
     Ok(session)
 }
 
-fn persistence(session: &mut Session, place: &Place) -> Option<Persistence> {
+fn persistence(session: &mut Session, place: &Endpoint) -> Option<Persistence> {
     let mut value = |name: &[u8]| {
-        let reply = session.ask(&[b"CONFIG", b"GET", name]).ok()?;
+        let reply = session.call(&[b"CONFIG", b"GET", name]).ok()?;
         match elements(&reply)[..] {
             [Element::Error(text), ..] => {
                 eprintln!("ERROR: {}", String::from_utf8_lossy(text));
@@ -132,18 +132,18 @@ fn persistence(session: &mut Session, place: &Place) -> Option<Persistence> {
 }
 
 fn single(server: &Server) -> Result<Side, String> {
-    let place = server.place();
+    let place = server.endpoint();
     let mut session = enter(server, &place)?;
     let known = persistence(&mut session, &place);
     if known.is_none() {
         eprintln!("WARNING: Could not fetch server CONFIG");
     }
-    let node = Node { id: String::new(), name: place.to_string(), door: session.door().clone(), tag: None };
+    let node = Node { id: String::new(), name: place.to_string(), door: session.resolved_addr().clone(), tag: None };
     Ok(Side { nodes: vec![node], persistence: vec![known], process: Process::of(&mut session) })
 }
 
 fn cluster(options: &Options, out: &mut dyn Write) -> Result<Side, String> {
-    let (place, asked) = (options.server.place(), options.asked);
+    let (place, asked) = (options.server.endpoint(), options.asked);
     let members = topology::ask(&mut enter(&options.server, &place)?, &place, asked)
         .map_err(|error| format!("{error}\nFailed to fetch cluster configuration from {place}"))?;
     if members.is_empty() {
@@ -160,7 +160,7 @@ fn cluster(options: &Options, out: &mut dyn Write) -> Result<Side, String> {
             eprintln!("WARNING: Could not fetch node CONFIG {place}");
         }
         side.persistence.push(known);
-        side.nodes.push(Node { id, name: place.to_string(), door: session.door().clone(), tag: Some(tag) });
+        side.nodes.push(Node { id, name: place.to_string(), door: session.resolved_addr().clone(), tag: Some(tag) });
     }
     if options.output != Output::Json {
         writeln!(out, "{list}").map_err(|error| told(&error))?;
@@ -179,7 +179,7 @@ fn load(options: &Options, side: &Side, test: Test, seed: u64) -> Load {
         asked: options.asked,
         test,
         login,
-        reach: options.server.reach,
+        reach: options.server.connect_options,
         tracking: options.tracking,
         clients: options.clients,
         threads,
@@ -284,7 +284,7 @@ fn prepare(options: &Options, side: &Side, test: &Test) -> Result<(), String> {
     let Some(before) = &test.before else { return Ok(()) };
     let words: Vec<&[u8]> = before.iter().map(Vec::as_slice).collect();
     for Node { name, door, .. } in &side.nodes {
-        let reply = enter(&options.server, &door.place())?.ask(&words);
+        let reply = enter(&options.server, &door.endpoint())?.call(&words);
         let reply = reply.map_err(|error| format!("Error: {} ({name})", reason(&error)))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
             return Err(format!("Error from server {name}: {}", String::from_utf8_lossy(text)));

@@ -19,7 +19,7 @@ use std::io::{self, BufRead, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::{LibraryCheck, reason, shown, version_line};
+use super::{LibraryCheck, printable, reason, version_line};
 use crate::aof::{self, Manifest};
 use crate::rdb;
 use crate::sys::files::parent_dir;
@@ -204,7 +204,7 @@ impl Check<'_> {
                 writeln!(self.out, "\n*** FATAL AOF MANIFEST FILE ERROR ***")?;
                 writeln!(self.out, "Reading the manifest file, at line {}", error.line_number)?;
                 if let Some(line) = &error.line {
-                    writeln!(self.out, ">>> '{}'", shown(line))?;
+                    writeln!(self.out, ">>> '{}'", printable(line))?;
                 }
                 self.fail(format_args!("{}", error.message))
             }
@@ -220,7 +220,7 @@ impl Check<'_> {
     }
 
     fn tell(&mut self, what: &str, name: &[u8], verdict: Verdict) -> Result<(), Stop> {
-        let name = shown(name);
+        let name = printable(name);
         match (verdict, self.mode) {
             (Verdict::Valid, _) => writeln!(self.out, "{what} {name} is valid")?,
             (Verdict::Empty, _) => writeln!(self.out, "{what} {name} is empty")?,

@@ -16,7 +16,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::{LibraryCheck, shown, version_line};
+use super::{LibraryCheck, printable, version_line};
 use crate::base::millis::Millis;
 use crate::rdb::{self, CheckEvent, CheckFailure, CheckNote, CheckStats, Checksum, KeyInfo, RdbErrorKind, ReadOptions};
 use crate::sys::clock;
@@ -92,7 +92,7 @@ pub fn run(argv: &[OsString], version: &str, check_libraries: LibraryCheck, out:
     let mut output = match options.output.map(|path| create(Path::new(OsStr::from_bytes(path)))).transpose() {
         Ok(output) => output,
         Err(error) => {
-            eprintln!("Cannot write {}: {}", shown(options.output.unwrap_or_default()), super::reason(&error));
+            eprintln!("Cannot write {}: {}", printable(options.output.unwrap_or_default()), super::reason(&error));
             return Ok(1);
         }
     };
@@ -105,8 +105,8 @@ pub fn run(argv: &[OsString], version: &str, check_libraries: LibraryCheck, out:
             examine(input, size, file, extra, check_libraries, out)?.is_some_and(|rdb| rdb.is_loadable)
         }
         Err(error) => {
-            writeln!(out, "[offset 0] Checking RDB file {}", shown(file))?;
-            eprintln!("Cannot open file {}: {}", shown(file), super::reason(&error));
+            writeln!(out, "[offset 0] Checking RDB file {}", printable(file))?;
+            eprintln!("Cannot open file {}: {}", printable(file), super::reason(&error));
             false
         }
     };
@@ -152,7 +152,7 @@ pub(super) fn examine(
     check_libraries: LibraryCheck,
     out: &mut dyn Write,
 ) -> io::Result<Option<Intact>> {
-    writeln!(out, "[offset 0] Checking RDB file {}", shown(name))?;
+    writeln!(out, "[offset 0] Checking RDB file {}", printable(name))?;
     let options = ReadOptions { limit: size, ..ReadOptions::default() };
     let now = Millis(clock::wall_us() / 1000);
     let (totals, stats) = (Totals::default(), Stats::default());
@@ -250,10 +250,10 @@ impl Report<'_> {
 
 fn note_line(note: &CheckNote) -> Option<String> {
     Some(match note {
-        CheckNote::Aux { name, value } => format!("AUX FIELD {} = '{}'", shown(name), shown(value)),
+        CheckNote::Aux { name, value } => format!("AUX FIELD {} = '{}'", printable(name), printable(value)),
         CheckNote::SelectDb(id) => format!("Selecting DB ID {id}"),
-        CheckNote::ModuleAux { module, .. } => format!("MODULE AUX for: {}", shown(module)),
-        CheckNote::EmptyKey { key } => format!("Key '{}' has no elements: it is not loaded", shown(key)),
+        CheckNote::ModuleAux { module, .. } => format!("MODULE AUX for: {}", printable(module)),
+        CheckNote::EmptyKey { key } => format!("Key '{}' has no elements: it is not loaded", printable(key)),
         CheckNote::Checksum(Checksum::Verified) => "Checksum OK".to_owned(),
         CheckNote::Checksum(Checksum::NotWritten) => {
             "RDB file was saved with checksum disabled: no check performed.".to_owned()
@@ -275,7 +275,7 @@ fn key_line(key: &KeyInfo<'_>) -> String {
         key.type_name,
         stored(key.code),
         key.elements,
-        shown(key.name)
+        printable(key.name)
     )
 }
 
@@ -304,7 +304,7 @@ fn complain(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "[offset {}] {}", failure.error.offset, known.clone().unwrap_or_else(|| kind.to_string()))?;
     writeln!(out, "[additional info] While doing: {}", failure.phase.name())?;
     if let Some(key) = &failure.key {
-        writeln!(out, "[additional info] Reading key '{}'", shown(key))?;
+        writeln!(out, "[additional info] Reading key '{}'", printable(key))?;
     }
     if let Some(code) = failure.code {
         writeln!(out, "[additional info] Reading type {code} ({})", stored(code))?;
@@ -365,7 +365,7 @@ fn summary(checked: &CheckStats, totals: &Totals, size: Option<u64>, out: &mut d
             "module" => "not looked into".to_owned(),
             _ => format!("{elements} elements"),
         };
-        let (most, key) = (largest.0, shown(&largest.1));
+        let (most, key) = (largest.0, printable(&largest.1));
         writeln!(out, "[summary] {name}: {keys} keys, {counted}, {bytes} bytes, largest {most} bytes: '{key}'")?;
     }
     if checked.functions > 0 {

@@ -4,11 +4,9 @@
 //! in `cli/`. *Invariants:* the server and Lua are not linked in; a password appears in no message.
 //! *Counterpart in C Redis:* `redis-cli.c`, whose texts and exit codes these are.
 
-mod channels;
 mod client;
 mod cluster;
 mod debugger;
-mod foreign;
 mod format;
 mod help;
 mod history;
@@ -19,17 +17,19 @@ mod latency;
 mod lines;
 mod load;
 mod options;
-mod outlet;
 mod pager;
 mod peek;
 mod pipe;
 mod preferences;
 mod pretty;
 mod prompt;
+mod pubsub;
+mod repl;
 mod replica;
 mod reply;
+mod server_commands;
 mod snapshot;
-mod talk;
+mod stdio;
 mod terminal;
 mod transfer;
 
@@ -40,38 +40,38 @@ use std::io::{self, ErrorKind, IsTerminal, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
-use client::{Client, Trouble};
-use options::{Instead, Mode, Options, unquoted};
-use outlet::complain;
-use talk::Talk;
+use client::{Client, ConnectionError};
+use options::{EarlyExit, Mode, Options, unquoted};
+use repl::Repl;
+use stdio::eprint_line;
 
 use crate::base::errors::reason;
 use crate::base::text_file;
 
 /// An end before the end: the text is for standard error.
-pub struct Stop {
+pub struct CliError {
     text: String,
 }
 
-impl Stop {
-    fn with(text: impl Into<String>) -> Stop {
-        Stop { text: text.into() }
+impl CliError {
+    fn new(text: impl Into<String>) -> CliError {
+        CliError { text: text.into() }
     }
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for CliError {
     /// Standard output takes no more. A reader that has gone away wants no explanation.
-    fn from(error: io::Error) -> Stop {
-        Stop::with(match error.kind() {
+    fn from(error: io::Error) -> CliError {
+        CliError::new(match error.kind() {
             ErrorKind::BrokenPipe => String::new(),
             _ => format!("Writing to standard output failed: {}", reason(&error)),
         })
     }
 }
 
-impl From<Trouble> for Stop {
-    fn from(Trouble(text): Trouble) -> Stop {
-        Stop::with(format!("Error: {text}"))
+impl From<ConnectionError> for CliError {
+    fn from(ConnectionError(text): ConnectionError) -> CliError {
+        CliError::new(format!("Error: {text}"))
     }
 }
 
@@ -80,71 +80,73 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     let argv: Vec<Vec<u8>> = argv.iter().skip(1).map(|arg| arg.clone().into_vec()).collect();
     // FAKETTY makes a pipe a terminal, for tests.
     let terminal = io::stdout().is_terminal() || env::var_os("FAKETTY").is_some();
-    let password = variable("AUTH").map(OsStringExt::into_vec);
+    let password = env_var("AUTH").map(OsStringExt::into_vec);
     let mut options = Options::new(terminal, password);
     version.clone_into(&mut options.version);
-    options.cluster.yes = variable("CLUSTER_YES").is_some_and(|value| value == "1");
+    options.cluster.yes = env_var("CLUSTER_YES").is_some_and(|value| value == "1");
     let done = match options.parse(&argv) {
         Ok(options) => run(options),
-        Err(Instead::Usage) => say(&include_str!("cli/usage.txt").replace("VERSION", version)),
-        Err(Instead::Version) => say(&super::version_line("redis-cli", version)),
-        Err(Instead::Refused(text)) => Err(Stop::with(text)),
+        Err(EarlyExit::Usage) => print_text(&include_str!("cli/usage.txt").replace("VERSION", version)),
+        Err(EarlyExit::Version) => print_text(&super::version_line("redis-cli", version)),
+        Err(EarlyExit::Error(text)) => Err(CliError::new(text)),
     };
-    done.unwrap_or_else(|Stop { text }| {
+    done.unwrap_or_else(|CliError { text }| {
         if !text.is_empty() {
-            complain(text);
+            eprint_line(text);
         }
         1
     })
 }
 
 /// `REDISCLI_…`, also as Valkey spells it.
-fn variable(name: &str) -> Option<OsString> {
+fn env_var(name: &str) -> Option<OsString> {
     ["REDISCLI_", "VALKEYCLI_"].iter().find_map(|program| env::var_os([program, name].concat()))
 }
 
 /// The file that a variable names, or the usual one at home. An empty variable means none.
-fn own_file(name: &str, usual: &str) -> Option<PathBuf> {
-    match variable(name) {
+fn dotfile_path(name: &str, default_name: &str) -> Option<PathBuf> {
+    match env_var(name) {
         Some(path) => Some(PathBuf::from(path)).filter(|path| !path.as_os_str().is_empty()),
-        None => env::var_os("HOME").filter(|home| !home.is_empty()).map(|home| PathBuf::from(home).join(usual)),
+        None => env::var_os("HOME").filter(|home| !home.is_empty()).map(|home| PathBuf::from(home).join(default_name)),
     }
 }
 
-fn say(text: &str) -> Result<i32, Stop> {
+fn print_text(text: &str) -> Result<i32, CliError> {
     io::stdout().write_all(text.as_bytes())?;
     Ok(0)
 }
 
-fn run(mut options: Options) -> Result<i32, Stop> {
-    if options.warns_of_password {
-        complain("Warning: Using a password with '-a' or '-u' option on the command line interface may not be safe.");
+fn run(mut options: Options) -> Result<i32, CliError> {
+    if options.warn_about_password {
+        eprint_line(
+            "Warning: Using a password with '-a' or '-u' option on the command line interface may not be safe.",
+        );
     }
-    if options.asks_password {
+    if options.ask_password {
         options.server.login.password = Some(ask_password("Please input password: ")?);
     }
-    options.server.tls.put_in_force().map_err(Stop::with)?;
+    options.server.tls.install().map_err(CliError::new)?;
     match &options.mode {
         Mode::Command if options.args.is_empty() => lines::run(&options),
-        Mode::Command => command(&options),
+        Mode::Command => run_command(&options),
         Mode::Replica => replica::run(&options),
         Mode::Eval(file) => match options.debugging {
             Some(how) => debugger::run(&options, file, how),
             None => {
-                let command = script(&options, file)?;
-                Talk::new(&options, false).command(&command, options.repeat).map(|is_done| i32::from(!is_done))
+                let command = eval_command(&options, file)?;
+                Repl::new(&options, false).command(&command, options.repeat).map(|is_done| i32::from(!is_done))
             }
         },
         Mode::Cluster(words) => cluster::run(&options, words),
         Mode::Scan => keys::scan(&options),
-        Mode::BigKeys => keys::big(&options, None),
-        Mode::MemoryKeys(samples) => keys::big(&options, Some(*samples)),
-        Mode::HotKeys => keys::hot(&options),
+        Mode::BigKeys => keys::find_big_keys(&options, None),
+        Mode::MemoryKeys(samples) => keys::find_big_keys(&options, Some(*samples)),
+        Mode::HotKeys => keys::find_hot_keys(&options),
         Mode::KeyStats(samples) => keystats::run(&options, *samples),
         Mode::Pipe => pipe::run(&options),
         Mode::Snapshot { file, functions } => snapshot::run(&options, file, *functions),
         Mode::Stat => load::stat(&options),
-        Mode::LruTest(keys) => load::evict(&options, *keys),
+        Mode::LruTest(keys) => load::lru_test(&options, *keys),
         Mode::Latency => latency::run(&options, false),
         Mode::LatencyHistory => latency::run(&options, true),
         Mode::LatencySpectrum => latency::spectrum(&options),
@@ -153,7 +155,7 @@ fn run(mut options: Options) -> Result<i32, Stop> {
 }
 
 /// The command of the arguments.
-fn command(options: &Options) -> Result<i32, Stop> {
+fn run_command(options: &Options) -> Result<i32, CliError> {
     let mut args = options.args.clone();
     if options.quoted_input {
         let Some(plain) = args.iter().map(|arg| unquoted(arg)).collect() else {
@@ -162,26 +164,26 @@ fn command(options: &Options) -> Result<i32, Stop> {
         };
         args = plain;
     }
-    take_standard_input(options, &mut args)?;
-    let is_done = Talk::new(options, false).command(&args, options.repeat)?;
+    apply_stdin_arg(options, &mut args)?;
+    let is_done = Repl::new(options, false).command(&args, options.repeat)?;
     Ok(i32::from(!is_done))
 }
 
 /// `-x` and `-X`: standard input as an argument.
-fn take_standard_input(options: &Options, args: &mut Vec<Vec<u8>>) -> Result<(), Stop> {
+fn apply_stdin_arg(options: &Options, args: &mut Vec<Vec<u8>>) -> Result<(), CliError> {
     if options.last_from_stdin {
-        args.push(standard_input()?);
+        args.push(read_stdin()?);
     } else if let Some(tag) = &options.tag_from_stdin {
-        let place = args.iter_mut().find(|arg| *arg == tag);
-        *place.ok_or_else(|| Stop::with("Using -X option but stdin tag not match."))? = standard_input()?;
+        let tagged_arg = args.iter_mut().find(|arg| *arg == tag);
+        *tagged_arg.ok_or_else(|| CliError::new("Using -X option but stdin tag not match."))? = read_stdin()?;
     }
     Ok(())
 }
 
 /// EVAL of a script from a file; a comma alone stands between the keys and the other arguments.
-fn script(options: &Options, file: &[u8]) -> Result<Vec<Vec<u8>>, Stop> {
+fn eval_command(options: &Options, file: &[u8]) -> Result<Vec<Vec<u8>>, CliError> {
     let script = fs::read(OsStr::from_bytes(file)).map_err(|error| {
-        Stop::with(format!("Can't open file '{}': {}", String::from_utf8_lossy(file), reason(&error)))
+        CliError::new(format!("Can't open file '{}': {}", String::from_utf8_lossy(file), reason(&error)))
     })?;
     let script = utf8_text(&script, &String::from_utf8_lossy(file))?.to_vec();
     let mut args = options.args.clone();
@@ -195,37 +197,37 @@ fn script(options: &Options, file: &[u8]) -> Result<Vec<Vec<u8>>, Stop> {
 }
 
 /// Returns the start of a file of commands without its byte order mark, or an error if the file is UTF-16.
-fn utf8_text<'a>(text: &'a [u8], name: &str) -> Result<&'a [u8], Stop> {
+fn utf8_text<'a>(text: &'a [u8], name: &str) -> Result<&'a [u8], CliError> {
     if text_file::is_utf16(text) {
-        return Err(Stop::with(format!("Error reading {name}: {}.", text_file::UTF16_ERROR)));
+        return Err(CliError::new(format!("Error reading {name}: {}.", text_file::UTF16_ERROR)));
     }
     Ok(text_file::strip_bom(text))
 }
 
 /// A connection for a mode that cannot do without.
-fn connected(options: &Options) -> Result<Client, Stop> {
+fn connect(options: &Options) -> Result<Client, CliError> {
     let mut client = Client::new(options.server.clone(), options.protocol);
-    client.open().map_err(Stop::with)?;
+    client.open().map_err(CliError::new)?;
     Ok(client)
 }
 
-fn standard_input() -> Result<Vec<u8>, Stop> {
+fn read_stdin() -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
     io::stdin()
         .read_to_end(&mut bytes)
-        .map_err(|error| Stop::with(format!("Error reading from stdin: {}", reason(&error))))?;
+        .map_err(|error| CliError::new(format!("Error reading from stdin: {}", reason(&error))))?;
     Ok(bytes)
 }
 
 /// A password from standard input, which a terminal does not show.
-fn ask_password(question: &str) -> Result<Vec<u8>, Stop> {
+fn ask_password(question: &str) -> Result<Vec<u8>, CliError> {
     let (input, mut line) = (io::stdin(), String::new());
-    let hidden = terminal::hide(&input);
-    let asked = hidden.as_ref().map_or(Ok(()), |hidden| hidden.ask(question));
+    let hidden = terminal::disable_echo(&input);
+    let asked = hidden.as_ref().map_or(Ok(()), |hidden| hidden.prompt(question));
     let read = asked.and_then(|()| input.read_line(&mut line));
     if hidden.is_some() {
-        complain("");
+        eprint_line("");
     }
-    read.map_err(|error| Stop::with(format!("Error reading from stdin: {}", reason(&error))))?;
+    read.map_err(|error| CliError::new(format!("Error reading from stdin: {}", reason(&error))))?;
     Ok(line.trim_end_matches(['\r', '\n']).as_bytes().to_vec())
 }

@@ -24,29 +24,29 @@ use crate::net::{Stream, connect};
 use crate::resp::encode;
 use crate::resp::reader::{self, Element};
 use crate::sys::socket;
-use crate::tools::tls::{self, Secure};
+use crate::tools::tls::{self, TlsStream};
 
 /// Where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Endpoint {
     Tcp { host: String, port: u16 },
     Unix(PathBuf),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Tcp { host, port } if host.contains(':') => write!(f, "[{host}]:{port}"),
-            Place::Tcp { host, port } => write!(f, "{host}:{port}"),
-            Place::Unix(path) => path.display().fmt(f),
+            Endpoint::Tcp { host, port } if host.contains(':') => write!(f, "[{host}]:{port}"),
+            Endpoint::Tcp { host, port } => write!(f, "{host}:{port}"),
+            Endpoint::Unix(path) => path.display().fmt(f),
         }
     }
 }
 
 /// The address at which a server has answered: nothing is left to look up.
 #[derive(Clone, Debug)]
-pub enum Door {
-    /// `multipath`: as [`Reach`] has it.
+pub enum ResolvedAddr {
+    /// `multipath`: as [`ConnectOptions`] has it.
     Tcp {
         address: SocketAddr,
         multipath: bool,
@@ -54,11 +54,11 @@ pub enum Door {
     Unix(PathBuf),
 }
 
-impl Door {
+impl ResolvedAddr {
     /// Begins a connection without waiting for it.
-    pub fn begin(&self) -> io::Result<Stream> {
+    pub fn start_connect(&self) -> io::Result<Stream> {
         match self {
-            Door::Tcp { address, multipath } => {
+            ResolvedAddr::Tcp { address, multipath } => {
                 let stream = match multipath {
                     true => mio::net::TcpStream::from_std(begin_multipath(*address)?).into(),
                     false => connect::connect(&[*address], None)?.0,
@@ -69,7 +69,7 @@ impl Door {
                 }
             }
             // It is there at once, unless the listener's queue is full; then nobody would tell when it has room.
-            Door::Unix(path) => UnixStream::connect(path).and_then(|stream| {
+            ResolvedAddr::Unix(path) => UnixStream::connect(path).and_then(|stream| {
                 stream.set_nonblocking(true)?;
                 Ok(mio::net::UnixStream::from_std(stream).into())
             }),
@@ -77,17 +77,17 @@ impl Door {
     }
 
     /// Where a further connection finds it.
-    pub fn place(&self) -> Place {
+    pub fn endpoint(&self) -> Endpoint {
         match self {
-            Door::Tcp { address, .. } => Place::Tcp { host: address.ip().to_string(), port: address.port() },
-            Door::Unix(path) => Place::Unix(path.clone()),
+            ResolvedAddr::Tcp { address, .. } => Endpoint::Tcp { host: address.ip().to_string(), port: address.port() },
+            ResolvedAddr::Unix(path) => Endpoint::Unix(path.clone()),
         }
     }
 
-    pub fn is_this_machine(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         match self {
-            Door::Tcp { address, .. } => address.ip().to_canonical().is_loopback(),
-            Door::Unix(_) => true,
+            ResolvedAddr::Tcp { address, .. } => address.ip().to_canonical().is_loopback(),
+            ResolvedAddr::Unix(_) => true,
         }
     }
 }
@@ -109,20 +109,20 @@ impl Login {
     }
 
     /// What a connection says first, as bytes, and how many replies that has.
-    pub fn greeting(&self) -> (Vec<u8>, u32) {
+    pub fn handshake(&self) -> (Vec<u8>, u32) {
         let (mut bytes, mut replies) = (Vec::new(), 0);
-        let mut say = |args: &[&[u8]]| {
+        let mut append = |args: &[&[u8]]| {
             encode::request(&mut bytes, args.iter().copied());
             replies += 1;
         };
         if let Some(auth) = self.auth() {
-            say(&auth);
+            append(&auth);
         }
         if self.resp3 {
-            say(&[b"HELLO", b"3"]);
+            append(&[b"HELLO", b"3"]);
         }
         if self.database != 0 {
-            say(&[b"SELECT", self.database.to_string().as_bytes()]);
+            append(&[b"SELECT", self.database.to_string().as_bytes()]);
         }
         (bytes, replies)
     }
@@ -130,22 +130,22 @@ impl Login {
 
 /// How a connection is made.
 #[derive(Clone, Copy, Default)]
-pub struct Reach {
+pub struct ConnectOptions {
     /// So long each address may take to answer. `None`: as long as the system waits.
-    pub limit: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// Which addresses of a name are tried first: those of IPv6, or the others. `None`: as the system has them.
     pub v6_first: Option<bool>,
     /// By several paths at once, where the server knows that too (Multipath TCP).
     pub multipath: bool,
 }
 
-impl Reach {
+impl ConnectOptions {
     /// Tries one address after the other.
-    fn connect(self, place: (&str, u16)) -> io::Result<TcpStream> {
+    fn connect(self, host_port: (&str, u16)) -> io::Result<TcpStream> {
         let mut outcome = Err(ErrorKind::AddrNotAvailable.into());
-        for address in self.addresses(place)? {
-            outcome = match self.limit {
-                _ if self.multipath => connect_multipath(address, self.limit),
+        for address in self.addresses(host_port)? {
+            outcome = match self.timeout {
+                _ if self.multipath => connect_multipath(address, self.timeout),
                 Some(limit) => TcpStream::connect_timeout(&address, limit),
                 None => TcpStream::connect(address),
             };
@@ -155,12 +155,12 @@ impl Reach {
         }
         let stream = outcome?;
         // With TLS the connection is there only when the server has answered.
-        stream.set_read_timeout(self.limit).and(stream.set_write_timeout(self.limit))?;
+        stream.set_read_timeout(self.timeout).and(stream.set_write_timeout(self.timeout))?;
         Ok(stream)
     }
 
-    fn addresses(self, place: (&str, u16)) -> io::Result<Vec<SocketAddr>> {
-        let mut addresses: Vec<SocketAddr> = place.to_socket_addrs()?.collect();
+    fn addresses(self, host_port: (&str, u16)) -> io::Result<Vec<SocketAddr>> {
+        let mut addresses: Vec<SocketAddr> = host_port.to_socket_addrs()?.collect();
         if let Some(v6_first) = self.v6_first {
             addresses.sort_by_key(|address| address.is_ipv6() != v6_first);
         }
@@ -177,27 +177,27 @@ pub struct Server {
     pub socket: Option<PathBuf>,
     pub login: Login,
     pub tls: tls::Options,
-    pub reach: Reach,
+    pub connect_options: ConnectOptions,
 }
 
 impl Server {
     /// The server of this machine at the usual port; `password` is that of the environment (REDISCLI_AUTH).
-    pub fn usual(password: Option<Vec<u8>>) -> Server {
+    pub fn new(password: Option<Vec<u8>>) -> Server {
         let login = Login { password, ..Login::default() };
-        let (host, tls, reach) = ("127.0.0.1".to_owned(), tls::Options::default(), Reach::default());
-        Server { host, port: 6379, socket: None, login, tls, reach }
+        let (host, tls, connect_options) = ("127.0.0.1".to_owned(), tls::Options::default(), ConnectOptions::default());
+        Server { host, port: 6379, socket: None, login, tls, connect_options }
     }
 
-    pub fn place(&self) -> Place {
+    pub fn endpoint(&self) -> Endpoint {
         match &self.socket {
-            Some(path) => Place::Unix(path.clone()),
-            None => Place::Tcp { host: self.host.clone(), port: self.port },
+            Some(path) => Endpoint::Unix(path.clone()),
+            None => Endpoint::Tcp { host: self.host.clone(), port: self.port },
         }
     }
 
     /// What the options exclude: whoever takes options in asks when all are known.
     pub fn check(&self) -> Result<(), String> {
-        match self.reach.multipath && self.socket.is_some() {
+        match self.connect_options.multipath && self.socket.is_some() {
             true => Err("Options --mptcp is only supported by TCP.".to_owned()),
             false => Ok(()),
         }
@@ -212,7 +212,7 @@ impl Server {
             "-s" => self.socket = Some(PathBuf::from(OsStr::from_bytes(value))),
             "-a" => self.login.password = Some(value.to_vec()),
             "--user" => self.login.user = Some(value.to_vec()),
-            "-u" => return Some(self.uri(value)),
+            "-u" => return Some(self.apply_uri(value)),
             _ if self.tls.value(name, value) => {}
             _ => return None,
         }
@@ -221,13 +221,14 @@ impl Server {
 
     /// `redis://[user[:password]@][host[:port]][/database]`; what it leaves out stays as it is. What other clients read behind
     /// a question mark means nothing here.
-    fn uri(&mut self, uri: &[u8]) -> Result<(), String> {
-        let begins = |scheme: &[u8]| uri.get(..scheme.len()).is_some_and(|head| head.eq_ignore_ascii_case(scheme));
+    fn apply_uri(&mut self, apply_uri: &[u8]) -> Result<(), String> {
+        let begins =
+            |scheme: &[u8]| apply_uri.get(..scheme.len()).is_some_and(|head| head.eq_ignore_ascii_case(scheme));
         let schemes: [(&[u8], bool); 4] =
             [(b"redis://", false), (b"rediss://", true), (b"valkey://", false), (b"valkeys://", true)];
         let (scheme, is_tls) = schemes.into_iter().find(|(scheme, _)| begins(scheme)).ok_or("Invalid URI scheme")?;
-        self.tls.wanted |= is_tls;
-        let rest = &uri[scheme.len()..];
+        self.tls.enabled |= is_tls;
+        let rest = &apply_uri[scheme.len()..];
         let (server, database) = match rest.iter().position(|b| *b == b'/') {
             Some(slash) => (&rest[..slash], &rest[slash + 1..]),
             None => (rest, &[][..]),
@@ -238,8 +239,8 @@ impl Server {
                 let (first, second) = (parts.next().unwrap_or_default(), parts.next());
                 // A name alone is the password, and nobody's name is empty.
                 let user = second.map(|_| first).filter(|user| !user.is_empty());
-                self.login.user = user.map(decoded).transpose()?;
-                self.login.password = Some(decoded(second.unwrap_or(first))?);
+                self.login.user = user.map(percent_decode).transpose()?;
+                self.login.password = Some(percent_decode(second.unwrap_or(first))?);
                 &server[at + 1..]
             }
             None => server,
@@ -269,19 +270,19 @@ fn port_of(text: &[u8]) -> Result<u16, String> {
 }
 
 /// `%41` is `A`.
-fn decoded(text: &[u8]) -> Result<Vec<u8>, String> {
+fn percent_decode(text: &[u8]) -> Result<Vec<u8>, String> {
     let (mut bytes, mut rest) = (Vec::new(), text);
-    while let [first, behind @ ..] = rest {
-        (bytes, rest) = match (first, behind) {
-            (b'%', [high, low, behind @ ..]) => {
+    while let [first, tail @ ..] = rest {
+        (bytes, rest) = match (first, tail) {
+            (b'%', [high, low, tail @ ..]) => {
                 let digit = |byte: u8| char::from(byte).to_digit(16).ok_or("Illegal character in URI encoding");
                 bytes.push((digit(*high)? << 4 | digit(*low)?) as u8);
-                (bytes, behind)
+                (bytes, tail)
             }
             (b'%', _) => return Err("Incomplete URI encoding".to_owned()),
             _ => {
                 bytes.push(*first);
-                (bytes, behind)
+                (bytes, tail)
             }
         };
     }
@@ -291,66 +292,68 @@ fn decoded(text: &[u8]) -> Result<Vec<u8>, String> {
 /// A connection that waits for each reply.
 pub struct Session {
     stream: BufReader<Socket>,
-    door: Door,
+    resolved_addr: ResolvedAddr,
 }
 
 /// More than any reply to a question about the server itself.
-const LONGEST_REPLY: usize = 64 << 20;
+const MAX_REPLY_LEN: usize = 64 << 20;
 
 impl Session {
     /// By the way that somebody has asked for; waits for ever.
-    pub fn open_by(place: &Place, reach: Reach) -> io::Result<Session> {
-        let session = Session::by(place, reach)?;
-        session.stream.get_ref().wait_at_most(None)?;
+    pub fn open(endpoint: &Endpoint, options: ConnectOptions) -> io::Result<Session> {
+        let session = Session::connect_to(endpoint, options)?;
+        session.stream.get_ref().set_timeout(None)?;
         Ok(session)
     }
 
     /// Waits no longer than `limit`: for each address, and later for each piece of a reply.
-    pub fn open_within(place: &Place, limit: Duration) -> io::Result<Session> {
-        let session = Session::by(place, Reach { limit: Some(limit), ..Reach::default() })?;
-        session.stream.get_ref().wait_at_most(Some(limit))?;
+    pub fn open_with_timeout(endpoint: &Endpoint, limit: Duration) -> io::Result<Session> {
+        let session =
+            Session::connect_to(endpoint, ConnectOptions { timeout: Some(limit), ..ConnectOptions::default() })?;
+        session.stream.get_ref().set_timeout(Some(limit))?;
         Ok(session)
     }
 
     /// Gives each address so long to answer, if nobody has asked for less or more, and later waits for a reply until the
     /// host vanishes.
-    pub fn open_watched(place: &Place, limit: Duration, reach: Reach) -> io::Result<Session> {
-        let session = Session::by(place, Reach { limit: reach.limit.or(Some(limit)), ..reach })?;
+    pub fn open_with_keepalive(endpoint: &Endpoint, limit: Duration, options: ConnectOptions) -> io::Result<Session> {
+        let session =
+            Session::connect_to(endpoint, ConnectOptions { timeout: options.timeout.or(Some(limit)), ..options })?;
         let socket = session.stream.get_ref();
-        if matches!(session.door, Door::Tcp { .. }) {
+        if matches!(session.resolved_addr, ResolvedAddr::Tcp { .. }) {
             keep_alive(socket, limit)?;
         }
-        socket.wait_at_most(None)?;
+        socket.set_timeout(None)?;
         Ok(session)
     }
 
-    fn by(place: &Place, reach: Reach) -> io::Result<Session> {
-        let (socket, door) = match place {
-            Place::Tcp { host, port } => {
-                let stream = reach.connect((host, *port))?;
+    fn connect_to(endpoint: &Endpoint, options: ConnectOptions) -> io::Result<Session> {
+        let (socket, resolved_addr) = match endpoint {
+            Endpoint::Tcp { host, port } => {
+                let stream = options.connect((host, *port))?;
                 stream.set_nodelay(true)?;
-                let door = Door::Tcp { address: stream.peer_addr()?, multipath: reach.multipath };
+                let resolved_addr = ResolvedAddr::Tcp { address: stream.peer_addr()?, multipath: options.multipath };
                 match tls::connector() {
-                    None => (Socket::Tcp(stream), door),
-                    Some(connector) => (Socket::Tls(Box::new(Secure::connect(stream, connector)?)), door),
+                    None => (Socket::Tcp(stream), resolved_addr),
+                    Some(connector) => (Socket::Tls(Box::new(TlsStream::connect(stream, connector)?)), resolved_addr),
                 }
             }
-            Place::Unix(path) => (Socket::Unix(UnixStream::connect(path)?), Door::Unix(path.clone())),
+            Endpoint::Unix(path) => (Socket::Unix(UnixStream::connect(path)?), ResolvedAddr::Unix(path.clone())),
         };
-        Ok(Session { stream: BufReader::new(socket), door })
+        Ok(Session { stream: BufReader::new(socket), resolved_addr })
     }
 
     /// Where this connection led.
-    pub fn door(&self) -> &Door {
-        &self.door
+    pub fn resolved_addr(&self) -> &ResolvedAddr {
+        &self.resolved_addr
     }
 
     /// One command, and the bytes of its reply ([`elements`]).
-    pub fn ask(&mut self, command: &[&[u8]]) -> io::Result<Vec<u8>> {
+    pub fn call(&mut self, command: &[&[u8]]) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         encode::request(&mut bytes, command.iter().copied());
         self.stream.get_mut().write_all(&bytes)?;
-        reader::read(&mut self.stream, LONGEST_REPLY)
+        reader::read(&mut self.stream, MAX_REPLY_LEN)
     }
 
     /// Bytes as they are; their replies are read from [`Session::input`].
@@ -360,7 +363,7 @@ impl Session {
 
     /// Waits until something can be read, an end included, or with `write` room to write; at most so long. Says which of
     /// both it is; `None`: neither came in time.
-    pub fn wait(&mut self, write: bool, longest: Option<Duration>) -> io::Result<Option<(bool, bool)>> {
+    pub fn wait(&mut self, write: bool, timeout: Option<Duration>) -> io::Result<Option<(bool, bool)>> {
         let began = Instant::now();
         loop {
             if !self.stream.buffer().is_empty() {
@@ -375,7 +378,7 @@ impl Session {
                 }
                 Socket::Tcp(_) | Socket::Unix(_) => false,
             };
-            let rest = longest.map(|longest| longest.saturating_sub(began.elapsed()));
+            let rest = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
             let rest = rest.map_or(PollTimeout::NONE, |rest| PollTimeout::try_from(rest).unwrap_or(PollTimeout::MAX));
             let flags = if write { PollFlags::POLLIN | PollFlags::POLLOUT } else { PollFlags::POLLIN };
             let mut socket = [PollFd::new(self.stream.get_ref().as_fd(), flags)];
@@ -439,8 +442,8 @@ fn connect_multipath(address: SocketAddr, limit: Option<Duration>) -> io::Result
 }
 
 /// Ends a connection whose other side has been silent for `longest`, even to the kernel's own questions.
-fn keep_alive(socket: &impl AsFd, longest: Duration) -> io::Result<()> {
-    let step = u32::try_from(longest.as_secs() / 4).unwrap_or(u32::MAX).clamp(1, 15);
+fn keep_alive(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
+    let step = u32::try_from(timeout.as_secs() / 4).unwrap_or(u32::MAX).clamp(1, 15);
     setsockopt(socket, sockopt::KeepAlive, &true)?;
     setsockopt(socket, sockopt::TcpKeepIdle, &step)?;
     setsockopt(socket, sockopt::TcpKeepInterval, &step)?;
@@ -450,9 +453,9 @@ fn keep_alive(socket: &impl AsFd, longest: Duration) -> io::Result<()> {
 /// The elements of a whole reply in a row, those that hold others before what they hold.
 pub fn elements(reply: &[u8]) -> Vec<Element<'_>> {
     let (mut found, mut rest) = (Vec::new(), reply);
-    while let Ok(Some((element, behind))) = reader::next(rest) {
+    while let Ok(Some((element, tail))) = reader::next(rest) {
         found.push(element);
-        rest = behind;
+        rest = tail;
     }
     found
 }
@@ -469,11 +472,11 @@ pub fn reason(error: &io::Error) -> String {
 enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
-    Tls(Box<Secure>),
+    Tls(Box<TlsStream>),
 }
 
 impl Socket {
-    fn wait_at_most(&self, limit: Option<Duration>) -> io::Result<()> {
+    fn set_timeout(&self, limit: Option<Duration>) -> io::Result<()> {
         match self {
             Socket::Tcp(stream) => stream.set_read_timeout(limit).and(stream.set_write_timeout(limit)),
             Socket::Unix(stream) => stream.set_read_timeout(limit).and(stream.set_write_timeout(limit)),
@@ -510,8 +513,8 @@ impl Write for Socket {
 mod tests {
     use super::*;
 
-    fn of(options: &[(&str, &str)]) -> Result<Server, String> {
-        let mut server = Server::usual(Some(b"secret".to_vec()));
+    fn parse(options: &[(&str, &str)]) -> Result<Server, String> {
+        let mut server = Server::new(Some(b"secret".to_vec()));
         for (name, value) in options {
             server.option(name, value.as_bytes()).expect("an option of a connection")?;
         }
@@ -519,33 +522,33 @@ mod tests {
     }
 
     #[test]
-    fn options_name_a_place_and_a_login() {
-        assert_eq!(of(&[]).unwrap().place().to_string(), "127.0.0.1:6379");
-        let server = of(&[("-s", "/run/s"), ("-h", "::1"), ("-p", "7"), ("--user", "ann"), ("-a", "pw")]).unwrap();
-        assert_eq!(server.place(), Place::Unix("/run/s".into()));
+    fn options_set_endpoint_and_login() {
+        assert_eq!(parse(&[]).unwrap().endpoint().to_string(), "127.0.0.1:6379");
+        let server = parse(&[("-s", "/run/s"), ("-h", "::1"), ("-p", "7"), ("--user", "ann"), ("-a", "pw")]).unwrap();
+        assert_eq!(server.endpoint(), Endpoint::Unix("/run/s".into()));
         assert_eq!(server.login.auth().unwrap(), [b"AUTH".as_slice(), b"ann", b"pw"]);
-        assert_eq!(Server { socket: None, ..server }.place().to_string(), "[::1]:7");
-        assert_eq!(of(&[]).unwrap().login.auth().unwrap(), [b"AUTH".as_slice(), b"secret"]);
-        assert_eq!(of(&[("-p", "65536")]).err().unwrap(), "Invalid server port.");
-        assert!(Server::usual(None).option("-c", b"1").is_none());
+        assert_eq!(Server { socket: None, ..server }.endpoint().to_string(), "[::1]:7");
+        assert_eq!(parse(&[]).unwrap().login.auth().unwrap(), [b"AUTH".as_slice(), b"secret"]);
+        assert_eq!(parse(&[("-p", "65536")]).err().unwrap(), "Invalid server port.");
+        assert!(Server::new(None).option("-c", b"1").is_none());
     }
 
     #[test]
-    fn a_uri_stands_for_all_of_them() {
+    fn uri_sets_host_port_login_and_database() {
         let parts = |uri: &str| {
-            let Server { host, port, login, .. } = of(&[("-u", uri)])?;
+            let Server { host, port, login, .. } = parse(&[("-u", uri)])?;
             let text = |bytes: Option<Vec<u8>>| bytes.map(|bytes| String::from_utf8(bytes).unwrap());
             Ok((host, port, text(login.user), text(login.password), login.database))
         };
-        let whole = |host: &str, port, user: Option<&str>, password: &str, database| {
+        let expected = |host: &str, port, user: Option<&str>, password: &str, database| {
             Ok((host.to_owned(), port, user.map(str::to_owned), Some(password.to_owned()), database))
         };
-        assert_eq!(parts("redis://ann:p%40ss@db.local:7000/3"), whole("db.local", 7000, Some("ann"), "p@ss", 3));
-        assert_eq!(parts("REDIS://:pw@[::1]:7/"), whole("::1", 7, None, "pw", 0));
-        assert_eq!(parts("redis://pw@h"), whole("h", 6379, None, "pw", 0));
-        assert_eq!(parts("redis:///2"), whole("127.0.0.1", 6379, None, "secret", 2));
-        assert_eq!(parts("rediss://:p?w@h:7/2?ssl_cert_reqs=none"), whole("h", 7, None, "p?w", 2));
-        assert_eq!(parts("valkey://h:7?timeout=3"), whole("h", 7, None, "secret", 0));
+        assert_eq!(parts("redis://ann:p%40ss@db.local:7000/3"), expected("db.local", 7000, Some("ann"), "p@ss", 3));
+        assert_eq!(parts("REDIS://:pw@[::1]:7/"), expected("::1", 7, None, "pw", 0));
+        assert_eq!(parts("redis://pw@h"), expected("h", 6379, None, "pw", 0));
+        assert_eq!(parts("redis:///2"), expected("127.0.0.1", 6379, None, "secret", 2));
+        assert_eq!(parts("rediss://:p?w@h:7/2?ssl_cert_reqs=none"), expected("h", 7, None, "p?w", 2));
+        assert_eq!(parts("valkey://h:7?timeout=3"), expected("h", 7, None, "secret", 0));
         for (uri, words) in [
             ("http://h", "Invalid URI scheme"),
             ("redis://%zz:a@h", "Illegal character in URI encoding"),
@@ -558,12 +561,12 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_says_who_speaks_and_how() {
+    fn handshake_encodes_auth_hello_and_select() {
         let login = Login { password: Some(b"pw".to_vec()), resp3: true, database: 12, ..Login::default() };
-        let (bytes, replies) = login.greeting();
+        let (bytes, replies) = login.handshake();
         let expected = b"*2\r\n$4\r\nAUTH\r\n$2\r\npw\r\n*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n\
             *2\r\n$6\r\nSELECT\r\n$2\r\n12\r\n";
         assert_eq!((bytes.as_slice(), replies), (expected.as_slice(), 3));
-        assert_eq!(Login::default().greeting(), (Vec::new(), 0));
+        assert_eq!(Login::default().handshake(), (Vec::new(), 0));
     }
 }

@@ -40,7 +40,7 @@ pub enum Tool {
 
 impl Tool {
     /// The tool that a program of this path is.
-    pub fn named(program: &OsStr) -> Option<Tool> {
+    pub fn from_program_name(program: &OsStr) -> Option<Tool> {
         let name = Path::new(program).file_name()?.as_bytes();
         let is = |tool: &[u8]| name.windows(tool.len()).any(|part| part == tool);
         if is(b"redis-check-rdb") || is(b"redis-check-dump") {
@@ -68,13 +68,13 @@ impl Tool {
 }
 
 /// The arguments of this process, when its name is that of a tool.
-pub fn called() -> Option<(Tool, Vec<OsString>)> {
+pub fn invoked_tool() -> Option<(Tool, Vec<OsString>)> {
     let argv: Vec<OsString> = std::env::args_os().collect();
-    Tool::named(argv.first()?).map(|tool| (tool, argv))
+    Tool::from_program_name(argv.first()?).map(|tool| (tool, argv))
 }
 
 /// Bytes from a file, for a line of text: what a terminal would obey is spelled out.
-fn plain(bytes: &[u8]) -> Vec<u8> {
+fn escape_control(bytes: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(bytes.len());
     for &byte in bytes {
         match byte {
@@ -86,8 +86,8 @@ fn plain(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// As [`plain`], for a format string.
-fn shown(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(&plain(bytes)).into_owned()
+fn printable(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(&escape_control(bytes)).into_owned()
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_says_which_tool_it_is() {
+    fn tool_is_selected_by_program_name() {
         for (program, tool) in [
             ("/usr/bin/redis-check-rdb", Some(Tool::CheckDump)),
             ("redis-check-dump", Some(Tool::CheckDump)),
@@ -105,12 +105,12 @@ mod tests {
             ("redis-server", None),
             ("", None),
         ] {
-            assert_eq!(Tool::named(OsStr::new(program)), tool, "{program}");
+            assert_eq!(Tool::from_program_name(OsStr::new(program)), tool, "{program}");
         }
     }
 
     #[test]
-    fn what_a_terminal_would_obey_is_spelled_out() {
-        assert_eq!(shown("caf\u{e9} \x1b[2J'\\\n".as_bytes()), "caf\u{e9} \\x1b[2J'\\\\x0a");
+    fn control_characters_are_escaped() {
+        assert_eq!(printable("caf\u{e9} \x1b[2J'\\\n".as_bytes()), "caf\u{e9} \\x1b[2J'\\\\x0a");
     }
 }

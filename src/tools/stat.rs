@@ -47,7 +47,7 @@ use table::{Screen, Table, pair};
 use verdicts::{Level, urgent};
 
 use super::connection::Server;
-use super::shown;
+use super::printable;
 use crate::base::errors::reason;
 use crate::sys::clock::wall_us;
 use crate::sys::log::local_offset;
@@ -104,8 +104,8 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
 /// How servers are reached, and which they are: with `--sentinel` those that the sentinels tell.
 fn found(mut options: Options) -> Result<Options, Stop> {
     let mut asked = options.servers.iter().chain(options.sentinels.iter().flat_map(|all| &all.servers));
-    if let Some(server) = asked.find(|server| server.tls.wanted) {
-        server.tls.put_in_force()?;
+    if let Some(server) = asked.find(|server| server.tls.enabled) {
+        server.tls.install()?;
     }
     if let Some(sentinels) = &options.sentinels {
         options.servers = sentinels.ask()?;
@@ -262,7 +262,7 @@ fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
     let mut lines = Vec::new();
     for member in &fleet.members {
         let (status, text) = checked(&options.checks, member);
-        lines.push((status, format!("{}: {}\n", shown(member.name.as_bytes()), shown(text.as_bytes()))));
+        lines.push((status, format!("{}: {}\n", printable(member.name.as_bytes()), printable(text.as_bytes()))));
     }
     // The first line is what Nagios shows, so the worst stands there.
     lines.sort_by_key(|(status, _)| std::cmp::Reverse(*status));

@@ -24,10 +24,10 @@ pub fn connector() -> Option<&'static Connector> {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    pub wanted: bool,
+    pub enabled: bool,
     /// No certificate of a server is too bad.
     insecure: bool,
-    name: Option<String>,
+    sni: Option<String>,
     identity: Identity,
     settings: Settings,
 }
@@ -36,7 +36,7 @@ impl Options {
     /// Takes an option without a value; `false`: it is none of these.
     pub fn flag(&mut self, name: &str) -> bool {
         match name {
-            "--tls" => self.wanted = true,
+            "--tls" => self.enabled = true,
             "--insecure" => self.insecure = true,
             _ => return false,
         }
@@ -47,7 +47,7 @@ impl Options {
     pub fn value(&mut self, name: &str, value: &[u8]) -> bool {
         let text = String::from_utf8_lossy(value).into_owned();
         match name {
-            "--sni" => self.name = Some(text),
+            "--sni" => self.sni = Some(text),
             "--cacert" => self.settings.ca_file = text,
             "--cacertdir" => self.settings.ca_dir = text,
             "--cert" => self.identity.certificate = text,
@@ -60,15 +60,16 @@ impl Options {
     }
 
     /// From here on all connections of this process speak TLS, if that was asked for.
-    pub fn put_in_force(&self) -> Result<(), String> {
-        if self.wanted {
-            let terms = self.settings.read()?;
-            if terms.trusted.is_empty() && !self.insecure {
+    pub fn install(&self) -> Result<(), String> {
+        if self.enabled {
+            let context = self.settings.read()?;
+            if context.trusted.is_empty() && !self.insecure {
                 // No server can be verified, and the warnings give the reason.
-                terms.warnings.iter().for_each(|warning| eprintln!("{warning}."));
+                context.warnings.iter().for_each(|warning| eprintln!("{warning}."));
             }
-            let own = (!self.identity.is_empty()).then(|| terms.load_identity(&self.identity)).transpose()?;
-            let connector = terms.connector(own.as_ref(), self.name.as_deref(), self.insecure)?;
+            let certified_key =
+                (!self.identity.is_empty()).then(|| context.load_identity(&self.identity)).transpose()?;
+            let connector = context.connector(certified_key.as_ref(), self.sni.as_deref(), self.insecure)?;
             CONNECTOR.get_or_init(|| connector);
         }
         Ok(())
@@ -76,17 +77,17 @@ impl Options {
 }
 
 /// The options that have a value.
-pub const VALUED: [&str; 7] =
+pub const VALUE_OPTIONS: [&str; 7] =
     ["--sni", "--cacert", "--cacertdir", "--cert", "--key", "--tls-ciphers", "--tls-ciphersuites"];
 
 /// A connection that waits for whatever is asked of it.
-pub struct Secure {
+pub struct TlsStream {
     socket: TcpStream,
     session: Caller,
 }
 
-impl Secure {
-    pub fn connect(mut socket: TcpStream, connector: &Connector) -> io::Result<Secure> {
+impl TlsStream {
+    pub fn connect(mut socket: TcpStream, connector: &Connector) -> io::Result<TlsStream> {
         let mut session = connector.session()?;
         while session.is_handshaking() {
             session.complete_io(&mut socket).map_err(|error| match error.kind() {
@@ -94,7 +95,7 @@ impl Secure {
                 _ => error,
             })?;
         }
-        Ok(Secure { socket, session })
+        Ok(TlsStream { socket, session })
     }
 
     /// Takes in what the kernel has, without waiting; whether there is something to read, an end included.
@@ -108,14 +109,14 @@ impl Secure {
             if poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? == 0 {
                 return Ok(false);
             }
-            if self.take_in()? == 0 {
+            if self.read_records()? == 0 {
                 return Ok(true);
             }
         }
     }
 
     /// Bytes that the kernel had; 0: there will be no more.
-    fn take_in(&mut self) -> io::Result<usize> {
+    fn read_records(&mut self) -> io::Result<usize> {
         let count = self.session.read_tls(&mut self.socket)?;
         self.session.process_new_packets().map_err(io::Error::other)?;
         Ok(count)
@@ -126,12 +127,12 @@ impl Secure {
     }
 }
 
-impl Read for Secure {
+impl Read for TlsStream {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.session.reader().read(buf) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.take_in()?;
+                    self.read_records()?;
                 }
                 // Some servers end without a word.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
@@ -141,7 +142,7 @@ impl Read for Secure {
     }
 }
 
-impl Write for Secure {
+impl Write for TlsStream {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         let taken = self.session.writer().write(buf)?;
         self.flush()?;
@@ -156,13 +157,13 @@ impl Write for Secure {
     }
 }
 
-impl AsFd for Secure {
+impl AsFd for TlsStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
 }
 
-impl Drop for Secure {
+impl Drop for TlsStream {
     fn drop(&mut self) {
         self.session.send_close_notify();
         // The connection may be lost already.

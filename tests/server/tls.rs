@@ -13,7 +13,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use redstart::net::tls::{Identity, Settings};
-use redstart::tools::tls::Secure;
+use redstart::tools::tls::TlsStream;
 
 use crate::harness::{Client, Folder, Reply, Server, bulk, cluster_ports, free_port, status, wait_until, wire};
 
@@ -28,7 +28,7 @@ pub fn lines(port: u16) -> String {
 }
 
 /// A client that shows the certificate of this name; an empty one shows none.
-fn caller(port: u16, name: &str) -> std::io::Result<Secure> {
+fn caller(port: u16, name: &str) -> std::io::Result<TlsStream> {
     let terms = Settings { ca_file: file("ca.crt"), ..Settings::default() }.read().unwrap();
     let files = Identity {
         certificate: file(&format!("{name}.crt")),
@@ -39,11 +39,11 @@ fn caller(port: u16, name: &str) -> std::io::Result<Secure> {
     let connector = terms.connector(shown.as_ref(), None, false).unwrap();
     let socket = TcpStream::connect(("127.0.0.1", port))?;
     socket.set_read_timeout(Some(Duration::from_secs(30)))?;
-    Secure::connect(socket, &connector)
+    TlsStream::connect(socket, &connector)
 }
 
 /// The first line of the answer. With TLS 1.3 a server refuses a certificate only after the client has spoken.
-fn ask(caller: &mut Secure, args: &[&str]) -> std::io::Result<String> {
+fn ask(caller: &mut TlsStream, args: &[&str]) -> std::io::Result<String> {
     caller.write_all(&wire(args))?;
     let mut line = Vec::new();
     while !line.ends_with(b"\r\n") {

@@ -159,7 +159,7 @@ impl<'a> Talk<'a> {
         let options = shared.options;
         let prefix = node.tag.as_ref().map_or(&[][..], <[u8; 5]>::as_slice);
         let generator = Generator::new(seed, options.range.unwrap_or(KEYS), prefix, options.fuzz);
-        let session = enter(&options.server, &node.door.place())?;
+        let session = enter(&options.server, &node.door.endpoint())?;
         Ok(Talk { shared, node, session, generator, last: VecDeque::new(), tell, tally: Tally::default() })
     }
 
@@ -194,7 +194,7 @@ impl<'a> Talk<'a> {
                 Err(self.failure(&error))
             }
             // A server may close a connection that asks for too much. One that has ended takes no other.
-            Err(error) => match enter(&self.shared.options.server, &self.node.door.place()) {
+            Err(error) => match enter(&self.shared.options.server, &self.node.door.endpoint()) {
                 Ok(session) => {
                     self.session = session;
                     self.tally.closed += 1;

@@ -4,7 +4,7 @@
 
 use super::requests::{Request, Test};
 use super::topology::Asked;
-use crate::tools::connection::{Door, Login, Reach};
+use crate::tools::connection::{ConnectOptions, Login, ResolvedAddr};
 
 /// One server, or one node of a cluster.
 #[derive(Clone, Debug)]
@@ -13,7 +13,7 @@ pub struct Node {
     pub id: String,
     /// As messages name it.
     pub name: String,
-    pub door: Door,
+    pub door: ResolvedAddr,
     /// What a key says to be in a slot of this node. `None`: there is no cluster.
     pub tag: Option<[u8; 5]>,
 }
@@ -24,7 +24,7 @@ pub struct Load {
     pub asked: Asked,
     pub test: Test,
     pub login: Login,
-    pub reach: Reach,
+    pub reach: ConnectOptions,
     pub tracking: bool,
     pub clients: usize,
     pub threads: usize,

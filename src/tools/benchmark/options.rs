@@ -83,7 +83,7 @@ impl From<String> for Stop {
 impl Options {
     pub fn new(password: Option<Vec<u8>>) -> Options {
         Options {
-            server: Server::usual(password),
+            server: Server::new(password),
             versus: None,
             clients: 50,
             requests: None,
@@ -160,7 +160,7 @@ impl Options {
     fn switch(&mut self, name: &str) -> bool {
         match name {
             "-3" => self.server.login.resp3 = true,
-            "--mptcp" => self.server.reach.multipath = true,
+            "--mptcp" => self.server.connect_options.multipath = true,
             "--cluster" => self.cluster = true,
             "--enable-tracking" => self.tracking = true,
             "-q" if self.output == Output::Blocks => self.output = Output::Quiet,
@@ -252,7 +252,7 @@ fn takes_value(name: &str) -> bool {
     const NAMES: &str = "-h -p -s -a --user -u -c -n -d --dbnum -k -P -r --precision --threads -t --rps --duration \
                          --warmup --seed --rfr --num-functions --num-keys-in-fcall --fuzz-mode \
                          --fuzz-loglevel --vs";
-    NAMES.split(' ').chain(tls::VALUED).any(|known| known == name)
+    NAMES.split(' ').chain(tls::VALUE_OPTIONS).any(|known| known == name)
 }
 
 /// HOST:PORT, the path of a socket, or a URI.
@@ -298,9 +298,12 @@ mod tests {
     fn the_second_server_has_the_login_of_the_first() {
         let versus = |line: &str| parse(line).unwrap_or_else(|stop| panic!("{stop:?}")).versus.unwrap();
         let server = versus("--vs [::1]:7 -a pw");
-        assert_eq!((server.place().to_string(), server.login.password), ("[::1]:7".to_owned(), Some(b"pw".to_vec())));
-        assert_eq!(versus("--vs /run/s").place().to_string(), "/run/s");
-        assert_eq!(versus("-s /run/s --vs redis://h:8").place().to_string(), "h:8");
+        assert_eq!(
+            (server.endpoint().to_string(), server.login.password),
+            ("[::1]:7".to_owned(), Some(b"pw".to_vec()))
+        );
+        assert_eq!(versus("--vs /run/s").endpoint().to_string(), "/run/s");
+        assert_eq!(versus("-s /run/s --vs redis://h:8").endpoint().to_string(), "h:8");
     }
 
     #[test]
@@ -316,7 +319,7 @@ mod tests {
             let stop = parse(line).err().unwrap();
             assert_eq!((stop.error.as_str(), stop.code), (words, 1), "{line}");
         }
-        assert!(parse("--tls --cacert ca.crt -n 5").unwrap().server.tls.wanted);
+        assert!(parse("--tls --cacert ca.crt -n 5").unwrap().server.tls.enabled);
         for line in ["-n", "--none", "-c"] {
             let stop = parse(line).err().unwrap();
             let first = format!("Invalid option \"{line}\" or option argument missing\n\nUsage: redis-benchmark ");

@@ -8,7 +8,7 @@ use std::io;
 use super::load::{Load, Node};
 use crate::cluster::slots::{SLOTS, Slot};
 use crate::resp::reader::Element;
-use crate::tools::connection::{Door, Place, Session, elements, reason};
+use crate::tools::connection::{Endpoint, ResolvedAddr, Session, elements, reason};
 
 /// Which nodes of a cluster are asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,14 +52,14 @@ impl Asked {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: String,
-    pub place: Place,
+    pub place: Endpoint,
     pub tag: [u8; 5],
     pub is_replica: bool,
 }
 
 /// The nodes that are to be `asked`, as one of them knows them.
-pub fn ask(session: &mut Session, at: &Place, asked: Asked) -> Result<Vec<Member>, String> {
-    let reply = session.ask(&[b"CLUSTER", b"NODES"]).map_err(|error| format!("Error: {}", reason(&error)))?;
+pub fn ask(session: &mut Session, at: &Endpoint, asked: Asked) -> Result<Vec<Member>, String> {
+    let reply = session.call(&[b"CLUSTER", b"NODES"]).map_err(|error| format!("Error: {}", reason(&error)))?;
     match elements(&reply).first() {
         Some(Element::Bulk(text) | Element::Verbatim { text, .. }) => {
             let mut members = members(&String::from_utf8_lossy(text), at)?;
@@ -74,7 +74,7 @@ pub fn ask(session: &mut Session, at: &Place, asked: Asked) -> Result<Vec<Member
 }
 
 /// Masters first. `own`: the address of the node that was asked, which may not know it itself.
-fn members(text: &str, own: &Place) -> Result<Vec<Member>, String> {
+fn members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
     let (mut masters, mut replicas) = (Vec::<Member>::new(), Vec::new());
     for line in text.lines() {
         let fields: Vec<&str> = line.split(' ').collect();
@@ -97,7 +97,7 @@ fn members(text: &str, own: &Place) -> Result<Vec<Member>, String> {
             None => eprintln!("WARNING: Master node {place} has no slots, skipping..."),
         }
     }
-    let of_replica = |(id, place, master): (&str, Place, &str)| {
+    let of_replica = |(id, place, master): (&str, Endpoint, &str)| {
         let tag = masters.iter().find(|known| known.id == master)?.tag;
         Some(Member { id: id.to_owned(), place, tag, is_replica: true })
     };
@@ -105,15 +105,15 @@ fn members(text: &str, own: &Place) -> Result<Vec<Member>, String> {
     Ok([masters, replicas].concat())
 }
 
-fn place_of(address: &str, own: &Place) -> Option<Place> {
+fn place_of(address: &str, own: &Endpoint) -> Option<Endpoint> {
     let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
     let port = port.parse().ok()?;
     let host = match own {
         _ if !host.is_empty() => host,
-        Place::Tcp { host, .. } => host,
-        Place::Unix(_) => "127.0.0.1",
+        Endpoint::Tcp { host, .. } => host,
+        Endpoint::Unix(_) => "127.0.0.1",
     };
-    Some(Place::Tcp { host: host.to_owned(), port })
+    Some(Endpoint::Tcp { host: host.to_owned(), port })
 }
 
 /// Three letters in braces, whose slot is one of these ranges.
@@ -133,12 +133,12 @@ fn tag_in(ranges: &[&str]) -> Option<[u8; 5]> {
 }
 
 /// The tags of the load's nodes as they are now.
-pub fn tags_now(door: &Door, load: &Load) -> Result<Vec<[u8; 5]>, String> {
+pub fn tags_now(door: &ResolvedAddr, load: &Load) -> Result<Vec<[u8; 5]>, String> {
     let failed = |error: io::Error| format!("Failed to update cluster slots configuration: {}", reason(&error));
-    let place = door.place();
-    let mut session = Session::open_by(&place, load.reach).map_err(failed)?;
+    let place = door.endpoint();
+    let mut session = Session::open(&place, load.reach).map_err(failed)?;
     if let Some(auth) = load.login.auth() {
-        session.ask(&auth).map_err(failed)?;
+        session.call(&auth).map_err(failed)?;
     }
     // Who has said READONLY is answered by a node in whichever role.
     let asked = if load.asked == Asked::Masters { Asked::Masters } else { Asked::All };
@@ -162,7 +162,7 @@ mod tests {
                     bb :7001@17001,host master - 0 0 2 connected 5461-10922 10924\n\
                     cc 127.0.0.1:7002@17002 master - 0 0 3 connected\n\
                     ff 127.0.0.1:7005@17005 slave cc 0 0 3 connected\n";
-        let own = Place::Tcp { host: "::1".to_owned(), port: 7000 };
+        let own = Endpoint::Tcp { host: "::1".to_owned(), port: 7000 };
         let found = members(text, &own).unwrap();
         let places = |asked: Asked| {
             let found = found.iter().filter(|member| asked.includes(member));

@@ -25,10 +25,10 @@ pub struct Process(u64);
 impl Process {
     /// That of the server, if it runs here.
     pub fn of(session: &mut Session) -> Option<Process> {
-        if !session.door().is_this_machine() {
+        if !session.resolved_addr().is_local() {
             return None;
         }
-        let reply = session.ask(&[b"INFO", b"server"]).ok()?;
+        let reply = session.call(&[b"INFO", b"server"]).ok()?;
         let (Element::Bulk(text) | Element::Verbatim { text, .. }) = *elements(&reply).first()? else { return None };
         let text = String::from_utf8_lossy(text);
         let id = text.lines().find_map(|line| line.strip_prefix("process_id:"))?.trim().parse().ok()?;

@@ -98,7 +98,7 @@ pub struct Worker<'a> {
 impl<'a> Worker<'a> {
     pub fn new(number: usize, load: &'a Load, shared: &'a Shared, meter: &'a Meter) -> Result<Worker<'a>, String> {
         let of = |tag: &Option<[u8; 5]>| load.request(tag.as_ref());
-        let (mut greeting, mut replies) = load.login.greeting();
+        let (mut greeting, mut replies) = load.login.handshake();
         let mut say = |wanted: bool, words: &[&[u8]]| {
             if wanted {
                 encode::request(&mut greeting, words.iter().copied());
@@ -206,7 +206,7 @@ impl<'a> Worker<'a> {
     fn connect(&mut self, at: usize) -> Result<(), String> {
         let connection = &mut self.connections[at];
         let node = &self.load.nodes[connection.node];
-        let begun = node.door.begin().and_then(|mut stream| {
+        let begun = node.door.start_connect().and_then(|mut stream| {
             stream.set_client_options(0)?;
             let token = self.net.add(&mut stream, at)?;
             Ok((stream, token))

@@ -10,7 +10,7 @@ use crate::base::num;
 use crate::server::specs;
 use crate::spec::Table;
 use crate::spec::table::{LookupError, is_ignorable};
-use crate::tools::shown;
+use crate::tools::printable;
 
 pub struct Judge {
     table: Table,
@@ -26,13 +26,13 @@ impl Judge {
         let Some(argc) = usize::try_from(command.argc).ok().filter(|argc| *argc > 0) else {
             return Some("a command without a name".to_owned());
         };
-        let name = shown(&command.name);
+        let name = printable(&command.name);
         match self.table.lookup(&command.name, command.first.as_deref()) {
             Err(LookupError::UnknownCommand) if is_ignorable(&command.name) => None,
             Err(LookupError::UnknownCommand) => Some(format!("unknown command '{name}'")),
             Err(LookupError::UnknownSubcommand) => {
                 let first = command.first.as_deref().unwrap_or_default();
-                Some(format!("unknown subcommand '{}' of '{name}'", shown(first)))
+                Some(format!("unknown subcommand '{}' of '{name}'", printable(first)))
             }
             Ok(entry) if !entry.spec.arity_fits(argc) => {
                 Some(format!("wrong number of arguments for '{name}': {}", argc - 1))

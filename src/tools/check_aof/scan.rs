@@ -12,7 +12,7 @@
 use std::io::{self, BufRead, BufReader, Read};
 
 use crate::resp::request::STRICT_MAX;
-use crate::tools::shown;
+use crate::tools::printable;
 
 /// Of a name or a first argument, so much is kept.
 pub const KEPT: usize = 128;
@@ -177,7 +177,7 @@ impl<R: Read> Scan<R> {
             return Ok(Err(Wrong));
         };
         if first != prefix {
-            self.fault(format!("Expected prefix '{}', got: '{}'", prefix as char, shown(&[first])));
+            self.fault(format!("Expected prefix '{}', got: '{}'", prefix as char, printable(&[first])));
             return Ok(Err(Wrong));
         }
         let (value, used) = leading_number(rest);

@@ -18,7 +18,7 @@ use super::{Check, Mode, Stop, Verdict, cut};
 use crate::aof::checksum::{Coverage, Damage};
 use crate::sys::file_lock::FileLock;
 use crate::tools::check_dump::{self, Extra, Intact};
-use crate::tools::{reason, shown};
+use crate::tools::{printable, reason};
 
 /// Of commands that are refused, and of those among damaged bytes, so many are shown.
 const SHOWN: usize = 10;
@@ -90,8 +90,8 @@ impl Check<'_> {
         let inspected = if self.mode == Mode::Accept { inspected.map(Seal::overruled) } else { inspected };
         // A running server writes checksums behind what they are about: asked for later, the size is no smaller.
         match inspected.and_then(|seal| Ok((seal, file.metadata()?.len()))) {
-            Ok((seal, size)) => Ok(Subject { name: shown(name), path, file, size, last, seal }),
-            Err(error) => self.unreadable(&shown(name), &error),
+            Ok((seal, size)) => Ok(Subject { name: printable(name), path, file, size, last, seal }),
+            Err(error) => self.unreadable(&printable(name), &error),
         }
     }
 
@@ -215,8 +215,8 @@ impl Check<'_> {
         }
         writeln!(self.out, "The commands that begin there now:")?;
         for command in there.iter().take(SHOWN) {
-            let first = command.first.as_deref().map(|first| format!(" {}", shown(first))).unwrap_or_default();
-            let (name, more) = (shown(&command.name), if command.argc > 2 { " ..." } else { "" });
+            let first = command.first.as_deref().map(|first| format!(" {}", printable(first))).unwrap_or_default();
+            let (name, more) = (printable(&command.name), if command.argc > 2 { " ..." } else { "" });
             let why = self.judge.refusal(command).map(|why| format!("   ({why})")).unwrap_or_default();
             writeln!(self.out, "  byte {}: {name}{first}{more}{why}", command.at)?;
         }

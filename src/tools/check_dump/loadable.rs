@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use crate::base::millis::Millis;
 use crate::rdb::{CheckEvent, CheckNote};
-use crate::tools::{LibraryCheck, shown};
+use crate::tools::{LibraryCheck, printable};
 
 /// The default of the `databases` directive.
 const DEFAULT_DATABASES: u64 = 16;
@@ -35,17 +35,17 @@ impl LoadCheck {
     pub fn record(&mut self, passed: &CheckEvent<'_>) {
         match passed {
             CheckEvent::Key(key) if key.type_name == "module" => {
-                self.add_error(format!("Key '{}' in DB {} has a module type", shown(key.name), key.db));
+                self.add_error(format!("Key '{}' in DB {} has a module type", printable(key.name), key.db));
             }
             CheckEvent::Key(key) => {
                 let is_dropped = key.expire.zip(self.expired_before).is_some_and(|(expire, now)| expire < now);
                 let hash = self.hashers.each_ref().map(|hasher| hasher.hash_one((key.db, key.name)));
                 if !is_dropped && !self.seen_keys.insert(hash) {
-                    self.add_error(format!("Key '{}' occurs twice in DB {}", shown(key.name), key.db));
+                    self.add_error(format!("Key '{}' occurs twice in DB {}", printable(key.name), key.db));
                 }
             }
             CheckEvent::Note(CheckNote::ModuleAux { module, is_empty: false }) => {
-                self.add_error(format!("The file contains data of the module type '{}'", shown(module)));
+                self.add_error(format!("The file contains data of the module type '{}'", printable(module)));
             }
             CheckEvent::Note(CheckNote::Function(code)) => self.libraries.push(code.clone()),
             CheckEvent::Note(CheckNote::SelectDb(db)) if *db >= i32::MAX as u64 => {
@@ -77,7 +77,7 @@ impl LoadCheck {
         if !self.libraries.is_empty()
             && let Err(error) = check_libraries(&self.libraries)
         {
-            self.add_error(format!("A function library fails to load: {}", shown(&error)));
+            self.add_error(format!("A function library fails to load: {}", printable(&error)));
         }
         if self.unlisted_errors > 0 {
             self.errors.push(format!("{} more errors are not listed", self.unlisted_errors));

@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::keynames::Shelf;
+use super::keynames::KeySource;
 use super::options::Protocol;
-use super::outlet::complain;
 use super::reply::Reply;
+use super::stdio::eprint_line;
 use crate::resp::{encode, reader};
-use crate::tools::connection::{self, Login, Place, Server, Session};
+use crate::tools::connection::{self, Endpoint, Login, Server, Session};
 
 /// Why a conversation has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble(pub String);
+pub struct ConnectionError(pub String);
 
-impl Trouble {
-    pub fn of(error: &io::Error) -> Trouble {
-        Trouble(match error.kind() {
+impl ConnectionError {
+    pub fn from_io(error: &io::Error) -> ConnectionError {
+        ConnectionError(match error.kind() {
             ErrorKind::UnexpectedEof => "Server closed the connection".to_owned(),
             ErrorKind::InvalidData => "Protocol error, this is no reply".to_owned(),
             _ => connection::reason(error),
@@ -40,14 +40,14 @@ pub struct Client {
     /// The database of this connection.
     pub database: i64,
     /// Who has logged in since the greeting: a user, perhaps, and a password.
-    pub known_as: Option<(Option<Vec<u8>>, Vec<u8>)>,
+    pub last_auth: Option<(Option<Vec<u8>>, Vec<u8>)>,
     /// So long a connection and each reply may take; `None`: for ever.
-    pub patience: Option<Duration>,
+    pub timeout: Option<Duration>,
 }
 
 impl Client {
     pub fn new(server: Server, protocol: Protocol) -> Client {
-        Client { server, protocol, session: None, database: 0, known_as: None, patience: None }
+        Client { server, protocol, session: None, database: 0, last_auth: None, timeout: None }
     }
 
     pub fn is_open(&self) -> bool {
@@ -63,26 +63,26 @@ impl Client {
     /// database, or speak another protocol, than was asked for.
     pub fn open(&mut self) -> Result<(), String> {
         self.close();
-        (self.database, self.known_as) = (0, None);
-        let place = self.server.place();
-        let opened = match self.patience {
-            Some(limit) => Session::open_watched(&place, limit, self.server.reach),
-            None => Session::open_by(&place, self.server.reach),
+        (self.database, self.last_auth) = (0, None);
+        let endpoint = self.server.endpoint();
+        let opened = match self.timeout {
+            Some(limit) => Session::open_with_keepalive(&endpoint, limit, self.server.connect_options),
+            None => Session::open(&endpoint, self.server.connect_options),
         };
         let session = opened.map_err(|error| {
-            format!("Could not connect to Redis at {}: {}", plain(&place), connection::reason(&error))
+            format!("Could not connect to Redis at {}: {}", format_endpoint(&endpoint), connection::reason(&error))
         })?;
         self.session = Some(session);
         let login = self.server.login.clone();
         if let Some(auth) = login.auth()
-            && let Reply::Error(text) = self.greet(&auth)?
+            && let Reply::Error(text) = self.handshake_call(&auth)?
         {
-            complain(format_args!("AUTH failed: {}", String::from_utf8_lossy(&text)));
+            eprint_line(format_args!("AUTH failed: {}", String::from_utf8_lossy(&text)));
         }
-        if matches!(self.protocol, Protocol::Resp3 | Protocol::Resp3IfKnown)
-            && let Reply::Error(text) = self.greet(&[b"HELLO", b"3"])?
+        if matches!(self.protocol, Protocol::Resp3 | Protocol::Resp3IfSupported)
+            && let Reply::Error(text) = self.handshake_call(&[b"HELLO", b"3"])?
         {
-            complain(format_args!("HELLO 3 failed: {}", String::from_utf8_lossy(&text)));
+            eprint_line(format_args!("HELLO 3 failed: {}", String::from_utf8_lossy(&text)));
         }
         self.select(login.database)
     }
@@ -92,7 +92,7 @@ impl Client {
         if database == self.database {
             return Ok(());
         }
-        match self.greet(&[b"SELECT", database.to_string().as_bytes()])? {
+        match self.handshake_call(&[b"SELECT", database.to_string().as_bytes()])? {
             Reply::Error(text) => Err(format!("SELECT {database} failed: {}", String::from_utf8_lossy(&text))),
             _ => {
                 self.database = database;
@@ -101,12 +101,12 @@ impl Client {
         }
     }
 
-    fn greet(&mut self, args: &[&[u8]]) -> Result<Reply, String> {
-        self.ask(args).map_err(|Trouble(text)| format!("Error: {text}"))
+    fn handshake_call(&mut self, args: &[&[u8]]) -> Result<Reply, String> {
+        self.call(args).map_err(|ConnectionError(text)| format!("Error: {text}"))
     }
 
     /// One command and its reply; what the server says unasked in between is dropped.
-    pub fn ask(&mut self, args: &[&[u8]]) -> Result<Reply, Trouble> {
+    pub fn call(&mut self, args: &[&[u8]]) -> Result<Reply, ConnectionError> {
         self.send(args)?;
         loop {
             match self.read()? {
@@ -116,48 +116,48 @@ impl Client {
         }
     }
 
-    pub fn send(&mut self, args: &[&[u8]]) -> Result<(), Trouble> {
+    pub fn send(&mut self, args: &[&[u8]]) -> Result<(), ConnectionError> {
         let mut bytes = Vec::new();
         encode::request(&mut bytes, args.iter().copied());
         self.send_bytes(&bytes)
     }
 
-    pub fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Trouble> {
-        self.with(|session| session.send(bytes))
+    pub fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), ConnectionError> {
+        self.with_session(|session| session.send(bytes))
     }
 
     /// The next thing that the server says.
-    pub fn read(&mut self) -> Result<Reply, Trouble> {
-        if let Some(longest) = self.patience
-            && !self.is_readable(longest)?
+    pub fn read(&mut self) -> Result<Reply, ConnectionError> {
+        if let Some(limit) = self.timeout
+            && !self.is_readable(limit)?
         {
-            return Err(self.give_up(longest));
+            return Err(self.close_on_timeout(limit));
         }
-        let first = self.with(|session| match session.input().fill_buf()?.first() {
+        let first = self.with_session(|session| match session.input().fill_buf()?.first() {
             Some(first) => Ok(*first),
             None => Err(ErrorKind::UnexpectedEof.into()),
         })?;
         if !b"+-:$*_#,(!=~%>|".contains(&first) {
             self.close();
             let text = [first].escape_ascii().to_string();
-            return Err(Trouble(format!("Protocol error, got \"{text}\" as reply type byte")));
+            return Err(ConnectionError(format!("Protocol error, got \"{text}\" as reply type byte")));
         }
-        let bytes = self.with(|session| reader::read(session.input(), usize::MAX))?;
-        Reply::of(&bytes).ok_or_else(|| Trouble("Protocol error, a reply is nested too deeply".to_owned()))
+        let bytes = self.with_session(|session| reader::read(session.input(), usize::MAX))?;
+        Reply::parse(&bytes).ok_or_else(|| ConnectionError("Protocol error, a reply is nested too deeply".to_owned()))
     }
 
-    fn give_up(&mut self, longest: Duration) -> Trouble {
+    fn close_on_timeout(&mut self, limit: Duration) -> ConnectionError {
         self.close();
-        Trouble(format!("No answer within {} seconds", longest.as_secs()))
+        ConnectionError(format!("No answer within {} seconds", limit.as_secs()))
     }
 
     /// Waits for one of several replies. Valkey lets some commands wait for its replicas (CLUSTER SETSLOT), and 9.1 looks at
     /// what came behind them meanwhile only when still more comes. So it gets empty lines, which are no requests.
-    pub fn urge(&mut self) -> Result<(), Trouble> {
+    pub fn wait_for_pipelined_reply(&mut self) -> Result<(), ConnectionError> {
         let begun = Instant::now();
         while !self.is_readable(Duration::from_millis(100))? {
-            if let Some(longest) = self.patience.filter(|longest| begun.elapsed() > *longest) {
-                return Err(self.give_up(longest));
+            if let Some(limit) = self.timeout.filter(|limit| begun.elapsed() > *limit) {
+                return Err(self.close_on_timeout(limit));
             }
             self.send_bytes(b"\r\n")?;
         }
@@ -165,45 +165,46 @@ impl Client {
     }
 
     /// Does something with the connection, and gives it up if that fails.
-    pub fn with<T>(&mut self, act: impl FnOnce(&mut Session) -> io::Result<T>) -> Result<T, Trouble> {
-        let session = self.session.as_mut().ok_or_else(|| Trouble("Server closed the connection".to_owned()))?;
+    pub fn with_session<T>(&mut self, act: impl FnOnce(&mut Session) -> io::Result<T>) -> Result<T, ConnectionError> {
+        let session =
+            self.session.as_mut().ok_or_else(|| ConnectionError("Server closed the connection".to_owned()))?;
         act(session).map_err(|error| {
             self.close();
-            Trouble::of(&error)
+            ConnectionError::from_io(&error)
         })
     }
 
     /// Where this connection finds keys, for another one. `None`: there is no connection.
-    pub fn shelf(&self) -> Option<Shelf> {
-        let place = self.session.as_ref()?.door().place();
+    pub fn key_source(&self) -> Option<KeySource> {
+        let endpoint = self.session.as_ref()?.resolved_addr().endpoint();
         let mut login = Login { database: self.database, resp3: false, ..self.server.login.clone() };
-        if let Some((user, password)) = &self.known_as {
+        if let Some((user, password)) = &self.last_auth {
             (login.user, login.password) = (user.clone(), Some(password.clone()));
         }
-        Some(Shelf { place, login })
+        Some(KeySource { endpoint, login })
     }
 
     /// Whether the server has closed the connection while nothing was asked.
-    pub fn has_ended(&mut self) -> bool {
-        let goes_on = self.with(|session| match session.wait(false, Some(Duration::ZERO))? {
+    pub fn is_closed_by_server(&mut self) -> bool {
+        let alive = self.with_session(|session| match session.wait(false, Some(Duration::ZERO))? {
             Some(_) if session.input().fill_buf()?.is_empty() => Err(ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         });
-        goes_on.is_err()
+        alive.is_err()
     }
 
     /// Waits for the server and for others. `None`: the server has said something, or closed the connection; else which of
     /// the others has something to read. They come first, since a busy server never ceases.
-    pub fn hears_first(&mut self, others: &[BorrowedFd<'_>]) -> Result<Option<usize>, Trouble> {
-        self.with(|session| {
+    pub fn poll_with(&mut self, others: &[BorrowedFd<'_>]) -> Result<Option<usize>, ConnectionError> {
+        self.with_session(|session| {
             loop {
                 // With TLS what has come may be no word of the server: this call knows.
-                let speaks = session.wait(false, Some(Duration::ZERO))?.is_some();
-                let ends = [session.as_fd()].into_iter().chain(others.iter().copied());
-                let mut ends: Vec<PollFd<'_>> = ends.map(|end| PollFd::new(end, PollFlags::POLLIN)).collect();
-                poll(&mut ends, if speaks { PollTimeout::ZERO } else { PollTimeout::NONE })?;
-                let which = ends[1..].iter().position(|end| end.any().unwrap_or(true));
-                if which.is_some() || speaks {
+                let has_input = session.wait(false, Some(Duration::ZERO))?.is_some();
+                let fds = [session.as_fd()].into_iter().chain(others.iter().copied());
+                let mut fds: Vec<PollFd<'_>> = fds.map(|end| PollFd::new(end, PollFlags::POLLIN)).collect();
+                poll(&mut fds, if has_input { PollTimeout::ZERO } else { PollTimeout::NONE })?;
+                let which = fds[1..].iter().position(|end| end.any().unwrap_or(true));
+                if which.is_some() || has_input {
                     return Ok(which);
                 }
             }
@@ -211,13 +212,13 @@ impl Client {
     }
 
     /// Waits until something can be read, a closed connection included.
-    pub fn is_readable(&mut self, longest: Duration) -> Result<bool, Trouble> {
-        self.with(|session| Ok(session.wait(false, Some(longest))?.is_some()))
+    pub fn is_readable(&mut self, limit: Duration) -> Result<bool, ConnectionError> {
+        self.with_session(|session| Ok(session.wait(false, Some(limit))?.is_some()))
     }
 
     /// Makes the next connection go where `MOVED 3999 127.0.0.1:6381` or `ASK …` points; returns what there is to tell of
     /// it. `None`: the error is another one.
-    pub fn follow(&mut self, error: &[u8]) -> Option<String> {
+    pub fn apply_redirect(&mut self, error: &[u8]) -> Option<String> {
         let mut words = str::from_utf8(error).ok()?.split(' ');
         if !matches!(words.next()?, "MOVED" | "ASK") {
             return None;
@@ -234,9 +235,9 @@ impl Client {
 }
 
 /// As messages of redis-cli have it: an IPv6 address without brackets.
-pub fn plain(place: &Place) -> String {
-    match place {
-        Place::Tcp { host, port } => format!("{host}:{port}"),
-        Place::Unix(path) => path.display().to_string(),
+pub fn format_endpoint(endpoint: &Endpoint) -> String {
+    match endpoint {
+        Endpoint::Tcp { host, port } => format!("{host}:{port}"),
+        Endpoint::Unix(path) => path.display().to_string(),
     }
 }

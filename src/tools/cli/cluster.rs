@@ -4,26 +4,26 @@
 //! *Does not know:* how nodes agree. *Counterpart in C Redis:* the `clusterManager` functions of `redis-cli.c`, whose
 //! texts and exit codes these are where scripts look at them.
 
-mod all;
+mod atomic_migration;
 mod check;
-mod choices;
 mod create;
 mod doctor;
 mod fix;
+mod import_backup;
 mod members;
-mod moving;
+mod migration;
 mod nodes;
+mod options;
+mod output;
 mod reshard;
-mod transfers;
-mod voice;
-mod whole;
+mod topology;
 
 use super::format::{self, Output};
-use super::options::{Options, whole};
-use super::{Stop, say, take_standard_input};
-use all::Cluster;
+use super::options::{Options, parse_int};
+use super::{CliError, apply_stdin_arg, print_text};
+use topology::Cluster;
 
-pub use choices::Choices;
+pub use options::ClusterOptions;
 
 const HELP: &str = "\
 Cluster Manager Commands:
@@ -80,7 +80,7 @@ The options are also known as Valkey spells them: primary for master, replica fo
 ";
 
 /// The subcommands, and how many arguments each has at least and at most.
-const ARGUMENTS: &[(&str, usize, usize)] = &[
+const SUBCOMMANDS: &[(&str, usize, usize)] = &[
     ("create", 1, usize::MAX),
     ("check", 1, usize::MAX),
     ("info", 1, usize::MAX),
@@ -97,52 +97,52 @@ const ARGUMENTS: &[(&str, usize, usize)] = &[
     ("help", 0, usize::MAX),
 ];
 
-pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, Stop> {
+pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
     let mut words = words.to_vec();
-    take_standard_input(options, &mut words)?;
+    apply_stdin_arg(options, &mut words)?;
     let texts: Vec<String> = words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
-    let (name, args) = texts.split_first().ok_or_else(|| Stop::with("Unknown --cluster subcommand"))?;
-    match ARGUMENTS.iter().find(|(known, ..)| known == name) {
-        None => return Err(Stop::with("Unknown --cluster subcommand")),
+    let (name, args) = texts.split_first().ok_or_else(|| CliError::new("Unknown --cluster subcommand"))?;
+    match SUBCOMMANDS.iter().find(|(known, ..)| known == name) {
+        None => return Err(CliError::new("Unknown --cluster subcommand")),
         Some((_, least, most)) if !(*least..=*most).contains(&args.len()) => {
-            return Err(Stop::with("[ERR] Wrong number of arguments for specified --cluster sub command"));
+            return Err(CliError::new("[ERR] Wrong number of arguments for specified --cluster sub command"));
         }
         Some(_) => {}
     }
-    let open = |place: &[&str]| Cluster::open(options, &place_of(place)?);
+    let open = |addr: &[&str]| Cluster::open(options, &addr_from_args(addr)?);
     match *name {
-        "help" => say(HELP),
+        "help" => print_text(HELP),
         "create" => create::run(options, args),
         "info" => open(args)?.info().map(|()| 0),
         "check" | "fix" => {
             let mut cluster = open(args)?;
             cluster.info()?;
-            Ok(i32::from(!cluster.examine(false, *name == "fix")?))
+            Ok(i32::from(!cluster.check_or_fix(false, *name == "fix")?))
         }
-        "doctor" => doctor::run(options, &place_of(args)?),
+        "doctor" => doctor::run(options, &addr_from_args(args)?),
         "reshard" => open(args)?.reshard(),
         "rebalance" => open(args)?.rebalance(),
         "add-node" => {
-            let (new, place) = (place_of(&args[..1])?, place_of(&args[1..])?);
-            voice::step(format!(">>> Adding node {new} to cluster {place}"));
-            Cluster::open(options, &place)?.add(&new)
+            let (new, addr) = (addr_from_args(&args[..1])?, addr_from_args(&args[1..])?);
+            output::step(format!(">>> Adding node {new} to cluster {addr}"));
+            Cluster::open(options, &addr)?.add(&new)
         }
         "del-node" => {
-            let place = place_of(&args[..1])?;
-            voice::step(format!(">>> Removing node {} from cluster {place}", args[1]));
-            Cluster::open(options, &place)?.remove(args[1])
+            let addr = addr_from_args(&args[..1])?;
+            output::step(format!(">>> Removing node {} from cluster {addr}", args[1]));
+            Cluster::open(options, &addr)?.remove(args[1])
         }
         "import" => {
             let missing = "[ERR] Option '--cluster-from' is required for subcommand 'import'.";
-            let from = options.cluster.from.as_deref().ok_or_else(|| Stop::with(missing))?;
-            let place = place_of(args)?;
-            voice::step(format!(">>> Importing data from {from} to cluster {place}"));
-            Cluster::open(options, &place)?.import(from)
+            let from = options.cluster.from.as_deref().ok_or_else(|| CliError::new(missing))?;
+            let addr = addr_from_args(args)?;
+            output::step(format!(">>> Importing data from {from} to cluster {addr}"));
+            Cluster::open(options, &addr)?.import(from)
         }
         "backup" => open(&args[..1])?.back_up(args[1]),
-        "set-timeout" => match whole(args[1].as_bytes()) {
-            ..100 => Err(Stop::with("Setting a node timeout of less than 100 milliseconds is a bad idea.")),
+        "set-timeout" => match parse_int(args[1].as_bytes()) {
+            ..100 => Err(CliError::new("Setting a node timeout of less than 100 milliseconds is a bad idea.")),
             ms => Ok(set_timeout(open(&args[..1])?, ms)),
         },
         _ => call(open(&args[..1])?, &words[2..]),
@@ -150,55 +150,55 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, Stop> {
 }
 
 /// `host:port`, given so or apart.
-fn place_of(words: &[&str]) -> Result<String, Stop> {
-    let place = if let [host, port, ..] = words { format!("{host}:{port}") } else { words.concat() };
-    nodes::parts(&place).map(|(host, port)| format!("{host}:{port}")).ok_or_else(|| {
-        Stop::with(
+fn addr_from_args(words: &[&str]) -> Result<String, CliError> {
+    let addr = if let [host, port, ..] = words { format!("{host}:{port}") } else { words.concat() };
+    nodes::split_addr(&addr).map(|(host, port)| format!("{host}:{port}")).ok_or_else(|| {
+        CliError::new(
             "[ERR] Invalid arguments: you need to pass either a valid address (ie. 120.0.0.1:7000) or space separated IP \
             and port (ie. 120.0.0.1 7000)",
         )
     })
 }
 
-fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, Stop> {
+fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, CliError> {
     let options = cluster.options;
-    voice::step(format!(">>> Calling {}", String::from_utf8_lossy(&command.join(b" ".as_slice()))));
+    output::step(format!(">>> Calling {}", String::from_utf8_lossy(&command.join(b" ".as_slice()))));
     let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
     for node in &mut cluster.nodes {
-        let is_left_out = if node.is_master() { options.cluster.only_replicas } else { options.cluster.only_masters };
-        if is_left_out {
+        let is_skipped = if node.is_master() { options.cluster.only_replicas } else { options.cluster.only_masters };
+        if is_skipped {
             continue;
         }
         // It may be a long one.
-        node.client.patience = None;
-        match node.client.ask(&words) {
+        node.client.timeout = None;
+        match node.client.call(&words) {
             Ok(reply) => {
-                let text = format::whole(&reply, Output::Raw, true, &options.marks);
-                voice::line(format!("{}: {}", node.place, String::from_utf8_lossy(&text)));
+                let text = format::render(&reply, Output::Raw, true, &options.delimiters);
+                output::line(format!("{}: {}", node.addr, String::from_utf8_lossy(&text)));
             }
-            Err(_) => voice::line(format!("{}: Failed!", node.place)),
+            Err(_) => output::line(format!("{}: Failed!", node.addr)),
         }
     }
     Ok(0)
 }
 
 fn set_timeout(mut cluster: Cluster<'_>, ms: i64) -> i32 {
-    voice::step(">>> Reconfiguring node timeout in every cluster node...");
-    let (mut good, mut bad) = (0, 0);
+    output::step(">>> Reconfiguring node timeout in every cluster node...");
+    let (mut succeeded, mut failed) = (0, 0);
     for node in &mut cluster.nodes {
         let ms = ms.to_string();
-        let done = node.ask(&["CONFIG", "SET", "cluster-node-timeout", &ms]);
-        match done.and_then(|_| node.ask(&["CONFIG", "REWRITE"])) {
+        let done = node.call(&["CONFIG", "SET", "cluster-node-timeout", &ms]);
+        match done.and_then(|_| node.call(&["CONFIG", "REWRITE"])) {
             Ok(_) => {
-                voice::warn(format!("*** New timeout set for {}", node.place));
-                good += 1;
+                output::warn(format!("*** New timeout set for {}", node.addr));
+                succeeded += 1;
             }
             Err(text) => {
-                voice::bad(format!("ERR setting node-timeout for {}: {text}", node.place));
-                bad += 1;
+                output::error(format!("ERR setting node-timeout for {}: {text}", node.addr));
+                failed += 1;
             }
         }
     }
-    voice::step(format!(">>> New node timeout set. {good} OK, {bad} ERR."));
-    i32::from(bad > 0)
+    output::step(format!(">>> New node timeout set. {succeeded} OK, {failed} ERR."));
+    i32::from(failed > 0)
 }

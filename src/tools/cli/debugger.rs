@@ -7,17 +7,17 @@
 
 use std::io::{self, Write};
 
-use super::client::Trouble;
+use super::client::ConnectionError;
 use super::format::{self, Output};
-use super::lines::{self, Help, Source, Then};
-use super::options::{Debugging, Options};
-use super::outlet::complain;
+use super::lines::{self, ControlFlow, InputHelp, LineSource};
+use super::options::{DebugMode, Options};
+use super::repl::Repl;
 use super::reply::Reply;
-use super::talk::Talk;
-use super::{Stop, script};
+use super::stdio::eprint_line;
+use super::{CliError, eval_command};
 use crate::base::{quote, text_file};
 
-const GREETING: &str = "\
+const BANNER: &str = "\
 Lua debugging session started, please use:
 quit    -- End the session.
 restart -- Restart the script in debug mode again.
@@ -26,33 +26,33 @@ help    -- Show Lua script debugging commands.
 ";
 
 /// What the server says last, before the reply of the script.
-const END: &[u8] = b"<endsession>";
+const END_SESSION: &[u8] = b"<endsession>";
 
-pub fn run(options: &Options, file: &[u8], how: Debugging) -> Result<i32, Stop> {
-    let mut talk = Talk::new(options, true);
-    let mut source = lines::source(&mut talk)?;
+pub fn run(options: &Options, file: &[u8], debug_mode: DebugMode) -> Result<i32, CliError> {
+    let mut repl = Repl::new(options, true);
+    let mut source = lines::open_source(&mut repl)?;
     loop {
-        print(GREETING.as_bytes())?;
+        print(BANNER.as_bytes())?;
         // Read anew, since it may have been mended.
-        let command = script(options, file)?;
-        talk.client.open().map_err(Stop::with)?;
-        let mode = if how == Debugging::InPlace { b"sync".as_slice() } else { b"yes" };
-        if let Reply::Error(text) = talk.client.ask(&[b"SCRIPT", b"DEBUG", mode])? {
-            return Err(Stop::with(format!("SCRIPT DEBUG failed: {}", String::from_utf8_lossy(&text))));
+        let command = eval_command(options, file)?;
+        repl.client.open().map_err(CliError::new)?;
+        let mode = if debug_mode == DebugMode::Sync { b"sync".as_slice() } else { b"yes" };
+        if let Reply::Error(text) = repl.client.call(&[b"SCRIPT", b"DEBUG", mode])? {
+            return Err(CliError::new(format!("SCRIPT DEBUG failed: {}", String::from_utf8_lossy(&text))));
         }
-        if let Some(result) = tell(&mut talk, &command)? {
+        if let Some(result) = send_and_print(&mut repl, &command)? {
             print(b"Eval debugging session can't start:\n")?;
             print(&standard(&result, options))?;
             return Ok(0);
         }
-        let mut then = debug(&mut talk, source.as_mut(), how)?;
-        if then == Then::GoOn {
-            if let Err(text) = talk.client.open() {
-                complain(text);
+        let mut flow = debug(&mut repl, source.as_mut(), debug_mode)?;
+        if flow == ControlFlow::Continue {
+            if let Err(text) = repl.client.open() {
+                eprint_line(text);
             }
-            then = lines::converse(&mut talk, source.as_mut())?;
+            flow = lines::run_loop(&mut repl, source.as_mut())?;
         }
-        if then != Then::Restart {
+        if flow != ControlFlow::Restart {
             return Ok(0);
         }
         print(b"\n")?;
@@ -60,34 +60,34 @@ pub fn run(options: &Options, file: &[u8], how: Debugging) -> Result<i32, Stop> 
 }
 
 /// Lines for the debugger. [`ControlFlow::Continue`]: the session has ended.
-fn debug(talk: &mut Talk<'_>, source: &mut dyn Source, how: Debugging) -> Result<Then, Stop> {
-    while let Some(line) = source.line("lua debugger> ", Help::default())? {
-        let Some((args, times)) = lines::taken_apart(words(&line))? else { continue };
+fn debug(repl: &mut Repl<'_>, source: &mut dyn LineSource, debug_mode: DebugMode) -> Result<ControlFlow, CliError> {
+    while let Some(line) = source.read_line("lua debugger> ", InputHelp::default())? {
+        let Some((args, times)) = lines::split_repeat_count(split_line(&line))? else { continue };
         match args[0].to_ascii_lowercase().as_slice() {
-            b"quit" | b"exit" => return Ok(Then::Quit),
-            b"restart" => return Ok(Then::Restart),
+            b"quit" | b"exit" => return Ok(ControlFlow::Quit),
+            b"restart" => return Ok(ControlFlow::Restart),
             _ => {}
         }
         for _ in 0..times {
-            let result = match tell(talk, &args) {
+            let result = match send_and_print(repl, &args) {
                 Ok(None) => continue,
                 Ok(Some(result)) => result,
-                Err(Trouble(text)) => {
-                    complain(format_args!("Error: {text}"));
-                    return Ok(Then::GoOn);
+                Err(ConnectionError(text)) => {
+                    eprint_line(format_args!("Error: {text}"));
+                    return Ok(ControlFlow::Continue);
                 }
             };
-            print(&standard(&result, talk.options))?;
-            let fate = if how == Debugging::InPlace { "" } else { " -- dataset changes rolled back" };
-            print(format!("\n(Lua debugging session ended{fate})\n\n").as_bytes())?;
-            return Ok(Then::GoOn);
+            print(&standard(&result, repl.options))?;
+            let suffix = if debug_mode == DebugMode::Sync { "" } else { " -- dataset changes rolled back" };
+            print(format!("\n(Lua debugging session ended{suffix})\n\n").as_bytes())?;
+            return Ok(ControlFlow::Continue);
         }
     }
-    Ok(Then::Quit)
+    Ok(ControlFlow::Quit)
 }
 
 /// The arguments of a line. Lua code is one, whatever quotes it has.
-fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn split_line(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let line = text_file::strip_bom(line).trim_ascii_start();
     match line.iter().position(|byte| *byte == b' ').map(|at| line.split_at(at)) {
         Some((name @ (b"e" | b"eval"), code)) => Some(vec![name.to_vec(), code[1..].to_vec()]),
@@ -96,23 +96,23 @@ fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 /// Sends a command and shows the answer. `Some`: the session has ended, with this reply of the script.
-fn tell(talk: &mut Talk<'_>, command: &[Vec<u8>]) -> Result<Option<Reply>, Trouble> {
-    let client = &mut talk.client;
+fn send_and_print(repl: &mut Repl<'_>, command: &[Vec<u8>]) -> Result<Option<Reply>, ConnectionError> {
+    let client = &mut repl.client;
     client.send(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
     let answer = client.read()?;
-    let lines = if matches!(answer, Reply::Array(_)) { answer.parts() } else { std::slice::from_ref(&answer) };
-    let has_ended = lines.last().and_then(Reply::text) == Some(END);
+    let lines = if matches!(answer, Reply::Array(_)) { answer.elements() } else { std::slice::from_ref(&answer) };
+    let has_ended = lines.last().and_then(Reply::text) == Some(END_SESSION);
     let mut text = Vec::new();
     for line in &lines[..lines.len() - usize::from(has_ended)] {
         match line {
             Reply::Status(line) => text.extend([b"\x1b[", colour(line), b"m", line, b"\x1b[0m\n"].concat()),
-            other => text.extend(format::whole(other, Output::Raw, false, &talk.options.marks)),
+            other => text.extend(format::render(other, Output::Raw, false, &repl.options.delimiters)),
         }
     }
     if has_ended {
         text.push(b'\n');
     }
-    print(&text).map_err(|error| Trouble::of(&error))?;
+    print(&text).map_err(|error| ConnectionError::from_io(&error))?;
     if has_ended { client.read().map(Some) } else { Ok(None) }
 }
 
@@ -143,7 +143,7 @@ fn colour(line: &[u8]) -> &'static [u8] {
 }
 
 fn standard(reply: &Reply, options: &Options) -> Vec<u8> {
-    format::whole(reply, Output::Standard, false, &options.marks)
+    format::render(reply, Output::Standard, false, &options.delimiters)
 }
 
 fn print(text: &[u8]) -> io::Result<()> {
@@ -157,14 +157,14 @@ mod tests {
 
     #[test]
     fn lua_code_is_one_argument() {
-        let words = |line: &str| words(line.as_bytes()).map(|words| words.concat());
-        assert_eq!(super::words(b" eval a  \"b").unwrap(), [b"eval".as_slice(), b"a  \"b"]);
+        let words = |line: &str| split_line(line.as_bytes()).map(|words| words.concat());
+        assert_eq!(super::split_line(b" eval a  \"b").unwrap(), [b"eval".as_slice(), b"a  \"b"]);
         assert_eq!(words("redis set k \"a b\"").as_deref(), Some(b"redissetka b".as_slice()));
         assert_eq!((words("evaluate \"x"), words("")), (None, Some(Vec::new())));
     }
 
     #[test]
-    fn a_tag_in_the_source_does_not_colour_it() {
+    fn tags_inside_source_lines_do_not_affect_colour() {
         for (line, code) in [
             ("-> 3   x()", "0;33;49"),
             ("->#3   x()", "0;33;49"),

@@ -19,20 +19,20 @@ pub enum Output {
 }
 
 /// What stands between the parts of a reply and behind a whole one, if it is raw.
-pub struct Marks {
-    pub part: Vec<u8>,
+pub struct Delimiters {
+    pub element: Vec<u8>,
     pub reply: Vec<u8>,
 }
 
 /// The whole of what is printed. `as_is`: the reply is a text for people already, as that of INFO.
-pub fn whole(reply: &Reply, output: Output, as_is: bool, marks: &Marks) -> Vec<u8> {
+pub fn render(reply: &Reply, output: Output, verbatim: bool, delimiters: &Delimiters) -> Vec<u8> {
     let mut out = Vec::new();
     match output {
-        _ if as_is => raw(&mut out, reply, &marks.part),
+        _ if verbatim => raw(&mut out, reply, &delimiters.element),
         Output::Standard => standard(&mut out, reply, ""),
         Output::Raw => {
-            raw(&mut out, reply, &marks.part);
-            out.extend_from_slice(&marks.reply);
+            raw(&mut out, reply, &delimiters.element);
+            out.extend_from_slice(&delimiters.reply);
         }
         Output::Csv => {
             csv(&mut out, reply);
@@ -61,7 +61,7 @@ fn standard(out: &mut Vec<u8>, reply: &Reply, prefix: &str) {
         Reply::BigNumber(text) => return line("(big number) ", text),
         Reply::Nil => return line("(nil)", b""),
         Reply::Bool(value) => return line(if *value { "(true)" } else { "(false)" }, b""),
-        Reply::Text(text) => {
+        Reply::Bulk(text) => {
             quote::repr(out, text);
             return out.push(b'\n');
         }
@@ -84,7 +84,7 @@ fn standard(out: &mut Vec<u8>, reply: &Reply, prefix: &str) {
             out.pop();
             out.extend_from_slice(b" => ");
             // Several entries, wherever they are, stand below the key.
-            if has_entries(value) {
+            if is_multiline(value) {
                 out.push(b'\n');
                 out.extend_from_slice(inner.as_bytes());
             }
@@ -94,9 +94,9 @@ fn standard(out: &mut Vec<u8>, reply: &Reply, prefix: &str) {
 }
 
 /// Whether there is an entry below another.
-fn has_entries(reply: &Reply) -> bool {
-    let (parts, one) = (reply.parts(), if matches!(reply, Reply::Map(_)) { 2 } else { 1 });
-    parts.len() > one || parts.iter().any(has_entries)
+fn is_multiline(reply: &Reply) -> bool {
+    let (parts, one) = (reply.elements(), if matches!(reply, Reply::Map(_)) { 2 } else { 1 });
+    parts.len() > one || parts.iter().any(is_multiline)
 }
 
 fn raw(out: &mut Vec<u8>, reply: &Reply, between: &[u8]) {
@@ -125,7 +125,7 @@ fn raw(out: &mut Vec<u8>, reply: &Reply, between: &[u8]) {
             }
         }
         Reply::Status(text)
-        | Reply::Text(text)
+        | Reply::Bulk(text)
         | Reply::Verbatim(text)
         | Reply::Double(text)
         | Reply::BigNumber(text) => out.extend_from_slice(text),
@@ -138,7 +138,7 @@ fn csv(out: &mut Vec<u8>, reply: &Reply) {
             out.extend_from_slice(b"ERROR,");
             quote::repr(out, text);
         }
-        Reply::Status(text) | Reply::Text(text) | Reply::Verbatim(text) => quote::repr(out, text),
+        Reply::Status(text) | Reply::Bulk(text) | Reply::Verbatim(text) => quote::repr(out, text),
         Reply::Nil => out.extend_from_slice(b"NULL"),
         Reply::Int(_) | Reply::Double(_) | Reply::BigNumber(_) | Reply::Bool(_) => number(out, reply),
         Reply::Array(parts) | Reply::Set(parts) | Reply::Map(parts) | Reply::Push(parts) => {
@@ -170,7 +170,7 @@ fn json(out: &mut Vec<u8>, reply: &Reply, is_quoted: bool) {
             out.extend_from_slice(b"error:");
             string(out, text, is_quoted);
         }
-        Reply::Status(text) | Reply::Text(text) | Reply::Verbatim(text) => string(out, text, is_quoted),
+        Reply::Status(text) | Reply::Bulk(text) | Reply::Verbatim(text) => string(out, text, is_quoted),
         Reply::Nil => out.extend_from_slice(b"null"),
         Reply::Int(_) | Reply::Double(_) | Reply::BigNumber(_) | Reply::Bool(_) => number(out, reply),
         Reply::Array(parts) | Reply::Set(parts) | Reply::Push(parts) => {
@@ -182,7 +182,7 @@ fn json(out: &mut Vec<u8>, reply: &Reply, is_quoted: bool) {
             out.push(b'{');
             let pairs: Vec<&[Reply]> = parts.chunks(2).collect();
             separated(out, &pairs, |out, pair| {
-                name(out, &pair[0], is_quoted);
+                json_key(out, &pair[0], is_quoted);
                 out.push(b':');
                 json(out, &pair[1], is_quoted);
             });
@@ -192,7 +192,7 @@ fn json(out: &mut Vec<u8>, reply: &Reply, is_quoted: bool) {
 }
 
 /// A key of a JSON object, which must be a string.
-fn name(out: &mut Vec<u8>, key: &Reply, is_quoted: bool) {
+fn json_key(out: &mut Vec<u8>, key: &Reply, is_quoted: bool) {
     let mut text = Vec::new();
     json(&mut text, key, is_quoted);
     match text.first() {
@@ -218,13 +218,13 @@ fn string(out: &mut Vec<u8>, text: &[u8], is_quoted: bool) {
 }
 
 /// What the server says unasked. For people, keys that are no longer valid have a line of their own kind.
-pub fn push(parts: Vec<Reply>, output: Output, marks: &Marks) -> Vec<u8> {
+pub fn push(parts: Vec<Reply>, output: Output, delimiters: &Delimiters) -> Vec<u8> {
     match parts.as_slice() {
         [kind, keys] if output == Output::Standard && kind.text() == Some(b"invalidate") => {
-            let names = keys.parts().iter().map(|key| [b"'", key.text().unwrap_or_default(), b"'"].concat());
+            let names = keys.elements().iter().map(|key| [b"'", key.text().unwrap_or_default(), b"'"].concat());
             let names = names.collect::<Vec<_>>().join(b", ".as_slice());
             [b"-> invalidate: ".as_slice(), if *keys == Reply::Nil { b"all keys" } else { &names }, b"\n"].concat()
         }
-        _ => whole(&Reply::Push(parts), output, false, marks),
+        _ => render(&Reply::Push(parts), output, false, delimiters),
     }
 }

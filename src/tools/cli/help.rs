@@ -30,21 +30,21 @@ Set your preferences in ~/.redisclirc
 ";
 
 /// What `help` says to these words behind it. `version`: that of this program.
-pub fn tell(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io::Result<()> {
+pub fn print_help(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io::Result<()> {
     if words.is_empty() {
         return write!(out, "redis-cli {version}\n{GENERAL}");
     }
     writeln!(out, "\r")?;
     let wanted = words.join(b" ".as_slice());
     let group = wanted.strip_prefix(b"@");
-    let mut rows: Vec<&Spec> = specs::DATA.iter().chain(&specs::SERVER).collect();
-    rows.sort_by_key(|spec| spec.name);
-    for spec in rows {
-        let is_meant = match group {
+    let mut commands: Vec<&Spec> = specs::DATA.iter().chain(&specs::SERVER).collect();
+    commands.sort_by_key(|spec| spec.name);
+    for spec in commands {
+        let is_match = match group {
             Some(group) => group.eq_ignore_ascii_case(spec.group.name().as_bytes()),
-            None => begins(spec.name, &wanted),
+            None => starts_with_words(spec.name, &wanted),
         };
-        if is_meant {
+        if is_match {
             entry(spec, group.is_none(), out)?;
         }
     }
@@ -52,7 +52,7 @@ pub fn tell(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io::Resul
 }
 
 /// Whether the words of a name begin with those that are wanted: `config` means its subcommands too.
-fn begins(name: &str, wanted: &[u8]) -> bool {
+fn starts_with_words(name: &str, wanted: &[u8]) -> bool {
     let (name, len) = (name.replace('|', " "), wanted.len());
     name.as_bytes().get(..len).is_some_and(|head| head.eq_ignore_ascii_case(wanted))
         && matches!(name.as_bytes().get(len), None | Some(b' '))
@@ -76,11 +76,11 @@ pub fn name(spec: &Spec) -> String {
 
 /// Each argument as people write it: `key`, `[NX|XX]`, `[field value ...]`.
 pub fn arguments(spec: &Spec) -> Vec<String> {
-    syntax::parse(spec).iter().map(written).collect()
+    syntax::parse(spec).iter().map(format_argument).collect()
 }
 
-fn written(argument: &Argument) -> String {
-    let of_parts = |between: &str| argument.arguments.iter().map(written).collect::<Vec<_>>().join(between);
+fn format_argument(argument: &Argument) -> String {
+    let of_parts = |between: &str| argument.arguments.iter().map(format_argument).collect::<Vec<_>>().join(between);
     let value = match argument.kind {
         ArgumentType::PureToken => String::new(),
         ArgumentType::OneOf => of_parts("|"),
@@ -88,11 +88,11 @@ fn written(argument: &Argument) -> String {
         _ => argument.name.to_string(),
     };
     let Argument { optional, multiple, multiple_token, .. } = *argument;
-    How { optional, multiple, multiple_token, token: argument.token.map(str::to_owned) }.written(&value)
+    ArgumentSyntax { optional, multiple, multiple_token, token: argument.token.map(str::to_owned) }.format(&value)
 }
 
 /// How an argument may be given.
-pub struct How {
+pub struct ArgumentSyntax {
     pub optional: bool,
     pub multiple: bool,
     /// The token is repeated with each of several values.
@@ -100,9 +100,9 @@ pub struct How {
     pub token: Option<String>,
 }
 
-impl How {
+impl ArgumentSyntax {
     /// An argument whose value is written so.
-    pub fn written(&self, value: &str) -> String {
+    pub fn format(&self, value: &str) -> String {
         let once = match (self.token.as_deref(), value) {
             (Some(""), value) => format!("\"\" {value}").trim_end().to_owned(),
             (Some(token), "") => token.to_owned(),
@@ -122,26 +122,30 @@ impl How {
 mod tests {
     use super::*;
 
-    fn told(words: &[&str]) -> String {
+    fn help_for(words: &[&str]) -> String {
         let mut out = Vec::new();
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        tell(&words, "7.0.15", &mut out).expect("memory");
+        print_help(&words, "7.0.15", &mut out).expect("memory");
         String::from_utf8(out).expect("text")
     }
 
     #[test]
-    fn a_command_has_an_entry() {
-        assert!(told(&["get"]).starts_with("\r\n  \x1b[1mGET\x1b[0m \x1b[90mkey\x1b[0m\r\n  \x1b[33msummary:\x1b[0m "));
-        assert!(told(&["mset"]).contains("key value [key value ...]"));
-        assert!(told(&["zunion"]).contains("[WEIGHTS weight [weight ...]]"));
-        assert!(told(&["CONFIG"]).contains("CONFIG REWRITE") && !told(&["config", "get"]).contains("CONFIG SET"));
-        assert_eq!(told(&["nothing"]), "\r\n");
+    fn help_for_a_command_shows_its_syntax() {
+        assert!(
+            help_for(&["get"]).starts_with("\r\n  \x1b[1mGET\x1b[0m \x1b[90mkey\x1b[0m\r\n  \x1b[33msummary:\x1b[0m ")
+        );
+        assert!(help_for(&["mset"]).contains("key value [key value ...]"));
+        assert!(help_for(&["zunion"]).contains("[WEIGHTS weight [weight ...]]"));
+        assert!(
+            help_for(&["CONFIG"]).contains("CONFIG REWRITE") && !help_for(&["config", "get"]).contains("CONFIG SET")
+        );
+        assert_eq!(help_for(&["nothing"]), "\r\n");
     }
 
     #[test]
-    fn a_group_has_its_commands() {
-        let text = told(&["@hyperloglog"]);
+    fn help_for_a_group_lists_its_commands() {
+        let text = help_for(&["@hyperloglog"]);
         assert!(text.contains("PFADD") && text.contains("PFMERGE") && !text.contains("group:"));
-        assert!(told(&[]).starts_with("redis-cli 7.0.15\nTo get help"));
+        assert!(help_for(&[]).starts_with("redis-cli 7.0.15\nTo get help"));
     }
 }

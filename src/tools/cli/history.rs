@@ -9,19 +9,19 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
-use super::own_file;
+use super::dotfile_path;
 use crate::base::quote::split_args;
 
 /// So many lines are remembered. The file grows to twice as many before it is cut.
-pub const LINES: usize = 1000;
+pub const MAX_LINES: usize = 1000;
 
 pub struct History {
     path: Option<PathBuf>,
 }
 
 impl History {
-    pub fn of_owner() -> History {
-        History { path: own_file("HISTFILE", ".rediscli_history") }
+    pub fn for_current_user() -> History {
+        History { path: dotfile_path("HISTFILE", ".rediscli_history") }
     }
 
     /// The last lines, the oldest first.
@@ -30,15 +30,15 @@ impl History {
         let bytes = self.path.as_ref().and_then(|path| fs::read(path).ok()).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).collect();
-        let last = &lines[lines.len().saturating_sub(LINES)..];
-        if lines.len() > 2 * LINES {
+        let last = &lines[lines.len().saturating_sub(MAX_LINES)..];
+        if lines.len() > 2 * MAX_LINES {
             let _ = self.write(false, &format!("{}\n", last.join("\n")));
         }
         last.iter().map(|line| (*line).to_owned()).collect()
     }
 
     /// Adds a line, unless it has a secret in it. False: it has.
-    pub fn keep(&self, line: &str) -> bool {
+    pub fn add(&self, line: &str) -> bool {
         if is_secret(line) {
             return false;
         }
@@ -47,10 +47,10 @@ impl History {
         true
     }
 
-    fn write(&self, behind: bool, text: &str) -> io::Result<()> {
+    fn write(&self, append: bool, text: &str) -> io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
         let mut options = OpenOptions::new();
-        options.create(true).write(true).append(behind).truncate(!behind).mode(0o600);
+        options.create(true).write(true).append(append).truncate(!append).mode(0o600);
         options.open(path)?.write_all(text.as_bytes())
     }
 }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_known() {
+    fn lines_with_secrets_are_detected() {
         for line in [
             "auth pw",
             "AUTH \"pw",
@@ -113,14 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn a_long_file_is_cut() {
+    fn long_history_file_is_trimmed() {
         let path = std::env::temp_dir().join(format!("redstart-history-{}", std::process::id()));
         let history = History { path: Some(path.clone()) };
-        fs::write(&path, "old \"a\\nb\"\n".repeat(2 * LINES)).expect("a file");
-        assert!(history.keep("get new") && !history.keep("auth pw"));
+        fs::write(&path, "old \"a\\nb\"\n".repeat(2 * MAX_LINES)).expect("a file");
+        assert!(history.add("get new") && !history.add("auth pw"));
         let lines = history.lines();
-        assert_eq!((lines.len(), lines[0].as_str(), lines[LINES - 1].as_str()), (LINES, "old \"a\\nb\"", "get new"));
-        assert_eq!(fs::read_to_string(&path).expect("a file").lines().count(), LINES);
+        assert_eq!(
+            (lines.len(), lines[0].as_str(), lines[MAX_LINES - 1].as_str()),
+            (MAX_LINES, "old \"a\\nb\"", "get new")
+        );
+        assert_eq!(fs::read_to_string(&path).expect("a file").lines().count(), MAX_LINES);
         fs::remove_file(&path).expect("a file");
     }
 }

@@ -14,57 +14,61 @@ use crate::call::Args;
 use crate::resp::{Argv, encode, reader};
 use crate::server::specs;
 use crate::spec::extract_keys;
-use crate::tools::connection::{Login, Place, Session};
+use crate::tools::connection::{Endpoint, Login, Session};
 
 /// When a search ends: it took so long, so many keys were found, or so many requests have looked at so many keys each.
-const PATIENCE: Duration = Duration::from_millis(250);
-const ENOUGH: usize = 100;
-const REQUESTS: usize = 10;
-const KEYS: &[u8] = b"1000";
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
+const MAX_MATCHES: usize = 100;
+const MAX_REQUESTS: usize = 10;
+const SCAN_COUNT: &[u8] = b"1000";
 /// More than the names of one reply.
-const LONGEST_REPLY: usize = 16 << 20;
+const MAX_REPLY_LEN: usize = 16 << 20;
 
 /// Where keys are looked for, and as whom.
-pub struct Shelf {
-    pub place: Place,
+pub struct KeySource {
+    pub endpoint: Endpoint,
     pub login: Login,
 }
 
-impl Shelf {
+impl KeySource {
     /// What the last word of a line may become, and where it begins. `None`: it is no key.
     pub fn complete(&self, line: &str) -> Option<(usize, Vec<String>)> {
-        let (start, beginning) = typed_key(line)?;
+        let (start, prefix) = typed_key(line)?;
         let mut names = Vec::new();
         // Who completes a word wants no explanation.
-        let _ = self.search(&beginning, &mut names);
+        let _ = self.search(&prefix, &mut names);
         names.sort();
         names.dedup();
-        Some((start, names.iter().map(|name| written(name)).collect()))
+        Some((start, names.iter().map(|name| quote_if_needed(name)).collect()))
     }
 
-    fn search(&self, beginning: &[u8], names: &mut Vec<Vec<u8>>) -> io::Result<()> {
-        let until = Instant::now() + PATIENCE;
-        let mut session = Session::open_within(&self.place, PATIENCE)?;
-        let (mut bytes, greetings) = self.login.greeting();
+    fn search(&self, prefix: &[u8], names: &mut Vec<Vec<u8>>) -> io::Result<()> {
+        let until = Instant::now() + SEARCH_TIMEOUT;
+        let mut session = Session::open_with_timeout(&self.endpoint, SEARCH_TIMEOUT)?;
+        let (mut bytes, handshake_replies) = self.login.handshake();
         // On a large server SCAN may find longer names only, and not the one that is there already.
-        encode::request(&mut bytes, [b"EXISTS", beginning].into_iter());
+        encode::request(&mut bytes, [b"EXISTS", prefix].into_iter());
         session.send(&bytes)?;
-        let replies = (0..=greetings).map(|_| answer(&mut session, until)).collect::<io::Result<Vec<Reply>>>()?;
+        let replies =
+            (0..=handshake_replies).map(|_| read_reply(&mut session, until)).collect::<io::Result<Vec<Reply>>>()?;
         // SELECT is the last greeting. A server without passwords refuses AUTH, which means nothing.
         if self.login.database != 0 && replies[replies.len() - 2].error().is_some() {
             return Ok(());
         }
-        names.extend((replies.last() == Some(&Reply::Int(1))).then(|| beginning.to_vec()));
-        let (pattern, mut cursor) = (pattern(beginning), b"0".to_vec());
-        for _ in 0..REQUESTS {
+        names.extend((replies.last() == Some(&Reply::Int(1))).then(|| prefix.to_vec()));
+        let (pattern, mut cursor) = (pattern(prefix), b"0".to_vec());
+        for _ in 0..MAX_REQUESTS {
             bytes.clear();
-            encode::request(&mut bytes, [b"SCAN".as_slice(), &cursor, b"MATCH", &pattern, b"COUNT", KEYS].into_iter());
+            encode::request(
+                &mut bytes,
+                [b"SCAN".as_slice(), &cursor, b"MATCH", &pattern, b"COUNT", SCAN_COUNT].into_iter(),
+            );
             session.send(&bytes)?;
-            let reply = answer(&mut session, until)?;
-            let [next, keys] = reply.parts() else { return Ok(()) };
-            names.extend(keys.parts().iter().filter_map(|key| key.text().map(<[u8]>::to_vec)));
+            let reply = read_reply(&mut session, until)?;
+            let [next, keys] = reply.elements() else { return Ok(()) };
+            names.extend(keys.elements().iter().filter_map(|key| key.text().map(<[u8]>::to_vec)));
             cursor = next.text().unwrap_or(b"0").to_vec();
-            if cursor == b"0" || names.len() >= ENOUGH {
+            if cursor == b"0" || names.len() >= MAX_MATCHES {
                 break;
             }
         }
@@ -72,17 +76,17 @@ impl Shelf {
     }
 }
 
-fn answer(session: &mut Session, until: Instant) -> io::Result<Reply> {
+fn read_reply(session: &mut Session, until: Instant) -> io::Result<Reply> {
     let left = until.saturating_duration_since(Instant::now());
     session.wait(false, Some(left))?.ok_or(ErrorKind::TimedOut)?;
-    let bytes = reader::read(session.input(), LONGEST_REPLY)?;
-    Reply::of(&bytes).ok_or_else(|| ErrorKind::InvalidData.into())
+    let bytes = reader::read(session.input(), MAX_REPLY_LEN)?;
+    Reply::parse(&bytes).ok_or_else(|| ErrorKind::InvalidData.into())
 }
 
 /// All that begins so, as MATCH has it.
-fn pattern(beginning: &[u8]) -> Vec<u8> {
+fn pattern(prefix: &[u8]) -> Vec<u8> {
     let mut pattern = Vec::new();
-    for byte in beginning {
+    for byte in prefix {
         if b"*?[]\\".contains(byte) {
             pattern.push(b'\\');
         }
@@ -93,7 +97,7 @@ fn pattern(beginning: &[u8]) -> Vec<u8> {
 }
 
 /// A name as it is typed: in quotes if it needs them.
-fn written(name: &[u8]) -> String {
+fn quote_if_needed(name: &[u8]) -> String {
     let is_plain = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '\'');
     match str::from_utf8(name) {
         Ok(name) if !name.is_empty() && name.chars().all(is_plain) => name.to_owned(),
@@ -114,7 +118,7 @@ fn typed_key(line: &str) -> Option<(usize, Vec<u8>)> {
     let mut args = Argv::from_args(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
     // Keys are found in whole requests, so what is still to come is made up.
     let is_key = (0..16).any(|_| {
-        let is_found = extract_keys(spec, Args::of(&args)).iter().any(|(place, _)| *place == at);
+        let is_found = extract_keys(spec, Args::of(&args)).iter().any(|(index, _)| *index == at);
         args.push(b"");
         is_found
     });
@@ -144,8 +148,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_known_where_the_command_takes_one() {
-        for (line, start, beginning) in [
+    fn key_argument_positions_are_detected() {
+        for (line, start, prefix) in [
             ("get us", 4, "us"),
             ("GET ", 4, ""),
             ("smove a b", 8, "b"),
@@ -158,7 +162,7 @@ mod tests {
             ("get 'a", 4, "a"),
             ("get \u{e9}", 4, "\u{e9}"),
         ] {
-            assert_eq!(typed_key(line), Some((start, beginning.as_bytes().to_vec())), "{line}");
+            assert_eq!(typed_key(line), Some((start, prefix.as_bytes().to_vec())), "{line}");
         }
         for line in
             ["", "get", "get a b", "mset a 1", "publish c", "eval x 0 a", "config get x", "nothing a", "get \"a\"b"]
@@ -168,22 +172,23 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_found_and_typed_as_it_is() {
+    fn key_names_are_escaped_for_match_and_for_input() {
         assert_eq!(pattern(b"a*[\\"), b"a\\*\\[\\\\*");
         for name in [b"user:{1}\\".as_slice(), "\u{e9}".as_bytes(), b"a b", b"", b"it's", b"\x00\xff", b"\"", b"a\x7f"]
         {
-            assert_eq!(split_args(written(name).as_bytes()), Some(vec![name.to_vec()]));
+            assert_eq!(split_args(quote_if_needed(name).as_bytes()), Some(vec![name.to_vec()]));
         }
-        assert_eq!((written(b"user:1"), written(b"a b")), ("user:1".to_owned(), "\"a b\"".to_owned()));
+        assert_eq!((quote_if_needed(b"user:1"), quote_if_needed(b"a b")), ("user:1".to_owned(), "\"a b\"".to_owned()));
     }
 
     #[test]
-    fn a_server_that_does_not_answer_holds_nobody_up() {
+    fn completion_times_out_on_unresponsive_server() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = silent.local_addr().expect("an address").port();
-        let shelf = Shelf { place: Place::Tcp { host: "127.0.0.1".to_owned(), port }, login: Login::default() };
+        let source =
+            KeySource { endpoint: Endpoint::Tcp { host: "127.0.0.1".to_owned(), port }, login: Login::default() };
         let begun = Instant::now();
-        assert_eq!(shelf.complete("get a"), Some((4, Vec::new())));
-        assert!(begun.elapsed() < 20 * PATIENCE);
+        assert_eq!(source.complete("get a"), Some((4, Vec::new())));
+        assert!(begun.elapsed() < 20 * SEARCH_TIMEOUT);
     }
 }

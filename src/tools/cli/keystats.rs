@@ -10,14 +10,14 @@ use std::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
-use super::Stop;
+use super::CliError;
 use super::format::Output;
-use super::keys::{Kind, Walk, Words, kinds, part, quoted, rest};
+use super::keys::{CommandWords, KeyScan, KeyType, builtin_types, percentage, quoted, throttle};
 use super::options::Options;
 use crate::base::units;
 use crate::tools::benchmark::latency::Latencies;
 
-const HEAD: &str = "
+const HEADER: &str = "
 # Scanning the entire keyspace to find the biggest keys and distribution information.
 # Use -i 0.1 to sleep 0.1 sec per 100 SCAN commands (not usually needed).
 # Use --cursor <n> to start the scan at the cursor <n> (usually after a Ctrl-C).
@@ -26,31 +26,31 @@ const HEAD: &str = "
 ";
 
 /// So long the server may take for some keys: Ctrl-C does not end a wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What is known of one type.
 #[derive(Default)]
-struct Sum {
+struct TypeTotals {
     keys: u64,
     bytes: u64,
     /// Parts, or the bytes of a string.
     length: u64,
-    heaviest: Option<(u64, String)>,
+    largest: Option<(u64, String)>,
     longest: Option<(u64, String)>,
 }
 
 struct Stats {
-    kinds: Vec<Kind>,
-    sums: Vec<Sum>,
+    kinds: Vec<KeyType>,
+    sums: Vec<TypeTotals>,
     /// The largest keys, with their types.
     top: Vec<(u64, usize, String)>,
-    most: usize,
+    top_limit: usize,
     sizes: Latencies,
     squares: f64,
     names: Latencies,
 }
 
-fn replace_smaller(found: &mut Option<(u64, String)>, value: u64, key: &str) {
+fn update_max(found: &mut Option<(u64, String)>, value: u64, key: &str) {
     if found.as_ref().is_none_or(|(before, _)| *before < value) {
         *found = Some((value, key.to_owned()));
     }
@@ -63,7 +63,7 @@ fn human(bytes: u64) -> String {
 }
 
 /// `16 items`, or the size of a string.
-fn length(kind: &Kind, count: u64) -> String {
+fn length(kind: &KeyType, count: u64) -> String {
     match kind.unit {
         "bytes" => human(count),
         _ => format!("{count} {}", if count == 1 { singular(kind.unit) } else { kind.unit }),
@@ -75,26 +75,26 @@ fn singular(unit: &str) -> &str {
 }
 
 impl Stats {
-    fn new(most: usize) -> Stats {
+    fn new(top_limit: usize) -> Stats {
         let (sizes, names) = (Latencies::new(3), Latencies::new(3));
-        Stats { kinds: kinds(), sums: Vec::new(), top: Vec::new(), most, sizes, squares: 0.0, names }
+        Stats { kinds: builtin_types(), sums: Vec::new(), top: Vec::new(), top_limit, sizes, squares: 0.0, names }
     }
 
     fn add(&mut self, kind: usize, key: &[u8], bytes: u64, length: u64) {
         if self.sums.len() <= kind {
-            self.sums.resize_with(kind + 1, Sum::default);
+            self.sums.resize_with(kind + 1, TypeTotals::default);
         }
         let (name, sum) = (quoted(key), &mut self.sums[kind]);
         (sum.keys, sum.bytes, sum.length) = (sum.keys + 1, sum.bytes + bytes, sum.length + length);
-        replace_smaller(&mut sum.heaviest, bytes, &name);
-        replace_smaller(&mut sum.longest, length, &name);
+        update_max(&mut sum.largest, bytes, &name);
+        update_max(&mut sum.longest, length, &name);
         self.sizes.record(bytes, 1);
         self.squares += (bytes as f64).powi(2);
         self.names.record(key.len() as u64, 1);
-        let place = self.top.partition_point(|(other, ..)| *other >= bytes);
-        if place < self.most {
-            self.top.insert(place, (bytes, kind, name));
-            self.top.truncate(self.most);
+        let rank = self.top.partition_point(|(other, ..)| *other >= bytes);
+        if rank < self.top_limit {
+            self.top.insert(rank, (bytes, kind, name));
+            self.top.truncate(self.top_limit);
         }
     }
 
@@ -102,16 +102,16 @@ impl Stats {
         self.sums.iter().map(|sum| sum.bytes).sum()
     }
 
-    fn tell(&self, out: &mut impl Write) -> io::Result<()> {
+    fn print_report(&self, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "Keys sampled: {}\nKeys size:    {}\n", self.sizes.count(), human(self.bytes()))?;
-        writeln!(out, "--- Top {} key sizes ---", self.most)?;
+        writeln!(out, "--- Top {} key sizes ---", self.top_limit)?;
         for (at, (bytes, kind, name)) in self.top.iter().enumerate() {
             writeln!(out, "{:>3} {:>8} {:<10} {name}", at + 1, human(*bytes), self.kinds[*kind].name)?;
         }
         let known = || self.kinds.iter().zip(&self.sums).filter(|(_, sum)| sum.keys > 0);
         writeln!(out, "\n--- Top size per type ---")?;
         for (kind, sum) in known() {
-            let (bytes, name) = sum.heaviest.as_ref().expect("it has a key");
+            let (bytes, name) = sum.largest.as_ref().expect("it has a key");
             writeln!(out, "{:<10} {name} is {}", kind.name, human(*bytes))?;
         }
         writeln!(out, "\n--- Top length and cardinality per type ---")?;
@@ -120,12 +120,12 @@ impl Stats {
             writeln!(out, "{:<10} {name} has {}", kind.name, length(kind, *count))?;
         }
         writeln!(out, "\nKey size Percentile Total keys\n-------- ---------- -----------")?;
-        spread(&self.sizes, 8, out)?;
+        print_distribution(&self.sizes, 8, out)?;
         let (mean, count) = (self.sizes.mean(), self.sizes.count().max(1) as f64);
         let deviation = (self.squares / count - mean * mean).max(0.0).sqrt();
         writeln!(out, "Mean: {}, StdDeviation: {}", human(mean as u64), human(deviation as u64))?;
         writeln!(out, "\nKey name length Percentile Total keys\n--------------- ---------- -----------")?;
-        spread(&self.names, 15, out)?;
+        print_distribution(&self.names, 15, out)?;
         let total = (self.names.mean() * self.names.count() as f64).round() as u64;
         writeln!(out, "Total key length is {} ({} avg)\n", human(total), human(self.names.mean() as u64))?;
         writeln!(out, "Type        Total keys  Keys % Tot size Avg size  Total length/card Avg ln/card")?;
@@ -135,7 +135,8 @@ impl Stats {
                 "bytes" => human(sum.length / sum.keys),
                 _ => format!("{:.2}", sum.length as f64 / sum.keys as f64),
             };
-            let (percent, bytes) = (part(sum.keys, self.sizes.count()), [sum.bytes, sum.bytes / sum.keys].map(human));
+            let (percent, bytes) =
+                (percentage(sum.keys, self.sizes.count()), [sum.bytes, sum.bytes / sum.keys].map(human));
             let (keys, length) = (sum.keys, length(kind, sum.length));
             let [total, mean] = bytes;
             writeln!(
@@ -149,59 +150,59 @@ impl Stats {
 }
 
 /// Half of the keys, half of the rest, and so on up to the last, each with what they do not exceed.
-fn spread(sizes: &Latencies, width: usize, out: &mut impl Write) -> io::Result<()> {
-    let (mut percent, mut told) = (0.0, 0);
-    while told < sizes.count() {
+fn print_distribution(sizes: &Latencies, width: usize, out: &mut impl Write) -> io::Result<()> {
+    let (mut percent, mut printed) = (0.0, 0);
+    while printed < sizes.count() {
         let upto = sizes.percentile(percent);
-        if upto.count > told {
-            let reached = part(upto.count, sizes.count());
+        if upto.count > printed {
+            let reached = percentage(upto.count, sizes.count());
             writeln!(out, "{:>width$} {reached:>9.4}% {:>11}", human(upto.ns), upto.count)?;
-            told = upto.count;
+            printed = upto.count;
         }
         percent = if percent == 0.0 { 50.0 } else { 100.0 - (100.0 - percent) / 2.0 };
     }
     Ok(())
 }
 
-pub fn run(options: &Options, samples: Option<i64>) -> Result<i32, Stop> {
-    let mut walk = Walk::begin(options)?;
-    walk.client.patience = Some(PATIENCE);
-    let (total, mut stats, mut rounds) = (walk.total()?, Stats::new(options.top), 0);
+pub fn run(options: &Options, samples: Option<i64>) -> Result<i32, CliError> {
+    let mut scanner = KeyScan::start(options)?;
+    scanner.client.timeout = Some(REPLY_TIMEOUT);
+    let (total, mut stats, mut rounds) = (scanner.total()?, Stats::new(options.top), 0);
     let (mut out, samples) = (io::stdout().lock(), samples.map(|samples| samples.to_string().into_bytes()));
-    let behind: Vec<&[u8]> = samples.iter().flat_map(|samples| [b"SAMPLES".as_slice(), samples]).collect();
-    writeln!(out, "{HEAD}")?;
+    let extra_args: Vec<&[u8]> = samples.iter().flat_map(|samples| [b"SAMPLES".as_slice(), samples]).collect();
+    writeln!(out, "{HEADER}")?;
     let interrupts: SigSet = [Signal::SIGINT].into_iter().collect();
-    let watched = interrupts.thread_block().and_then(|()| SignalFd::with_flags(&interrupts, SfdFlags::SFD_NONBLOCK));
-    let watched = watched.map_err(io::Error::from)?;
-    let is_watched = options.output == Output::Standard && out.is_terminal();
+    let signal_fd = interrupts.thread_block().and_then(|()| SignalFd::with_flags(&interrupts, SfdFlags::SFD_NONBLOCK));
+    let signal_fd = signal_fd.map_err(io::Error::from)?;
+    let show_progress = options.output == Output::Standard && out.is_terminal();
     let mut is_interrupted = false;
     while !is_interrupted {
-        let known = walk.next_typed(&mut stats.kinds)?;
+        let known = scanner.next_typed(&mut stats.kinds)?;
         let names = || known.iter().map(|(_, key)| key);
-        let commands: Vec<Words> = known.iter().map(|(kind, _)| stats.kinds[*kind].size).collect();
-        let bytes = walk.ask_each(names(), |_| vec![b"MEMORY".as_slice(), b"USAGE"], &behind)?;
-        let lengths = walk.ask_each(names(), |index| commands[index].to_vec(), &[])?;
+        let commands: Vec<CommandWords> = known.iter().map(|(kind, _)| stats.kinds[*kind].size_command).collect();
+        let bytes = scanner.call_for_each(names(), |_| vec![b"MEMORY".as_slice(), b"USAGE"], &extra_args)?;
+        let lengths = scanner.call_for_each(names(), |index| commands[index].to_vec(), &[])?;
         for ((kind, key), (bytes, length)) in known.iter().zip(bytes.iter().zip(&lengths)) {
             // A key that has gone meanwhile has no size, and one that has changed its type no length.
             if let (Some(bytes), Some(length)) = (bytes.int(), length.int()) {
                 stats.add(*kind, key, bytes.unsigned_abs(), length.unsigned_abs());
             }
         }
-        if is_watched {
-            write!(out, "\r{:6.2}% keys scanned", part(stats.sizes.count(), total).min(100.0))?;
+        if show_progress {
+            write!(out, "\r{:6.2}% keys scanned", percentage(stats.sizes.count(), total).min(100.0))?;
             out.flush()?;
         }
         rounds += 1;
-        if walk.is_over() {
+        if scanner.is_done() {
             break;
         }
-        rest(options, rounds);
-        is_interrupted = watched.read_signal().map_err(io::Error::from)?.is_some();
+        throttle(options, rounds);
+        is_interrupted = signal_fd.read_signal().map_err(io::Error::from)?.is_some();
     }
-    writeln!(out, "\r{:6.2}% keys scanned", part(stats.sizes.count(), total).min(100.0))?;
-    stats.tell(&mut out)?;
+    writeln!(out, "\r{:6.2}% keys scanned", percentage(stats.sizes.count(), total).min(100.0))?;
+    stats.print_report(&mut out)?;
     if is_interrupted {
-        let cursor = String::from_utf8_lossy(&walk.cursor).into_owned();
+        let cursor = String::from_utf8_lossy(&scanner.cursor).into_owned();
         writeln!(out, "\nThe scan was interrupted. It goes on from there with --cursor {cursor}")?;
     }
     Ok(0)
@@ -218,7 +219,7 @@ mod tests {
             stats.add(kind, key.as_bytes(), bytes, length);
         }
         let mut out = Vec::new();
-        stats.tell(&mut out).expect("memory");
+        stats.print_report(&mut out).expect("memory");
         let text = String::from_utf8(out).expect("text");
         for line in [
             "Keys size:    3.27K",

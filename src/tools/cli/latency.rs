@@ -10,26 +10,26 @@ use std::time::{Duration, Instant};
 
 use super::format::Output;
 use super::options::Options;
-use super::{Stop, connected};
+use super::{CliError, connect};
 
-const BETWEEN: Duration = Duration::from_millis(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
-struct Sum {
+struct LatencyStats {
     min: u64,
     max: u64,
     total: u64,
     count: u64,
 }
 
-impl Sum {
+impl LatencyStats {
     fn add(&mut self, ms: u64) {
         self.min = if self.count == 0 { ms } else { self.min.min(ms) };
         (self.max, self.total, self.count) = (self.max.max(ms), self.total + ms, self.count + 1);
     }
 
     fn print(&self, output: Output, out: &mut impl Write) -> io::Result<()> {
-        let Sum { min, max, count, .. } = self;
+        let LatencyStats { min, max, count, .. } = self;
         let average = self.total as f64 / *count as f64;
         match output {
             // The line before is written over.
@@ -47,29 +47,29 @@ impl Sum {
 }
 
 /// Ends by itself only where nobody looks on.
-pub fn run(options: &Options, is_history: bool) -> Result<i32, Stop> {
-    let interval = |usual_s| match options.interval_us {
-        0 => Duration::from_secs(usual_s),
+pub fn run(options: &Options, is_history: bool) -> Result<i32, CliError> {
+    let interval = |default_s| match options.interval_us {
+        0 => Duration::from_secs(default_s),
         us => Duration::from_micros(us),
     };
     let span = interval(if is_history { 15 } else { 1 });
-    let (mut client, mut out) = (connected(options)?, io::stdout().lock());
-    let (mut sum, mut begun) = (Sum::default(), Instant::now());
+    let (mut client, mut out) = (connect(options)?, io::stdout().lock());
+    let (mut stats, mut begun) = (LatencyStats::default(), Instant::now());
     loop {
-        let asked = Instant::now();
-        client.ask(&[b"PING"])?;
-        sum.add(asked.elapsed().as_millis() as u64);
+        let sent_at = Instant::now();
+        client.call(&[b"PING"])?;
+        stats.add(sent_at.elapsed().as_millis() as u64);
         let is_over = begun.elapsed() > span;
         if options.output == Output::Standard || is_history || is_over {
-            sum.print(options.output, &mut out)?;
+            stats.print(options.output, &mut out)?;
         }
         if is_over && is_history {
             writeln!(out, " -- {:.2} seconds range", begun.elapsed().as_secs_f64())?;
-            (sum, begun) = (Sum::default(), Instant::now());
+            (stats, begun) = (LatencyStats::default(), Instant::now());
         } else if is_over && options.output != Output::Standard {
             return Ok(0);
         }
-        thread::sleep(BETWEEN);
+        thread::sleep(SAMPLE_INTERVAL);
     }
 }
 
@@ -122,15 +122,15 @@ F,G,H,I,J        .1,.2,.3,.4,.5       seconds
 K,L,M,N,O,P,Q,?  1,2,4,8,16,30,60,>60 seconds
 From 0 to 100%: ";
 
-pub fn spectrum(options: &Options) -> Result<i32, Stop> {
+pub fn spectrum(options: &Options) -> Result<i32, CliError> {
     let span = Duration::from_micros(if options.interval_us == 0 { 1_000_000 } else { options.interval_us });
-    let (mut client, mut out) = (connected(options)?, io::stdout().lock());
-    let palette = if options.is_grey { GREYS } else { PALETTE };
+    let (mut client, mut out) = (connect(options)?, io::stdout().lock());
+    let palette = if options.monochrome { GREYS } else { PALETTE };
     let (mut counts, mut begun, mut lines) = (vec![0u64; BUCKETS.len()], Instant::now(), 0);
     loop {
-        let asked = Instant::now();
-        client.ask(&[b"PING"])?;
-        let us = asked.elapsed().as_micros() as u64;
+        let sent_at = Instant::now();
+        client.call(&[b"PING"])?;
+        let us = sent_at.elapsed().as_micros() as u64;
         counts[BUCKETS.iter().position(|(_, max)| us <= *max).unwrap_or_default()] += 1;
         if begun.elapsed() > span {
             if lines % 20 == 0 {
@@ -140,19 +140,19 @@ pub fn spectrum(options: &Options) -> Result<i32, Stop> {
             let total: u64 = counts.iter().sum();
             write!(out, "\x1b[38;5;0m")?;
             for ((letter, _), count) in BUCKETS.iter().zip(&mut counts) {
-                let place = (*count as f64 / total as f64 * (palette.len() - 1) as f64).ceil();
-                write!(out, "\x1b[48;5;{}m{letter}", palette[place as usize])?;
+                let shade = (*count as f64 / total as f64 * (palette.len() - 1) as f64).ceil();
+                write!(out, "\x1b[48;5;{}m{letter}", palette[shade as usize])?;
                 *count = 0;
             }
             writeln!(out, "\x1b[0m")?;
             (begun, lines) = (Instant::now(), lines + 1);
         }
-        thread::sleep(BETWEEN);
+        thread::sleep(SAMPLE_INTERVAL);
     }
 }
 
 /// Works without a pause and looks for gaps: those are times in which the kernel ran something else.
-pub fn intrinsic(seconds: u64) -> Result<i32, Stop> {
+pub fn intrinsic(seconds: u64) -> Result<i32, CliError> {
     let (begun, mut out) = (Instant::now(), io::stdout().lock());
     let (mut runs, mut worst_ns) = (0u64, 0);
     let mut last = begun;

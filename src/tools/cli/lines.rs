@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 
 use super::client::Client;
 use super::format::Output;
-use super::keynames::Shelf;
-use super::options::{Options, whole};
-use super::outlet::{Onward, complain};
-use super::talk::Talk;
-use super::{Stop, prompt, utf8_text};
+use super::keynames::KeySource;
+use super::options::{Options, parse_int};
+use super::repl::Repl;
+use super::stdio::{LenientStdout, eprint_line};
+use super::{CliError, prompt, utf8_text};
 use crate::base::errors::reason;
 use crate::base::{quote, text_file};
 
 /// What comes after a line.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Then {
-    GoOn,
+pub enum ControlFlow {
+    Continue,
     Quit,
     /// The script is debugged once more.
     Restart,
@@ -29,17 +29,17 @@ pub enum Then {
 
 /// What helps a person to type a command.
 #[derive(Default)]
-pub struct Help {
+pub struct InputHelp {
     /// The arguments that are to come are shown.
     pub hints: bool,
     /// Names of keys are completed from here.
-    pub keys: Option<Shelf>,
+    pub keys: Option<KeySource>,
 }
 
 /// Where lines come from.
-pub trait Source {
+pub trait LineSource {
     /// The next line, without its end. `None`: there are no more. A person sees the prompt, and has help.
-    fn line(&mut self, prompt: &str, help: Help) -> Result<Option<Vec<u8>>, Stop>;
+    fn read_line(&mut self, prompt: &str, help: InputHelp) -> Result<Option<Vec<u8>>, CliError>;
 
     /// Whether there is a line already, which is not to wait for a message.
     fn has_line(&self) -> bool {
@@ -47,7 +47,7 @@ pub trait Source {
     }
 
     /// Looks which further commands the server has. Only a person is helped by that.
-    fn learn(&mut self, _: &mut Client) {}
+    fn load_server_commands(&mut self, _: &mut Client) {}
 }
 
 /// Standard input that is no terminal.
@@ -57,14 +57,14 @@ struct Pipe {
     pending: VecDeque<Vec<u8>>,
 }
 
-impl Source for Pipe {
-    fn line(&mut self, _: &str, _: Help) -> Result<Option<Vec<u8>>, Stop> {
+impl LineSource for Pipe {
+    fn read_line(&mut self, _: &str, _: InputHelp) -> Result<Option<Vec<u8>>, CliError> {
         if let Some(line) = self.pending.pop_front() {
             return Ok(Some(line));
         }
         let mut line = Vec::new();
         let read = io::stdin().lock().read_until(b'\n', &mut line);
-        let len = read.map_err(|error| Stop::with(format!("Reading failed: {}", reason(&error))))?;
+        let len = read.map_err(|error| CliError::new(format!("Reading failed: {}", reason(&error))))?;
         if std::mem::take(&mut self.is_first_line) {
             utf8_text(&line, "standard input")?;
             // The input has no LF and ends with CR, so CR is its line end.
@@ -79,52 +79,52 @@ impl Source for Pipe {
 }
 
 /// Where the lines of standard input come from. Preferences are those of a person.
-pub fn source(talk: &mut Talk<'_>) -> Result<Box<dyn Source>, Stop> {
-    let source: Box<dyn Source> = match io::stdin().is_terminal() {
+pub fn open_source(repl: &mut Repl<'_>) -> Result<Box<dyn LineSource>, CliError> {
+    let source: Box<dyn LineSource> = match io::stdin().is_terminal() {
         true => {
-            talk.is_before_person = true;
-            Box::new(prompt::Person::new()?)
+            repl.is_at_terminal = true;
+            Box::new(prompt::LineEditor::new()?)
         }
-        false if env::var_os("FAKETTY_WITH_PROMPT").is_some() => Box::new(prompt::Keys::new()),
+        false if env::var_os("FAKETTY_WITH_PROMPT").is_some() => Box::new(prompt::FakeTty::new()),
         false => return Ok(Box::new(Pipe { is_first_line: true, pending: VecDeque::new() })),
     };
-    talk.preferences.load()?;
+    repl.preferences.load()?;
     Ok(source)
 }
 
 /// All lines of standard input.
-pub fn run(options: &Options) -> Result<i32, Stop> {
-    let mut talk = Talk::new(options, true);
-    let mut source = source(&mut talk)?;
-    match talk.client.open() {
-        Ok(()) => source.learn(&mut talk.client),
-        Err(text) => complain(text),
+pub fn run(options: &Options) -> Result<i32, CliError> {
+    let mut repl = Repl::new(options, true);
+    let mut source = open_source(&mut repl)?;
+    match repl.client.open() {
+        Ok(()) => source.load_server_commands(&mut repl.client),
+        Err(text) => eprint_line(text),
     }
-    converse(&mut talk, source.as_mut()).map(|_| 0)
+    run_loop(&mut repl, source.as_mut()).map(|_| 0)
 }
 
 /// Lines until there are no more, or somebody has enough.
-pub fn converse(talk: &mut Talk<'_>, source: &mut dyn Source) -> Result<Then, Stop> {
+pub fn run_loop(repl: &mut Repl<'_>, source: &mut dyn LineSource) -> Result<ControlFlow, CliError> {
     loop {
-        let has_called = !source.has_line() && talk.messages()?;
-        let mut line = source.line(&prompt::text(talk), talk.help())?;
-        if has_called && line.as_ref().is_some_and(Vec::is_empty) {
+        let interrupted_by_input = !source.has_line() && repl.print_messages()?;
+        let mut line = source.read_line(&prompt::text(repl), repl.input_help())?;
+        if interrupted_by_input && line.as_ref().is_some_and(Vec::is_empty) {
             // That was the Enter which called for the prompt.
-            line = source.line(&prompt::text(talk), talk.help())?;
+            line = source.read_line(&prompt::text(repl), repl.input_help())?;
         }
-        let Some(line) = line else { return Ok(Then::Quit) };
-        match obey(talk, &line)? {
-            Then::GoOn => {}
-            then => return Ok(then),
+        let Some(line) = line else { return Ok(ControlFlow::Quit) };
+        match execute_line(repl, &line)? {
+            ControlFlow::Continue => {}
+            flow => return Ok(flow),
         }
     }
 }
 
 /// The words of a line, and how often they are meant: a number may stand before them. `None`: there is nothing to do, and
 /// the reason has been told.
-pub fn taken_apart(words: Option<Vec<Vec<u8>>>) -> io::Result<Option<(Vec<Vec<u8>>, i64)>> {
+pub fn split_repeat_count(words: Option<Vec<Vec<u8>>>) -> io::Result<Option<(Vec<Vec<u8>>, i64)>> {
     let Some(mut args) = words else {
-        writeln!(Onward, "Invalid argument(s)")?;
+        writeln!(LenientStdout, "Invalid argument(s)")?;
         return Ok(None);
     };
     let mut times = 1;
@@ -132,54 +132,54 @@ pub fn taken_apart(words: Option<Vec<Vec<u8>>>) -> io::Result<Option<(Vec<Vec<u8
         let number = args.remove(0);
         times = str::from_utf8(&number).ok().and_then(|text| text.trim_ascii_start().parse().ok()).unwrap_or(0);
         if times <= 0 {
-            writeln!(Onward, "Invalid redis-cli repeat command option value.")?;
+            writeln!(LenientStdout, "Invalid redis-cli repeat command option value.")?;
             return Ok(None);
         }
     }
     Ok((!args.is_empty()).then_some((args, times)))
 }
 
-pub fn obey(talk: &mut Talk<'_>, line: &[u8]) -> Result<Then, Stop> {
-    let mut out = Onward;
+pub fn execute_line(repl: &mut Repl<'_>, line: &[u8]) -> Result<ControlFlow, CliError> {
+    let mut out = LenientStdout;
     // Concatenated files and pasted text can have a byte order mark on any line.
     let line = text_file::strip_bom(line);
-    let Some((args, times)) = taken_apart(quote::split_args(line))? else { return Ok(Then::GoOn) };
+    let Some((args, times)) = split_repeat_count(quote::split_args(line))? else { return Ok(ControlFlow::Continue) };
     match (args[0].to_ascii_lowercase().as_slice(), args.len()) {
-        (b"quit" | b"exit", _) => return Ok(Then::Quit),
+        (b"quit" | b"exit", _) => return Ok(ControlFlow::Quit),
         (b"connect", 3) => {
-            talk.client.server.host = String::from_utf8_lossy(&args[1]).into_owned();
-            talk.client.server.port = u16::try_from(whole(&args[2])).unwrap_or(0);
-            talk.client.server.socket = None;
-            if let Err(text) = talk.open() {
-                complain(text);
+            repl.client.server.host = String::from_utf8_lossy(&args[1]).into_owned();
+            repl.client.server.port = u16::try_from(parse_int(&args[2])).unwrap_or(0);
+            repl.client.server.socket = None;
+            if let Err(text) = repl.open() {
+                eprint_line(text);
             }
         }
         (b"clear", 1) => {
             out.write_all(b"\x1b[H\x1b[2J")?;
             out.flush()?;
         }
-        (b"restart", _) if talk.options.debugging.is_some() => return Ok(Then::Restart),
+        (b"restart", _) if repl.options.debugging.is_some() => return Ok(ControlFlow::Restart),
         (b"restart", _) => writeln!(out, "Use 'restart' only in Lua debugging mode.")?,
-        ([b':', ..], _) => match talk.preferences.obey(&args, talk.channels.are_open()) {
+        ([b':', ..], _) => match repl.preferences.execute(&args, repl.subscriptions.is_subscribed()) {
             Ok(None) => {}
             Ok(Some(value)) => writeln!(out, "{}", u8::from(value))?,
             Err(text) => writeln!(out, "{text}")?,
         },
         // With a number before it, it is a command for the server as any other.
-        (b"peek", 2) if talk.is_before_person && line.trim_ascii_start()[..4].eq_ignore_ascii_case(b"peek") => {
-            talk.peek(&args[1])?;
+        (b"peek", 2) if repl.is_at_terminal && line.trim_ascii_start()[..4].eq_ignore_ascii_case(b"peek") => {
+            repl.peek(&args[1])?;
         }
         _ => {
             let begun = Instant::now();
-            talk.reading = Duration::ZERO;
-            talk.command(&args, times)?;
-            let seconds = begun.elapsed().saturating_sub(talk.reading).as_secs_f64();
-            if seconds >= 0.5 && talk.options.output == Output::Standard {
+            repl.pager_time = Duration::ZERO;
+            repl.command(&args, times)?;
+            let seconds = begun.elapsed().saturating_sub(repl.pager_time).as_secs_f64();
+            if seconds >= 0.5 && repl.options.output == Output::Standard {
                 writeln!(out, "({seconds:.2}s)")?;
             }
         }
     }
-    Ok(Then::GoOn)
+    Ok(ControlFlow::Continue)
 }
 
 /// As `strtol` sees it, to which an empty text is 0.

@@ -9,28 +9,28 @@ use std::time::{Duration, Instant};
 
 use super::keys::field;
 use super::options::Options;
-use super::outlet::complain;
 use super::reply::Reply;
-use super::{Stop, connected};
+use super::stdio::eprint_line;
+use super::{CliError, connect};
 use crate::base::rng::Rng;
 use crate::resp::encode;
 use crate::sys::clock;
 
-const HEAD: &str = "\
+const HEADER: &str = "\
 ------- data ------ --------------------- load -------------------- - child -
 keys       mem      clients blocked requests            connections          
 ";
 
-pub fn stat(options: &Options) -> Result<i32, Stop> {
+pub fn stat(options: &Options) -> Result<i32, CliError> {
     let span = Duration::from_micros(if options.interval_us == 0 { 1_000_000 } else { options.interval_us });
-    let (mut client, mut out) = (connected(options)?, io::stdout().lock());
+    let (mut client, mut out) = (connect(options)?, io::stdout().lock());
     let (mut lines, mut before) = (0, None);
     loop {
         // A server that restarts is waited for.
-        let reply = match client.ask(&[b"INFO"]) {
+        let reply = match client.call(&[b"INFO"]) {
             Ok(reply) => reply,
             Err(_) => {
-                complain("Reconnecting...");
+                eprint_line("Reconnecting...");
                 while client.open().is_err() {
                     thread::sleep(Duration::from_secs(1));
                 }
@@ -38,13 +38,13 @@ pub fn stat(options: &Options) -> Result<i32, Stop> {
             }
         };
         if let Some(text) = reply.error() {
-            return Err(Stop::with(format!("ERROR: {}", String::from_utf8_lossy(text))));
+            return Err(CliError::new(format!("ERROR: {}", String::from_utf8_lossy(text))));
         }
         let info = String::from_utf8_lossy(reply.text().unwrap_or_default()).into_owned();
         if lines % 20 == 0 {
-            out.write_all(HEAD.as_bytes())?;
+            out.write_all(HEADER.as_bytes())?;
         }
-        writeln!(out, "{}", row(&info, &mut before))?;
+        writeln!(out, "{}", format_stat_line(&info, &mut before))?;
         out.flush()?;
         lines += 1;
         thread::sleep(span);
@@ -52,7 +52,7 @@ pub fn stat(options: &Options) -> Result<i32, Stop> {
 }
 
 /// `before`: how many requests there had been at the row before.
-fn row(info: &str, before: &mut Option<i64>) -> String {
+fn format_stat_line(info: &str, before: &mut Option<i64>) -> String {
     let number = |name: &str| field(info, name).unwrap_or(0);
     let keys: i64 =
         info.lines().filter_map(|line| line.split_once(":keys=")?.1.split(',').next()?.parse::<i64>().ok()).sum();
@@ -87,8 +87,8 @@ fn size(bytes: i64) -> String {
 const PIPELINE: usize = 250;
 
 /// Writes and reads keys `lru:N`, few of them often and many seldom, and tells each second how many were found.
-pub fn evict(options: &Options, keys: u64) -> Result<i32, Stop> {
-    let (mut client, mut out) = (connected(options)?, io::stdout().lock());
+pub fn lru_test(options: &Options, keys: u64) -> Result<i32, CliError> {
+    let (mut client, mut out) = (connect(options)?, io::stdout().lock());
     let mut rng = Rng::new(clock::monotonic_ns());
     let mut key = move || format!("lru:{}", by_power_law(keys, rng.below(1 << 53) as f64 / (1u64 << 53) as f64));
     loop {
@@ -105,7 +105,7 @@ pub fn evict(options: &Options, keys: u64) -> Result<i32, Stop> {
                 client.send_bytes(&requests)?;
                 for _ in 0..PIPELINE {
                     match client.read()? {
-                        Reply::Error(text) => complain(format_args!("{}", String::from_utf8_lossy(&text))),
+                        Reply::Error(text) => eprint_line(format_args!("{}", String::from_utf8_lossy(&text))),
                         _ if writes => {}
                         Reply::Nil => misses += 1,
                         _ => hits += 1,
@@ -121,10 +121,10 @@ pub fn evict(options: &Options, keys: u64) -> Result<i32, Stop> {
 }
 
 /// A number from 1 to `max`, small ones most often; `chance` lies between 0 and 1.
-fn by_power_law(max: u64, chance: f64) -> u64 {
+fn by_power_law(max: u64, uniform: f64) -> u64 {
     const POWER: f64 = 7.2;
     let most = ((max + 1) as f64).powf(POWER);
-    max + 1 - (((most - 1.0) * chance + 1.0).powf(1.0 / POWER) as u64).clamp(1, max.max(1))
+    max + 1 - (((most - 1.0) * uniform + 1.0).powf(1.0 / POWER) as u64).clamp(1, max.max(1))
 }
 
 #[cfg(test)]
@@ -132,18 +132,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_has_columns() {
+    fn stat_line_is_formatted_in_columns() {
         let info = "used_memory:944414\r\nconnected_clients:1\r\ntotal_commands_processed:5\r\n\
             total_connections_received:2\r\ndb0:keys=20,expires=0\r\ndb3:keys=10,expires=0\r\n";
         let mut before = None;
         let expected = "30         922.28K  1       0       5 (+0)              2           ";
-        assert_eq!(row(info, &mut before), expected);
-        assert!(row(&info.replace("processed:5", "processed:9"), &mut before).contains(" 9 (+4) "));
+        assert_eq!(format_stat_line(info, &mut before), expected);
+        assert!(format_stat_line(&info.replace("processed:5", "processed:9"), &mut before).contains(" 9 (+4) "));
         assert_eq!([size(12), size(5 << 20), size(3 << 30)], ["12B", "5.00M", "3.00G"]);
     }
 
     #[test]
-    fn small_numbers_come_most_often() {
+    fn power_law_favours_small_numbers() {
         assert_eq!([by_power_law(1000, 0.0), by_power_law(1000, 0.9999999)], [1000, 1]);
         assert!(by_power_law(1000, 0.5) < 150);
     }

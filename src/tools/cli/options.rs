@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use super::cluster::Choices;
-use super::format::{Marks, Output};
-use super::outlet::complain;
+use super::cluster::ClusterOptions;
+use super::format::{Delimiters, Output};
+use super::stdio::eprint_line;
 use crate::base::quote;
 use crate::tools::connection::Server;
 
@@ -43,22 +43,22 @@ pub enum Mode {
 
 /// Where a script that is debugged does its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Debugging {
+pub enum DebugMode {
     /// In a copy of the data set, which is thrown away; the server goes on.
-    Apart,
+    Forked,
     /// In the data set, while all others wait.
-    InPlace,
+    Sync,
 }
 
 /// How the server is asked to speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// As it does by itself.
-    Usual,
+    ServerDefault,
     Resp2,
     Resp3,
     /// RESP3, unless the server does not know it.
-    Resp3IfKnown,
+    Resp3IfSupported,
 }
 
 pub struct Options {
@@ -67,19 +67,19 @@ pub struct Options {
     pub server: Server,
     pub protocol: Protocol,
     pub output: Output,
-    pub marks: Marks,
-    pub pushes: bool,
+    pub delimiters: Delimiters,
+    pub show_pushes: bool,
     /// Negative: for ever.
     pub repeat: i64,
     pub interval_us: u64,
-    pub follows: bool,
-    pub tells_errors: bool,
+    pub follow_redirects: bool,
+    pub exit_on_error: bool,
     pub verbose: bool,
     pub quoted_input: bool,
     pub last_from_stdin: bool,
     pub tag_from_stdin: Option<Vec<u8>>,
-    pub asks_password: bool,
-    pub warns_of_password: bool,
+    pub ask_password: bool,
+    pub warn_about_password: bool,
     pub pattern: Option<Vec<u8>>,
     /// For SCAN: about so many keys in one reply, and where to begin.
     pub scan_count: Option<i64>,
@@ -87,26 +87,26 @@ pub struct Options {
     /// So many of the largest keys are listed.
     pub top: usize,
     /// The spectrum has no colours.
-    pub is_grey: bool,
+    pub monochrome: bool,
     pub pipe_timeout_s: u64,
     pub mode: Mode,
     /// With [`Mode::Eval`].
-    pub debugging: Option<Debugging>,
-    pub cluster: Choices,
+    pub debugging: Option<DebugMode>,
+    pub cluster: ClusterOptions,
     /// The command and its arguments.
     pub args: Vec<Vec<u8>>,
 }
 
 /// Why there are no options.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Instead {
+pub enum EarlyExit {
     Usage,
     Version,
-    Refused(String),
+    Error(String),
 }
 
-fn refused<T>(text: impl Into<String>) -> Result<T, Instead> {
-    Err(Instead::Refused(text.into()))
+fn usage_error<T>(text: impl Into<String>) -> Result<T, EarlyExit> {
+    Err(EarlyExit::Error(text.into()))
 }
 
 impl Options {
@@ -114,49 +114,49 @@ impl Options {
     pub fn new(terminal: bool, password: Option<Vec<u8>>) -> Options {
         Options {
             version: String::new(),
-            server: Server::usual(password),
-            protocol: Protocol::Usual,
+            server: Server::new(password),
+            protocol: Protocol::ServerDefault,
             output: if terminal { Output::Standard } else { Output::Raw },
-            marks: Marks { part: b"\n".to_vec(), reply: b"\n".to_vec() },
-            pushes: terminal,
+            delimiters: Delimiters { element: b"\n".to_vec(), reply: b"\n".to_vec() },
+            show_pushes: terminal,
             repeat: 1,
             interval_us: 0,
-            follows: false,
-            tells_errors: false,
+            follow_redirects: false,
+            exit_on_error: false,
             verbose: false,
             quoted_input: false,
             last_from_stdin: false,
             tag_from_stdin: None,
-            asks_password: false,
-            warns_of_password: false,
+            ask_password: false,
+            warn_about_password: false,
             pattern: None,
             scan_count: None,
             cursor: None,
             top: 10,
-            is_grey: false,
+            monochrome: false,
             pipe_timeout_s: 30,
             mode: Mode::Command,
             debugging: None,
-            cluster: Choices::default(),
+            cluster: ClusterOptions::default(),
             args: Vec::new(),
         }
     }
 
     /// Takes the arguments behind the program's name.
-    pub fn parse(mut self, argv: &[Vec<u8>]) -> Result<Options, Instead> {
+    pub fn parse(mut self, argv: &[Vec<u8>]) -> Result<Options, EarlyExit> {
         let (mut rest, mut quiet) = (argv, false);
-        while let [first, behind @ ..] = rest {
+        while let [first, following @ ..] = rest {
             let name = String::from_utf8_lossy(first).into_owned();
             if name == "--no-auth-warning" {
                 quiet = true;
-            } else if name == "--cluster-weight" && !behind.is_empty() {
-                let count = self.cluster.weigh(behind).map_err(Instead::Refused)?;
-                rest = &behind[count..];
+            } else if name == "--cluster-weight" && !following.is_empty() {
+                let count = self.cluster.parse_weights(following).map_err(EarlyExit::Error)?;
+                rest = &following[count..];
                 continue;
-            } else if !self.alone(&name)? {
-                match behind.first() {
-                    Some(value) if self.valued(&name, value)? => {
-                        rest = &behind[1..];
+            } else if !self.parse_flag(&name)? {
+                match following.first() {
+                    Some(value) if self.parse_value_option(&name, value)? => {
+                        rest = &following[1..];
                         continue;
                     }
                     // The arguments of a subcommand stand before the next option.
@@ -165,32 +165,32 @@ impl Options {
                             words.push(first.clone());
                         }
                     }
-                    _ if name == "-h" => return Err(Instead::Usage),
+                    _ if name == "-h" => return Err(EarlyExit::Usage),
                     _ if name.starts_with('-') => {
-                        return refused(format!("Unrecognized option or bad number of args for: '{name}'"));
+                        return usage_error(format!("Unrecognized option or bad number of args for: '{name}'"));
                     }
                     _ => break,
                 }
             }
-            rest = behind;
+            rest = following;
         }
         self.args = rest.to_vec();
-        self.warns_of_password &= !quiet;
-        self.agree()
+        self.warn_about_password &= !quiet;
+        self.validate()
     }
 
     /// Options that exclude or need each other.
-    fn agree(mut self) -> Result<Options, Instead> {
-        self.server.check().map_err(Instead::Refused)?;
-        if self.server.socket.is_some() && self.follows {
-            return refused("Options -c and -s are mutually exclusive.");
+    fn validate(mut self) -> Result<Options, EarlyExit> {
+        self.server.check().map_err(EarlyExit::Error)?;
+        if self.server.socket.is_some() && self.follow_redirects {
+            return usage_error("Options -c and -s are mutually exclusive.");
         }
         if self.last_from_stdin && self.tag_from_stdin.is_some() {
-            return refused("Options -x and -X are mutually exclusive.");
+            return usage_error("Options -x and -X are mutually exclusive.");
         }
         if self.debugging.is_some() {
             if !matches!(self.mode, Mode::Eval(_)) {
-                return refused(
+                return usage_error(
                     "Options --ldb and --ldb-sync-mode require --eval.\nTry redis-cli --help for more information.",
                 );
             }
@@ -200,29 +200,29 @@ impl Options {
     }
 
     /// An option without a value. False: it is not one.
-    fn alone(&mut self, name: &str) -> Result<bool, Instead> {
+    fn parse_flag(&mut self, name: &str) -> Result<bool, EarlyExit> {
         match name {
-            "--help" => return Err(Instead::Usage),
-            "-v" | "--version" => return Err(Instead::Version),
+            "--help" => return Err(EarlyExit::Usage),
+            "-v" | "--version" => return Err(EarlyExit::Version),
             "-x" => self.last_from_stdin = true,
-            "-c" => self.follows = true,
-            "-e" => self.tells_errors = true,
+            "-c" => self.follow_redirects = true,
+            "-e" => self.exit_on_error = true,
             "-2" | "-3" => {
                 let (wanted, other) =
                     if name == "-2" { (Protocol::Resp2, Protocol::Resp3) } else { (Protocol::Resp3, Protocol::Resp2) };
                 if self.protocol == other {
-                    return refused("Options -2 and -3 are mutually exclusive.");
+                    return usage_error("Options -2 and -3 are mutually exclusive.");
                 }
                 self.protocol = wanted;
             }
-            "--askpass" => self.asks_password = true,
+            "--askpass" => self.ask_password = true,
             "--raw" => self.output = Output::Raw,
             "--no-raw" => self.output = Output::Standard,
             "--csv" => self.output = Output::Csv,
             "--json" | "--quoted-json" => {
                 self.output = if name == "--json" { Output::Json } else { Output::QuotedJson };
-                if self.protocol == Protocol::Usual {
-                    self.protocol = Protocol::Resp3IfKnown;
+                if self.protocol == Protocol::ServerDefault {
+                    self.protocol = Protocol::Resp3IfSupported;
                 }
             }
             "--quoted-input" => self.quoted_input = true,
@@ -230,7 +230,7 @@ impl Options {
             "--latency" => self.mode = Mode::Latency,
             "--latency-history" => self.mode = Mode::LatencyHistory,
             "--latency-dist" => self.mode = Mode::LatencySpectrum,
-            "--mono" => self.is_grey = true,
+            "--mono" => self.monochrome = true,
             "--replica" | "--slave" => self.mode = Mode::Replica,
             "--stat" => self.mode = Mode::Stat,
             "--scan" => self.mode = Mode::Scan,
@@ -239,64 +239,64 @@ impl Options {
             "--memkeys" => self.mode = Mode::MemoryKeys(None),
             "--hotkeys" => self.mode = Mode::HotKeys,
             "--keystats" => self.mode = Mode::KeyStats(None),
-            "-4" | "-6" => self.server.reach.v6_first = Some(name == "-6"),
-            "--mptcp" => self.server.reach.multipath = true,
-            "--ldb" => self.debugging = self.debugging.or(Some(Debugging::Apart)),
-            "--ldb-sync-mode" => self.debugging = Some(Debugging::InPlace),
+            "-4" | "-6" => self.server.connect_options.v6_first = Some(name == "-6"),
+            "--mptcp" => self.server.connect_options.multipath = true,
+            "--ldb" => self.debugging = self.debugging.or(Some(DebugMode::Forked)),
+            "--ldb-sync-mode" => self.debugging = Some(DebugMode::Sync),
             _ if self.server.tls.flag(name) => {}
-            _ => return Ok(self.cluster.alone(name)),
+            _ => return Ok(self.cluster.parse_flag(name)),
         }
         Ok(true)
     }
 
     /// An option with a value. False: it is not one.
-    fn valued(&mut self, name: &str, value: &[u8]) -> Result<bool, Instead> {
+    fn parse_value_option(&mut self, name: &str, value: &[u8]) -> Result<bool, EarlyExit> {
         let server = if name == "--pass" { "-a" } else { name };
         if let Some(taken) = self.server.option(server, value) {
-            taken.map_err(Instead::Refused)?;
-            self.warns_of_password |= server == "-a" || (server == "-u" && value.contains(&b'@'));
+            taken.map_err(EarlyExit::Error)?;
+            self.warn_about_password |= server == "-a" || (server == "-u" && value.contains(&b'@'));
             return Ok(true);
         }
         match name {
             "-X" => self.tag_from_stdin = Some(value.to_vec()),
-            "-r" => self.repeat = whole(value),
-            "-i" => self.interval_us = (seconds(value) * 1e6) as u64,
-            "-n" => self.server.login.database = whole(value),
-            "-d" => self.marks.part = value.to_vec(),
-            "-D" => self.marks.reply = value.to_vec(),
+            "-r" => self.repeat = parse_int(value),
+            "-i" => self.interval_us = (parse_float(value) * 1e6) as u64,
+            "-n" => self.server.login.database = parse_int(value),
+            "-d" => self.delimiters.element = value.to_vec(),
+            "-D" => self.delimiters.reply = value.to_vec(),
             "--show-pushes" => match value.first().map(u8::to_ascii_lowercase) {
-                Some(b'y') => self.pushes = true,
-                Some(b'n') => self.pushes = false,
+                Some(b'y') => self.show_pushes = true,
+                Some(b'n') => self.show_pushes = false,
                 _ => {
                     let value = String::from_utf8_lossy(value);
-                    complain(format_args!("Unknown --show-pushes value '{value}' (valid: '[y]es', '[n]o')"));
+                    eprint_line(format_args!("Unknown --show-pushes value '{value}' (valid: '[y]es', '[n]o')"));
                 }
             },
             "--pattern" => self.pattern = Some(value.to_vec()),
             "--quoted-pattern" => match unquoted(value) {
                 Some(pattern) => self.pattern = Some(pattern),
-                None => return refused("Invalid quoted string specified for --quoted-pattern."),
+                None => return usage_error("Invalid quoted string specified for --quoted-pattern."),
             },
             "--cluster" => self.mode = Mode::Cluster(vec![value.to_vec()]),
             "--eval" => self.mode = Mode::Eval(value.to_vec()),
             "--rdb" | "--functions-rdb" => {
                 self.mode = Mode::Snapshot { file: value.to_vec(), functions: name == "--functions-rdb" };
             }
-            "--pipe-timeout" => self.pipe_timeout_s = u64::try_from(whole(value)).unwrap_or(0),
-            "--memkeys-samples" => self.mode = Mode::MemoryKeys(Some(whole(value))),
-            "--keystats-samples" => self.mode = Mode::KeyStats(Some(whole(value))),
-            "--count" => self.scan_count = Some(whole(value)),
+            "--pipe-timeout" => self.pipe_timeout_s = u64::try_from(parse_int(value)).unwrap_or(0),
+            "--memkeys-samples" => self.mode = Mode::MemoryKeys(Some(parse_int(value))),
+            "--keystats-samples" => self.mode = Mode::KeyStats(Some(parse_int(value))),
+            "--count" => self.scan_count = Some(parse_int(value)),
             "--cursor" => self.cursor = Some(value.to_vec()),
-            "--top" => self.top = usize::try_from(whole(value)).unwrap_or(0),
+            "--top" => self.top = usize::try_from(parse_int(value)).unwrap_or(0),
             "-t" => {
                 let limit = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
                 let limit = limit.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-                let Some(limit) = limit else { return refused("Invalid connection timeout for -t.") };
-                self.server.reach.limit = Some(limit).filter(|limit| !limit.is_zero());
+                let Some(limit) = limit else { return usage_error("Invalid connection timeout for -t.") };
+                self.server.connect_options.timeout = Some(limit).filter(|limit| !limit.is_zero());
             }
-            "--lru-test" => self.mode = Mode::LruTest(u64::try_from(whole(value)).unwrap_or(0)),
-            "--intrinsic-latency" => self.mode = Mode::IntrinsicLatency(u64::try_from(whole(value)).unwrap_or(0)),
-            _ => return Ok(self.cluster.valued(name, value)),
+            "--lru-test" => self.mode = Mode::LruTest(u64::try_from(parse_int(value)).unwrap_or(0)),
+            "--intrinsic-latency" => self.mode = Mode::IntrinsicLatency(u64::try_from(parse_int(value)).unwrap_or(0)),
+            _ => return Ok(self.cluster.parse_value_option(name, value)),
         }
         Ok(true)
     }
@@ -312,14 +312,14 @@ pub fn unquoted(text: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The number that a text begins with, as `atoi` has it: 0 if there is none.
-pub fn whole(text: &[u8]) -> i64 {
+pub fn parse_int(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
     let signs = usize::from(matches!(text, [b'-' | b'+', ..]));
     let digits = text[signs..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     std::str::from_utf8(&text[..signs + digits]).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-pub fn seconds(text: &[u8]) -> f64 {
+pub fn parse_float(text: &[u8]) -> f64 {
     std::str::from_utf8(text).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0.0)
 }
 
@@ -327,7 +327,7 @@ pub fn seconds(text: &[u8]) -> f64 {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Options, Instead> {
+    fn parsed(line: &str) -> Result<Options, EarlyExit> {
         let args: Vec<Vec<u8>> = line.split(' ').map(|arg| arg.as_bytes().to_vec()).collect();
         Options::new(false, None).parse(&args)
     }
@@ -336,12 +336,12 @@ mod tests {
     fn options_end_where_the_command_begins() {
         let options = parsed("-p 7 -r -1 -i 0.5 -n 3x --json set -x --raw").expect("good options");
         assert_eq!((options.server.port, options.repeat, options.interval_us), (7, -1, 500_000));
-        assert_eq!((options.server.login.database, options.protocol), (3, Protocol::Resp3IfKnown));
+        assert_eq!((options.server.login.database, options.protocol), (3, Protocol::Resp3IfSupported));
         assert_eq!(options.args, [b"set".as_slice(), b"-x", b"--raw"]);
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_options_give_specific_errors() {
         for (line, words) in [
             ("--foo", "Unrecognized option or bad number of args for: '--foo'"),
             ("-X", "Unrecognized option or bad number of args for: '-X'"),
@@ -353,14 +353,14 @@ mod tests {
             ("-t -1", "Invalid connection timeout for -t."),
             ("--mptcp -s /run/s", "Options --mptcp is only supported by TCP."),
         ] {
-            assert_eq!(parsed(line).err(), Some(Instead::Refused(words.to_owned())), "{line}");
+            assert_eq!(parsed(line).err(), Some(EarlyExit::Error(words.to_owned())), "{line}");
         }
-        assert_eq!(parsed("-h").err(), Some(Instead::Usage));
-        assert!(parsed("--tls --cacert ca.crt ping").expect("good options").server.tls.wanted);
+        assert_eq!(parsed("-h").err(), Some(EarlyExit::Usage));
+        assert!(parsed("--tls --cacert ca.crt ping").expect("good options").server.tls.enabled);
     }
 
     #[test]
-    fn a_quoted_argument_is_one() {
+    fn unquoted_accepts_exactly_one_argument() {
         assert_eq!(unquoted(b"\"\\x41 b\"").as_deref(), Some(b"A b".as_slice()));
         assert_eq!(unquoted(b"a \"b").as_deref(), Some(b"a \"b".as_slice()));
         assert_eq!((unquoted(b"\"a\" \"b\""), unquoted(b"'a")), (None, None));

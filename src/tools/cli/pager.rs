@@ -13,7 +13,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use crate::sys::terminal;
 
 /// The exit code by which a shell says that there is no such program.
-const UNKNOWN: i32 = 127;
+const COMMAND_NOT_FOUND: i32 = 127;
 
 /// Whether a text is longer than the terminal at standard output, if that is one.
 pub fn is_needed(text: &[u8]) -> bool {
@@ -29,20 +29,20 @@ pub fn show(text: &[u8]) -> io::Result<bool> {
     let options = env::var_os("LESS").unwrap_or_else(|| "FX".into());
     let signals: SigSet = [Signal::SIGINT, Signal::SIGQUIT].into_iter().collect();
     signals.thread_block()?;
-    let come = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    let shown = hand_over(Command::new("sh").arg("-c").arg(program).env("LESS", options), text);
-    while come.read_signal()?.is_some() {}
+    let signal_fd = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+    let shown = run_pager(Command::new("sh").arg("-c").arg(program).env("LESS", options), text);
+    while signal_fd.read_signal()?.is_some() {}
     signals.thread_unblock()?;
     shown
 }
 
-fn hand_over(pager: &mut Command, text: &[u8]) -> io::Result<bool> {
+fn run_pager(pager: &mut Command, text: &[u8]) -> io::Result<bool> {
     let mut child = pager.stdin(Stdio::piped()).spawn()?;
     let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(text));
     let status = child.wait()?;
     match written {
         // Who has seen enough reads no further.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error),
-        _ => Ok(status.code() != Some(UNKNOWN)),
+        _ => Ok(status.code() != Some(COMMAND_NOT_FOUND)),
     }
 }

@@ -3,19 +3,19 @@
 //! *Duty:* its type, size and time to live, and the beginning of its value, by the commands for that type.
 //! *Does not know:* who asks. *Invariant:* of a large value only a part is fetched. *Counterpart in C Redis:* none.
 
-use super::client::{Client, Trouble};
-use super::format::{self, Marks, Output};
-use super::keys::kinds;
+use super::client::{Client, ConnectionError};
+use super::format::{self, Delimiters, Output};
+use super::keys::builtin_types;
 use super::pretty;
 use super::reply::Reply;
 use crate::base::quote::repr;
 
 /// So much is shown of a text that is no JSON, and so many elements of anything else.
-const BYTES: usize = 1000;
-const ELEMENTS: usize = 10;
+const MAX_BYTES: usize = 1000;
+const MAX_ELEMENTS: usize = 10;
 
 /// The command that fetches the beginning of a value, and what stands behind the key.
-fn view(kind: &str) -> (&'static [u8], &'static [&'static [u8]]) {
+fn preview_command(kind: &str) -> (&'static [u8], &'static [&'static [u8]]) {
     match kind {
         "string" => (b"GETRANGE", &[b"0", b"9999"]),
         "list" => (b"LRANGE", &[b"0", b"9"]),
@@ -27,63 +27,68 @@ fn view(kind: &str) -> (&'static [u8], &'static [&'static [u8]]) {
 }
 
 /// What there is to show. An error of the server is shown as ever. `follows`: go where a cluster has the key.
-pub fn text(client: &mut Client, key: &[u8], follows: bool, marks: &Marks) -> Result<Vec<u8>, Trouble> {
-    let show = |reply: &Reply| format::whole(reply, Output::Standard, false, marks);
-    let kind = client.ask(&[b"TYPE", key])?;
-    if follows && kind.error().is_some_and(|error| client.follow(error).is_some()) {
-        client.open().map_err(Trouble)?;
-        return text(client, key, false, marks);
+pub fn describe_key(
+    client: &mut Client,
+    key: &[u8],
+    follow_redirects: bool,
+    delimiters: &Delimiters,
+) -> Result<Vec<u8>, ConnectionError> {
+    let show = |reply: &Reply| format::render(reply, Output::Standard, false, delimiters);
+    let kind = client.call(&[b"TYPE", key])?;
+    if follow_redirects && kind.error().is_some_and(|error| client.apply_redirect(error).is_some()) {
+        client.open().map_err(ConnectionError)?;
+        return describe_key(client, key, false, delimiters);
     }
-    let Some(known) = kinds().into_iter().find(|known| kind.text() == Some(known.name.as_bytes())) else {
+    let Some(known) = builtin_types().into_iter().find(|known| kind.text() == Some(known.name.as_bytes())) else {
         return Ok(show(if kind.text() == Some(b"none") { &Reply::Nil } else { &kind }));
     };
-    let size = client.ask(&[known.size, &[key]].concat())?;
-    let left = client.ask(&[b"PTTL", key])?;
-    let (command, behind) = view(&known.name);
-    let reply = client.ask(&[&[command, key], behind].concat())?;
+    let size = client.call(&[known.size_command, &[key]].concat())?;
+    let pttl = client.call(&[b"PTTL", key])?;
+    let (command, extra_args) = preview_command(&known.name);
+    let reply = client.call(&[&[command, key], extra_args].concat())?;
     let (Some(size), None) = (size.int(), reply.error()) else {
         // Its type has changed since, or somebody may not read it.
         return Ok(show(&reply));
     };
-    let life = left.int().filter(|left| *left >= 0);
-    let life = life.map_or(String::new(), |left| format!(", expires in {:.1} s", left as f64 / 1000.0));
-    let head = format!("{}, {size} {}{life}\n", known.name, known.unit).into_bytes();
+    let ttl = pttl.int().filter(|left| *left >= 0);
+    let ttl = ttl.map_or(String::new(), |left| format!(", expires in {:.1} s", left as f64 / 1000.0));
+    let head = format!("{}, {size} {}{ttl}\n", known.name, known.unit).into_bytes();
     if let Some(lines) = reply.text().and_then(pretty::json) {
         return Ok([head, lines.into_bytes(), b"\n".to_vec()].concat());
     }
-    let value = beginning(&known.name, &reply);
-    let shown = value.parts().len() / if matches!(value, Reply::Map(_)) { 2 } else { 1 };
+    let value = preview(&known.name, &reply);
+    let shown = value.elements().len() / if matches!(value, Reply::Map(_)) { 2 } else { 1 };
     let more = reply.text().is_none() && usize::try_from(size).is_ok_and(|size| size > shown);
     Ok([head, show(&value), if more { b"...\n".to_vec() } else { Vec::new() }].concat())
 }
 
 /// The first elements; names with values or scores are pairs.
-fn beginning(kind: &str, reply: &Reply) -> Reply {
-    let parts = match (kind, reply.parts()) {
-        ("set" | "hash", [_cursor, parts]) => parts.parts(),
+fn preview(kind: &str, reply: &Reply) -> Reply {
+    let parts = match (kind, reply.elements()) {
+        ("set" | "hash", [_cursor, parts]) => parts.elements(),
         (_, parts) => parts,
     };
     match kind {
-        "string" => short(reply),
+        "string" => truncated(reply),
         "hash" | "zset" => {
             // RESP3 has members and scores in lists of two.
             let flat = parts
                 .iter()
-                .flat_map(|part| if part.parts().is_empty() { std::slice::from_ref(part) } else { part.parts() });
-            Reply::Map(flat.take(2 * ELEMENTS).map(short).collect())
+                .flat_map(|part| if part.elements().is_empty() { std::slice::from_ref(part) } else { part.elements() });
+            Reply::Map(flat.take(2 * MAX_ELEMENTS).map(truncated).collect())
         }
-        _ => Reply::Array(parts.iter().take(ELEMENTS).map(short).collect()),
+        _ => Reply::Array(parts.iter().take(MAX_ELEMENTS).map(truncated).collect()),
     }
 }
 
-fn short(reply: &Reply) -> Reply {
+fn truncated(reply: &Reply) -> Reply {
     match reply {
-        Reply::Text(text) if text.len() > BYTES => {
+        Reply::Bulk(text) if text.len() > MAX_BYTES => {
             let mut cut = Vec::new();
-            repr(&mut cut, &text[..BYTES]);
+            repr(&mut cut, &text[..MAX_BYTES]);
             Reply::Status([cut.as_slice(), b"..."].concat())
         }
-        Reply::Array(parts) => Reply::Array(parts.iter().map(short).collect()),
+        Reply::Array(parts) => Reply::Array(parts.iter().map(truncated).collect()),
         other => other.clone(),
     }
 }

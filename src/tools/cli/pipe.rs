@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::client::Client;
 use super::options::Options;
-use super::outlet::{Onward, complain};
-use super::{Stop, connected, utf8_text};
+use super::stdio::{LenientStdout, eprint_line};
+use super::{CliError, connect, utf8_text};
 use crate::base::errors::reason;
 use crate::base::rng::Rng;
 use crate::resp::encode;
@@ -22,32 +22,32 @@ struct Count {
     errors: u64,
 }
 
-pub fn run(options: &Options) -> Result<i32, Stop> {
-    let mut client = connected(options)?;
+pub fn run(options: &Options) -> Result<i32, CliError> {
+    let mut client = connect(options)?;
     let mut rng = Rng::new(clock::monotonic_ns());
-    let mark: Vec<u8> = (0..20).map(|_| b'a' + rng.below(26) as u8).collect();
+    let marker: Vec<u8> = (0..20).map(|_| b'a' + rng.below(26) as u8).collect();
     let (mut to_send, mut arrived, mut count, mut has_ended) = (Vec::new(), Vec::new(), Count::default(), false);
-    let longest = match options.pipe_timeout_s {
+    let timeout = match options.pipe_timeout_s {
         0 => None,
         seconds => Some(Duration::from_secs(seconds)),
     };
     let mut is_first_read = true;
     loop {
-        let Some((can_read, can_write)) = ready(&mut client, !has_ended || !to_send.is_empty(), longest)? else {
-            complain(format_args!("No replies for {} seconds: exiting.", options.pipe_timeout_s));
+        let Some((can_read, can_write)) = ready(&mut client, !has_ended || !to_send.is_empty(), timeout)? else {
+            eprint_line(format_args!("No replies for {} seconds: exiting.", options.pipe_timeout_s));
             count.errors += 1;
             break;
         };
         if can_read {
-            client.with(|session| {
+            client.with_session(|session| {
                 let bytes = session.input().fill_buf()?;
                 let len = bytes.len();
                 arrived.extend_from_slice(bytes);
                 session.input().consume(len);
                 if len == 0 { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
             })?;
-            if take(&mut arrived, &mark, &mut count)? {
-                writeln!(Onward, "Last reply received from server.")?;
+            if consume_replies(&mut arrived, &marker, &mut count)? {
+                writeln!(LenientStdout, "Last reply received from server.")?;
                 break;
             }
         }
@@ -58,34 +58,34 @@ pub fn run(options: &Options) -> Result<i32, Stop> {
                 if has_ended {
                     // The input may have ended within a line.
                     to_send.extend_from_slice(b"\r\n");
-                    encode::request(&mut to_send, [b"ECHO".as_slice(), &mark].into_iter());
-                    writeln!(Onward, "All data transferred. Waiting for the last reply...")?;
+                    encode::request(&mut to_send, [b"ECHO".as_slice(), &marker].into_iter());
+                    writeln!(LenientStdout, "All data transferred. Waiting for the last reply...")?;
                 }
             }
             client.send_bytes(&to_send)?;
             to_send.clear();
         }
     }
-    writeln!(Onward, "errors: {}, replies: {}", count.errors, count.replies)?;
+    writeln!(LenientStdout, "errors: {}, replies: {}", count.errors, count.replies)?;
     Ok(i32::from(count.errors > 0))
 }
 
 /// Whether something can be read, and be written. `None`: all is sent and nothing came in time.
-fn ready(client: &mut Client, wants_write: bool, longest: Option<Duration>) -> Result<Option<(bool, bool)>, Stop> {
-    Ok(client.with(|session| session.wait(wants_write, longest.filter(|_| !wants_write)))?)
+fn ready(client: &mut Client, wants_write: bool, timeout: Option<Duration>) -> Result<Option<(bool, bool)>, CliError> {
+    Ok(client.with_session(|session| session.wait(wants_write, timeout.filter(|_| !wants_write)))?)
 }
 
 /// What has come on standard input; returns how much. 0: it has ended.
-fn fill(to_send: &mut Vec<u8>) -> Result<usize, Stop> {
+fn fill(to_send: &mut Vec<u8>) -> Result<usize, CliError> {
     to_send.resize(16 << 10, 0);
     let len = io::stdin().lock().read(to_send);
-    let len = len.map_err(|error| Stop::with(format!("Error reading from stdin: {}", reason(&error))))?;
+    let len = len.map_err(|error| CliError::new(format!("Error reading from stdin: {}", reason(&error))))?;
     to_send.truncate(len);
     Ok(len)
 }
 
 /// Like [`fill`], for the start of the input: removes a byte order mark, which the returned length still includes.
-fn fill_first(to_send: &mut Vec<u8>) -> Result<usize, Stop> {
+fn fill_first(to_send: &mut Vec<u8>) -> Result<usize, CliError> {
     // The encoding is recognized by the first four bytes, which may arrive in several reads.
     let (mut start, mut chunk) = (Vec::new(), Vec::new());
     while start.len() < 4 && fill(&mut chunk)? > 0 {
@@ -96,14 +96,14 @@ fn fill_first(to_send: &mut Vec<u8>) -> Result<usize, Stop> {
 }
 
 /// Takes whole replies off; true when the last has come.
-fn take(arrived: &mut Vec<u8>, mark: &[u8], count: &mut Count) -> Result<bool, Stop> {
-    let malformed = |_| Stop::with("Error reading replies from server");
+fn consume_replies(arrived: &mut Vec<u8>, marker: &[u8], count: &mut Count) -> Result<bool, CliError> {
+    let malformed = |_| CliError::new("Error reading replies from server");
     let mut at = 0;
     while let Some(len) = ReplyScanner::default().find_end(&arrived[at..]).map_err(malformed)? {
         match reader::next(&arrived[at..]).map_err(malformed)? {
-            Some((Element::Bulk(text), _)) if text == mark => return Ok(true),
+            Some((Element::Bulk(text), _)) if text == marker => return Ok(true),
             Some((Element::Error(text), _)) => {
-                complain(format_args!("{}", String::from_utf8_lossy(text)));
+                eprint_line(format_args!("{}", String::from_utf8_lossy(text)));
                 count.errors += 1;
             }
             _ => {}

@@ -6,8 +6,8 @@
 use std::fs;
 use std::io::{self, Write};
 
-use super::outlet::Onward;
-use super::own_file;
+use super::dotfile_path;
+use super::stdio::LenientStdout;
 use crate::base::quote::split_args;
 use crate::base::text_file;
 
@@ -40,7 +40,7 @@ impl Preferences {
 
     /// Obeys a line for the program itself. `Some`: the value that was asked for. `Err` says what nobody knows.
     /// `listening`: the connection has subscribed to something, which `:get pubsub` tells.
-    pub fn obey(&mut self, words: &[Vec<u8>], listening: bool) -> Result<Option<bool>, String> {
+    pub fn execute(&mut self, words: &[Vec<u8>], is_subscribed: bool) -> Result<Option<bool>, String> {
         let text = |index: usize| words.get(index).map(|word| String::from_utf8_lossy(word)).unwrap_or_default();
         let (command, name) = (text(0), text(1));
         let wanted = name.to_ascii_lowercase();
@@ -50,7 +50,7 @@ impl Preferences {
                 *self.named(kind).ok_or_else(|| format!("unknown redis-cli preference '{name}'"))? = value;
                 Ok(None)
             }
-            ":get" if wanted == "pubsub" => Ok(Some(listening)),
+            ":get" if wanted == "pubsub" => Ok(Some(is_subscribed)),
             ":get" if words.len() > 1 => {
                 let value = self.named(&wanted).ok_or_else(|| format!("unknown redis-cli get option '{name}'"))?;
                 Ok(Some(*value))
@@ -61,19 +61,19 @@ impl Preferences {
 
     /// Obeys the file of preferences, if there is one. What is wrong in it is told and no reason to stop.
     pub fn load(&mut self) -> io::Result<()> {
-        let text = own_file("RCFILE", ".redisclirc").and_then(|path| fs::read(path).ok()).unwrap_or_default();
+        let text = dotfile_path("RCFILE", ".redisclirc").and_then(|path| fs::read(path).ok()).unwrap_or_default();
         if text_file::is_utf16(&text) {
-            return writeln!(Onward, ".redisclirc: {}", text_file::UTF16_ERROR);
+            return writeln!(LenientStdout, ".redisclirc: {}", text_file::UTF16_ERROR);
         }
         for line in text_file::normalize(&text).split(|byte| *byte == b'\n') {
             let words = match split_args(line) {
                 Some(words) if words.first().is_none_or(|word| word.starts_with(b"#")) => continue,
                 words => words.ok_or_else(|| "Invalid argument(s)".to_owned()),
             };
-            match words.and_then(|words| self.obey(&words, false)) {
+            match words.and_then(|words| self.execute(&words, false)) {
                 Ok(None) => {}
-                Ok(Some(value)) => writeln!(Onward, "{}", u8::from(value))?,
-                Err(text) => writeln!(Onward, ".redisclirc: {text}")?,
+                Ok(Some(value)) => writeln!(LenientStdout, "{}", u8::from(value))?,
+                Err(text) => writeln!(LenientStdout, ".redisclirc: {text}")?,
             }
         }
         Ok(())
@@ -85,22 +85,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_preference_is_set_and_told() {
+    fn preferences_can_be_set_and_queried() {
         let mut preferences = Preferences::new();
-        let mut obey = |line: &str| preferences.obey(&split_args(line.as_bytes()).expect("words"), true);
+        let mut run = |line: &str| preferences.execute(&split_args(line.as_bytes()).expect("words"), true);
         assert_eq!(
-            (obey(":get hints"), obey(":set NoHints"), obey(":GET hints")),
+            (run(":get hints"), run(":set NoHints"), run(":GET hints")),
             (Ok(Some(true)), Ok(None), Ok(Some(false)))
         );
-        assert_eq!((obey(":set hints"), obey(":get hints")), (Ok(None), Ok(Some(true))));
-        assert_eq!((obey(":get pubsub"), obey(":get json")), (Ok(Some(true)), Ok(Some(false))));
+        assert_eq!((run(":set hints"), run(":get hints")), (Ok(None), Ok(Some(true))));
+        assert_eq!((run(":get pubsub"), run(":get json")), (Ok(Some(true)), Ok(Some(false))));
         for (line, text) in [
             (":set Nothing", "unknown redis-cli preference 'Nothing'"),
             (":get nohints", "unknown redis-cli get option 'nohints'"),
             (":set", "unknown redis-cli internal command ':set'"),
             (":x hints", "unknown redis-cli internal command ':x'"),
         ] {
-            assert_eq!(obey(line), Err(text.to_owned()), "{line}");
+            assert_eq!(run(line), Err(text.to_owned()), "{line}");
         }
     }
 }

@@ -8,28 +8,28 @@ const DEPTH_MAX: usize = 100;
 
 /// `None`: the text is something else, a single number or string of JSON included.
 pub fn json(text: &[u8]) -> Option<String> {
-    let rest = str::from_utf8(text).ok()?.trim_start_matches(BLANKS);
-    let mut page = Page { rest, out: String::new(), depth: 0 };
+    let rest = str::from_utf8(text).ok()?.trim_start_matches(WHITESPACE);
+    let mut printer = Printer { rest, out: String::new(), depth: 0 };
     if !rest.starts_with(['{', '[']) {
         return None;
     }
-    page.value()?;
-    page.rest.is_empty().then_some(page.out)
+    printer.value()?;
+    printer.rest.is_empty().then_some(printer.out)
 }
 
-const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
+const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
-struct Page<'a> {
+struct Printer<'a> {
     rest: &'a str,
     out: String,
     depth: usize,
 }
 
-impl Page<'_> {
+impl Printer<'_> {
     /// Takes `mark`, and the blanks behind it.
-    fn take(&mut self, mark: &str) -> Option<()> {
-        self.rest = self.rest.strip_prefix(mark)?.trim_start_matches(BLANKS);
-        self.out.push_str(mark);
+    fn consume(&mut self, token: &str) -> Option<()> {
+        self.rest = self.rest.strip_prefix(token)?.trim_start_matches(WHITESPACE);
+        self.out.push_str(token);
         Some(())
     }
 
@@ -48,15 +48,15 @@ impl Page<'_> {
                     self.rest.find(|c: char| !c.is_ascii_digit() && !"+-.eE".contains(c)).unwrap_or(self.rest.len());
                 let number = &self.rest[..end];
                 number.parse::<f64>().ok()?;
-                self.take(number)
+                self.consume(number)
             }
-            _ => ["true", "false", "null"].into_iter().find_map(|word| self.take(word)),
+            _ => ["true", "false", "null"].into_iter().find_map(|word| self.consume(word)),
         }
     }
 
     fn members(&mut self, open: &str, close: &str) -> Option<()> {
-        self.take(open)?;
-        if self.take(close).is_some() {
+        self.consume(open)?;
+        if self.consume(close).is_some() {
             return Some(());
         }
         self.depth += 1;
@@ -67,17 +67,17 @@ impl Page<'_> {
             self.line();
             if open == "{" {
                 self.string()?;
-                self.take(":")?;
+                self.consume(":")?;
                 self.out.push(' ');
             }
             self.value()?;
-            if self.take(",").is_none() {
+            if self.consume(",").is_none() {
                 break;
             }
         }
         self.depth -= 1;
         self.line();
-        self.take(close)
+        self.consume(close)
     }
 
     fn string(&mut self) -> Option<()> {
@@ -87,7 +87,7 @@ impl Page<'_> {
             match chars.next()? {
                 (at, '"') => {
                     self.rest = &self.rest[at + 1..];
-                    return self.take("\"");
+                    return self.consume("\"");
                 }
                 (_, '\\') => {
                     let (_, escaped) = chars.next()?;
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_stays_as_it_is() {
+    fn invalid_or_scalar_json_is_not_formatted() {
         for text in
             ["", "12", "\"a\"", "{a:1}", "[1,]", "[1] x", "{\"a\"}", "[\"a\nb\"]", "[\"\\x\"]", "[1", "[\"", "[-]"]
         {

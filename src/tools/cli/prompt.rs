@@ -16,51 +16,51 @@ use rustyline::validate::Validator;
 use rustyline::{Config, Context, Editor, Helper};
 
 use super::client::Client;
-use super::foreign::{self, Foreign};
 use super::history::{self, History};
-use super::lines::{Help, Source};
-use super::talk::Talk;
-use super::{Stop, help};
+use super::lines::{InputHelp, LineSource};
+use super::repl::Repl;
+use super::server_commands::{self, ServerCommand};
+use super::{CliError, help};
 use crate::base::errors::reason;
 use crate::base::quote::split_args;
 use crate::server::specs;
 use crate::spec::Spec;
-use crate::tools::connection::Place;
+use crate::tools::connection::Endpoint;
 
 /// Whoever types the lines.
-pub struct Person {
-    editor: Editor<Words, MemHistory>,
+pub struct LineEditor {
+    editor: Editor<CommandHelper, MemHistory>,
     history: History,
     /// The further lines of a pasted text.
     pasted: VecDeque<String>,
 }
 
-fn failed(error: ReadlineError) -> Stop {
-    Stop::with(format!("The terminal failed: {error}"))
+fn terminal_error(error: ReadlineError) -> CliError {
+    CliError::new(format!("The terminal failed: {error}"))
 }
 
-impl Person {
-    pub fn new() -> Result<Person, Stop> {
-        let config = Config::builder().max_history_size(history::LINES).map_err(failed)?.build();
+impl LineEditor {
+    pub fn new() -> Result<LineEditor, CliError> {
+        let config = Config::builder().max_history_size(history::MAX_LINES).map_err(terminal_error)?.build();
         let lines = MemHistory::with_config(&config);
-        let mut editor = Editor::with_history(config, lines).map_err(failed)?;
-        editor.set_helper(Some(Words { help: Help::default(), foreign: Vec::new() }));
-        let history = History::of_owner();
+        let mut editor = Editor::with_history(config, lines).map_err(terminal_error)?;
+        editor.set_helper(Some(CommandHelper { help: InputHelp::default(), server_commands: Vec::new() }));
+        let history = History::for_current_user();
         for line in history.lines() {
-            editor.add_history_entry(line).map_err(failed)?;
+            editor.add_history_entry(line).map_err(terminal_error)?;
         }
-        Ok(Person { editor, history, pasted: VecDeque::new() })
+        Ok(LineEditor { editor, history, pasted: VecDeque::new() })
     }
 }
 
-impl Source for Person {
+impl LineSource for LineEditor {
     fn has_line(&self) -> bool {
         !self.pasted.is_empty()
     }
 
-    fn line(&mut self, prompt: &str, help: Help) -> Result<Option<Vec<u8>>, Stop> {
-        if let Some(words) = self.editor.helper_mut() {
-            words.help = help;
+    fn read_line(&mut self, prompt: &str, help: InputHelp) -> Result<Option<Vec<u8>>, CliError> {
+        if let Some(helper) = self.editor.helper_mut() {
+            helper.help = help;
         }
         let line = match self.pasted.pop_front() {
             Some(line) => {
@@ -75,43 +75,43 @@ impl Source for Person {
                     first
                 }
                 Err(ReadlineError::Eof | ReadlineError::Interrupted) => return Ok(None),
-                Err(error) => return Err(failed(error)),
+                Err(error) => return Err(terminal_error(error)),
             },
         };
-        if !line.is_empty() && self.history.keep(&line) {
-            self.editor.add_history_entry(&line).map_err(failed)?;
+        if !line.is_empty() && self.history.add(&line) {
+            self.editor.add_history_entry(&line).map_err(terminal_error)?;
         }
         Ok(Some(line.into_bytes()))
     }
 
-    fn learn(&mut self, client: &mut Client) {
-        if let Some(words) = self.editor.helper_mut() {
-            words.foreign = foreign::learn(client);
+    fn load_server_commands(&mut self, client: &mut Client) {
+        if let Some(helper) = self.editor.helper_mut() {
+            helper.server_commands = server_commands::fetch(client);
         }
     }
 }
 
 /// FAKETTY_WITH_PROMPT makes a pipe a terminal without an editor, for tests: Enter is the only key.
-pub struct Keys {
+pub struct FakeTty {
     history: History,
     /// The last line ended with a return, to which a newline may belong.
     had_return: bool,
 }
 
-impl Keys {
-    pub fn new() -> Keys {
-        Keys { history: History::of_owner(), had_return: false }
+impl FakeTty {
+    pub fn new() -> FakeTty {
+        FakeTty { history: History::for_current_user(), had_return: false }
     }
 }
 
-impl Source for Keys {
-    fn line(&mut self, prompt: &str, _: Help) -> Result<Option<Vec<u8>>, Stop> {
+impl LineSource for FakeTty {
+    fn read_line(&mut self, prompt: &str, _: InputHelp) -> Result<Option<Vec<u8>>, CliError> {
         let mut out = io::stdout();
         write!(out, "{prompt}")?;
         out.flush()?;
         let (mut line, mut end) = (Vec::new(), None);
         for byte in io::stdin().lock().bytes() {
-            match byte.map_err(|error| Stop::with(format!("Reading failed: {}", reason(&error))))? {
+            match byte.map_err(|error| CliError::new(format!("Reading failed: {}", reason(&error))))? {
                 b'\n' if self.had_return && line.is_empty() => self.had_return = false,
                 byte @ (b'\r' | b'\n') => {
                     end = Some(byte);
@@ -124,34 +124,34 @@ impl Source for Keys {
         let shown = String::from_utf8_lossy(&line);
         writeln!(out, "{shown}")?;
         if !line.is_empty() {
-            self.history.keep(&shown);
+            self.history.add(&shown);
         }
         Ok((end.is_some() || !line.is_empty()).then_some(line))
     }
 }
 
 /// `127.0.0.1:6379[3](TX)> `, `127.0.0.1:6379(subscribed mode)> `
-pub fn text(talk: &Talk<'_>) -> String {
-    if !talk.client.is_open() {
+pub fn text(repl: &Repl<'_>) -> String {
+    if !repl.client.is_open() {
         return "not connected> ".to_owned();
     }
-    let place = match talk.client.server.place() {
-        Place::Unix(path) => format!("redis {}", path.display()),
-        place => place.to_string(),
+    let endpoint = match repl.client.server.endpoint() {
+        Endpoint::Unix(path) => format!("redis {}", path.display()),
+        endpoint => endpoint.to_string(),
     };
-    let database = match talk.client.database {
+    let database = match repl.client.database {
         0 => String::new(),
         number => format!("[{number}]"),
     };
-    let transaction = if talk.multi.is_some() { "(TX)" } else { "" };
-    let channels = if talk.channels.are_open() { "(subscribed mode)" } else { "" };
-    format!("{place}{database}{transaction}{channels}> ")
+    let transaction = if repl.multi.is_some() { "(TX)" } else { "" };
+    let channels = if repl.subscriptions.is_subscribed() { "(subscribed mode)" } else { "" };
+    format!("{endpoint}{database}{transaction}{channels}> ")
 }
 
 /// What the editor knows of commands.
-struct Words {
-    help: Help,
-    foreign: Vec<Foreign>,
+struct CommandHelper {
+    help: InputHelp,
+    server_commands: Vec<ServerCommand>,
 }
 
 fn specs() -> impl Iterator<Item = &'static Spec> {
@@ -159,9 +159,9 @@ fn specs() -> impl Iterator<Item = &'static Spec> {
 }
 
 /// The arguments that are still to come; they are shown and cannot be taken over.
-struct Rest(String);
+struct ArgumentHint(String);
 
-impl Hint for Rest {
+impl Hint for ArgumentHint {
     fn display(&self) -> &str {
         &self.0
     }
@@ -171,15 +171,19 @@ impl Hint for Rest {
     }
 }
 
-impl Hinter for Words {
-    type Hint = Rest;
+impl Hinter for CommandHelper {
+    type Hint = ArgumentHint;
 
-    fn hint(&self, line: &str, pos: usize, _: &Context<'_>) -> Option<Rest> {
-        if self.help.hints && pos == line.len() { rest(line, &self.foreign).map(Rest) } else { None }
+    fn hint(&self, line: &str, pos: usize, _: &Context<'_>) -> Option<ArgumentHint> {
+        if self.help.hints && pos == line.len() {
+            remaining_arguments(line, &self.server_commands).map(ArgumentHint)
+        } else {
+            None
+        }
     }
 }
 
-fn rest(line: &str, foreign: &[Foreign]) -> Option<String> {
+fn remaining_arguments(line: &str, server_commands: &[ServerCommand]) -> Option<String> {
     let words = split_args(line.as_bytes())?;
     let is_named = |name: &str, len: usize| {
         let name: Vec<&str> = name.split('|').collect();
@@ -189,7 +193,7 @@ fn rest(line: &str, foreign: &[Foreign]) -> Option<String> {
     };
     let of_name = |len: usize| {
         let own = specs().find(|spec| is_named(spec.name, len)).map(help::arguments);
-        let other = || Some(foreign.iter().find(|command| is_named(&command.name, len))?.arguments.clone());
+        let other = || Some(server_commands.iter().find(|command| is_named(&command.name, len))?.arguments.clone());
         Some((own.or_else(other)?, len))
     };
     let (arguments, len) = [2, 1].into_iter().find_map(of_name)?;
@@ -198,32 +202,32 @@ fn rest(line: &str, foreign: &[Foreign]) -> Option<String> {
     (!arguments.is_empty()).then(|| format!("{between}{arguments}"))
 }
 
-impl Completer for Words {
+impl Completer for CommandHelper {
     type Candidate = String;
 
     fn complete(&self, line: &str, pos: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
         let typed = &line[..pos];
-        let (start, names) = candidates(typed, &self.foreign);
+        let (start, names) = candidates(typed, &self.server_commands);
         let keys = self.help.keys.as_ref().filter(|_| names.is_empty());
         Ok(keys.and_then(|keys| keys.complete(typed)).unwrap_or((start, names)))
     }
 }
 
 /// Where the word begins that is completed, and what it may become, in the letters that are typed.
-fn candidates(typed: &str, foreign: &[Foreign]) -> (usize, Vec<String>) {
+fn candidates(typed: &str, server_commands: &[ServerCommand]) -> (usize, Vec<String>) {
     let start = match typed.get(..5) {
         Some(word) if word.eq_ignore_ascii_case("help ") => 5,
         _ => 0,
     };
     let typed = &typed[start..];
     let begins = |name: &String| name.get(..typed.len()).is_some_and(|head| head.eq_ignore_ascii_case(typed));
-    let is_small = typed.bytes().all(|byte| !byte.is_ascii_uppercase());
+    let is_lowercase = typed.bytes().all(|byte| !byte.is_ascii_uppercase());
     let mut names: Vec<String> = match typed.starts_with('@') {
         true if start > 0 => specs().map(|spec| format!("@{}", spec.group.name())).collect(),
         _ => {
-            let foreign = foreign.iter().map(|command| command.name.replace('|', " ").to_ascii_uppercase());
-            let names = specs().map(help::name).chain(foreign);
-            names.map(|name| if is_small { name.to_ascii_lowercase() } else { name }).collect()
+            let extra = server_commands.iter().map(|command| command.name.replace('|', " ").to_ascii_uppercase());
+            let names = specs().map(help::name).chain(extra);
+            names.map(|name| if is_lowercase { name.to_ascii_lowercase() } else { name }).collect()
         }
     };
     names.retain(begins);
@@ -232,24 +236,25 @@ fn candidates(typed: &str, foreign: &[Foreign]) -> (usize, Vec<String>) {
     (start, names)
 }
 
-impl Highlighter for Words {
+impl Highlighter for CommandHelper {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {
         Cow::Owned(format!("\x1b[90m{hint}\x1b[0m"))
     }
 }
 
-impl Validator for Words {}
-impl Helper for Words {}
+impl Validator for CommandHelper {}
+impl Helper for CommandHelper {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_arguments_to_come_are_hinted() {
-        let foreign = [Foreign { name: "ft.x".to_owned(), arguments: vec!["index".to_owned(), "query".to_owned()] }];
-        assert_eq!(super::rest("FT.X a ", &foreign).as_deref(), Some("query"));
-        let rest = |line| super::rest(line, &foreign);
+    fn remaining_arguments_are_hinted() {
+        let server_commands =
+            [ServerCommand { name: "ft.x".to_owned(), arguments: vec!["index".to_owned(), "query".to_owned()] }];
+        assert_eq!(super::remaining_arguments("FT.X a ", &server_commands).as_deref(), Some("query"));
+        let rest = |line| super::remaining_arguments(line, &server_commands);
         assert_eq!(rest("setex").as_deref(), Some(" key seconds value"));
         assert_eq!(rest("SETEX k ").as_deref(), Some("seconds value"));
         assert_eq!(rest("config get ").as_deref(), Some("parameter [parameter ...]"));
@@ -258,8 +263,8 @@ mod tests {
 
     #[test]
     fn names_are_completed() {
-        let foreign = [Foreign { name: "pfx".to_owned(), arguments: Vec::new() }];
-        let candidates = |typed| super::candidates(typed, &foreign);
+        let server_commands = [ServerCommand { name: "pfx".to_owned(), arguments: Vec::new() }];
+        let candidates = |typed| super::candidates(typed, &server_commands);
         assert_eq!(candidates("PFX"), (0, vec!["PFX".to_owned()]));
         assert_eq!(candidates("pfad"), (0, vec!["pfadd".to_owned()]));
         assert_eq!(candidates("CONFIG RES"), (0, vec!["CONFIG RESETSTAT".to_owned()]));

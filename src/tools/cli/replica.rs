@@ -9,32 +9,38 @@ use std::time::Duration;
 use super::client::Client;
 use super::format::{self, Output};
 use super::options::Options;
-use super::outlet::complain;
-use super::transfer::{self, End};
-use super::{Stop, connected};
+use super::stdio::eprint_line;
+use super::transfer::{self, PayloadEnd};
+use super::{CliError, connect};
 
-pub fn run(options: &Options) -> Result<i32, Stop> {
-    let mut client = connected(options)?;
-    transfer::configure(&mut client, "capa", "eof")?;
+pub fn run(options: &Options) -> Result<i32, CliError> {
+    let mut client = connect(options)?;
+    transfer::send_replconf(&mut client, "capa", "eof")?;
     // A data set of nothing, where the master knows how.
-    transfer::configure(&mut client, "rdb-filter-only", "")?;
+    transfer::send_replconf(&mut client, "rdb-filter-only", "")?;
     client.send_bytes(b"SYNC\r\n")?;
-    follow(&mut client, options)?;
+    print_stream(&mut client, options)?;
     Ok(0)
 }
 
 /// The request has been sent. Ends only with the connection.
-pub fn follow(client: &mut Client, options: &Options) -> Result<(), Stop> {
-    let end = transfer::begin(client)?;
+pub fn print_stream(client: &mut Client, options: &Options) -> Result<(), CliError> {
+    let end = transfer::read_header(client)?;
     match &end {
-        End::After(len) => complain(format_args!("SYNC with master, discarding {len} bytes of bulk transfer...")),
-        End::Mark(_) => complain("SYNC with master, discarding bytes of bulk transfer until EOF marker..."),
-        End::None => {}
+        PayloadEnd::Length(len) => {
+            eprint_line(format_args!("SYNC with master, discarding {len} bytes of bulk transfer..."))
+        }
+        PayloadEnd::EofMarker(_) => {
+            eprint_line("SYNC with master, discarding bytes of bulk transfer until EOF marker...")
+        }
+        PayloadEnd::None => {}
     }
     let len = transfer::copy(client, &end, |_| Ok(()))?;
     match end {
-        End::Mark(_) => complain(format_args!("SYNC done after {len} bytes. Logging commands from master.")),
-        _ => complain("SYNC done. Logging commands from master."),
+        PayloadEnd::EofMarker(_) => {
+            eprint_line(format_args!("SYNC done after {len} bytes. Logging commands from master."))
+        }
+        _ => eprint_line("SYNC done. Logging commands from master."),
     }
     let mut out = io::stdout().lock();
     loop {
@@ -42,7 +48,7 @@ pub fn follow(client: &mut Client, options: &Options) -> Result<(), Stop> {
         while !client.is_readable(Duration::from_secs(1))? {
             client.send(&[b"REPLCONF", b"ACK", b"0"])?;
         }
-        out.write_all(&format::whole(&client.read()?, Output::Csv, false, &options.marks))?;
+        out.write_all(&format::render(&client.read()?, Output::Csv, false, &options.delimiters))?;
         out.flush()?;
     }
 }

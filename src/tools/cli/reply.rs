@@ -13,7 +13,7 @@ pub enum Reply {
     Status(Vec<u8>),
     Error(Vec<u8>),
     Int(i64),
-    Text(Vec<u8>),
+    Bulk(Vec<u8>),
     Verbatim(Vec<u8>),
     Nil,
     Bool(bool),
@@ -28,13 +28,13 @@ pub enum Reply {
 
 impl Reply {
     /// The reply that `bytes` are, whole and nothing else. `None`: it is nested too deeply.
-    pub fn of(bytes: &[u8]) -> Option<Reply> {
-        take(&mut &*bytes, 0)
+    pub fn parse(bytes: &[u8]) -> Option<Reply> {
+        parse_next(&mut &*bytes, 0)
     }
 
     pub fn text(&self) -> Option<&[u8]> {
         match self {
-            Reply::Status(text) | Reply::Text(text) | Reply::Verbatim(text) => Some(text),
+            Reply::Status(text) | Reply::Bulk(text) | Reply::Verbatim(text) => Some(text),
             _ => None,
         }
     }
@@ -54,7 +54,7 @@ impl Reply {
     }
 
     /// What it holds; nothing if it is a single value.
-    pub fn parts(&self) -> &[Reply] {
+    pub fn elements(&self) -> &[Reply] {
         match self {
             Reply::Array(parts) | Reply::Set(parts) | Reply::Map(parts) | Reply::Push(parts) => parts,
             _ => &[],
@@ -62,18 +62,18 @@ impl Reply {
     }
 }
 
-fn take(rest: &mut &[u8], depth: usize) -> Option<Reply> {
+fn parse_next(rest: &mut &[u8], depth: usize) -> Option<Reply> {
     if depth > DEPTH_MAX {
         return None;
     }
-    let (element, behind) = reader::next(rest).ok()??;
-    *rest = behind;
-    let mut many = |count: usize| (0..count).map(|_| take(rest, depth + 1)).collect::<Option<Vec<Reply>>>();
+    let (element, remaining) = reader::next(rest).ok()??;
+    *rest = remaining;
+    let mut many = |count: usize| (0..count).map(|_| parse_next(rest, depth + 1)).collect::<Option<Vec<Reply>>>();
     Some(match element {
         Element::Status(text) => Reply::Status(text.to_vec()),
         Element::Error(text) => Reply::Error(text.to_vec()),
         Element::Int(value) => Reply::Int(value),
-        Element::Bulk(text) => Reply::Text(text.to_vec()),
+        Element::Bulk(text) => Reply::Bulk(text.to_vec()),
         Element::Null | Element::NullBulk | Element::NullArray => Reply::Nil,
         Element::Boolean(value) => Reply::Bool(value),
         Element::Double(text) => Reply::Double(text.to_vec()),
@@ -85,7 +85,7 @@ fn take(rest: &mut &[u8], depth: usize) -> Option<Reply> {
         Element::Map(pairs) => Reply::Map(many(2 * pairs)?),
         Element::Attribute(pairs) => {
             many(2 * pairs)?;
-            return take(rest, depth + 1);
+            return parse_next(rest, depth + 1);
         }
     })
 }
@@ -95,10 +95,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_is_a_tree() {
+    fn nested_replies_are_parsed_up_to_the_depth_limit() {
         let bytes = b"|1\r\n+ttl\r\n:9\r\n%1\r\n+a\r\n*2\r\n:1\r\n$-1\r\n";
         let parts = vec![Reply::Int(1), Reply::Nil];
-        assert_eq!(Reply::of(bytes), Some(Reply::Map(vec![Reply::Status(b"a".to_vec()), Reply::Array(parts)])));
-        assert_eq!(Reply::of("*1\r\n".repeat(100_000).as_bytes()), None);
+        assert_eq!(Reply::parse(bytes), Some(Reply::Map(vec![Reply::Status(b"a".to_vec()), Reply::Array(parts)])));
+        assert_eq!(Reply::parse("*1\r\n".repeat(100_000).as_bytes()), None);
     }
 }

@@ -11,33 +11,35 @@ use std::path::{Path, PathBuf};
 
 use super::client::Client;
 use super::options::Options;
-use super::outlet::complain;
-use super::transfer::{self, End};
-use super::{Stop, connected};
+use super::stdio::eprint_line;
+use super::transfer::{self, PayloadEnd};
+use super::{CliError, connect};
 use crate::base::errors::reason;
 use crate::sys::files;
 
-pub fn run(options: &Options, name: &[u8], functions: bool) -> Result<i32, Stop> {
-    let mut client = connected(options)?;
-    transfer::configure(&mut client, "capa", "eof")?;
-    transfer::configure(&mut client, "rdb-only", "1")?;
-    if functions && !transfer::configure(&mut client, "rdb-filter-only", "functions")? {
-        return Err(Stop::with("Failed requesting functions only RDB from server, aborting"));
+pub fn run(options: &Options, name: &[u8], functions: bool) -> Result<i32, CliError> {
+    let mut client = connect(options)?;
+    transfer::send_replconf(&mut client, "capa", "eof")?;
+    transfer::send_replconf(&mut client, "rdb-only", "1")?;
+    if functions && !transfer::send_replconf(&mut client, "rdb-filter-only", "functions")? {
+        return Err(CliError::new("Failed requesting functions only RDB from server, aborting"));
     }
     fetch(&mut client, name)?;
     Ok(0)
 }
 
 /// The connection is of no further use afterwards.
-pub fn fetch(client: &mut Client, name: &[u8]) -> Result<(), Stop> {
-    let shown = String::from_utf8_lossy(name).into_owned();
+pub fn fetch(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
+    let display_name = String::from_utf8_lossy(name).into_owned();
     client.send_bytes(b"SYNC\r\n")?;
-    let end = transfer::begin(client)?;
+    let end = transfer::read_header(client)?;
     match &end {
-        End::After(len) => complain(format_args!("SYNC sent to master, writing {len} bytes to '{shown}'")),
-        _ => {
-            complain(format_args!("SYNC sent to master, writing bytes of bulk transfer until EOF marker to '{shown}'"))
+        PayloadEnd::Length(len) => {
+            eprint_line(format_args!("SYNC sent to master, writing {len} bytes to '{display_name}'"))
         }
+        _ => eprint_line(format_args!(
+            "SYNC sent to master, writing bytes of bulk transfer until EOF marker to '{display_name}'"
+        )),
     }
     let len = if name == b"-" {
         let mut out = io::stdout().lock();
@@ -45,40 +47,43 @@ pub fn fetch(client: &mut Client, name: &[u8]) -> Result<(), Stop> {
         out.flush()?;
         len
     } else {
-        let opened = |error: io::Error| Stop::with(format!("Error opening '{shown}': {}", reason(&error)));
-        let mut target = Target::open(Path::new(&shown)).map_err(opened)?;
+        let open_error =
+            |error: io::Error| CliError::new(format!("Error opening '{display_name}': {}", reason(&error)));
+        let mut target = OutputFile::open(Path::new(&display_name)).map_err(open_error)?;
         let len = transfer::copy(client, &end, |bytes| target.file.write_all(bytes))?;
-        target.finish().map_err(|error| Stop::with(format!("Fail to fsync '{shown}': {}", reason(&error))))?;
+        target
+            .finish()
+            .map_err(|error| CliError::new(format!("Fail to fsync '{display_name}': {}", reason(&error))))?;
         len
     };
     match end {
-        End::After(_) => complain("Transfer finished with success."),
-        _ => complain(format_args!("Transfer finished with success after {len} bytes")),
+        PayloadEnd::Length(_) => eprint_line("Transfer finished with success."),
+        _ => eprint_line(format_args!("Transfer finished with success after {len} bytes")),
     }
     Ok(())
 }
 
 /// A file that takes its name when it is whole. A device or pipe is written to as it is.
-struct Target {
+struct OutputFile {
     file: File,
     names: Option<(PathBuf, PathBuf)>,
 }
 
-impl Target {
-    fn open(path: &Path) -> io::Result<Target> {
+impl OutputFile {
+    fn open(path: &Path) -> io::Result<OutputFile> {
         // A link goes on pointing where it does.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         if fs::metadata(&path).is_ok_and(|found| !found.is_file()) {
-            return Ok(Target { file: OpenOptions::new().write(true).open(&path)?, names: None });
+            return Ok(OutputFile { file: OpenOptions::new().write(true).open(&path)?, names: None });
         }
         let mut part = path.clone().into_os_string();
         part.push(format!(".{}.part", std::process::id()));
         let part = PathBuf::from(part);
         match files::create_new(&part, 0o644) {
             Err(error) if files::requires_in_place_write(&error) && path.exists() => {
-                Ok(Target { file: overwrite(&path)?, names: None })
+                Ok(OutputFile { file: overwrite(&path)?, names: None })
             }
-            file => Ok(Target { file: file?, names: Some((part, path)) }),
+            file => Ok(OutputFile { file: file?, names: Some((part, path)) }),
         }
     }
 
@@ -105,7 +110,7 @@ fn overwrite(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).truncate(true).open(path)
 }
 
-impl Drop for Target {
+impl Drop for OutputFile {
     fn drop(&mut self) {
         if let Some((part, _)) = &self.names {
             // It has got its name, or what remains of a transfer that failed helps nobody.

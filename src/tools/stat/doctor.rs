@@ -22,7 +22,7 @@ use crate::resp::reader::Element;
 use crate::sys::clock::wall_us;
 use crate::sys::kernel::{self, KernelChecks};
 use crate::tools::connection::elements;
-use crate::tools::shown;
+use crate::tools::printable;
 
 /// What is examined of each server, in the words of the last line.
 const SUBJECTS: &[&str] =
@@ -74,7 +74,7 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     fleet.probe_write_pauses();
     let (mut status, mut findings, mut good) = (Status::Ok, Findings::default(), SUBJECTS.to_vec());
     for member in &fleet.members {
-        let name = shown(member.name.as_bytes());
+        let name = printable(member.name.as_bytes());
         let found = match member.current() {
             Some(now) => {
                 writeln!(out, "{name} {}", introduction(&now.info))?;
@@ -143,7 +143,7 @@ impl Findings {
 /// A word, and beside it a text of several lines.
 fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn Write) -> io::Result<()> {
     const INDENT: usize = 8;
-    for (at, line) in wrapped(&shown(text.as_bytes()), screen.columns - INDENT).iter().enumerate() {
+    for (at, line) in wrapped(&printable(text.as_bytes()), screen.columns - INDENT).iter().enumerate() {
         let word = format!("{:<INDENT$}", if at == 0 { word } else { "" });
         let word = if screen.colour && !colour.is_empty() { format!("\x1b[{colour}m{word}\x1b[0m") } else { word };
         writeln!(out, "{word}{line}")?;
@@ -377,7 +377,7 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tools::connection::Place;
+    use crate::tools::connection::Endpoint;
     use crate::tools::stat::sample::Node;
 
     fn settings(text: &str) -> Settings {
@@ -425,7 +425,7 @@ mod tests {
     /// Masters with 100 slots each, and for each of them whether it runs and has a replica.
     fn cluster(masters: &[(bool, bool)], info: &str) -> Cluster {
         let node = |id: String, flags: &str, master, slots| {
-            let place = Place::Tcp { host: id.clone(), port: 1 };
+            let place = Endpoint::Tcp { host: id.clone(), port: 1 };
             Node { id, place, flags: flags.to_owned(), master, slots }
         };
         let mut nodes = Vec::new();

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::sample::{Cluster, Line, Node, Sample, Wants, writes_are_paused};
-use crate::tools::connection::{Place, Server};
+use crate::tools::connection::{Endpoint, Server};
 
 /// How long one is waited for that has not answered the last time.
 const SECOND_CHANCE: Duration = Duration::from_millis(100);
@@ -88,7 +88,7 @@ impl Fleet {
 
     /// `id`: of a node that others have named.
     fn add(&mut self, server: Server, id: Option<String>) {
-        let name = server.place().to_string();
+        let name = server.endpoint().to_string();
         if self.members.iter().any(|member| member.name == name) {
             return;
         }
@@ -186,7 +186,7 @@ impl Fleet {
         let new = nodes.filter(|(_, node)| !node.is("noaddr") && !node.is("handshake") && !is_watched(node));
         let new: Vec<(Server, String)> = new
             .filter_map(|(member, node)| {
-                let Place::Tcp { host, port } = node.place.clone() else { return None };
+                let Endpoint::Tcp { host, port } = node.place.clone() else { return None };
                 Some((Server { host, port, socket: None, ..member.server.clone() }, node.id.clone()))
             })
             .collect();
@@ -234,7 +234,7 @@ mod tests {
                 });
             }
         });
-        Server { port, ..Server::usual(None) }
+        Server { port, ..Server::new(None) }
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
         let text = "redis_version:3.0.4\r\nrun_id:a\r\n";
         let good = talker(format!("${}\r\n{text}\r\n", text.len()));
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let hangs = Server { port: silent.local_addr().unwrap().port(), ..Server::usual(None) };
+        let hangs = Server { port: silent.local_addr().unwrap().port(), ..Server::new(None) };
         let mut fleet =
             Fleet::new(vec![good.clone(), hangs, talker("+x\r\n".to_owned()), good], false, Wants::default());
         assert_eq!(fleet.members.len(), 3, "the same server twice is one");
@@ -259,7 +259,7 @@ mod tests {
         member.id = Some(id.to_owned());
         let node = |(id, port): &(&str, u16)| Node {
             id: (*id).to_owned(),
-            place: Place::Tcp { host: "h".to_owned(), port: *port },
+            place: Endpoint::Tcp { host: "h".to_owned(), port: *port },
             flags: "master".to_owned(),
             master: None,
             slots: 0,
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn nodes_come_move_and_go() {
-        let at = |port| Server { host: "h".to_owned(), port, ..Server::usual(None) };
+        let at = |port| Server { host: "h".to_owned(), port, ..Server::new(None) };
         let mut fleet = Fleet::new(vec![at(1), at(2), at(3)], true, Wants::default());
         let names =
             |fleet: &Fleet| fleet.members.iter().map(|member| member.name.clone()).collect::<Vec<_>>().join(" ");

@@ -16,7 +16,7 @@ use super::{Screen, Stop, bars, screen, servers};
 use crate::base::quote;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Server, elements};
-use crate::tools::shown;
+use crate::tools::printable;
 
 /// Whose value takes more memory is not serialized.
 const SERIALIZED_MAX: u64 = 1 << 20;
@@ -40,11 +40,11 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
     let screen = screen(options);
     let mut code = 0;
     for server in &servers(options) {
-        let name = shown(server.place().to_string().as_bytes());
+        let name = printable(server.endpoint().to_string().as_bytes());
         match sample(server, options) {
             Ok((total, keys)) => tell(&name, total, &keys, options, screen, out)?,
             Err(why) => {
-                writeln!(out, "{name}: {}", shown(why.as_bytes()))?;
+                writeln!(out, "{name}: {}", printable(why.as_bytes()))?;
                 code = 2;
             }
         }
@@ -160,7 +160,7 @@ fn tell(
     let share = |part: u64, whole: u64| (part as f64 / whole.max(1) as f64 * 100.0).round();
     for (kind, (number, size)) in kinds {
         let (of_keys, of_bytes) = (share(number, keys.len() as u64), share(size, sum));
-        writeln!(out, "{:<8} {of_keys:>3} % of the keys, {of_bytes:>3} % of the bytes", shown(kind.as_bytes()))?;
+        writeln!(out, "{:<8} {of_keys:>3} % of the keys, {of_bytes:>3} % of the bytes", printable(kind.as_bytes()))?;
     }
     let mut unique: Vec<&Key> = keys.iter().collect();
     unique.sort_by(|a, b| a.name.cmp(&b.name));
@@ -196,7 +196,7 @@ fn list(
         let name = String::from_utf8_lossy(&name).into_owned();
         let room = screen.columns.saturating_sub(18);
         let name = if name.len() > room { format!("{}...", &name[..room - 3]) } else { name };
-        writeln!(out, "  {:>5} {:<8} {name}", figure(key), shown(key.kind.as_bytes()))?;
+        writeln!(out, "  {:>5} {:<8} {name}", figure(key), printable(key.kind.as_bytes()))?;
     }
     Ok(())
 }

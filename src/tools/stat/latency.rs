@@ -18,7 +18,7 @@ use super::{INTERVAL, Screen, Stop, bars, clock, screen, servers};
 use crate::resp::reader::Element;
 use crate::tools::benchmark::latency::Latencies;
 use crate::tools::connection::{Server, elements};
-use crate::tools::shown;
+use crate::tools::printable;
 
 /// Between two questions.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -114,7 +114,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
         // It ends with the program.
         thread::spawn(move || measure(number, server, interval, &sender));
     }
-    let names = servers.iter().map(|server| shown(server.place().to_string().as_bytes())).collect();
+    let names = servers.iter().map(|server| printable(server.endpoint().to_string().as_bytes())).collect();
     let machine = options.looks_at_machine.then(Machine::watch);
     let mut report =
         Report { screen: screen(options), names, machine, verbose: options.verbose, logscale: options.logscale };
@@ -180,7 +180,7 @@ impl Report {
         let head = if self.is_single() { clock() } else { format!("{end:<first$}") };
         let now = match &row.now {
             Ok(now) => now,
-            Err(why) => return writeln!(out, "{head}! no answer: {}", shown(why.as_bytes())),
+            Err(why) => return writeln!(out, "{head}! no answer: {}", printable(why.as_bytes())),
         };
         let pair = Pair { now, before: row.before.as_ref() };
         let here = self.machine.as_mut().map(|machine| machine.worst_since(row.begun).as_secs_f64());
@@ -189,7 +189,7 @@ impl Report {
         writeln!(out, "{head} {}{stood} {}", figures(&row.trips, &pair, self.has_far()), found.word())?;
         // Again only when it is another one.
         if found.word() != cause.word() {
-            let text = found.explanation().map(|text| shown(text.as_bytes()));
+            let text = found.explanation().map(|text| printable(text.as_bytes()));
             for line in text.iter().flat_map(|text| wrapped(text, self.screen.columns - 2)) {
                 writeln!(out, "? {line}")?;
             }

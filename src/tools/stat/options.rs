@@ -121,7 +121,7 @@ impl Options {
             logscale: false,
             looks_at_machine: false,
         };
-        let (mut base, mut hosts, mut rest) = (Server::usual(password), Vec::new(), args.iter());
+        let (mut base, mut hosts, mut rest) = (Server::new(password), Vec::new(), args.iter());
         let (mut is_first, mut has_type) = (true, false);
         while let Some(arg) = rest.next() {
             let text = String::from_utf8_lossy(arg);
@@ -140,7 +140,7 @@ impl Options {
             }
             is_first = false;
         }
-        if options.sentinels.is_some() && base.port == Server::usual(None).port {
+        if options.sentinels.is_some() && base.port == Server::new(None).port {
             base.port = sentinel::PORT;
         }
         for host in hosts {
@@ -265,7 +265,7 @@ impl Options {
     }
 
     fn check(self) -> Result<Options, Instead> {
-        let with_tls = self.servers.iter().filter(|server| server.tls.wanted).count();
+        let with_tls = self.servers.iter().filter(|server| server.tls.enabled).count();
         let is_table = self.mode == Mode::Table;
         let words = [
             (![0, self.servers.len()].contains(&with_tls), "all servers are reached by TLS, or none"),
@@ -288,7 +288,7 @@ impl Options {
 
 fn takes_value(name: &str) -> bool {
     const NAMES: &str = "-h -p -s -a --auth --user -u --style --sentinel --check --listen --token-file";
-    NAMES.split(' ').chain(tls::VALUED).any(|known| known == name)
+    NAMES.split(' ').chain(tls::VALUE_OPTIONS).any(|known| known == name)
 }
 
 /// A time or a size of time: more than nothing, and less than a year.
@@ -377,7 +377,7 @@ mod tests {
     }
 
     fn places(options: &Options) -> String {
-        options.servers.iter().map(|server| server.place().to_string()).collect::<Vec<_>>().join(" ")
+        options.servers.iter().map(|server| server.endpoint().to_string()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -411,7 +411,7 @@ mod tests {
         let options = good("--sentinel main -a pw s1 s2:5/own latency");
         let sentinels = options.sentinels.unwrap();
         assert_eq!((sentinels.name.as_slice(), sentinels.servers.len()), (b"main".as_slice(), 3));
-        let places: Vec<String> = sentinels.servers.iter().map(|server| server.place().to_string()).collect();
+        let places: Vec<String> = sentinels.servers.iter().map(|server| server.endpoint().to_string()).collect();
         assert_eq!(places[..2], ["s1:26379", "s2:5"]);
         assert_eq!(sentinels.servers[1].login.password.as_deref(), Some(b"own".as_slice()));
         assert_eq!(sentinels.login.password.as_deref(), Some(b"pw".as_slice()));

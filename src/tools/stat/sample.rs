@@ -11,7 +11,7 @@ use super::durations::Durations;
 use super::info::Info;
 use super::lag::{self, PendingOffsets};
 use crate::resp::reader::Element;
-use crate::tools::connection::{Place, Server, Session, elements, reason};
+use crate::tools::connection::{Endpoint, Server, Session, elements, reason};
 
 /// How long a connection or a reply is waited for.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub id: String,
-    pub place: Place,
+    pub place: Endpoint,
     pub flags: String,
     /// The id of the master of a replica.
     pub master: Option<String>,
@@ -176,7 +176,7 @@ impl Line {
                 none.insert(enter(&self.server, LIMIT)?)
             }
         };
-        session.ask(command).map_err(|error| silent(&error))
+        session.call(command).map_err(|error| silent(&error))
     }
 
     /// The next question finds a new connection.
@@ -186,7 +186,7 @@ impl Line {
 
     /// Whether the server runs on this machine, so that its kernel can be looked at.
     pub fn is_here(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| session.door().is_this_machine())
+        self.session.as_ref().is_some_and(|session| session.resolved_addr().is_local())
     }
 
     /// `None`: the user may not ask.
@@ -213,19 +213,19 @@ fn durations(reply: &[u8]) -> Result<Durations, String> {
 /// Queues a PUBLISH in a transaction that is never executed. A pause delays even the reply QUEUED.
 pub fn writes_are_paused(server: &Server) -> bool {
     let Ok(mut session) = enter(server, PAUSE_PROBE_TIMEOUT) else { return false };
-    if !session.ask(&[b"MULTI"]).is_ok_and(|reply| reply == b"+OK\r\n") {
+    if !session.call(&[b"MULTI"]).is_ok_and(|reply| reply == b"+OK\r\n") {
         return false;
     }
     // Closing the connection discards the transaction.
-    let queued = session.ask(&[b"PUBLISH", b"redis-stat", b"probe"]);
+    let queued = session.call(&[b"PUBLISH", b"redis-stat", b"probe"]);
     queued.is_err_and(|error| matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut))
 }
 
 /// A connection that has logged in.
 fn enter(server: &Server, timeout: Duration) -> Result<Session, String> {
-    let mut session = Session::open_within(&server.place(), timeout).map_err(|error| silent(&error))?;
+    let mut session = Session::open_with_timeout(&server.endpoint(), timeout).map_err(|error| silent(&error))?;
     if let Some(auth) = server.login.auth() {
-        let reply = session.ask(&auth).map_err(|error| silent(&error))?;
+        let reply = session.call(&auth).map_err(|error| silent(&error))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
             let text = String::from_utf8_lossy(text);
             // These errors reject the connection or any command, whatever the password is.
@@ -263,7 +263,7 @@ fn node(line: &str, asked: &Server) -> Option<Node> {
     let [id, address, flags, master, _, _, _, _, ranges @ ..] = &fields[..] else { return None };
     let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
     let host = if host.is_empty() { &asked.host } else { host };
-    let place = Place::Tcp { host: host.to_owned(), port: port.parse().ok()? };
+    let place = Endpoint::Tcp { host: host.to_owned(), port: port.parse().ok()? };
     let count = |range: &&&str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         Some(last.parse::<u32>().ok()?.checked_sub(first.parse().ok()?)? + 1)
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn nodes_are_read_whichever_release_wrote_them() {
-        let asked = Server::usual(None);
+        let asked = Server::new(None);
         let read = |line: &str| node(line, &asked);
         let node = read("aa :7000@17000 myself,master - 0 0 1 connected 0-5460 7 [5->-bb]").unwrap();
         assert_eq!((node.place.to_string(), node.slots, node.master.as_deref()), ("127.0.0.1:7000".into(), 5462, None));

@@ -41,7 +41,7 @@ impl Sentinels {
                     };
                     return Ok(places.into_iter().map(server).collect());
                 }
-                Err(why) => reasons.push(format!("{}: {why}", sentinel.place())),
+                Err(why) => reasons.push(format!("{}: {why}", sentinel.endpoint())),
             }
         }
         Err(format!("No sentinel tells of {}. {}", String::from_utf8_lossy(&self.name), reasons.join("; ")))

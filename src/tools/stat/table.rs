@@ -11,7 +11,7 @@ use super::info::Info;
 use super::metrics::{METRICS, Metric, Pair, Value, short, span};
 use super::verdicts::{Level, Verdict, urgent};
 use crate::sys::clock::wall_us;
-use crate::tools::shown;
+use crate::tools::printable;
 
 /// How the screen is.
 #[derive(Clone, Copy, Debug)]
@@ -62,8 +62,10 @@ impl Table {
         writeln!(out, "{}", self.paint(BOLD, &head))?;
         for member in &fleet.members {
             match member.current() {
-                Some(now) => writeln!(out, "{:<width$} {}", shown(member.name.as_bytes()), introduction(&now.info))?,
-                None => writeln!(out, "{:<width$} no answer", shown(member.name.as_bytes()))?,
+                Some(now) => {
+                    writeln!(out, "{:<width$} {}", printable(member.name.as_bytes()), introduction(&now.info))?
+                }
+                None => writeln!(out, "{:<width$} no answer", printable(member.name.as_bytes()))?,
             }
         }
         let troubles = troubles(fleet);
@@ -118,7 +120,7 @@ impl Table {
 
     /// `width`: that of the names, where there are several servers.
     fn row(&self, member: &Member, time: &str, width: Option<usize>, out: &mut dyn Write) -> io::Result<()> {
-        let name = shown(member.name.as_bytes());
+        let name = printable(member.name.as_bytes());
         // The end of a long name tells more than its beginning: there is the port.
         let cut = name.chars().count().saturating_sub(width.unwrap_or(0));
         let head =
@@ -134,7 +136,7 @@ impl Table {
             (Some(pair), _) => self.figures(&pair),
             (None, Some(verdict)) => {
                 let room = self.screen.columns.saturating_sub(width.unwrap_or(8) + 2);
-                format!(" {}", shown(verdict.what.as_bytes()).chars().take(room).collect::<String>())
+                format!(" {}", printable(verdict.what.as_bytes()).chars().take(room).collect::<String>())
             }
             (None, None) => String::new(),
         };
@@ -151,8 +153,8 @@ impl Table {
     ) -> io::Result<()> {
         for (name, verdict) in troubles {
             let (mark, colour) = if verdict.level == Level::Wrong { ("!", RED) } else { ("?", YELLOW) };
-            let name = if is_single { String::new() } else { format!("{}: ", shown(name.as_bytes())) };
-            let text = format!("{name}{}", shown(verdict.what.as_bytes()));
+            let name = if is_single { String::new() } else { format!("{}: ", printable(name.as_bytes())) };
+            let text = format!("{name}{}", printable(verdict.what.as_bytes()));
             for (at, line) in wrapped(&text, self.screen.columns.saturating_sub(2)).iter().enumerate() {
                 let mark = if at == 0 { mark } else { " " };
                 writeln!(out, "{}", self.paint(colour, &format!("{mark} {line}")))?;
@@ -280,7 +282,7 @@ fn width(metric: &Metric) -> usize {
 }
 
 fn name_width(fleet: &Fleet, most: usize) -> usize {
-    let names = fleet.members.iter().map(|member| shown(member.name.as_bytes()).chars().count());
+    let names = fleet.members.iter().map(|member| printable(member.name.as_bytes()).chars().count());
     names.max().unwrap_or(0).clamp(8, most)
 }
 
@@ -299,8 +301,8 @@ fn worst(member: &Member) -> Level {
 
 /// What does not change from row to row.
 pub fn introduction(info: &Info) -> String {
-    let field = |name: &str| info.text(name).map(|text| shown(text.as_bytes()));
-    let version = info.version().map(|text| shown(text.as_bytes())).unwrap_or_default();
+    let field = |name: &str| info.text(name).map(|text| printable(text.as_bytes()));
+    let version = info.version().map(|text| printable(text.as_bytes())).unwrap_or_default();
     let role = match (field("role").as_deref(), info.replicas().count()) {
         (Some("slave"), _) => "replica".to_owned(),
         (Some(role), 0) => role.to_owned(),

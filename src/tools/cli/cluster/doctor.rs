@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::all::Cluster;
-use super::nodes::{Line, Node, ranges};
-use super::{reshard, voice};
-use crate::tools::cli::Stop;
+use super::nodes::{Node, NodeInfo, ranges};
+use super::topology::Cluster;
+use super::{output, reshard};
+use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a node tells of itself.
 #[derive(Default)]
@@ -27,197 +27,203 @@ struct Facts {
 }
 
 impl Facts {
-    fn ask(node: &mut Node) -> Result<Facts, String> {
+    fn query(node: &mut Node) -> Result<Facts, String> {
         let mut setting = |name: &str| {
-            let reply = node.ask(&["CONFIG", "GET", name]).ok()?;
-            Some(String::from_utf8_lossy(reply.parts().get(1)?.text()?).into_owned())
+            let reply = node.call(&["CONFIG", "GET", name]).ok()?;
+            Some(String::from_utf8_lossy(reply.elements().get(1)?.text()?).into_owned())
         };
         let [password, master_password, master_user] = ["requirepass", "masterauth", "masteruser"].map(&mut setting);
-        let info = ["server", "replication", "cluster"].map(|section| node.text(&["INFO", section]));
+        let info = ["server", "replication", "cluster"].map(|section| node.call_for_string(&["INFO", section]));
         let info = info.into_iter().collect::<Result<String, String>>()?;
-        Ok(Facts { info, state: node.text(&["CLUSTER", "INFO"])?, password, master_password, master_user })
+        Ok(Facts { info, state: node.call_for_string(&["CLUSTER", "INFO"])?, password, master_password, master_user })
     }
 
-    fn word(&self, name: &str) -> Option<&str> {
+    fn info_field(&self, name: &str) -> Option<&str> {
         let lines = self.info.lines().chain(self.state.lines());
         lines.filter_map(|line| line.split_once(':')).find(|(found, _)| *found == name).map(|(_, value)| value)
     }
 
     fn version(&self) -> String {
-        match self.word("redstart_version") {
+        match self.info_field("redstart_version") {
             Some(version) => format!("Redstart {version}"),
-            None => format!("Redis {}", self.word("redis_version").unwrap_or("of unknown version")),
+            None => format!("Redis {}", self.info_field("redis_version").unwrap_or("of unknown version")),
         }
     }
 }
 
 /// Prints all verdicts. The exit code is 1 if something is wrong.
-pub fn run(options: &Options, place: &str) -> Result<i32, Stop> {
-    let mut first = Node::open_within(options, place, PATIENCE)?;
+pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
+    let mut first = Node::open_with_timeout(options, addr, NODE_TIMEOUT)?;
     // What it does not know itself, it has from its peers.
-    first.own.place.clone_from(&first.place);
-    let known = [vec![first.own.clone()], first.others.clone()].concat();
-    let (mut nodes, mut silent) = (vec![first], Vec::new());
+    first.myself.addr.clone_from(&first.addr);
+    let known = [vec![first.myself.clone()], first.others.clone()].concat();
+    let (mut nodes, mut unreachable) = (vec![first], Vec::new());
     for line in &known[1..] {
-        match Node::open_within(options, &line.place, PATIENCE) {
+        match Node::open_with_timeout(options, &line.addr, NODE_TIMEOUT) {
             Ok(node) => nodes.push(node),
-            Err(Stop { text }) => silent.push((line, text)),
+            Err(CliError { text }) => unreachable.push((line, text)),
         }
     }
     let mut facts = Vec::new();
     for node in &mut nodes {
-        facts.push(Facts::ask(node).map_err(|text| node.refusal(&text))?);
+        facts.push(Facts::query(node).map_err(|text| node.fatal_error(&text))?);
     }
-    let cluster = Cluster::of(options, nodes);
-    let mut faults = 0;
-    for (node, own) in cluster.nodes.iter().zip(&facts) {
-        faults += verdict(&heading(&cluster, node, own), &faults_of(&cluster, node, own, &facts));
+    let cluster = Cluster::new(options, nodes);
+    let mut problems = 0;
+    for (node, node_facts) in cluster.nodes.iter().zip(&facts) {
+        problems +=
+            print_verdict(&heading(&cluster, node, node_facts), &node_problems(&cluster, node, node_facts, &facts));
     }
-    for (line, reason) in silent {
+    for (line, reason) in unreachable {
         let reason = if reason.is_empty() { "It does not answer as a node of a cluster".to_owned() } else { reason };
         let role = if line.has("slave") { "replica" } else { "master" };
-        faults += verdict(&format!("{} {role}", line.place), &[reason]);
+        problems += print_verdict(&format!("{} {role}", line.addr), &[reason]);
     }
-    let (failover, faults_of_all) = judge(&cluster, &facts, &known);
-    faults += verdict(&format!("cluster: {failover}"), &faults_of_all);
-    Ok(i32::from(faults > 0))
+    let (failover, cluster_problems) = check_cluster(&cluster, &facts, &known);
+    problems += print_verdict(&format!("cluster: {failover}"), &cluster_problems);
+    Ok(i32::from(problems > 0))
 }
 
 /// Returns how many faults there are.
-fn verdict(about: &str, faults: &[String]) -> usize {
-    if faults.is_empty() {
-        voice::good(format!("[OK] {about}"));
+fn print_verdict(about: &str, problems: &[String]) -> usize {
+    if problems.is_empty() {
+        output::success(format!("[OK] {about}"));
     } else {
-        voice::bad(format!("[ERR] {about}"));
-        faults.iter().for_each(|fault| voice::line(format!("      {fault}")));
+        output::error(format!("[ERR] {about}"));
+        problems.iter().for_each(|problem| output::line(format!("      {problem}")));
     }
-    faults.len()
+    problems.len()
 }
 
 fn heading(cluster: &Cluster<'_>, node: &Node, facts: &Facts) -> String {
     let version = facts.version();
-    match &node.own.master {
+    match &node.myself.master {
         Some(master) => {
-            let master = cluster.find(master).map_or(master.as_str(), |at| &cluster.nodes[at].place);
-            format!("{} replica of {master}, {version}", node.place)
+            let master = cluster.find(master).map_or(master.as_str(), |at| &cluster.nodes[at].addr);
+            format!("{} replica of {master}, {version}", node.addr)
         }
         None => {
-            let (slots, replicas) = (node.own.slots.len(), cluster.replicas(&node.own.id));
-            format!("{} master, {slots} slots, {replicas} replicas, {version}", node.place)
+            let (slots, replicas) = (node.myself.slots.len(), cluster.replicas(&node.myself.id));
+            format!("{} master, {slots} slots, {replicas} replicas, {version}", node.addr)
         }
     }
 }
 
-fn faults_of(cluster: &Cluster<'_>, node: &Node, own: &Facts, all: &[Facts]) -> Vec<String> {
-    let mut faults = Vec::new();
-    if own.word("cluster_state") != Some("ok") {
-        let reason = own.word("cluster_fault").map_or(String::new(), |reason| format!(": {reason}"));
-        faults.push(format!("It says that the cluster is down{reason}"));
+fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[Facts]) -> Vec<String> {
+    let mut problems = Vec::new();
+    if node_facts.info_field("cluster_state") != Some("ok") {
+        let reason = node_facts.info_field("cluster_fault").map_or(String::new(), |reason| format!(": {reason}"));
+        problems.push(format!("It says that the cluster is down{reason}"));
     }
-    if !node.own.slots.is_empty() && cluster.replicas(&node.own.id) == 0 {
-        faults.push("It has no replica that answers: nobody takes its place when it fails".to_owned());
+    if !node.myself.slots.is_empty() && cluster.replicas(&node.myself.id) == 0 {
+        problems.push("It has no replica that answers: nobody takes its place when it fails".to_owned());
     }
-    if let Some(status) = own.word("master_link_status").filter(|status| *status != "up") {
-        let reason = match own.word("master_link_error") {
+    if let Some(status) = node_facts.info_field("master_link_status").filter(|status| *status != "up") {
+        let reason = match node_facts.info_field("master_link_error") {
             Some(reason) => format!(": {reason}"),
-            None if own.word("master_link_down_since_seconds") == Some("-1") => {
+            None if node_facts.info_field("master_link_down_since_seconds") == Some("-1") => {
                 " and has not been up yet: ask again in a moment, and see its log if that lasts".to_owned()
             }
             None => String::new(),
         };
-        faults.push(format!("Its link to its master is {status}{reason}"));
+        problems.push(format!("Its link to its master is {status}{reason}"));
     }
     // Any node may become the replica of any other.
     let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
     // Without masterauth a Redstart node tries its own password.
-    let fallback = own.password.as_ref().filter(|_| own.word("cluster_failover").is_some());
-    match &own.master_password {
+    let fallback = node_facts.password.as_ref().filter(|_| node_facts.info_field("cluster_failover").is_some());
+    match &node_facts.master_password {
         Some(given) if given.is_empty() && passwords.clone().any(|password| Some(password) != fallback) => {
-            faults.push("masterauth is missing: it gets no data from a master that wants a password".to_owned());
+            problems.push("masterauth is missing: it gets no data from a master that wants a password".to_owned());
         }
         // Another user has another password.
         Some(given)
-            if !given.is_empty() && own.master_user.as_deref() == Some("") && passwords.any(|one| one != given) =>
+            if !given.is_empty()
+                && node_facts.master_user.as_deref() == Some("")
+                && passwords.any(|one| one != given) =>
         {
-            faults.push("masterauth is not the password of all other nodes".to_owned());
+            problems.push("masterauth is not the password of all other nodes".to_owned());
         }
         _ => {}
     }
-    let sees = |line: &&Line| line.id == node.own.id;
-    let lost: Vec<&str> = cluster
+    let is_this_node = |line: &&NodeInfo| line.id == node.myself.id;
+    let disconnected_peers: Vec<&str> = cluster
         .nodes
         .iter()
-        .filter(|peer| peer.others.iter().any(|line| sees(&line) && !line.is_linked))
-        .map(|peer| peer.place.as_str())
+        .filter(|peer| peer.others.iter().any(|line| is_this_node(&line) && !line.is_linked))
+        .map(|peer| peer.addr.as_str())
         .collect();
     let seen: BTreeSet<String> = cluster
         .nodes
         .iter()
-        .flat_map(|peer| peer.others.iter().filter(sees))
-        .map(|line| format!("{} with bus port {}", line.place, line.bus))
+        .flat_map(|peer| peer.others.iter().filter(is_this_node))
+        .map(|line| format!("{} with bus port {}", line.addr, line.bus_port))
         .collect();
     let seen: Vec<String> = seen.into_iter().collect();
-    if !lost.is_empty() {
-        faults.push(format!(
+    if !disconnected_peers.is_empty() {
+        problems.push(format!(
             "Its peers look for it at {} and do not reach it there: {}",
             seen.join(", "),
-            lost.join(", ")
+            disconnected_peers.join(", ")
         ));
     } else if seen.len() > 1 {
-        faults.push(format!("Its peers know different addresses of it: {}", seen.join(", ")));
+        problems.push(format!("Its peers know different addresses of it: {}", seen.join(", ")));
     }
-    for (word, open) in [("gives away", &node.own.migrating), ("takes over", &node.own.importing)] {
+    for (word, open) in [("gives away", &node.myself.migrating), ("takes over", &node.myself.importing)] {
         if !open.is_empty() {
             let slots = ranges(&open.iter().map(|open| open.slot).collect());
-            faults.push(format!("It {word} {slots}, and --cluster fix goes on with what has stopped"));
+            problems.push(format!("It {word} {slots}, and --cluster fix goes on with what has stopped"));
         }
     }
-    faults
+    problems
 }
 
 /// Whether a failover would happen now, and the faults of the whole.
-fn judge(cluster: &Cluster<'_>, facts: &[Facts], known: &[Line]) -> (String, Vec<String>) {
-    let mut faults = Vec::new();
+fn check_cluster(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> (String, Vec<String>) {
+    let mut problems = Vec::new();
     let failover = match quorum(cluster, facts, known) {
         Ok(text) => text,
         Err(text) => {
-            faults.push(text);
+            problems.push(text);
             "if a master fails now, nobody takes its place".to_owned()
         }
     };
     let uncovered = cluster.uncovered();
     if !uncovered.is_empty() {
-        faults.push(format!("No node that answers has the slots {}", ranges(&uncovered)));
+        problems.push(format!("No node that answers has the slots {}", ranges(&uncovered)));
     }
-    if !cluster.agrees() {
-        faults.push("The nodes do not agree who has which slots".to_owned());
+    if !cluster.is_consistent() {
+        problems.push("The nodes do not agree who has which slots".to_owned());
     }
-    let owners = cluster.nodes.iter().map(|node| node.own.slots.len()).filter(|slots| *slots > 0);
+    let owners = cluster.nodes.iter().map(|node| node.myself.slots.len()).filter(|slots| *slots > 0);
     let owners: Vec<(usize, f32)> = owners.map(|slots| (slots, 1.0)).collect();
     if uncovered.is_empty() && reshard::balance(&owners, cluster.options.cluster.threshold).is_some() {
         let sizes = owners.iter().map(|(slots, _)| slots);
         let (least, most) = (sizes.clone().min().unwrap_or(&0), sizes.max().unwrap_or(&0));
-        faults.push(format!("Slots are uneven, from {least} to {most} a master: --cluster rebalance spreads them"));
+        problems.push(format!("Slots are uneven, from {least} to {most} a master: --cluster rebalance spreads them"));
     }
     let mut versions = BTreeMap::<String, Vec<&str>>::new();
     for (node, facts) in cluster.nodes.iter().zip(facts) {
-        versions.entry(facts.version()).or_default().push(&node.place);
+        versions.entry(facts.version()).or_default().push(&node.addr);
     }
     if versions.len() > 1 {
         let versions: Vec<String> =
-            versions.into_iter().map(|(version, places)| format!("{version} ({})", places.join(", "))).collect();
-        faults.push(format!("Versions differ: {}", versions.join("; ")));
+            versions.into_iter().map(|(version, addrs)| format!("{version} ({})", addrs.join(", "))).collect();
+        problems.push(format!("Versions differ: {}", versions.join("; ")));
     }
-    (failover, faults)
+    (failover, problems)
 }
 
 /// Servers that know say it themselves. Elsewhere a majority of the masters has to be left when one more of them fails.
-fn quorum(cluster: &Cluster<'_>, facts: &[Facts], known: &[Line]) -> Result<String, String> {
-    let says = |facts: &&Facts| field(&facts.state, "cluster_failover_possible");
-    if let Some(facts) = facts.iter().find(|facts| says(facts) == Some(0)) {
-        return Err(facts.word("cluster_failover").unwrap_or("A node says that no failover is possible").to_owned());
+fn quorum(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> Result<String, String> {
+    let failover_possible = |facts: &&Facts| field(&facts.state, "cluster_failover_possible");
+    if let Some(facts) = facts.iter().find(|facts| failover_possible(facts) == Some(0)) {
+        return Err(facts
+            .info_field("cluster_failover")
+            .unwrap_or("A node says that no failover is possible")
+            .to_owned());
     }
-    if facts.iter().all(|facts| says(&facts) == Some(1)) {
+    if facts.iter().all(|facts| failover_possible(&facts) == Some(1)) {
         let count = |name: &str| field(&facts[0].state, name).unwrap_or(0);
         let (reachable, voters) = (count("cluster_voters_reachable"), count("cluster_voters"));
         return Ok(format!(
@@ -226,7 +232,7 @@ fn quorum(cluster: &Cluster<'_>, facts: &[Facts], known: &[Line]) -> Result<Stri
         ));
     }
     let masters = known.iter().filter(|line| line.is_master() && !line.slots.is_empty()).count();
-    let alive = cluster.nodes.iter().filter(|node| !node.own.slots.is_empty()).count();
+    let alive = cluster.nodes.iter().filter(|node| !node.myself.slots.is_empty()).count();
     let needed = masters / 2 + 1;
     match alive > needed {
         true => Ok(format!("a failover is possible, {alive} of {masters} masters answer, {needed} decide")),

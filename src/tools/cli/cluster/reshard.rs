@@ -4,17 +4,17 @@
 //! *Does not know:* how a slot moves. *Invariant:* in a cluster with faults nothing moves.
 //! *Counterpart in C Redis:* `clusterManagerCommandReshard`, `clusterManagerCommandRebalance`.
 
-use super::all::Cluster;
-use super::moving::Shown;
+use super::migration::Progress;
 use super::nodes::Node;
-use super::voice;
+use super::output;
+use super::topology::Cluster;
 use crate::cluster::slots::{SLOTS, Slot, SlotSet};
-use crate::tools::cli::Stop;
-use crate::tools::cli::options::{seconds, whole};
+use crate::tools::cli::CliError;
+use crate::tools::cli::options::{parse_float, parse_int};
 
 /// The slots to be taken, with the place of their master: from each in proportion to what it has, its lowest first.
 fn plan(cluster: &Cluster<'_>, sources: &[usize], count: usize) -> Vec<(usize, Slot)> {
-    let size = |at: usize| cluster.nodes[at].own.slots.len();
+    let size = |at: usize| cluster.nodes[at].myself.slots.len();
     let total: usize = sources.iter().map(|at| size(*at)).sum();
     let mut sorted = sources.to_vec();
     sorted.sort_by_key(|at| std::cmp::Reverse(size(*at)));
@@ -23,206 +23,220 @@ fn plan(cluster: &Cluster<'_>, sources: &[usize], count: usize) -> Vec<(usize, S
         let share = count as f32 / total as f32 * size(at) as f32;
         let share = if number == 0 { share.ceil() } else { share.floor() } as usize;
         let most = share.min(count - moved.len());
-        moved.extend(cluster.nodes[at].own.slots.iter().take(most).map(|slot| (at, slot)));
+        moved.extend(cluster.nodes[at].myself.slots.iter().take(most).map(|slot| (at, slot)));
     }
     moved
 }
 
 impl Cluster<'_> {
     /// Gives slots of `source` to `target`.
-    fn give(&mut self, source: usize, target: usize, slots: &[Slot], shown: Shown) -> Result<(), Stop> {
-        if self.options.cluster.moves_whole_slots && self.send_whole(source, target, slots, shown)? {
+    fn transfer_slots(
+        &mut self,
+        source: usize,
+        target: usize,
+        slots: &[Slot],
+        progress: Progress,
+    ) -> Result<(), CliError> {
+        if self.options.cluster.use_atomic_migration && self.migrate_atomically(source, target, slots, progress)? {
             return Ok(());
         }
-        let given = self.give_all(source, target, slots, shown);
+        let moved = self.move_in_batches(source, target, slots, progress);
         // Also when that has failed: some have moved.
-        let told = self.tell_owners().map_err(Stop::with);
-        given.and(told)
+        let broadcast = self.broadcast_owners().map_err(CliError::new);
+        moved.and(broadcast)
     }
 
     /// A move that has failed leaves slots that `fix` closes.
-    fn give_all(&mut self, source: usize, target: usize, mut slots: &[Slot], shown: Shown) -> Result<(), Stop> {
+    fn move_in_batches(
+        &mut self,
+        source: usize,
+        target: usize,
+        mut slots: &[Slot],
+        progress: Progress,
+    ) -> Result<(), CliError> {
         while !slots.is_empty() {
-            let (some, rest) = slots.split_at(self.slots_at_once(source, slots)?);
-            if let Err(text) = self.move_slots(source, target, some, shown) {
-                voice::bad(match shown {
-                    Shown::Keys => format!("clusterManagerMoveSlot failed: {text}"),
-                    Shown::Slots => format!("\n*** clusterManagerMoveSlot: {text}"),
+            let (some, rest) = slots.split_at(self.next_batch_len(source, slots)?);
+            if let Err(text) = self.move_slots(source, target, some, progress) {
+                output::error(match progress {
+                    Progress::Keys => format!("clusterManagerMoveSlot failed: {text}"),
+                    Progress::Slots => format!("\n*** clusterManagerMoveSlot: {text}"),
                 });
-                return Err(Stop::with(format!(
+                return Err(CliError::new(format!(
                     "Slots may be half moved: {}. Their keys are still there: redis-cli --cluster fix {} goes on with them.",
                     some.iter().copied().collect::<SlotSet>(),
-                    self.nodes[0].place
+                    self.nodes[0].addr
                 )));
             }
-            if shown == Shown::Slots {
-                voice::part("#".repeat(some.len()));
+            if progress == Progress::Slots {
+                output::partial_line("#".repeat(some.len()));
             }
             slots = rest;
         }
         Ok(())
     }
 
-    pub fn reshard(&mut self) -> Result<i32, Stop> {
+    pub fn reshard(&mut self) -> Result<i32, CliError> {
         self.check(false)?;
-        if self.faults > 0 {
-            return Err(Stop::with("*** Please fix your cluster problems before resharding"));
+        if self.error_count > 0 {
+            return Err(CliError::new("*** Please fix your cluster problems before resharding"));
         }
-        let choices = &self.options.cluster;
+        let cluster_options = &self.options.cluster;
         let count = self.count_to_move()?;
-        let target = match &choices.to {
+        let target = match &cluster_options.to {
             Some(id) => id.clone(),
-            None => voice::ask("What is the receiving node ID? ")?,
+            None => output::prompt("What is the receiving node ID? ")?,
         };
         let target = self.master(&target)?;
-        let sources = match &choices.from {
+        let sources = match &cluster_options.from {
             Some(ids) => self.named_sources(ids, target)?,
-            None => self.asked_sources(target)?,
+            None => self.prompt_for_sources(target)?,
         };
         if sources.is_empty() {
-            return Err(Stop::with("*** No source nodes given, operation aborted."));
+            return Err(CliError::new("*** No source nodes given, operation aborted."));
         }
-        voice::line(format!("\nReady to move {count} slots.\n  Source nodes:"));
+        output::line(format!("\nReady to move {count} slots.\n  Source nodes:"));
         sources.iter().for_each(|at| self.show(&self.nodes[*at], "    "));
-        voice::line("  Destination node:");
+        output::line("  Destination node:");
         self.show(&self.nodes[target], "    ");
-        voice::line("  Resharding plan:");
+        output::line("  Resharding plan:");
         let plan = plan(self, &sources, count);
         for (at, slot) in &plan {
-            voice::line(format!("    Moving slot {slot} from {}", self.nodes[*at].own.id));
+            output::line(format!("    Moving slot {slot} from {}", self.nodes[*at].myself.id));
         }
         let question = "Do you want to proceed with the proposed reshard plan (yes/no)? ";
-        if !self.options.cluster.yes && !voice::agrees(question)? {
+        if !self.options.cluster.yes && !output::confirm(question)? {
             return Ok(1);
         }
-        self.wait_for_newcomers()?;
-        for of_one in plan.chunk_by(|(a, _), (b, _)| a == b) {
-            let slots: Vec<Slot> = of_one.iter().map(|(_, slot)| *slot).collect();
-            self.give(of_one[0].0, target, &slots, Shown::Keys)?;
+        self.wait_for_new_nodes()?;
+        for same_source in plan.chunk_by(|(a, _), (b, _)| a == b) {
+            let slots: Vec<Slot> = same_source.iter().map(|(_, slot)| *slot).collect();
+            self.transfer_slots(same_source[0].0, target, &slots, Progress::Keys)?;
         }
         Ok(0)
     }
 
-    fn count_to_move(&self) -> Result<usize, Stop> {
+    fn count_to_move(&self) -> Result<usize, CliError> {
         let fits = |count: i64| usize::try_from(count).ok().filter(|count| (1..=SLOTS).contains(count));
         match self.options.cluster.slots {
             0 => loop {
                 let question = format!("How many slots do you want to move (from 1 to {SLOTS})? ");
-                if let Some(count) = fits(whole(voice::ask(&question)?.as_bytes())) {
+                if let Some(count) = fits(parse_int(output::prompt(&question)?.as_bytes())) {
                     return Ok(count);
                 }
             },
-            count => fits(count).ok_or_else(|| Stop::with(format!("--cluster-slots is a number from 1 to {SLOTS}."))),
+            count => {
+                fits(count).ok_or_else(|| CliError::new(format!("--cluster-slots is a number from 1 to {SLOTS}.")))
+            }
         }
     }
 
-    fn master(&self, id: &str) -> Result<usize, Stop> {
+    fn master(&self, id: &str) -> Result<usize, CliError> {
         self.find(id).filter(|at| self.nodes[*at].is_master()).ok_or_else(|| {
-            voice::refuse(format!("*** The specified node ({id}) is not known or not a master, please retry."))
+            output::fatal(format!("*** The specified node ({id}) is not known or not a master, please retry."))
         })
     }
 
     /// `None`: it is the target, which is told.
-    fn source(&self, id: &str, target: usize) -> Result<Option<usize>, Stop> {
+    fn source(&self, id: &str, target: usize) -> Result<Option<usize>, CliError> {
         let source = self.master(id)?;
         if source == target {
-            voice::bad("*** It is not possible to use the target node as source node.");
+            output::error("*** It is not possible to use the target node as source node.");
         }
         Ok(Some(source).filter(|source| *source != target))
     }
 
-    fn all_but(&self, target: usize) -> Vec<usize> {
+    fn masters_except(&self, target: usize) -> Vec<usize> {
         self.masters().into_iter().filter(|at| *at != target).collect()
     }
 
-    fn named_sources(&self, ids: &str, target: usize) -> Result<Vec<usize>, Stop> {
+    fn named_sources(&self, ids: &str, target: usize) -> Result<Vec<usize>, CliError> {
         let mut sources = Vec::new();
         for id in ids.split(',').filter(|id| !id.is_empty()) {
             match id {
-                "all" => return Ok(self.all_but(target)),
+                "all" => return Ok(self.masters_except(target)),
                 _ => sources.extend(self.source(id, target)?.filter(|source| !sources.contains(source))),
             }
         }
         Ok(sources)
     }
 
-    fn asked_sources(&self, target: usize) -> Result<Vec<usize>, Stop> {
-        voice::line(
+    fn prompt_for_sources(&self, target: usize) -> Result<Vec<usize>, CliError> {
+        output::line(
             "Please enter all the source node IDs.\n  Type 'all' to use all the nodes as source nodes for the hash slots.\n  \
             Type 'done' once you entered all the source nodes IDs.",
         );
         let mut sources = Vec::new();
         loop {
-            match voice::ask(&format!("Source node #{}: ", sources.len() + 1))?.as_str() {
+            match output::prompt(&format!("Source node #{}: ", sources.len() + 1))?.as_str() {
                 "done" => return Ok(sources),
-                "all" => return Ok(self.all_but(target)),
+                "all" => return Ok(self.masters_except(target)),
                 id => sources.extend(self.source(id, target)?.filter(|source| !sources.contains(source))),
             }
         }
     }
 
     /// The weight of each master that takes part; an id may be cut short.
-    fn weights(&self) -> Result<Vec<(usize, f32)>, Stop> {
-        let choices = &self.options.cluster;
+    fn weights(&self) -> Result<Vec<(usize, f32)>, CliError> {
+        let cluster_options = &self.options.cluster;
         let mut weights: Vec<(usize, f32)> = self.masters().into_iter().map(|at| (at, 1.0)).collect();
-        for word in &choices.weights {
+        for word in &cluster_options.weights {
             let (id, weight) = word.split_once('=').unwrap_or((word, ""));
-            let is_meant = |node: &Node| node.own.id.starts_with(&id.to_ascii_lowercase());
-            let named = self.nodes.iter().position(is_meant);
-            let named = named.ok_or_else(|| voice::refuse(format!("*** No such master node {id}")))?;
+            let has_id_prefix = |node: &Node| node.myself.id.starts_with(&id.to_ascii_lowercase());
+            let named = self.nodes.iter().position(has_id_prefix);
+            let named = named.ok_or_else(|| output::fatal(format!("*** No such master node {id}")))?;
             // A master that has lost all its slots may have become a replica meanwhile. Then its weight counts for nothing.
-            if let Some((_, own)) = weights.iter_mut().find(|(at, _)| *at == named) {
-                *own = (seconds(weight.as_bytes()) as f32).max(0.0);
+            if let Some((_, node_weight)) = weights.iter_mut().find(|(at, _)| *at == named) {
+                *node_weight = (parse_float(weight.as_bytes()) as f32).max(0.0);
             }
         }
-        weights.retain(|(at, _)| choices.uses_empty_masters || !self.nodes[*at].own.slots.is_empty());
+        weights.retain(|(at, _)| cluster_options.use_empty_masters || !self.nodes[*at].myself.slots.is_empty());
         Ok(weights)
     }
 
-    pub fn rebalance(&mut self) -> Result<i32, Stop> {
+    pub fn rebalance(&mut self) -> Result<i32, CliError> {
         let weights = self.weights()?;
         self.check(true)?;
-        if self.faults > 0 {
-            return Err(voice::refuse("*** Please fix your cluster problems before rebalancing"));
+        if self.error_count > 0 {
+            return Err(output::fatal("*** Please fix your cluster problems before rebalancing"));
         }
         let threshold = self.options.cluster.threshold;
         let sizes: Vec<(usize, f32)> =
-            weights.iter().map(|(at, weight)| (self.nodes[*at].own.slots.len(), *weight)).collect();
+            weights.iter().map(|(at, weight)| (self.nodes[*at].myself.slots.len(), *weight)).collect();
         let Some(surplus) = balance(&sizes, threshold) else {
-            voice::warn(format!("*** No rebalancing needed! All nodes are within the {threshold:.2}% threshold."));
+            output::warn(format!("*** No rebalancing needed! All nodes are within the {threshold:.2}% threshold."));
             return Ok(0);
         };
         let mut nodes: Vec<(usize, i64)> = weights.iter().map(|(at, _)| *at).zip(surplus).collect();
         nodes.sort_by_key(|(_, surplus)| *surplus);
         let total: f32 = weights.iter().map(|(_, weight)| weight).sum();
-        voice::step(format!(">>> Rebalancing across {} nodes. Total weight = {total:.2}", nodes.len()));
+        output::step(format!(">>> Rebalancing across {} nodes. Total weight = {total:.2}", nodes.len()));
         if self.options.verbose {
             for (at, surplus) in &nodes {
-                voice::line(format!("{} balance is {surplus} slots", self.nodes[*at].place));
+                output::line(format!("{} balance is {surplus} slots", self.nodes[*at].addr));
             }
         }
-        if !self.options.cluster.only_simulates {
-            self.wait_for_newcomers()?;
+        if !self.options.cluster.simulate {
+            self.wait_for_new_nodes()?;
         }
         self.even_out(&mut nodes)
     }
 
     /// From those with the largest surplus, at the end, to those that lack most, at the beginning.
-    fn even_out(&mut self, nodes: &mut [(usize, i64)]) -> Result<i32, Stop> {
+    fn even_out(&mut self, nodes: &mut [(usize, i64)]) -> Result<i32, CliError> {
         let (mut taker, mut giver) = (0, nodes.len().saturating_sub(1));
         while taker < giver {
-            let ((target, lack), (source, surplus)) = (nodes[taker], nodes[giver]);
-            let count = lack.abs().min(surplus.abs());
+            let ((target, deficit), (source, surplus)) = (nodes[taker], nodes[giver]);
+            let count = deficit.abs().min(surplus.abs());
             if count > 0 {
-                let (from, to) = (&self.nodes[source].place, &self.nodes[target].place);
-                voice::line(format!("Moving {count} slots from {from} to {to}"));
+                let (from, to) = (&self.nodes[source].addr, &self.nodes[target].addr);
+                output::line(format!("Moving {count} slots from {from} to {to}"));
                 let slots: Vec<Slot> =
                     plan(self, &[source], count as usize).into_iter().map(|(_, slot)| slot).collect();
-                match self.options.cluster.only_simulates {
-                    true => voice::part("#".repeat(slots.len())),
-                    false => self.give(source, target, &slots, Shown::Slots)?,
+                match self.options.cluster.simulate {
+                    true => output::partial_line("#".repeat(slots.len())),
+                    false => self.transfer_slots(source, target, &slots, Progress::Slots)?,
                 }
-                voice::line("");
+                output::line("");
             }
             nodes[taker].1 += count;
             nodes[giver].1 -= count;

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use super::all::Cluster;
-use super::moving::Shown;
+use super::migration::Progress;
 use super::nodes::Node;
-use super::voice;
+use super::output;
+use super::topology::Cluster;
 use crate::cluster::slots::{Slot, SlotSet};
-use crate::tools::cli::Stop;
+use crate::tools::cli::CliError;
 use crate::tools::cli::reply::Reply;
 
 /// What a master says of slots that it sends or has sent.
@@ -24,22 +24,22 @@ struct Job {
 }
 
 impl Job {
-    fn of(reply: &Reply) -> Job {
-        let word = |name: &str| {
-            let mut pairs = reply.parts().chunks_exact(2);
+    fn from_reply(reply: &Reply) -> Job {
+        let field = |name: &str| {
+            let mut pairs = reply.elements().chunks_exact(2);
             let pair = pairs.find(|pair| pair[0].text() == Some(name.as_bytes()));
             let value = pair.and_then(|pair| pair[1].text()).unwrap_or_default();
             String::from_utf8_lossy(value).into_owned()
         };
-        Job { name: word("name"), state: word("state"), message: word("message") }
+        Job { name: field("name"), state: field("state"), message: field("message") }
     }
 }
 
 impl Node {
     /// `None`: it does not know the command.
     fn jobs(&mut self) -> Result<Option<Vec<Job>>, String> {
-        match self.ask(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
-            Ok(reply) => Ok(Some(reply.parts().iter().map(Job::of).collect())),
+        match self.call(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
+            Ok(reply) => Ok(Some(reply.elements().iter().map(Job::from_reply).collect())),
             Err(text) if text.to_ascii_lowercase().contains("unknown subcommand") => Ok(None),
             Err(text) => Err(text),
         }
@@ -48,30 +48,36 @@ impl Node {
 
 impl Cluster<'_> {
     /// Has `source` send slots to `target`. `false`: one of the two does not know how, which is told.
-    pub fn send_whole(&mut self, source: usize, target: usize, slots: &[Slot], shown: Shown) -> Result<bool, Stop> {
+    pub fn migrate_atomically(
+        &mut self,
+        source: usize,
+        target: usize,
+        slots: &[Slot],
+        progress: Progress,
+    ) -> Result<bool, CliError> {
         for at in [target, source] {
             let node = &mut self.nodes[at];
-            if node.jobs().map_err(|text| node.refusal(&text))?.is_none() {
-                let place = &node.place;
-                voice::warn(format!("*** {place} does not know atomic slot migration: keys move a few at a time."));
+            if node.jobs().map_err(|text| node.fatal_error(&text))?.is_none() {
+                let addr = &node.addr;
+                output::warn(format!("*** {addr} does not know atomic slot migration: keys move a few at a time."));
                 return Ok(false);
             }
         }
         let set: SlotSet = slots.iter().copied().collect();
-        if shown == Shown::Keys {
-            let (from, to) = (&self.nodes[source].place, &self.nodes[target].place);
-            voice::line(format!("Moving slots {set} from {from} to {to} via atomic slot migration"));
+        if progress == Progress::Keys {
+            let (from, to) = (&self.nodes[source].addr, &self.nodes[target].addr);
+            output::line(format!("Moving slots {set} from {from} to {to} via atomic slot migration"));
         }
-        let to = self.nodes[target].own.id.clone();
+        let to = self.nodes[target].myself.id.clone();
         self.nodes[source].send_slots(&set, &to).map_err(|text| {
-            voice::refuse(format!("\nAtomic slot migration failed: {text}\nNo slot is half moved: try again."))
+            output::fatal(format!("\nAtomic slot migration failed: {text}\nNo slot is half moved: try again."))
         })?;
         for slot in slots {
-            self.nodes[source].own.slots.remove(*slot);
-            self.nodes[target].own.slots.insert(*slot);
+            self.nodes[source].myself.slots.remove(*slot);
+            self.nodes[target].myself.slots.insert(*slot);
         }
-        if shown == Shown::Slots {
-            voice::part("#".repeat(slots.len()));
+        if progress == Progress::Slots {
+            output::partial_line("#".repeat(slots.len()));
         }
         Ok(true)
     }
@@ -81,11 +87,11 @@ impl Node {
     /// Returns when the node with the id `to` has them.
     fn send_slots(&mut self, slots: &SlotSet, to: &str) -> Result<(), String> {
         let old: BTreeSet<String> = self.jobs()?.into_iter().flatten().map(|job| job.name).collect();
-        let mut order: Vec<String> = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).into();
-        order.extend(slots.ranges().into_iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
-        order.extend(["NODE", to].map(str::to_owned));
+        let mut command: Vec<String> = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).into();
+        command.extend(slots.ranges().into_iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
+        command.extend(["NODE", to].map(str::to_owned));
         // Over a connection that is lost the order may have come, so it is not given again.
-        self.ask_once(&order)?;
+        self.call_once(&command)?;
         loop {
             let jobs = self.jobs()?.unwrap_or_default();
             let Some(job) = jobs.into_iter().find(|job| !old.contains(&job.name)) else {

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use crate::base::errors::reason;
-use crate::tools::cli::Stop;
+use crate::tools::cli::CliError;
 
 fn write(text: &str) {
     let mut out = io::stdout().lock();
@@ -26,7 +26,7 @@ pub fn step(text: impl Display) {
     coloured("29;1", text);
 }
 
-pub fn good(text: impl Display) {
+pub fn success(text: impl Display) {
     coloured("32;1", text);
 }
 
@@ -34,7 +34,7 @@ pub fn warn(text: impl Display) {
     coloured("33;1", text);
 }
 
-pub fn bad(text: impl Display) {
+pub fn error(text: impl Display) {
     coloured("31;1", text);
 }
 
@@ -43,22 +43,22 @@ pub fn line(text: impl Display) {
 }
 
 /// The beginning or a piece of a line.
-pub fn part(text: impl Display) {
+pub fn partial_line(text: impl Display) {
     write(&text.to_string());
 }
 
 /// Tells why the program ends. Scripts look for it on standard output.
-pub fn refuse(text: impl Display) -> Stop {
-    bad(text);
-    Stop::with("")
+pub fn fatal(text: impl Display) -> CliError {
+    error(text);
+    CliError::new("")
 }
 
 /// Asks until there is an answer.
-pub fn ask(question: &str) -> Result<String, Stop> {
+pub fn prompt(question: &str) -> Result<String, CliError> {
     loop {
-        part(question);
-        match answer()? {
-            None => return Err(Stop::with("\nStandard input has ended before the answer.")),
+        partial_line(question);
+        match read_answer()? {
+            None => return Err(CliError::new("\nStandard input has ended before the answer.")),
             Some(text) if text.is_empty() => {}
             Some(text) => return Ok(text),
         }
@@ -66,15 +66,15 @@ pub fn ask(question: &str) -> Result<String, Stop> {
 }
 
 /// Whether the answer is yes.
-pub fn agrees(question: &str) -> Result<bool, Stop> {
-    part(question);
-    Ok(answer()?.as_deref() == Some("yes"))
+pub fn confirm(question: &str) -> Result<bool, CliError> {
+    partial_line(question);
+    Ok(read_answer()?.as_deref() == Some("yes"))
 }
 
 /// `None`: the input is at its end.
-fn answer() -> Result<Option<String>, Stop> {
+fn read_answer() -> Result<Option<String>, CliError> {
     let mut text = String::new();
     let len = io::stdin().read_line(&mut text);
-    let len = len.map_err(|error| Stop::with(format!("Error reading from stdin: {}", reason(&error))))?;
+    let len = len.map_err(|error| CliError::new(format!("Error reading from stdin: {}", reason(&error))))?;
     Ok((len > 0).then(|| text.trim_start_matches('\u{feff}').trim().to_owned()))
 }

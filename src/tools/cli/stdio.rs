@@ -8,28 +8,28 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
 /// A line on standard error.
-pub fn complain(text: impl Display) {
+pub fn eprint_line(text: impl Display) {
     // There is nobody else to tell that nobody listens.
     let _ = writeln!(io::stderr(), "{text}");
 }
 
 /// Standard output for commands that come one after another. In `redis-cli < commands | grep -q OK` those behind the first
 /// OK are obeyed too.
-pub struct Onward;
+pub struct LenientStdout;
 
-fn forgiven<T>(done: io::Result<T>, instead: T) -> io::Result<T> {
+fn ignore_broken_pipe<T>(done: io::Result<T>, fallback: T) -> io::Result<T> {
     match done {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(instead),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(fallback),
         done => done,
     }
 }
 
-impl Write for Onward {
+impl Write for LenientStdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        forgiven(io::stdout().write(bytes), bytes.len())
+        ignore_broken_pipe(io::stdout().write(bytes), bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        forgiven(io::stdout().flush(), ())
+        ignore_broken_pipe(io::stdout().flush(), ())
     }
 }

@@ -1,11 +1,11 @@
 //! The options named `--cluster-…`.
 //!
-//! *Duty:* option → [`Choices`]. *Does not know:* which subcommand heeds which of them.
+//! *Duty:* option → [`ClusterOptions`]. *Does not know:* which subcommand heeds which of them.
 //! *Counterpart in C Redis:* `clusterManagerCommand`, and its part of `parseOptions`.
 
-use crate::tools::cli::options::{seconds, whole};
+use crate::tools::cli::options::{parse_float, parse_int};
 
-pub struct Choices {
+pub struct ClusterOptions {
     pub replicas: usize,
     pub yes: bool,
     pub only_masters: bool,
@@ -19,28 +19,28 @@ pub struct Choices {
     pub timeout_ms: i64,
     /// So many keys in one MIGRATE.
     pub pipeline: i64,
-    pub replaces: bool,
-    pub copies: bool,
+    pub replace: bool,
+    pub copy: bool,
     /// `id=weight`
     pub weights: Vec<String>,
-    pub uses_empty_masters: bool,
+    pub use_empty_masters: bool,
     /// In percent of the slots that a master should have.
     pub threshold: f32,
-    pub only_simulates: bool,
+    pub simulate: bool,
     /// By the servers themselves, where they know how.
-    pub moves_whole_slots: bool,
-    pub searches_owners: bool,
-    pub fixes_without_all_masters: bool,
-    pub adds_replica: bool,
+    pub use_atomic_migration: bool,
+    pub search_multiple_owners: bool,
+    pub fix_with_unreachable_masters: bool,
+    pub add_as_replica: bool,
     pub master: Option<String>,
     pub from_user: Option<Vec<u8>>,
     pub from_password: Option<Vec<u8>>,
     pub asks_from_password: bool,
 }
 
-impl Default for Choices {
-    fn default() -> Choices {
-        Choices {
+impl Default for ClusterOptions {
+    fn default() -> ClusterOptions {
+        ClusterOptions {
             replicas: 0,
             yes: false,
             only_masters: false,
@@ -50,16 +50,16 @@ impl Default for Choices {
             slots: 0,
             timeout_ms: 60_000,
             pipeline: 10,
-            replaces: false,
-            copies: false,
+            replace: false,
+            copy: false,
             weights: Vec::new(),
-            uses_empty_masters: false,
+            use_empty_masters: false,
             threshold: 2.0,
-            only_simulates: false,
-            moves_whole_slots: false,
-            searches_owners: false,
-            fixes_without_all_masters: false,
-            adds_replica: false,
+            simulate: false,
+            use_atomic_migration: false,
+            search_multiple_owners: false,
+            fix_with_unreachable_masters: false,
+            add_as_replica: false,
             master: None,
             from_user: None,
             from_password: None,
@@ -68,41 +68,41 @@ impl Default for Choices {
     }
 }
 
-impl Choices {
+impl ClusterOptions {
     /// An option without a value, also as Valkey spells it. False: it is not one.
-    pub fn alone(&mut self, name: &str) -> bool {
-        let choice = match name {
+    pub fn parse_flag(&mut self, name: &str) -> bool {
+        let flag = match name {
             "--cluster-yes" => &mut self.yes,
             "--cluster-only-masters" | "--cluster-only-primaries" => &mut self.only_masters,
             "--cluster-only-replicas" => &mut self.only_replicas,
-            "--cluster-replace" => &mut self.replaces,
-            "--cluster-copy" => &mut self.copies,
-            "--cluster-use-empty-masters" | "--cluster-use-empty-primaries" => &mut self.uses_empty_masters,
-            "--cluster-simulate" => &mut self.only_simulates,
-            "--cluster-use-atomic-slot-migration" => &mut self.moves_whole_slots,
-            "--cluster-search-multiple-owners" => &mut self.searches_owners,
+            "--cluster-replace" => &mut self.replace,
+            "--cluster-copy" => &mut self.copy,
+            "--cluster-use-empty-masters" | "--cluster-use-empty-primaries" => &mut self.use_empty_masters,
+            "--cluster-simulate" => &mut self.simulate,
+            "--cluster-use-atomic-slot-migration" => &mut self.use_atomic_migration,
+            "--cluster-search-multiple-owners" => &mut self.search_multiple_owners,
             "--cluster-fix-with-unreachable-masters" | "--cluster-fix-with-unreachable-primaries" => {
-                &mut self.fixes_without_all_masters
+                &mut self.fix_with_unreachable_masters
             }
-            "--cluster-slave" | "--cluster-replica" => &mut self.adds_replica,
+            "--cluster-slave" | "--cluster-replica" => &mut self.add_as_replica,
             "--cluster-from-askpass" => &mut self.asks_from_password,
             _ => return false,
         };
-        *choice = true;
+        *flag = true;
         true
     }
 
     /// An option with a value. False: it is not one.
-    pub fn valued(&mut self, name: &str, value: &[u8]) -> bool {
+    pub fn parse_value_option(&mut self, name: &str, value: &[u8]) -> bool {
         let text = || Some(String::from_utf8_lossy(value).into_owned());
         match name {
-            "--cluster-replicas" => self.replicas = usize::try_from(whole(value)).unwrap_or(0),
+            "--cluster-replicas" => self.replicas = usize::try_from(parse_int(value)).unwrap_or(0),
             "--cluster-from" => self.from = text(),
             "--cluster-to" => self.to = text(),
-            "--cluster-slots" => self.slots = whole(value),
-            "--cluster-timeout" => self.timeout_ms = whole(value),
-            "--cluster-pipeline" => self.pipeline = whole(value),
-            "--cluster-threshold" => self.threshold = seconds(value) as f32,
+            "--cluster-slots" => self.slots = parse_int(value),
+            "--cluster-timeout" => self.timeout_ms = parse_int(value),
+            "--cluster-pipeline" => self.pipeline = parse_int(value),
+            "--cluster-threshold" => self.threshold = parse_float(value) as f32,
             "--cluster-master-id" | "--cluster-primary-id" => self.master = text(),
             "--cluster-from-user" => self.from_user = Some(value.to_vec()),
             "--cluster-from-pass" => self.from_password = Some(value.to_vec()),
@@ -112,7 +112,7 @@ impl Choices {
     }
 
     /// `--cluster-weight` has as many values as there are weights behind it; returns how many.
-    pub fn weigh(&mut self, behind: &[Vec<u8>]) -> Result<usize, String> {
+    pub fn parse_weights(&mut self, following: &[Vec<u8>]) -> Result<usize, String> {
         if !self.weights.is_empty() {
             return Err("WARNING: you cannot use --cluster-weight more than once.\n\
                 You can set more weights by adding them as a space-separated list, ie:\n--cluster-weight n1=w n2=w"
@@ -120,7 +120,7 @@ impl Choices {
         }
         let is_weight = |word: &&Vec<u8>| !word.starts_with(b"--") && word.contains(&b'=');
         self.weights =
-            behind.iter().take_while(is_weight).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
+            following.iter().take_while(is_weight).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
         Ok(self.weights.len())
     }
 }

@@ -10,7 +10,7 @@ use super::reply::Reply;
 use crate::server::specs;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Foreign {
+pub struct ServerCommand {
     /// In small letters, a subcommand behind `|`.
     pub name: String,
     pub arguments: Vec<String>,
@@ -21,53 +21,54 @@ fn text(reply: &Reply) -> Option<String> {
 }
 
 /// The value behind a name, in a map or in a list that stands for one.
-fn field<'r>(of: &'r Reply, name: &str) -> Option<&'r Reply> {
-    of.parts().chunks_exact(2).find(|pair| pair[0].text() == Some(name.as_bytes())).map(|pair| &pair[1])
+fn field<'r>(map: &'r Reply, name: &str) -> Option<&'r Reply> {
+    map.elements().chunks_exact(2).find(|pair| pair[0].text() == Some(name.as_bytes())).map(|pair| &pair[1])
 }
 
-pub fn learn(client: &mut Client) -> Vec<Foreign> {
+pub fn fetch(client: &mut Client) -> Vec<ServerCommand> {
     let is_known = |name: &String| specs::DATA.iter().chain(&specs::SERVER).any(|spec| spec.name == name);
-    let Ok(list) = client.ask(&[b"COMMAND", b"LIST"]) else { return Vec::new() };
-    let names = list.parts().iter().filter_map(text).map(|name| name.to_ascii_lowercase());
+    let Ok(list) = client.call(&[b"COMMAND", b"LIST"]) else { return Vec::new() };
+    let names = list.elements().iter().filter_map(text).map(|name| name.to_ascii_lowercase());
     let names: Vec<String> = names.filter(|name| !is_known(name)).collect();
     if names.is_empty() {
         return Vec::new();
     }
     let words: Vec<&[u8]> =
         [b"COMMAND".as_slice(), b"DOCS"].into_iter().chain(names.iter().map(String::as_bytes)).collect();
-    client.ask(&words).map_or(Vec::new(), |docs| described(&docs))
+    client.call(&words).map_or(Vec::new(), |docs| parse_docs(&docs))
 }
 
 /// The reply to COMMAND DOCS: names and descriptions in turn.
-fn described(docs: &Reply) -> Vec<Foreign> {
-    let commands = docs.parts().chunks_exact(2).filter_map(|pair| {
-        let arguments = field(&pair[1], "arguments").map_or(&[][..], Reply::parts).iter().map(written).collect();
-        Some(Foreign { name: text(&pair[0])?.to_ascii_lowercase(), arguments })
+fn parse_docs(docs: &Reply) -> Vec<ServerCommand> {
+    let commands = docs.elements().chunks_exact(2).filter_map(|pair| {
+        let arguments =
+            field(&pair[1], "arguments").map_or(&[][..], Reply::elements).iter().map(format_argument).collect();
+        Some(ServerCommand { name: text(&pair[0])?.to_ascii_lowercase(), arguments })
     });
     commands.collect()
 }
 
-fn written(argument: &Reply) -> String {
+fn format_argument(argument: &Reply) -> String {
     let of_parts = |between: &str| {
-        let parts = field(argument, "arguments").map_or(&[][..], Reply::parts);
-        parts.iter().map(written).collect::<Vec<_>>().join(between)
+        let parts = field(argument, "arguments").map_or(&[][..], Reply::elements);
+        parts.iter().map(format_argument).collect::<Vec<_>>().join(between)
     };
-    let own = |name: &str| field(argument, name).and_then(text);
-    let value = match own("type").as_deref() {
+    let string_field = |name: &str| field(argument, name).and_then(text);
+    let value = match string_field("type").as_deref() {
         Some("pure-token") => String::new(),
         Some("oneof") => of_parts("|"),
         Some("block") => of_parts(" "),
-        _ => own("display_text").or_else(|| own("name")).unwrap_or_default(),
+        _ => string_field("display_text").or_else(|| string_field("name")).unwrap_or_default(),
     };
-    let flags = field(argument, "flags").map_or(&[][..], Reply::parts);
+    let flags = field(argument, "flags").map_or(&[][..], Reply::elements);
     let has = |flag: &str| flags.iter().any(|found| found.text() == Some(flag.as_bytes()));
-    let how = help::How {
+    let syntax = help::ArgumentSyntax {
         optional: has("optional"),
         multiple: has("multiple"),
         multiple_token: has("multiple_token"),
-        token: own("token"),
+        token: string_field("token"),
     };
-    how.written(&value)
+    syntax.format(&value)
 }
 
 #[cfg(test)]
@@ -75,15 +76,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_read_from_the_words_of_the_server() {
+    fn arguments_are_parsed_from_command_docs() {
         let docs = b"%1\r\n+FT.X\r\n%2\r\n+summary\r\n+s\r\n+arguments\r\n*3\r\n\
             %2\r\n+name\r\n+index\r\n+type\r\n+string\r\n\
             *6\r\n+name\r\n+n\r\n+type\r\n+pure-token\r\n+token\r\n+NX\r\n\
             %5\r\n+name\r\n+q\r\n+type\r\n+block\r\n+token\r\n+BY\r\n+flags\r\n~2\r\n+optional\r\n+multiple\r\n\
             +arguments\r\n*2\r\n%2\r\n+name\r\n+a\r\n+type\r\n+key\r\n%2\r\n+name\r\n+b\r\n+type\r\n+integer\r\n";
-        let found = described(&Reply::of(docs).expect("a reply"));
+        let found = parse_docs(&Reply::parse(docs).expect("a reply"));
         let arguments = ["index", "NX", "[BY a b [a b ...]]"].map(str::to_owned).to_vec();
-        assert_eq!(found, [Foreign { name: "ft.x".to_owned(), arguments }]);
-        assert_eq!(described(&Reply::Error(b"ERR no".to_vec())), []);
+        assert_eq!(found, [ServerCommand { name: "ft.x".to_owned(), arguments }]);
+        assert_eq!(parse_docs(&Reply::Error(b"ERR no".to_vec())), []);
     }
 }

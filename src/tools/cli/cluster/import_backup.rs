@@ -1,0 +1,164 @@
+//! Data from outside into a cluster, and copies of it to keep.
+//!
+//! *Duty:* `import` takes the keys of a server that is no node; `backup` fetches a snapshot of each master, and writes down
+//! who the nodes are. *Does not know:* what the keys hold. *Counterpart in C Redis:* `clusterManagerCommandImport`,
+//! `clusterManagerCommandBackup`.
+
+use std::path::Path;
+
+use super::migration::{credentials, display_key};
+use super::nodes::{self, Node, OpenSlot, ranges};
+use super::output;
+use super::topology::Cluster;
+use crate::base::errors::reason;
+use crate::cluster::slots::Slot;
+use crate::sys::files;
+use crate::tools::cli::client::Client;
+use crate::tools::cli::keys::field;
+use crate::tools::cli::options::{Options, Protocol};
+use crate::tools::cli::reply::Reply;
+use crate::tools::cli::{CliError, ask_password, snapshot};
+use crate::tools::connection::Login;
+
+/// The server that has the keys, and the name under which it was given.
+struct ImportSource {
+    client: Client,
+    addr: String,
+}
+
+impl ImportSource {
+    fn open(options: &Options, addr: &str) -> Result<ImportSource, CliError> {
+        let cluster_options = &options.cluster;
+        let (host, port) = nodes::split_addr(addr).ok_or_else(|| {
+            CliError::new("[ERR] Invalid --cluster-from host. You need to pass a valid address (ie. 120.0.0.1:7000).")
+        })?;
+        let password = match cluster_options.asks_from_password {
+            true => Some(ask_password("Please input import source node password: ")?),
+            false => cluster_options.from_password.clone(),
+        };
+        let mut server = options.server.clone();
+        (server.host, server.port, server.socket) = (host.to_owned(), port, None);
+        server.login = Login { user: cluster_options.from_user.clone(), password, ..Login::default() };
+        let mut client = Client::new(server, Protocol::ServerDefault);
+        client.open().map_err(CliError::new)?;
+        Ok(ImportSource { client, addr: addr.to_owned() })
+    }
+
+    fn call(&mut self, words: &[&[u8]]) -> Result<Reply, CliError> {
+        let to_error = |text: &str| output::fatal(format!("Source {} replied with error:\n{text}", self.addr));
+        match self.client.call(words).map_err(|error| to_error(&error.0))? {
+            Reply::Error(text) => Err(to_error(&String::from_utf8_lossy(&text))),
+            reply => Ok(reply),
+        }
+    }
+}
+
+impl Cluster<'_> {
+    pub fn import(&mut self, from: &str) -> Result<i32, CliError> {
+        if !self.check(false)? {
+            return Ok(1);
+        }
+        let mut source = ImportSource::open(self.options, from)?;
+        let info = source.call(&[b"INFO"])?;
+        if field(&String::from_utf8_lossy(info.text().unwrap_or_default()), "cluster_enabled") == Some(1) {
+            return Err(output::fatal("[ERR] The source node should not be a cluster node."));
+        }
+        let size = source.call(&[b"DBSIZE"])?.int().unwrap_or(0);
+        output::warn(format!("*** Importing {size} keys from DB 0"));
+        let mut cursor = b"0".to_vec();
+        loop {
+            let reply = source.call(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
+            let [next, keys] = reply.elements() else {
+                return Err(output::fatal(format!("Source {from} does not answer SCAN as a Redis does")));
+            };
+            for key in keys.elements().iter().filter_map(Reply::text) {
+                self.import_key(&mut source, key)?;
+            }
+            cursor = next.text().unwrap_or(b"0").to_vec();
+            if cursor == b"0" {
+                return Ok(0);
+            }
+        }
+    }
+
+    fn import_key(&self, source: &mut ImportSource, key: &[u8]) -> Result<(), CliError> {
+        let (options, slot) = (self.options, Slot::of(key));
+        let target = self.nodes.iter().position(|node| node.myself.slots.has(slot)).expect("all slots are covered");
+        output::partial_line(format!("Migrating {} to {}: ", display_key(key), self.nodes[target].addr));
+        let ((host, port), timeout) = (self.addr_for_peers(target), options.cluster.timeout_ms.to_string());
+        let mut words: Vec<&[u8]> = vec![b"MIGRATE", host.as_bytes(), port.as_bytes(), key, b"0", timeout.as_bytes()];
+        words.extend(credentials(&options.server.login));
+        words.extend(options.cluster.copy.then_some(b"COPY".as_slice()));
+        words.extend(options.cluster.replace.then_some(b"REPLACE".as_slice()));
+        source.call(&words)?;
+        output::success("OK");
+        Ok(())
+    }
+
+    /// A file for each master, and `nodes.json`.
+    pub fn back_up(&mut self, dir: &str) -> Result<i32, CliError> {
+        let is_healthy = self.check(false)?;
+        std::fs::create_dir_all(dir).map_err(|error| {
+            output::fatal(format!("[ERR] Could not create the backup directory '{dir}': {}", reason(&error)))
+        })?;
+        let mut described = Vec::new();
+        for node in &self.nodes {
+            described.push(node_json(node, if is_healthy { 0 } else { self.error_count }));
+            if !node.is_master() {
+                continue;
+            }
+            output::step(format!(">>> Node {} -> Saving RDB...", node.addr));
+            let (host, port) = (&node.client.server.host, node.client.server.port);
+            let name = Path::new(dir).join(format!("redis-node-{host}-{port}-{}.rdb", node.myself.id));
+            let mut client = Client::new(node.client.server.clone(), Protocol::ServerDefault);
+            client.open().map_err(CliError::new)?;
+            snapshot::fetch(&mut client, name.as_os_str().as_encoded_bytes())?;
+        }
+        let path = Path::new(dir).join("nodes.json");
+        output::step(format!("Saving cluster configuration to: {}", path.display()));
+        let text = format!("[\n{}\n]", described.join(",\n"));
+        if let Err(error) = files::replace_file(&path, text.as_bytes(), 0o644) {
+            output::error(format!("Could not save nodes to: {}: {}", path.display(), reason(&error)));
+            return Err(output::fatal("[ERR] Failed to back cluster!"));
+        }
+        if !is_healthy {
+            output::warn(
+                "*** Cluster seems to have some problems, please be aware of it if you're going to restore this backup.",
+            );
+        }
+        output::success(format!("[OK] Backup created into: {dir}"));
+        Ok(0)
+    }
+}
+
+/// A node as JSON. All texts in it are ids, addresses and flags, which need no escapes.
+fn node_json(node: &Node, error_count: usize) -> String {
+    let myself = &node.myself;
+    let text = |value: &str| format!("\"{value}\"");
+    let mut fields = vec![
+        ("name", text(&myself.id)),
+        ("host", text(&node.client.server.host)),
+        ("port", node.client.server.port.to_string()),
+        ("replicate", myself.master.as_deref().map_or("null".to_owned(), text)),
+        ("slots", format!("[{}]", ranges(&myself.slots).replace('-', ","))),
+        ("slots_count", myself.slots.len().to_string()),
+        (
+            "flags",
+            text(
+                &myself.flags.iter().map(String::as_str).filter(|flag| *flag != "myself").collect::<Vec<_>>().join(","),
+            ),
+        ),
+        ("current_epoch", myself.epoch.to_string()),
+    ];
+    if error_count > 0 {
+        fields.push(("cluster_errors", error_count.to_string()));
+    }
+    for (name, open) in [("migrating", &myself.migrating), ("importing", &myself.importing)] {
+        if !open.is_empty() {
+            let pair = |OpenSlot { slot, peer }: &OpenSlot| format!("\"{slot}\": \"{peer}\"");
+            fields.push((name, format!("{{{}}}", open.iter().map(pair).collect::<Vec<_>>().join(","))));
+        }
+    }
+    let lines: Vec<String> = fields.into_iter().map(|(name, value)| format!("    \"{name}\": {value}")).collect();
+    format!("  {{\n{}\n  }}", lines.join(",\n"))
+}

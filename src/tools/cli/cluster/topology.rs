@@ -1,0 +1,147 @@
+//! A cluster, as far as it can be reached from here.
+//!
+//! *Duty:* one connection to each node; who is a master, whose replica is who; whether they agree.
+//! *Does not know:* what is to be done. *Invariant:* the first node is the one that was named.
+//! *Counterpart in C Redis:* `clusterManagerLoadInfoFromNode`, `clusterManagerWaitForClusterJoin`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::nodes::Node;
+use super::output;
+use crate::cluster::slots::Slot;
+use crate::tools::cli::CliError;
+use crate::tools::cli::options::Options;
+use crate::tools::cli::stdio::eprint_line;
+
+/// Nodes that can reach each other agree within seconds.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub struct Cluster<'a> {
+    pub options: &'a Options,
+    pub nodes: Vec<Node>,
+    /// Masters that the first node knows and that do not answer.
+    pub unreachable_masters: usize,
+    /// What `check` has found.
+    pub error_count: usize,
+    /// Slots that have moved, with the owner whom not all masters have been told yet.
+    pub unannounced: BTreeMap<Slot, usize>,
+}
+
+impl<'a> Cluster<'a> {
+    /// The node at `place` and all that it knows.
+    pub fn open(options: &'a Options, addr: &str) -> Result<Cluster<'a>, CliError> {
+        let first = Node::open(options, addr)?;
+        let others = first.others.clone();
+        let mut cluster = Cluster::new(options, vec![first]);
+        for line in others {
+            let is_down = |line: &super::nodes::NodeInfo| line.has("noaddr") || line.has("fail");
+            let found = if is_down(&line) { None } else { cluster.try_connect(&line.addr) };
+            match found {
+                // One that has moved may be named twice for a while.
+                Some(node) if cluster.nodes.iter().any(|known| known.myself.id == node.myself.id) => {}
+                Some(node) => cluster.nodes.push(node),
+                None => cluster.unreachable_masters += usize::from(!line.has("slave")),
+            }
+        }
+        for node in &cluster.nodes {
+            if let Some(master) = &node.myself.master
+                && cluster.find(master).is_none()
+            {
+                let addr = &node.addr;
+                output::warn(format!("*** WARNING: {addr} claims to be slave of unknown node ID {master}."));
+            }
+        }
+        Ok(cluster)
+    }
+
+    pub fn new(options: &'a Options, nodes: Vec<Node>) -> Cluster<'a> {
+        Cluster { options, nodes, unreachable_masters: 0, error_count: 0, unannounced: BTreeMap::new() }
+    }
+
+    fn try_connect(&self, addr: &str) -> Option<Node> {
+        let opened = Node::open(self.options, addr);
+        opened
+            .map_err(|CliError { text }| {
+                if !text.is_empty() {
+                    eprint_line(text)
+                }
+            })
+            .ok()
+    }
+
+    pub fn find(&self, id: &str) -> Option<usize> {
+        self.nodes.iter().position(|node| node.myself.id.eq_ignore_ascii_case(id))
+    }
+
+    pub fn masters(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].is_master()).collect()
+    }
+
+    pub fn replicas(&self, master: &str) -> usize {
+        self.nodes.iter().filter(|node| node.myself.master.as_deref() == Some(master)).count()
+    }
+
+    /// The master with the fewest replicas, `but` that one.
+    pub fn master_with_fewest_replicas(&self, except: Option<usize>) -> Option<usize> {
+        let masters = self.masters().into_iter().filter(|at| Some(*at) != except);
+        masters.min_by_key(|at| self.replicas(&self.nodes[*at].myself.id))
+    }
+
+    /// Whether all nodes know the same owners.
+    pub fn is_consistent(&self) -> bool {
+        self.nodes.iter().all(|node| node.slot_owners() == self.nodes[0].slot_owners())
+    }
+
+    /// Until all nodes know each other, and all agree and are what they shall be.
+    pub fn wait_for_join(&mut self, is_ready: impl Fn(usize, &Node) -> bool) -> Result<(), CliError> {
+        let begun = Instant::now();
+        while !self.has_joined(&is_ready)? {
+            if begun.elapsed() > JOIN_TIMEOUT {
+                self.report_broken_links();
+                return Err(CliError::new("[ERR] The nodes do not find each other."));
+            }
+            output::partial_line(".");
+            thread::sleep(Duration::from_millis(200));
+        }
+        output::line("");
+        Ok(())
+    }
+
+    /// A node that has just come is unknown to some, and they give it no slots.
+    pub fn wait_for_new_nodes(&mut self) -> Result<(), CliError> {
+        if self.has_joined(&|_, _| true)? {
+            return Ok(());
+        }
+        output::line("Waiting until all nodes know each other");
+        self.wait_for_join(|_, _| true)
+    }
+
+    fn has_joined(&mut self, is_ready: &dyn Fn(usize, &Node) -> bool) -> Result<bool, CliError> {
+        for node in &mut self.nodes {
+            node.refresh().map_err(|text| node.fatal_error(&text))?;
+        }
+        // While two nodes greet each other they go by made-up ids.
+        let ids: BTreeSet<&str> = self.nodes.iter().map(|node| node.myself.id.as_str()).collect();
+        let knows_all = |node: &Node| {
+            let known = node.others.iter().map(|line| line.id.as_str()).filter(|id| ids.contains(id));
+            known.collect::<BTreeSet<_>>().len() + 1 == ids.len()
+        };
+        let mut nodes = self.nodes.iter().enumerate();
+        Ok(nodes.all(|(at, node)| knows_all(node) && is_ready(at, node)) && self.is_consistent())
+    }
+
+    fn report_broken_links(&self) {
+        output::line("");
+        for node in &self.nodes {
+            let is_broken = |line: &&super::nodes::NodeInfo| !line.is_linked || line.has("handshake");
+            for line in node.others.iter().filter(is_broken) {
+                let host = line.addr.rsplit_once(':').map_or(line.addr.as_str(), |(host, _)| host);
+                let (bus, from) = (line.bus_port, &node.addr);
+                output::error(format!(" - The port {bus} of node {host} may be unreachable from:\n   {from}"));
+            }
+        }
+        output::error("Each node must reach the others at that port too, which is not the one of the clients.");
+    }
+}
