@@ -5,12 +5,12 @@
 //! *Invariants:* what cannot be measured ends the program with exit code 1 and a line on standard error. Results go to
 //! standard output. *Counterpart in C Redis:* `redis-benchmark.c`.
 
-mod crew;
 mod functions;
 mod fuzz;
 pub mod latency;
 mod load;
 mod options;
+mod pool;
 mod replies;
 mod report;
 mod requests;
@@ -27,16 +27,16 @@ use crate::base::rng::Rng;
 use crate::resp::reader::Element;
 use crate::sys::clock::{self, Clock};
 use crate::sys::process;
-use crew::{Order, employ};
 use load::{Load, Node};
 use options::{Options, Output};
-use report::{Persistence, Running};
+use pool::{Job, with_pool};
+use report::{Persistence, ProgressLine};
 use requests::Test;
 use versus::Process;
 
-const REQUESTS: u64 = 100_000;
+const DEFAULT_REQUESTS: u64 = 100_000;
 /// Descriptors beside those of the connections.
-const SPARE_FILES: u64 = 64;
+const RESERVED_FDS: u64 = 64;
 
 /// The whole program; answers its exit code.
 pub fn main(argv: &[OsString], version: &str) -> i32 {
@@ -63,7 +63,7 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
 }
 
 /// The servers of one side: what is loaded, and what they say of themselves.
-struct Side {
+struct Target {
     nodes: Vec<Node>,
     persistence: Vec<Option<Persistence>>,
     process: Option<Process>,
@@ -78,9 +78,10 @@ fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
         options.command.push(last);
     }
     options.server.tls.install()?;
-    let mut sides = vec![if options.cluster { cluster(&options, out)? } else { single(&options.server)? }];
+    let mut targets =
+        vec![if options.cluster { cluster_target(&options, out)? } else { single_server_target(&options.server)? }];
     if let Some(server) = &options.versus {
-        sides.push(single(server)?);
+        targets.push(single_server_target(server)?);
     }
     if !options.keepalive {
         eprintln!(
@@ -89,30 +90,30 @@ fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
         );
     }
     // Where it cannot be raised, the connection that is one too many says so.
-    let _ = process::adjust_nofile_limit((options.clients * sides.len()) as u64 + SPARE_FILES);
+    let _ = process::adjust_nofile_limit((options.clients * targets.len()) as u64 + RESERVED_FDS);
     if options.idle {
-        return idle(&options, &sides[0], out);
+        return idle(&options, &targets[0], out);
     }
-    if options.fuzzes {
-        return fuzz::run(&options, &sides[0].nodes, out);
+    if options.is_fuzzing {
+        return fuzz::run(&options, &targets[0].nodes, out);
     }
-    measure(&options, &sides, out)
+    measure(&options, &targets, out)
 }
 
 /// A connection that has logged in.
-fn enter(server: &Server, place: &Endpoint) -> Result<Session, String> {
-    let failed = |error: &io::Error| format!("Could not connect to Redis at {place}: {}", reason(error));
-    let mut session = Session::open(place, server.connect_options).map_err(|error| failed(&error))?;
+fn connect(server: &Server, address: &Endpoint) -> Result<Session, String> {
+    let failed = |error: &io::Error| format!("Could not connect to Redis at {address}: {}", reason(error));
+    let mut session = Session::open(address, server.connect_options).map_err(|error| failed(&error))?;
     if let Some(auth) = server.login.auth() {
         let reply = session.call(&auth).map_err(|error| failed(&error))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
-            return Err(format!("Node {place} replied with error:\n{}", String::from_utf8_lossy(text)));
+            return Err(format!("Node {address} replied with error:\n{}", String::from_utf8_lossy(text)));
         }
     }
     Ok(session)
 }
 
-fn persistence(session: &mut Session, place: &Endpoint) -> Option<Persistence> {
+fn fetch_persistence_config(session: &mut Session, address: &Endpoint) -> Option<Persistence> {
     let mut value = |name: &[u8]| {
         let reply = session.call(&[b"CONFIG", b"GET", name]).ok()?;
         match elements(&reply)[..] {
@@ -124,106 +125,116 @@ fn persistence(session: &mut Session, place: &Endpoint) -> Option<Persistence> {
             _ => None,
         }
     };
-    let known = value(b"save").and_then(|save| Some(Persistence { save, appendonly: value(b"appendonly")? }));
-    if known.is_none() {
-        eprintln!("ERROR: failed to fetch CONFIG from {place}");
+    let config = value(b"save").and_then(|save| Some(Persistence { save, appendonly: value(b"appendonly")? }));
+    if config.is_none() {
+        eprintln!("ERROR: failed to fetch CONFIG from {address}");
     }
-    known
+    config
 }
 
-fn single(server: &Server) -> Result<Side, String> {
-    let place = server.endpoint();
-    let mut session = enter(server, &place)?;
-    let known = persistence(&mut session, &place);
-    if known.is_none() {
+fn single_server_target(server: &Server) -> Result<Target, String> {
+    let address = server.endpoint();
+    let mut session = connect(server, &address)?;
+    let config = fetch_persistence_config(&mut session, &address);
+    if config.is_none() {
         eprintln!("WARNING: Could not fetch server CONFIG");
     }
-    let node = Node { id: String::new(), name: place.to_string(), door: session.resolved_addr().clone(), tag: None };
-    Ok(Side { nodes: vec![node], persistence: vec![known], process: Process::of(&mut session) })
+    let node = Node {
+        id: String::new(),
+        name: address.to_string(),
+        resolved_addr: session.resolved_addr().clone(),
+        tag: None,
+    };
+    Ok(Target { nodes: vec![node], persistence: vec![config], process: Process::of(&mut session) })
 }
 
-fn cluster(options: &Options, out: &mut dyn Write) -> Result<Side, String> {
-    let (place, asked) = (options.server.endpoint(), options.asked);
-    let members = topology::ask(&mut enter(&options.server, &place)?, &place, asked)
-        .map_err(|error| format!("{error}\nFailed to fetch cluster configuration from {place}"))?;
+fn cluster_target(options: &Options, out: &mut dyn Write) -> Result<Target, String> {
+    let (address, selection) = (options.server.endpoint(), options.selection);
+    let members = topology::fetch_members(&mut connect(&options.server, &address)?, &address, selection)
+        .map_err(|error| format!("{error}\nFailed to fetch cluster configuration from {address}"))?;
     if members.is_empty() {
-        return Err(format!("Invalid cluster: it has no {}.", asked.name()));
+        return Err(format!("Invalid cluster: it has no {}.", selection.name()));
     }
-    let mut list = format!("Cluster has {} {}:\n\n", members.len(), asked.name());
-    let mut side = Side { nodes: Vec::new(), persistence: Vec::new(), process: None };
-    for (number, topology::Member { id, place, tag, is_replica }) in members.into_iter().enumerate() {
+    let mut list = format!("Cluster has {} {}:\n\n", members.len(), selection.name());
+    let mut target = Target { nodes: Vec::new(), persistence: Vec::new(), process: None };
+    for (number, topology::Member { id, address, tag, is_replica }) in members.into_iter().enumerate() {
         let role = if is_replica { "Replica" } else { "Master" };
-        list.push_str(&format!("{role} {number}: {id} {place}\n"));
-        let mut session = enter(&options.server, &place)?;
-        let known = persistence(&mut session, &place);
-        if known.is_none() {
-            eprintln!("WARNING: Could not fetch node CONFIG {place}");
+        list.push_str(&format!("{role} {number}: {id} {address}\n"));
+        let mut session = connect(&options.server, &address)?;
+        let config = fetch_persistence_config(&mut session, &address);
+        if config.is_none() {
+            eprintln!("WARNING: Could not fetch node CONFIG {address}");
         }
-        side.persistence.push(known);
-        side.nodes.push(Node { id, name: place.to_string(), door: session.resolved_addr().clone(), tag: Some(tag) });
+        target.persistence.push(config);
+        target.nodes.push(Node {
+            id,
+            name: address.to_string(),
+            resolved_addr: session.resolved_addr().clone(),
+            tag: Some(tag),
+        });
     }
     if options.output != Output::Json {
-        writeln!(out, "{list}").map_err(|error| told(&error))?;
+        writeln!(out, "{list}").map_err(|error| output_error(&error))?;
     }
-    Ok(side)
+    Ok(target)
 }
 
-fn load(options: &Options, side: &Side, test: Test, seed: u64) -> Load {
+fn load_config(options: &Options, target: &Target, test: Test, seed: u64) -> Load {
     let mut login = options.server.login.clone();
     if options.cluster {
         login.database = 0;
     }
-    let threads = if options.cluster && options.threads == 0 { side.nodes.len() } else { options.threads.max(1) };
+    let threads = if options.cluster && options.threads == 0 { target.nodes.len() } else { options.threads.max(1) };
     Load {
-        nodes: side.nodes.clone(),
-        asked: options.asked,
+        nodes: target.nodes.clone(),
+        selection: options.selection,
         test,
         login,
-        reach: options.server.connect_options,
+        connect_options: options.server.connect_options,
         tracking: options.tracking,
         clients: options.clients,
         threads,
-        names_threads: options.cluster || options.threads > 0,
+        reports_threads: options.cluster || options.threads > 0,
         pipeline: options.pipeline,
         keepalive: options.keepalive,
         range: options.range,
-        counts: options.counts,
+        sequential: options.sequential,
         rate: options.rate,
         seed,
         digits: options.digits,
     }
 }
 
-fn idle(options: &Options, side: &Side, out: &mut dyn Write) -> Result<(), String> {
+fn idle(options: &Options, target: &Target, out: &mut dyn Write) -> Result<(), String> {
     let clients = options.clients;
     writeln!(out, "Creating {clients} idle connections and waiting forever (Ctrl+C when done)")
         .and_then(|()| out.flush())
-        .map_err(|error| told(&error))?;
-    employ(&load(options, side, Test::own(&[b"PING".to_vec()]), 0), |crew| {
+        .map_err(|error| output_error(&error))?;
+    with_pool(&load_config(options, target, Test::from_command(&[b"PING".to_vec()]), 0), |pool| {
         // A reader of the output who has gone away does not end the connections.
-        let tell =
-            &mut |progress: crew::Progress| drop(write!(out, "clients: {}\r", progress.clients).and(out.flush()));
-        crew.run(Order::Idle, tell).map(|_| ())
+        let on_progress =
+            &mut |progress: pool::Progress| drop(write!(out, "clients: {}\r", progress.clients).and(out.flush()));
+        pool.run(Job::Idle, on_progress).map(|_| ())
     })
 }
 
 /// What is ordered for one of `parts` equal parts of a test.
-fn order(options: &Options, parts: u64) -> Order {
-    let within_ns = options.duration.map_or(u64::MAX, ns) / parts;
-    let requests = options.requests.unwrap_or(if options.duration.is_some() { u64::MAX } else { REQUESTS });
-    Order::Send { requests: requests.div_ceil(parts), within_ns }
+fn test_job(options: &Options, parts: u64) -> Job {
+    let within_ns = options.duration.map_or(u64::MAX, seconds_to_ns) / parts;
+    let requests = options.requests.unwrap_or(if options.duration.is_some() { u64::MAX } else { DEFAULT_REQUESTS });
+    Job::Send { requests: requests.div_ceil(parts), within_ns }
 }
 
 /// What is ordered before it, and does not count.
-fn warmup(options: &Options) -> Option<Order> {
-    (options.warmup > 0.0).then(|| Order::Send { requests: u64::MAX, within_ns: ns(options.warmup) })
+fn warmup_job(options: &Options) -> Option<Job> {
+    (options.warmup > 0.0).then(|| Job::Send { requests: u64::MAX, within_ns: seconds_to_ns(options.warmup) })
 }
 
-fn ns(seconds: f64) -> u64 {
+fn seconds_to_ns(seconds: f64) -> u64 {
     (seconds * 1e9) as u64
 }
 
-fn measure(options: &Options, sides: &[Side], out: &mut dyn Write) -> Result<(), String> {
+fn measure(options: &Options, targets: &[Target], out: &mut dyn Write) -> Result<(), String> {
     if options.tests.is_some() && !options.command.is_empty() {
         eprintln!("WARNING: Option -t is ignored.");
     }
@@ -232,12 +243,12 @@ fn measure(options: &Options, sides: &[Side], out: &mut dyn Write) -> Result<(),
     for name in &unknown {
         eprintln!("WARNING: there is no test {name}");
     }
-    let written = match (sides, options.output) {
-        ([a, b], output) => versus::head(output, [&a.nodes[0], &b.nodes[0]], out),
-        (_, Output::Csv) => writeln!(out, "{}", report::CSV_HEAD),
+    let written = match (targets, options.output) {
+        ([a, b], output) => versus::print_header(output, [&a.nodes[0], &b.nodes[0]], out),
+        (_, Output::Csv) => writeln!(out, "{}", report::CSV_HEADER),
         _ => Ok(()),
     };
-    written.map_err(|error| told(&error))?;
+    written.map_err(|error| output_error(&error))?;
     let tests = if options.command.is_empty() {
         let data = requests::data(options.size);
         let chosen = options.tests.as_deref();
@@ -250,21 +261,22 @@ fn measure(options: &Options, sides: &[Side], out: &mut dyn Write) -> Result<(),
     let mut seeds = Rng::new(options.seed.unwrap_or_else(clock::monotonic_ns));
     loop {
         for test in &tests {
-            sides.iter().try_for_each(|side| prepare(options, side, test))?;
+            targets.iter().try_for_each(|target| prepare(options, target, test))?;
             // Each test has keys of its own, and two servers have the same.
             let seed = seeds.next_u64();
-            match sides {
+            match targets {
                 [a, b] => {
-                    let loads = [a, b].map(|side| load(options, side, test.clone(), seed));
-                    let order = order(options, versus::PAIRS);
-                    let row = versus::test(&loads, [a.process, b.process], warmup(options).unwrap_or(order), order)?;
-                    row.tell(options.output, &test.title, out).map_err(|error| told(&error))?;
+                    let loads = [a, b].map(|target| load_config(options, target, test.clone(), seed));
+                    let job = test_job(options, versus::PAIRS);
+                    let comparison =
+                        versus::test(&loads, [a.process, b.process], warmup_job(options).unwrap_or(job), job)?;
+                    comparison.print(options.output, &test.title, out).map_err(|error| output_error(&error))?;
                 }
-                _ => one(options, &sides[0], load(options, &sides[0], test.clone(), seed), out)?,
+                _ => run_test(options, &targets[0], load_config(options, &targets[0], test.clone(), seed), out)?,
             }
         }
         if options.command.is_empty() && matches!(options.output, Output::Blocks | Output::Quiet) {
-            writeln!(out).map_err(|error| told(&error))?;
+            writeln!(out).map_err(|error| output_error(&error))?;
         }
         if !options.forever || tests.is_empty() {
             break;
@@ -280,11 +292,11 @@ fn measure(options: &Options, sides: &[Side], out: &mut dyn Write) -> Result<(),
 }
 
 /// Does what a test needs on each server.
-fn prepare(options: &Options, side: &Side, test: &Test) -> Result<(), String> {
-    let Some(before) = &test.before else { return Ok(()) };
+fn prepare(options: &Options, target: &Target, test: &Test) -> Result<(), String> {
+    let Some(before) = &test.setup else { return Ok(()) };
     let words: Vec<&[u8]> = before.iter().map(Vec::as_slice).collect();
-    for Node { name, door, .. } in &side.nodes {
-        let reply = enter(&options.server, &door.endpoint())?.call(&words);
+    for Node { name, resolved_addr, .. } in &target.nodes {
+        let reply = connect(&options.server, &resolved_addr.endpoint())?.call(&words);
         let reply = reply.map_err(|error| format!("Error: {} ({name})", reason(&error)))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
             return Err(format!("Error from server {name}: {}", String::from_utf8_lossy(text)));
@@ -294,27 +306,27 @@ fn prepare(options: &Options, side: &Side, test: &Test) -> Result<(), String> {
 }
 
 /// One test on one side.
-fn one(options: &Options, side: &Side, load: Load, out: &mut dyn Write) -> Result<(), String> {
+fn run_test(options: &Options, target: &Target, load: Load, out: &mut dyn Write) -> Result<(), String> {
     let is_shown = matches!(options.output, Output::Blocks | Output::Quiet);
-    let (mut running, mut written) = (Running::default(), Ok(()));
-    let done = employ(&load, |crew| {
-        if let Some(warmup) = warmup(options) {
-            crew.run(warmup, &mut |_| ())?;
+    let (mut running, mut written) = (ProgressLine::default(), Ok(()));
+    let done = with_pool(&load, |pool| {
+        if let Some(warmup) = warmup_job(options) {
+            pool.run(warmup, &mut |_| ())?;
         }
-        crew.run(order(options, 1), &mut |progress| {
+        pool.run(test_job(options, 1), &mut |progress| {
             if is_shown && written.is_ok() {
-                written = running.tell(&load.test.title, progress, out);
+                written = running.print(&load.test.title, progress, out);
             }
         })
     })?;
     written
-        .and_then(|()| if is_shown { running.wipe(out) } else { Ok(()) })
-        .and_then(|()| report::result(options.output, &load, &side.persistence, &done, out))
-        .map_err(|error| told(&error))
+        .and_then(|()| if is_shown { running.clear(out) } else { Ok(()) })
+        .and_then(|()| report::print_result(options.output, &load, &target.persistence, &done, out))
+        .map_err(|error| output_error(&error))
 }
 
 /// Why the results cannot be written; nothing when nobody reads them any more.
-fn told(error: &io::Error) -> String {
+fn output_error(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::BrokenPipe {
         return String::new();
     }

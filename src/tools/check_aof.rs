@@ -7,11 +7,11 @@
 //! `--truncate-to-timestamp` nothing is written. Only the last file is cut, and what is cut off is kept in a file
 //! beside it where there is room. Exit code 0 says that the server can load all of it. *Counterpart in C Redis:* `redis-check-aof.c`.
 
-mod cut;
-mod judge;
+mod checksums;
 mod scan;
-mod seal;
 mod single;
+mod truncate;
+mod validate;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -23,9 +23,9 @@ use super::{LibraryCheck, printable, reason, version_line};
 use crate::aof::{self, Manifest};
 use crate::rdb;
 use crate::sys::files::parent_dir;
-use judge::Judge;
+use validate::CommandValidator;
 
-const LONGEST_ANSWER: u64 = 1000;
+const MAX_ANSWER_LEN: u64 = 1000;
 
 /// What to do with what is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,16 +39,16 @@ enum Mode {
 }
 
 /// Why the program is over.
-enum Stop {
+enum CheckError {
     /// What is wrong has been said.
-    Bad,
+    Reported,
     /// Nobody listens any more.
     Output(io::Error),
 }
 
-impl From<io::Error> for Stop {
-    fn from(error: io::Error) -> Stop {
-        Stop::Output(error)
+impl From<io::Error> for CheckError {
+    fn from(error: io::Error) -> CheckError {
+        CheckError::Output(error)
     }
 }
 
@@ -60,7 +60,7 @@ enum Verdict {
     Truncated,
     TimestampTruncated,
     /// Its checksums have been made anew, it is as it was.
-    Sealed,
+    Accepted,
     /// It is whole, but so many commands in it would end the server's start.
     Refused(u64),
     /// The file is well-formed, but the server cannot load its RDB preamble.
@@ -72,7 +72,7 @@ struct Check<'o> {
     out: &'o mut dyn Write,
     answers: &'o mut dyn BufRead,
     mode: Mode,
-    judge: Judge,
+    validator: CommandValidator,
     check_libraries: LibraryCheck,
     /// As in redis-check-aof the lines of all files are counted on.
     line: u64,
@@ -128,54 +128,55 @@ pub fn run(
             return Ok(1);
         }
     };
-    let mut check = Check { out, answers, mode, judge: Judge::new(), check_libraries, line: 1, refused: 0 };
-    match check.file(file) {
+    let mut check =
+        Check { out, answers, mode, validator: CommandValidator::new(), check_libraries, line: 1, refused: 0 };
+    match check.check_input(file) {
         Ok(()) => Ok(i32::from(check.refused > 0)),
-        Err(Stop::Bad) => Ok(1),
-        Err(Stop::Output(error)) => Err(error),
+        Err(CheckError::Reported) => Ok(1),
+        Err(CheckError::Output(error)) => Err(error),
     }
 }
 
 impl Check<'_> {
-    fn file(&mut self, name: &[u8]) -> Result<(), Stop> {
+    fn check_input(&mut self, name: &[u8]) -> Result<(), CheckError> {
         let path = Path::new(OsStr::from_bytes(name));
-        match self.sort(path)? {
-            Sort::Manifest => self.multi_part(path),
-            Sort::Rdb => self.old_style(path, name, true),
-            Sort::Commands => self.old_style(path, name, false),
+        match self.detect_kind(path)? {
+            FileKind::Manifest => self.check_multi_part(path),
+            FileKind::Rdb => self.check_old_style(path, name, true),
+            FileKind::Commands => self.check_old_style(path, name, false),
         }
     }
 
-    fn old_style(&mut self, path: &Path, name: &[u8], preamble: bool) -> Result<(), Stop> {
+    fn check_old_style(&mut self, path: &Path, name: &[u8], preamble: bool) -> Result<(), CheckError> {
         writeln!(self.out, "Start checking Old-Style AOF")?;
-        let verdict = self.single(name, path, true, preamble)?;
-        self.tell("AOF", name, verdict)
+        let verdict = self.check_file(name, path, true, preamble)?;
+        self.print_verdict("AOF", name, verdict)
     }
 
-    fn multi_part(&mut self, manifest_path: &Path) -> Result<(), Stop> {
+    fn check_multi_part(&mut self, manifest_path: &Path) -> Result<(), CheckError> {
         writeln!(self.out, "Start checking Multi Part AOF")?;
-        let (manifest, folder) = (self.manifest(manifest_path)?, parent_dir(manifest_path));
-        let beside = |file: &aof::File| -> PathBuf { folder.join(OsStr::from_bytes(&file.name)) };
+        let (manifest, dir) = (self.read_manifest(manifest_path)?, parent_dir(manifest_path));
+        let path_of = |file: &aof::File| -> PathBuf { dir.join(OsStr::from_bytes(&file.name)) };
         if let Some(base) = &manifest.base {
-            let path = beside(base);
+            let path = path_of(base);
             if self.was_replaced(manifest_path, &manifest, &path)? {
-                return self.multi_part(manifest_path);
+                return self.check_multi_part(manifest_path);
             }
-            let preamble = self.sort(&path)? == Sort::Rdb;
+            let preamble = self.detect_kind(&path)? == FileKind::Rdb;
             writeln!(self.out, "Start to check BASE AOF ({} format).", if preamble { "RDB" } else { "RESP" })?;
-            let verdict = self.single(&base.name, &path, manifest.incr.is_empty(), preamble)?;
-            self.tell("BASE AOF", &base.name, verdict)?;
+            let verdict = self.check_file(&base.name, &path, manifest.incr.is_empty(), preamble)?;
+            self.print_verdict("BASE AOF", &base.name, verdict)?;
         }
         if !manifest.incr.is_empty() {
             writeln!(self.out, "Start to check INCR files.")?;
         }
         for (i, incr) in manifest.incr.iter().enumerate() {
-            let (path, last) = (beside(incr), i + 1 == manifest.incr.len());
+            let (path, last) = (path_of(incr), i + 1 == manifest.incr.len());
             if self.was_replaced(manifest_path, &manifest, &path)? {
-                return self.multi_part(manifest_path);
+                return self.check_multi_part(manifest_path);
             }
-            let verdict = self.single(&incr.name, &path, last, false)?;
-            self.tell("INCR AOF", &incr.name, verdict)?;
+            let verdict = self.check_file(&incr.name, &path, last, false)?;
+            self.print_verdict("INCR AOF", &incr.name, verdict)?;
         }
         if self.refused == 0 {
             writeln!(self.out, "All AOF files and manifest are valid")?;
@@ -184,8 +185,8 @@ impl Check<'_> {
     }
 
     /// Whether this file is gone because a running server has rewritten its AOF. Then all begins anew.
-    fn was_replaced(&mut self, manifest_path: &Path, manifest: &Manifest, part: &Path) -> Result<bool, Stop> {
-        if part.exists() || self.manifest(manifest_path)? == *manifest {
+    fn was_replaced(&mut self, manifest_path: &Path, manifest: &Manifest, part: &Path) -> Result<bool, CheckError> {
+        if part.exists() || self.read_manifest(manifest_path)? == *manifest {
             return Ok(false);
         }
         writeln!(self.out, "The server has rewritten this AOF meanwhile")?;
@@ -193,7 +194,7 @@ impl Check<'_> {
         Ok(true)
     }
 
-    fn manifest(&mut self, path: &Path) -> Result<Manifest, Stop> {
+    fn read_manifest(&mut self, path: &Path) -> Result<Manifest, CheckError> {
         let text = match std::fs::read(path) {
             Ok(text) => text,
             Err(error) => return self.fail(format_args!("Cannot open file {}: {}", path.display(), reason(&error))),
@@ -212,14 +213,14 @@ impl Check<'_> {
     }
 
     /// What sort of file this is, by its first bytes.
-    fn sort(&mut self, path: &Path) -> Result<Sort, Stop> {
-        match Sort::of(path) {
-            Ok(sort) => Ok(sort),
+    fn detect_kind(&mut self, path: &Path) -> Result<FileKind, CheckError> {
+        match FileKind::of(path) {
+            Ok(kind) => Ok(kind),
             Err(error) => self.fail(format_args!("Cannot open file {}: {}", path.display(), reason(&error))),
         }
     }
 
-    fn tell(&mut self, what: &str, name: &[u8], verdict: Verdict) -> Result<(), Stop> {
+    fn print_verdict(&mut self, what: &str, name: &[u8], verdict: Verdict) -> Result<(), CheckError> {
         let name = printable(name);
         match (verdict, self.mode) {
             (Verdict::Valid, _) => writeln!(self.out, "{what} {name} is valid")?,
@@ -230,7 +231,7 @@ impl Check<'_> {
             (Verdict::Truncated | Verdict::TimestampTruncated, _) => {
                 writeln!(self.out, "Successfully truncated AOF {name}")?;
             }
-            (Verdict::Sealed, _) => writeln!(self.out, "Accepted AOF {name} as it is and replaced its checksums")?,
+            (Verdict::Accepted, _) => writeln!(self.out, "Accepted AOF {name} as it is and replaced its checksums")?,
             (Verdict::UnloadablePreamble, _) => {
                 writeln!(self.out, "{what} {name} is well-formed, but the server cannot load its RDB data")?;
             }
@@ -242,18 +243,18 @@ impl Check<'_> {
     }
 
     /// Says the last line of this run.
-    fn fail<T>(&mut self, text: std::fmt::Arguments<'_>) -> Result<T, Stop> {
+    fn fail<T>(&mut self, text: std::fmt::Arguments<'_>) -> Result<T, CheckError> {
         writeln!(self.out, "{text}")?;
-        Err(Stop::Bad)
+        Err(CheckError::Reported)
     }
 
     /// Asks on standard input.
-    fn consent(&mut self) -> Result<(), Stop> {
+    fn confirm(&mut self) -> Result<(), CheckError> {
         write!(self.out, "Continue? [y/N]: ")?;
         self.out.flush()?;
         // All of the line, since there may be a second question.
         let mut answer = Vec::new();
-        let read = self.answers.take(LONGEST_ANSWER).read_until(b'\n', &mut answer);
+        let read = self.answers.take(MAX_ANSWER_LEN).read_until(b'\n', &mut answer);
         if read.is_ok() && answer.first().is_some_and(|first| first.eq_ignore_ascii_case(&b'y')) {
             return Ok(());
         }
@@ -262,24 +263,24 @@ impl Check<'_> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sort {
+enum FileKind {
     Manifest,
     /// It begins with an RDB.
     Rdb,
     Commands,
 }
 
-impl Sort {
-    fn of(path: &Path) -> io::Result<Sort> {
+impl FileKind {
+    fn of(path: &Path) -> io::Result<FileKind> {
         /// Room for the comments that may stand before a manifest's first line.
-        const LOOKED_AT: u64 = 64 * 1024;
+        const PROBE_BYTES: u64 = 64 * 1024;
         let mut head = Vec::new();
-        File::open(path)?.take(LOOKED_AT).read_to_end(&mut head)?;
+        File::open(path)?.take(PROBE_BYTES).read_to_end(&mut head)?;
         let first_line = head.split(|b| *b == b'\n').find(|line| !line.starts_with(b"#")).unwrap_or_default();
         Ok(match &head[..] {
-            _ if first_line.starts_with(b"file") => Sort::Manifest,
-            head if rdb::is_snapshot(head) => Sort::Rdb,
-            _ => Sort::Commands,
+            _ if first_line.starts_with(b"file") => FileKind::Manifest,
+            head if rdb::is_snapshot(head) => FileKind::Rdb,
+            _ => FileKind::Commands,
         })
     }
 }

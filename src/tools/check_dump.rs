@@ -62,7 +62,7 @@ impl<'a> Options<'a> {
             match arg {
                 b"--keys" => options.keys = true,
                 b"--stats" => options.stats = true,
-                b"--format" => options.format = Format::named(rest.next()?)?,
+                b"--format" => options.format = Format::from_name(rest.next()?)?,
                 b"--output" => options.output = Some(rest.next()?),
                 _ if options.file.is_some() => return None,
                 _ => options.file = Some(arg),
@@ -102,7 +102,7 @@ pub fn run(argv: &[OsString], version: &str, check_libraries: LibraryCheck, out:
     let extra = Extra { summary: true, keys: options.keys, opcodes, stats, is_aof_base: false };
     let good = match open(Path::new(OsStr::from_bytes(file))) {
         Ok((input, size)) => {
-            examine(input, size, file, extra, check_libraries, out)?.is_some_and(|rdb| rdb.is_loadable)
+            check_rdb(input, size, file, extra, check_libraries, out)?.is_some_and(|rdb| rdb.is_loadable)
         }
         Err(error) => {
             writeln!(out, "[offset 0] Checking RDB file {}", printable(file))?;
@@ -144,7 +144,7 @@ fn open(path: &Path) -> io::Result<(File, Option<u64>)> {
 }
 
 /// Checks `input`, of which `size` bytes can come, and says what it finds. Returns `None` if it is damaged.
-pub(super) fn examine(
+pub(super) fn check_rdb(
     input: impl Read,
     size: Option<u64>,
     name: &[u8],
@@ -160,7 +160,7 @@ pub(super) fn examine(
     let mut load_check = LoadCheck::new((!extra.is_aof_base).then_some(now));
     let checked = rdb::check(input, options, now, |offset, passed| {
         load_check.record(&passed);
-        report.take(offset, passed);
+        report.record(offset, passed);
     });
     let Report { out, written, totals, mut stats, checksum, .. } = report;
     written?;
@@ -195,7 +195,7 @@ pub(super) fn examine(
             Ok(Some(Intact { end: checked.end, is_loadable: errors.is_empty() }))
         }
         Err(failure) => {
-            complain(&failure, out)?;
+            print_failure(&failure, out)?;
             if extra.opcodes {
                 let bytes = failure.error.offset.saturating_sub(HEADER_BYTES);
                 centered(&format!("Processed {} valid opcodes (in {bytes} bytes)", failure.stats.items), out)?;
@@ -222,7 +222,7 @@ struct Report<'o> {
 }
 
 impl Report<'_> {
-    fn take(&mut self, offset: u64, passed: CheckEvent<'_>) {
+    fn record(&mut self, offset: u64, passed: CheckEvent<'_>) {
         let line = match passed {
             CheckEvent::Key(key) => {
                 if self.extra.summary {
@@ -236,7 +236,7 @@ impl Report<'_> {
             CheckEvent::Note(note) => {
                 match note {
                     CheckNote::Checksum(checksum) => self.checksum = Some(checksum),
-                    CheckNote::SelectDb(id) => self.stats.database(id),
+                    CheckNote::SelectDb(id) => self.stats.add_database(id),
                     _ => {}
                 }
                 note_line(&note).map(|text| format!("[offset {offset}] {text}"))
@@ -273,13 +273,13 @@ fn key_line(key: &KeyInfo<'_>) -> String {
         key.offset,
         key.bytes,
         key.type_name,
-        stored(key.code),
+        rdb_type_name(key.code),
         key.elements,
         printable(key.name)
     )
 }
 
-fn stored(code: u8) -> &'static str {
+fn rdb_type_name(code: u8) -> &'static str {
     rdb::type_name(code).unwrap_or("unknown")
 }
 
@@ -290,7 +290,7 @@ fn generic_info(checked: &CheckStats, keys: u64, out: &mut dyn Write) -> io::Res
 }
 
 /// What is wrong, in the frame and, where it had words for it, in the words of redis-check-rdb.
-fn complain(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> {
+fn print_failure(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> {
     let kind = &failure.error.kind;
     let known = match kind {
         RdbErrorKind::BadSignature(_) => Some("Wrong signature trying to load DB from file".to_owned()),
@@ -307,7 +307,7 @@ fn complain(failure: &CheckFailure, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "[additional info] Reading key '{}'", printable(key))?;
     }
     if let Some(code) = failure.code {
-        writeln!(out, "[additional info] Reading type {code} ({})", stored(code))?;
+        writeln!(out, "[additional info] Reading type {code} ({})", rdb_type_name(code))?;
     }
     if known.is_some() {
         writeln!(out, "[additional info] Which means: {kind}")?;
@@ -394,21 +394,21 @@ mod tests {
     use super::*;
     use crate::base::crc64;
 
-    fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
+    fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
         let sum = crc64::update(0, &bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
         bytes
     }
 
-    fn say(bytes: &[u8], extra: Extra) -> (Option<u64>, String) {
+    fn check(bytes: &[u8], extra: Extra) -> (Option<u64>, String) {
         let mut out = Vec::new();
-        let intact = examine(bytes, Some(bytes.len() as u64), b"dump.rdb", extra, |_| Ok(()), &mut out).unwrap();
+        let intact = check_rdb(bytes, Some(bytes.len() as u64), b"dump.rdb", extra, |_| Ok(()), &mut out).unwrap();
         (intact.map(|rdb| rdb.end), String::from_utf8(out).unwrap())
     }
 
     #[test]
-    fn a_good_file_is_told_in_the_old_lines() {
-        let bytes = seal(b"REDIS0009\xfa\x04name\x05value\xfe\x03\0\x03key\x05value\xff".to_vec());
+    fn valid_file_prints_redis_compatible_lines() {
+        let bytes = with_checksum(b"REDIS0009\xfa\x04name\x05value\xfe\x03\0\x03key\x05value\xff".to_vec());
         let old = "[offset 0] Checking RDB file dump.rdb\n\
                    [offset 21] AUX FIELD name = 'value'\n\
                    [offset 23] Selecting DB ID 3\n\
@@ -417,8 +417,8 @@ mod tests {
                    [info] 1 keys read\n\
                    [info] 0 expires\n\
                    [info] 0 already expired\n";
-        assert_eq!(say(&bytes, Extra::default()), (Some(43), old.to_owned()));
-        let (_, all) = say(&bytes, Extra { summary: true, keys: true, opcodes: true, ..Extra::default() });
+        assert_eq!(check(&bytes, Extra::default()), (Some(43), old.to_owned()));
+        let (_, all) = check(&bytes, Extra { summary: true, keys: true, opcodes: true, ..Extra::default() });
         assert!(
             all.contains("[key] db=3 offset=23 bytes=11 type=string stored=string elements=5 expire=none key=key\n")
         );
@@ -433,8 +433,8 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told_with_its_place_key_and_type() {
-        let (end, text) = say(b"REDIS0009\xfe\0\x01\x03key\x02\x01a\x05", Extra::default());
+    fn damage_is_reported_with_offset_key_and_type() {
+        let (end, text) = check(b"REDIS0009\xfe\0\x01\x03key\x02\x01a\x05", Extra::default());
         let block = "--- RDB ERROR DETECTED ---\n\
                      [offset 20] Unexpected EOF reading RDB file\n\
                      [additional info] While doing: read-object-value\n\
@@ -450,15 +450,15 @@ mod tests {
             (b"REDIS0009\x28\x01k", "Invalid object type: 40"),
             (b"REDIS0009\xff\x01\x02\x03\x04\x05\x06\x07\x08", "RDB CRC error"),
         ] {
-            let (end, text) = say(bytes, Extra::default());
+            let (end, text) = check(bytes, Extra::default());
             assert!(end.is_none() && text.contains(&format!("] {words}\n")), "{text}");
         }
     }
 
     #[test]
-    fn bytes_behind_the_end_are_told_and_no_damage() {
-        let bytes = [seal(b"REDIS0009\xff".to_vec()), b"*1\r\n".to_vec()].concat();
-        let (end, text) = say(&bytes, Extra { summary: true, ..Extra::default() });
+    fn trailing_bytes_are_reported_but_not_an_error() {
+        let bytes = [with_checksum(b"REDIS0009\xff".to_vec()), b"*1\r\n".to_vec()].concat();
+        let (end, text) = check(&bytes, Extra { summary: true, ..Extra::default() });
         assert_eq!(end, Some(18));
         assert!(text.contains("[summary] 4 bytes follow the end of the RDB data"), "{text}");
     }

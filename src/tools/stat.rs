@@ -11,19 +11,19 @@ mod check;
 mod doctor;
 mod durations;
 mod fleet;
-mod forms;
+mod formats;
 mod http;
 mod info;
 mod keys;
 mod lag;
 mod latency;
-mod machine;
 mod metrics;
 mod options;
 mod prometheus;
 mod sample;
 mod sentinel;
 mod serve;
+mod stalls;
 mod table;
 mod verdicts;
 mod web;
@@ -39,12 +39,12 @@ use std::time::{Duration, Instant};
 
 use check::{Check, Limit, Status};
 use fleet::{Fleet, Member};
-use metrics::{METRICS, Pair, Value, short};
-use options::{Instead, Mode, Options, Output, USAGE};
-use sample::Wants;
+use metrics::{METRICS, SamplePair, Value, format_short};
+use options::{EarlyExit, Mode, Options, Output, USAGE};
+use sample::SampleOptions;
 use sentinel::Sentinels;
 use table::{Screen, Table, pair};
-use verdicts::{Level, urgent};
+use verdicts::{Level, current_problems};
 
 use super::connection::Server;
 use super::printable;
@@ -53,29 +53,29 @@ use crate::sys::clock::wall_us;
 use crate::sys::log::local_offset;
 use crate::sys::terminal;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a round of looks may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The exit code of a usage error: UNKNOWN in Nagios' convention.
 const EXIT_USAGE: i32 = 3;
 
 /// An end before the end: the text is for standard error.
-pub struct Stop {
+pub struct ExitError {
     text: String,
     code: i32,
 }
 
-impl From<String> for Stop {
-    fn from(text: String) -> Stop {
-        Stop { text, code: 2 }
+impl From<String> for ExitError {
+    fn from(text: String) -> ExitError {
+        ExitError { text, code: 2 }
     }
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for ExitError {
     /// Standard output takes no more. A reader that has gone away wants no explanation.
-    fn from(error: io::Error) -> Stop {
+    fn from(error: io::Error) -> ExitError {
         match error.kind() {
-            ErrorKind::BrokenPipe => Stop { text: String::new(), code: 0 },
+            ErrorKind::BrokenPipe => ExitError { text: String::new(), code: 0 },
             _ => format!("Writing to standard output failed: {}", reason(&error)).into(),
         }
     }
@@ -87,13 +87,13 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     let password = std::env::var_os("REDISCLI_AUTH").map(OsStringExt::into_vec);
     let mut out = io::stdout().lock();
     let done = match Options::parse(&argv, password) {
-        Ok(options) => found(options).and_then(|options| run(&options, &mut out)),
-        Err(Instead::Usage) => say(USAGE, &mut out),
-        Err(Instead::Version) => say(&super::version_line("redis-stat", version), &mut out),
-        Err(Instead::Columns) => say(&columns(), &mut out),
-        Err(Instead::Refused(text)) => Err(Stop { text, code: EXIT_USAGE }),
+        Ok(options) => resolve_servers(options).and_then(|options| run(&options, &mut out)),
+        Err(EarlyExit::Usage) => print_text(USAGE, &mut out),
+        Err(EarlyExit::Version) => print_text(&super::version_line("redis-stat", version), &mut out),
+        Err(EarlyExit::Columns) => print_text(&columns(), &mut out),
+        Err(EarlyExit::Invalid(text)) => Err(ExitError { text, code: EXIT_USAGE }),
     };
-    done.unwrap_or_else(|Stop { text, code }| {
+    done.unwrap_or_else(|ExitError { text, code }| {
         if !text.is_empty() {
             eprintln!("{text}");
         }
@@ -102,18 +102,18 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
 }
 
 /// How servers are reached, and which they are: with `--sentinel` those that the sentinels tell.
-fn found(mut options: Options) -> Result<Options, Stop> {
-    let mut asked = options.servers.iter().chain(options.sentinels.iter().flat_map(|all| &all.servers));
-    if let Some(server) = asked.find(|server| server.tls.enabled) {
+fn resolve_servers(mut options: Options) -> Result<Options, ExitError> {
+    let mut endpoints = options.servers.iter().chain(options.sentinels.iter().flat_map(|all| &all.servers));
+    if let Some(server) = endpoints.find(|server| server.tls.enabled) {
         server.tls.install()?;
     }
     if let Some(sentinels) = &options.sentinels {
-        options.servers = sentinels.ask()?;
+        options.servers = sentinels.discover()?;
     }
     Ok(options)
 }
 
-fn say(text: &str, out: &mut dyn Write) -> Result<i32, Stop> {
+fn print_text(text: &str, out: &mut dyn Write) -> Result<i32, ExitError> {
     out.write_all(text.as_bytes())?;
     Ok(0)
 }
@@ -125,7 +125,7 @@ fn columns() -> String {
     head + &METRICS.iter().map(line).collect::<String>()
 }
 
-fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
+fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     match options.mode {
         _ if !options.checks.is_empty() => checks(options, out),
         Mode::Table | Mode::Overview => watch(options, out),
@@ -149,9 +149,9 @@ fn screen(options: &Options) -> Screen {
 }
 
 fn fleet(options: &Options) -> Fleet {
-    let wants = Wants { slow: options.listen.as_ref().is_some_and(|listen| listen.page) };
+    let wants = SampleOptions { slowlog: options.listen.as_ref().is_some_and(|listen| listen.page) };
     let mut fleet = Fleet::new(options.servers.clone(), options.cluster, wants);
-    fleet.news = options.sentinels.as_ref().map(Sentinels::follow);
+    fleet.discovered = options.sentinels.as_ref().map(Sentinels::follow);
     fleet
 }
 
@@ -161,65 +161,65 @@ fn servers(options: &Options) -> Vec<Server> {
         return options.servers.clone();
     }
     let mut fleet = fleet(options);
-    fleet.look(PATIENCE);
+    fleet.poll(POLL_TIMEOUT);
     fleet.members.into_iter().map(|member| member.server).collect()
 }
 
 /// The time of day here.
-fn clock() -> String {
+fn time_of_day() -> String {
     let seconds = wall_us().div_euclid(1_000_000);
     let second = (seconds + local_offset(seconds)).rem_euclid(86_400);
     format!("{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
 
 /// Looks again and again, and tells each time.
-fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
-    let interval = options.interval.unwrap_or(INTERVAL);
+fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
+    let interval = options.interval.unwrap_or(DEFAULT_INTERVAL);
     let mut file = options.csv.as_deref().map(|path| csv_file(path, options.verbose)).transpose()?;
     let (mut fleet, mut has_answered) = (fleet(options), false);
-    fleet.look(PATIENCE);
+    fleet.poll(POLL_TIMEOUT);
     let mut web =
-        options.listen.as_ref().map(|listen| serve::begin(listen, options.token_file.as_deref())).transpose()?;
+        options.listen.as_ref().map(|listen| serve::start(listen, options.token_file.as_deref())).transpose()?;
     serve::publish(&mut web, &fleet)?;
     let mut table = Table::new(screen(options), options.verbose, options.mode == Mode::Overview);
     // A service has nobody who reads its table.
     let is_shown = options.output == Output::Table && (web.is_none() || io::stdout().is_terminal());
     match options.output {
-        Output::Table if is_shown => table.introduce(&fleet, out)?,
-        Output::Csv => out.write_all(forms::csv_head(options.verbose).as_bytes())?,
+        Output::Table if is_shown => table.print_summary(&fleet, out)?,
+        Output::Csv => out.write_all(formats::csv_header(options.verbose).as_bytes())?,
         Output::Prometheus => {
-            say(&prometheus::text(&fleet), out)?;
+            print_text(&prometheus::render(&fleet), out)?;
             return Ok(if fleet.members.iter().any(|member| member.current().is_some()) { 0 } else { 2 });
         }
         Output::Table | Output::Json => {}
     }
-    let (mut next, mut told) = (Instant::now(), 0);
+    let (mut next, mut printed) = (Instant::now(), 0);
     loop {
         out.flush()?;
         // A machine that slept does not make up for what it missed.
         next = (next + interval).max(Instant::now());
         thread::sleep(next.saturating_duration_since(Instant::now()));
-        fleet.look(PATIENCE);
+        fleet.poll(POLL_TIMEOUT);
         serve::publish(&mut web, &fleet)?;
         has_answered |= fleet.members.iter().any(|member| member.current().is_some());
-        let (time, seconds) = (clock(), wall_us() as f64 / 1e6);
+        let (time, seconds) = (time_of_day(), wall_us() as f64 / 1e6);
         if is_shown {
             table.screen = screen(options);
             table.rows(&fleet, &time, out)?;
         }
         for member in &fleet.members {
-            let row = forms::csv_row(member, &time, options.verbose);
+            let row = formats::csv_row(member, &time, options.verbose);
             if let Some((file, name)) = &mut file {
                 file.write_all(row.as_bytes()).map_err(|error| format!("{name}: {}", reason(&error)))?;
             }
             match options.output {
                 Output::Csv => out.write_all(row.as_bytes())?,
-                Output::Json => writeln!(out, "{}", forms::json(member, seconds))?,
+                Output::Json => writeln!(out, "{}", formats::json(member, seconds))?,
                 Output::Table | Output::Prometheus => {}
             }
         }
-        told += 1;
-        if options.count.is_some_and(|count| told >= count) {
+        printed += 1;
+        if options.count.is_some_and(|count| printed >= count) {
             out.flush()?;
             return Ok(if has_answered { 0 } else { 2 });
         }
@@ -227,17 +227,17 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
 }
 
 /// The file of `--csv=FILE`, which is begun anew, and its name for messages.
-fn csv_file(path: &Path, verbose: bool) -> Result<(File, String), Stop> {
+fn csv_file(path: &Path, verbose: bool) -> Result<(File, String), ExitError> {
     let name = path.display().to_string();
-    let failed = |error: io::Error| Stop::from(format!("{name}: {}", reason(&error)));
+    let failed = |error: io::Error| ExitError::from(format!("{name}: {}", reason(&error)));
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o644).open(path);
     let mut file = opened.map_err(failed)?;
-    file.write_all(forms::csv_head(verbose).as_bytes()).map_err(failed)?;
+    file.write_all(formats::csv_header(verbose).as_bytes()).map_err(failed)?;
     Ok((file, name))
 }
 
 /// Writes the report of a check or of the doctor and returns its exit code, even if the reader has closed the pipe.
-fn write_report(report: &[u8], status: Status, out: &mut dyn Write) -> Result<i32, Stop> {
+fn write_report(report: &[u8], status: Status, out: &mut dyn Write) -> Result<i32, ExitError> {
     match out.write_all(report) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(status.exit_code()),
@@ -245,23 +245,23 @@ fn write_report(report: &[u8], status: Status, out: &mut dyn Write) -> Result<i3
 }
 
 /// Runs `--check` and returns the exit code. Samples one interval, or more while a lag check is undecided.
-fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
+fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let mut fleet = fleet(options);
-    fleet.look(PATIENCE);
+    fleet.poll(POLL_TIMEOUT);
     let first_sampled = Instant::now();
     loop {
         thread::sleep(options.interval.unwrap_or(Duration::from_secs(1)));
-        fleet.look(PATIENCE);
+        fleet.poll(POLL_TIMEOUT);
         if !fleet.members.iter().filter_map(pair).any(|pair| lag_is_undecided(&options.checks, &pair, first_sampled)) {
             break;
         }
     }
-    if options.checks.iter().any(|check| matches!(check, Check::Well)) {
+    if options.checks.iter().any(|check| matches!(check, Check::Healthy)) {
         fleet.probe_write_pauses();
     }
     let mut lines = Vec::new();
     for member in &fleet.members {
-        let (status, text) = checked(&options.checks, member);
+        let (status, text) = check_server(&options.checks, member);
         lines.push((status, format!("{}: {}\n", printable(member.name.as_bytes()), printable(text.as_bytes()))));
     }
     // The first line is what Nagios shows, so the worst stands there.
@@ -273,7 +273,7 @@ fn checks(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
 
 /// Returns true if a replica still lacks data from the first sample, so that the lag is only a lower bound, and a
 /// larger lag would change the result of a check.
-fn lag_is_undecided(checks: &[Check], pair: &Pair<'_>, first_sampled: Instant) -> bool {
+fn lag_is_undecided(checks: &[Check], pair: &SamplePair<'_>, first_sampled: Instant) -> bool {
     let could_change = |check: &Check| match check {
         Check::Limit(limit) if limit.is_on_lag() => {
             let lag = limit.metric.of(pair);
@@ -285,15 +285,15 @@ fn lag_is_undecided(checks: &[Check], pair: &Pair<'_>, first_sampled: Instant) -
 }
 
 /// Returns the status of one server and its line of the report.
-fn checked(checks: &[Check], member: &Member) -> (Status, String) {
-    let worst = urgent(member).into_iter().find(|verdict| verdict.level == Level::Wrong);
+fn check_server(checks: &[Check], member: &Member) -> (Status, String) {
+    let worst = current_problems(member).into_iter().find(|verdict| verdict.level == Level::Error);
     let Some(pair) = pair(member) else {
         let status = if worst.as_ref().is_some_and(|v| !v.is_critical) { Status::Unknown } else { Status::Critical };
-        return (status, worst.map_or("no answer".to_owned(), |verdict| verdict.what));
+        return (status, worst.map_or("no answer".to_owned(), |verdict| verdict.problem));
     };
     let result = |check: &Check| match (check, &worst) {
-        (Check::Well, Some(verdict)) => (verdict.status(), verdict.what.clone()),
-        (Check::Well, None) => (Status::Ok, "well".to_owned()),
+        (Check::Healthy, Some(verdict)) => (verdict.status(), verdict.problem.clone()),
+        (Check::Healthy, None) => (Status::Ok, "well".to_owned()),
         (Check::Limit(limit), _) => check_limit(limit, &pair),
     };
     let mut results: Vec<_> = checks.iter().map(result).collect();
@@ -303,7 +303,7 @@ fn checked(checks: &[Check], member: &Member) -> (Status, String) {
 }
 
 /// Returns the status of one threshold and its text.
-fn check_limit(limit: &Limit, pair: &Pair<'_>) -> (Status, String) {
+fn check_limit(limit: &Limit, pair: &SamplePair<'_>) -> (Status, String) {
     let (value, column) = (limit.metric.of(pair), limit.metric.column);
     if limit.is_on_lag() && value == Value::Idle {
         let has_replicas = pair.now.info.replicas().next().is_some();
@@ -312,7 +312,8 @@ fn check_limit(limit: &Limit, pair: &Pair<'_>) -> (Status, String) {
     }
     match limit.holds(value) {
         Some(holds) => {
-            let text = value.known().map_or("had nothing to measure".to_owned(), |n| short(limit.metric.unit, n));
+            let text =
+                value.known().map_or("had nothing to measure".to_owned(), |n| format_short(limit.metric.unit, n));
             (if holds { Status::Ok } else { Status::Failed }, format!("{column} {text}"))
         }
         None => (Status::Unknown, format!("{column} is unknown: this server does not tell it")),

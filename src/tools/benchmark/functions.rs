@@ -17,7 +17,7 @@ fn library(functions: usize) -> Vec<u8> {
     text.into_bytes()
 }
 
-fn load(functions: usize) -> Vec<Vec<u8>> {
+fn load_command(functions: usize) -> Vec<Vec<u8>> {
     vec![b"FUNCTION".to_vec(), b"LOAD".to_vec(), b"REPLACE".to_vec(), library(functions)]
 }
 
@@ -27,13 +27,13 @@ pub fn tests(chosen: &[String], functions: usize, keys: usize, tagged: bool) -> 
     let is_chosen = |name: &str| chosen.iter().any(|chosen| chosen == name);
     let mut tests = Vec::new();
     if is_chosen(NAMES[0]) {
-        tests.push(Test { title: "FUNCTION LOAD".to_owned(), ..Test::own(&load(functions)) });
+        tests.push(Test { title: "FUNCTION LOAD".to_owned(), ..Test::from_command(&load_command(functions)) });
     }
     if is_chosen(NAMES[1]) {
         let tag = if tagged { NODE_TAG } else { "" };
         let mut call = vec![b"FCALL".to_vec(), b"foo1".to_vec(), keys.to_string().into_bytes()];
         call.extend((1..=keys).map(|number| format!("key{tag}{number}").into_bytes()));
-        tests.push(Test { title: "FCALL".to_owned(), before: Some(load(1)), ..Test::own(&call) });
+        tests.push(Test { title: "FCALL".to_owned(), setup: Some(load_command(1)), ..Test::from_command(&call) });
     }
     tests
 }
@@ -43,14 +43,14 @@ mod checks {
     use super::*;
 
     #[test]
-    fn a_call_has_its_library_and_its_keys() {
+    fn fcall_test_loads_library_and_passes_keys() {
         let chosen = NAMES.map(str::to_owned);
         let found = tests(&chosen, 2, 2, true);
         assert_eq!(found.iter().map(|test| test.title.as_str()).collect::<Vec<_>>(), ["FUNCTION LOAD", "FCALL"]);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         assert!(text(&found[0].bytes).contains("'foo2'") && !text(&found[0].bytes).contains("'foo3'"));
-        assert!(text(&found[1].before.as_ref().unwrap()[3]).contains("'foo1'"));
+        assert!(text(&found[1].setup.as_ref().unwrap()[3]).contains("'foo1'"));
         assert!(text(&found[1].bytes).ends_with("$1\r\n2\r\n$10\r\nkey:{tag}1\r\n$10\r\nkey:{tag}2\r\n"));
-        assert!(tests(&chosen[..1], 1, 0, false)[0].before.is_none() && tests(&[], 1, 1, false).is_empty());
+        assert!(tests(&chosen[..1], 1, 0, false)[0].setup.is_none() && tests(&[], 1, 1, false).is_empty());
     }
 }

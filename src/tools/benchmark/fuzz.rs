@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use super::load::Node;
 use super::options::{Options, THREADS_MAX};
-use super::{REQUESTS, enter, told};
+use super::{DEFAULT_REQUESTS, connect, output_error};
 use crate::base::quote;
 use crate::resp::encode;
 use crate::resp::reader::{self, Element};
@@ -27,32 +27,32 @@ use commands::{Command, Generator};
 
 pub use commands::Extras;
 
-const KEYS: u64 = 20;
+const DEFAULT_KEYS: u64 = 20;
 /// No command that is sent takes longer.
-const PATIENCE: Duration = Duration::from_secs(15);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// No reply that is asked for is longer.
-const LONGEST_REPLY: usize = 1 << 30;
+const MAX_REPLY_LEN: usize = 1 << 30;
 /// So many commands are told of a connection that has failed.
-const REMEMBERED: usize = 10;
-const SHOWN: usize = 100;
+const HISTORY_LEN: usize = 10;
+const MAX_SHOWN_BYTES: usize = 100;
 
 /// What is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
-pub enum Told {
-    Nothing,
+pub enum LogLevel {
+    Off,
     Errors,
     Info,
-    Everything,
+    Debug,
 }
 
-impl Told {
+impl LogLevel {
     /// As `--fuzz-loglevel` names it.
-    pub fn named(name: &str) -> Option<Told> {
+    pub fn from_name(name: &str) -> Option<LogLevel> {
         match name {
-            "none" => Some(Told::Nothing),
-            "error" => Some(Told::Errors),
-            "info" => Some(Told::Info),
-            "debug" => Some(Told::Everything),
+            "none" => Some(LogLevel::Off),
+            "error" => Some(LogLevel::Errors),
+            "info" => Some(LogLevel::Info),
+            "debug" => Some(LogLevel::Debug),
             _ => None,
         }
     }
@@ -72,9 +72,9 @@ struct Shared<'a> {
 #[derive(Default)]
 struct Tally {
     answered: u64,
-    refused: u64,
+    errors: u64,
     /// Refused since the words are no command, as far as the server says.
-    misread: u64,
+    syntax_errors: u64,
     closed: u64,
 }
 
@@ -82,33 +82,34 @@ struct Tally {
 pub fn run(options: &Options, nodes: &[Node], out: &mut dyn Write) -> Result<(), String> {
     let seed = options.seed.unwrap_or_else(clock::monotonic_ns);
     let began = Instant::now();
-    let endless = if options.duration.is_some() { u64::MAX } else { REQUESTS };
+    let default_limit = if options.duration.is_some() { u64::MAX } else { DEFAULT_REQUESTS };
     let shared = Shared {
         options,
-        limit: options.requests.unwrap_or(endless),
+        limit: options.requests.unwrap_or(default_limit),
         end: options.duration.map(|seconds| began + Duration::from_secs_f64(seconds)),
         issued: AtomicU64::new(0),
         stop: AtomicBool::new(false),
     };
     let count = options.clients.min(THREADS_MAX);
-    let tells = |least: Told| options.fuzz_told >= least;
-    if tells(Told::Info) {
+    let is_logged = |level: LogLevel| options.fuzz_log_level >= level;
+    if is_logged(LogLevel::Info) {
         writeln!(out, "Random commands on {count} connections, --seed {seed}")
             .and_then(|()| out.flush())
-            .map_err(|error| told(&error))?;
+            .map_err(|error| output_error(&error))?;
     }
-    let (tell, lines) = sync_channel(1000);
+    let (log_tx, lines) = sync_channel(1000);
     let ends: Vec<Result<Tally, String>> = thread::scope(|scope| {
         let work = |number: usize| {
-            let (node, shared, tell) = (&nodes[number % nodes.len()], &shared, tell.clone());
+            let (node, shared, log_tx) = (&nodes[number % nodes.len()], &shared, log_tx.clone());
             scope.spawn(move || {
-                let done = Talk::new(shared, node, seed.wrapping_add(number as u64), tell).and_then(Talk::work);
+                let done =
+                    FuzzClient::new(shared, node, seed.wrapping_add(number as u64), log_tx).and_then(FuzzClient::work);
                 shared.stop.fetch_or(done.is_err(), Relaxed);
                 done
             })
         };
         let threads: Vec<_> = (0..count).map(work).collect();
-        drop(tell);
+        drop(log_tx);
         // Where nobody reads them the commands are sent all the same.
         lines.iter().for_each(|line: String| drop(writeln!(out, "{line}")));
         threads.into_iter().map(|thread| thread.join().expect("a panic has ended the program")).collect()
@@ -117,50 +118,55 @@ pub fn run(options: &Options, nodes: &[Node], out: &mut dyn Write) -> Result<(),
     let mut failures = Vec::new();
     for end in ends {
         match end {
-            Ok(Tally { answered, refused, misread, closed }) => {
+            Ok(Tally { answered, errors, syntax_errors, closed }) => {
                 sum.answered += answered;
-                sum.refused += refused;
-                sum.misread += misread;
+                sum.errors += errors;
+                sum.syntax_errors += syntax_errors;
                 sum.closed += closed;
             }
             Err(text) => failures.push(text),
         }
     }
     if !failures.is_empty() {
-        return Err(if tells(Told::Errors) { failures.join("\n") } else { String::new() });
+        return Err(if is_logged(LogLevel::Errors) { failures.join("\n") } else { String::new() });
     }
-    if tells(Told::Info) {
-        let Tally { answered, refused, misread, closed } = sum;
+    if is_logged(LogLevel::Info) {
+        let Tally { answered, errors, syntax_errors, closed } = sum;
         let seconds = began.elapsed().as_secs_f64();
         writeln!(
             out,
-            "{answered} commands in {seconds:.2} seconds: {refused} were refused, {misread} of them as no command; \
+            "{answered} commands in {seconds:.2} seconds: {errors} were refused, {syntax_errors} of them as no command; \
              {closed} connections were closed by the server"
         )
-        .map_err(|error| told(&error))?;
+        .map_err(|error| output_error(&error))?;
     }
     Ok(())
 }
 
 /// One connection, made anew when the server closes it.
-struct Talk<'a> {
+struct FuzzClient<'a> {
     shared: &'a Shared<'a>,
     node: &'a Node,
     session: Session,
     generator: Generator,
-    last: VecDeque<String>,
+    history: VecDeque<String>,
     /// Where each command goes with its reply, if all are to be told.
-    tell: SyncSender<String>,
+    log_tx: SyncSender<String>,
     tally: Tally,
 }
 
-impl<'a> Talk<'a> {
-    fn new(shared: &'a Shared<'a>, node: &'a Node, seed: u64, tell: SyncSender<String>) -> Result<Talk<'a>, String> {
+impl<'a> FuzzClient<'a> {
+    fn new(
+        shared: &'a Shared<'a>,
+        node: &'a Node,
+        seed: u64,
+        log_tx: SyncSender<String>,
+    ) -> Result<FuzzClient<'a>, String> {
         let options = shared.options;
         let prefix = node.tag.as_ref().map_or(&[][..], <[u8; 5]>::as_slice);
-        let generator = Generator::new(seed, options.range.unwrap_or(KEYS), prefix, options.fuzz);
-        let session = enter(&options.server, &node.door.endpoint())?;
-        Ok(Talk { shared, node, session, generator, last: VecDeque::new(), tell, tally: Tally::default() })
+        let generator = Generator::new(seed, options.range.unwrap_or(DEFAULT_KEYS), prefix, options.fuzz);
+        let session = connect(&options.server, &node.resolved_addr.endpoint())?;
+        Ok(FuzzClient { shared, node, session, generator, history: VecDeque::new(), log_tx, tally: Tally::default() })
     }
 
     fn work(mut self) -> Result<Tally, String> {
@@ -181,11 +187,11 @@ impl<'a> Talk<'a> {
 
     /// `false`: the server has closed the connection, and another one is there.
     fn send(&mut self, command: &Command) -> Result<bool, String> {
-        if self.last.len() == REMEMBERED {
-            self.last.pop_front();
+        if self.history.len() == HISTORY_LEN {
+            self.history.pop_front();
         }
-        self.last.push_back(shown(command));
-        match self.ask(command) {
+        self.history.push_back(format_command(command));
+        match self.call(command) {
             Ok(reply) => {
                 self.count(&reply);
                 Ok(true)
@@ -194,7 +200,7 @@ impl<'a> Talk<'a> {
                 Err(self.failure(&error))
             }
             // A server may close a connection that asks for too much. One that has ended takes no other.
-            Err(error) => match enter(&self.shared.options.server, &self.node.door.endpoint()) {
+            Err(error) => match connect(&self.shared.options.server, &self.node.resolved_addr.endpoint()) {
                 Ok(session) => {
                     self.session = session;
                     self.tally.closed += 1;
@@ -205,12 +211,12 @@ impl<'a> Talk<'a> {
         }
     }
 
-    fn ask(&mut self, command: &Command) -> io::Result<Vec<u8>> {
+    fn call(&mut self, command: &Command) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         encode::request(&mut bytes, command.iter().map(Vec::as_slice));
         self.session.send(&bytes)?;
-        match self.session.wait(false, Some(PATIENCE))? {
-            Some(_) => reader::read(self.session.input(), LONGEST_REPLY),
+        match self.session.wait(false, Some(REPLY_TIMEOUT))? {
+            Some(_) => reader::read(self.session.input(), MAX_REPLY_LEN),
             None => Err(ErrorKind::TimedOut.into()),
         }
     }
@@ -220,42 +226,42 @@ impl<'a> Talk<'a> {
         self.tally.answered += 1;
         if let Some(Element::Error(text)) = elements.first() {
             let text = String::from_utf8_lossy(text);
-            self.tally.refused += 1;
-            let is_misread =
+            self.tally.errors += 1;
+            let is_syntax_error =
                 ["syntax error", "wrong number of arguments", "unknown "].iter().any(|word| text.contains(word));
-            self.tally.misread += u64::from(is_misread);
+            self.tally.syntax_errors += u64::from(is_syntax_error);
         }
-        if self.shared.options.fuzz_told == Told::Everything
-            && let Some(command) = self.last.back()
+        if self.shared.options.fuzz_log_level == LogLevel::Debug
+            && let Some(command) = self.history.back()
         {
             // Who listens does so to the end.
-            let _ = self.tell.send(format!("{command} -> {}", brief(reply)));
+            let _ = self.log_tx.send(format!("{command} -> {}", format_reply(reply)));
         }
     }
 
     fn failure(&self, error: &io::Error) -> String {
         let why = match error.kind() {
             ErrorKind::InvalidData => "what it says is no reply".to_owned(),
-            ErrorKind::TimedOut => format!("no reply within {} seconds", PATIENCE.as_secs()),
+            ErrorKind::TimedOut => format!("no reply within {} seconds", REPLY_TIMEOUT.as_secs()),
             ErrorKind::UnexpectedEof => "it has closed the connection, and takes no other".to_owned(),
             _ => reason(error),
         };
-        let last: Vec<&str> = self.last.iter().map(String::as_str).collect();
+        let last: Vec<&str> = self.history.iter().map(String::as_str).collect();
         format!("Error: {}: {why}. The last commands of this connection:\n    {}", self.node.name, last.join("\n    "))
     }
 }
 
 /// A command as it could be typed, cut where it is long.
-fn shown(command: &Command) -> String {
+fn format_command(command: &Command) -> String {
     let word = |word: &Vec<u8>| {
         let mut text = Vec::new();
-        quote::repr(&mut text, word.get(..SHOWN).unwrap_or(word));
-        let dots = if word.len() > SHOWN { "..." } else { "" };
+        quote::repr(&mut text, word.get(..MAX_SHOWN_BYTES).unwrap_or(word));
+        let dots = if word.len() > MAX_SHOWN_BYTES { "..." } else { "" };
         String::from_utf8_lossy(&text).into_owned() + dots
     };
     command.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-fn brief(reply: &[u8]) -> String {
-    reply.get(..SHOWN).unwrap_or(reply).escape_ascii().to_string()
+fn format_reply(reply: &[u8]) -> String {
+    reply.get(..MAX_SHOWN_BYTES).unwrap_or(reply).escape_ascii().to_string()
 }

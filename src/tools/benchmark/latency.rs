@@ -14,13 +14,13 @@ pub struct Latencies {
     counts: Vec<u64>,
     total: u64,
     sum: u128,
-    least: u64,
-    greatest: u64,
+    min: u64,
+    max: u64,
 }
 
 /// What a percentile is: so many durations were at most so long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Upto {
+pub struct CumulativeCount {
     pub ns: u64,
     pub count: u64,
 }
@@ -28,53 +28,53 @@ pub struct Upto {
 impl Latencies {
     pub fn new(digits: usize) -> Latencies {
         let bits = BITS[digits.min(BITS.len() - 1)];
-        Latencies { bits, counts: Vec::new(), total: 0, sum: 0, least: u64::MAX, greatest: 0 }
+        Latencies { bits, counts: Vec::new(), total: 0, sum: 0, min: u64::MAX, max: 0 }
     }
 
     /// Counts a duration `times` times.
     #[inline]
     pub fn record(&mut self, ns: u64, times: u64) {
-        let place = self.place(ns);
-        match self.counts.get_mut(place) {
+        let bucket = self.bucket(ns);
+        match self.counts.get_mut(bucket) {
             Some(count) => *count += times,
-            None => self.first(place, times),
+            None => self.grow_and_record(bucket, times),
         }
         self.total += times;
         self.sum += u128::from(ns) * u128::from(times);
-        self.least = self.least.min(ns);
-        self.greatest = self.greatest.max(ns);
+        self.min = self.min.min(ns);
+        self.max = self.max.max(ns);
     }
 
     #[cold]
-    fn first(&mut self, place: usize, times: u64) {
-        self.counts.resize(place + 1, 0);
-        self.counts[place] = times;
+    fn grow_and_record(&mut self, bucket: usize, times: u64) {
+        self.counts.resize(bucket + 1, 0);
+        self.counts[bucket] = times;
     }
 
     /// Values below 2^bits have a counter each; above, each doubling has half as many.
     #[inline]
-    fn place(&self, ns: u64) -> usize {
+    fn bucket(&self, ns: u64) -> usize {
         let doubling = (u64::BITS - ns.leading_zeros()).saturating_sub(self.bits);
         ((doubling as usize) << (self.bits - 1)) + (ns >> doubling) as usize
     }
 
     /// The greatest value that is counted at a place.
-    fn greatest_at(&self, place: usize) -> u64 {
+    fn bucket_max(&self, bucket: usize) -> u64 {
         let half = 1usize << (self.bits - 1);
-        let doubling = (place / half).saturating_sub(1);
-        let shifted = (place - doubling * half) as u64;
+        let doubling = (bucket / half).saturating_sub(1);
+        let shifted = (bucket - doubling * half) as u64;
         ((shifted + 1) << doubling).wrapping_sub(1)
     }
 
-    pub fn add(&mut self, other: &Latencies) {
+    pub fn merge(&mut self, other: &Latencies) {
         if self.counts.len() < other.counts.len() {
             self.counts.resize(other.counts.len(), 0);
         }
         self.counts.iter_mut().zip(&other.counts).for_each(|(mine, theirs)| *mine += theirs);
         self.total += other.total;
         self.sum += other.sum;
-        self.least = self.least.min(other.least);
-        self.greatest = self.greatest.max(other.greatest);
+        self.min = self.min.min(other.min);
+        self.max = self.max.max(other.max);
     }
 
     pub fn count(&self) -> u64 {
@@ -86,32 +86,32 @@ impl Latencies {
         if self.total == 0 { 0.0 } else { self.sum as f64 / self.total as f64 }
     }
 
-    pub fn least(&self) -> u64 {
-        if self.total == 0 { 0 } else { self.least }
+    pub fn min(&self) -> u64 {
+        if self.total == 0 { 0 } else { self.min }
     }
 
-    pub fn greatest(&self) -> u64 {
-        self.greatest
+    pub fn max(&self) -> u64 {
+        self.max
     }
 
     /// The duration that `percent` of all do not exceed.
-    pub fn percentile(&self, percent: f64) -> Upto {
+    pub fn percentile(&self, percent: f64) -> CumulativeCount {
         let rank = ((percent / 100.0 * self.total as f64).ceil() as u64).clamp(1, self.total.max(1));
         let mut count = 0;
-        for (place, times) in self.counts.iter().enumerate() {
+        for (bucket, times) in self.counts.iter().enumerate() {
             count += times;
             if count >= rank {
-                return Upto { ns: self.greatest_at(place).min(self.greatest), count };
+                return CumulativeCount { ns: self.bucket_max(bucket).min(self.max), count };
             }
         }
-        Upto { ns: 0, count: 0 }
+        CumulativeCount { ns: 0, count: 0 }
     }
 
     /// For each power of two, as far as there are any, how many durations lie between the one before it and it.
-    pub fn doublings(&self) -> Vec<(u64, u64)> {
+    pub fn power_of_two_buckets(&self) -> Vec<(u64, u64)> {
         let (mut found, mut before) = (Vec::new(), 0);
         for upto in (10..64).map(|log2| 1u64 << log2) {
-            let count = self.upto(upto);
+            let count = self.count_up_to(upto);
             found.push((upto, count - before));
             before = count;
             if count == self.total {
@@ -122,8 +122,8 @@ impl Latencies {
     }
 
     /// How many durations are counted up to the place of `ns`.
-    pub fn upto(&self, ns: u64) -> u64 {
-        self.counts.iter().take(self.place(ns) + 1).sum()
+    pub fn count_up_to(&self, ns: u64) -> u64 {
+        self.counts.iter().take(self.bucket(ns) + 1).sum()
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_those_of_the_sorted_durations_but_for_the_last_digit() {
+    fn percentiles_match_sorted_samples_within_precision() {
         let mut rng = Rng::new(7);
         for round in 0..100 {
             let digits = round % 5;
@@ -149,38 +149,35 @@ mod tests {
             let half = rng.index(all.len());
             all[..half].iter().for_each(|ns| counted.record(*ns, 1));
             all[half..].iter().for_each(|ns| other.record(*ns, 1));
-            counted.add(&other);
+            counted.merge(&other);
             all.sort_unstable();
-            assert_eq!(
-                (counted.count(), counted.least(), counted.greatest()),
-                (all.len() as u64, all[0], all[all.len() - 1])
-            );
-            assert_eq!(counted.doublings().iter().map(|(_, count)| count).sum::<u64>(), counted.count());
+            assert_eq!((counted.count(), counted.min(), counted.max()), (all.len() as u64, all[0], all[all.len() - 1]));
+            assert_eq!(counted.power_of_two_buckets().iter().map(|(_, count)| count).sum::<u64>(), counted.count());
             let mean = all.iter().map(|ns| *ns as f64).sum::<f64>() / all.len() as f64;
             assert!((counted.mean() - mean).abs() <= mean / 1e9);
             for percent in [0.0, 12.5, 50.0, 90.0, 99.9, 100.0] {
                 let rank = ((percent / 100.0 * all.len() as f64).ceil() as usize).max(1);
-                let (exact, told) = (all[rank - 1], counted.percentile(percent));
-                assert!(told.ns >= exact && told.count >= rank as u64, "{percent} of {all:?}");
+                let (exact, reported) = (all[rank - 1], counted.percentile(percent));
+                assert!(reported.ns >= exact && reported.count >= rank as u64, "{percent} of {all:?}");
                 assert!(
-                    (told.ns - exact) as f64 <= exact as f64 / 10f64.powi(digits as i32),
-                    "{exact} told as {told:?}"
+                    (reported.ns - exact) as f64 <= exact as f64 / 10f64.powi(digits as i32),
+                    "{exact} told as {reported:?}"
                 );
-                assert_eq!(counted.upto(told.ns), told.count);
+                assert_eq!(counted.count_up_to(reported.ns), reported.count);
             }
         }
     }
 
     #[test]
-    fn places_have_no_gaps() {
+    fn buckets_are_contiguous() {
         for digits in 0..5 {
             let latencies = Latencies::new(digits);
-            for place in 0..200_000.min(latencies.place(u64::MAX)) {
-                let last = latencies.greatest_at(place);
-                assert_eq!((latencies.place(last), latencies.place(last + 1)), (place, place + 1));
+            for bucket in 0..200_000.min(latencies.bucket(u64::MAX)) {
+                let last = latencies.bucket_max(bucket);
+                assert_eq!((latencies.bucket(last), latencies.bucket(last + 1)), (bucket, bucket + 1));
             }
-            assert_eq!(latencies.greatest_at(latencies.place(u64::MAX)), u64::MAX);
+            assert_eq!(latencies.bucket_max(latencies.bucket(u64::MAX)), u64::MAX);
         }
-        assert_eq!(Latencies::new(3).percentile(50.0), Upto { ns: 0, count: 0 });
+        assert_eq!(Latencies::new(3).percentile(50.0), CumulativeCount { ns: 0, count: 0 });
     }
 }

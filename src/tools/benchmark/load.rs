@@ -3,7 +3,7 @@
 //! *Duty:* plain values, shared by all threads and changed by none. *Does not know:* where they come from.
 
 use super::requests::{Request, Test};
-use super::topology::Asked;
+use super::topology::NodeSelection;
 use crate::tools::connection::{ConnectOptions, Login, ResolvedAddr};
 
 /// One server, or one node of a cluster.
@@ -13,7 +13,7 @@ pub struct Node {
     pub id: String,
     /// As messages name it.
     pub name: String,
-    pub door: ResolvedAddr,
+    pub resolved_addr: ResolvedAddr,
     /// What a key says to be in a slot of this node. `None`: there is no cluster.
     pub tag: Option<[u8; 5]>,
 }
@@ -21,22 +21,22 @@ pub struct Node {
 pub struct Load {
     pub nodes: Vec<Node>,
     /// What those of a cluster are.
-    pub asked: Asked,
+    pub selection: NodeSelection,
     pub test: Test,
     pub login: Login,
-    pub reach: ConnectOptions,
+    pub connect_options: ConnectOptions,
     pub tracking: bool,
     pub clients: usize,
     pub threads: usize,
     /// The report tells of threads: somebody has asked for them.
-    pub names_threads: bool,
+    pub reports_threads: bool,
     pub pipeline: usize,
     /// Connections stay open from one sending to the next.
     pub keepalive: bool,
     /// The numbers in keys are below it.
     pub range: Option<u64>,
     /// They count up, and are not random.
-    pub counts: bool,
+    pub sequential: bool,
     /// Requests in a second, of all threads together.
     pub rate: Option<f64>,
     pub seed: u64,
@@ -46,13 +46,13 @@ pub struct Load {
 
 impl Load {
     /// How many requests travel together.
-    pub fn sending(&self) -> u64 {
+    pub fn batch_size(&self) -> u64 {
         self.pipeline as u64 * self.test.commands
     }
 
     /// What is sent to a node with this tag.
     pub fn request(&self, tag: Option<&[u8; 5]>) -> Request {
-        Request::new(&self.test.bytes, self.pipeline, self.range, self.counts, tag)
+        Request::new(&self.test.bytes, self.pipeline, self.range, self.sequential, tag)
     }
 
     /// How many connections a thread has: the first ones have one more where it does not come out even.

@@ -7,8 +7,8 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use super::fuzz::{Extras, Told};
-use super::topology::Asked;
+use super::fuzz::{Extras, LogLevel};
+use super::topology::NodeSelection;
 use crate::tools::connection::Server;
 use crate::tools::tls;
 
@@ -40,12 +40,12 @@ pub struct Options {
     pub threads: usize,
     pub cluster: bool,
     /// Of a cluster.
-    pub asked: Asked,
+    pub selection: NodeSelection,
     pub tracking: bool,
     pub keepalive: bool,
     pub range: Option<u64>,
     /// Numbers count up, and are not random.
-    pub counts: bool,
+    pub sequential: bool,
     pub pipeline: usize,
     pub rate: Option<f64>,
     pub seed: Option<u64>,
@@ -54,9 +54,9 @@ pub struct Options {
     pub forever: bool,
     pub idle: bool,
     /// Random commands in place of the tests.
-    pub fuzzes: bool,
+    pub is_fuzzing: bool,
     pub fuzz: Extras,
-    pub fuzz_told: Told,
+    pub fuzz_log_level: LogLevel,
     pub tests: Option<Vec<String>>,
     /// Those of functions: so many has the library, and so many keys a call.
     pub functions: usize,
@@ -68,15 +68,15 @@ pub struct Options {
 
 /// Why there is nothing to run: what to print, where, and the exit code.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Stop {
+pub struct EarlyExit {
     pub out: String,
     pub error: String,
     pub code: i32,
 }
 
-impl From<String> for Stop {
-    fn from(error: String) -> Stop {
-        Stop { out: String::new(), error: format!("{error}\n"), code: 1 }
+impl From<String> for EarlyExit {
+    fn from(error: String) -> EarlyExit {
+        EarlyExit { out: String::new(), error: format!("{error}\n"), code: 1 }
     }
 }
 
@@ -92,11 +92,11 @@ impl Options {
             size: 3,
             threads: 0,
             cluster: false,
-            asked: Asked::Masters,
+            selection: NodeSelection::Masters,
             tracking: false,
             keepalive: true,
             range: None,
-            counts: false,
+            sequential: false,
             pipeline: 1,
             rate: None,
             seed: None,
@@ -104,9 +104,9 @@ impl Options {
             output: Output::Blocks,
             forever: false,
             idle: false,
-            fuzzes: false,
+            is_fuzzing: false,
             fuzz: Extras::default(),
-            fuzz_told: Told::Info,
+            fuzz_log_level: LogLevel::Info,
             tests: None,
             functions: 10,
             function_keys: 1,
@@ -116,7 +116,7 @@ impl Options {
     }
 
     /// Everything behind the program's name. `password`: REDISCLI_AUTH.
-    pub fn parse(args: &[OsString], password: Option<Vec<u8>>, version: &str) -> Result<Options, Stop> {
+    pub fn parse(args: &[OsString], password: Option<Vec<u8>>, version: &str) -> Result<Options, EarlyExit> {
         let mut options = Options::new(password);
         // The second server has the login of the first, wherever that is said.
         let mut versus = None;
@@ -132,32 +132,32 @@ impl Options {
                 break;
             }
             match &*name {
-                "--help" => return Err(Stop { out: USAGE.to_owned(), error: String::new(), code: 0 }),
+                "--help" => return Err(EarlyExit { out: USAGE.to_owned(), error: String::new(), code: 0 }),
                 "-v" | "--version" => {
                     let out = crate::tools::version_line("redis-benchmark", version);
-                    return Err(Stop { out, error: String::new(), code: 0 });
+                    return Err(EarlyExit { out, error: String::new(), code: 0 });
                 }
                 _ if options.server.tls.flag(&name) => continue,
-                _ if options.switch(&name) => continue,
+                _ if options.apply_flag(&name) => continue,
                 _ => {}
             }
-            let wrong = || {
+            let invalid = || {
                 let out = format!("Invalid option \"{name}\" or option argument missing\n\n{USAGE}");
-                Stop { out, error: String::new(), code: 1 }
+                EarlyExit { out, error: String::new(), code: 1 }
             };
-            let value = if takes_value(&name) { rest.next() } else { None }.ok_or_else(wrong)?;
+            let value = if takes_value(&name) { rest.next() } else { None }.ok_or_else(invalid)?;
             if name == "--vs" {
                 versus = Some(value);
             } else {
-                options.value(&name, value)?;
+                options.apply_value(&name, value)?;
             }
         }
-        options.versus = versus.map(|place| second(&options.server, place)).transpose()?;
+        options.versus = versus.map(|address| second_server(&options.server, address)).transpose()?;
         options.check()
     }
 
     /// An option without a value; `false`: it is none.
-    fn switch(&mut self, name: &str) -> bool {
+    fn apply_flag(&mut self, name: &str) -> bool {
         match name {
             "-3" => self.server.login.resp3 = true,
             "--mptcp" => self.server.connect_options.multipath = true,
@@ -167,10 +167,10 @@ impl Options {
             "-q" => {}
             "--csv" => self.output = Output::Csv,
             "--json" => self.output = Output::Json,
-            "--sequential" => self.counts = true,
+            "--sequential" => self.sequential = true,
             "-l" => self.forever = true,
             "-I" => self.idle = true,
-            "--fuzz" => self.fuzzes = true,
+            "--fuzz" => self.is_fuzzing = true,
             "-x" => self.last_from_stdin = true,
             "-e" => {
                 eprintln!("WARNING: -e option has no effect. We now immediately exit on error to avoid false results.");
@@ -180,13 +180,14 @@ impl Options {
         true
     }
 
-    fn value(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
-        if let Some(done) = self.server.option(name, value) {
+    fn apply_value(&mut self, name: &str, apply_value: &[u8]) -> Result<(), String> {
+        if let Some(done) = self.server.option(name, apply_value) {
             return done;
         }
-        let text = String::from_utf8_lossy(value);
-        let whole = || text.parse::<i64>().map_err(|_| format!("Invalid value of {name}: \"{text}\" is not a number"));
-        let size = || whole().map(|number| usize::try_from(number.max(1)).unwrap_or(usize::MAX));
+        let text = String::from_utf8_lossy(apply_value);
+        let integer =
+            || text.parse::<i64>().map_err(|_| format!("Invalid value of {name}: \"{text}\" is not a number"));
+        let size = || integer().map(|number| usize::try_from(number.max(1)).unwrap_or(usize::MAX));
         let seconds = || {
             let number = text.parse::<f64>().ok().filter(|number| number.is_finite() && *number > 0.0);
             number.ok_or_else(|| format!("Invalid value of {name}: \"{text}\" is not a number above 0"))
@@ -194,54 +195,57 @@ impl Options {
         match name {
             "-c" => self.clients = size()?,
             "-n" => {
-                let requests = u64::try_from(whole()?).ok().filter(|requests| *requests > 0);
+                let requests = u64::try_from(integer()?).ok().filter(|requests| *requests > 0);
                 self.requests = Some(requests.ok_or("Invalid value of -n: there must be a request at least")?);
             }
             "-d" => self.size = size()?.min(SIZE_MAX),
-            "--dbnum" => self.server.login.database = whole()?,
-            "-k" => self.keepalive = whole()? != 0,
+            "--dbnum" => self.server.login.database = integer()?,
+            "-k" => self.keepalive = integer()? != 0,
             "-P" => self.pipeline = size()?,
-            "-r" => self.range = Some(whole()?.max(0) as u64),
-            "--precision" => self.digits = whole()?.clamp(0, 4) as usize,
+            "-r" => self.range = Some(integer()?.max(0) as u64),
+            "--precision" => self.digits = integer()?.clamp(0, 4) as usize,
             "--threads" => {
-                self.threads = whole()?.max(0) as usize;
+                self.threads = integer()?.max(0) as usize;
                 if self.threads > THREADS_MAX {
                     eprintln!("WARNING: Too many threads, limiting threads to {THREADS_MAX}.");
                     self.threads = THREADS_MAX;
                 }
             }
             "-t" => self.tests = Some(text.to_ascii_lowercase().split(',').map(str::to_owned).collect()),
-            "--fuzz-mode" => self.fuzz = Extras::named(&text)?,
+            "--fuzz-mode" => self.fuzz = Extras::from_names(&text)?,
             "--fuzz-loglevel" => {
                 let known = || {
                     format!("Invalid value of --fuzz-loglevel: \"{text}\" is not one of none, error, info and debug")
                 };
-                self.fuzz_told = Told::named(&text).ok_or_else(known)?;
+                self.fuzz_log_level = LogLevel::from_name(&text).ok_or_else(known)?;
             }
             "--num-functions" => self.functions = size()?,
-            "--num-keys-in-fcall" => self.function_keys = whole()?.max(0) as usize,
+            "--num-keys-in-fcall" => self.function_keys = integer()?.max(0) as usize,
             "--rps" => self.rate = Some(seconds()?),
             "--duration" => self.duration = Some(seconds()?),
             "--warmup" => self.warmup = seconds()?,
             "--rfr" => {
                 let known = || format!("Invalid value of --rfr: \"{text}\" is not one of no, yes and all");
-                self.asked = Asked::named(&text).ok_or_else(known)?;
+                self.selection = NodeSelection::from_name(&text).ok_or_else(known)?;
             }
-            "--seed" => self.seed = Some(whole()? as u64),
+            "--seed" => self.seed = Some(integer()? as u64),
             _ => unreachable!("takes_value names no others"),
         }
         Ok(())
     }
 
-    fn check(self) -> Result<Options, Stop> {
+    fn check(self) -> Result<Options, EarlyExit> {
         std::iter::once(&self.server).chain(&self.versus).try_for_each(Server::check)?;
-        let words = [
-            (self.asked != Asked::Masters && !self.cluster, "--rfr is for the nodes of a cluster: it needs --cluster"),
+        let conflicts = [
+            (
+                self.selection != NodeSelection::Masters && !self.cluster,
+                "--rfr is for the nodes of a cluster: it needs --cluster",
+            ),
             (self.versus.is_some() && self.cluster, "--vs compares two servers, not clusters"),
-            (self.versus.is_some() && (self.idle || self.fuzzes), "--vs compares loads, not -I or --fuzz"),
+            (self.versus.is_some() && (self.idle || self.is_fuzzing), "--vs compares loads, not -I or --fuzz"),
             (self.last_from_stdin && self.command.is_empty(), "-x needs a command, whose last argument it reads"),
         ];
-        match words.iter().find(|(wrong, _)| *wrong) {
+        match conflicts.iter().find(|(wrong, _)| *wrong) {
             Some((_, words)) => Err((*words).to_owned().into()),
             None => Ok(self),
         }
@@ -256,11 +260,11 @@ fn takes_value(name: &str) -> bool {
 }
 
 /// HOST:PORT, the path of a socket, or a URI.
-fn second(first: &Server, place: &[u8]) -> Result<Server, String> {
+fn second_server(first: &Server, address: &[u8]) -> Result<Server, String> {
     let mut server = Server { socket: None, ..first.clone() };
-    let text = String::from_utf8_lossy(place);
+    let text = String::from_utf8_lossy(address);
     if text.contains("://") {
-        server.option("-u", place).unwrap_or(Ok(()))?;
+        server.option("-u", address).unwrap_or(Ok(()))?;
     } else if text.contains('/') {
         server.socket = Some(text.as_ref().into());
     } else {
@@ -275,7 +279,7 @@ fn second(first: &Server, place: &[u8]) -> Result<Server, String> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Options, Stop> {
+    fn parse(line: &str) -> Result<Options, EarlyExit> {
         let args: Vec<OsString> = line.split_ascii_whitespace().map(OsString::from).collect();
         Options::parse(&args, None, "7.0.15")
     }
@@ -295,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_server_has_the_login_of_the_first() {
+    fn vs_server_inherits_credentials() {
         let versus = |line: &str| parse(line).unwrap_or_else(|stop| panic!("{stop:?}")).versus.unwrap();
         let server = versus("--vs [::1]:7 -a pw");
         assert_eq!(
@@ -307,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_options_are_reported() {
         for (line, words) in [
             ("-n ten", "Invalid value of -n: \"ten\" is not a number\n"),
             ("-n 0", "Invalid value of -n: there must be a request at least\n"),

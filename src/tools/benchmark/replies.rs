@@ -9,7 +9,7 @@ use crate::base::num;
 use crate::resp::reader::Malformed;
 
 /// A line longer than this is no part of a reply.
-const LONGEST_LINE: usize = 1 << 20;
+const MAX_LINE_LEN: usize = 1 << 20;
 
 /// Where in the stream of replies the last piece ended.
 #[derive(Default)]
@@ -17,17 +17,17 @@ pub struct Replies {
     /// Elements that the reply at hand still lacks; 0 between replies.
     missing: u64,
     /// What is at hand is not a reply.
-    unasked: bool,
+    is_push: bool,
     /// Bytes of text, its line end included, that are stepped over.
     skip: usize,
     /// The beginning of a line whose end has not come.
-    cut: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
 impl Replies {
     /// Takes what has arrived; answers how many replies ended in it. `error` is shown each error that is a reply.
     #[inline]
-    pub fn take(&mut self, mut bytes: &[u8], mut error: impl FnMut(&[u8])) -> Result<u64, Malformed> {
+    pub fn feed(&mut self, mut bytes: &[u8], mut error: impl FnMut(&[u8])) -> Result<u64, Malformed> {
         let mut ended = 0;
         loop {
             if self.skip > 0 {
@@ -40,15 +40,15 @@ impl Replies {
                 ended += self.end_of_element();
             }
             let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else {
-                self.cut.extend_from_slice(bytes);
-                return if self.cut.len() > LONGEST_LINE { Err(Malformed) } else { Ok(ended) };
+                self.partial_line.extend_from_slice(bytes);
+                return if self.partial_line.len() > MAX_LINE_LEN { Err(Malformed) } else { Ok(ended) };
             };
             let (line, rest) = bytes.split_at(end + 1);
             bytes = rest;
-            if self.cut.is_empty() {
+            if self.partial_line.is_empty() {
                 self.line(line, &mut error)?;
             } else {
-                let mut whole = std::mem::take(&mut self.cut);
+                let mut whole = std::mem::take(&mut self.partial_line);
                 whole.extend_from_slice(line);
                 self.line(&whole, &mut error)?;
             }
@@ -64,7 +64,7 @@ impl Replies {
         let (kind, text) = line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first).ok_or(Malformed)?;
         let begins = self.missing == 0;
         if begins {
-            (self.missing, self.unasked) = (1, *kind == b'>');
+            (self.missing, self.is_push) = (1, *kind == b'>');
         }
         let parts = match kind {
             b'+' | b':' | b'_' | b'#' | b',' | b'(' => 0,
@@ -94,7 +94,7 @@ impl Replies {
     #[inline]
     fn end_of_element(&mut self) -> u64 {
         self.missing -= 1;
-        u64::from(self.missing == 0 && !self.unasked)
+        u64::from(self.missing == 0 && !self.is_push)
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    const EACH: &[&[u8]] = &[
+    const SAMPLES: &[&[u8]] = &[
         b"+OK\r\n",
         b"-ERR no\r\n",
         b":-3\r\n",
@@ -130,32 +130,33 @@ mod tests {
     const COUNTS: [u64; 13] = [1, 1, 1, 1, 1, 1, 1, 1, 2, 1, 1, 0, 2];
 
     #[test]
-    fn replies_are_counted_however_they_are_cut() {
+    fn replies_are_counted_across_any_chunk_boundaries() {
         let mut rng = Rng::new(3);
         for _ in 0..2000 {
             let (mut bytes, mut expected, mut errors) = (Vec::new(), 0, 0);
             for _ in 0..rng.below(12) {
-                let at = rng.index(EACH.len());
-                bytes.extend_from_slice(EACH[at]);
+                let at = rng.index(SAMPLES.len());
+                bytes.extend_from_slice(SAMPLES[at]);
                 expected += COUNTS[at];
                 errors += usize::from(at == 1);
             }
-            let (mut replies, mut count, mut told, mut rest) = (Replies::default(), 0, Vec::new(), bytes.as_slice());
+            let (mut replies, mut count, mut reported, mut rest) =
+                (Replies::default(), 0, Vec::new(), bytes.as_slice());
             while !rest.is_empty() {
-                let (piece, behind) = rest.split_at(rng.index(rest.len()) + 1);
-                count += replies.take(piece, |error| told.push(error.to_vec())).unwrap();
-                rest = behind;
+                let (piece, remaining) = rest.split_at(rng.index(rest.len()) + 1);
+                count += replies.feed(piece, |error| reported.push(error.to_vec())).unwrap();
+                rest = remaining;
             }
             assert_eq!((count, replies.missing, replies.skip), (expected, 0, 0), "{}", bytes.escape_ascii());
-            assert_eq!(told, vec![b"ERR no".to_vec(); errors]);
+            assert_eq!(reported, vec![b"ERR no".to_vec(); errors]);
         }
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn malformed_replies_are_rejected() {
         for bytes in ["\r\n", "OK\r\n", "+OK\n", "$x\r\n", "$-2\r\n", "*99999999999999\r\n", "%-1\r\n"] {
-            assert_eq!(Replies::default().take(bytes.as_bytes(), |_| ()), Err(Malformed), "{bytes:?}");
+            assert_eq!(Replies::default().feed(bytes.as_bytes(), |_| ()), Err(Malformed), "{bytes:?}");
         }
-        assert_eq!(Replies::default().take(&vec![b'x'; LONGEST_LINE + 1], |_| ()), Err(Malformed));
+        assert_eq!(Replies::default().feed(&vec![b'x'; MAX_LINE_LEN + 1], |_| ()), Err(Malformed));
     }
 }

@@ -6,14 +6,14 @@
 
 use std::io::{self, Write};
 
-use super::crew::{Outcome, Progress};
-use super::latency::{Latencies, Upto};
+use super::latency::{CumulativeCount, Latencies};
 use super::load::Load;
 use super::options::Output;
-use super::topology::Asked;
+use super::pool::{Outcome, Progress};
+use super::topology::NodeSelection;
 use crate::base::quote;
 
-pub const CSV_HEAD: &str = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\
+pub const CSV_HEADER: &str = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\
                             \"p95_latency_ms\",\"p99_latency_ms\",\"max_latency_ms\"";
 
 /// What a server says of its own persistence.
@@ -29,13 +29,13 @@ fn ms(ns: u64) -> f64 {
 
 /// The line that is written over and over.
 #[derive(Default)]
-pub struct Running {
+pub struct ProgressLine {
     printed: usize,
     last: Progress,
 }
 
-impl Running {
-    pub fn tell(&mut self, title: &str, now: Progress, out: &mut dyn Write) -> io::Result<()> {
+impl ProgressLine {
+    pub fn print(&mut self, title: &str, now: Progress, out: &mut dyn Write) -> io::Result<()> {
         let rate = |requests: u64, ns: u64| requests as f64 * 1e9 / ns.max(1) as f64;
         let mean = |latency_ns: u64, requests: u64| ms(latency_ns) / requests.max(1) as f64;
         // Each thread tells its two counters one after the other, so the latency may be that of a moment before.
@@ -48,66 +48,71 @@ impl Running {
             mean(latency, requests),
             mean(now.latency_ns, now.requests)
         );
-        self.wipe(out)?;
+        self.clear(out)?;
         write!(out, "{line}\r")?;
         (self.printed, self.last) = (line.len(), now);
         out.flush()
     }
 
     /// Blanks over the line, so that a shorter one may follow.
-    pub fn wipe(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub fn clear(&self, out: &mut dyn Write) -> io::Result<()> {
         write!(out, "{:1$}\r", " ", self.printed)
     }
 }
 
 /// The result of a test.
-pub fn result(
+pub fn print_result(
     output: Output,
     load: &Load,
     persistence: &[Option<Persistence>],
     done: &Outcome,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (title, of) = (&load.test.title, &done.latencies);
-    let percentile = |percent: f64| ms(of.percentile(percent).ns);
-    let figures = [
-        ("avg", of.mean() / 1e6),
-        ("min", ms(of.least())),
+    let (title, latencies) = (&load.test.title, &done.latencies);
+    let percentile = |percent: f64| ms(latencies.percentile(percent).ns);
+    let stats = [
+        ("avg", latencies.mean() / 1e6),
+        ("min", ms(latencies.min())),
         ("p50", percentile(50.0)),
         ("p95", percentile(95.0)),
         ("p99", percentile(99.0)),
-        ("max", ms(of.greatest())),
+        ("max", ms(latencies.max())),
     ];
     match output {
         Output::Quiet => {
-            writeln!(out, "{title}: {:.2} requests per second, p50={:.3} msec", done.per_second(), figures[2].1)?;
+            writeln!(out, "{title}: {:.2} requests per second, p50={:.3} msec", done.per_second(), stats[2].1)?;
         }
         Output::Csv => {
             write!(out, "\"{}\",\"{:.2}\"", title.replace('"', "\"\""), done.per_second())?;
-            figures.iter().try_for_each(|(_, ms)| write!(out, ",\"{ms:.3}\""))?;
+            stats.iter().try_for_each(|(_, ms)| write!(out, ",\"{ms:.3}\""))?;
             writeln!(out)?;
         }
         Output::Json => {
             let (requests, seconds) = (done.requests(), done.ns as f64 / 1e9);
             write!(out, "{{\"test\":{},\"requests\":{requests},\"seconds\":{seconds:.6}", json(title))?;
             write!(out, ",\"rps\":{:.2},\"latency_ms\":{{", done.per_second())?;
-            figures.iter().try_for_each(|(name, ms)| write!(out, "\"{name}\":{ms:.6},"))?;
+            stats.iter().try_for_each(|(name, ms)| write!(out, "\"{name}\":{ms:.6},"))?;
             writeln!(out, "\"p99.9\":{:.6}}}}}", percentile(99.9))?;
         }
         Output::Blocks => {
-            setting(load, persistence, done, out)?;
-            distribution(of, out)?;
+            print_setup(load, persistence, done, out)?;
+            print_distribution(latencies, out)?;
             writeln!(out, "Summary:\n  throughput summary: {:.2} requests per second", done.per_second())?;
             writeln!(out, "  latency summary (msec):")?;
-            let names: String = figures.iter().map(|(name, _)| format!(" {name:>9}")).collect();
-            let values: String = figures.iter().map(|(_, ms)| format!(" {ms:>9.3}")).collect();
+            let names: String = stats.iter().map(|(name, _)| format!(" {name:>9}")).collect();
+            let values: String = stats.iter().map(|(_, ms)| format!(" {ms:>9.3}")).collect();
             writeln!(out, "   {names}\n   {values}")?;
         }
     }
     out.flush()
 }
 
-fn setting(load: &Load, persistence: &[Option<Persistence>], done: &Outcome, out: &mut dyn Write) -> io::Result<()> {
+fn print_setup(
+    load: &Load,
+    persistence: &[Option<Persistence>],
+    done: &Outcome,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     writeln!(out, "====== {} ======", load.test.title)?;
     writeln!(out, "  {} requests completed in {:.2} seconds", done.requests(), done.ns as f64 / 1e9)?;
     writeln!(out, "  {} parallel clients", load.clients)?;
@@ -115,10 +120,10 @@ fn setting(load: &Load, persistence: &[Option<Persistence>], done: &Outcome, out
     writeln!(out, "  keep alive: {}", u8::from(load.keepalive))?;
     let known = persistence.iter().enumerate().filter_map(|(node, known)| Some((node, known.as_ref()?)));
     if load.nodes[0].tag.is_some() {
-        let nodes = match load.asked {
-            Asked::Masters => "masters",
-            Asked::Replicas => "replicas",
-            Asked::All => "nodes",
+        let nodes = match load.selection {
+            NodeSelection::Masters => "masters",
+            NodeSelection::Replicas => "replicas",
+            NodeSelection::All => "nodes",
         };
         writeln!(out, "  cluster mode: yes ({} {nodes})", load.nodes.len())?;
         for (node, Persistence { save, appendonly }) in known {
@@ -131,7 +136,7 @@ fn setting(load: &Load, persistence: &[Option<Persistence>], done: &Outcome, out
             writeln!(out, "  host configuration \"appendonly\": {appendonly}")?;
         }
     }
-    if load.names_threads {
+    if load.reports_threads {
         writeln!(out, "  multi-thread: yes\n  threads: {}\n", load.threads)
     } else {
         writeln!(out, "  multi-thread: no\n")
@@ -139,29 +144,29 @@ fn setting(load: &Load, persistence: &[Option<Persistence>], done: &Outcome, out
 }
 
 /// Halfway to 100 % again and again, then by steps of 0.1 ms up to 2 ms and of 1 ms from there.
-fn distribution(of: &Latencies, out: &mut dyn Write) -> io::Result<()> {
-    let line = |percent: f64, upto: Upto, out: &mut dyn Write| {
+fn print_distribution(latencies: &Latencies, out: &mut dyn Write) -> io::Result<()> {
+    let line = |percent: f64, upto: CumulativeCount, out: &mut dyn Write| {
         writeln!(out, "{percent:.3}% <= {:.3} milliseconds (cumulative count {})", ms(upto.ns), upto.count)
     };
     writeln!(out, "Latency by percentile distribution:")?;
-    let (mut percent, mut told) = (0.0, 0);
-    while told < of.count() {
-        let upto = of.percentile(percent);
-        if upto.count > told {
+    let (mut percent, mut printed) = (0.0, 0);
+    while printed < latencies.count() {
+        let upto = latencies.percentile(percent);
+        if upto.count > printed {
             line(percent, upto, out)?;
         }
-        told = upto.count;
+        printed = upto.count;
         percent += (100.0 - percent) / 2.0;
     }
-    line(100.0, of.percentile(100.0), out)?;
+    line(100.0, latencies.percentile(100.0), out)?;
     writeln!(out, "\nCumulative distribution of latencies:")?;
-    let (mut ns, mut told) = (100_000, None);
-    while told < Some(of.count()) {
-        let upto = Upto { ns, count: of.upto(ns) };
-        if told != Some(upto.count) {
-            line(upto.count as f64 * 100.0 / of.count() as f64, upto, out)?;
+    let (mut ns, mut printed) = (100_000, None);
+    while printed < Some(latencies.count()) {
+        let upto = CumulativeCount { ns, count: latencies.count_up_to(ns) };
+        if printed != Some(upto.count) {
+            line(upto.count as f64 * 100.0 / latencies.count() as f64, upto, out)?;
         }
-        told = Some(upto.count);
+        printed = Some(upto.count);
         ns += if ns < 2_000_000 { 100_000 } else { 1_000_000 };
     }
     writeln!(out)
@@ -179,11 +184,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_distribution_has_the_lines_of_the_original() {
+    fn distribution_matches_redis_benchmark_format() {
         let mut latencies = Latencies::new(3);
         (0..1000).for_each(|n| latencies.record(n * 5000, 1));
         let mut out = Vec::new();
-        distribution(&latencies, &mut out).unwrap();
+        print_distribution(&latencies, &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         let (first, second) = text.split_once("\n\n").unwrap();
         let first: Vec<&str> = first.lines().collect();
@@ -203,11 +208,11 @@ mod tests {
     }
 
     #[test]
-    fn the_running_line_covers_the_one_before() {
-        let (mut running, mut out) = (Running::default(), Vec::new());
+    fn progress_line_overwrites_previous_line() {
+        let (mut running, mut out) = (ProgressLine::default(), Vec::new());
         let progress = |ns, requests, latency_ns| Progress { ns, requests, latency_ns, clients: 1 };
-        running.tell("GET", progress(250_000_000, 1000, 50_000_000), &mut out).unwrap();
-        running.tell("GET", progress(500_000_000, 3000, 100_000_000), &mut out).unwrap();
+        running.print("GET", progress(250_000_000, 1000, 50_000_000), &mut out).unwrap();
+        running.print("GET", progress(500_000_000, 3000, 100_000_000), &mut out).unwrap();
         let first = "GET: rps=4000.0 (overall: 4000.0) avg_msec=0.050 (overall: 0.050)";
         let second = "GET: rps=8000.0 (overall: 6000.0) avg_msec=0.025 (overall: 0.033)";
         let expected = format!(" \r{first}\r{}\r{second}\r", " ".repeat(first.len()));
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn json_strings_hold_any_text() {
+    fn json_strings_are_escaped() {
         assert_eq!(json("a \"b\\\n"), "\"a \\\"b\\\\\\n\"");
     }
 }

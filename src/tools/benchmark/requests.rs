@@ -12,7 +12,7 @@ use crate::resp::encode;
 /// Where a number goes, written with twelve digits.
 const NUMBER: &[u8] = b"__rand_int__";
 /// Where the same number goes as often as the word stands in a command.
-const SAME: [&[u8]; 9] = [
+const NAMED_NUMBERS: [&[u8]; 9] = [
     b"__rand_1st__",
     b"__rand_2nd__",
     b"__rand_3rd__",
@@ -30,9 +30,9 @@ const TAG: &[u8] = b"{tag}";
 /// The same behind the first part of a key.
 pub const NODE_TAG: &str = ":{tag}";
 /// Between two commands of a sequence.
-const NEXT: &[u8] = b";";
+const SEPARATOR: &[u8] = b";";
 /// So often a command may be repeated in a sequence.
-const MOST_TIMES: u64 = 100_000;
+const MAX_REPEATS: u64 = 100_000;
 
 /// What is measured by one block of the report.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +45,7 @@ pub struct Test {
     /// What the report calls the payload.
     pub payload: usize,
     /// What each server must have done before.
-    pub before: Option<Vec<Vec<u8>>>,
+    pub setup: Option<Vec<Vec<u8>>>,
 }
 
 impl Test {
@@ -54,14 +54,14 @@ impl Test {
     pub fn with_data(words: &[Vec<u8>], size: usize, hides_last: bool) -> Result<Test, String> {
         let filled = |word: &Vec<u8>| {
             let mut word = word.clone();
-            for at in places(&word, DATA).into_iter().rev() {
+            for at in find_all(&word, DATA).into_iter().rev() {
                 word.splice(at..at + DATA.len(), data(size));
             }
             word
         };
         let (own, input) = words.split_at(words.len() - usize::from(hides_last));
         let mut sequence: Vec<Vec<Vec<u8>>> =
-            own.split(|word| word == NEXT).map(|command| command.iter().map(filled).collect()).collect();
+            own.split(|word| word == SEPARATOR).map(|command| command.iter().map(filled).collect()).collect();
         sequence.last_mut().expect("what is split has a part").extend_from_slice(input);
         let mut test = Test { title: title(own), ..Test::default() };
         for command in sequence.iter().filter(|command| !command.is_empty()) {
@@ -71,10 +71,10 @@ impl Test {
                 }
                 _ => (1, &command[..]),
             };
-            if !(1..=MOST_TIMES).contains(&times) {
-                return Err(format!("A command of a sequence can be repeated 1 to {MOST_TIMES} times, not {times}"));
+            if !(1..=MAX_REPEATS).contains(&times) {
+                return Err(format!("A command of a sequence can be repeated 1 to {MAX_REPEATS} times, not {times}"));
             }
-            test.bytes.extend(Test::own(command).bytes.repeat(times as usize));
+            test.bytes.extend(Test::from_command(command).bytes.repeat(times as usize));
             test.commands += times;
         }
         test.payload = test.bytes.len();
@@ -82,15 +82,15 @@ impl Test {
     }
 
     /// One command as it is.
-    pub fn own(words: &[Vec<u8>]) -> Test {
+    pub fn from_command(words: &[Vec<u8>]) -> Test {
         let mut bytes = Vec::new();
         encode::request(&mut bytes, words.iter().map(Vec::as_slice));
-        Test { title: title(words), payload: bytes.len(), bytes, commands: 1, before: None }
+        Test { title: title(words), payload: bytes.len(), bytes, commands: 1, setup: None }
     }
 
     /// Whether its keys can be led to a node.
     pub fn has_tag(&self) -> bool {
-        !places(&self.bytes, TAG).is_empty()
+        !find_all(&self.bytes, TAG).is_empty()
     }
 }
 
@@ -144,7 +144,7 @@ pub fn tests(chosen: Option<&[String]>, data: &[u8], random: bool, tagged: bool)
         "SCORE" if random => NUMBER.to_vec(),
         "SCORE" => b"0".to_vec(),
         // With `--sequential` each placeholder has its own counter. Sharing the score's would skip every second member.
-        "MEMBER" => [b"element:".as_slice(), if random { SAME[0] } else { NUMBER }].concat(),
+        "MEMBER" => [b"element:".as_slice(), if random { NAMED_NUMBERS[0] } else { NUMBER }].concat(),
         _ => word.replace("{}", tag).into_bytes(),
     };
     let made = TESTS.iter().filter(|(names, ..)| is_chosen(names)).map(|(_, title, command)| {
@@ -154,8 +154,8 @@ pub fn tests(chosen: Option<&[String]>, data: &[u8], random: bool, tagged: bool)
             "MGET (10 keys)" => (0..10).for_each(|_| words.push(word("key{}:__rand_int__"))),
             _ => {}
         }
-        let bytes = if words.is_empty() { b"PING\r\n".to_vec() } else { Test::own(&words).bytes };
-        Test { title: (*title).to_owned(), bytes, commands: 1, payload: data.len(), before: None }
+        let bytes = if words.is_empty() { b"PING\r\n".to_vec() } else { Test::from_command(&words).bytes };
+        Test { title: (*title).to_owned(), bytes, commands: 1, payload: data.len(), setup: None }
     });
     made.collect()
 }
@@ -170,40 +170,45 @@ pub fn data(len: usize) -> Vec<u8> {
 #[derive(Clone, Debug)]
 pub struct Request {
     bytes: Vec<u8>,
-    numbers: Vec<Number>,
+    numbers: Vec<Placeholder>,
     /// Numbers are below it.
     range: u64,
     /// They count up, and are not random.
-    counts: bool,
+    sequential: bool,
 }
 
 /// A place for a number.
 #[derive(Clone, Debug)]
-struct Number {
+struct Placeholder {
     at: usize,
     /// It is the same as at the place before.
-    again: bool,
+    repeats_previous: bool,
     /// If numbers count up: how many of this name a command has, and which of those in a sending this is.
     step: u64,
     offset: u64,
 }
 
 /// The places in a command, `pipeline` times.
-fn numbers(command: &[u8], pipeline: usize) -> Vec<Number> {
-    let own = places(command, NUMBER);
-    let same = SAME.map(|word| places(command, word));
+fn placeholders(command: &[u8], pipeline: usize) -> Vec<Placeholder> {
+    let own = find_all(command, NUMBER);
+    let same = NAMED_NUMBERS.map(|word| find_all(command, word));
     let mut found = Vec::new();
-    for turn in 0..pipeline {
-        let (begin, turn, step) = (turn * command.len(), turn as u64, own.len() as u64);
-        found.extend(own.iter().zip(0..).map(|(at, place)| Number {
+    for copy in 0..pipeline {
+        let (begin, copy, step) = (copy * command.len(), copy as u64, own.len() as u64);
+        found.extend(own.iter().zip(0..).map(|(at, index)| Placeholder {
             at: begin + at,
-            again: false,
+            repeats_previous: false,
             step,
-            offset: turn * step + place,
+            offset: copy * step + index,
         }));
-        for places in &same {
-            let numbers = places.iter().enumerate();
-            found.extend(numbers.map(|(place, at)| Number { at: begin + at, again: place > 0, step: 1, offset: turn }));
+        for offsets in &same {
+            let numbers = offsets.iter().enumerate();
+            found.extend(numbers.map(|(index, at)| Placeholder {
+                at: begin + at,
+                repeats_previous: index > 0,
+                step: 1,
+                offset: copy,
+            }));
         }
     }
     found
@@ -212,23 +217,29 @@ fn numbers(command: &[u8], pipeline: usize) -> Vec<Number> {
 impl Request {
     /// `pipeline` times the command; it gets numbers if there is a `range`. `tag`: what takes the place of the five bytes
     /// of [`TAG`].
-    pub fn new(command: &[u8], pipeline: usize, range: Option<u64>, counts: bool, tag: Option<&[u8; 5]>) -> Request {
+    pub fn new(
+        command: &[u8],
+        pipeline: usize,
+        range: Option<u64>,
+        sequential: bool,
+        tag: Option<&[u8; 5]>,
+    ) -> Request {
         let mut command = command.to_vec();
         if let Some(tag) = tag {
-            places(&command, TAG).into_iter().for_each(|at| command[at..at + TAG.len()].copy_from_slice(tag));
+            find_all(&command, TAG).into_iter().for_each(|at| command[at..at + TAG.len()].copy_from_slice(tag));
         }
-        let numbers = if range.is_some() { numbers(&command, pipeline) } else { Vec::new() };
-        Request { bytes: command.repeat(pipeline), numbers, range: range.unwrap_or(0), counts }
+        let numbers = if range.is_some() { placeholders(&command, pipeline) } else { Vec::new() };
+        Request { bytes: command.repeat(pipeline), numbers, range: range.unwrap_or(0), sequential }
     }
 
     /// With new numbers. `before`: so often the command has been sent, by all threads.
     #[inline]
     pub fn next(&mut self, rng: &mut Rng, before: u64) -> &[u8] {
         let mut value = 0;
-        for Number { at, again, step, offset } in &self.numbers {
-            if self.counts {
+        for Placeholder { at, repeats_previous, step, offset } in &self.numbers {
+            if self.sequential {
                 value = before.wrapping_mul(*step).wrapping_add(*offset) % self.range.max(1);
-            } else if !again {
+            } else if !repeats_previous {
                 value = rng.below(self.range);
             }
             let mut number = value;
@@ -242,7 +253,7 @@ impl Request {
 }
 
 /// Where `word` stands in `text`.
-fn places(text: &[u8], word: &[u8]) -> Vec<usize> {
+fn find_all(text: &[u8], word: &[u8]) -> Vec<usize> {
     let mut found = Vec::new();
     let mut at = 0;
     while let Some(next) = text[at..].windows(word.len()).position(|part| part == word) {
@@ -262,7 +273,7 @@ mod checks {
     }
 
     #[test]
-    fn names_choose_tests() {
+    fn tests_are_selected_by_name() {
         assert_eq!(tests(None, b"xyz", false, false).len(), TESTS.len());
         assert_eq!(titles(&["ping", "get"]), ["PING_INLINE", "PING_MBULK", "GET"]);
         let lrange = ["LPUSH (needed to benchmark LRANGE)", "LRANGE_300 (first 300 elements)"];
@@ -271,7 +282,7 @@ mod checks {
     }
 
     #[test]
-    fn commands_are_whole_requests() {
+    fn builtin_tests_encode_complete_requests() {
         let text = |name: &str, random, tagged| {
             let test = tests(Some(&[name.to_owned()]), b"xyz", random, tagged).remove(0);
             String::from_utf8(test.bytes).unwrap().replace("\r\n", " ")
@@ -284,7 +295,7 @@ mod checks {
     }
 
     #[test]
-    fn each_sending_has_numbers_of_its_own() {
+    fn each_batch_gets_new_random_numbers() {
         let mut rng = Rng::new(1);
         let command = b"GET a__rand_int__{tag}\r\n";
         let mut request = Request::new(command, 2, Some(1000), false, Some(b"{x}}}"));
@@ -298,7 +309,7 @@ mod checks {
     }
 
     #[test]
-    fn numbers_are_shared_or_count_up_where_that_is_asked_for() {
+    fn named_placeholders_share_a_number_and_sequential_counts_up() {
         let command = b"__rand_1st__ __rand_int__ __rand_1st__ __rand_int__\n";
         let numbers = |counts, before| {
             let mut request = Request::new(command, 2, Some(1_000_000), counts, None);
@@ -312,7 +323,7 @@ mod checks {
     }
 
     #[test]
-    fn a_command_gets_the_value_of_the_tests() {
+    fn data_placeholder_is_replaced_with_payload() {
         let words = [b"SET".to_vec(), b"k".to_vec(), b"<__data__>".to_vec()];
         let test = Test::with_data(&words, 20, false).unwrap();
         assert!(test.bytes.ends_with(&[b"<", data(20).as_slice(), b">\r\n"].concat()));
@@ -325,7 +336,7 @@ mod checks {
     }
 
     #[test]
-    fn commands_in_a_row_are_one_test() {
+    fn command_sequence_is_one_test() {
         let of = |line: &str, hides_last| {
             let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
             let test = Test::with_data(&words, 3, hides_last)?;

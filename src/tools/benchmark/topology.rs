@@ -12,20 +12,20 @@ use crate::tools::connection::{Endpoint, ResolvedAddr, Session, elements, reason
 
 /// Which nodes of a cluster are asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum NodeSelection {
     Masters,
     /// Replicas answer reads where a connection has said READONLY.
     Replicas,
     All,
 }
 
-impl Asked {
+impl NodeSelection {
     /// As `--rfr` names it.
-    pub fn named(name: &str) -> Option<Asked> {
+    pub fn from_name(name: &str) -> Option<NodeSelection> {
         match name {
-            "no" => Some(Asked::Masters),
-            "yes" => Some(Asked::Replicas),
-            "all" => Some(Asked::All),
+            "no" => Some(NodeSelection::Masters),
+            "yes" => Some(NodeSelection::Replicas),
+            "all" => Some(NodeSelection::All),
             _ => None,
         }
     }
@@ -33,17 +33,17 @@ impl Asked {
     /// What such nodes are called.
     pub fn name(self) -> &'static str {
         match self {
-            Asked::Masters => "master nodes",
-            Asked::Replicas => "replica nodes",
-            Asked::All => "nodes",
+            NodeSelection::Masters => "master nodes",
+            NodeSelection::Replicas => "replica nodes",
+            NodeSelection::All => "nodes",
         }
     }
 
     fn includes(self, member: &Member) -> bool {
         match self {
-            Asked::Masters => !member.is_replica,
-            Asked::Replicas => member.is_replica,
-            Asked::All => true,
+            NodeSelection::Masters => !member.is_replica,
+            NodeSelection::Replicas => member.is_replica,
+            NodeSelection::All => true,
         }
     }
 }
@@ -52,18 +52,18 @@ impl Asked {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: String,
-    pub place: Endpoint,
+    pub address: Endpoint,
     pub tag: [u8; 5],
     pub is_replica: bool,
 }
 
 /// The nodes that are to be `asked`, as one of them knows them.
-pub fn ask(session: &mut Session, at: &Endpoint, asked: Asked) -> Result<Vec<Member>, String> {
+pub fn fetch_members(session: &mut Session, at: &Endpoint, selection: NodeSelection) -> Result<Vec<Member>, String> {
     let reply = session.call(&[b"CLUSTER", b"NODES"]).map_err(|error| format!("Error: {}", reason(&error)))?;
     match elements(&reply).first() {
         Some(Element::Bulk(text) | Element::Verbatim { text, .. }) => {
-            let mut members = members(&String::from_utf8_lossy(text), at)?;
-            members.retain(|member| asked.includes(member));
+            let mut members = parse_members(&String::from_utf8_lossy(text), at)?;
+            members.retain(|member| selection.includes(member));
             Ok(members)
         }
         Some(Element::Error(text)) => {
@@ -74,7 +74,7 @@ pub fn ask(session: &mut Session, at: &Endpoint, asked: Asked) -> Result<Vec<Mem
 }
 
 /// Masters first. `own`: the address of the node that was asked, which may not know it itself.
-fn members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
+fn parse_members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
     let (mut masters, mut replicas) = (Vec::<Member>::new(), Vec::new());
     for line in text.lines() {
         let fields: Vec<&str> = line.split(' ').collect();
@@ -87,25 +87,25 @@ fn members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
         if is_replica && ["fail", "noaddr", "handshake"].into_iter().any(has) {
             continue;
         }
-        let place = place_of(address, own).ok_or("Invalid CLUSTER NODES reply: missing addr.")?;
+        let place = parse_address(address, own).ok_or("Invalid CLUSTER NODES reply: missing addr.")?;
         if is_replica {
             replicas.push((id, place, master));
             continue;
         }
-        match tag_in(fields.get(8..).unwrap_or_default()) {
-            Some(tag) => masters.push(Member { id: id.to_owned(), place, tag, is_replica }),
+        match find_tag(fields.get(8..).unwrap_or_default()) {
+            Some(tag) => masters.push(Member { id: id.to_owned(), address: place, tag, is_replica }),
             None => eprintln!("WARNING: Master node {place} has no slots, skipping..."),
         }
     }
-    let of_replica = |(id, place, master): (&str, Endpoint, &str)| {
+    let of_replica = |(id, address, master): (&str, Endpoint, &str)| {
         let tag = masters.iter().find(|known| known.id == master)?.tag;
-        Some(Member { id: id.to_owned(), place, tag, is_replica: true })
+        Some(Member { id: id.to_owned(), address, tag, is_replica: true })
     };
     let replicas: Vec<Member> = replicas.into_iter().filter_map(of_replica).collect();
     Ok([masters, replicas].concat())
 }
 
-fn place_of(address: &str, own: &Endpoint) -> Option<Endpoint> {
+fn parse_address(address: &str, own: &Endpoint) -> Option<Endpoint> {
     let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
     let port = port.parse().ok()?;
     let host = match own {
@@ -117,7 +117,7 @@ fn place_of(address: &str, own: &Endpoint) -> Option<Endpoint> {
 }
 
 /// Three letters in braces, whose slot is one of these ranges.
-fn tag_in(ranges: &[&str]) -> Option<[u8; 5]> {
+fn find_tag(ranges: &[&str]) -> Option<[u8; 5]> {
     const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let mut own = vec![false; SLOTS];
     for range in ranges.iter().filter(|range| !range.starts_with('[')) {
@@ -126,23 +126,24 @@ fn tag_in(ranges: &[&str]) -> Option<[u8; 5]> {
         own.get_mut(first..=last)?.fill(true);
     }
     // `[93->-ID]`: it is on its way.
-    let leaving = ranges.iter().filter_map(|range| range.strip_prefix('[')?.split_once("->-")?.0.parse::<usize>().ok());
-    leaving.for_each(|slot| own[slot % SLOTS] = false);
+    let migrating =
+        ranges.iter().filter_map(|range| range.strip_prefix('[')?.split_once("->-")?.0.parse::<usize>().ok());
+    migrating.for_each(|slot| own[slot % SLOTS] = false);
     let tags = LETTERS.iter().flat_map(|a| LETTERS.iter().flat_map(move |b| LETTERS.iter().map(move |c| [*a, *b, *c])));
     tags.into_iter().find(|tag| own[Slot::of(tag).index()]).map(|[a, b, c]| [b'{', a, b, c, b'}'])
 }
 
 /// The tags of the load's nodes as they are now.
-pub fn tags_now(door: &ResolvedAddr, load: &Load) -> Result<Vec<[u8; 5]>, String> {
+pub fn refresh_tags(resolved_addr: &ResolvedAddr, load: &Load) -> Result<Vec<[u8; 5]>, String> {
     let failed = |error: io::Error| format!("Failed to update cluster slots configuration: {}", reason(&error));
-    let place = door.endpoint();
-    let mut session = Session::open(&place, load.reach).map_err(failed)?;
+    let address = resolved_addr.endpoint();
+    let mut session = Session::open(&address, load.connect_options).map_err(failed)?;
     if let Some(auth) = load.login.auth() {
         session.call(&auth).map_err(failed)?;
     }
     // Who has said READONLY is answered by a node in whichever role.
-    let asked = if load.asked == Asked::Masters { Asked::Masters } else { Asked::All };
-    let members = ask(&mut session, &place, asked)?;
+    let selection = if load.selection == NodeSelection::Masters { NodeSelection::Masters } else { NodeSelection::All };
+    let members = fetch_members(&mut session, &address, selection)?;
     let tag_of = |node: &Node| {
         let member = members.iter().find(|member| member.id == node.id);
         member.map(|member| member.tag).ok_or_else(|| format!("Error: {} has no slots any more", node.name))
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_found_and_keys_led_to_them() {
+    fn members_are_parsed_and_tags_map_to_their_slots() {
         let text = "ee 127.0.0.1:7004@17004 slave,fail aa 0 0 1 disconnected\n\
                     dd 127.0.0.1:7003@17003 slave,fail? aa 0 0 1 connected\n\
                     aa 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-5460 [5000->-bb]\n\
@@ -163,26 +164,29 @@ mod tests {
                     cc 127.0.0.1:7002@17002 master - 0 0 3 connected\n\
                     ff 127.0.0.1:7005@17005 slave cc 0 0 3 connected\n";
         let own = Endpoint::Tcp { host: "::1".to_owned(), port: 7000 };
-        let found = members(text, &own).unwrap();
-        let places = |asked: Asked| {
-            let found = found.iter().filter(|member| asked.includes(member));
-            found.map(|member| member.place.to_string()).collect::<Vec<_>>()
+        let found = parse_members(text, &own).unwrap();
+        let addresses = |selection: NodeSelection| {
+            let found = found.iter().filter(|member| selection.includes(member));
+            found.map(|member| member.address.to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(places(Asked::Masters), ["127.0.0.1:7000", "[::1]:7001"]);
-        assert_eq!(places(Asked::Replicas), ["127.0.0.1:7003"]);
-        assert_eq!(places(Asked::All), ["127.0.0.1:7000", "[::1]:7001", "127.0.0.1:7003"]);
+        assert_eq!(addresses(NodeSelection::Masters), ["127.0.0.1:7000", "[::1]:7001"]);
+        assert_eq!(addresses(NodeSelection::Replicas), ["127.0.0.1:7003"]);
+        assert_eq!(addresses(NodeSelection::All), ["127.0.0.1:7000", "[::1]:7001", "127.0.0.1:7003"]);
         assert!(Slot::of(&found[0].tag).index() <= 5460 && (5461..=10922).contains(&Slot::of(&found[1].tag).index()));
         assert_eq!(found[2].tag, found[0].tag);
-        assert!(members("nonsense\n", &own).is_err() && members("aa x master - 0 0 3 connected\n", &own).is_err());
+        assert!(
+            parse_members("nonsense\n", &own).is_err()
+                && parse_members("aa x master - 0 0 3 connected\n", &own).is_err()
+        );
     }
 
     #[test]
-    fn a_single_slot_has_a_tag_unless_it_is_leaving() {
+    fn tag_is_found_for_single_slot_unless_migrating() {
         for slot in ["0", "93", "16383"] {
-            assert_eq!(Slot::of(&tag_in(&[slot]).unwrap()).to_string(), slot);
+            assert_eq!(Slot::of(&find_tag(&[slot]).unwrap()).to_string(), slot);
         }
-        assert_eq!(tag_in(&["93", "[93->-bb]"]), None);
-        assert_eq!(tag_in(&["16384"]), None);
-        assert_eq!(tag_in(&["9-3"]), None);
+        assert_eq!(find_tag(&["93", "[93->-bb]"]), None);
+        assert_eq!(find_tag(&["16384"]), None);
+        assert_eq!(find_tag(&["9-3"]), None);
     }
 }

@@ -8,9 +8,9 @@
 use std::fs;
 use std::io::{self, Write};
 
-use super::crew::{Crew, Order, employ};
 use super::load::{Load, Node};
 use super::options::Output;
+use super::pool::{Job, WorkerPool, with_pool};
 use super::report::json;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Session, elements};
@@ -54,51 +54,51 @@ impl Process {
 
 /// One server's turn.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
+struct Run {
     per_second: f64,
     /// Microseconds of the server's processor time for a request.
     cpu_us: Option<f64>,
 }
 
-fn turn(crew: &mut Crew<'_>, order: Order, process: Option<Process>) -> Result<Turn, String> {
+fn measure_run(pool: &mut WorkerPool<'_>, job: Job, process: Option<Process>) -> Result<Run, String> {
     let before = process.and_then(Process::cpu_ns);
-    let done = crew.run(order, &mut |_| ())?;
+    let done = pool.run(job, &mut |_| ())?;
     let used = process.and_then(Process::cpu_ns).zip(before).map(|(after, before)| after.saturating_sub(before));
     // No time at all: that process is not the one that has worked.
     let cpu_us = used.filter(|ns| *ns > 0).map(|ns| ns as f64 / 1000.0 / done.requests().max(1) as f64);
-    Ok(Turn { per_second: done.per_second(), cpu_us })
+    Ok(Run { per_second: done.per_second(), cpu_us })
 }
 
 /// The median of an odd number of values, and between what all lie.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Middle {
+struct Spread {
     median: f64,
-    least: f64,
-    greatest: f64,
+    min: f64,
+    max: f64,
 }
 
-fn middle(mut values: Vec<f64>) -> Option<Middle> {
+fn spread(mut values: Vec<f64>) -> Option<Spread> {
     values.sort_by(f64::total_cmp);
     let median = *values.get(values.len() / 2)?;
-    Some(Middle { median, least: *values.first()?, greatest: *values.last()? })
+    Some(Spread { median, min: *values.first()?, max: *values.last()? })
 }
 
 /// What two servers did in one respect: each one's median, and the ratio of the first to the second.
-struct Compared {
+struct MetricComparison {
     first: f64,
     second: f64,
-    ratio: Middle,
+    ratio: Spread,
 }
 
-fn compare(pairs: &[[Turn; 2]], of: impl Fn(&Turn) -> Option<f64>) -> Option<Compared> {
+fn compare(pairs: &[[Run; 2]], of: impl Fn(&Run) -> Option<f64>) -> Option<MetricComparison> {
     let values: Vec<[f64; 2]> = pairs.iter().map(|[a, b]| Some([of(a)?, of(b)?])).collect::<Option<_>>()?;
-    let all = |which: usize| middle(values.iter().map(|pair| pair[which]).collect());
-    let ratio = middle(values.iter().map(|[a, b]| a / b).collect())?;
-    Some(Compared { first: all(0)?.median, second: all(1)?.median, ratio })
+    let all = |which: usize| spread(values.iter().map(|pair| pair[which]).collect());
+    let ratio = spread(values.iter().map(|[a, b]| a / b).collect())?;
+    Some(MetricComparison { first: all(0)?.median, second: all(1)?.median, ratio })
 }
 
 /// The line above the lines of the tests.
-pub fn head(output: Output, nodes: [&Node; 2], out: &mut dyn Write) -> io::Result<()> {
+pub fn print_header(output: Output, nodes: [&Node; 2], out: &mut dyn Write) -> io::Result<()> {
     match output {
         Output::Json => Ok(()),
         Output::Csv => writeln!(
@@ -122,38 +122,38 @@ pub fn head(output: Output, nodes: [&Node; 2], out: &mut dyn Write) -> io::Resul
 }
 
 /// What came of a test: requests per second, and the processor time for each where both are known.
-pub struct Row {
-    rates: Compared,
-    cpu: Option<Compared>,
+pub struct Comparison {
+    rates: MetricComparison,
+    cpu: Option<MetricComparison>,
 }
 
 /// Runs one test on both; the first pair of turns, which does not count, has an order of its own.
-pub fn test(loads: &[Load; 2], processes: [Option<Process>; 2], warmup: Order, order: Order) -> Result<Row, String> {
-    let pairs = employ(&loads[0], |first| {
-        employ(&loads[1], |second| {
+pub fn test(loads: &[Load; 2], processes: [Option<Process>; 2], warmup: Job, job: Job) -> Result<Comparison, String> {
+    let pairs = with_pool(&loads[0], |first| {
+        with_pool(&loads[1], |second| {
             let mut pairs = Vec::new();
             for pair in 0..=PAIRS {
-                let order = if pair == 0 { warmup } else { order };
-                let turns = if pair % 2 == 0 {
-                    let a = turn(first, order, processes[0])?;
-                    [a, turn(second, order, processes[1])?]
+                let job = if pair == 0 { warmup } else { job };
+                let runs = if pair % 2 == 0 {
+                    let a = measure_run(first, job, processes[0])?;
+                    [a, measure_run(second, job, processes[1])?]
                 } else {
-                    let b = turn(second, order, processes[1])?;
-                    [turn(first, order, processes[0])?, b]
+                    let b = measure_run(second, job, processes[1])?;
+                    [measure_run(first, job, processes[0])?, b]
                 };
                 if pair > 0 {
-                    pairs.push(turns);
+                    pairs.push(runs);
                 }
             }
             Ok(pairs)
         })
     })?;
-    let rates = compare(&pairs, |turn| Some(turn.per_second)).ok_or("nothing was measured")?;
-    Ok(Row { rates, cpu: compare(&pairs, |turn| turn.cpu_us) })
+    let rates = compare(&pairs, |run| Some(run.per_second)).ok_or("nothing was measured")?;
+    Ok(Comparison { rates, cpu: compare(&pairs, |run| run.cpu_us) })
 }
 
-impl Row {
-    pub fn tell(&self, output: Output, title: &str, out: &mut dyn Write) -> io::Result<()> {
+impl Comparison {
+    pub fn print(&self, output: Output, title: &str, out: &mut dyn Write) -> io::Result<()> {
         match output {
             Output::Csv => self.csv(title, out),
             Output::Json => self.json(title, out),
@@ -163,9 +163,9 @@ impl Row {
     }
 
     fn text(&self, title: &str, out: &mut dyn Write) -> io::Result<()> {
-        let cell = |of: &Compared, digits: usize| {
-            let Middle { median, least, greatest } = of.ratio;
-            let ratio = format!("{median:.2} [{least:.2}-{greatest:.2}]");
+        let cell = |of: &MetricComparison, digits: usize| {
+            let Spread { median, min, max } = of.ratio;
+            let ratio = format!("{median:.2} [{min:.2}-{max:.2}]");
             format!("{:>10.digits$} {:>10.digits$} {ratio:<19}", of.first, of.second)
         };
         let cpu = self.cpu.as_ref().map_or(format!("{:>10} {:>10}", "-", "-"), |cpu| cell(cpu, 3));
@@ -177,12 +177,12 @@ impl Row {
     fn csv(&self, title: &str, out: &mut dyn Write) -> io::Result<()> {
         write!(out, "\"{}\"", title.replace('"', "\"\""))?;
         for (of, digits) in [(Some(&self.rates), 2), (self.cpu.as_ref(), 3)] {
-            let Some(Compared { first, second, ratio }) = of else {
+            let Some(MetricComparison { first, second, ratio }) = of else {
                 write!(out, ",\"\",\"\",\"\",\"\",\"\"")?;
                 continue;
             };
             write!(out, ",\"{first:.digits$}\",\"{second:.digits$}\"")?;
-            write!(out, ",\"{:.3}\",\"{:.3}\",\"{:.3}\"", ratio.median, ratio.least, ratio.greatest)?;
+            write!(out, ",\"{:.3}\",\"{:.3}\",\"{:.3}\"", ratio.median, ratio.min, ratio.max)?;
         }
         writeln!(out)
     }
@@ -190,10 +190,10 @@ impl Row {
     fn json(&self, title: &str, out: &mut dyn Write) -> io::Result<()> {
         write!(out, "{{\"test\":{}", json(title))?;
         for (name, of, digits) in [("rps", Some(&self.rates), 2), ("cpu_us", self.cpu.as_ref(), 3)] {
-            let Some(Compared { first, second, ratio }) = of else { continue };
+            let Some(MetricComparison { first, second, ratio }) = of else { continue };
             write!(out, ",\"{name}\":{{\"a\":{first:.digits$},\"b\":{second:.digits$}")?;
-            write!(out, ",\"ratio\":{:.3},\"ratio_min\":{:.3}", ratio.median, ratio.least)?;
-            write!(out, ",\"ratio_max\":{:.3}}}", ratio.greatest)?;
+            write!(out, ",\"ratio\":{:.3},\"ratio_min\":{:.3}", ratio.median, ratio.min)?;
+            write!(out, ",\"ratio_max\":{:.3}}}", ratio.max)?;
         }
         writeln!(out, "}}")
     }
@@ -203,48 +203,48 @@ impl Row {
 mod tests {
     use super::*;
 
-    fn pairs() -> Vec<[Turn; 2]> {
-        let turn = |per_second: f64, cpu_us| Turn { per_second, cpu_us };
+    fn pairs() -> Vec<[Run; 2]> {
+        let run = |per_second: f64, cpu_us| Run { per_second, cpu_us };
         vec![
-            [turn(300.0, Some(1.0)), turn(100.0, Some(2.0))],
-            [turn(200.0, Some(1.0)), turn(200.0, Some(4.0))],
-            [turn(400.0, Some(1.5)), turn(200.0, Some(2.0))],
+            [run(300.0, Some(1.0)), run(100.0, Some(2.0))],
+            [run(200.0, Some(1.0)), run(200.0, Some(4.0))],
+            [run(400.0, Some(1.5)), run(200.0, Some(2.0))],
         ]
     }
 
     #[test]
-    fn the_ratio_is_the_median_of_the_pairs() {
-        let rates = compare(&pairs(), |turn| Some(turn.per_second)).unwrap();
+    fn ratio_is_median_over_pairs() {
+        let rates = compare(&pairs(), |run| Some(run.per_second)).unwrap();
         assert_eq!((rates.first, rates.second), (300.0, 200.0));
-        assert_eq!(rates.ratio, Middle { median: 2.0, least: 1.0, greatest: 3.0 });
-        assert!(middle(Vec::new()).is_none());
+        assert_eq!(rates.ratio, Spread { median: 2.0, min: 1.0, max: 3.0 });
+        assert!(spread(Vec::new()).is_none());
         let mut pairs = pairs();
         pairs[1][0].cpu_us = None;
-        assert!(compare(&pairs, |turn| turn.cpu_us).is_none());
+        assert!(compare(&pairs, |run| run.cpu_us).is_none());
     }
 
     #[test]
-    fn a_line_in_each_form() {
-        let told = |output, with_cpu: bool| {
-            let rates = compare(&pairs(), |turn| Some(turn.per_second)).unwrap();
-            let row = Row { rates, cpu: compare(&pairs(), |turn| turn.cpu_us).filter(|_| with_cpu) };
+    fn comparison_is_printed_in_each_format() {
+        let render = |output, with_cpu: bool| {
+            let rates = compare(&pairs(), |run| Some(run.per_second)).unwrap();
+            let comparison = Comparison { rates, cpu: compare(&pairs(), |run| run.cpu_us).filter(|_| with_cpu) };
             let mut out = Vec::new();
-            row.tell(output, "GET", &mut out).unwrap();
+            comparison.print(output, "GET", &mut out).unwrap();
             String::from_utf8(out).unwrap()
         };
         assert_eq!(
-            told(Output::Blocks, true),
+            render(Output::Blocks, true),
             "GET                             300        200 2.00 [1.00-3.00]           1.000      2.000 0.50 [0.25-0.75]\n"
         );
-        assert!(told(Output::Quiet, false).ends_with("          -          -\n"));
+        assert!(render(Output::Quiet, false).ends_with("          -          -\n"));
         let csv = "\"GET\",\"300.00\",\"200.00\",\"2.000\",\"1.000\",\"3.000\",\"1.000\",\"2.000\",\"0.500\",\"0.250\",\"0.750\"\n";
-        assert_eq!(told(Output::Csv, true), csv);
+        assert_eq!(render(Output::Csv, true), csv);
         let json = "{\"test\":\"GET\",\"rps\":{\"a\":300.00,\"b\":200.00,\"ratio\":2.000,\"ratio_min\":1.000,\"ratio_max\":3.000}}\n";
-        assert_eq!(told(Output::Json, false), json);
+        assert_eq!(render(Output::Json, false), json);
     }
 
     #[test]
-    fn the_time_of_a_process_can_be_read() {
+    fn process_cpu_time_is_readable() {
         let own = Process(u64::from(std::process::id()));
         assert!(own.cpu_ns().is_some_and(|ns| ns > 0));
         assert!(Process(u64::MAX).cpu_ns().is_none());

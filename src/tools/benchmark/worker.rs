@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use mio::Token;
 
-use super::crew::{Meter, Order, Report, Shared};
 use super::latency::Latencies;
 use super::load::Load;
+use super::pool::{Job, Report, Shared, ThreadCounters};
 use super::replies::Replies;
 use super::requests::Request;
-use super::topology::{self, Asked};
+use super::topology::{self, NodeSelection};
 use crate::base::rng::Rng;
 use crate::net::stream::IoStatus;
 use crate::net::{Reactor, Ready, Stream};
@@ -28,21 +28,21 @@ use crate::tools::connection::reason;
 use crate::tools::tls;
 
 /// The longest sleep, after which a thread looks whether it shall stop.
-const NAP: Duration = Duration::from_millis(100);
-const READ: usize = 64 << 10;
+const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(100);
+const READ_BUFFER_SIZE: usize = 64 << 10;
 /// So many connections are begun at a time: what the queue of a listener holds.
-const OPENED_AT_ONCE: usize = 64;
+const MAX_CONNECTING: usize = 64;
 /// So long a connection may take at least before it is begun anew, and so many times what the quickest one took.
-const SLOW_NS: u64 = 50_000_000;
-const SLOW_TIMES: u64 = 10;
+const SLOW_CONNECT_NS: u64 = 50_000_000;
+const SLOW_CONNECT_FACTOR: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Connecting,
-    Greeting,
-    Free,
+    Handshake,
+    Idle,
     Busy,
-    Gone,
+    Closed,
 }
 
 struct Connection {
@@ -60,7 +60,7 @@ struct Connection {
 }
 
 /// When the next sending is due, where there is a rate.
-struct Pace {
+struct RateLimiter {
     due: u64,
     gap: u64,
 }
@@ -68,19 +68,19 @@ struct Pace {
 pub struct Worker<'a> {
     load: &'a Load,
     shared: &'a Shared,
-    meter: &'a Meter,
+    meter: &'a ThreadCounters,
     net: Reactor<usize>,
     /// The room for events, kept from turn to turn.
     ready: VecDeque<Ready<usize>>,
     connections: Vec<Connection>,
     /// One for each node.
     requests: Vec<Request>,
-    greeting: (Vec<u8>, u32),
+    handshake: (Vec<u8>, u32),
     buffer: Vec<u8>,
     rng: Rng,
     latencies: Latencies,
     latency_ns: u64,
-    pace: Option<Pace>,
+    rate_limiter: Option<RateLimiter>,
     /// Connections that wait until a sending is due.
     waiting: VecDeque<usize>,
     /// Connections that are not free.
@@ -90,24 +90,29 @@ pub struct Worker<'a> {
     /// When no more requests are begun, in ticks.
     end: u64,
     /// When the slots of a cluster were last asked for.
-    mapped: u64,
+    slots_fetched_at: u64,
     /// What the quickest connection took, in ticks.
-    quickest: u64,
+    fastest_connect: u64,
 }
 
 impl<'a> Worker<'a> {
-    pub fn new(number: usize, load: &'a Load, shared: &'a Shared, meter: &'a Meter) -> Result<Worker<'a>, String> {
+    pub fn new(
+        number: usize,
+        load: &'a Load,
+        shared: &'a Shared,
+        meter: &'a ThreadCounters,
+    ) -> Result<Worker<'a>, String> {
         let of = |tag: &Option<[u8; 5]>| load.request(tag.as_ref());
-        let (mut greeting, mut replies) = load.login.handshake();
-        let mut say = |wanted: bool, words: &[&[u8]]| {
+        let (mut handshake, mut replies) = load.login.handshake();
+        let mut append_if = |wanted: bool, words: &[&[u8]]| {
             if wanted {
-                encode::request(&mut greeting, words.iter().copied());
+                encode::request(&mut handshake, words.iter().copied());
                 replies += 1;
             }
         };
-        say(load.tracking, &[b"CLIENT", b"TRACKING", b"on"]);
-        say(load.asked != Asked::Masters, &[b"READONLY"]);
-        let per_thread = |rate: f64| load.sending() as f64 * load.threads as f64 * 1e9 / rate;
+        append_if(load.tracking, &[b"CLIENT", b"TRACKING", b"on"]);
+        append_if(load.selection != NodeSelection::Masters, &[b"READONLY"]);
+        let per_thread = |rate: f64| load.batch_size() as f64 * load.threads as f64 * 1e9 / rate;
         let mut worker = Worker {
             load,
             shared,
@@ -116,35 +121,35 @@ impl<'a> Worker<'a> {
             ready: VecDeque::new(),
             connections: Vec::new(),
             requests: load.nodes.iter().map(|node| of(&node.tag)).collect(),
-            greeting: (greeting, replies),
-            buffer: vec![0; READ],
+            handshake: (handshake, replies),
+            buffer: vec![0; READ_BUFFER_SIZE],
             rng: Rng::new(load.seed.wrapping_add(number as u64)),
             latencies: Latencies::new(load.digits),
             latency_ns: 0,
-            pace: load.rate.map(|rate| Pace { due: 0, gap: ns_to_ticks(per_thread(rate) as u64) }),
+            rate_limiter: load.rate.map(|rate| RateLimiter { due: 0, gap: ns_to_ticks(per_thread(rate) as u64) }),
             waiting: VecDeque::new(),
             busy: 0,
             limit: 0,
             end: 0,
-            mapped: 0,
-            quickest: u64::MAX,
+            slots_fetched_at: 0,
+            fastest_connect: u64::MAX,
         };
         worker.open(number)?;
         Ok(worker)
     }
 
     /// Does what is ordered until nobody orders any more.
-    pub fn work(&mut self, orders: &Receiver<Order>, tell: &Sender<Result<Report, String>>) -> Result<(), String> {
+    pub fn work(&mut self, jobs: &Receiver<Job>, report_tx: &Sender<Result<Report, String>>) -> Result<(), String> {
         // Whoever has ended the crew does not listen.
-        let _ = tell.send(Ok(Report::Open));
-        while let Ok(order) = orders.recv() {
-            match order {
-                Order::Idle => self.idle()?,
-                Order::Send { requests, within_ns } => {
+        let _ = report_tx.send(Ok(Report::Open));
+        while let Ok(job) = jobs.recv() {
+            match job {
+                Job::Idle => self.idle()?,
+                Job::Send { requests, within_ns } => {
                     let began = monotonic_ns();
                     self.send_all(requests, within_ns)?;
                     let latencies = std::mem::replace(&mut self.latencies, Latencies::new(self.load.digits));
-                    let _ = tell.send(Ok(Report::Done { latencies, began, ended: monotonic_ns() }));
+                    let _ = report_tx.send(Ok(Report::Done { latencies, began, ended: monotonic_ns() }));
                 }
             }
         }
@@ -162,12 +167,12 @@ impl<'a> Worker<'a> {
             // All nodes have their turn, whether there are more of them or of threads.
             let node = (at * threads + number) % nodes;
             let stream = Stream::null();
-            let (phase, replies, unsent) = (Phase::Free, Replies::default(), Vec::new());
+            let (phase, replies, unsent) = (Phase::Idle, Replies::default(), Vec::new());
             let token = Token(0);
             self.connections.push(Connection { stream, token, node, phase, pending: 0, start: 0, replies, unsent });
             self.busy += 1;
             self.connect(at)?;
-            self.open_until(OPENED_AT_ONCE)?;
+            self.open_until(MAX_CONNECTING)?;
         }
         self.open_until(1)?;
         self.meter.clients.store(self.connections.len() as u64, Relaxed);
@@ -175,14 +180,14 @@ impl<'a> Worker<'a> {
     }
 
     /// Until less than so many connections are being opened.
-    fn open_until(&mut self, less: usize) -> Result<(), String> {
-        let mut looked = ticks();
-        while self.busy >= less && !self.stopped() {
-            self.turn(Duration::from_nanos(SLOW_NS))?;
-            let slow = ns_to_ticks(SLOW_NS).max(self.quickest.saturating_mul(SLOW_TIMES));
-            if ticks().saturating_sub(looked) > slow {
-                looked = ticks();
-                self.knock_again(looked.saturating_sub(slow))?;
+    fn open_until(&mut self, limit: usize) -> Result<(), String> {
+        let mut checked_at = ticks();
+        while self.busy >= limit && !self.stopped() {
+            self.poll_once(Duration::from_nanos(SLOW_CONNECT_NS))?;
+            let slow = ns_to_ticks(SLOW_CONNECT_NS).max(self.fastest_connect.saturating_mul(SLOW_CONNECT_FACTOR));
+            if ticks().saturating_sub(checked_at) > slow {
+                checked_at = ticks();
+                self.retry_slow_connects(checked_at.saturating_sub(slow))?;
             }
         }
         Ok(())
@@ -190,7 +195,7 @@ impl<'a> Worker<'a> {
 
     /// Begins connections anew that were begun before a moment. A listener whose queue is full drops who comes, and the
     /// kernel tries again only after one second, then two, then four.
-    fn knock_again(&mut self, before: u64) -> Result<(), String> {
+    fn retry_slow_connects(&mut self, before: u64) -> Result<(), String> {
         for at in 0..self.connections.len() {
             let connection = &mut self.connections[at];
             let is_late = connection.phase == Phase::Connecting && connection.start < before;
@@ -206,12 +211,12 @@ impl<'a> Worker<'a> {
     fn connect(&mut self, at: usize) -> Result<(), String> {
         let connection = &mut self.connections[at];
         let node = &self.load.nodes[connection.node];
-        let begun = node.door.start_connect().and_then(|mut stream| {
+        let begun = node.resolved_addr.start_connect().and_then(|mut stream| {
             stream.set_client_options(0)?;
             let token = self.net.add(&mut stream, at)?;
             Ok((stream, token))
         });
-        (connection.stream, connection.token) = begun.map_err(|error| unconnected(&node.name, &error))?;
+        (connection.stream, connection.token) = begun.map_err(|error| connect_error(&node.name, &error))?;
         (connection.phase, connection.start) = (Phase::Connecting, ticks());
         connection.replies = Replies::default();
         Ok(())
@@ -219,8 +224,8 @@ impl<'a> Worker<'a> {
 
     fn idle(&mut self) -> Result<(), String> {
         while !self.stopped() {
-            self.turn(NAP)?;
-            let open = self.connections.iter().filter(|connection| connection.phase != Phase::Gone).count();
+            self.poll_once(MAX_POLL_TIMEOUT)?;
+            let open = self.connections.iter().filter(|connection| connection.phase != Phase::Closed).count();
             self.meter.clients.store(open as u64, Relaxed);
             if open == 0 && !self.connections.is_empty() {
                 return Err("All clients disconnected... aborting.".to_owned());
@@ -233,37 +238,42 @@ impl<'a> Worker<'a> {
         let now = ticks();
         (self.limit, self.latency_ns) = (requests, 0);
         self.end = now.saturating_add(ns_to_ticks(within_ns));
-        if let Some(pace) = &mut self.pace {
-            pace.due = now;
+        if let Some(limiter) = &mut self.rate_limiter {
+            limiter.due = now;
         }
         for at in 0..self.connections.len() {
-            if self.connections[at].phase == Phase::Gone {
+            if self.connections[at].phase == Phase::Closed {
                 return Err("Error: Server closed the connection".to_owned());
             }
             self.busy += 1;
-            self.next(at, ticks())?;
+            self.send_next(at, ticks())?;
         }
         while (self.busy > 0 || !self.waiting.is_empty()) && !self.stopped() {
-            let nap = self.nap();
-            self.turn(nap)?;
-            self.send_what_is_due()?;
+            let timeout = self.poll_timeout();
+            self.poll_once(timeout)?;
+            self.send_due_batches()?;
         }
         self.limit = 0;
         Ok(())
     }
 
     /// Until the next sending is due, less a part of a millisecond: the kernel sleeps whole ones.
-    fn nap(&self) -> Duration {
-        let Some(pace) = self.pace.as_ref().filter(|_| !self.waiting.is_empty()) else { return NAP };
-        let ns = ticks_to_ns(pace.due.min(self.end).saturating_sub(ticks()));
-        Duration::from_millis(ns / 1_000_000).min(NAP)
+    fn poll_timeout(&self) -> Duration {
+        let Some(limiter) = self.rate_limiter.as_ref().filter(|_| !self.waiting.is_empty()) else {
+            return MAX_POLL_TIMEOUT;
+        };
+        let ns = ticks_to_ns(limiter.due.min(self.end).saturating_sub(ticks()));
+        Duration::from_millis(ns / 1_000_000).min(MAX_POLL_TIMEOUT)
     }
 
-    fn send_what_is_due(&mut self) -> Result<(), String> {
+    fn send_due_batches(&mut self) -> Result<(), String> {
         let now = ticks();
         while let Some(at) = self.waiting.front().copied() {
-            let Some(pace) = self.pace.as_mut().filter(|pace| pace.due <= now || self.end <= now) else { break };
-            pace.due += pace.gap;
+            let Some(limiter) = self.rate_limiter.as_mut().filter(|limiter| limiter.due <= now || self.end <= now)
+            else {
+                break;
+            };
+            limiter.due += limiter.gap;
             self.waiting.pop_front();
             self.busy += 1;
             // It was free when its time came: that it is sent a little late is this program's doing.
@@ -272,9 +282,9 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    fn turn(&mut self, nap: Duration) -> Result<(), String> {
+    fn poll_once(&mut self, timeout: Duration) -> Result<(), String> {
         let mut ready = std::mem::take(&mut self.ready);
-        self.net.wait(nap, &mut ready).map_err(|error| format!("FATAL: the event loop: {}", reason(&error)))?;
+        self.net.wait(timeout, &mut ready).map_err(|error| format!("FATAL: the event loop: {}", reason(&error)))?;
         let served = ready.drain(..).try_for_each(|event| self.serve(event));
         self.ready = ready;
         served
@@ -284,14 +294,14 @@ impl<'a> Worker<'a> {
         let at = event.route;
         let connection = &mut self.connections[at];
         match connection.phase {
-            Phase::Gone => return Ok(()),
+            Phase::Closed => return Ok(()),
             Phase::Connecting => match connection.stream.is_connected() {
                 Ok(true) => {
-                    self.quickest = self.quickest.min(ticks().saturating_sub(connection.start));
-                    self.greet(at)?;
+                    self.fastest_connect = self.fastest_connect.min(ticks().saturating_sub(connection.start));
+                    self.send_handshake(at)?;
                 }
                 Ok(false) => return Ok(()),
-                Err(error) => return Err(unconnected(&self.load.nodes[connection.node].name, &error)),
+                Err(error) => return Err(connect_error(&self.load.nodes[connection.node].name, &error)),
             },
             _ if event.writable && !connection.unsent.is_empty() => {
                 let unsent = std::mem::take(&mut connection.unsent);
@@ -305,15 +315,15 @@ impl<'a> Worker<'a> {
         if event.readable { self.read(at) } else { Ok(()) }
     }
 
-    fn greet(&mut self, at: usize) -> Result<(), String> {
-        let (greeting, replies) = (std::mem::take(&mut self.greeting.0), self.greeting.1);
+    fn send_handshake(&mut self, at: usize) -> Result<(), String> {
+        let (handshake, replies) = (std::mem::take(&mut self.handshake.0), self.handshake.1);
         if replies == 0 {
-            return self.next(at, ticks());
+            return self.send_next(at, ticks());
         }
-        self.connections[at].phase = Phase::Greeting;
+        self.connections[at].phase = Phase::Handshake;
         self.connections[at].pending = u64::from(replies);
-        let written = self.write(at, &greeting);
-        self.greeting.0 = greeting;
+        let written = self.write(at, &handshake);
+        self.handshake.0 = handshake;
         written
     }
 
@@ -323,23 +333,23 @@ impl<'a> Worker<'a> {
             let len = match connection.stream.read(&mut self.buffer) {
                 Ok(IoStatus::Bytes(len)) => len,
                 Ok(IoStatus::WouldBlock) => return Ok(()),
-                Ok(IoStatus::Closed) => return self.lost(at, "Server closed the connection"),
-                Err(error) => return self.lost(at, &reason(&error)),
+                Ok(IoStatus::Closed) => return self.on_disconnect(at, "Server closed the connection"),
+                Err(error) => return self.on_disconnect(at, &reason(&error)),
             };
             let now = ticks();
-            let mut refused = None;
-            let count = connection.replies.take(&self.buffer[..len], |error| {
-                refused.get_or_insert_with(|| error.to_vec());
+            let mut first_error = None;
+            let count = connection.replies.feed(&self.buffer[..len], |error| {
+                first_error.get_or_insert_with(|| error.to_vec());
             });
             let (more, pending) = (connection.stream.may_have_more(), connection.pending);
             // A server that is full says so before it is asked.
-            if let Some(error) = refused {
-                self.refused(at, &error)?;
+            if let Some(error) = first_error {
+                self.on_error_reply(at, &error)?;
             }
             let count = count.ok().filter(|count| *count <= pending);
             let count = count.ok_or("Error: Protocol error: the server sends what is no reply")?;
             if count > 0 {
-                self.answered(at, count, now)?;
+                self.on_replies(at, count, now)?;
             }
             // With `-k 0` it may be another connection by now, of which events will tell.
             if !more || self.connections[at].phase == Phase::Connecting {
@@ -349,17 +359,17 @@ impl<'a> Worker<'a> {
     }
 
     /// The other side has closed. That is no failure for a connection that only stays open.
-    fn lost(&mut self, at: usize, why: &str) -> Result<(), String> {
+    fn on_disconnect(&mut self, at: usize, why: &str) -> Result<(), String> {
         let connection = &mut self.connections[at];
-        if connection.phase != Phase::Free || self.limit > 0 {
+        if connection.phase != Phase::Idle || self.limit > 0 {
             return Err(format!("Error: {why}"));
         }
         self.net.remove(&mut connection.stream, connection.token);
-        (connection.phase, connection.stream) = (Phase::Gone, Stream::null());
+        (connection.phase, connection.stream) = (Phase::Closed, Stream::null());
         Ok(())
     }
 
-    fn answered(&mut self, at: usize, count: u64, now: u64) -> Result<(), String> {
+    fn on_replies(&mut self, at: usize, count: u64, now: u64) -> Result<(), String> {
         let connection = &mut self.connections[at];
         connection.pending -= count;
         if connection.phase == Phase::Busy {
@@ -376,53 +386,53 @@ impl<'a> Worker<'a> {
             self.net.remove(&mut connection.stream, connection.token);
             return self.connect(at);
         }
-        self.next(at, now)
+        self.send_next(at, now)
     }
 
     /// The connection has nothing to do: it takes the next requests upon itself, if there are any left and it is time.
-    fn next(&mut self, at: usize, now: u64) -> Result<(), String> {
+    fn send_next(&mut self, at: usize, now: u64) -> Result<(), String> {
         let mut due = None;
-        if let Some(pace) = self.pace.as_mut().filter(|_| self.limit > 0) {
-            if pace.due > now {
-                self.rest(at);
+        if let Some(limiter) = self.rate_limiter.as_mut().filter(|_| self.limit > 0) {
+            if limiter.due > now {
+                self.set_idle(at);
                 self.waiting.push_back(at);
                 return Ok(());
             }
             // It is late because the server was: that counts.
-            due = Some(pace.due);
-            pace.due += pace.gap;
+            due = Some(limiter.due);
+            limiter.due += limiter.gap;
         }
         self.send(at, now, due)
     }
 
-    fn rest(&mut self, at: usize) {
-        self.connections[at].phase = Phase::Free;
+    fn set_idle(&mut self, at: usize) {
+        self.connections[at].phase = Phase::Idle;
         self.busy -= 1;
     }
 
     /// Takes requests and sends them, if there are any left. They count from when they were `due`.
     fn send(&mut self, at: usize, now: u64, due: Option<u64>) -> Result<(), String> {
-        let sending = self.load.sending();
+        let batch_size = self.load.batch_size();
         let is_over = self.limit == 0 || now >= self.end;
-        let before = if is_over { u64::MAX } else { self.shared.issued.fetch_add(sending, Relaxed) };
+        let before = if is_over { u64::MAX } else { self.shared.issued.fetch_add(batch_size, Relaxed) };
         if before >= self.limit {
-            self.rest(at);
+            self.set_idle(at);
             self.waiting.clear();
             return Ok(());
         }
         let connection = &mut self.connections[at];
         let bytes = self.requests[connection.node].next(&mut self.rng, before / self.load.test.commands);
-        (connection.phase, connection.pending, connection.start) = (Phase::Busy, sending, due.unwrap_or_else(ticks));
-        put(connection, bytes).or_else(|why| self.lost(at, &why))
+        (connection.phase, connection.pending, connection.start) = (Phase::Busy, batch_size, due.unwrap_or_else(ticks));
+        write_or_buffer(connection, bytes).or_else(|why| self.on_disconnect(at, &why))
     }
 
     fn write(&mut self, at: usize, bytes: &[u8]) -> Result<(), String> {
-        put(&mut self.connections[at], bytes).or_else(|why| self.lost(at, &why))
+        write_or_buffer(&mut self.connections[at], bytes).or_else(|why| self.on_disconnect(at, &why))
     }
 
     /// The server has answered with an error. What it measures then is not what was asked for, so that is the end, unless
     /// a slot has moved.
-    fn refused(&mut self, at: usize, error: &[u8]) -> Result<(), String> {
+    fn on_error_reply(&mut self, at: usize, error: &[u8]) -> Result<(), String> {
         let connection = &self.connections[at];
         let node = &self.load.nodes[connection.node];
         let text = String::from_utf8_lossy(error);
@@ -433,23 +443,24 @@ impl<'a> Worker<'a> {
         if !moved || connection.phase != Phase::Busy || !self.load.test.has_tag() {
             return Err(format!("Error from server {}: {text}", node.name));
         }
-        if connection.start > self.mapped {
+        if connection.start > self.slots_fetched_at {
             if text.starts_with("CLUSTERDOWN") {
                 eprintln!("Error from server {}: {text}.", node.name);
                 std::thread::sleep(Duration::from_secs(1));
             }
             eprintln!("WARNING: Cluster slots configuration changed, fetching new one...");
-            for (request, tag) in self.requests.iter_mut().zip(topology::tags_now(&node.door, self.load)?) {
+            for (request, tag) in self.requests.iter_mut().zip(topology::refresh_tags(&node.resolved_addr, self.load)?)
+            {
                 *request = self.load.request(Some(&tag));
             }
-            self.mapped = ticks();
+            self.slots_fetched_at = ticks();
         }
         Ok(())
     }
 }
 
 /// A further connection has failed: the first, by which the server was looked at, was there.
-fn unconnected(name: &str, error: &io::Error) -> String {
+fn connect_error(name: &str, error: &io::Error) -> String {
     // A server that is full says so, but not before both have agreed on TLS.
     let hint = if error.kind() == ErrorKind::ConnectionReset { ". It may be full: see its maxclients" } else { "" };
     format!("Error: {} ({name}){hint}", reason(error))
@@ -457,7 +468,7 @@ fn unconnected(name: &str, error: &io::Error) -> String {
 
 /// Writes, and keeps what the kernel does not take.
 #[inline]
-fn put(connection: &mut Connection, bytes: &[u8]) -> Result<(), String> {
+fn write_or_buffer(connection: &mut Connection, bytes: &[u8]) -> Result<(), String> {
     let written = match connection.stream.write(bytes) {
         Ok(IoStatus::Bytes(written)) => written,
         Ok(IoStatus::WouldBlock) => 0,

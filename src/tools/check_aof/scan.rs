@@ -15,10 +15,10 @@ use crate::resp::request::STRICT_MAX;
 use crate::tools::printable;
 
 /// Of a name or a first argument, so much is kept.
-pub const KEPT: usize = 128;
+pub const MAX_STORED_ARG: usize = 128;
 
 /// The longest line of a number that is read at once, and that of an annotation.
-const NUMBER_LINE: usize = 127;
+const MAX_NUMBER_LINE: usize = 127;
 const MAX_ANNOTATION: usize = 1023;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Command {
     /// The first argument: a subcommand or, mostly, a key.
     pub first: Option<Vec<u8>>,
     /// A number in it is not written as servers do: signs, blanks, leading zeros, or too large.
-    pub odd: bool,
+    pub noncanonical: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -57,20 +57,20 @@ pub struct Scan<R> {
     /// Line ends so far, and one.
     pub line: u64,
     /// Up to where whole commands go, a MULTI with its EXEC counted as one.
-    pub sound: u64,
+    pub valid_up_to: u64,
     /// The line at which `sound` is.
-    pub sound_line: u64,
+    pub valid_up_to_line: u64,
     pub error: Option<String>,
     /// Where the part begins that is being read.
-    part: u64,
+    part_offset: u64,
     multi: i64,
-    odd: bool,
+    noncanonical: bool,
 }
 
 /// Why a part of a command could not be read: [`Scan::error`] says it, or the file has ended.
-struct Wrong;
+struct SyntaxError;
 
-type Part<T> = io::Result<Result<T, Wrong>>;
+type Part<T> = io::Result<Result<T, SyntaxError>>;
 
 /// Unwraps a [`Part`].
 macro_rules! part {
@@ -87,35 +87,47 @@ impl<R: Read> Scan<R> {
     /// as far as it belongs to a command that had begun.
     pub fn new(input: R, at: u64, size: u64, line: u64, path: String) -> Scan<R> {
         let input = BufReader::with_capacity(256 * 1024, input);
-        Scan { input, path, at, size, line, sound: at, sound_line: line, error: None, part: 0, multi: 0, odd: false }
+        Scan {
+            input,
+            path,
+            at,
+            size,
+            line,
+            valid_up_to: at,
+            valid_up_to_line: line,
+            error: None,
+            part_offset: 0,
+            multi: 0,
+            noncanonical: false,
+        }
     }
 
     pub fn next(&mut self) -> io::Result<Event> {
         if self.multi == 0 {
-            (self.sound, self.sound_line) = (self.at, self.line);
+            (self.valid_up_to, self.valid_up_to_line) = (self.at, self.line);
             if self.at >= self.size {
                 return Ok(Event::End);
             }
         }
         match self.input.fill_buf()?.first() {
             None => {
-                self.note_open_multi();
+                self.check_unterminated_multi();
                 Ok(Event::End)
             }
             Some(b'#') => {
-                self.part = self.at;
-                let line = self.line_of(MAX_ANNOTATION)?;
+                self.part_offset = self.at;
+                let line = self.read_line(MAX_ANNOTATION)?;
                 if line.last() == Some(&b'\n') {
-                    return Ok(Event::Annotation { at: self.part, line });
+                    return Ok(Event::Annotation { at: self.part_offset, line });
                 }
                 // redis-check-aof takes the end of the file for the end of the line; no server wrote it so.
-                self.fault(format!("Expected the annotation to end, got {} bytes", line.len()));
+                self.set_error(format!("Expected the annotation to end, got {} bytes", line.len()));
                 Ok(Event::Broken)
             }
             Some(b'*') => match self.command()? {
                 Ok(command) => Ok(Event::Command(command)),
-                Err(Wrong) => {
-                    self.note_open_multi();
+                Err(SyntaxError) => {
+                    self.check_unterminated_multi();
                     Ok(Event::Broken)
                 }
             },
@@ -123,40 +135,40 @@ impl<R: Read> Scan<R> {
         }
     }
 
-    fn note_open_multi(&mut self) {
+    fn check_unterminated_multi(&mut self) {
         if self.multi != 0 && self.error.is_none() {
-            self.fault("Reached EOF before reading EXEC for MULTI".to_owned());
+            self.set_error("Reached EOF before reading EXEC for MULTI".to_owned());
         }
     }
 
-    fn fault(&mut self, text: String) {
-        self.error = Some(format!("0x{:16x}: {text}", self.part));
+    fn set_error(&mut self, text: String) {
+        self.error = Some(format!("0x{:16x}: {text}", self.part_offset));
     }
 
     fn command(&mut self) -> Part<Command> {
         let at = self.at;
-        self.odd = false;
+        self.noncanonical = false;
         let argc = part!(self.number(b'*'));
-        let mut command = Command { at, argc, name: Vec::new(), first: None, odd: false };
+        let mut command = Command { at, argc, name: Vec::new(), first: None, noncanonical: false };
         for i in 0..argc {
             let arg = part!(self.string());
             match i {
                 0 => {
                     command.name = arg;
-                    if !self.follow_multi(&command.name) {
-                        return Ok(Err(Wrong));
+                    if !self.track_multi(&command.name) {
+                        return Ok(Err(SyntaxError));
                     }
                 }
                 1 => command.first = Some(arg),
                 _ => {}
             }
         }
-        command.odd = self.odd;
+        command.noncanonical = self.noncanonical;
         Ok(Ok(command))
     }
 
     /// `false`: a MULTI in a MULTI, or an EXEC without.
-    fn follow_multi(&mut self, name: &[u8]) -> bool {
+    fn track_multi(&mut self, name: &[u8]) -> bool {
         let (step, word) = match name {
             _ if name.eq_ignore_ascii_case(b"multi") => (1, "MULTI"),
             _ if name.eq_ignore_ascii_case(b"exec") => (-1, "EXEC"),
@@ -165,44 +177,44 @@ impl<R: Read> Scan<R> {
         self.multi += step;
         let fits = self.multi == i64::from(step > 0);
         if !fits {
-            self.fault(format!("Unexpected {word} in AOF {}", self.path));
+            self.set_error(format!("Unexpected {word} in AOF {}", self.path));
         }
         fits
     }
 
     fn number(&mut self, prefix: u8) -> Part<i64> {
-        self.part = self.at;
-        let line = self.line_of(NUMBER_LINE)?;
+        self.part_offset = self.at;
+        let line = self.read_line(MAX_NUMBER_LINE)?;
         let Some((&first, rest)) = line.split_first() else {
-            return Ok(Err(Wrong));
+            return Ok(Err(SyntaxError));
         };
         if first != prefix {
-            self.fault(format!("Expected prefix '{}', got: '{}'", prefix as char, printable(&[first])));
-            return Ok(Err(Wrong));
+            self.set_error(format!("Expected prefix '{}', got: '{}'", prefix as char, printable(&[first])));
+            return Ok(Err(SyntaxError));
         }
         let (value, used) = leading_number(rest);
         let plain = rest.first().is_some_and(u8::is_ascii_digit) && (rest[0] != b'0' || used == 1);
-        self.odd |= !plain || value > i64::from(STRICT_MAX);
+        self.noncanonical |= !plain || value > i64::from(STRICT_MAX);
         let end = [rest.get(used), rest.get(used + 1)].map(|byte| byte.copied().unwrap_or(0));
-        Ok(if self.line_end(end) { Ok(value) } else { Err(Wrong) })
+        Ok(if self.line_end(end) { Ok(value) } else { Err(SyntaxError) })
     }
 
     fn string(&mut self) -> Part<Vec<u8>> {
         let len = part!(self.number(b'$'));
         let Some(all) = u64::try_from(len).ok().filter(|len| *len <= i64::MAX as u64 - 2).map(|len| len + 2) else {
-            self.fault(format!("Expected to read string of {len} bytes, which is not in the suitable range"));
-            return Ok(Err(Wrong));
+            self.set_error(format!("Expected to read string of {len} bytes, which is not in the suitable range"));
+            return Ok(Err(SyntaxError));
         };
-        self.part = self.at;
+        self.part_offset = self.at;
         let (mut kept, mut end, mut got) = (Vec::new(), [0, 0], 0);
         while got < all {
             let piece = self.input.fill_buf()?;
             if piece.is_empty() {
-                self.fault(format!("Expected to read {all} bytes, got {got} bytes"));
-                return Ok(Err(Wrong));
+                self.set_error(format!("Expected to read {all} bytes, got {got} bytes"));
+                return Ok(Err(SyntaxError));
             }
             let piece = &piece[..piece.len().min(usize::try_from(all - got).unwrap_or(usize::MAX))];
-            kept.extend_from_slice(&piece[..piece.len().min(KEPT.saturating_sub(kept.len()))]);
+            kept.extend_from_slice(&piece[..piece.len().min(MAX_STORED_ARG.saturating_sub(kept.len()))]);
             end = match *piece {
                 [.., a, b] => [a, b],
                 [b] => [end[1], b],
@@ -214,7 +226,7 @@ impl<R: Read> Scan<R> {
             got += len as u64;
         }
         kept.truncate(usize::try_from(len).unwrap_or(usize::MAX));
-        Ok(if self.line_end(end) { Ok(kept) } else { Err(Wrong) })
+        Ok(if self.line_end(end) { Ok(kept) } else { Err(SyntaxError) })
     }
 
     fn line_end(&mut self, bytes: [u8; 2]) -> bool {
@@ -224,12 +236,12 @@ impl<R: Read> Scan<R> {
         }
         // Bytes above 127 are printed as the negative numbers that they are in C.
         let [a, b] = bytes.map(|byte| byte as i8 as i32 as u32);
-        self.fault(format!("Expected \\r\\n, got: {a:02x}{b:02x}"));
+        self.set_error(format!("Expected \\r\\n, got: {a:02x}{b:02x}"));
         false
     }
 
     /// Bytes up to and including the next line feed, but at most `max`.
-    fn line_of(&mut self, max: usize) -> io::Result<Vec<u8>> {
+    fn read_line(&mut self, max: usize) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         (&mut self.input).take(max as u64).read_until(b'\n', &mut line)?;
         self.at += line.len() as u64;
@@ -257,42 +269,43 @@ mod tests {
     use super::*;
 
     /// All events, then the sound offset, the line and the error.
-    fn walk(bytes: &[u8]) -> (Vec<Event>, u64, u64, Option<String>) {
+    fn scan_all(bytes: &[u8]) -> (Vec<Event>, u64, u64, Option<String>) {
         let mut scan = Scan::new(bytes, 0, bytes.len() as u64, 1, "x.aof".to_owned());
         let mut events = Vec::new();
         loop {
             events.push(scan.next().unwrap());
             if !matches!(events.last(), Some(Event::Command(_) | Event::Annotation { .. })) {
-                return (events, scan.sound, scan.line, scan.error);
+                return (events, scan.valid_up_to, scan.line, scan.error);
             }
         }
     }
 
     fn command(at: u64, argc: i64, name: &str, first: Option<&str>) -> Event {
         let first = first.map(|first| first.as_bytes().to_vec());
-        Event::Command(Command { at, argc, name: name.as_bytes().to_vec(), first, odd: false })
+        Event::Command(Command { at, argc, name: name.as_bytes().to_vec(), first, noncanonical: false })
     }
 
     #[test]
-    fn commands_and_annotations_pass_by_with_their_offsets() {
-        let (events, sound, line, error) = walk(b"#TS:17\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*1\r\n$4\r\nPING\r\n");
+    fn scan_yields_commands_and_annotations_with_offsets() {
+        let (events, valid_up_to, line, error) =
+            scan_all(b"#TS:17\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*1\r\n$4\r\nPING\r\n");
         let annotation = Event::Annotation { at: 0, line: b"#TS:17\r\n".to_vec() };
         let expected = vec![annotation, command(8, 2, "GET", Some("k")), command(28, 1, "PING", None), Event::End];
         assert_eq!(events, expected);
-        assert_eq!((sound, line, error), (42, 9, None));
+        assert_eq!((valid_up_to, line, error), (42, 9, None));
     }
 
     #[test]
-    fn long_arguments_are_walked_over_and_kept_in_part() {
+    fn long_arguments_are_skipped_and_stored_truncated() {
         let bytes = [&b"*2\r\n$3\r\nGET\r\n$600000\r\n"[..], &vec![b'k'; 600_000], b"\r\n"].concat();
-        let (events, sound, ..) = walk(&bytes);
-        assert_eq!(events[0], command(0, 2, "GET", Some(&"k".repeat(KEPT))));
-        assert_eq!(sound, bytes.len() as u64);
+        let (events, valid_up_to, ..) = scan_all(&bytes);
+        assert_eq!(events[0], command(0, 2, "GET", Some(&"k".repeat(MAX_STORED_ARG))));
+        assert_eq!(valid_up_to, bytes.len() as u64);
     }
 
     #[test]
-    fn what_is_wrong_is_told_in_the_old_words() {
-        for (bytes, sound, words) in [
+    fn syntax_errors_use_redis_messages() {
+        for (bytes, valid_up_to, words) in [
             (
                 &b"*1\r\n$4\r\nPING\r\n*1\r\n$9\r\nPING\r\n"[..],
                 14,
@@ -314,28 +327,28 @@ mod tests {
             (b"*1\r\n$5\r\nMULTI\r\n*1\r\n$5\r\nmulti\r\n", 0, "0x              17: Unexpected MULTI in AOF x.aof"),
             (b"*1\r\n$4\r\nEXEC\r\n", 0, "0x               8: Unexpected EXEC in AOF x.aof"),
         ] {
-            let (events, at, _, error) = walk(bytes);
-            assert_eq!((at, error.as_deref()), (sound, Some(words)), "{events:?}");
+            let (events, at, _, error) = scan_all(bytes);
+            assert_eq!((at, error.as_deref()), (valid_up_to, Some(words)), "{events:?}");
         }
         assert_eq!(
-            walk(b"*1\r\n$4\r\nPING\r\n!!!"),
+            scan_all(b"*1\r\n$4\r\nPING\r\n!!!"),
             (vec![command(0, 1, "PING", None), Event::BadFormat], 14, 4, None)
         );
-        assert_eq!(walk(b"*2\r\n"), (vec![Event::Broken], 0, 2, None));
+        assert_eq!(scan_all(b"*2\r\n"), (vec![Event::Broken], 0, 2, None));
     }
 
     #[test]
-    fn of_what_comes_meanwhile_only_the_rest_of_a_command_is_read() {
+    fn appended_data_is_read_only_to_complete_a_command() {
         let bytes = b"*1\r\n$5\r\nMULTI\r\n*1\r\n$4\r\nEXEC\r\n*1\r\n$4\r\nPING\r\n";
-        for (size, sound) in [(0, 0), (1, 29), (15, 29), (29, 29), (30, 43), (43, 43)] {
+        for (size, valid_up_to) in [(0, 0), (1, 29), (15, 29), (29, 29), (30, 43), (43, 43)] {
             let mut scan = Scan::new(&bytes[..], 0, size, 1, "x.aof".to_owned());
             while scan.next().unwrap() != Event::End {}
-            assert_eq!((scan.sound, scan.error), (sound, None), "{size}");
+            assert_eq!((scan.valid_up_to, scan.error), (valid_up_to, None), "{size}");
         }
     }
 
     #[test]
-    fn numbers_that_no_server_writes_are_noted() {
+    fn noncanonical_length_prefixes_are_flagged() {
         for (bytes, odd) in [
             (&b"*1\r\n$4\r\nPING\r\n"[..], false),
             (b"*01\r\n$4\r\nPING\r\n", true),
@@ -343,13 +356,13 @@ mod tests {
             (b"*1\r\n$ 4\r\nPING\r\n", true),
             (b"*1\r\n$0\r\n\r\n", false),
         ] {
-            let (events, ..) = walk(bytes);
-            assert!(matches!(&events[0], Event::Command(command) if command.odd == odd), "{events:?}");
+            let (events, ..) = scan_all(bytes);
+            assert!(matches!(&events[0], Event::Command(command) if command.noncanonical == odd), "{events:?}");
         }
     }
 
     #[test]
-    fn numbers_are_read_as_c_does() {
+    fn leading_number_parses_like_strtol() {
         for (text, value, used) in [
             ("12\r", 12, 2),
             (" +7x", 7, 3),

@@ -22,7 +22,7 @@ pub enum Format {
 }
 
 impl Format {
-    pub fn named(name: &[u8]) -> Option<Format> {
+    pub fn from_name(name: &[u8]) -> Option<Format> {
         match name {
             b"table" => Some(Format::Table),
             b"csv" => Some(Format::Csv),
@@ -38,10 +38,10 @@ struct Counts {
     keys: u64,
     expires: u64,
     expired: u64,
-    names: u64,
+    name_bytes: u64,
     bytes: u64,
     elements: u64,
-    most_elements: u64,
+    max_elements: u64,
 }
 
 type Row = (&'static str, fn(&Counts) -> u64);
@@ -50,10 +50,10 @@ const ROWS: [Row; 8] = [
     ("keys.total", |of| of.keys),
     ("expire_keys.total", |of| of.expires),
     ("already_expired.total", |of| of.expired),
-    ("keys.size", |of| of.names),
+    ("keys.size", |of| of.name_bytes),
     ("keys.stored_size", |of| of.bytes),
     ("elements.total", |of| of.elements),
-    ("elements.num.max", |of| of.most_elements),
+    ("elements.num.max", |of| of.max_elements),
     ("elements.num.avg", |of| of.elements.checked_div(of.keys).unwrap_or(0)),
 ];
 
@@ -62,7 +62,7 @@ pub struct Stats(BTreeMap<u64, [Counts; TYPES.len()]>);
 
 impl Stats {
     /// A database that is there, maybe without keys.
-    pub fn database(&mut self, id: u64) {
+    pub fn add_database(&mut self, id: u64) {
         self.0.entry(id).or_default();
     }
 
@@ -72,17 +72,17 @@ impl Stats {
         counts.keys += 1;
         counts.expires += u64::from(key.expire.is_some());
         counts.expired += u64::from(key.expire.is_some_and(|at| at < now));
-        counts.names += key.name.len() as u64;
+        counts.name_bytes += key.name.len() as u64;
         counts.bytes += key.bytes;
         // A string is one element, whose length is told in the place of a number.
         let elements = if key.type_name == "string" { 1 } else { key.elements };
         counts.elements += elements;
-        counts.most_elements = counts.most_elements.max(elements);
+        counts.max_elements = counts.max_elements.max(elements);
     }
 
     pub fn write(&mut self, format: Format, out: &mut dyn Write) -> io::Result<()> {
         if self.0.is_empty() {
-            self.database(0);
+            self.add_database(0);
         }
         for (id, types) in &self.0 {
             if format == Format::Info {
@@ -130,27 +130,27 @@ mod tests {
         stats.add(&key(b"a", "string", 500, None), Millis(10));
         stats.add(&key(b"bc", "list", 5, Some(Millis(9))), Millis(10));
         stats.add(&key(b"d", "list", 2, Some(Millis(11))), Millis(10));
-        let mut told = |format| {
+        let mut render = |format| {
             let mut out = Vec::new();
             stats.write(format, &mut out).unwrap();
             String::from_utf8(out).unwrap()
         };
-        let table = told(Format::Table);
+        let table = render(Format::Table);
         assert!(table.starts_with("db.3.type.name                  string      list        set "), "{table}");
         assert!(table.contains("\ndb.3.expire_keys.total          0           2 "), "{table}");
-        let csv = told(Format::Csv);
+        let csv = render(Format::Csv);
         assert!(
             csv.starts_with("db.3.type.name,string,list,set,zset,hash,module,stream\ndb.3.keys.total,1,2,0,0,0,0,0\n")
         );
         assert!(csv.contains("\ndb.3.elements.num.avg,1,3,0,0,0,0,0\n"), "{csv}");
-        let info = told(Format::Info);
+        let info = render(Format::Info);
         for line in ["already_expired.total:1", "keys.size:3", "elements.total:7", "elements.num.max:5"] {
             assert!(info.contains(&format!("\ndb.3.type.list.{line}\n")), "{line}: {info}");
         }
     }
 
     #[test]
-    fn a_file_without_keys_has_a_database_without_keys() {
+    fn empty_file_reports_empty_database_zero() {
         let mut out = Vec::new();
         Stats::default().write(Format::Info, &mut out).unwrap();
         assert!(String::from_utf8(out).unwrap().starts_with("db.0.type.string.keys.total:0\n"));

@@ -42,7 +42,7 @@ impl Status {
 #[derive(Clone, Copy)]
 pub enum Check {
     /// Nothing is wrong with the server.
-    Well,
+    Healthy,
     Limit(Limit),
 }
 
@@ -70,15 +70,16 @@ impl Limit {
 
 impl Check {
     pub fn parse(text: &str) -> Result<Check, String> {
-        let wrong = |why: String| format!("Invalid check \"{text}\": {why}");
+        let invalid = |why: String| format!("Invalid check \"{text}\": {why}");
         if text == "well" {
-            return Ok(Check::Well);
+            return Ok(Check::Healthy);
         }
-        let at = text.find(['<', '>']).ok_or_else(|| wrong("NAME<VALUE, NAME>VALUE or well is expected".to_owned()))?;
+        let at =
+            text.find(['<', '>']).ok_or_else(|| invalid("NAME<VALUE, NAME>VALUE or well is expected".to_owned()))?;
         let (name, rest) = text.split_at(at);
-        let metric = Metric::named(name.trim()).ok_or_else(|| {
+        let metric = Metric::from_name(name.trim()).ok_or_else(|| {
             let names: Vec<&str> = METRICS.iter().map(|metric| metric.column).collect();
-            wrong(format!("there is no \"{}\", only {}", name.trim(), names.join(" ")))
+            invalid(format!("there is no \"{}\", only {}", name.trim(), names.join(" ")))
         })?;
         let (holds, value): (fn(f64, f64) -> bool, &str) = match rest.as_bytes() {
             [b'<', b'=', ..] => (|a, b| a <= b, &rest[2..]),
@@ -93,7 +94,7 @@ impl Check {
                 Unit::Bytes => "2gb",
                 Unit::Seconds => "5ms, 200us or 1s",
             };
-            wrong(format!("a value like {example} is expected behind the sign"))
+            invalid(format!("a value like {example} is expected behind the sign"))
         })?;
         Ok(Check::Limit(Limit { metric, holds, value }))
     }
@@ -119,12 +120,12 @@ mod tests {
     fn holds(text: &str, value: Value) -> Option<bool> {
         match Check::parse(text).unwrap_or_else(|error| panic!("{error}")) {
             Check::Limit(limit) => limit.holds(value),
-            Check::Well => panic!("{text}"),
+            Check::Healthy => panic!("{text}"),
         }
     }
 
     #[test]
-    fn a_limit_has_the_unit_of_its_figure() {
+    fn limit_is_parsed_in_the_unit_of_its_metric() {
         for (text, value, expected) in [
             ("p99<5ms", 0.004_227, true),
             ("p99 < 5 ms", 0.008_454, false),
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_check_is_refused_with_an_example() {
+    fn invalid_check_is_rejected_with_an_example() {
         for (text, words) in [
             ("p99", "NAME<VALUE"),
             ("speed>1", "there is no \"speed\", only us sy"),

@@ -12,12 +12,12 @@ use std::time::Duration;
 use super::check::Status;
 use super::fleet::Member;
 use super::info::Info;
-use super::metrics::{Pair, Unit, short, span};
+use super::metrics::{SamplePair, Unit, format_short, format_span};
 use super::options::Options;
-use super::sample::{Cluster, Line};
-use super::table::{introduction, wrapped};
-use super::verdicts::{Level, Verdict, by_subject, urgent};
-use super::{PATIENCE, Screen, Stop, fleet, screen, write_report};
+use super::sample::{Cluster, Connection};
+use super::table::{server_summary, wrapped};
+use super::verdicts::{Level, Verdict, by_subject, current_problems};
+use super::{ExitError, POLL_TIMEOUT, Screen, fleet, screen, write_report};
 use crate::resp::reader::Element;
 use crate::sys::clock::wall_us;
 use crate::sys::kernel::{self, KernelChecks};
@@ -33,8 +33,8 @@ const SUBJECTS: &[&str] =
 struct Settings(Info);
 
 impl Settings {
-    fn read(line: &mut Line) -> Result<Settings, String> {
-        let reply = line.ask(&[b"CONFIG", b"GET", b"*"])?;
+    fn read(conn: &mut Connection) -> Result<Settings, String> {
+        let reply = conn.call(&[b"CONFIG", b"GET", b"*"])?;
         let all = elements(&reply);
         if let Some(Element::Error(text)) = all.first() {
             return Err(String::from_utf8_lossy(text).into_owned());
@@ -58,7 +58,7 @@ impl Settings {
     }
 }
 
-pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
+pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let mut report = Vec::new();
     let status = diagnose(options, &mut report)?;
     write_report(&report, status, out)
@@ -67,26 +67,26 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
 /// Examines all servers, writes the report and returns the worst status.
 fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     let (mut fleet, screen) = (fleet(options), screen(options));
-    fleet.look(PATIENCE);
+    fleet.poll(POLL_TIMEOUT);
     // Some things show only in what has changed.
     thread::sleep(options.interval.unwrap_or(Duration::from_millis(500)));
-    fleet.look(PATIENCE);
+    fleet.poll(POLL_TIMEOUT);
     fleet.probe_write_pauses();
     let (mut status, mut findings, mut good) = (Status::Ok, Findings::default(), SUBJECTS.to_vec());
     for member in &fleet.members {
         let name = printable(member.name.as_bytes());
         let found = match member.current() {
             Some(now) => {
-                writeln!(out, "{name} {}", introduction(&now.info))?;
-                let (found, well) = examine(member, &Pair { now, before: member.before.as_ref() });
-                good.retain(|subject| well.contains(subject));
+                writeln!(out, "{name} {}", server_summary(&now.info))?;
+                let (found, healthy) = diagnose_server(member, &SamplePair { now, before: member.before.as_ref() });
+                good.retain(|subject| healthy.contains(subject));
                 status = found.iter().map(Verdict::status).fold(status, Status::max);
                 found
             }
             None => {
                 writeln!(out, "{name} no answer")?;
                 (status, good) = (Status::Critical, Vec::new());
-                urgent(member)
+                current_problems(member)
             }
         };
         found.into_iter().for_each(|verdict| findings.add(&name, verdict));
@@ -101,7 +101,7 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
         }
         found.into_iter().for_each(|verdict| findings.add("the cluster", verdict));
     }
-    findings.tell(fleet.members.len(), &good, screen, out)?;
+    findings.print(fleet.members.len(), &good, screen, out)?;
     Ok(status)
 }
 
@@ -118,10 +118,10 @@ impl Findings {
     }
 
     /// The worst first, and in one line what is good everywhere.
-    fn tell(mut self, servers: usize, good: &[&str], screen: Screen, out: &mut dyn Write) -> io::Result<()> {
+    fn print(mut self, servers: usize, good: &[&str], screen: Screen, out: &mut dyn Write) -> io::Result<()> {
         self.0.sort_by_key(|(verdict, _)| verdict.rank());
         for (verdict, names) in &self.0 {
-            let who = match &names[..] {
+            let prefix = match &names[..] {
                 [_] if servers == 1 => String::new(),
                 all if all.len() == servers => "all servers: ".to_owned(),
                 [first, second] => format!("{first} and {second}: "),
@@ -129,11 +129,11 @@ impl Findings {
                 _ => format!("{}: ", names.join(" ")),
             };
             let colour = match verdict.level {
-                Level::Wrong => "31;1",
+                Level::Error => "31;1",
                 Level::Warning => "33",
                 Level::Note | Level::Good => "",
             };
-            paragraph(verdict.level.word(), colour, &format!("{who}{}", verdict.what), screen, out)?;
+            paragraph(verdict.level.word(), colour, &format!("{prefix}{}", verdict.problem), screen, out)?;
             paragraph("", "", &format!("> {}", verdict.remedy), screen, out)?;
         }
         if good.is_empty() { Ok(()) } else { paragraph(Level::Good.word(), "", &good.join(", "), screen, out) }
@@ -143,33 +143,33 @@ impl Findings {
 /// A word, and beside it a text of several lines.
 fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn Write) -> io::Result<()> {
     const INDENT: usize = 8;
-    for (at, line) in wrapped(&printable(text.as_bytes()), screen.columns - INDENT).iter().enumerate() {
+    for (at, conn) in wrapped(&printable(text.as_bytes()), screen.columns - INDENT).iter().enumerate() {
         let word = format!("{:<INDENT$}", if at == 0 { word } else { "" });
         let word = if screen.colour && !colour.is_empty() { format!("\x1b[{colour}m{word}\x1b[0m") } else { word };
-        writeln!(out, "{word}{line}")?;
+        writeln!(out, "{word}{conn}")?;
     }
     Ok(())
 }
 
 /// What was found, and which subjects gave no reason for anything.
-fn examine(member: &Member, pair: &Pair<'_>) -> (Vec<Verdict>, Vec<&'static str>) {
-    let mut line = member.line();
-    let (settings, is_sentinel) = (Settings::read(&mut line), pair.now.info.text("sentinel_masters").is_some());
+fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec<&'static str>) {
+    let mut conn = member.new_connection();
+    let (settings, is_sentinel) = (Settings::read(&mut conn), pair.now.info.text("sentinel_masters").is_some());
     let mut found = Vec::new();
     // A sentinel has no such command, and neither data nor snapshots.
     if let (Err(why), false) = (&settings, is_sentinel) {
         let what = format!("its settings cannot be looked at: {why}");
         found.push(Verdict::new(Level::Note, what, "let this user run CONFIG GET to have them examined"));
     }
-    let (info, is_here, is_known) = (&pair.now.info, line.is_here(), settings.is_ok());
+    let (info, is_local, is_known) = (&pair.now.info, conn.is_local(), settings.is_ok());
     let settings = settings.unwrap_or_default();
-    let process = info.number("process_id").filter(|_| is_here).map(|number| (number as u64).to_string());
+    let process = info.number("process_id").filter(|_| is_local).map(|number| (number as u64).to_string());
     let limit = process.and_then(|process| kernel::memory_limit_of(&process));
-    let is_examined = is_here && !is_sentinel;
-    let kernel = if is_examined { machine(&kernel::kernel_checks(), &settings) } else { Vec::new() };
+    let is_examined = is_local && !is_sentinel;
+    let kernel = if is_examined { kernel_settings(&kernel::kernel_checks(), &settings) } else { Vec::new() };
     let mut urgent = by_subject(pair);
     let mut good = vec!["answers"];
-    for (subject, is_known, longer) in [
+    for (subject, is_known, additional) in [
         ("disk", is_known, disk(info, &settings)),
         ("replication", is_known, replication(info, &settings)),
         ("memory", !is_sentinel, memory(info, limit)),
@@ -180,8 +180,8 @@ fn examine(member: &Member, pair: &Pair<'_>) -> (Vec<Verdict>, Vec<&'static str>
         ("access", is_known, access(&settings)),
         ("kernel", is_examined, kernel),
     ] {
-        let at_once = urgent.iter_mut().find(|(own, _)| *own == subject).map(|(_, found)| std::mem::take(found));
-        let all = [at_once.unwrap_or_default(), longer].concat();
+        let immediate = urgent.iter_mut().find(|(own, _)| *own == subject).map(|(_, found)| std::mem::take(found));
+        let all = [immediate.unwrap_or_default(), additional].concat();
         if all.is_empty() && is_known {
             good.push(subject);
         }
@@ -201,8 +201,8 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
     } else if saves && !appends && unsaved > 0.0 && age > 86_400.0 {
         let what = format!(
             "{} changes are in no file, and the last snapshot is {} old",
-            short(Unit::Count, unsaved),
-            span(age)
+            format_short(Unit::Count, unsaved),
+            format_span(age)
         );
         found.push(Verdict::new(Level::Warning, what, "BGSAVE, or CONFIG SET appendonly yes to lose a second at most"));
     }
@@ -217,26 +217,30 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
 fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
     let mut found = Vec::new();
     let number = |name| info.number(name).unwrap_or(0.0);
-    let (used, rss, most) = (number("used_memory"), number("used_memory_rss"), number("maxmemory"));
-    let there = info.number("total_system_memory").filter(|there| *there > 0.0);
-    let there = there.map(|there| limit.map_or(there, |limit| there.min(limit as f64)));
-    if let Some(there) = there {
-        let size = short(Unit::Bytes, there);
-        if most > there * 0.9 {
-            let what =
-                format!("maxmemory {} is nearly all of the {size} that there are, or more", short(Unit::Bytes, most));
+    let (used, rss, maxmemory) = (number("used_memory"), number("used_memory_rss"), number("maxmemory"));
+    let available = info.number("total_system_memory").filter(|available| *available > 0.0);
+    let available = available.map(|available| limit.map_or(available, |limit| available.min(limit as f64)));
+    if let Some(available) = available {
+        let size = format_short(Unit::Bytes, available);
+        if maxmemory > available * 0.9 {
+            let what = format!(
+                "maxmemory {} is nearly all of the {size} that there are, or more",
+                format_short(Unit::Bytes, maxmemory)
+            );
             found.push(Verdict::new(Level::Warning, what, "three quarters leave room for snapshots and clients"));
-        } else if most == 0.0 && rss > there * 0.7 {
-            let what =
-                format!("it takes {} of {size} and has no limit: the kernel will end it", short(Unit::Bytes, rss));
-            found.push(Verdict::new(Level::Wrong, what, "CONFIG SET maxmemory and maxmemory-policy, or remove keys"));
-        } else if most == 0.0 {
+        } else if maxmemory == 0.0 && rss > available * 0.7 {
+            let what = format!(
+                "it takes {} of {size} and has no limit: the kernel will end it",
+                format_short(Unit::Bytes, rss)
+            );
+            found.push(Verdict::new(Level::Error, what, "CONFIG SET maxmemory and maxmemory-policy, or remove keys"));
+        } else if maxmemory == 0.0 {
             let what = format!("it has no limit; at {size} the kernel would end it");
             found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to three quarters of that"));
         }
     }
     if rss > used * 1.5 && rss - used > 200e6 {
-        let what = format!("{} of its memory lie idle between the data", short(Unit::Bytes, rss - used));
+        let what = format!("{} of its memory lie idle between the data", format_short(Unit::Bytes, rss - used));
         found.push(Verdict::new(Level::Warning, what, "MEMORY PURGE; a restart or a failover gives it all back"));
     }
     found
@@ -279,7 +283,7 @@ fn access(settings: &Settings) -> Vec<Verdict> {
         && settings.0.text("requirepass").is_some()
     {
         let what = "whoever reaches it may do everything: it has no password and no protected mode";
-        found.push(Verdict::new(Level::Wrong, what, "CONFIG SET requirepass, or bind 127.0.0.1"));
+        found.push(Verdict::new(Level::Error, what, "CONFIG SET requirepass, or bind 127.0.0.1"));
     } else if is_open && !password.is_empty() && password.len() < 16 {
         let what = "its password is short, and thousands can be tried each second";
         found.push(Verdict::new(Level::Warning, what, "a random one of 32 letters (ACL GENPASS)"));
@@ -287,11 +291,11 @@ fn access(settings: &Settings) -> Vec<Verdict> {
     found
 }
 
-fn speed(pair: &Pair<'_>, settings: &Settings) -> Vec<Verdict> {
+fn speed(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
     let mut found = Vec::new();
     let info = &pair.now.info;
     if let Some(us) = info.number("latest_fork_usec").filter(|us| *us > 100_000.0) {
-        let what = format!("it stood still for {} at the last fork", short(Unit::Seconds, us / 1e6));
+        let what = format!("it stood still for {} at the last fork", format_short(Unit::Seconds, us / 1e6));
         let remedy = "snapshots on a replica; transparent huge pages off; smaller servers";
         found.push(Verdict::new(Level::Warning, what, remedy));
     }
@@ -300,7 +304,7 @@ fn speed(pair: &Pair<'_>, settings: &Settings) -> Vec<Verdict> {
     {
         let what = format!(
             "{name} took up to {} since the start, and all others waited",
-            short(Unit::Seconds, us as f64 / 1e6)
+            format_short(Unit::Seconds, us as f64 / 1e6)
         );
         found.push(Verdict::new(
             Level::Warning,
@@ -314,7 +318,7 @@ fn speed(pair: &Pair<'_>, settings: &Settings) -> Vec<Verdict> {
     found
 }
 
-fn machine(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
+fn kernel_settings(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
     let mut found = Vec::new();
     if checks.overcommit_memory.is_some_and(|value| value != 1) {
         let what = "a snapshot may fail when memory is short (vm.overcommit_memory is not 1)";
@@ -326,8 +330,8 @@ fn machine(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
         found.push(Verdict::new(Level::Warning, what, "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled"));
     }
     let backlog = settings.0.number("tcp-backlog").unwrap_or(0.0);
-    if let Some(most) = checks.somaxconn.filter(|most| f64::from(*most) < backlog) {
-        let what = format!("only {most} new connections can wait, not {backlog} (tcp-backlog)");
+    if let Some(somaxconn) = checks.somaxconn.filter(|somaxconn| f64::from(*somaxconn) < backlog) {
+        let what = format!("only {somaxconn} new connections can wait, not {backlog} (tcp-backlog)");
         found.push(Verdict::new(Level::Note, what, format!("sysctl net.core.somaxconn={backlog}")));
     }
     found
@@ -337,11 +341,11 @@ fn machine(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
 fn failovers(cluster: &Cluster) -> Vec<Verdict> {
     let mut found = Vec::new();
     let masters: Vec<_> = cluster.masters().collect();
-    let (there, quorum) = (masters.iter().filter(|master| !master.has_failed()).count(), masters.len() / 2 + 1);
+    let (reachable, quorum) = (masters.iter().filter(|master| !master.has_failed()).count(), masters.len() / 2 + 1);
     // Redstart has voters beside the masters, and says itself whether they suffice.
     let is_possible = match cluster.info.text("cluster_failover_possible") {
-        Some(said) => said == "1",
-        None => there > quorum,
+        Some(reported) => reported == "1",
+        None => reachable > quorum,
     };
     let count = |name: &str| cluster.info.number(name);
     if !is_possible && count("cluster_voters_reachable") > count("cluster_quorum") {
@@ -351,7 +355,7 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
         let what = format!(
             "a master that fails now is not replaced: {quorum} of {} must agree, and {} would be left",
             masters.len(),
-            there.saturating_sub(1)
+            reachable.saturating_sub(1)
         );
         found.push(Verdict::new(
             Level::Warning,
@@ -362,12 +366,12 @@ fn failovers(cluster: &Cluster) -> Vec<Verdict> {
     for master in &masters {
         let replicas = cluster.nodes.iter().filter(|node| node.master.as_ref() == Some(&master.id));
         if !replicas.into_iter().any(|replica| !replica.has_failed()) {
-            let what = format!("{} has no replica: its {} slots end with it", master.place, master.slots);
+            let what = format!("{} has no replica: its {} slots end with it", master.address, master.slots);
             found.push(Verdict::new(Level::Warning, what, "start another node, and there CLUSTER REPLICATE"));
         }
     }
     for node in cluster.nodes.iter().filter(|node| node.has_failed()) {
-        let what = format!("{} is down, as the others see it", node.place);
+        let what = format!("{} is down, as the others see it", node.address);
         found.push(Verdict::new(Level::Warning, what, "start it again, or CLUSTER FORGET it on all nodes"));
     }
     found.sort_by_key(|verdict| verdict.level);
@@ -393,11 +397,11 @@ mod tests {
     }
 
     #[test]
-    fn an_open_door_is_wrong() {
-        use Level::{Warning, Wrong};
+    fn unprotected_server_is_reported() {
+        use Level::{Error, Warning};
         for (text, expected) in [
-            ("requirepass: protected-mode:no bind:*_-::*", &[Wrong][..]),
-            ("requirepass: bind:", &[Wrong]),
+            ("requirepass: protected-mode:no bind:*_-::*", &[Error][..]),
+            ("requirepass: bind:", &[Error]),
             ("requirepass: protected-mode:no bind:127.0.0.1_-::1", &[]),
             ("requirepass: protected-mode:yes bind:*", &[]),
             ("requirepass:johnny protected-mode:yes bind:*", &[Warning]),
@@ -410,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_restart_would_cost_is_told() {
+    fn data_loss_and_memory_risks_are_reported() {
         assert_eq!(levels(&disk(&info("aof_enabled:0"), &settings("save:"))), [Level::Note]);
         let old = "aof_enabled:0 rdb_changes_since_last_save:5 rdb_last_save_time:1000";
         assert_eq!(levels(&disk(&info(old), &settings("save:3600_1"))), [Level::Warning]);
@@ -418,15 +422,15 @@ mod tests {
         let full = info("used_memory:800 used_memory_rss:800 maxmemory:0 total_system_memory:4000");
         assert_eq!(
             (levels(&memory(&full, None)), levels(&memory(&full, Some(1000)))),
-            (vec![Level::Note], vec![Level::Wrong])
+            (vec![Level::Note], vec![Level::Error])
         );
     }
 
     /// Masters with 100 slots each, and for each of them whether it runs and has a replica.
     fn cluster(masters: &[(bool, bool)], info: &str) -> Cluster {
         let node = |id: String, flags: &str, master, slots| {
-            let place = Endpoint::Tcp { host: id.clone(), port: 1 };
-            Node { id, place, flags: flags.to_owned(), master, slots }
+            let address = Endpoint::Tcp { host: id.clone(), port: 1 };
+            Node { id, address, flags: flags.to_owned(), master, slots }
         };
         let mut nodes = Vec::new();
         for (at, (runs, has_replica)) in masters.iter().enumerate() {
@@ -439,15 +443,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_cannot_fail_over_is_told() {
-        let told = |masters: &[(bool, bool)], info: &str| failovers(&cluster(masters, info)).len();
-        assert_eq!(told(&[(true, true); 3], ""), 0);
-        assert_eq!(told(&[(true, true); 2], ""), 1, "2 of 2 must agree");
-        assert_eq!(told(&[(true, true); 2], "cluster_failover_possible:1"), 0, "voters help");
+    fn cluster_that_cannot_fail_over_is_reported() {
+        let count_findings = |masters: &[(bool, bool)], info: &str| failovers(&cluster(masters, info)).len();
+        assert_eq!(count_findings(&[(true, true); 3], ""), 0);
+        assert_eq!(count_findings(&[(true, true); 2], ""), 1, "2 of 2 must agree");
+        assert_eq!(count_findings(&[(true, true); 2], "cluster_failover_possible:1"), 0, "voters help");
         let no_data = "cluster_failover_possible:0\r\ncluster_voters_reachable:3\r\ncluster_quorum:2";
-        assert_eq!(told(&[(true, true); 3], no_data), 1, "the replicas have no data");
-        assert_eq!(told(&[(true, true), (true, false), (true, true)], ""), 1);
+        assert_eq!(count_findings(&[(true, true); 3], no_data), 1, "the replicas have no data");
+        assert_eq!(count_findings(&[(true, true), (true, false), (true, true)], ""), 1);
         // The one that is down is named, and another loss could not be borne.
-        assert_eq!(told(&[(true, true), (false, true), (true, true)], ""), 2);
+        assert_eq!(count_findings(&[(true, true), (false, true), (true, true)], ""), 2);
     }
 }

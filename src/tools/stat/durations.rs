@@ -15,7 +15,7 @@ use crate::resp::reader::Element;
 pub struct Durations(BTreeMap<String, BTreeMap<u64, u64>>);
 
 /// Sent by redis-stat and its like, and slower than most that clients send.
-pub fn is_own(command: &str) -> bool {
+pub fn is_monitoring_command(command: &str) -> bool {
     let command = command.split('|').next().unwrap_or(command);
     ["info", "latency", "cluster", "slowlog", "config"].contains(&command)
 }
@@ -35,13 +35,13 @@ impl Durations {
             let (Element::Array(4) | Element::Map(2)) = elements.next()? else { return None };
             // `calls`, their number, `histogram_usec`.
             elements.nth(2)?;
-            let places = match elements.next()? {
+            let buckets = match elements.next()? {
                 Element::Array(parts) => parts / 2,
                 Element::Map(pairs) => *pairs,
                 _ => return None,
             };
             let (mut counts, mut before) = (BTreeMap::new(), 0);
-            for _ in 0..places {
+            for _ in 0..buckets {
                 let (Element::Int(upto), Element::Int(calls)) = (elements.next()?, elements.next()?) else {
                     return None;
                 };
@@ -57,13 +57,13 @@ impl Durations {
 
     /// What was counted since. After CONFIG RESETSTAT that is all there is.
     pub fn since(&self, before: &Durations) -> Durations {
-        let less = |now: &BTreeMap<u64, u64>, then: &BTreeMap<u64, u64>| {
+        let subtract = |now: &BTreeMap<u64, u64>, then: &BTreeMap<u64, u64>| {
             let rest = now.iter().map(|(upto, calls)| Some((*upto, calls.checked_sub(*then.get(upto).unwrap_or(&0))?)));
             let gone = then.keys().any(|upto| !now.contains_key(upto));
             rest.collect::<Option<BTreeMap<u64, u64>>>().filter(|_| !gone)
         };
         let of = |(name, now): (&String, &BTreeMap<u64, u64>)| {
-            let rest = before.0.get(name).and_then(|then| less(now, then)).unwrap_or_else(|| now.clone());
+            let rest = before.0.get(name).and_then(|then| subtract(now, then)).unwrap_or_else(|| now.clone());
             (name.clone(), rest)
         };
         Durations(self.0.iter().map(of).collect())
@@ -72,29 +72,31 @@ impl Durations {
     /// Microseconds within which `percent` of all calls ended. `None`: there were none.
     pub fn percentile(&self, percent: f64) -> Option<u64> {
         let mut all = BTreeMap::new();
-        for (upto, calls) in self.0.iter().filter(|(name, _)| !is_own(name)).flat_map(|(_, places)| places) {
+        for (upto, calls) in
+            self.0.iter().filter(|(name, _)| !is_monitoring_command(name)).flat_map(|(_, buckets)| buckets)
+        {
             *all.entry(*upto).or_insert(0u64) += calls;
         }
         let total: u64 = all.values().sum();
         let rank = ((percent / 100.0 * total as f64).ceil() as u64).max(1);
         let mut seen = 0;
-        let place = all.into_iter().find(|(_, calls)| {
+        let bucket = all.into_iter().find(|(_, calls)| {
             seen += calls;
             seen >= rank
         });
-        place.map(|(upto, _)| upto)
+        bucket.map(|(upto, _)| upto)
     }
 
     /// The command whose slowest call took longest, and how long.
     pub fn slowest(&self) -> Option<(&str, u64)> {
-        let greatest = |places: &BTreeMap<u64, u64>| places.iter().rev().find(|(_, calls)| **calls > 0).map(|p| *p.0);
-        let all = self.0.iter().filter(|(name, _)| !is_own(name));
-        all.filter_map(|(name, places)| Some((name.as_str(), greatest(places)?))).max_by_key(|(_, upto)| *upto)
+        let greatest = |buckets: &BTreeMap<u64, u64>| buckets.iter().rev().find(|(_, calls)| **calls > 0).map(|p| *p.0);
+        let all = self.0.iter().filter(|(name, _)| !is_monitoring_command(name));
+        all.filter_map(|(name, buckets)| Some((name.as_str(), greatest(buckets)?))).max_by_key(|(_, upto)| *upto)
     }
 
     /// Each command with its places, for those who add up by themselves.
     pub fn commands(&self) -> impl Iterator<Item = (&str, &BTreeMap<u64, u64>)> {
-        self.0.iter().map(|(name, places)| (name.as_str(), places))
+        self.0.iter().map(|(name, buckets)| (name.as_str(), buckets))
     }
 }
 
@@ -106,36 +108,36 @@ mod tests {
     /// The reply for commands with their cumulative counts.
     fn reply(commands: &[(&str, &[(u64, u64)])]) -> Durations {
         let mut text = format!("*{}\r\n", 2 * commands.len());
-        for (name, places) in commands {
+        for (name, buckets) in commands {
             text += &format!("${}\r\n{name}\r\n*4\r\n$5\r\ncalls\r\n:9\r\n$14\r\nhistogram_usec\r\n", name.len());
-            text += &format!("*{}\r\n", 2 * places.len());
-            places.iter().for_each(|(upto, calls)| text += &format!(":{upto}\r\n:{calls}\r\n"));
+            text += &format!("*{}\r\n", 2 * buckets.len());
+            buckets.iter().for_each(|(upto, calls)| text += &format!(":{upto}\r\n:{calls}\r\n"));
         }
         Durations::parse(&elements(text.as_bytes())).unwrap()
     }
 
     #[test]
-    fn percentiles_are_those_of_the_interval() {
+    fn percentiles_cover_only_the_interval() {
         let before = reply(&[("get", &[(1, 1000), (8454, 1010)]), ("info", &[(264, 4)])]);
         let now =
             reply(&[("get", &[(1, 1000), (2, 1098), (8454, 1110)]), ("info", &[(528, 9)]), ("set", &[(16, 100)])]);
         let since = now.since(&before);
         // 98 of GET up to 2 us, 100 of SET up to 16, 2 of GET up to 8,454; of INFO nobody wants to know.
-        let told = [49.0, 50.0, 99.0, 99.5, 100.0].map(|percent| since.percentile(percent).unwrap());
-        assert_eq!(told, [2, 16, 16, 8454, 8454]);
+        let percentiles = [49.0, 50.0, 99.0, 99.5, 100.0].map(|percent| since.percentile(percent).unwrap());
+        assert_eq!(percentiles, [2, 16, 16, 8454, 8454]);
         assert_eq!(since.slowest(), Some(("get", 8454)));
         assert_eq!(now.since(&now).percentile(99.0), None);
     }
 
     #[test]
-    fn after_a_reset_all_is_new() {
+    fn all_counts_are_new_after_resetstat() {
         let before = reply(&[("get", &[(1, 1000), (8454, 1010)])]);
         assert_eq!(reply(&[("get", &[(1, 3)])]).since(&before).percentile(100.0), Some(1));
         assert_eq!(reply(&[("get", &[(8454, 1003)])]).since(&before).percentile(100.0), Some(8454));
     }
 
     #[test]
-    fn another_reply_is_none() {
+    fn unexpected_reply_parses_as_none() {
         for text in ["-ERR unknown\r\n", "*2\r\n+x\r\n:1\r\n", "*2\r\n$1\r\na\r\n*4\r\n:1\r\n", "*0\r\n"] {
             assert_eq!(Durations::parse(&elements(text.as_bytes())).is_some(), text == "*0\r\n", "{text}");
         }

@@ -9,79 +9,79 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::sample::{Cluster, Line, Node, Sample, Wants, writes_are_paused};
+use super::sample::{Cluster, Connection, Node, Sample, SampleOptions, writes_are_paused};
 use crate::tools::connection::{Endpoint, Server};
 
 /// How long one is waited for that has not answered the last time.
-const SECOND_CHANCE: Duration = Duration::from_millis(100);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Member {
     pub name: String,
     /// That of a node of a cluster.
     id: Option<String>,
     pub server: Server,
-    orders: Sender<Wants>,
+    requests: Sender<SampleOptions>,
     /// Since when its thread has not come back.
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
     pub now: Option<Sample>,
     /// The look before, if the same process has answered it.
     pub before: Option<Sample>,
     /// Why there is nothing new, and since when.
-    pub trouble: Option<(String, Instant)>,
+    pub error: Option<(String, Instant)>,
 }
 
 impl Member {
     /// What it says now; `None`: it does not answer.
     pub fn current(&self) -> Option<&Sample> {
-        self.now.as_ref().filter(|_| self.trouble.is_none())
+        self.now.as_ref().filter(|_| self.error.is_none())
     }
 
     /// A connection of its own, for further questions.
-    pub fn line(&self) -> Line {
-        Line::new(self.server.clone())
+    pub fn new_connection(&self) -> Connection {
+        Connection::new(self.server.clone())
     }
 
-    fn take(&mut self, looked: Result<Sample, String>) {
-        self.asked = None;
-        match looked {
+    fn record(&mut self, result: Result<Sample, String>) {
+        self.requested_at = None;
+        match result {
             Ok(mut sample) => {
                 let same = |before: &Sample| before.info.text("run_id") == sample.info.text("run_id");
-                self.before = self.now.take().filter(|before| self.trouble.is_none() && same(before));
+                self.before = self.now.take().filter(|before| self.error.is_none() && same(before));
                 if let Some(before) = self.before.as_mut().filter(|b| b.info.text("role") == sample.info.text("role")) {
                     sample.pending = std::mem::take(&mut before.pending);
                 }
                 sample.pending.record(sample.at, &sample.info);
-                if let Some(own) = sample.cluster.as_ref().and_then(Cluster::own) {
+                if let Some(own) = sample.cluster.as_ref().and_then(Cluster::myself) {
                     self.id = Some(own.id.clone());
                 }
-                (self.now, self.trouble) = (Some(sample), None);
+                (self.now, self.error) = (Some(sample), None);
             }
-            Err(why) => self.trouble(why),
+            Err(why) => self.set_error(why),
         }
     }
 
-    fn trouble(&mut self, why: String) {
-        let since = self.trouble.as_ref().map_or_else(Instant::now, |(_, since)| *since);
-        self.trouble = Some((why, since));
+    fn set_error(&mut self, why: String) {
+        let since = self.error.as_ref().map_or_else(Instant::now, |(_, since)| *since);
+        self.error = Some((why, since));
     }
 }
 
 pub struct Fleet {
     pub members: Vec<Member>,
-    answers: (Sender<Answer>, Receiver<Answer>),
-    wants: Wants,
+    results: (Sender<SampleResult>, Receiver<SampleResult>),
+    wants: SampleOptions,
     /// Whether nodes that the members name are watched too.
-    grows: bool,
+    discovers_nodes: bool,
     /// Further servers, which somebody else tells.
-    pub news: Option<Receiver<Vec<Server>>>,
+    pub discovered: Option<Receiver<Vec<Server>>>,
 }
 
 /// The name of the member, and what came of the look.
-type Answer = (String, Result<Sample, String>);
+type SampleResult = (String, Result<Sample, String>);
 
 impl Fleet {
-    pub fn new(servers: Vec<Server>, grows: bool, wants: Wants) -> Fleet {
-        let mut fleet = Fleet { members: Vec::new(), answers: channel(), wants, grows, news: None };
+    pub fn new(servers: Vec<Server>, discovers_nodes: bool, wants: SampleOptions) -> Fleet {
+        let mut fleet = Fleet { members: Vec::new(), results: channel(), wants, discovers_nodes, discovered: None };
         servers.into_iter().for_each(|server| fleet.add(server, None));
         fleet
     }
@@ -92,41 +92,51 @@ impl Fleet {
         if self.members.iter().any(|member| member.name == name) {
             return;
         }
-        let (orders, inbox) = channel();
-        let (answers, own, mut line) = (self.answers.0.clone(), name.clone(), Line::new(server.clone()));
+        let (requests, inbox) = channel();
+        let (results, own, mut conn) = (self.results.0.clone(), name.clone(), Connection::new(server.clone()));
         // It ends when its member or the fleet has gone.
         thread::spawn(move || {
             while let Ok(wants) = inbox.recv() {
-                if answers.send((own.clone(), line.look(wants))).is_err() {
+                if results.send((own.clone(), conn.sample(wants))).is_err() {
                     return;
                 }
             }
         });
-        self.members.push(Member { name, id, server, orders, asked: None, now: None, before: None, trouble: None });
+        self.members.push(Member {
+            name,
+            id,
+            server,
+            requests,
+            requested_at: None,
+            now: None,
+            before: None,
+            error: None,
+        });
     }
 
     /// Looks at all of them; who has not answered after `limit` is silent.
-    pub fn look(&mut self, limit: Duration) {
-        let news: Vec<Server> = self.news.iter().flat_map(|news| news.try_iter().flatten()).collect();
-        news.into_iter().for_each(|server| self.add(server, None));
+    pub fn poll(&mut self, limit: Duration) {
+        let discovered: Vec<Server> =
+            self.discovered.iter().flat_map(|discovered| discovered.try_iter().flatten()).collect();
+        discovered.into_iter().for_each(|server| self.add(server, None));
         let mut from = 0;
         while from < self.members.len() {
-            self.round(from, Instant::now() + limit);
+            self.poll_round(from, Instant::now() + limit);
             from = self.members.len();
-            if self.grows {
-                self.take_in();
+            if self.discovers_nodes {
+                self.add_discovered_nodes();
             }
         }
-        if self.grows {
-            self.let_go();
+        if self.discovers_nodes {
+            self.remove_departed_nodes();
         }
     }
 
     /// Probes, in parallel, every master whose INFO does not report pauses, and adds the result to its latest sample.
     pub fn probe_write_pauses(&mut self) {
         thread::scope(|scope| {
-            for Member { server, now, trouble, .. } in &mut self.members {
-                let Some(now) = now.as_mut().filter(|_| trouble.is_none()) else { continue };
+            for Member { server, now, error, .. } in &mut self.members {
+                let Some(now) = now.as_mut().filter(|_| error.is_none()) else { continue };
                 if now.info.is("role", "master") && now.info.text("paused_actions").is_none() {
                     scope.spawn(move || now.probes.writes_paused = writes_are_paused(server));
                 }
@@ -135,58 +145,62 @@ impl Fleet {
     }
 
     /// Looks at the members from this one on. Those that still owe an older answer are not waited for.
-    fn round(&mut self, from: usize, end: Instant) {
-        while let Ok((name, looked)) = self.answers.1.try_recv() {
-            self.take(&name, looked);
+    fn poll_round(&mut self, from: usize, end: Instant) {
+        while let Ok((name, result)) = self.results.1.try_recv() {
+            self.record(&name, result);
         }
         let begun = Instant::now();
-        for member in self.members[from..].iter_mut().filter(|member| member.asked.is_none()) {
-            if member.orders.send(self.wants).is_ok() {
-                member.asked = Some(Instant::now());
+        for member in self.members[from..].iter_mut().filter(|member| member.requested_at.is_none()) {
+            if member.requests.send(self.wants).is_ok() {
+                member.requested_at = Some(Instant::now());
             }
         }
         loop {
-            let waited = || self.members.iter().filter(|member| member.asked.is_some_and(|asked| asked >= begun));
+            let waited = || {
+                self.members
+                    .iter()
+                    .filter(|member| member.requested_at.is_some_and(|requested_at| requested_at >= begun))
+            };
             let until = match waited().next() {
                 None => break,
                 // One that was silent before holds up the others no second time.
-                Some(_) if waited().all(|member| member.trouble.is_some()) => end.min(begun + SECOND_CHANCE),
+                Some(_) if waited().all(|member| member.error.is_some()) => end.min(begun + UNREACHABLE_TIMEOUT),
                 Some(_) => end,
             };
             let rest = until.saturating_duration_since(Instant::now());
-            let Ok((name, looked)) = self.answers.1.recv_timeout(rest) else { break };
-            self.take(&name, looked);
+            let Ok((name, result)) = self.results.1.recv_timeout(rest) else { break };
+            self.record(&name, result);
         }
-        for member in self.members[from..].iter_mut().filter(|member| member.asked.is_some()) {
+        for member in self.members[from..].iter_mut().filter(|member| member.requested_at.is_some()) {
             // What was wrong before is probably still the reason.
-            if member.trouble.is_none() {
-                member.trouble("no answer".to_owned());
+            if member.error.is_none() {
+                member.set_error("no answer".to_owned());
             }
         }
     }
 
-    fn take(&mut self, name: &str, looked: Result<Sample, String>) {
+    fn record(&mut self, name: &str, result: Result<Sample, String>) {
         // One that was let go may answer yet.
         if let Some(member) = self.members.iter_mut().find(|member| member.name == name) {
-            member.take(looked);
+            member.record(result);
         }
     }
 
     /// Every node that a member names and nobody watches yet. Nodes are told apart by their ids: the address that one
     /// was asked at need not be the one that it has in its cluster.
-    fn take_in(&mut self) {
+    fn add_discovered_nodes(&mut self) {
         let named = self.members.iter().filter_map(|member| Some((member, member.current()?.cluster.as_ref()?)));
         let nodes = named.flat_map(|(member, cluster)| cluster.nodes.iter().map(move |node| (member, node)));
         // One that is silent may have another address by now.
         let watches = |member: &Member, node: &Node| {
             member.id.as_ref() == Some(&node.id)
-                && (member.current().is_some() || member.name == node.place.to_string())
+                && (member.current().is_some() || member.name == node.address.to_string())
         };
         let is_watched = |node: &Node| self.members.iter().any(|member| watches(member, node));
         let new = nodes.filter(|(_, node)| !node.is("noaddr") && !node.is("handshake") && !is_watched(node));
         let new: Vec<(Server, String)> = new
             .filter_map(|(member, node)| {
-                let Endpoint::Tcp { host, port } = node.place.clone() else { return None };
+                let Endpoint::Tcp { host, port } = node.address.clone() else { return None };
                 Some((Server { host, port, socket: None, ..member.server.clone() }, node.id.clone()))
             })
             .collect();
@@ -197,7 +211,7 @@ impl Fleet {
 
     /// A node that is silent and that nobody names any more has left the cluster. One that answers at two addresses is
     /// watched at the first.
-    fn let_go(&mut self) {
+    fn remove_departed_nodes(&mut self) {
         let clusters = self.members.iter().filter_map(|member| member.current()?.cluster.as_ref());
         let named: Vec<String> =
             clusters.flat_map(|cluster| cluster.nodes.iter().map(|node| node.id.clone())).collect();
@@ -221,7 +235,7 @@ mod tests {
     use std::net::TcpListener;
 
     /// A server that answers everything with this text; it ends with the test.
-    fn talker(answer: String) -> Server {
+    fn mock_server(answer: String) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         thread::spawn(move || {
@@ -238,20 +252,23 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_hangs_holds_nobody_up() {
+    fn hanging_server_does_not_block_others() {
         let text = "redis_version:3.0.4\r\nrun_id:a\r\n";
-        let good = talker(format!("${}\r\n{text}\r\n", text.len()));
+        let good = mock_server(format!("${}\r\n{text}\r\n", text.len()));
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let hangs = Server { port: silent.local_addr().unwrap().port(), ..Server::new(None) };
-        let mut fleet =
-            Fleet::new(vec![good.clone(), hangs, talker("+x\r\n".to_owned()), good], false, Wants::default());
+        let mut fleet = Fleet::new(
+            vec![good.clone(), hangs, mock_server("+x\r\n".to_owned()), good],
+            false,
+            SampleOptions::default(),
+        );
         assert_eq!(fleet.members.len(), 3, "the same server twice is one");
-        fleet.look(Duration::from_millis(300));
-        fleet.look(Duration::from_millis(300));
+        fleet.poll(Duration::from_millis(300));
+        fleet.poll(Duration::from_millis(300));
         let [good, hangs, other] = &fleet.members[..] else { unreachable!() };
         assert!(good.current().is_some() && good.before.is_some());
-        assert!(hangs.current().is_none() && hangs.trouble.as_ref().unwrap().0.starts_with("no answer"));
-        assert!(other.trouble.as_ref().unwrap().0.contains("names no version"), "{:?}", other.trouble);
+        assert!(hangs.current().is_none() && hangs.error.as_ref().unwrap().0.starts_with("no answer"));
+        assert!(other.error.as_ref().unwrap().0.contains("names no version"), "{:?}", other.error);
     }
 
     /// A member that knows these nodes, itself the first; `None`: it is silent.
@@ -259,22 +276,22 @@ mod tests {
         member.id = Some(id.to_owned());
         let node = |(id, port): &(&str, u16)| Node {
             id: (*id).to_owned(),
-            place: Endpoint::Tcp { host: "h".to_owned(), port: *port },
+            address: Endpoint::Tcp { host: "h".to_owned(), port: *port },
             flags: "master".to_owned(),
             master: None,
             slots: 0,
         };
         member.now = nodes.map(|nodes| {
-            let [mut sample, _] = super::super::metrics::tests::looks("", "");
+            let [mut sample, _] = super::super::metrics::tests::two_samples("", "");
             sample.cluster = Some(Cluster { info: Default::default(), nodes: nodes.iter().map(node).collect() });
             sample
         });
     }
 
     #[test]
-    fn nodes_come_move_and_go() {
+    fn cluster_nodes_are_added_moved_and_removed() {
         let at = |port| Server { host: "h".to_owned(), port, ..Server::new(None) };
-        let mut fleet = Fleet::new(vec![at(1), at(2), at(3)], true, Wants::default());
+        let mut fleet = Fleet::new(vec![at(1), at(2), at(3)], true, SampleOptions::default());
         let names =
             |fleet: &Fleet| fleet.members.iter().map(|member| member.name.clone()).collect::<Vec<_>>().join(" ");
         // b has moved from 2 to 4, c is forgotten, d has joined.
@@ -282,12 +299,12 @@ mod tests {
         set(&mut fleet.members[0], "a", Some(&nodes));
         set(&mut fleet.members[1], "b", None);
         set(&mut fleet.members[2], "c", None);
-        fleet.take_in();
+        fleet.add_discovered_nodes();
         assert_eq!(names(&fleet), "h:1 h:2 h:3 h:4 h:5");
-        fleet.take_in();
+        fleet.add_discovered_nodes();
         assert_eq!(fleet.members.len(), 5);
         set(&mut fleet.members[3], "b", Some(&nodes));
-        fleet.let_go();
+        fleet.remove_departed_nodes();
         assert_eq!(names(&fleet), "h:1 h:4 h:5");
     }
 }

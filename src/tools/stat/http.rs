@@ -15,7 +15,7 @@ const PAGE: &str = include_str!("page.html");
 
 /// What there is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum Resource {
     Page,
     Events,
     Metrics,
@@ -23,7 +23,7 @@ pub enum Wanted {
 
 /// Who may have it.
 #[derive(Clone, Debug, Default)]
-pub struct Rules {
+pub struct AccessPolicy {
     /// A name that is ours beside `localhost`.
     pub name: Option<String>,
     pub token: Option<String>,
@@ -32,17 +32,18 @@ pub struct Rules {
 }
 
 /// What came so far is no head yet; longer than this it never will be.
-pub const LONGEST_HEAD: usize = 8192;
+pub const MAX_HEAD_LEN: usize = 8192;
 
 /// `None`: the head is not whole yet. `Err`: the whole answer.
-pub fn read(bytes: &[u8], rules: &Rules) -> Option<Result<Wanted, Vec<u8>>> {
+pub fn parse_request(bytes: &[u8], policy: &AccessPolicy) -> Option<Result<Resource, Vec<u8>>> {
     let Some(end) = bytes.windows(4).position(|part| part == b"\r\n\r\n") else {
-        return (bytes.len() >= LONGEST_HEAD).then(|| Err(refusal("431 Request Header Fields Too Large", "too long")));
+        return (bytes.len() >= MAX_HEAD_LEN)
+            .then(|| Err(error_response("431 Request Header Fields Too Large", "too long")));
     };
-    Some(judge(&String::from_utf8_lossy(&bytes[..end]), rules).map_err(|(status, why)| refusal(status, why)))
+    Some(route(&String::from_utf8_lossy(&bytes[..end]), policy).map_err(|(status, why)| error_response(status, why)))
 }
 
-fn judge(head: &str, rules: &Rules) -> Result<Wanted, (&'static str, &'static str)> {
+fn route(head: &str, policy: &AccessPolicy) -> Result<Resource, (&'static str, &'static str)> {
     let (first, rest) = head.split_once("\r\n").unwrap_or((head, ""));
     let [method, target, version] = first.split(' ').collect::<Vec<_>>()[..] else {
         return Err(("400 Bad Request", "this is no request of HTTP"));
@@ -51,22 +52,22 @@ fn judge(head: &str, rules: &Rules) -> Result<Wanted, (&'static str, &'static st
         return Err(("400 Bad Request", "this is no request of HTTP/1"));
     }
     let fields = rest.split("\r\n").filter_map(|line| line.split_once(':'));
-    let of = |name: &str| {
+    let header_values = |name: &str| {
         fields
             .clone()
             .filter(|(own, _)| own.eq_ignore_ascii_case(name))
             .map(|(_, value)| value.trim())
             .collect::<Vec<_>>()
     };
-    let has_token = rules.token.as_ref().is_some_and(|token| {
-        of("authorization").iter().any(|value| {
+    let has_token = policy.token.as_ref().is_some_and(|token| {
+        header_values("authorization").iter().any(|value| {
             value
                 .split_once(' ')
-                .is_some_and(|(kind, own)| kind.eq_ignore_ascii_case("bearer") && is_same(own.trim(), token))
+                .is_some_and(|(kind, own)| kind.eq_ignore_ascii_case("bearer") && constant_time_eq(own.trim(), token))
         })
     });
-    match of("host")[..] {
-        [host] if has_token || is_ours(host, rules.name.as_deref()) => {}
+    match header_values("host")[..] {
+        [host] if has_token || is_allowed_host(host, policy.name.as_deref()) => {}
         _ => {
             return Err((
                 "421 Misdirected Request",
@@ -77,21 +78,21 @@ fn judge(head: &str, rules: &Rules) -> Result<Wanted, (&'static str, &'static st
     if method != "GET" {
         return Err(("405 Method Not Allowed", "there is only GET"));
     }
-    let wanted = match target.split('?').next().unwrap_or(target) {
-        "/" if rules.has_page => return Ok(Wanted::Page),
-        "/events" if rules.has_page => Wanted::Events,
-        "/metrics" => Wanted::Metrics,
+    let resource = match target.split('?').next().unwrap_or(target) {
+        "/" if policy.has_page => return Ok(Resource::Page),
+        "/events" if policy.has_page => Resource::Events,
+        "/metrics" => Resource::Metrics,
         _ => return Err(("404 Not Found", "there is /metrics, and / with --server")),
     };
-    if has_token || rules.token.is_none() {
-        Ok(wanted)
+    if has_token || policy.token.is_none() {
+        Ok(resource)
     } else {
         Err(("401 Unauthorized", "the header Authorization: Bearer TOKEN is missing or wrong"))
     }
 }
 
 /// The Host of a request: an address, localhost or our name, with or without a port.
-fn is_ours(host: &str, name: Option<&str>) -> bool {
+fn is_allowed_host(host: &str, name: Option<&str>) -> bool {
     let bare = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,
         None => host.rsplit_once(':').map_or(host, |(host, _)| host),
@@ -102,18 +103,18 @@ fn is_ours(host: &str, name: Option<&str>) -> bool {
 }
 
 /// Takes the same time wherever they differ.
-fn is_same(a: &str, b: &str) -> bool {
+fn constant_time_eq(a: &str, b: &str) -> bool {
     let differing = a.bytes().zip(b.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
     a.len() == b.len() && differing == 0
 }
 
-fn refusal(status: &str, why: &str) -> Vec<u8> {
-    let more = if status.starts_with("401") { "WWW-Authenticate: Bearer\r\n" } else { "" };
-    answer(status, "text/plain; charset=utf-8", more, format!("{why}\n").as_bytes())
+fn error_response(status: &str, why: &str) -> Vec<u8> {
+    let extra_headers = if status.starts_with("401") { "WWW-Authenticate: Bearer\r\n" } else { "" };
+    response(status, "text/plain; charset=utf-8", extra_headers, format!("{why}\n").as_bytes())
 }
 
 pub fn metrics(text: &str) -> Vec<u8> {
-    answer("200 OK", "text/plain; version=0.0.4; charset=utf-8", "", text.as_bytes())
+    response("200 OK", "text/plain; version=0.0.4; charset=utf-8", "", text.as_bytes())
 }
 
 pub fn page() -> Vec<u8> {
@@ -127,7 +128,7 @@ pub fn page() -> Vec<u8> {
         hash("<script>", "</script>"),
         hash("<style>", "</style>")
     );
-    answer("200 OK", "text/html; charset=utf-8", &policy, PAGE.as_bytes())
+    response("200 OK", "text/html; charset=utf-8", &policy, PAGE.as_bytes())
 }
 
 /// The head of a stream of events, which has no end.
@@ -135,15 +136,15 @@ pub fn events() -> Vec<u8> {
     head("200 OK", "text/event-stream", "X-Accel-Buffering: no\r\n")
 }
 
-fn answer(status: &str, kind: &str, more: &str, body: &[u8]) -> Vec<u8> {
-    let mut answer = head(status, kind, &format!("Content-Length: {}\r\n{more}", body.len()));
-    answer.extend_from_slice(body);
-    answer
+fn response(status: &str, kind: &str, extra_headers: &str, body: &[u8]) -> Vec<u8> {
+    let mut bytes = head(status, kind, &format!("Content-Length: {}\r\n{extra_headers}", body.len()));
+    bytes.extend_from_slice(body);
+    bytes
 }
 
-fn head(status: &str, kind: &str, more: &str) -> Vec<u8> {
+fn head(status: &str, kind: &str, extra_headers: &str) -> Vec<u8> {
     format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n{more}Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n{extra_headers}Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
          Referrer-Policy: no-referrer\r\nConnection: close\r\n\r\n"
     )
     .into_bytes()
@@ -163,31 +164,31 @@ fn base64(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn status(head: &str, rules: &Rules) -> String {
-        match read(format!("{head}\r\n\r\n").as_bytes(), rules).unwrap() {
+    fn status(head: &str, policy: &AccessPolicy) -> String {
+        match parse_request(format!("{head}\r\n\r\n").as_bytes(), policy).unwrap() {
             Ok(wanted) => format!("{wanted:?}"),
             Err(answer) => String::from_utf8(answer).unwrap()[9..12].to_owned(),
         }
     }
 
     #[test]
-    fn only_our_own_names_are_answered() {
-        let rules = Rules { name: Some("db.local".to_owned()), token: None, has_page: true };
+    fn unknown_host_header_is_rejected() {
+        let policy = AccessPolicy { name: Some("db.local".to_owned()), token: None, has_page: true };
         for host in ["127.0.0.1:63790", "localhost", "LOCALHOST:1", "[::1]:8", "10.0.0.1", "db.local:63790"] {
-            assert_eq!(status(&format!("GET / HTTP/1.1\r\nHost: {host}"), &rules), "Page", "{host}");
+            assert_eq!(status(&format!("GET / HTTP/1.1\r\nHost: {host}"), &policy), "Page", "{host}");
         }
         for host in ["evil.example", "127.0.0.1.evil.example:63790", "", "localhost.evil.example", "db.local.x"] {
-            assert_eq!(status(&format!("GET / HTTP/1.1\r\nHost: {host}"), &rules), "421", "{host}");
+            assert_eq!(status(&format!("GET / HTTP/1.1\r\nHost: {host}"), &policy), "421", "{host}");
         }
-        assert_eq!(status("GET / HTTP/1.1", &rules), "421");
-        assert_eq!(status("GET / HTTP/1.1\r\nHost: localhost\r\nhost: evil.example", &rules), "421");
+        assert_eq!(status("GET / HTTP/1.1", &policy), "421");
+        assert_eq!(status("GET / HTTP/1.1\r\nHost: localhost\r\nhost: evil.example", &policy), "421");
     }
 
     #[test]
-    fn data_need_the_token_and_the_page_does_not() {
-        let rules = Rules { name: None, token: Some("s3cret".to_owned()), has_page: true };
-        let ask = |path: &str, more: &str| status(&format!("GET {path} HTTP/1.1\r\nHost: localhost{more}"), &rules);
-        assert_eq!(ask("/", ""), "Page");
+    fn data_requires_token_but_page_does_not() {
+        let policy = AccessPolicy { name: None, token: Some("s3cret".to_owned()), has_page: true };
+        let get = |path: &str, more: &str| status(&format!("GET {path} HTTP/1.1\r\nHost: localhost{more}"), &policy);
+        assert_eq!(get("/", ""), "Page");
         for (more, expected) in [
             ("", "401"),
             ("\r\nAuthorization: Bearer s3cre", "401"),
@@ -195,28 +196,31 @@ mod tests {
             ("\r\nAuthorization: Basic s3cret", "401"),
             ("\r\nauthorization: bearer s3cret", "Events"),
         ] {
-            assert_eq!(ask("/events", more), expected, "{more}");
+            assert_eq!(get("/events", more), expected, "{more}");
         }
-        assert_eq!(ask("/metrics?x=1", "\r\nAuthorization: Bearer s3cret"), "Metrics");
-        assert_eq!(ask("/metrics?token=s3cret", ""), "401");
+        assert_eq!(get("/metrics?x=1", "\r\nAuthorization: Bearer s3cret"), "Metrics");
+        assert_eq!(get("/metrics?token=s3cret", ""), "401");
         // Prometheus asks by the name that the machine has for it.
         let by_name = |token: &str| format!("GET /metrics HTTP/1.1\r\nHost: db1:9121\r\nAuthorization: Bearer {token}");
-        assert_eq!([by_name("s3cret"), by_name("s3cre")].map(|head| status(&head, &rules)), ["Metrics", "421"]);
+        assert_eq!([by_name("s3cret"), by_name("s3cre")].map(|head| status(&head, &policy)), ["Metrics", "421"]);
     }
 
     #[test]
-    fn whatever_else_comes_is_refused() {
-        let rules = Rules::default();
-        let ask = |first: &str| status(&format!("{first}\r\nHost: localhost"), &rules);
-        assert_eq!((ask("GET / HTTP/1.1"), ask("GET /events HTTP/1.1")), ("404".to_owned(), "404".to_owned()));
-        assert_eq!((ask("POST /metrics HTTP/1.1"), ask("GET /metrics HTTP/2")), ("405".to_owned(), "400".to_owned()));
-        assert_eq!((ask("PING"), ask("GET /../x HTTP/1.0")), ("400".to_owned(), "404".to_owned()));
-        assert!(read(b"GET / HTTP/1.1\r\nHost: localhost\r\n", &rules).is_none());
-        assert!(read(&[b'x'; LONGEST_HEAD], &rules).unwrap().is_err());
+    fn unsupported_requests_are_rejected() {
+        let policy = AccessPolicy::default();
+        let request = |first: &str| status(&format!("{first}\r\nHost: localhost"), &policy);
+        assert_eq!((request("GET / HTTP/1.1"), request("GET /events HTTP/1.1")), ("404".to_owned(), "404".to_owned()));
+        assert_eq!(
+            (request("POST /metrics HTTP/1.1"), request("GET /metrics HTTP/2")),
+            ("405".to_owned(), "400".to_owned())
+        );
+        assert_eq!((request("PING"), request("GET /../x HTTP/1.0")), ("400".to_owned(), "404".to_owned()));
+        assert!(parse_request(b"GET / HTTP/1.1\r\nHost: localhost\r\n", &policy).is_none());
+        assert!(parse_request(&[b'x'; MAX_HEAD_LEN], &policy).unwrap().is_err());
     }
 
     #[test]
-    fn the_policy_names_what_is_in_the_page() {
+    fn page_complies_with_content_security_policy() {
         assert_eq!([&b""[..], b"f", b"fo", b"foo", b"foob"].map(base64), ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]);
         assert_eq!((PAGE.matches("<script").count(), PAGE.matches("<style").count()), (1, 1));
         // Text of a server must never be read as markup, nor anything be fetched from elsewhere.

@@ -34,14 +34,14 @@ impl Info {
     }
 
     /// All fields whose name is `prefix` and more, with that more.
-    pub fn all<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pub fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         let from = self.0.range(prefix.to_owned()..);
         from.map_while(move |(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())))
     }
 
     /// Databases by number, each with `keys=1,expires=0,…`.
     pub fn databases(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.all("db").filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit()))
+        self.with_prefix("db").filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit()))
     }
 
     /// The replicas of a master: `ip=…,port=…,state=…,offset=…,lag=…`.
@@ -50,13 +50,13 @@ impl Info {
     }
 
     /// The masters of a sentinel: `name=…,status=…,address=…,slaves=…,sentinels=…`.
-    pub fn watched(&self) -> impl Iterator<Item = &str> {
+    pub fn monitored_masters(&self) -> impl Iterator<Item = &str> {
         self.numbered("master")
     }
 
     /// `master0`, `master1` and so on, but not `master_host`.
     fn numbered<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-        let numbered = self.all(prefix).filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit()));
+        let numbered = self.with_prefix(prefix).filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit()));
         numbered.map(|(_, parts)| parts)
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_there_is_no_zero() {
+    fn missing_field_is_none_not_zero() {
         let text = b"# Server\r\nredis_version:7.0.15\r\nslave0:ip=::1,port=7,state=online,offset=9,lag=1\r\n\
             slave_expires_tracked_keys:0\r\ndb0:keys=3,expires=1\r\ndb12:keys=4\r\nratio:nan\r\n";
         let info = Info::parse(text);

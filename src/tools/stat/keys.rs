@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use super::info::part_number;
-use super::metrics::{Unit, short};
+use super::metrics::{Unit, format_short};
 use super::options::{Mode, Options};
-use super::sample::{Line, Wants};
-use super::{Screen, Stop, bars, screen, servers};
+use super::sample::{Connection, SampleOptions};
+use super::{ExitError, Screen, bars, screen, servers};
 use crate::base::quote;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Server, elements};
@@ -21,8 +21,8 @@ use crate::tools::printable;
 /// Whose value takes more memory is not serialized.
 const SERIALIZED_MAX: u64 = 1 << 20;
 /// Version and checksum behind a serialized value, which stand in a snapshot once.
-const FOOTER: u64 = 10;
-const LISTED: usize = 10;
+const DUMP_FOOTER_LEN: u64 = 10;
+const MAX_LISTED: usize = 10;
 
 struct Key {
     name: Vec<u8>,
@@ -36,13 +36,13 @@ struct Key {
     is_serialized: bool,
 }
 
-pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
+pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let screen = screen(options);
     let mut code = 0;
     for server in &servers(options) {
         let name = printable(server.endpoint().to_string().as_bytes());
         match sample(server, options) {
-            Ok((total, keys)) => tell(&name, total, &keys, options, screen, out)?,
+            Ok((total, keys)) => print_report(&name, total, &keys, options, screen, out)?,
             Err(why) => {
                 writeln!(out, "{name}: {}", printable(why.as_bytes()))?;
                 code = 2;
@@ -54,8 +54,8 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
 
 /// How many keys there are, and those that were drawn. Each database has its share of them.
 fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String> {
-    let mut line = Line::new(server.clone());
-    let now = line.look(Wants::default())?;
+    let mut conn = Connection::new(server.clone());
+    let now = conn.sample(SampleOptions::default())?;
     let databases: Vec<(String, u64)> = now
         .info
         .databases()
@@ -63,25 +63,25 @@ fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String>
         .collect();
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
     // That we look is no use of a key (since 7.2; elsewhere it counts as one).
-    line.ask(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
-    let counts_uses = now.info.text("maxmemory_policy").is_some_and(|policy| policy.contains("lfu"));
+    conn.call(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
+    let is_lfu = now.info.text("maxmemory_policy").is_some_and(|policy| policy.contains("lfu"));
     let (mut found, on_disk) = (Vec::new(), options.mode == Mode::SizesOnDisk);
     for (number, keys) in databases {
-        error(&line.ask(&[b"SELECT", number.as_bytes()])?)?;
+        check_error(&conn.call(&[b"SELECT", number.as_bytes()])?)?;
         for _ in 0..(u128::from(options.samples) * u128::from(keys)).div_ceil(u128::from(total.max(1))) {
-            found.extend(draw(&mut line, on_disk, counts_uses)?);
+            found.extend(sample_key(&mut conn, on_disk, is_lfu)?);
         }
     }
     Ok((total, found))
 }
 
 /// A key; `None`: it, or all keys, have gone in between.
-fn draw(line: &mut Line, on_disk: bool, counts_uses: bool) -> Result<Option<Key>, String> {
-    let reply = line.ask(&[b"RANDOMKEY"])?;
-    error(&reply)?;
+fn sample_key(conn: &mut Connection, on_disk: bool, is_lfu: bool) -> Result<Option<Key>, String> {
+    let reply = conn.call(&[b"RANDOMKEY"])?;
+    check_error(&reply)?;
     let Some(Element::Bulk(name)) = elements(&reply).first().copied() else { return Ok(None) };
     let mut number = |command: &[&[u8]]| -> Result<Option<i64>, String> {
-        let reply = line.ask(&[command, &[name]].concat())?;
+        let reply = conn.call(&[command, &[name]].concat())?;
         Ok(match elements(&reply).first() {
             Some(Element::Int(number)) => Some(*number),
             _ => None,
@@ -89,20 +89,20 @@ fn draw(line: &mut Line, on_disk: bool, counts_uses: bool) -> Result<Option<Key>
     };
     // Since 4.0.
     let memory = number(&[b"MEMORY", b"USAGE"])?.map(|bytes| bytes as u64);
-    let (frequency, idle) = match counts_uses {
+    let (frequency, idle) = match is_lfu {
         true => (number(&[b"OBJECT", b"FREQ"])?, None),
         false => (None, number(&[b"OBJECT", b"IDLETIME"])?),
     };
-    let kind = elements(&line.ask(&[b"TYPE", name])?).first().map(|element| match element {
+    let kind = elements(&conn.call(&[b"TYPE", name])?).first().map(|element| match element {
         Element::Status(kind) => String::from_utf8_lossy(kind).into_owned(),
         _ => "?".to_owned(),
     });
     let is_serialized = (on_disk || memory.is_none()) && memory.is_none_or(|bytes| bytes <= SERIALIZED_MAX);
     let size = if is_serialized {
-        let reply = line.ask(&[b"DUMP", name])?;
-        error(&reply)?;
+        let reply = conn.call(&[b"DUMP", name])?;
+        check_error(&reply)?;
         match elements(&reply).first() {
-            Some(Element::Bulk(payload)) => Some((payload.len() as u64).saturating_sub(FOOTER)),
+            Some(Element::Bulk(payload)) => Some((payload.len() as u64).saturating_sub(DUMP_FOOTER_LEN)),
             _ => None,
         }
     } else {
@@ -112,14 +112,14 @@ fn draw(line: &mut Line, on_disk: bool, counts_uses: bool) -> Result<Option<Key>
     Ok(Some(Key { name: name.to_vec(), kind, size, frequency, idle, is_serialized }))
 }
 
-fn error(reply: &[u8]) -> Result<(), String> {
+fn check_error(reply: &[u8]) -> Result<(), String> {
     match elements(reply).first() {
         Some(Element::Error(text)) => Err(String::from_utf8_lossy(text).into_owned()),
         _ => Ok(()),
     }
 }
 
-fn tell(
+fn print_report(
     server: &str,
     total: u64,
     keys: &[Key],
@@ -127,8 +127,8 @@ fn tell(
     screen: Screen,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let bytes = |bytes: u64| short(Unit::Bytes, bytes as f64);
-    let count = |count: u64| short(Unit::Count, count as f64);
+    let bytes = |bytes: u64| format_short(Unit::Bytes, bytes as f64);
+    let count = |count: u64| format_short(Unit::Count, count as f64);
     if keys.is_empty() {
         return writeln!(out, "{server}: no keys\n");
     }
@@ -136,15 +136,16 @@ fn tell(
     let sum: u64 = keys.iter().map(|key| key.size).sum();
     let all = sum as f64 / keys.len() as f64 * total as f64;
     let on_disk = options.mode == Mode::SizesOnDisk;
-    let place = if on_disk || keys.iter().all(|key| key.is_serialized) { "on disk" } else { "in memory" };
+    let location = if on_disk || keys.iter().all(|key| key.is_serialized) { "on disk" } else { "in memory" };
     writeln!(
         out,
-        "values {place}: {} on average, about {} in all",
+        "values {location}: {} on average, about {} in all",
         bytes(sum / keys.len() as u64),
-        short(Unit::Bytes, all)
+        format_short(Unit::Bytes, all)
     )?;
-    let counted =
-        bars::doublings(keys.iter().map(|key| key.size)).into_iter().map(|(upto, count)| (bytes(upto), count));
+    let counted = bars::power_of_two_buckets(keys.iter().map(|key| key.size))
+        .into_iter()
+        .map(|(upto, count)| (bytes(upto), count));
     for line in bars::lines(&counted.collect::<Vec<_>>(), screen.unicode, options.logscale) {
         writeln!(out, "{line}")?;
     }
@@ -187,16 +188,16 @@ fn list(
     keys: &[&Key],
     screen: Screen,
     out: &mut dyn Write,
-    figure: impl Fn(&Key) -> String,
+    value: impl Fn(&Key) -> String,
 ) -> io::Result<()> {
     writeln!(out, "{title}:")?;
-    for key in keys.iter().take(LISTED) {
+    for key in keys.iter().take(MAX_LISTED) {
         let mut name = Vec::new();
         quote::repr(&mut name, &key.name);
         let name = String::from_utf8_lossy(&name).into_owned();
         let room = screen.columns.saturating_sub(18);
         let name = if name.len() > room { format!("{}...", &name[..room - 3]) } else { name };
-        writeln!(out, "  {:>5} {:<8} {name}", figure(key), printable(key.kind.as_bytes()))?;
+        writeln!(out, "  {:>5} {:<8} {name}", value(key), printable(key.kind.as_bytes()))?;
     }
     Ok(())
 }

@@ -74,13 +74,13 @@ pub fn seconds(sample: &Sample) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::metrics::tests::looks;
+    use super::super::metrics::tests::two_samples;
     use super::*;
     use std::time::Duration;
 
     /// Returns the lag after each of these samples, which are taken two seconds apart.
     fn lags(samples: &[impl AsRef<str>]) -> Vec<Option<f64>> {
-        let ([mut sample, _], mut lags) = (looks("", ""), Vec::new());
+        let ([mut sample, _], mut lags) = (two_samples("", ""), Vec::new());
         for text in samples {
             sample.at += Duration::from_secs(2);
             sample.info = Info::parse(text.as_ref().replace(' ', "\n").as_bytes());

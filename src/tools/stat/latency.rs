@@ -9,22 +9,22 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::machine::Machine;
-use super::metrics::{Pair, Unit, short};
+use super::metrics::{SamplePair, Unit, format_short};
 use super::options::Options;
-use super::sample::{Line, Sample, Wants};
+use super::sample::{Connection, Sample, SampleOptions};
+use super::stalls::StallMonitor;
 use super::table::wrapped;
-use super::{INTERVAL, Screen, Stop, bars, clock, screen, servers};
+use super::{DEFAULT_INTERVAL, ExitError, Screen, bars, screen, servers, time_of_day};
 use crate::resp::reader::Element;
 use crate::tools::benchmark::latency::Latencies;
 use crate::tools::connection::{Server, elements};
 use crate::tools::printable;
 
 /// Between two questions.
-const PAUSE: Duration = Duration::from_millis(10);
+const PING_INTERVAL: Duration = Duration::from_millis(10);
 /// A usual wait that people notice when an application asks many times, and a single one that they notice.
-const SLOW_S: f64 = 0.001;
-const SLOW_ONCE_S: f64 = 0.01;
+const SLOW_MEDIAN_S: f64 = 0.001;
+const SLOW_MAX_S: f64 = 0.01;
 
 /// An interval of one server.
 struct Row {
@@ -37,7 +37,7 @@ struct Row {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Cause {
-    Quick,
+    Fast,
     /// A command, and how long it took at most, in microseconds.
     Command(String, u64),
     /// So long, in seconds, this machine stood still.
@@ -50,11 +50,11 @@ enum Cause {
 
 impl Cause {
     /// `usual` and `most`: of the round trip, in seconds. `here`: how long this machine stood still, if that is known.
-    fn of(usual: f64, most: f64, here: Option<f64>, pair: &Pair<'_>) -> Cause {
-        let trip = match (usual >= SLOW_S, most >= SLOW_ONCE_S) {
-            (true, _) => usual,
-            (_, true) => most,
-            _ => return Cause::Quick,
+    fn of(median: f64, max: f64, local_stall: Option<f64>, pair: &SamplePair<'_>) -> Cause {
+        let trip = match (median >= SLOW_MEDIAN_S, max >= SLOW_MAX_S) {
+            (true, _) => median,
+            (_, true) => max,
+            _ => return Cause::Fast,
         };
         let durations = pair.durations();
         // A duration is known to within a doubling.
@@ -64,7 +64,9 @@ impl Cause {
             .filter(|(_, us)| *us as f64 / 1e6 >= trip / 2.0);
         match slowest {
             Some((name, us)) => Cause::Command(name.to_owned(), us),
-            None if here.is_some_and(|here| here >= trip / 2.0) => Cause::Machine(here.unwrap_or_default()),
+            None if local_stall.is_some_and(|local_stall| local_stall >= trip / 2.0) => {
+                Cause::Machine(local_stall.unwrap_or_default())
+            }
             None if pair.busy().is_some_and(|busy| busy >= 80.0) => Cause::Queue,
             None if durations.is_none() => Cause::Unclear,
             None => Cause::Network,
@@ -73,7 +75,7 @@ impl Cause {
 
     fn word(&self) -> &'static str {
         match self {
-            Cause::Quick => "quick",
+            Cause::Fast => "quick",
             Cause::Command(..) => "command",
             Cause::Machine(_) => "machine",
             Cause::Queue => "queue",
@@ -84,14 +86,14 @@ impl Cause {
 
     fn explanation(&self) -> Option<String> {
         Some(match self {
-            Cause::Quick => return None,
+            Cause::Fast => return None,
             Cause::Command(name, us) => {
-                let took = short(Unit::Seconds, *us as f64 / 1e6);
+                let took = format_short(Unit::Seconds, *us as f64 / 1e6);
                 format!("command: {name} took up to {took}, and all others waited; SLOWLOG GET shows it")
             }
             Cause::Machine(seconds) => {
-                let stood = short(Unit::Seconds, *seconds);
-                format!("machine: this one stood still for up to {stood}, so the server need not be slow")
+                let stall = format_short(Unit::Seconds, *seconds);
+                format!("machine: this one stood still for up to {stall}, so the server need not be slow")
             }
             Cause::Queue => "queue: each command is quick, but the server never rests; spread the load".to_owned(),
             Cause::Network => {
@@ -106,8 +108,8 @@ impl Cause {
     }
 }
 
-pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
-    let (interval, (sender, rows)) = (options.interval.unwrap_or(INTERVAL), channel());
+pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
+    let (interval, (sender, rows)) = (options.interval.unwrap_or(DEFAULT_INTERVAL), channel());
     let servers = servers(options);
     for (number, server) in servers.iter().cloned().enumerate() {
         let sender = sender.clone();
@@ -115,19 +117,19 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, Stop> {
         thread::spawn(move || measure(number, server, interval, &sender));
     }
     let names = servers.iter().map(|server| printable(server.endpoint().to_string().as_bytes())).collect();
-    let machine = options.looks_at_machine.then(Machine::watch);
+    let machine = options.intrinsic.then(StallMonitor::start);
     let mut report =
         Report { screen: screen(options), names, machine, verbose: options.verbose, logscale: options.logscale };
-    let (mut causes, mut told, mut has_answered) = (vec![Cause::Quick; servers.len()], 0, false);
+    let (mut causes, mut printed, mut has_answered) = (vec![Cause::Fast; servers.len()], 0, false);
     for row in rows {
-        if told % 20 == 0 {
+        if printed % 20 == 0 {
             report.header(out)?;
         }
         has_answered |= row.now.is_ok();
         report.row(&row, &mut causes[row.server], out)?;
         out.flush()?;
-        told += 1;
-        if options.count.is_some_and(|count| told >= count * servers.len() as u64) {
+        printed += 1;
+        if options.count.is_some_and(|count| printed >= count * servers.len() as u64) {
             break;
         }
     }
@@ -138,7 +140,7 @@ struct Report {
     screen: Screen,
     names: Vec<String>,
     /// Of this program, not of a server.
-    machine: Option<Machine>,
+    machine: Option<StallMonitor>,
     verbose: bool,
     logscale: bool,
 }
@@ -149,44 +151,46 @@ impl Report {
     }
 
     /// Whether there is room for p99.9.
-    fn has_far(&self) -> bool {
+    fn shows_p999(&self) -> bool {
         self.is_single() && self.machine.is_none()
     }
 
     /// The width of the first column: the time of a single server, or the end of the name of one of several.
-    fn first(&self) -> usize {
+    fn first_column_width(&self) -> usize {
         if self.is_single() { 8 } else { 14 }
     }
 
     fn header(&self, out: &mut dyn Write) -> io::Result<()> {
-        let first = self.first();
+        let first = self.first_column_width();
         if self.is_single() {
             writeln!(out, "{}", self.names[0])?;
         }
         writeln!(out, "{:first$} {:<40} in the server", "", "round trip")?;
-        let far = if self.has_far() { "p99.9 " } else { "" };
+        let p999 = if self.shows_p999() { "p99.9 " } else { "" };
         let here = if self.machine.is_some() { "  here" } else { "" };
         writeln!(
             out,
-            "{:<first$} ping   min   avg   p50   p99 {far}  max   p50   p99  turn busy{here} slow",
+            "{:<first$} ping   min   avg   p50   p99 {p999}  max   p50   p99  turn busy{here} slow",
             if self.is_single() { "time" } else { "server" }
         )
     }
 
     /// `cause`: what was slow in the interval before.
     fn row(&mut self, row: &Row, cause: &mut Cause, out: &mut dyn Write) -> io::Result<()> {
-        let (name, first) = (&self.names[row.server], self.first());
+        let (name, first) = (&self.names[row.server], self.first_column_width());
         let end = name.chars().skip(name.chars().count().saturating_sub(first)).collect::<String>();
-        let head = if self.is_single() { clock() } else { format!("{end:<first$}") };
+        let head = if self.is_single() { time_of_day() } else { format!("{end:<first$}") };
         let now = match &row.now {
             Ok(now) => now,
             Err(why) => return writeln!(out, "{head}! no answer: {}", printable(why.as_bytes())),
         };
-        let pair = Pair { now, before: row.before.as_ref() };
-        let here = self.machine.as_mut().map(|machine| machine.worst_since(row.begun).as_secs_f64());
-        let found = Cause::of(ns(row.trips.percentile(50.0).ns), ns(row.trips.greatest()), here, &pair);
-        let stood = here.map_or(String::new(), |seconds| format!(" {:>5}", short(Unit::Seconds, seconds)));
-        writeln!(out, "{head} {}{stood} {}", figures(&row.trips, &pair, self.has_far()), found.word())?;
+        let pair = SamplePair { now, before: row.before.as_ref() };
+        let local_stall = self.machine.as_mut().map(|machine| machine.worst_since(row.begun).as_secs_f64());
+        let found =
+            Cause::of(ns_to_seconds(row.trips.percentile(50.0).ns), ns_to_seconds(row.trips.max()), local_stall, &pair);
+        let stall =
+            local_stall.map_or(String::new(), |seconds| format!(" {:>5}", format_short(Unit::Seconds, seconds)));
+        writeln!(out, "{head} {}{stall} {}", format_stats(&row.trips, &pair, self.shows_p999()), found.word())?;
         // Again only when it is another one.
         if found.word() != cause.word() {
             let text = found.explanation().map(|text| printable(text.as_bytes()));
@@ -196,8 +200,12 @@ impl Report {
         }
         *cause = found;
         if self.verbose {
-            let places = row.trips.doublings().into_iter().map(|(upto, count)| (short(Unit::Seconds, ns(upto)), count));
-            for line in bars::lines(&places.collect::<Vec<_>>(), self.screen.unicode, self.logscale) {
+            let buckets = row
+                .trips
+                .power_of_two_buckets()
+                .into_iter()
+                .map(|(upto, count)| (format_short(Unit::Seconds, ns_to_seconds(upto)), count));
+            for line in bars::lines(&buckets.collect::<Vec<_>>(), self.screen.unicode, self.logscale) {
                 writeln!(out, "{line}")?;
             }
         }
@@ -205,61 +213,61 @@ impl Report {
     }
 }
 
-fn ns(ns: u64) -> f64 {
-    ns as f64 / 1e9
+fn ns_to_seconds(ns_to_seconds: u64) -> f64 {
+    ns_to_seconds as f64 / 1e9
 }
 
-fn figures(trips: &Latencies, pair: &Pair<'_>, with_far: bool) -> String {
-    let time = |seconds: Option<f64>| seconds.map_or("-".to_owned(), |seconds| short(Unit::Seconds, seconds));
-    let trip = |percent| time(Some(ns(trips.percentile(percent).ns)));
+fn format_stats(trips: &Latencies, pair: &SamplePair<'_>, with_p999: bool) -> String {
+    let time = |seconds: Option<f64>| seconds.map_or("-".to_owned(), |seconds| format_short(Unit::Seconds, seconds));
+    let trip = |percent| time(Some(ns_to_seconds(trips.percentile(percent).ns)));
     let durations = pair.durations();
     let own = |percent| time(durations.as_ref().and_then(|d| d.percentile(percent)).map(|us| us as f64 / 1e6));
     let busy = pair.busy().map_or("-".to_owned(), |busy| format!("{busy:.0}%"));
     format!(
         "{:>4} {:>5} {:>5} {:>5} {:>5} {}{:>5} {:>5} {:>5} {:>5} {busy:>4}",
         trips.count(),
-        time(Some(ns(trips.least()))),
+        time(Some(ns_to_seconds(trips.min()))),
         time(Some(trips.mean() / 1e9)),
         trip(50.0),
         trip(99.0),
-        if with_far { format!("{:>5} ", trip(99.9)) } else { String::new() },
-        time(Some(ns(trips.greatest()))),
+        if with_p999 { format!("{:>5} ", trip(99.9)) } else { String::new() },
+        time(Some(ns_to_seconds(trips.max()))),
         own(50.0),
         own(99.0),
-        time(pair.turn().known()),
+        time(pair.mean_iteration().known()),
     )
 }
 
 /// Asks one server until nobody reads the rows any more.
 fn measure(number: usize, server: Server, interval: Duration, rows: &Sender<Row>) {
-    let (mut line, mut before) = (Line::new(server), None);
+    let (mut conn, mut before) = (Connection::new(server), None);
     loop {
         let (mut trips, begun) = (Latencies::new(2), Instant::now());
         let mut failed = None;
         if before.is_none() {
-            match line.look(Wants::default()) {
+            match conn.sample(SampleOptions::default()) {
                 Ok(sample) => before = Some(sample),
                 Err(why) => failed = Some(why),
             }
         }
         while begun.elapsed() < interval {
             if failed.is_none() {
-                let asked = Instant::now();
-                match line.ask(&[b"PING"]).as_deref().map(elements).as_deref() {
-                    Ok([Element::Status(_)]) => trips.record(asked.elapsed().as_nanos() as u64, 1),
+                let sent_at = Instant::now();
+                match conn.call(&[b"PING"]).as_deref().map(elements).as_deref() {
+                    Ok([Element::Status(_)]) => trips.record(sent_at.elapsed().as_nanos() as u64, 1),
                     Ok([Element::Error(text)]) => failed = Some(String::from_utf8_lossy(text).into_owned()),
                     Ok(_) => failed = Some("its reply to PING is not understood".to_owned()),
                     Err(why) => failed = Some(why.to_string()),
                 }
             }
-            thread::sleep(PAUSE.min(interval.saturating_sub(begun.elapsed())));
+            thread::sleep(PING_INTERVAL.min(interval.saturating_sub(begun.elapsed())));
         }
         let now = match failed {
             Some(why) => {
-                line.hang_up();
+                conn.disconnect();
                 Err(why)
             }
-            None => line.look(Wants::default()),
+            None => conn.sample(SampleOptions::default()),
         };
         let next = now.as_ref().ok().cloned();
         if rows.send(Row { server: number, begun, trips, before: before.take(), now }).is_err() {
@@ -271,13 +279,13 @@ fn measure(number: usize, server: Server, interval: Duration, rows: &Sender<Row>
 
 #[cfg(test)]
 mod tests {
-    use super::super::metrics::tests::looks;
+    use super::super::metrics::tests::two_samples;
     use super::*;
     use crate::tools::stat::durations::Durations;
 
     fn cause(p99: f64, most: f64, busy_seconds: f64, slowest_us: Option<u64>) -> Cause {
         let now = format!("used_cpu_user:{busy_seconds} used_cpu_sys:0");
-        let [mut before, mut now] = looks("used_cpu_user:0 used_cpu_sys:0", &now);
+        let [mut before, mut now] = two_samples("used_cpu_user:0 used_cpu_sys:0", &now);
         if let Some(us) = slowest_us {
             let reply = format!(
                 "*2\r\n$4\r\nkeys\r\n*4\r\n$5\r\ncalls\r\n:1\r\n$14\r\nhistogram_usec\r\n*2\r\n:{us}\r\n:1\r\n"
@@ -285,12 +293,12 @@ mod tests {
             before.durations = Ok(Durations::default());
             now.durations = Ok(Durations::parse(&elements(reply.as_bytes())).unwrap());
         }
-        Cause::of(p99, most, Some(0.002), &Pair { now: &now, before: Some(&before) })
+        Cause::of(p99, most, Some(0.002), &SamplePair { now: &now, before: Some(&before) })
     }
 
     #[test]
-    fn the_slow_part_is_named() {
-        assert_eq!(cause(0.0002, 0.002, 2.0, Some(4)), Cause::Quick);
+    fn latency_cause_is_identified() {
+        assert_eq!(cause(0.0002, 0.002, 2.0, Some(4)), Cause::Fast);
         assert_eq!(cause(0.0002, 0.3, 0.1, Some(268_435)), Cause::Command("keys".to_owned(), 268_435));
         assert_eq!(cause(0.005, 0.006, 1.9, Some(264)), Cause::Queue);
         assert_eq!(cause(0.005, 0.006, 0.1, Some(264)), Cause::Network);

@@ -41,20 +41,20 @@ pub enum Unit {
 
 /// Two looks at the same process.
 #[derive(Clone, Copy)]
-pub struct Pair<'a> {
+pub struct SamplePair<'a> {
     pub now: &'a Sample,
     pub before: Option<&'a Sample>,
 }
 
-impl Pair<'_> {
+impl SamplePair<'_> {
     fn info(&self) -> &Info {
         &self.now.info
     }
 
     /// By how much a counter has grown; `None` also when it was set back.
-    pub fn grown(&self, field: &str) -> Option<f64> {
-        let grown = self.now.info.number(field)? - self.before?.info.number(field)?;
-        (grown >= 0.0).then_some(grown)
+    pub fn delta(&self, field: &str) -> Option<f64> {
+        let delta = self.now.info.number(field)? - self.before?.info.number(field)?;
+        (delta >= 0.0).then_some(delta)
     }
 
     pub fn seconds(&self) -> Option<f64> {
@@ -63,7 +63,7 @@ impl Pair<'_> {
     }
 
     fn rate(&self, field: &str) -> Option<f64> {
-        Some(self.grown(field)? / self.seconds()?)
+        Some(self.delta(field)? / self.seconds()?)
     }
 
     /// What the server's commands took in the interval.
@@ -82,20 +82,20 @@ impl Pair<'_> {
     /// The mean of all commands but those of redis-stat itself, from what every release since 2.6 tells.
     fn mean(&self) -> Value {
         let Some(before) = self.before else { return Value::Unknown };
-        let (mut calls, mut us, mut is_told) = (0.0, 0.0, false);
-        for (name, parts) in self.now.info.all("cmdstat_") {
+        let (mut calls, mut us, mut is_reported) = (0.0, 0.0, false);
+        for (name, parts) in self.now.info.with_prefix("cmdstat_") {
             let of = |field| {
                 let then = before.info.text(&format!("cmdstat_{name}")).and_then(|parts| part_number(parts, field));
                 Some(part_number(parts, field)? - then.unwrap_or(0.0))
             };
-            is_told = true;
+            is_reported = true;
             if let (Some(more), Some(longer)) = (of("calls"), of("usec"))
-                && !super::durations::is_own(name)
+                && !super::durations::is_monitoring_command(name)
             {
                 (calls, us) = (calls + more.max(0.0), us + longer.max(0.0));
             }
         }
-        match is_told {
+        match is_reported {
             false => Value::Unknown,
             true if calls == 0.0 => Value::Idle,
             true => Value::Known(us / calls / 1e6),
@@ -103,7 +103,7 @@ impl Pair<'_> {
     }
 
     fn hit_percent(&self) -> Value {
-        match (self.grown("keyspace_hits"), self.grown("keyspace_misses")) {
+        match (self.delta("keyspace_hits"), self.delta("keyspace_misses")) {
             (Some(0.0), Some(0.0)) => Value::Idle,
             (Some(hits), Some(misses)) => Value::Known(hits / (hits + misses) * 100.0),
             _ => Value::Unknown,
@@ -118,10 +118,10 @@ impl Pair<'_> {
     }
 
     /// The mean turn of the event loop (7.2 and Redstart).
-    pub fn turn(&self) -> Value {
-        match (self.grown("eventloop_duration_sum"), self.grown("eventloop_cycles")) {
+    pub fn mean_iteration(&self) -> Value {
+        match (self.delta("eventloop_duration_sum"), self.delta("eventloop_cycles")) {
             (Some(_), Some(0.0)) => Value::Idle,
-            (Some(us), Some(turns)) => Value::Known(us / turns / 1e6),
+            (Some(us), Some(iterations)) => Value::Known(us / iterations / 1e6),
             _ => Value::Unknown,
         }
     }
@@ -146,7 +146,7 @@ enum Source {
     Rate(&'static str),
     /// A share of a core.
     Cpu(&'static str),
-    Own(fn(&Pair<'_>) -> Value),
+    Computed(fn(&SamplePair<'_>) -> Value),
 }
 
 pub struct Metric {
@@ -156,22 +156,22 @@ pub struct Metric {
     pub key: &'static str,
     pub unit: Unit,
     /// Whether the figures of several servers add up to one.
-    pub adds_up: bool,
+    pub is_additive: bool,
     pub help: &'static str,
     source: Source,
 }
 
 impl Metric {
-    pub fn of(&self, pair: &Pair<'_>) -> Value {
+    pub fn of(&self, pair: &SamplePair<'_>) -> Value {
         match self.source {
             Source::Field(name) => pair.info().number(name).into(),
             Source::Rate(name) => pair.rate(name).into(),
             Source::Cpu(name) => pair.rate(name).map(|share| share * 100.0).into(),
-            Source::Own(of) => of(pair),
+            Source::Computed(of) => of(pair),
         }
     }
 
-    pub fn named(name: &str) -> Option<&'static Metric> {
+    pub fn from_name(name: &str) -> Option<&'static Metric> {
         METRICS.iter().find(|metric| metric.column.eq_ignore_ascii_case(name) || metric.key == name)
     }
 }
@@ -180,14 +180,14 @@ const fn metric(
     column: &'static str,
     key: &'static str,
     unit: Unit,
-    adds_up: bool,
+    is_additive: bool,
     source: Source,
     help: &'static str,
 ) -> Metric {
-    Metric { column, key, unit, adds_up, help, source }
+    Metric { column, key, unit, is_additive, help, source }
 }
 
-use Source::{Cpu, Field, Own, Rate};
+use Source::{Computed, Cpu, Field, Rate};
 use Unit::{Bytes, Count, Percent, Seconds};
 
 /// In the order of the columns.
@@ -200,17 +200,17 @@ pub static METRICS: &[Metric] = &[
     metric("mem", "memory_bytes", Bytes, true, Field("used_memory"), "memory that the data and the server take"),
     metric("rss", "memory_rss_bytes", Bytes, true, Field("used_memory_rss"), "memory that the process has from the system"),
     metric("frag", "fragmentation_ratio", Count, false, Field("mem_fragmentation_ratio"), "rss divided by mem"),
-    metric("keys", "keys", Count, true, Own(|pair| Value::Known(keys(pair.info()))), "keys in all databases"),
+    metric("keys", "keys", Count, true, Computed(|pair| Value::Known(keys(pair.info()))), "keys in all databases"),
     metric("cmd/s", "commands_per_second", Count, true, Rate("total_commands_processed"), "commands, those of redis-stat too"),
     metric("cmd", "commands", Count, true, Field("total_commands_processed"), "commands since the start"),
-    metric("p50", "p50_seconds", Seconds, false, Own(|pair| pair.percentile(50.0)), "half of the commands took no longer in the server"),
-    metric("p99", "p99_seconds", Seconds, false, Own(|pair| pair.percentile(99.0)), "99 of 100 commands took no longer in the server"),
-    metric("avg", "mean_seconds", Seconds, false, Own(|pair| pair.mean()), "mean time of a command in the server"),
+    metric("p50", "p50_seconds", Seconds, false, Computed(|pair| pair.percentile(50.0)), "half of the commands took no longer in the server"),
+    metric("p99", "p99_seconds", Seconds, false, Computed(|pair| pair.percentile(99.0)), "99 of 100 commands took no longer in the server"),
+    metric("avg", "mean_seconds", Seconds, false, Computed(|pair| pair.mean()), "mean time of a command in the server"),
     metric("exp/s", "expired_per_second", Count, true, Rate("expired_keys"), "keys whose time was over"),
     metric("exp", "expired", Count, true, Field("expired_keys"), "the same since the start"),
     metric("evt/s", "evicted_per_second", Count, true, Rate("evicted_keys"), "keys thrown out because memory was full"),
     metric("evt", "evicted", Count, true, Field("evicted_keys"), "the same since the start"),
-    metric("hit%/s", "hit_percent", Percent, false, Own(|pair| pair.hit_percent()), "lookups that found their key"),
+    metric("hit%/s", "hit_percent", Percent, false, Computed(|pair| pair.hit_percent()), "lookups that found their key"),
     metric("hit/s", "hits_per_second", Count, true, Rate("keyspace_hits"), "lookups that found their key, each second"),
     metric("hit", "hits", Count, true, Field("keyspace_hits"), "the same since the start"),
     metric("mis/s", "misses_per_second", Count, true, Rate("keyspace_misses"), "lookups that found no key, each second"),
@@ -220,18 +220,18 @@ pub static METRICS: &[Metric] = &[
     metric("chsv", "changes_unsaved", Count, true, Field("rdb_changes_since_last_save"), "changes since the last snapshot"),
     metric("psch", "channels", Count, true, Field("pubsub_channels"), "channels that somebody listens to"),
     metric("psp", "channel_patterns", Count, true, Field("pubsub_patterns"), "patterns of channels that somebody listens to"),
-    metric("lag", "lag_seconds", Seconds, false, Own(|pair| super::lag::seconds(pair.now)), "how far the data of a replica are behind; on a master, those of its slowest replica"),
-    metric("behind", "behind_bytes", Bytes, false, Own(|pair| pair.behind().into()), "master: what its slowest replica has not confirmed"),
-    metric("slots", "slots", Count, true, Own(|pair| pair.now.cluster.as_ref().and_then(|c| c.own()).map(|own| f64::from(own.slots)).into()), "slots of a node of a cluster"),
-    metric("turn", "turn_seconds", Seconds, false, Own(|pair| pair.turn()), "mean turn of the event loop"),
-    metric("busy", "busy_percent", Percent, false, Own(|pair| pair.busy().into()), "the thread that runs commands, of one core"),
+    metric("lag", "lag_seconds", Seconds, false, Computed(|pair| super::lag::seconds(pair.now)), "how far the data of a replica are behind; on a master, those of its slowest replica"),
+    metric("behind", "behind_bytes", Bytes, false, Computed(|pair| pair.behind().into()), "master: what its slowest replica has not confirmed"),
+    metric("slots", "slots", Count, true, Computed(|pair| pair.now.cluster.as_ref().and_then(|c| c.myself()).map(|own| f64::from(own.slots)).into()), "slots of a node of a cluster"),
+    metric("turn", "turn_seconds", Seconds, false, Computed(|pair| pair.mean_iteration()), "mean turn of the event loop"),
+    metric("busy", "busy_percent", Percent, false, Computed(|pair| pair.busy().into()), "the thread that runs commands, of one core"),
     metric("conn", "connections", Count, true, Field("total_connections_received"), "connections since the start"),
     metric("rep", "replicas", Count, false, Field("connected_slaves"), "replicas that are connected"),
-    metric("fork", "fork_seconds", Seconds, false, Own(|pair| pair.info().number("latest_fork_usec").map(|us| us / 1e6).into()), "standstill at the last fork"),
+    metric("fork", "fork_seconds", Seconds, false, Computed(|pair| pair.info().number("latest_fork_usec").map(|us| us / 1e6).into()), "standstill at the last fork"),
 ];
 
 /// In five characters where that can be: `12.3k`, `1.5G`, `264us`.
-pub fn short(unit: Unit, value: f64) -> String {
+pub fn format_short(unit: Unit, value: f64) -> String {
     let scaled = |step: f64, units: &[&str]| {
         let mut rest = value;
         let mut unit = 0;
@@ -262,12 +262,12 @@ pub fn short(unit: Unit, value: f64) -> String {
             let text = format!("{value:.1}");
             format!("{}s", text.strip_suffix(".0").unwrap_or(&text))
         }
-        Unit::Seconds => span(value),
+        Unit::Seconds => format_span(value),
     }
 }
 
 /// `45s`, `12m`, `3h`, `40d`.
-pub fn span(seconds: f64) -> String {
+pub fn format_span(seconds: f64) -> String {
     match seconds {
         s if s < 99.5 => format!("{s:.0}s"),
         s if s < 5_970.0 => format!("{:.0}m", s / 60.0),
@@ -282,7 +282,7 @@ pub mod tests {
     use std::time::{Duration, Instant};
 
     /// Two looks, two seconds apart, at a server with these fields.
-    pub fn looks(before: &str, now: &str) -> [Sample; 2] {
+    pub fn two_samples(before: &str, now: &str) -> [Sample; 2] {
         let at = Instant::now();
         [(before, at), (now, at + Duration::from_secs(2))].map(|(text, at)| Sample {
             at,
@@ -296,39 +296,39 @@ pub mod tests {
     }
 
     fn value(name: &str, [before, now]: &[Sample; 2]) -> Value {
-        Metric::named(name).unwrap().of(&Pair { now, before: Some(before) })
+        Metric::from_name(name).unwrap().of(&SamplePair { now, before: Some(before) })
     }
 
     #[test]
-    fn figures_are_those_of_the_interval() {
-        let looks = looks(
+    fn metrics_cover_the_interval() {
+        let samples = two_samples(
             "total_commands_processed:10 used_cpu_user:1.5 keyspace_hits:4 keyspace_misses:1 expired_keys:9 \
              cmdstat_get:calls=4,usec=100 cmdstat_info:calls=4,usec=9000",
             "total_commands_processed:50 used_cpu_user:2.5 keyspace_hits:7 keyspace_misses:2 expired_keys:3 \
              cmdstat_get:calls=8,usec=140 cmdstat_info:calls=5,usec=90000 cmdstat_set:calls=1,usec=10",
         );
-        let known = |name: &str| value(name, &looks).known();
+        let known = |name: &str| value(name, &samples).known();
         assert_eq!((known("cmd/s"), known("cmd"), known("us")), (Some(20.0), Some(50.0), Some(50.0)));
         assert_eq!((known("hit%/s"), known("hit_percent")), (Some(75.0), Some(75.0)));
         assert_eq!(known("avg"), Some(0.000_01));
         // Set back by CONFIG RESETSTAT, or not told by this release.
-        assert_eq!((value("exp/s", &looks), value("p99", &looks)), (Value::Unknown, Value::Unknown));
-        assert_eq!((value("slots", &looks), value("evt", &looks)), (Value::Unknown, Value::Unknown));
+        assert_eq!((value("exp/s", &samples), value("p99", &samples)), (Value::Unknown, Value::Unknown));
+        assert_eq!((value("slots", &samples), value("evt", &samples)), (Value::Unknown, Value::Unknown));
     }
 
     #[test]
-    fn where_nothing_happens_there_is_no_mean() {
+    fn averages_are_idle_without_activity() {
         let text = "keyspace_hits:4 keyspace_misses:1 cmdstat_get:calls=4,usec=100";
-        let looks = looks(text, text);
-        assert_eq!((value("hit%/s", &looks), value("avg", &looks)), (Value::Idle, Value::Idle));
-        assert_eq!(value("hit/s", &looks), Value::Known(0.0));
+        let samples = two_samples(text, text);
+        assert_eq!((value("hit%/s", &samples), value("avg", &samples)), (Value::Idle, Value::Idle));
+        assert_eq!(value("hit/s", &samples), Value::Known(0.0));
     }
 
     #[test]
-    fn lag_is_told_by_both_sides() {
+    fn lag_is_reported_for_master_and_replica() {
         let of = |text: &str| {
-            let looks = looks(text, text);
-            [value("lag", &looks), value("behind", &looks)].map(Value::known)
+            let samples = two_samples(text, text);
+            [value("lag", &samples), value("behind", &samples)].map(Value::known)
         };
         let replicas = "slave0:state=online,offset=90,lag=1 slave1:state=online,offset=40,lag=3";
         assert_eq!(of(&format!("role:master master_repl_offset:100 {replicas}")), [Some(3.0), Some(60.0)]);
@@ -339,28 +339,29 @@ pub mod tests {
     }
 
     #[test]
-    fn short_forms_fit_their_columns() {
-        let told = |unit, values: &[f64]| values.iter().map(|value| short(unit, *value)).collect::<Vec<_>>().join(" ");
+    fn short_format_fits_column_width() {
+        let render =
+            |unit, values: &[f64]| values.iter().map(|value| format_short(unit, *value)).collect::<Vec<_>>().join(" ");
         assert_eq!(
-            told(Count, &[0.0, 0.5, 2.0, 999.0, 999.6, 1234.0, 12_345.0, 123_456.0, 999_999.0]),
+            render(Count, &[0.0, 0.5, 2.0, 999.0, 999.6, 1234.0, 12_345.0, 123_456.0, 999_999.0]),
             "0 0.5 2 999 1k 1.23k 12.3k 123k 1M"
         );
-        assert_eq!(told(Bytes, &[0.0, 512.0, 1536.0, 1_048_576.0, 1e12]), "0 512 1.5K 1M 931G");
+        assert_eq!(render(Bytes, &[0.0, 512.0, 1536.0, 1_048_576.0, 1e12]), "0 512 1.5K 1M 931G");
         assert_eq!(
-            told(Seconds, &[0.0, 1e-6, 0.000_264, 0.0012, 0.0125, 1.0, 1.25, 45.0, 600.0]),
+            render(Seconds, &[0.0, 1e-6, 0.000_264, 0.0012, 0.0125, 1.0, 1.25, 45.0, 600.0]),
             "0 1us 264us 1.2ms 12ms 1s 1.2s 45s 10m"
         );
-        assert_eq!(told(Percent, &[0.4, 99.6]), "0 100");
+        assert_eq!(render(Percent, &[0.4, 99.6]), "0 100");
         for value in (0..60).map(|step| 1.7f64.powi(step)) {
-            assert!(short(Count, value).len() <= 5 && short(Bytes, value).len() <= 5, "{value}");
+            assert!(format_short(Count, value).len() <= 5 && format_short(Bytes, value).len() <= 5, "{value}");
         }
     }
 
     #[test]
-    fn no_two_figures_have_one_name() {
+    fn metric_names_are_unique() {
         for (at, metric) in METRICS.iter().enumerate() {
             for name in [metric.column, metric.key] {
-                assert!(std::ptr::eq(Metric::named(name).unwrap(), &METRICS[at]), "{name}");
+                assert!(std::ptr::eq(Metric::from_name(name).unwrap(), &METRICS[at]), "{name}");
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::tools::tls;
 
 pub const USAGE: &str = include_str!("usage.txt");
 /// That of the gem.
-const PORT: u16 = 63790;
+const DEFAULT_WEB_PORT: u16 = 63790;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
@@ -29,7 +29,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    fn named(word: &str) -> Option<Mode> {
+    fn from_name(word: &str) -> Option<Mode> {
         Some(match word {
             "overview" => Mode::Overview,
             "latency" => Mode::Latency,
@@ -81,27 +81,27 @@ pub struct Options {
     pub samples: u64,
     pub logscale: bool,
     /// `--intrinsic`
-    pub looks_at_machine: bool,
+    pub intrinsic: bool,
 }
 
 /// What there is to do in place of a run.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Instead {
+pub enum EarlyExit {
     Usage,
     Version,
     Columns,
-    Refused(String),
+    Invalid(String),
 }
 
-impl From<String> for Instead {
-    fn from(why: String) -> Instead {
-        Instead::Refused(why)
+impl From<String> for EarlyExit {
+    fn from(why: String) -> EarlyExit {
+        EarlyExit::Invalid(why)
     }
 }
 
 impl Options {
     /// Everything behind the program's name. `password`: REDISCLI_AUTH.
-    pub fn parse(args: &[Vec<u8>], password: Option<Vec<u8>>) -> Result<Options, Instead> {
+    pub fn parse(args: &[Vec<u8>], password: Option<Vec<u8>>) -> Result<Options, EarlyExit> {
         let mut options = Options {
             servers: Vec::new(),
             cluster: false,
@@ -119,7 +119,7 @@ impl Options {
             token_file: None,
             samples: 1000,
             logscale: false,
-            looks_at_machine: false,
+            intrinsic: false,
         };
         let (mut base, mut hosts, mut rest) = (Server::new(password), Vec::new(), args.iter());
         let (mut is_first, mut has_type) = (true, false);
@@ -129,14 +129,14 @@ impl Options {
                 options.option(&text, arg, &mut base, &mut rest)?;
                 continue;
             }
-            match Mode::named(&text).filter(|_| is_first) {
+            match Mode::from_name(&text).filter(|_| is_first) {
                 Some(mode) => (options.mode, has_type) = (mode, true),
-                None if text == "help" && args.len() == 1 => return Err(Instead::Usage),
+                None if text == "help" && args.len() == 1 => return Err(EarlyExit::Usage),
                 None if matches!(&*text, "vmstat" | "vmpage") && is_first => {
                     return Err(format!("{text}: Redis has no virtual memory of its own any more (since 2.6).").into());
                 }
-                None if has_type && options.old_word(&text, &mut base, &mut rest)? => {}
-                None => options.word(&text, arg, &mut hosts)?,
+                None if has_type && options.legacy_keyword(&text, &mut base, &mut rest)? => {}
+                None => options.positional(&text, arg, &mut hosts)?,
             }
             is_first = false;
         }
@@ -156,36 +156,36 @@ impl Options {
     }
 
     /// A word of the first redis-stat, behind a type; `false`: it is none.
-    fn old_word<'a>(
+    fn legacy_keyword<'a>(
         &mut self,
         word: &str,
         base: &mut Server,
         rest: &mut impl Iterator<Item = &'a Vec<u8>>,
-    ) -> Result<bool, Instead> {
-        let mut value = || rest.next().ok_or_else(|| Instead::Refused(format!("{word} needs a value")));
+    ) -> Result<bool, EarlyExit> {
+        let mut value = || rest.next().ok_or_else(|| EarlyExit::Invalid(format!("{word} needs a value")));
         match word {
             "host" => base.host = String::from_utf8_lossy(value()?).into_owned(),
             "port" => base.option("-p", value()?).unwrap_or(Ok(()))?,
             "delay" => {
-                let ms: f64 = positive(word, &String::from_utf8_lossy(value()?))?;
+                let ms: f64 = parse_duration(word, &String::from_utf8_lossy(value()?))?;
                 self.interval = Some(Duration::from_secs_f64(ms / 1000.0));
             }
-            "samplesize" => self.samples = whole(word, &String::from_utf8_lossy(value()?))?,
+            "samplesize" => self.samples = parse_count(word, &String::from_utf8_lossy(value()?))?,
             "logscale" => self.logscale = true,
-            "help" => return Err(Instead::Usage),
+            "help" => return Err(EarlyExit::Usage),
             _ => return Ok(false),
         }
         Ok(true)
     }
 
     /// Numbers are the interval and the count; all else is a host.
-    fn word<'a>(&mut self, text: &str, arg: &'a [u8], hosts: &mut Vec<&'a [u8]>) -> Result<(), Instead> {
+    fn positional<'a>(&mut self, text: &str, arg: &'a [u8], hosts: &mut Vec<&'a [u8]>) -> Result<(), EarlyExit> {
         if text.parse::<f64>().is_err() {
             hosts.push(arg);
         } else if self.interval.is_none() {
-            self.interval = Some(Duration::from_secs_f64(positive("the interval", text)?));
+            self.interval = Some(Duration::from_secs_f64(parse_duration("the interval", text)?));
         } else if self.count.is_none() {
-            self.count = Some(whole("the count", text)?);
+            self.count = Some(parse_count("the count", text)?);
         } else {
             return Err(format!("\"{text}\": the interval and the count are given already").into());
         }
@@ -198,25 +198,25 @@ impl Options {
         arg: &'a [u8],
         base: &mut Server,
         rest: &mut impl Iterator<Item = &'a Vec<u8>>,
-    ) -> Result<(), Instead> {
+    ) -> Result<(), EarlyExit> {
         // `--name=value` is `--name value`; the value of some may be left out, and is then never the next word.
         let equals = arg.iter().position(|byte| *byte == b'=').filter(|_| text.starts_with("--"));
         let name = text.split('=').next().filter(|_| equals.is_some()).unwrap_or(text);
-        let own = equals.map(|at| &arg[at + 1..]);
-        let own_text = own.map(|value| String::from_utf8_lossy(value).into_owned());
-        match (name, own_text) {
-            ("--help", None) => return Err(Instead::Usage),
-            ("--version", None) => return Err(Instead::Version),
-            ("--columns", None) => return Err(Instead::Columns),
+        let inline_value = equals.map(|at| &arg[at + 1..]);
+        let inline_text = inline_value.map(|value| String::from_utf8_lossy(value).into_owned());
+        match (name, inline_text) {
+            ("--help", None) => return Err(EarlyExit::Usage),
+            ("--version", None) => return Err(EarlyExit::Version),
+            ("--columns", None) => return Err(EarlyExit::Columns),
             ("-v" | "--verbose", None) => self.verbose = true,
             ("--no-color" | "--no-colour", None) => self.colour = false,
             ("--cluster", None) => self.cluster = true,
-            ("--intrinsic", None) => self.looks_at_machine = true,
+            ("--intrinsic", None) => self.intrinsic = true,
             ("--json", None) => self.output = Output::Json,
             ("--prometheus", None) => self.output = Output::Prometheus,
             ("--csv", None) => self.output = Output::Csv,
-            ("--csv", Some(_)) => self.csv = own.map(|path| PathBuf::from(OsStr::from_bytes(path))),
-            ("--server", place) => self.listen = Some(listen(name, place.as_deref().unwrap_or(""), true)?),
+            ("--csv", Some(_)) => self.csv = inline_value.map(|path| PathBuf::from(OsStr::from_bytes(path))),
+            ("--server", address) => self.listen = Some(listen(name, address.as_deref().unwrap_or(""), true)?),
             ("--daemon", None) => {
                 return Err("--daemon: let the service manager or nohup run it in the background".to_owned().into());
             }
@@ -227,8 +227,8 @@ impl Options {
             }
             (_, None) if base.tls.flag(name) => {}
             _ if takes_value(name) => {
-                let value = own.or_else(|| rest.next().map(Vec::as_slice));
-                let value = value.ok_or_else(|| Instead::Refused(format!("{name} needs a value")))?;
+                let value = inline_value.or_else(|| rest.next().map(Vec::as_slice));
+                let value = value.ok_or_else(|| EarlyExit::Invalid(format!("{name} needs a value")))?;
                 self.value(name, value, base)?;
             }
             _ => return Err(format!("There is no option {name}; --help names all").into()),
@@ -236,7 +236,7 @@ impl Options {
         Ok(())
     }
 
-    fn value(&mut self, name: &str, value: &[u8], base: &mut Server) -> Result<(), Instead> {
+    fn value(&mut self, name: &str, value: &[u8], base: &mut Server) -> Result<(), EarlyExit> {
         let name = if name == "--auth" { "-a" } else { name };
         if let Some(done) = base.option(name, value) {
             return Ok(done?);
@@ -264,10 +264,10 @@ impl Options {
         Ok(())
     }
 
-    fn check(self) -> Result<Options, Instead> {
+    fn check(self) -> Result<Options, EarlyExit> {
         let with_tls = self.servers.iter().filter(|server| server.tls.enabled).count();
         let is_table = self.mode == Mode::Table;
-        let words = [
+        let conflicts = [
             (![0, self.servers.len()].contains(&with_tls), "all servers are reached by TLS, or none"),
             (!self.checks.is_empty() && !is_table, "--check needs no type"),
             (!self.checks.is_empty() && self.listen.is_some(), "--check looks once; --server and --listen go on"),
@@ -276,10 +276,10 @@ impl Options {
                 "--csv, --json and --prometheus tell the figures of the table only",
             ),
             (self.cluster && self.sentinels.is_some(), "--cluster and --sentinel exclude each other"),
-            (self.looks_at_machine && self.mode != Mode::Latency, "--intrinsic belongs to the type latency"),
+            (self.intrinsic && self.mode != Mode::Latency, "--intrinsic belongs to the type latency"),
             (self.listen.is_some() && !is_table, "--server and --listen serve the figures of the table only"),
         ];
-        match words.iter().find(|(wrong, _)| *wrong) {
+        match conflicts.iter().find(|(wrong, _)| *wrong) {
             Some((_, words)) => Err((*words).to_owned().into()),
             None => Ok(self),
         }
@@ -292,18 +292,18 @@ fn takes_value(name: &str) -> bool {
 }
 
 /// A time or a size of time: more than nothing, and less than a year.
-fn positive(what: &str, text: &str) -> Result<f64, Instead> {
+fn parse_duration(what: &str, text: &str) -> Result<f64, EarlyExit> {
     let number = text.parse::<f64>().ok().filter(|number| *number > 0.0 && *number < 3e7);
     number.ok_or_else(|| format!("Invalid value of {what}: \"{text}\" is not a time above 0").into())
 }
 
-fn whole(what: &str, text: &str) -> Result<u64, Instead> {
+fn parse_count(what: &str, text: &str) -> Result<u64, EarlyExit> {
     let number = text.parse::<u64>().ok().filter(|number| *number > 0);
     number.ok_or_else(|| format!("Invalid value of {what}: \"{text}\" is not a whole number above 0").into())
 }
 
 /// `HOST[:PORT][/PASSWORD]`, the path of a socket, or a URI; what it leaves out is that of the options.
-fn server(base: &Server, word: &[u8]) -> Result<Server, Instead> {
+fn server(base: &Server, word: &[u8]) -> Result<Server, EarlyExit> {
     let mut server = Server { socket: None, ..base.clone() };
     if word.windows(3).any(|part| part == b"://") {
         server.option("-u", word).unwrap_or(Ok(()))?;
@@ -313,15 +313,15 @@ fn server(base: &Server, word: &[u8]) -> Result<Server, Instead> {
         server.socket = Some(PathBuf::from(OsStr::from_bytes(word)));
         return Ok(server);
     }
-    let (place, password) = match word.iter().position(|byte| *byte == b'/') {
+    let (address, password) = match word.iter().position(|byte| *byte == b'/') {
         Some(slash) => (&word[..slash], Some(&word[slash + 1..])),
         None => (word, None),
     };
     if let Some(password) = password {
         server.login.password = Some(password.to_vec());
     }
-    let text = String::from_utf8_lossy(place);
-    let (host, port) = apart(&text);
+    let text = String::from_utf8_lossy(address);
+    let (host, port) = split_host_port(&text);
     if let Some(port) = port {
         server.option("-p", port.as_bytes()).unwrap_or(Ok(()))?;
     }
@@ -332,7 +332,7 @@ fn server(base: &Server, word: &[u8]) -> Result<Server, Instead> {
 }
 
 /// Host and port. An IPv6 address stands in brackets when a port follows.
-fn apart(text: &str) -> (&str, Option<&str>) {
+fn split_host_port(text: &str) -> (&str, Option<&str>) {
     if let Some((host, rest)) = text.strip_prefix('[').and_then(|text| text.split_once(']')) {
         return (host, rest.strip_prefix(':'));
     }
@@ -344,14 +344,14 @@ fn apart(text: &str) -> (&str, Option<&str>) {
 }
 
 /// `[HOST:]PORT`; without a host only this machine is served.
-fn listen(option: &str, text: &str, page: bool) -> Result<Listen, Instead> {
-    let (host, port) = match apart(text) {
+fn listen(option: &str, text: &str, page: bool) -> Result<Listen, EarlyExit> {
+    let (host, port) = match split_host_port(text) {
         ("", port) => (None, port.unwrap_or("")),
         (port, None) if port.bytes().all(|byte| byte.is_ascii_digit()) => (None, port),
         (host, port) => (Some(host), port.unwrap_or("")),
     };
     let port = match port {
-        "" if page => PORT,
+        "" if page => DEFAULT_WEB_PORT,
         port => port.parse().map_err(|_| format!("Invalid value of {option}: \"{text}\" is not [HOST:]PORT"))?,
     };
     let Some(host) = host else {
@@ -367,59 +367,59 @@ fn listen(option: &str, text: &str, page: bool) -> Result<Listen, Instead> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Options, Instead> {
+    fn parse(line: &str) -> Result<Options, EarlyExit> {
         let args: Vec<Vec<u8>> = line.split_ascii_whitespace().map(|word| word.as_bytes().to_vec()).collect();
         Options::parse(&args, Some(b"env".to_vec()))
     }
 
-    fn good(line: &str) -> Options {
-        parse(line).unwrap_or_else(|instead| panic!("{line}: {instead:?}"))
+    fn parse_ok(line: &str) -> Options {
+        parse(line).unwrap_or_else(|exit| panic!("{line}: {exit:?}"))
     }
 
-    fn places(options: &Options) -> String {
+    fn addresses(options: &Options) -> String {
         options.servers.iter().map(|server| server.endpoint().to_string()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn the_line_of_the_gem() {
+    fn ruby_gem_command_line_is_accepted() {
         let options =
-            good("-a pw localhost:6380 10.0.0.1/secret [::1]:7 ::1 /run/s redis://ann:x@h:8 0.5 10 -v --no-color");
-        assert_eq!(places(&options), "localhost:6380 10.0.0.1:6379 [::1]:7 [::1]:6379 /run/s h:8");
+            parse_ok("-a pw localhost:6380 10.0.0.1/secret [::1]:7 ::1 /run/s redis://ann:x@h:8 0.5 10 -v --no-color");
+        assert_eq!(addresses(&options), "localhost:6380 10.0.0.1:6379 [::1]:7 [::1]:6379 /run/s h:8");
         let password = |at: usize| options.servers[at].login.password.clone().unwrap();
         assert_eq!((password(0), password(1), password(5)), (b"pw".to_vec(), b"secret".to_vec(), b"x".to_vec()));
         assert_eq!((options.interval, options.count), (Some(Duration::from_millis(500)), Some(10)));
         assert!(options.verbose && !options.colour);
-        assert_eq!(places(&good("1 10")), "127.0.0.1:6379");
-        let options = good("--auth=a=b --csv=/tmp/x --style=ascii");
+        assert_eq!(addresses(&parse_ok("1 10")), "127.0.0.1:6379");
+        let options = parse_ok("--auth=a=b --csv=/tmp/x --style=ascii");
         assert_eq!(options.servers[0].login.password.as_deref(), Some(b"a=b".as_slice()));
         assert_eq!((options.csv, options.unicode, options.output), (Some("/tmp/x".into()), Some(false), Output::Table));
     }
 
     #[test]
-    fn the_line_of_the_first_program() {
-        let options = good("latency host db port 7000 delay 100 samplesize 50 logscale");
-        assert_eq!((options.mode, places(&options)), (Mode::Latency, "db:7000".to_owned()));
+    fn original_c_command_line_is_accepted() {
+        let options = parse_ok("latency host db port 7000 delay 100 samplesize 50 logscale");
+        assert_eq!((options.mode, addresses(&options)), (Mode::Latency, "db:7000".to_owned()));
         assert_eq!((options.interval, options.samples), (Some(Duration::from_millis(100)), 50));
-        assert_eq!([parse("help").err(), parse("overview help").err()], [const { Some(Instead::Usage) }; 2]);
+        assert_eq!([parse("help").err(), parse("overview help").err()], [const { Some(EarlyExit::Usage) }; 2]);
         // A host may have any name that is no type.
-        assert_eq!(places(&good("host latency")), "host:6379 latency:6379");
-        assert_eq!(places(&good("doctor db1 db2")), "db1:6379 db2:6379");
+        assert_eq!(addresses(&parse_ok("host latency")), "host:6379 latency:6379");
+        assert_eq!(addresses(&parse_ok("doctor db1 db2")), "db1:6379 db2:6379");
     }
 
     #[test]
-    fn sentinels_have_a_port_of_their_own() {
-        let options = good("--sentinel main -a pw s1 s2:5/own latency");
+    fn sentinel_option_changes_default_port() {
+        let options = parse_ok("--sentinel main -a pw s1 s2:5/own latency");
         let sentinels = options.sentinels.unwrap();
         assert_eq!((sentinels.name.as_slice(), sentinels.servers.len()), (b"main".as_slice(), 3));
-        let places: Vec<String> = sentinels.servers.iter().map(|server| server.endpoint().to_string()).collect();
-        assert_eq!(places[..2], ["s1:26379", "s2:5"]);
+        let addresses: Vec<String> = sentinels.servers.iter().map(|server| server.endpoint().to_string()).collect();
+        assert_eq!(addresses[..2], ["s1:26379", "s2:5"]);
         assert_eq!(sentinels.servers[1].login.password.as_deref(), Some(b"own".as_slice()));
         assert_eq!(sentinels.login.password.as_deref(), Some(b"pw".as_slice()));
     }
 
     #[test]
-    fn who_is_served_is_said_beside_the_port() {
-        let at = |line: &str| good(line).listen.unwrap();
+    fn listen_address_defaults_to_loopback() {
+        let at = |line: &str| parse_ok(line).listen.unwrap();
         assert_eq!(at("--server").address.to_string(), "127.0.0.1:63790");
         assert_eq!(at("--server=8080").address.to_string(), "127.0.0.1:8080");
         assert!(at("--server").page && !at("--listen 9121").page);
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_options_are_reported() {
         for (line, words) in [
             ("--nothing", "There is no option --nothing"),
             ("-p", "-p needs a value"),
@@ -451,7 +451,7 @@ mod tests {
             ("vmstat", "vmstat: Redis has no virtual memory"),
             ("--es=x", "--es: nothing is sent"),
         ] {
-            let Err(Instead::Refused(error)) = parse(line) else { panic!("{line}") };
+            let Err(EarlyExit::Invalid(error)) = parse(line) else { panic!("{line}") };
             assert!(error.starts_with(words), "{line}: {error}");
         }
     }

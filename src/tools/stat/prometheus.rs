@@ -12,11 +12,11 @@ use std::fmt::Write;
 use super::fleet::Fleet;
 use super::info::{Info, part, part_number};
 use super::sample::Sample;
-use names::{FIELDS, OF_CLUSTER, OF_MASTER, PARTS, WORDS};
+use names::{CLUSTER_FIELDS, FIELDS, LABELED_FIELDS, REPLICA_FIELDS, STATUS_FIELDS};
 
-pub fn text(fleet: &Fleet) -> String {
+pub fn render(fleet: &Fleet) -> String {
     let mut text = String::new();
-    head(&mut text, "redis_up", "whether the server answers");
+    header(&mut text, "redis_up", "whether the server answers");
     for member in &fleet.members {
         line(&mut text, "redis_up", &[("server", &member.name)], flag(member.current().is_some()));
     }
@@ -36,16 +36,16 @@ fn samples(all: &[(&str, &Sample)]) -> String {
             }
         });
     }
-    for (name, field, good, help) in WORDS {
+    for (name, field, good, help) in STATUS_FIELDS {
         family(&mut text, name, help, all, |info, put| {
             if let Some(word) = info.text(field) {
                 put(&[], flag(word == *good));
             }
         });
     }
-    for (name, label, prefix, field, factor, help) in PARTS {
+    for (name, label, prefix, field, factor, help) in LABELED_FIELDS {
         family(&mut text, name, help, all, |info, put| {
-            for (of, parts) in info.all(prefix) {
+            for (of, parts) in info.with_prefix(prefix) {
                 let of = if *label == "db" { format!("db{of}") } else { of.to_owned() };
                 if let Some(number) = part_number(parts, field) {
                     put(&[(label, &of)], number * factor);
@@ -54,15 +54,15 @@ fn samples(all: &[(&str, &Sample)]) -> String {
         });
     }
     replication(&mut text, all);
-    watched(&mut text, all);
+    sentinel_masters(&mut text, all);
     cluster(&mut text, all);
     percentiles(&mut text, all);
     histograms(&mut text, all);
     text
 }
 
-fn flag(is_so: bool) -> f64 {
-    if is_so { 1.0 } else { 0.0 }
+fn flag(value: bool) -> f64 {
+    if value { 1.0 } else { 0.0 }
 }
 
 fn instance(text: &mut String, all: &[(&str, &Sample)]) {
@@ -104,7 +104,7 @@ fn replication(text: &mut String, all: &[(&str, &Sample)]) {
             put(&master, flag(status == "up"));
         }
     });
-    for (name, field, help) in OF_MASTER {
+    for (name, field, help) in REPLICA_FIELDS {
         family(text, name, help, all, |info, put| {
             if let (Some(master), Some(number)) = (master(info), info.number(field)) {
                 put(&master, number);
@@ -128,12 +128,12 @@ fn replication(text: &mut String, all: &[(&str, &Sample)]) {
 }
 
 /// The masters of a sentinel.
-fn watched(text: &mut String, all: &[(&str, &Sample)]) {
+fn sentinel_masters(text: &mut String, all: &[(&str, &Sample)]) {
     fn labels(parts: &str) -> [(&str, &str); 2] {
         [("master_name", part(parts, "name").unwrap_or("")), ("master_address", part(parts, "address").unwrap_or(""))]
     }
     family(text, "redis_sentinel_master_status", "1 if a sentinel finds its master well", all, |info, put| {
-        for parts in info.watched() {
+        for parts in info.monitored_masters() {
             let status = part(parts, "status").unwrap_or("");
             put(&[&labels(parts)[..], &[("master_status", status)]].concat(), flag(status == "ok"));
         }
@@ -143,7 +143,7 @@ fn watched(text: &mut String, all: &[(&str, &Sample)]) {
         ("redis_sentinel_master_sentinels", "sentinels", "sentinels that watch a master, itself among them"),
     ] {
         family(text, name, help, all, |info, put| {
-            for parts in info.watched() {
+            for parts in info.monitored_masters() {
                 if let Some(number) = part_number(parts, field) {
                     put(&labels(parts), number);
                 }
@@ -158,13 +158,13 @@ fn cluster(text: &mut String, all: &[(&str, &Sample)]) {
         let mut lines = String::new();
         values.for_each(|(server, value)| line(&mut lines, name, &[("server", server)], value));
         if !lines.is_empty() {
-            head(text, name, help);
+            header(text, name, help);
             text.push_str(&lines);
         }
     };
     let state = |info: &Info| info.text("cluster_state").map(|state| flag(state == "ok"));
     of_all("redis_cluster_state", "1 if the cluster answers, as this node sees it", &state);
-    for (name, field, help) in OF_CLUSTER {
+    for (name, field, help) in CLUSTER_FIELDS {
         of_all(name, help, &|info| info.number(field));
     }
 }
@@ -174,13 +174,13 @@ fn percentiles(text: &mut String, all: &[(&str, &Sample)]) {
     const NAME: &str = "redis_latency_percentiles_usec";
     let mut lines = String::new();
     for (server, sample) in all {
-        for (command, parts) in sample.info.all("latency_percentiles_usec_") {
+        for (command, parts) in sample.info.with_prefix("latency_percentiles_usec_") {
             let labels = [("server", *server), ("cmd", command)];
             for (percent, us) in parts.split(',').filter_map(|part| part.strip_prefix('p')?.split_once('=')) {
                 if let (Ok(percent), Ok(us)) = (percent.parse::<f64>(), us.parse()) {
                     // Prometheus wants a share. Rounded, since 99.9 divided by 100 is not 0.999.
-                    let share = ((percent * 1e6).round() / 1e8).to_string();
-                    line(&mut lines, NAME, &[&labels[..], &[("quantile", &share)]].concat(), us);
+                    let quantile = ((percent * 1e6).round() / 1e8).to_string();
+                    line(&mut lines, NAME, &[&labels[..], &[("quantile", &quantile)]].concat(), us);
                 }
             }
             let counted = sample.info.text(&format!("cmdstat_{command}")).unwrap_or("");
@@ -212,7 +212,7 @@ fn family(
         });
     }
     if !lines.is_empty() {
-        head(text, name, help);
+        header(text, name, help);
         text.push_str(&lines);
     }
 }
@@ -222,10 +222,10 @@ fn histograms(text: &mut String, all: &[(&str, &Sample)]) {
     const NAME: &str = "redis_commands_latencies_usec";
     let mut lines = String::new();
     for (server, sample) in all {
-        for (command, places) in sample.durations.iter().flat_map(|durations| durations.commands()) {
+        for (command, buckets) in sample.durations.iter().flat_map(|durations| durations.commands()) {
             let labels = [("server", *server), ("cmd", command)];
             let mut count = 0;
-            for (upto, calls) in places {
+            for (upto, calls) in buckets {
                 count += calls;
                 let upto = upto.to_string();
                 let labels = [&labels[..], &[("le", upto.as_str())]].concat();
@@ -245,7 +245,7 @@ fn histograms(text: &mut String, all: &[(&str, &Sample)]) {
     }
 }
 
-fn head(text: &mut String, name: &str, help: &str) {
+fn header(text: &mut String, name: &str, help: &str) {
     let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
     // Writing to a string cannot fail.
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
@@ -266,9 +266,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_those_that_boards_and_alarms_choose_by() {
+    fn labels_match_redis_exporter() {
         let sample = |text| {
-            let [mut sample, _] = super::super::metrics::tests::looks(text, "");
+            let [mut sample, _] = super::super::metrics::tests::two_samples(text, "");
             sample.cluster =
                 Some(Cluster { info: Info::parse(b"cluster_state:ok\ncluster_size:3\n"), nodes: Vec::new() });
             sample
@@ -281,7 +281,7 @@ mod tests {
         let replica =
             sample("master_host:h master_port:7 master_link_status:up slave_read_only:1 slave_repl_offset:80");
         let sentinel = sample("sentinel_masters:1 master0:name=m,status=odown,address=h:7,slaves=2,sentinels=3");
-        let told = samples(&[("a", &master), ("b", &replica), ("c", &sentinel)]);
+        let output = samples(&[("a", &master), ("b", &replica), ("c", &sentinel)]);
         for line in [
             "redis_config_maxclients{server=\"a\"} 10",
             "redis_connected_slave_lag_seconds{server=\"a\",slave_ip=\"::1\",slave_port=\"7\",slave_state=\"online\"} 1",
@@ -297,15 +297,15 @@ mod tests {
             "redis_sentinel_master_slaves{server=\"c\",master_name=\"m\",master_address=\"h:7\"} 2",
             "redis_cluster_state{server=\"c\"} 1",
         ] {
-            assert_eq!(told.lines().filter(|own| *own == line).count(), 1, "{line}: {told}");
+            assert_eq!(output.lines().filter(|own| *own == line).count(), 1, "{line}: {output}");
         }
-        let heads: Vec<&str> = told.lines().filter(|line| line.starts_with("# TYPE ")).collect();
+        let heads: Vec<&str> = output.lines().filter(|line| line.starts_with("# TYPE ")).collect();
         let once: std::collections::BTreeSet<&str> = heads.iter().copied().collect();
         assert_eq!(once.len(), heads.len(), "each family has one head");
     }
 
     #[test]
-    fn a_label_stays_in_its_quotes() {
+    fn label_values_are_escaped() {
         let mut text = String::new();
         line(&mut text, "up", &[("server", "a\"} 1\nup{x=\"\\"), ("db", "0")], 0.5);
         assert_eq!(text, "up{server=\"a\\\"} 1\\nup{x=\\\"\\\\\",db=\"0\"} 0.5\n");

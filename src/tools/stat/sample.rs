@@ -14,15 +14,15 @@ use crate::resp::reader::Element;
 use crate::tools::connection::{Endpoint, Server, Session, elements, reason};
 
 /// How long a connection or a reply is waited for.
-const LIMIT: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the reply to the pause probe may take before writes count as paused.
 const PAUSE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is asked beside INFO.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wants {
+pub struct SampleOptions {
     /// The latest entries of the slow log.
-    pub slow: bool,
+    pub slowlog: bool,
 }
 
 #[derive(Clone)]
@@ -32,7 +32,7 @@ pub struct Sample {
     /// The reason stands in place of what the server does not tell.
     pub durations: Result<Durations, String>,
     pub cluster: Option<Cluster>,
-    pub slow: Vec<Slow>,
+    pub slow: Vec<SlowlogEntry>,
     pub probes: Probes,
     /// Filled in by the fleet, from this sample and earlier ones.
     pub pending: PendingOffsets,
@@ -53,7 +53,7 @@ pub struct Probes {
 
 /// An entry of the slow log. Whatever it says came from clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Slow {
+pub struct SlowlogEntry {
     pub id: i64,
     pub unix_s: i64,
     pub us: i64,
@@ -71,7 +71,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub id: String,
-    pub place: Endpoint,
+    pub address: Endpoint,
     pub flags: String,
     /// The id of the master of a replica.
     pub master: Option<String>,
@@ -89,7 +89,7 @@ impl Node {
 }
 
 impl Cluster {
-    pub fn own(&self) -> Option<&Node> {
+    pub fn myself(&self) -> Option<&Node> {
         self.nodes.iter().find(|node| node.is("myself"))
     }
 
@@ -100,42 +100,42 @@ impl Cluster {
 }
 
 /// A connection that comes back by itself.
-pub struct Line {
+pub struct Connection {
     server: Server,
     session: Option<Session>,
     /// Why this server does not tell durations.
-    without: Option<String>,
+    durations_error: Option<String>,
 }
 
-impl Line {
-    pub fn new(server: Server) -> Line {
-        Line { server, session: None, without: None }
+impl Connection {
+    pub fn new(server: Server) -> Connection {
+        Connection { server, session: None, durations_error: None }
     }
 
     /// A look; a connection on which anything went wrong is given up, and the next look begins with a new one.
-    pub fn look(&mut self, wants: Wants) -> Result<Sample, String> {
-        let looked = self.try_look(wants);
-        if looked.is_err() {
+    pub fn sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
+        let result = self.try_sample(options);
+        if result.is_err() {
             self.session = None;
         }
-        looked
+        result
     }
 
-    fn try_look(&mut self, wants: Wants) -> Result<Sample, String> {
-        let info = Info::parse(&text(&self.ask(&[b"INFO", b"all"])?)?);
+    fn try_sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
+        let info = Info::parse(&string_reply(&self.call(&[b"INFO", b"all"])?)?);
         if info.text("redis_version").is_none() {
             return Err("its INFO names no version: this is no Redis, or the user may not ask it".to_owned());
         }
         let at = Instant::now();
-        let durations = match &self.without {
+        let durations = match &self.durations_error {
             Some(why) => Err(why.clone()),
-            None => durations(&self.ask(&[b"LATENCY", b"HISTOGRAM"])?),
+            None => durations(&self.call(&[b"LATENCY", b"HISTOGRAM"])?),
         };
         // An unknown command and a missing right stay what they are, as long as the connection does.
-        self.without =
+        self.durations_error =
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
-        let slow = if wants.slow { slow_entries(&self.ask(&[b"SLOWLOG", b"GET", b"8"])?) } else { Vec::new() };
+        let slow = if options.slowlog { slow_entries(&self.call(&[b"SLOWLOG", b"GET", b"8"])?) } else { Vec::new() };
         let probes = self.probes(&info)?;
         Ok(Sample { at, info, durations, cluster, slow, probes, pending: PendingOffsets::default() })
     }
@@ -143,7 +143,7 @@ impl Line {
     fn probes(&mut self, info: &Info) -> Result<Probes, String> {
         let mut probes = Probes::default();
         if info.is("rdb_last_bgsave_status", "err") || info.is("master_link_status", "down") {
-            let reply = text(&self.ask(&[b"PING"])?);
+            let reply = string_reply(&self.call(&[b"PING"])?);
             probes.ping =
                 Some(reply.map_or_else(|error| error, |status| String::from_utf8_lossy(&status).into_owned()));
         }
@@ -159,7 +159,7 @@ impl Line {
 
     /// Returns the value of a numeric directive, or `None` if CONFIG GET is not available.
     fn config_number(&mut self, name: &str) -> Result<Option<f64>, String> {
-        let reply = self.ask(&[b"CONFIG", b"GET", name.as_bytes()])?;
+        let reply = self.call(&[b"CONFIG", b"GET", name.as_bytes()])?;
         Ok(match elements(&reply)[..] {
             [_, _, Element::Bulk(value)] => String::from_utf8_lossy(value).parse().ok(),
             _ => None,
@@ -167,34 +167,34 @@ impl Line {
     }
 
     /// The bytes of a reply, from a connection that is made when there is none.
-    pub fn ask(&mut self, command: &[&[u8]]) -> Result<Vec<u8>, String> {
+    pub fn call(&mut self, command: &[&[u8]]) -> Result<Vec<u8>, String> {
         let session = match &mut self.session {
             Some(session) => session,
             none => {
                 // Another server may stand there by now.
-                self.without = None;
-                none.insert(enter(&self.server, LIMIT)?)
+                self.durations_error = None;
+                none.insert(connect(&self.server, IO_TIMEOUT)?)
             }
         };
-        session.call(command).map_err(|error| silent(&error))
+        session.call(command).map_err(|error| describe_io_error(&error))
     }
 
     /// The next question finds a new connection.
-    pub fn hang_up(&mut self) {
+    pub fn disconnect(&mut self) {
         self.session = None;
     }
 
     /// Whether the server runs on this machine, so that its kernel can be looked at.
-    pub fn is_here(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.resolved_addr().is_local())
     }
 
     /// `None`: the user may not ask.
     fn cluster(&mut self) -> Result<Option<Cluster>, String> {
-        let info = self.ask(&[b"CLUSTER", b"INFO"])?;
-        let nodes = self.ask(&[b"CLUSTER", b"NODES"])?;
-        let (Ok(info), Ok(nodes)) = (text(&info), text(&nodes)) else { return Ok(None) };
-        let nodes = String::from_utf8_lossy(&nodes).lines().filter_map(|line| node(line, &self.server)).collect();
+        let info = self.call(&[b"CLUSTER", b"INFO"])?;
+        let nodes = self.call(&[b"CLUSTER", b"NODES"])?;
+        let (Ok(info), Ok(nodes)) = (string_reply(&info), string_reply(&nodes)) else { return Ok(None) };
+        let nodes = String::from_utf8_lossy(&nodes).lines().filter_map(|line| parse_node(line, &self.server)).collect();
         Ok(Some(Cluster { info: Info::parse(&info), nodes }))
     }
 }
@@ -212,7 +212,7 @@ fn durations(reply: &[u8]) -> Result<Durations, String> {
 ///
 /// Queues a PUBLISH in a transaction that is never executed. A pause delays even the reply QUEUED.
 pub fn writes_are_paused(server: &Server) -> bool {
-    let Ok(mut session) = enter(server, PAUSE_PROBE_TIMEOUT) else { return false };
+    let Ok(mut session) = connect(server, PAUSE_PROBE_TIMEOUT) else { return false };
     if !session.call(&[b"MULTI"]).is_ok_and(|reply| reply == b"+OK\r\n") {
         return false;
     }
@@ -222,10 +222,11 @@ pub fn writes_are_paused(server: &Server) -> bool {
 }
 
 /// A connection that has logged in.
-fn enter(server: &Server, timeout: Duration) -> Result<Session, String> {
-    let mut session = Session::open_with_timeout(&server.endpoint(), timeout).map_err(|error| silent(&error))?;
+fn connect(server: &Server, timeout: Duration) -> Result<Session, String> {
+    let mut session =
+        Session::open_with_timeout(&server.endpoint(), timeout).map_err(|error| describe_io_error(&error))?;
     if let Some(auth) = server.login.auth() {
-        let reply = session.call(&auth).map_err(|error| silent(&error))?;
+        let reply = session.call(&auth).map_err(|error| describe_io_error(&error))?;
         if let Some(Element::Error(text)) = elements(&reply).first() {
             let text = String::from_utf8_lossy(text);
             // These errors reject the connection or any command, whatever the password is.
@@ -239,9 +240,9 @@ fn enter(server: &Server, timeout: Duration) -> Result<Session, String> {
 }
 
 /// What went wrong with a connection.
-fn silent(error: &io::Error) -> String {
+fn describe_io_error(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no answer within {} s", LIMIT.as_secs()),
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no answer within {} s", IO_TIMEOUT.as_secs()),
         io::ErrorKind::UnexpectedEof => "it closed the connection".to_owned(),
         io::ErrorKind::InvalidData => "what answers there does not speak the protocol of Redis".to_owned(),
         _ => reason(error),
@@ -249,7 +250,7 @@ fn silent(error: &io::Error) -> String {
 }
 
 /// A reply that is a text.
-pub fn text(reply: &[u8]) -> Result<Vec<u8>, String> {
+pub fn string_reply(reply: &[u8]) -> Result<Vec<u8>, String> {
     match elements(reply).first() {
         Some(Element::Bulk(text) | Element::Verbatim { text, .. } | Element::Status(text)) => Ok(text.to_vec()),
         Some(Element::Error(text)) => Err(String::from_utf8_lossy(text).into_owned()),
@@ -258,23 +259,23 @@ pub fn text(reply: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// A line of CLUSTER NODES. A node that does not know its own address has the one that it was asked at.
-fn node(line: &str, asked: &Server) -> Option<Node> {
+fn parse_node(line: &str, queried: &Server) -> Option<Node> {
     let fields: Vec<&str> = line.split(' ').collect();
     let [id, address, flags, master, _, _, _, _, ranges @ ..] = &fields[..] else { return None };
     let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
-    let host = if host.is_empty() { &asked.host } else { host };
-    let place = Endpoint::Tcp { host: host.to_owned(), port: port.parse().ok()? };
+    let host = if host.is_empty() { &queried.host } else { host };
+    let address = Endpoint::Tcp { host: host.to_owned(), port: port.parse().ok()? };
     let count = |range: &&&str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         Some(last.parse::<u32>().ok()?.checked_sub(first.parse().ok()?)? + 1)
     };
     let slots = ranges.iter().filter(|range| !range.starts_with('[')).filter_map(|range| count(&range)).sum();
     let master = (*master != "-").then(|| (*master).to_owned());
-    Some(Node { id: (*id).to_owned(), place, flags: (*flags).to_owned(), master, slots })
+    Some(Node { id: (*id).to_owned(), address, flags: (*flags).to_owned(), master, slots })
 }
 
 /// The reply of SLOWLOG GET; before 4.0 it does not name the client.
-fn slow_entries(reply: &[u8]) -> Vec<Slow> {
+fn slow_entries(reply: &[u8]) -> Vec<SlowlogEntry> {
     let all = elements(reply);
     let (mut rest, mut found) = (all.get(1..).unwrap_or_default(), Vec::new());
     while let [
@@ -286,16 +287,16 @@ fn slow_entries(reply: &[u8]) -> Vec<Slow> {
         ..,
     ] = *rest
     {
-        let Some((words, behind)) = rest[5..].split_at_checked(args) else { break };
+        let Some((words, remaining)) = rest[5..].split_at_checked(args) else { break };
         let shown = |element: &Element<'_>| match element {
             Element::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
             _ => String::new(),
         };
-        let Some((client, behind)) = behind.split_at_checked(parts.saturating_sub(4)) else { break };
+        let Some((client, remaining)) = remaining.split_at_checked(parts.saturating_sub(4)) else { break };
         let command = words.iter().map(shown).collect::<Vec<_>>().join(" ");
         let client = client.iter().map(shown).filter(|text| !text.is_empty()).collect::<Vec<_>>().join(" ");
-        found.push(Slow { id, unix_s, us, command, client });
-        rest = behind;
+        found.push(SlowlogEntry { id, unix_s, us, command, client });
+        rest = remaining;
     }
     found
 }
@@ -305,21 +306,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_read_whichever_release_wrote_them() {
-        let asked = Server::new(None);
-        let read = |line: &str| node(line, &asked);
+    fn cluster_nodes_lines_of_all_versions_are_parsed() {
+        let queried = Server::new(None);
+        let read = |line: &str| parse_node(line, &queried);
         let node = read("aa :7000@17000 myself,master - 0 0 1 connected 0-5460 7 [5->-bb]").unwrap();
-        assert_eq!((node.place.to_string(), node.slots, node.master.as_deref()), ("127.0.0.1:7000".into(), 5462, None));
+        assert_eq!(
+            (node.address.to_string(), node.slots, node.master.as_deref()),
+            ("127.0.0.1:7000".into(), 5462, None)
+        );
         assert!(node.is("myself") && node.is("master") && !node.has_failed());
         let node = read("bb ::1:7001@17001,name slave,fail? aa 0 0 1 connected").unwrap();
-        assert_eq!((node.place.to_string(), node.master.as_deref()), ("[::1]:7001".into(), Some("aa")));
+        assert_eq!((node.address.to_string(), node.master.as_deref()), ("[::1]:7001".into(), Some("aa")));
         assert!(node.has_failed() && node.slots == 0);
         assert_eq!(read("cc 10.0.0.1:7 master - 0 0 1 connected 9-3").unwrap().slots, 0);
         assert!(read("nonsense").is_none() && read("").is_none());
     }
 
     #[test]
-    fn entries_of_the_slow_log_are_read_with_and_without_a_client() {
+    fn slowlog_entries_are_parsed_with_and_without_client() {
         let new = b"*2\r\n*6\r\n:5\r\n:17\r\n:2000\r\n*2\r\n$3\r\nGET\r\n$3\r\n<i>\r\n$4\r\nip:1\r\n$1\r\nn\r\n\
             *6\r\n:4\r\n:16\r\n:9\r\n*1\r\n$4\r\nKEYS\r\n$4\r\nip:2\r\n$0\r\n\r\n";
         let read = slow_entries(new);

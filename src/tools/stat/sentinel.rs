@@ -7,14 +7,14 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use super::sample::Line;
+use super::sample::Connection;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Login, Server, elements};
 
 /// Where sentinels usually listen.
 pub const PORT: u16 = 26379;
 /// Between two questions for new replicas.
-const PAUSE: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub struct Sentinels {
@@ -27,11 +27,11 @@ pub struct Sentinels {
 
 impl Sentinels {
     /// Master and replicas, as the first sentinel tells them that knows the name.
-    pub fn ask(&self) -> Result<Vec<Server>, String> {
+    pub fn discover(&self) -> Result<Vec<Server>, String> {
         let mut reasons = Vec::new();
         for sentinel in &self.servers {
-            match places(sentinel, &self.name) {
-                Ok(places) => {
+            match query_addresses(sentinel, &self.name) {
+                Ok(addresses) => {
                     let server = |(host, port)| Server {
                         host,
                         port,
@@ -39,7 +39,7 @@ impl Sentinels {
                         login: self.login.clone(),
                         ..sentinel.clone()
                     };
-                    return Ok(places.into_iter().map(server).collect());
+                    return Ok(addresses.into_iter().map(server).collect());
                 }
                 Err(why) => reasons.push(format!("{}: {why}", sentinel.endpoint())),
             }
@@ -49,40 +49,40 @@ impl Sentinels {
 
     /// What they tell from now on. That none answers for a while is no news.
     pub fn follow(&self) -> Receiver<Vec<Server>> {
-        let ((news, receiver), sentinels) = (channel(), self.clone());
+        let ((sender, receiver), sentinels) = (channel(), self.clone());
         // It ends when nobody listens any more.
         thread::spawn(move || {
-            while sentinels.ask().map_or(Ok(()), |servers| news.send(servers)).is_ok() {
-                thread::sleep(PAUSE);
+            while sentinels.discover().map_or(Ok(()), |servers| sender.send(servers)).is_ok() {
+                thread::sleep(REFRESH_INTERVAL);
             }
         });
         receiver
     }
 }
 
-fn places(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>, String> {
-    let mut line = Line::new(Server { login: Login::default(), ..sentinel.clone() });
-    let mut ask = |question: &[u8]| {
-        let command = [b"SENTINEL".as_slice(), question, name];
-        let reply = line.ask(&command)?;
+fn query_addresses(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>, String> {
+    let mut conn = Connection::new(Server { login: Login::default(), ..sentinel.clone() });
+    let mut call = |subcommand: &[u8]| {
+        let command = [b"SENTINEL".as_slice(), subcommand, name];
+        let reply = conn.call(&command)?;
         match elements(&reply).first() {
             Some(Element::Error(text)) if text.starts_with(b"NOAUTH") && sentinel.login.password.is_some() => {
-                line = Line::new(sentinel.clone());
-                line.ask(&command)
+                conn = Connection::new(sentinel.clone());
+                conn.call(&command)
             }
             _ => Ok(reply),
         }
     };
-    let master = ask(b"GET-MASTER-ADDR-BY-NAME")?;
-    let place = match elements(&master)[..] {
-        [Element::Array(2), Element::Bulk(host), Element::Bulk(port)] => place(host, port),
+    let master = call(b"GET-MASTER-ADDR-BY-NAME")?;
+    let address = match elements(&master)[..] {
+        [Element::Array(2), Element::Bulk(host), Element::Bulk(port)] => parse_address(host, port),
         [Element::Error(text)] => return Err(String::from_utf8_lossy(text).into_owned()),
         [Element::NullArray | Element::NullBulk | Element::Null] => return Err("it knows no such master".to_owned()),
         _ => None,
     };
-    let mut found = vec![place.ok_or("its reply is not understood")?];
+    let mut found = vec![address.ok_or("its reply is not understood")?];
     // The old word, which all releases know.
-    let replicas = ask(b"SLAVES")?;
+    let replicas = call(b"SLAVES")?;
     for fields in elements(&replicas).split(|element| matches!(element, Element::Array(_))) {
         let field = |name: &[u8]| {
             fields.chunks(2).find_map(|pair| match pair {
@@ -90,11 +90,11 @@ fn places(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>, String> 
                 _ => None,
             })
         };
-        found.extend(field(b"ip").zip(field(b"port")).and_then(|(host, port)| self::place(host, port)));
+        found.extend(field(b"ip").zip(field(b"port")).and_then(|(host, port)| self::parse_address(host, port)));
     }
     Ok(found)
 }
 
-fn place(host: &[u8], port: &[u8]) -> Option<(String, u16)> {
+fn parse_address(host: &[u8], port: &[u8]) -> Option<(String, u16)> {
     Some((str::from_utf8(host).ok()?.to_owned(), str::from_utf8(port).ok()?.parse().ok()?))
 }

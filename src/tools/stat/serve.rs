@@ -10,36 +10,36 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use super::fleet::Fleet;
-use super::http::Rules;
+use super::http::AccessPolicy;
 use super::options::Listen;
 use super::web::{Update, Web};
-use super::{Stop, forms, prometheus};
+use super::{ExitError, formats, prometheus};
 use crate::base::errors::reason;
 use crate::sys::clock::wall_us;
 use crate::sys::random;
 
 const TOKEN_MIN: usize = 16;
 
-pub fn begin(listen: &Listen, token_file: Option<&Path>) -> Result<Web, Stop> {
+pub fn start(listen: &Listen, token_file: Option<&Path>) -> Result<Web, ExitError> {
     let token = token(listen.address.ip(), token_file)?;
-    let rules = Rules { name: listen.name.clone(), token: token.clone(), has_page: listen.page };
-    let web = Web::start(listen, rules).map_err(|error| format!("{}: {}", listen.address, reason(&error)))?;
-    let place = SocketAddr::new(listen.address.ip(), web.port);
+    let policy = AccessPolicy { name: listen.name.clone(), token: token.clone(), has_page: listen.page };
+    let web = Web::start(listen, policy).map_err(|error| format!("{}: {}", listen.address, reason(&error)))?;
+    let address = SocketAddr::new(listen.address.ip(), web.port);
     match (listen.page, token.filter(|_| token_file.is_none())) {
         // Behind the # it is for the browser only.
-        (true, Some(token)) => eprintln!("Serving http://{place}/#{token}"),
-        (true, None) => eprintln!("Serving http://{place}/"),
-        (false, Some(token)) => eprintln!("Serving http://{place}/metrics, to who has the bearer token {token}"),
-        (false, None) => eprintln!("Serving http://{place}/metrics"),
+        (true, Some(token)) => eprintln!("Serving http://{address}/#{token}"),
+        (true, None) => eprintln!("Serving http://{address}/"),
+        (false, Some(token)) => eprintln!("Serving http://{address}/metrics, to who has the bearer token {token}"),
+        (false, None) => eprintln!("Serving http://{address}/metrics"),
     }
     Ok(web)
 }
 
-pub fn publish(web: &mut Option<Web>, fleet: &Fleet) -> Result<(), Stop> {
+pub fn publish(web: &mut Option<Web>, fleet: &Fleet) -> Result<(), ExitError> {
     let Some(web) = web else { return Ok(()) };
     let seconds = wall_us() as f64 / 1e6;
-    let all: Vec<String> = fleet.members.iter().map(|member| forms::json(member, seconds)).collect();
-    let update = Update { event: format!("[{}]", all.join(",")), metrics: prometheus::text(fleet) };
+    let all: Vec<String> = fleet.members.iter().map(|member| formats::json(member, seconds)).collect();
+    let update = Update { event: format!("[{}]", all.join(",")), metrics: prometheus::render(fleet) };
     if web.publish(update) { Ok(()) } else { Err("The page is served no more: its thread has ended".to_owned().into()) }
 }
 
@@ -48,7 +48,9 @@ fn token(address: IpAddr, file: Option<&Path>) -> Result<Option<String>, String>
     match file {
         Some(path) => from_file(path).map(Some),
         None if address.is_loopback() => Ok(None),
-        None => made_up().map(Some).map_err(|error| format!("The kernel gives no random bytes: {}", reason(&error))),
+        None => {
+            generate_token().map(Some).map_err(|error| format!("The kernel gives no random bytes: {}", reason(&error)))
+        }
     }
 }
 
@@ -62,7 +64,7 @@ fn from_file(path: &Path) -> Result<String, String> {
 }
 
 /// 128 random bits.
-fn made_up() -> io::Result<String> {
+fn generate_token() -> io::Result<String> {
     let mut bytes = [0; 16];
     random::fill(&mut bytes)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
@@ -73,10 +75,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_this_machine_needs_no_token() {
+    fn token_is_generated_unless_listening_on_loopback() {
         let of = |address: &str| token(address.parse().unwrap(), None).unwrap();
         assert_eq!(["127.0.0.1", "127.0.0.2", "::1"].map(of), [None, None, None]);
-        let made_up = ["0.0.0.0", "::", "10.0.0.1"].map(of).map(|token| token.unwrap());
-        assert!(made_up.iter().all(|token| token.len() == 32) && made_up[0] != made_up[1]);
+        let generated = ["0.0.0.0", "::", "10.0.0.1"].map(of).map(|token| token.unwrap());
+        assert!(generated.iter().all(|token| token.len() == 32) && generated[0] != generated[1]);
     }
 }

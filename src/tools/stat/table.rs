@@ -8,8 +8,8 @@ use std::io::{self, Write};
 
 use super::fleet::{Fleet, Member};
 use super::info::Info;
-use super::metrics::{METRICS, Metric, Pair, Value, short, span};
-use super::verdicts::{Level, Verdict, urgent};
+use super::metrics::{METRICS, Metric, SamplePair, Value, format_short, format_span};
+use super::verdicts::{Level, Verdict, current_problems};
 use crate::sys::clock::wall_us;
 use crate::tools::printable;
 
@@ -25,7 +25,7 @@ pub struct Screen {
 
 /// Columns in the order in which they are given up when the screen is narrow, the last first. All those of the gem, and
 /// of ours those that a server has anything to say to.
-const BY_WEIGHT: &[&str] = &[
+const BY_PRIORITY: &[&str] = &[
     "cmd/s", "p99", "avg", "mem", "cl", "keys", "us", "lag", "sy", "hit%/s", "evt/s", "bcl", "p50", "exp/s", "slots",
     "rss", "mis/s", "hit/s", "aofcs",
 ];
@@ -47,66 +47,66 @@ pub struct Table {
     /// Rows since the last header.
     rows: usize,
     /// What was wrong when it was last told.
-    told: Vec<(String, Verdict)>,
+    previous_problems: Vec<(String, Verdict)>,
 }
 
 impl Table {
     pub fn new(screen: Screen, verbose: bool, is_overview: bool) -> Table {
-        Table { screen, verbose, is_overview, columns: Vec::new(), rows: usize::MAX, told: Vec::new() }
+        Table { screen, verbose, is_overview, columns: Vec::new(), rows: usize::MAX, previous_problems: Vec::new() }
     }
 
     /// Who they are, one line for each, and what is wrong at once.
-    pub fn introduce(&mut self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
+    pub fn print_summary(&mut self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
         let width = name_width(fleet, 30);
         let head = format!("{:<width$} {:<14} {:<8} {:>4} {:>5}  aof  pid", "server", "version", "role", "up", "saved");
         writeln!(out, "{}", self.paint(BOLD, &head))?;
         for member in &fleet.members {
             match member.current() {
                 Some(now) => {
-                    writeln!(out, "{:<width$} {}", printable(member.name.as_bytes()), introduction(&now.info))?
+                    writeln!(out, "{:<width$} {}", printable(member.name.as_bytes()), server_summary(&now.info))?
                 }
                 None => writeln!(out, "{:<width$} no answer", printable(member.name.as_bytes()))?,
             }
         }
-        let troubles = troubles(fleet);
-        if !troubles.is_empty() {
+        let problems = all_problems(fleet);
+        if !problems.is_empty() {
             writeln!(out)?;
-            self.messages(&troubles, fleet.members.len() == 1, true, out)?;
+            self.messages(&problems, fleet.members.len() == 1, true, out)?;
         }
-        self.told = troubles;
+        self.previous_problems = problems;
         writeln!(out)
     }
 
     /// The rows of one interval.
     pub fn rows(&mut self, fleet: &Fleet, time: &str, out: &mut dyn Write) -> io::Result<()> {
-        let (troubles, is_single) = (troubles(fleet), fleet.members.len() == 1);
+        let (problems, is_single) = (all_problems(fleet), fleet.members.len() == 1);
         // The figures in a message change all the time; what counts is whether there is another one.
         let kinds =
             |all: &[(String, Verdict)]| -> Vec<_> { all.iter().map(|(n, v)| (n.clone(), v.remedy.clone())).collect() };
-        let is_news = kinds(&troubles) != kinds(&self.told);
-        if is_single && !is_news && self.rows < self.screen.lines {
+        let has_changed = kinds(&problems) != kinds(&self.previous_problems);
+        if is_single && !has_changed && self.rows < self.screen.lines {
             self.rows += 1;
         } else {
             let is_first = self.rows == usize::MAX;
             if !is_first {
                 writeln!(out)?;
             }
-            if is_news && troubles.is_empty() {
+            if has_changed && problems.is_empty() {
                 writeln!(out, "{time} all is well again")?;
             }
             // Who does not answer has the reason in the row; only what is new is told with what to do.
-            let is_told = |(name, _): &&(String, Verdict)| {
-                is_news || fleet.members.iter().any(|member| member.name == *name && member.current().is_some())
+            let is_listed = |(name, _): &&(String, Verdict)| {
+                has_changed || fleet.members.iter().any(|member| member.name == *name && member.current().is_some())
             };
-            let now: Vec<_> = troubles.iter().filter(is_told).cloned().collect();
+            let now: Vec<_> = problems.iter().filter(is_listed).cloned().collect();
             // The introduction has just said the same.
-            if is_news || !is_first {
-                self.messages(&now, is_single, is_news, out)?;
+            if has_changed || !is_first {
+                self.messages(&now, is_single, has_changed, out)?;
             }
             self.header(fleet, time, out)?;
             self.rows = 1;
         }
-        self.told = troubles;
+        self.previous_problems = problems;
         let mut members: Vec<&Member> = fleet.members.iter().collect();
         members.sort_by_key(|member| worst(member));
         for member in members {
@@ -126,35 +126,35 @@ impl Table {
         let head =
             width.map_or(time.to_owned(), |width| format!("{:<width$}", name.chars().skip(cut).collect::<String>()));
         let (mark, colour) = match worst(member) {
-            Level::Wrong => ("!", Some(RED)),
+            Level::Error => ("!", Some(RED)),
             Level::Warning => ("?", Some(YELLOW)),
             _ => (" ", None),
         };
         let head =
             colour.map_or_else(|| format!("{head}{mark}"), |colour| self.paint(colour, &format!("{head}{mark}")));
-        let figures = match (pair(member), urgent(member).first()) {
-            (Some(pair), _) => self.figures(&pair),
+        let cells = match (pair(member), current_problems(member).first()) {
+            (Some(pair), _) => self.format_cells(&pair),
             (None, Some(verdict)) => {
                 let room = self.screen.columns.saturating_sub(width.unwrap_or(8) + 2);
-                format!(" {}", printable(verdict.what.as_bytes()).chars().take(room).collect::<String>())
+                format!(" {}", printable(verdict.problem.as_bytes()).chars().take(room).collect::<String>())
             }
             (None, None) => String::new(),
         };
-        writeln!(out, "{}", format!("{head}{figures}").trim_end())
+        writeln!(out, "{}", format!("{head}{cells}").trim_end())
     }
 
     /// `with_remedies`: also what to do about it.
     fn messages(
         &self,
-        troubles: &[(String, Verdict)],
+        problems: &[(String, Verdict)],
         is_single: bool,
         with_remedies: bool,
         out: &mut dyn Write,
     ) -> io::Result<()> {
-        for (name, verdict) in troubles {
-            let (mark, colour) = if verdict.level == Level::Wrong { ("!", RED) } else { ("?", YELLOW) };
+        for (name, verdict) in problems {
+            let (mark, colour) = if verdict.level == Level::Error { ("!", RED) } else { ("?", YELLOW) };
             let name = if is_single { String::new() } else { format!("{}: ", printable(name.as_bytes())) };
-            let text = format!("{name}{}", printable(verdict.what.as_bytes()));
+            let text = format!("{name}{}", printable(verdict.problem.as_bytes()));
             for (at, line) in wrapped(&text, self.screen.columns.saturating_sub(2)).iter().enumerate() {
                 let mark = if at == 0 { mark } else { " " };
                 writeln!(out, "{}", self.paint(colour, &format!("{mark} {line}")))?;
@@ -170,7 +170,7 @@ impl Table {
     fn header(&mut self, fleet: &Fleet, time: &str, out: &mut dyn Write) -> io::Result<()> {
         let is_single = fleet.members.len() == 1;
         let first = if is_single { 8 } else { name_width(fleet, 21) };
-        self.columns = self.choose(fleet, self.screen.columns.saturating_sub(first + 1));
+        self.columns = self.choose_columns(fleet, self.screen.columns.saturating_sub(first + 1));
         let mut line = format!("{:<first$} ", if is_single { "time" } else { time });
         for metric in &self.columns {
             line.push_str(&format!("{:>1$} ", metric.column, width(metric)));
@@ -184,8 +184,8 @@ impl Table {
     }
 
     /// What fits, in the order of the table.
-    fn choose(&self, fleet: &Fleet, mut room: usize) -> Vec<&'static Metric> {
-        let says = |metric: &Metric| {
+    fn choose_columns(&self, fleet: &Fleet, mut room: usize) -> Vec<&'static Metric> {
+        let has_value = |metric: &Metric| {
             let mut pairs = fleet.members.iter().filter_map(pair);
             pairs.any(|pair| match metric.of(&pair) {
                 Value::Known(_) => true,
@@ -195,18 +195,18 @@ impl Table {
             })
         };
         // The mean stands in for percentiles that one of them does not tell.
-        let lacks_percentiles = Metric::named("p99")
+        let lacks_percentiles = Metric::from_name("p99")
             .is_some_and(|p99| fleet.members.iter().filter_map(pair).any(|pair| p99.of(&pair) == Value::Unknown));
         let is_shown = |metric: &&Metric| {
             let is_wanted = metric.column != "avg" || self.verbose || lacks_percentiles;
-            is_wanted && (!OPTIONAL.contains(&metric.column) || says(metric))
+            is_wanted && (!OPTIONAL.contains(&metric.column) || has_value(metric))
         };
         if self.verbose {
             return METRICS.iter().filter(is_shown).collect();
         }
-        let names = if self.is_overview { OVERVIEW } else { BY_WEIGHT };
+        let names = if self.is_overview { OVERVIEW } else { BY_PRIORITY };
         let mut chosen: Vec<&str> = Vec::new();
-        for metric in names.iter().filter_map(|name| Metric::named(name)).filter(is_shown) {
+        for metric in names.iter().filter_map(|name| Metric::from_name(name)).filter(is_shown) {
             // The blank behind the last one is not written.
             if width(metric) <= room {
                 room = room.saturating_sub(width(metric) + 1);
@@ -218,9 +218,9 @@ impl Table {
         METRICS.iter().filter(|metric| chosen.contains(&metric.column)).collect()
     }
 
-    fn figures(&self, pair: &Pair<'_>) -> String {
+    fn format_cells(&self, pair: &SamplePair<'_>) -> String {
         let cell = |metric: &&Metric| {
-            let text = metric.of(pair).known().map_or("-".to_owned(), |value| short(metric.unit, value));
+            let text = metric.of(pair).known().map_or("-".to_owned(), |value| format_short(metric.unit, value));
             format!("{text:>0$} ", width(metric))
         };
         let mut line: String = self.columns.iter().map(cell).collect();
@@ -233,13 +233,17 @@ impl Table {
     /// The last row of several servers. Percentiles and shares do not add up.
     fn sum(&self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
         let mut line = format!("{:<1$} ", "all", name_width(fleet, 21));
-        let all: Vec<Pair<'_>> = fleet.members.iter().filter_map(pair).collect();
+        let all: Vec<SamplePair<'_>> = fleet.members.iter().filter_map(pair).collect();
         let datasets = one_per_dataset(&all);
         for metric in &self.columns {
             let counted = if metric.column == "keys" { &datasets } else { &all };
             let known = counted.iter().filter_map(|pair| metric.of(pair).known());
-            let sum = known.reduce(|a, b| a + b).filter(|_| metric.adds_up);
-            line.push_str(&format!("{:>1$} ", sum.map_or(String::new(), |sum| short(metric.unit, sum)), width(metric)));
+            let sum = known.reduce(|a, b| a + b).filter(|_| metric.is_additive);
+            line.push_str(&format!(
+                "{:>1$} ",
+                sum.map_or(String::new(), |sum| format_short(metric.unit, sum)),
+                width(metric)
+            ));
         }
         writeln!(out, "{}", line.trim_end())
     }
@@ -250,19 +254,19 @@ impl Table {
 }
 
 /// What a server says now, beside what it said before.
-pub fn pair(member: &Member) -> Option<Pair<'_>> {
-    Some(Pair { now: member.current()?, before: member.before.as_ref() })
+pub fn pair(member: &Member) -> Option<SamplePair<'_>> {
+    Some(SamplePair { now: member.current()?, before: member.before.as_ref() })
 }
 
 /// Returns the masters, and one replica for each replication id whose master is not among the servers.
-fn one_per_dataset<'a>(all: &[Pair<'a>]) -> Vec<Pair<'a>> {
-    let (replicas, mut chosen): (Vec<Pair<'a>>, Vec<Pair<'a>>) =
+fn one_per_dataset<'a>(all: &[SamplePair<'a>]) -> Vec<SamplePair<'a>> {
+    let (replicas, mut chosen): (Vec<SamplePair<'a>>, Vec<SamplePair<'a>>) =
         all.iter().partition(|pair| pair.now.info.is("role", "slave"));
     for replica in replicas {
         // Releases before 4.0 have no replication id, so all their replicas count as copies.
         let id = replica.now.info.text("master_replid");
         // After a failover, a replica that has not reconnected yet has the new master's previous id.
-        let is_copy_of = |other: &Pair<'_>| {
+        let is_copy_of = |other: &SamplePair<'_>| {
             id.is_none_or(|id| other.now.info.is("master_replid", id) || other.now.info.is("master_replid2", id))
         };
         if !chosen.iter().any(is_copy_of) {
@@ -273,34 +277,35 @@ fn one_per_dataset<'a>(all: &[Pair<'a>]) -> Vec<Pair<'a>> {
 }
 
 fn width(metric: &Metric) -> usize {
-    let least = match metric.column {
+    let min = match metric.column {
         "us" | "sy" | "bcl" => 3,
         "cl" => 4,
         _ => 5,
     };
-    metric.column.len().max(least)
+    metric.column.len().max(min)
 }
 
-fn name_width(fleet: &Fleet, most: usize) -> usize {
+fn name_width(fleet: &Fleet, max: usize) -> usize {
     let names = fleet.members.iter().map(|member| printable(member.name.as_bytes()).chars().count());
-    names.max().unwrap_or(0).clamp(8, most)
+    names.max().unwrap_or(0).clamp(8, max)
 }
 
 /// What is wrong with any of them, the worst first.
-fn troubles(fleet: &Fleet) -> Vec<(String, Verdict)> {
-    let of =
-        |member: &Member| urgent(member).into_iter().map(|verdict| (member.name.clone(), verdict)).collect::<Vec<_>>();
+fn all_problems(fleet: &Fleet) -> Vec<(String, Verdict)> {
+    let of = |member: &Member| {
+        current_problems(member).into_iter().map(|verdict| (member.name.clone(), verdict)).collect::<Vec<_>>()
+    };
     let mut all: Vec<_> = fleet.members.iter().flat_map(of).collect();
     all.sort_by_key(|(_, verdict)| verdict.rank());
     all
 }
 
 fn worst(member: &Member) -> Level {
-    urgent(member).first().map_or(Level::Good, |verdict| verdict.level)
+    current_problems(member).first().map_or(Level::Good, |verdict| verdict.level)
 }
 
 /// What does not change from row to row.
-pub fn introduction(info: &Info) -> String {
+pub fn server_summary(info: &Info) -> String {
     let field = |name: &str| info.text(name).map(|text| printable(text.as_bytes()));
     let version = info.version().map(|text| printable(text.as_bytes())).unwrap_or_default();
     let role = match (field("role").as_deref(), info.replicas().count()) {
@@ -311,8 +316,8 @@ pub fn introduction(info: &Info) -> String {
     };
     let now = wall_us() as f64 / 1e6;
     let saved = info.number("rdb_last_save_time").filter(|at| *at > 0.0);
-    let saved = saved.map_or("-".to_owned(), |at| span((now - at).max(0.0)));
-    let up = info.number("uptime_in_seconds").map_or("-".to_owned(), span);
+    let saved = saved.map_or("-".to_owned(), |at| format_span((now - at).max(0.0)));
+    let up = info.number("uptime_in_seconds").map_or("-".to_owned(), format_span);
     let aof = if info.is("aof_enabled", "1") { "on" } else { "off" };
     let process = field("process_id").unwrap_or_default();
     format!("{version:<14} {role:<8} {up:>4} {saved:>5}  {aof:<4} {process}")
@@ -350,16 +355,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_broken_at_blanks() {
+    fn text_is_wrapped_at_spaces() {
         assert_eq!(wrapped("one two three", 7), ["one two", "three"]);
         assert_eq!(wrapped("immeasurable x", 5), ["immeasurable", "x"]);
         assert_eq!(wrapped("", 5), [""]);
     }
 
     #[test]
-    fn every_name_of_a_column_is_one() {
-        for name in BY_WEIGHT.iter().chain(OVERVIEW).chain(OPTIONAL) {
-            assert!(Metric::named(name).is_some_and(|metric| metric.column == *name), "{name}");
+    fn column_lists_name_existing_metrics() {
+        for name in BY_PRIORITY.iter().chain(OVERVIEW).chain(OPTIONAL) {
+            assert!(Metric::from_name(name).is_some_and(|metric| metric.column == *name), "{name}");
         }
     }
 }

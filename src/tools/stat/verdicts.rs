@@ -9,13 +9,13 @@
 use super::check::Status;
 use super::fleet::Member;
 use super::info::{Info, part, part_number};
-use super::metrics::{Pair, Unit, short, span};
+use super::metrics::{SamplePair, Unit, format_short, format_span};
 use super::sample::Cluster;
 use crate::cluster::slots::SLOTS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    Wrong,
+    Error,
     Warning,
     Note,
     Good,
@@ -24,7 +24,7 @@ pub enum Level {
 impl Level {
     pub fn word(self) -> &'static str {
         match self {
-            Level::Wrong => "WRONG",
+            Level::Error => "WRONG",
             Level::Warning => "warning",
             Level::Note => "note",
             Level::Good => "good",
@@ -35,7 +35,7 @@ impl Level {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub level: Level,
-    pub what: String,
+    pub problem: String,
     /// What to do about it; empty where all is good.
     pub remedy: String,
     /// True if clients are refused or kept waiting. The level is then `Wrong`.
@@ -44,12 +44,12 @@ pub struct Verdict {
 
 impl Verdict {
     pub fn new(level: Level, what: impl Into<String>, remedy: impl Into<String>) -> Verdict {
-        Verdict { level, what: what.into(), remedy: remedy.into(), is_critical: false }
+        Verdict { level, problem: what.into(), remedy: remedy.into(), is_critical: false }
     }
 
     /// Returns a verdict for a state in which clients are refused or kept waiting.
     fn critical(what: impl Into<String>, remedy: impl Into<String>) -> Verdict {
-        Verdict { is_critical: true, ..Verdict::new(Level::Wrong, what, remedy) }
+        Verdict { is_critical: true, ..Verdict::new(Level::Error, what, remedy) }
     }
 
     /// Returns a sort key that puts the most severe verdict first.
@@ -59,31 +59,31 @@ impl Verdict {
 
     pub fn status(&self) -> Status {
         match self.level {
-            Level::Wrong if self.is_critical => Status::Critical,
-            Level::Wrong => Status::Failed,
+            Level::Error if self.is_critical => Status::Critical,
+            Level::Error => Status::Failed,
             Level::Warning | Level::Note | Level::Good => Status::Ok,
         }
     }
 }
 
 /// Replicas confirm each second.
-const LAG_S: f64 = 10.0;
+const LAG_WARNING_S: f64 = 10.0;
 
 /// Error codes that the state of the server causes, not a mistake of the client. READONLY is left out because a
 /// healthy replica returns it.
 const REFUSALS: [&str; 7] = ["OOM", "MISCONF", "NOREPLICAS", "MASTERDOWN", "CLUSTERDOWN", "LOADING", "BUSY"];
 
 /// What must be known now, the worst first; empty when all is well.
-pub fn urgent(member: &Member) -> Vec<Verdict> {
-    if let Some((why, since)) = &member.trouble {
+pub fn current_problems(member: &Member) -> Vec<Verdict> {
+    if let Some((why, since)) = &member.error {
         let seconds = since.elapsed().as_secs_f64();
-        let since = if seconds < 1.0 { String::new() } else { format!(", for {}", span(seconds)) };
-        let verdict = Verdict::new(Level::Wrong, format!("no answer: {why}{since}"), way_in(why));
+        let since = if seconds < 1.0 { String::new() } else { format!(", for {}", format_span(seconds)) };
+        let verdict = Verdict::new(Level::Error, format!("no answer: {why}{since}"), connection_remedy(why));
         // Our own credentials being rejected says nothing about other clients.
         return vec![Verdict { is_critical: !is_login_error(why), ..verdict }];
     }
     let Some(now) = &member.now else { return Vec::new() };
-    let pair = Pair { now, before: member.before.as_ref() };
+    let pair = SamplePair { now, before: member.before.as_ref() };
     let mut found: Vec<Verdict> = by_subject(&pair).into_iter().flat_map(|(_, found)| found).collect();
     found.sort_by_key(Verdict::rank);
     found
@@ -94,15 +94,15 @@ fn is_login_error(why: &str) -> bool {
 }
 
 /// What to do about a server that tells nothing, from the reason.
-fn way_in(why: &str) -> &'static str {
-    let says = |words: &[&str]| words.iter().any(|word| why.contains(word));
+fn connection_remedy(why: &str) -> &'static str {
+    let contains_any = |words: &[&str]| words.iter().any(|word| why.contains(word));
     if is_login_error(why) {
         "set the password as REDISCLI_AUTH in the environment, and the user with --user, if there is one"
-    } else if says(&["Name or service not known", "No address associated"]) {
+    } else if contains_any(&["Name or service not known", "No address associated"]) {
         "check the name of the host"
     } else if why.starts_with("BUSY") {
         "wait for the script, or stop it with SCRIPT KILL or FUNCTION KILL"
-    } else if says(&["max number of clients"]) {
+    } else if contains_any(&["max number of clients"]) {
         "close idle connections, or raise maxclients"
     } else if why.starts_with("DENIED") {
         "set a password on the server, or connect from its own machine (protected mode)"
@@ -114,15 +114,15 @@ fn way_in(why: &str) -> &'static str {
 }
 
 /// The same, each under what it is about.
-pub fn by_subject(pair: &Pair<'_>) -> [(&'static str, Vec<Verdict>); 7] {
+pub fn by_subject(pair: &SamplePair<'_>) -> [(&'static str, Vec<Verdict>); 7] {
     let mut all = [
         ("disk", persistence(pair)),
         ("replication", replication(pair)),
         ("memory", memory(pair)),
         ("clients", clients(pair)),
         ("speed", speed(pair)),
-        ("cluster", pair.now.cluster.as_ref().and_then(state).into_iter().collect()),
-        ("masters", watched(&pair.now.info)),
+        ("cluster", pair.now.cluster.as_ref().and_then(cluster_state).into_iter().collect()),
+        ("masters", sentinel(&pair.now.info)),
     ];
     let refused = refused_commands(pair, all.iter().flat_map(|(_, found)| found));
     if let Some((_, found)) = all.iter_mut().find(|(subject, _)| *subject == "clients") {
@@ -133,12 +133,12 @@ pub fn by_subject(pair: &Pair<'_>) -> [(&'static str, Vec<Verdict>); 7] {
 
 /// Returns a verdict for each kind of refusal that the server counted in the interval and that no `known` verdict
 /// names. This catches states that begin and end between two samples.
-fn refused_commands<'a>(pair: &Pair<'_>, known: impl Iterator<Item = &'a Verdict> + Clone) -> Vec<Verdict> {
+fn refused_commands<'a>(pair: &SamplePair<'_>, known: impl Iterator<Item = &'a Verdict> + Clone) -> Vec<Verdict> {
     let Some(before) = pair.before else { return Vec::new() };
     let verdict = |code: &&str| {
         let count = |info: &Info| part_number(info.text(&format!("errorstat_{code}"))?, "count");
         let refused = count(&pair.now.info)? - count(&before.info).unwrap_or(0.0);
-        let is_known = known.clone().any(|verdict| verdict.is_critical && verdict.what.contains(code));
+        let is_known = known.clone().any(|verdict| verdict.is_critical && verdict.problem.contains(code));
         (refused > 0.0 && !is_known).then(|| {
             let what = format!("commands were refused with {code} in the last interval: {refused}");
             Verdict::critical(what, "see the server's log; INFO commandstats shows which commands (rejected_calls)")
@@ -148,7 +148,7 @@ fn refused_commands<'a>(pair: &Pair<'_>, known: impl Iterator<Item = &'a Verdict
 }
 
 /// Returns a verdict if writes are paused.
-fn write_pause(pair: &Pair<'_>) -> Option<Verdict> {
+fn write_pause(pair: &SamplePair<'_>) -> Option<Verdict> {
     let info = &pair.now.info;
     if info.text("master_failover_state").is_some_and(|state| state != "no-failover") {
         return Some(Verdict::critical("writes are paused by FAILOVER", "wait for the replica, or run FAILOVER ABORT"));
@@ -163,16 +163,16 @@ fn write_pause(pair: &Pair<'_>) -> Option<Verdict> {
 }
 
 /// What a sentinel says of its masters.
-fn watched(info: &Info) -> Vec<Verdict> {
+fn sentinel(info: &Info) -> Vec<Verdict> {
     let mut found = Vec::new();
-    for parts in info.watched() {
+    for parts in info.monitored_masters() {
         let [name, address] = ["name", "address"].map(|field| part(parts, field).unwrap_or("?"));
         let (level, what, remedy) = match part(parts, "status") {
             Some("sdown") => {
                 (Level::Warning, "does not answer it", "see whether it runs, and what other sentinels say")
             }
             Some("odown") => {
-                (Level::Wrong, "is down", "wait for the failover; SENTINEL CKQUORUM says whether there can be one")
+                (Level::Error, "is down", "wait for the failover; SENTINEL CKQUORUM says whether there can be one")
             }
             _ => continue,
         };
@@ -189,10 +189,10 @@ fn watched(info: &Info) -> Vec<Verdict> {
     found
 }
 
-fn persistence(pair: &Pair<'_>) -> Vec<Verdict> {
+fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let (info, mut found) = (&pair.now.info, Vec::new());
     if info.is("loading", "1") {
-        let left = info.number("loading_eta_seconds").map(|left| format!(", {} left", span(left.max(0.0))));
+        let left = info.number("loading_eta_seconds").map(|left| format!(", {} left", format_span(left.max(0.0))));
         let what = format!("it loads its data and answers nobody{} (LOADING)", left.unwrap_or_default());
         found.push(Verdict::critical(what, "wait"));
     }
@@ -200,7 +200,7 @@ fn persistence(pair: &Pair<'_>) -> Vec<Verdict> {
         let remedy = "see its log and the disk (df -h, rights of its folder), then BGSAVE";
         found.push(match pair.now.probes.ping.as_deref() {
             // There are no save points, or stop-writes-on-bgsave-error is off.
-            Some("PONG") => Verdict::new(Level::Wrong, "the last snapshot failed", remedy),
+            Some("PONG") => Verdict::new(Level::Error, "the last snapshot failed", remedy),
             Some(error) if error.starts_with("MISCONF") => {
                 Verdict::critical("the last snapshot failed, so writes are refused (MISCONF)", remedy)
             }
@@ -219,7 +219,7 @@ fn persistence(pair: &Pair<'_>) -> Vec<Verdict> {
 }
 
 /// Returns the states of replication in which clients are refused.
-fn replication_refusals(pair: &Pair<'_>) -> Vec<Verdict> {
+fn replication_refusals(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let (info, probes, mut found) = (&pair.now.info, &pair.now.probes, Vec::new());
     if probes.ping.as_deref().is_some_and(|reply| reply.starts_with("MASTERDOWN")) {
         let what = "reads are refused until the link to the master is up (MASTERDOWN)";
@@ -241,7 +241,7 @@ fn replication_refusals(pair: &Pair<'_>) -> Vec<Verdict> {
     found
 }
 
-fn replication(pair: &Pair<'_>) -> Vec<Verdict> {
+fn replication(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let (info, mut found) = (&pair.now.info, replication_refusals(pair));
     if info.is("role", "slave") && !info.is("master_link_status", "up") {
         let master =
@@ -251,18 +251,19 @@ fn replication(pair: &Pair<'_>) -> Vec<Verdict> {
             found.push(Verdict::new(Level::Warning, what, "wait; when it never ends, see the log of the master"));
         } else {
             let since = info.number("master_link_down_since_seconds").filter(|seconds| *seconds >= 0.0);
-            let since = since.map(|seconds| format!(" for {}", span(seconds))).unwrap_or_else(|| " yet".to_owned());
+            let since =
+                since.map(|seconds| format!(" for {}", format_span(seconds))).unwrap_or_else(|| " yet".to_owned());
             let why = info.text("master_link_error").map(|why| format!(": {why}")).unwrap_or_default();
             let remedy = "see whether the master runs, and whether masterauth and the address are right";
-            found.push(Verdict::new(Level::Wrong, format!("no link to {master}{since}{why}"), remedy));
+            found.push(Verdict::new(Level::Error, format!("no link to {master}{since}{why}"), remedy));
         }
     }
     for parts in info.replicas() {
         let name = format!("{}:{}", part(parts, "ip").unwrap_or("?"), part(parts, "port").unwrap_or("?"));
-        let lag = part_number(parts, "lag").filter(|lag| *lag >= LAG_S);
+        let lag = part_number(parts, "lag").filter(|lag| *lag >= LAG_WARNING_S);
         match (part(parts, "state"), lag) {
             (Some("online"), Some(lag)) => {
-                let what = format!("its replica {name} has confirmed nothing for {}", span(lag));
+                let what = format!("its replica {name} has confirmed nothing for {}", format_span(lag));
                 found.push(Verdict::new(Level::Warning, what, "see whether that server hangs, or the network"));
             }
             (Some("online") | None, _) => {}
@@ -275,10 +276,10 @@ fn replication(pair: &Pair<'_>) -> Vec<Verdict> {
     found
 }
 
-fn memory(pair: &Pair<'_>) -> Vec<Verdict> {
+fn memory(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let info = &pair.now.info;
-    let (used, most) = (info.number("used_memory"), info.number("maxmemory").filter(|most| *most > 0.0));
-    let (Some(used), Some(most)) = (used, most) else { return Vec::new() };
+    let (used, maxmemory) = (info.number("used_memory"), info.number("maxmemory").filter(|maxmemory| *maxmemory > 0.0));
+    let (Some(used), Some(maxmemory)) = (used, maxmemory) else { return Vec::new() };
     // The server leaves the buffers of replicas and of the AOF out when it compares with maxmemory.
     let used = used - info.number("mem_not_counted_for_evict").unwrap_or(0.0);
     let has_any = |field| info.databases().any(|(_, parts)| part_number(parts, field).is_some_and(|count| count > 0.0));
@@ -289,47 +290,48 @@ fn memory(pair: &Pair<'_>) -> Vec<Verdict> {
         None => true,
     };
     // A cache that is full does its work.
-    if can_evict || used < most * 0.9 {
+    if can_evict || used < maxmemory * 0.9 {
         return Vec::new();
     }
-    let usage = format!("{:.0} % of maxmemory {} is used", used / most * 100.0, short(Unit::Bytes, most));
+    let usage =
+        format!("{:.0} % of maxmemory {} is used", used / maxmemory * 100.0, format_short(Unit::Bytes, maxmemory));
     let remedy = "remove keys, raise maxmemory, or choose a maxmemory-policy that evicts";
-    vec![if used < most {
+    vec![if used < maxmemory {
         Verdict::new(Level::Warning, format!("{usage}; at the limit writes are refused (OOM)"), remedy)
     } else if info.is("role", "slave") && !info.is("slave_read_only", "0") {
-        Verdict::new(Level::Wrong, format!("{usage}; after a promotion writes would be refused (OOM)"), remedy)
+        Verdict::new(Level::Error, format!("{usage}; after a promotion writes would be refused (OOM)"), remedy)
     } else {
         Verdict::critical(format!("{usage}; writes are refused (OOM)"), remedy)
     }]
 }
 
-fn clients(pair: &Pair<'_>) -> Vec<Verdict> {
+fn clients(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let info = &pair.now.info;
-    if pair.grown("rejected_connections").is_some_and(|more| more > 0.0) {
+    if pair.delta("rejected_connections").is_some_and(|more| more > 0.0) {
         let remedy = "CLIENT LIST shows who they are; raise maxclients, or set timeout to close idle ones";
         return vec![Verdict::critical(
             "connections were refused in the last interval (maxclients or protected mode)",
             remedy,
         )];
     }
-    let (Some(clients), Some(most)) = (info.number("connected_clients"), info.number("maxclients")) else {
+    let (Some(clients), Some(maxclients)) = (info.number("connected_clients"), info.number("maxclients")) else {
         return Vec::new();
     };
     // Replicas count against maxclients. So do cluster bus links, except in Redstart.
     let links = info.number("cluster_connections").filter(|_| info.text("redstart_version").is_none());
     let clients = clients + info.number("connected_slaves").unwrap_or(0.0) + links.unwrap_or(0.0);
-    if clients >= most {
-        let what = format!("new connections are refused: {clients} are open and maxclients is {most}");
+    if clients >= maxclients {
+        let what = format!("new connections are refused: {clients} are open and maxclients is {maxclients}");
         return vec![Verdict::critical(what, "close idle connections (CLIENT LIST), or raise maxclients")];
     }
-    if clients < most * 0.9 {
+    if clients < maxclients * 0.9 {
         return Vec::new();
     }
-    let what = format!("{clients} clients of {most} that it takes at most");
+    let what = format!("{clients} clients of {maxclients} that it takes at most");
     vec![Verdict::new(Level::Warning, what, "CLIENT LIST shows who they are; raise maxclients")]
 }
 
-fn speed(pair: &Pair<'_>) -> Vec<Verdict> {
+fn speed(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let busy = pair.busy().filter(|busy| *busy >= 90.0).map(|busy| {
         let what = format!("it is busy for {:.0} % of the time: clients wait for each other", busy.min(100.0));
         let remedy = "SLOWLOG GET and INFO commandstats show with what; spread the keys over more servers";
@@ -339,7 +341,7 @@ fn speed(pair: &Pair<'_>) -> Vec<Verdict> {
 }
 
 /// What a node knows of its cluster.
-fn state(cluster: &Cluster) -> Option<Verdict> {
+fn cluster_state(cluster: &Cluster) -> Option<Verdict> {
     let missing = SLOTS as f64 - cluster.info.number("cluster_slots_assigned").unwrap_or(0.0);
     let is_up = cluster.info.is("cluster_state", "ok");
     // With cluster-require-full-coverage no, the state is "ok" even if some slots are not served.
@@ -347,7 +349,7 @@ fn state(cluster: &Cluster) -> Option<Verdict> {
         return None;
     }
     let failed = cluster.nodes.iter().filter(|node| node.has_failed() && node.slots > 0);
-    let failed: Vec<String> = failed.map(|node| node.place.to_string()).collect();
+    let failed: Vec<String> = failed.map(|node| node.address.to_string()).collect();
     let (why, remedy) = match (missing > 0.0, failed.is_empty()) {
         (true, _) => (format!("{missing} slots belong to nobody"), "give them to masters: CLUSTER ADDSLOTSRANGE"),
         (_, false) => (
@@ -362,26 +364,26 @@ fn state(cluster: &Cluster) -> Option<Verdict> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::metrics::tests::looks;
+    use super::super::metrics::tests::two_samples;
     use super::*;
 
-    fn found(before: &str, now: &str) -> Vec<(Level, String)> {
-        let [before, now] = looks(before, now);
-        let by_subject = by_subject(&Pair { now: &now, before: Some(&before) });
+    fn problems(before: &str, now: &str) -> Vec<(Level, String)> {
+        let [before, now] = two_samples(before, now);
+        let by_subject = by_subject(&SamplePair { now: &now, before: Some(&before) });
         let verdicts: Vec<Verdict> = by_subject.into_iter().flat_map(|(_, found)| found).collect();
         assert!(verdicts.iter().all(|verdict| !verdict.remedy.is_empty()));
-        verdicts.into_iter().map(|verdict| (verdict.level, verdict.what)).collect()
+        verdicts.into_iter().map(|verdict| (verdict.level, verdict.problem)).collect()
     }
 
     #[test]
-    fn a_server_that_is_well_has_none() {
+    fn healthy_server_has_no_verdicts() {
         let text = "role:master loading:0 rdb_last_bgsave_status:ok aof_last_write_status:ok used_memory:99 maxmemory:0 \
                     connected_clients:5 maxclients:10000 rejected_connections:7 slave0:ip=a,port=1,state=online,lag=1";
-        assert_eq!(found(text, text), []);
-        assert_eq!(found("", ""), []);
+        assert_eq!(problems(text, text), []);
+        assert_eq!(problems("", ""), []);
         // A cache that is full does its work.
         let full = "used_memory:99 maxmemory:100 maxmemory_policy:allkeys-lru db0:keys=1,expires=0";
-        assert_eq!(found(full, full), []);
+        assert_eq!(problems(full, full), []);
     }
 
     #[test]
@@ -407,46 +409,46 @@ mod tests {
             (format!("{full}:noeviction mem_not_counted_for_evict:50"), Status::Ok),
             (format!("{full}:noeviction role:slave master_link_status:up"), Status::Failed),
         ] {
-            let [before, sample] = looks("errorstat_OOM:count=3", &now);
-            let all = by_subject(&Pair { now: &sample, before: Some(&before) });
+            let [before, sample] = two_samples("errorstat_OOM:count=3", &now);
+            let all = by_subject(&SamplePair { now: &sample, before: Some(&before) });
             let status = all.iter().flat_map(|(_, found)| found).map(Verdict::status).max();
             assert_eq!(status.unwrap_or(Status::Ok), expected, "{now}");
         }
     }
 
     #[test]
-    fn who_refuses_a_password_runs() {
-        assert!(way_in("it refuses the password: WRONGPASS invalid").contains("REDISCLI_AUTH"));
-        assert!(way_in("NOAUTH Authentication required.").contains("REDISCLI_AUTH"));
-        assert!(way_in("Name or service not known").contains("name of the host"));
-        assert!(way_in("Connection refused").contains("whether it runs"));
+    fn connection_remedy_matches_the_error() {
+        assert!(connection_remedy("it refuses the password: WRONGPASS invalid").contains("REDISCLI_AUTH"));
+        assert!(connection_remedy("NOAUTH Authentication required.").contains("REDISCLI_AUTH"));
+        assert!(connection_remedy("Name or service not known").contains("name of the host"));
+        assert!(connection_remedy("Connection refused").contains("whether it runs"));
     }
 
     #[test]
-    fn each_trouble_is_named_with_its_size() {
+    fn each_problem_has_its_level_and_details() {
         for (now, level, words) in [
-            ("loading:1 loading_eta_seconds:120", Level::Wrong, "it loads its data and answers nobody, 2m left"),
-            ("rdb_last_bgsave_status:err", Level::Wrong, "the last snapshot failed"),
-            ("aof_last_write_status:err", Level::Wrong, "the append only file cannot be written"),
+            ("loading:1 loading_eta_seconds:120", Level::Error, "it loads its data and answers nobody, 2m left"),
+            ("rdb_last_bgsave_status:err", Level::Error, "the last snapshot failed"),
+            ("aof_last_write_status:err", Level::Error, "the append only file cannot be written"),
             (
                 "role:slave master_host:h master_port:7 master_link_status:down master_link_down_since_seconds:30",
-                Level::Wrong,
+                Level::Error,
                 "no link to h:7 for 30s",
             ),
             ("slave0:ip=h,port=7,state=online,lag=20", Level::Warning, "its replica h:7 has confirmed nothing for 20s"),
             ("slave0:ip=h,port=7,state=wait_bgsave,lag=0", Level::Warning, "its replica h:7 is not up to date yet"),
             ("used_memory:95 maxmemory:100 maxmemory_policy:noeviction", Level::Warning, "95 % of maxmemory 100"),
-            ("used_memory:101 maxmemory:100 maxmemory_policy:noeviction", Level::Wrong, "101 % of maxmemory 100"),
-            ("master0:name=m,status=odown,address=h:7", Level::Wrong, "its master m at h:7 is down"),
+            ("used_memory:101 maxmemory:100 maxmemory_policy:noeviction", Level::Error, "101 % of maxmemory 100"),
+            ("master0:name=m,status=odown,address=h:7", Level::Error, "its master m at h:7 is down"),
             ("master0:name=m,status=sdown,address=h:7", Level::Warning, "its master m at h:7 does not answer it"),
             ("sentinel_tilt:1", Level::Warning, "it does not trust its clock"),
-            ("rejected_connections:8", Level::Wrong, "connections were refused"),
+            ("rejected_connections:8", Level::Error, "connections were refused"),
             ("connected_clients:95 maxclients:100", Level::Warning, "95 clients of 100"),
             ("used_cpu_user:1.9 used_cpu_sys:0.0", Level::Warning, "it is busy for 95 % of the time"),
         ] {
             let before = "rejected_connections:7 used_cpu_user:0.0 used_cpu_sys:0.0";
-            let [(told_level, told)] = &found(before, now)[..] else { panic!("{now}") };
-            assert!(*told_level == level && told.starts_with(words), "{now}: {told}");
+            let [(actual_level, actual)] = &problems(before, now)[..] else { panic!("{now}") };
+            assert!(*actual_level == level && actual.starts_with(words), "{now}: {actual}");
         }
     }
 }

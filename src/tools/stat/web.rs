@@ -16,15 +16,15 @@ use std::time::{Duration, Instant};
 use mio::Token;
 use slab::Slab;
 
-use super::http::{self, Rules, Wanted};
+use super::http::{self, AccessPolicy, Resource};
 use super::options::Listen;
 use crate::net::stream::IoStatus;
 use crate::net::{Listener, Reactor, Stream};
 use crate::sys::pipe;
 
-const CONNECTIONS_MAX: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// How long a request, and its answer, may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a browser that comes later still gets: some minutes of one server.
 const EVENTS_MAX: usize = 300;
 const BYTES_MAX: usize = 1 << 20;
@@ -43,25 +43,25 @@ pub struct Web {
 }
 
 impl Web {
-    pub fn start(listen: &Listen, rules: Rules) -> io::Result<Web> {
+    pub fn start(listen: &Listen, policy: AccessPolicy) -> io::Result<Web> {
         let mut listener = Listener::tcp(listen.address, 128)?;
         let port = listener.local_port().unwrap_or(listen.address.port());
-        let ((bell, wake), (updates, inbox)) = (pipe::from_child()?, channel());
+        let ((wake_reader, wake), (updates, inbox)) = (pipe::from_child()?, channel());
         let mut reactor = Reactor::new()?;
         let Listener::Tcp(socket) = &mut listener else { return Err(io::ErrorKind::Unsupported.into()) };
-        reactor.add(socket, Route::Door)?;
-        reactor.add_fd(bell.as_raw_fd(), Route::Bell)?;
-        let mut house = House {
+        reactor.add(socket, Route::Listener)?;
+        reactor.add_fd(wake_reader.as_raw_fd(), Route::Wakeup)?;
+        let mut server = HttpServer {
             listener,
-            bell,
+            wake_reader,
             inbox,
             reactor,
-            rules,
-            guests: Slab::new(),
+            policy,
+            clients: Slab::new(),
             events: Events::default(),
             metrics: String::new(),
         };
-        thread::spawn(move || house.run());
+        thread::spawn(move || server.run());
         Ok(Web { updates, wake, port })
     }
 
@@ -73,15 +73,15 @@ impl Web {
 
 #[derive(Clone, Copy)]
 enum Route {
-    Door,
-    Bell,
-    Guest(usize),
+    Listener,
+    Wakeup,
+    Client(usize),
 }
 
 /// The latest events, each with its number.
 #[derive(Default)]
 struct Events {
-    kept: VecDeque<Vec<u8>>,
+    history: VecDeque<Vec<u8>>,
     /// The number of the first.
     first: u64,
     bytes: usize,
@@ -91,20 +91,20 @@ impl Events {
     fn push(&mut self, event: &str) {
         let bytes = format!("data: {event}\n\n").into_bytes();
         self.bytes += bytes.len();
-        self.kept.push_back(bytes);
-        while self.kept.len() > EVENTS_MAX || self.bytes > BYTES_MAX && self.kept.len() > 1 {
-            self.bytes -= self.kept.pop_front().map_or(0, |event| event.len());
+        self.history.push_back(bytes);
+        while self.history.len() > EVENTS_MAX || self.bytes > BYTES_MAX && self.history.len() > 1 {
+            self.bytes -= self.history.pop_front().map_or(0, |event| event.len());
             self.first += 1;
         }
     }
 
     fn get(&self, number: u64) -> Option<&[u8]> {
-        self.kept.get(usize::try_from(number.checked_sub(self.first)?).ok()?).map(Vec::as_slice)
+        self.history.get(usize::try_from(number.checked_sub(self.first)?).ok()?).map(Vec::as_slice)
     }
 }
 
 /// A connection, and how far it is.
-struct Guest {
+struct HttpClient {
     stream: Stream,
     token: Token,
     since: Instant,
@@ -112,41 +112,41 @@ struct Guest {
 }
 
 enum State {
-    Asks(Vec<u8>),
+    ReadingRequest(Vec<u8>),
     /// An answer, and how much of it has gone; behind that of a stream come events.
-    Hears {
-        answer: Vec<u8>,
+    SendingResponse {
+        response: Vec<u8>,
         sent: usize,
         events: bool,
     },
     /// The number of an event, and how much of it has gone.
-    Listens {
+    Streaming {
         event: u64,
         sent: usize,
     },
 }
 
-struct House {
+struct HttpServer {
     listener: Listener,
-    bell: File,
+    wake_reader: File,
     inbox: Receiver<Update>,
     reactor: Reactor<Route>,
-    rules: Rules,
-    guests: Slab<Guest>,
+    policy: AccessPolicy,
+    clients: Slab<HttpClient>,
     events: Events,
     metrics: String,
 }
 
-impl House {
+impl HttpServer {
     fn run(&mut self) {
         let mut ready = VecDeque::new();
         // Without its poll there is nothing that it could do; who publishes next hears of the end.
         while self.reactor.wait(Duration::from_secs(1), &mut ready).is_ok() {
             for route in ready.drain(..).map(|ready| ready.route).collect::<Vec<_>>() {
                 match route {
-                    Route::Door => self.welcome(),
-                    Route::Bell => while matches!(self.bell.read(&mut [0; 64]), Ok(1..)) {},
-                    Route::Guest(number) => self.serve(number),
+                    Route::Listener => self.accept_clients(),
+                    Route::Wakeup => while matches!(self.wake_reader.read(&mut [0; 64]), Ok(1..)) {},
+                    Route::Client(number) => self.serve(number),
                 }
             }
             loop {
@@ -159,88 +159,94 @@ impl House {
                     Err(TryRecvError::Disconnected) => return,
                 }
             }
-            let listening =
-                |(number, guest): (usize, &Guest)| matches!(guest.state, State::Listens { .. }).then_some(number);
-            for number in self.guests.iter().filter_map(listening).collect::<Vec<_>>() {
+            let streaming = |(number, client): (usize, &HttpClient)| {
+                matches!(client.state, State::Streaming { .. }).then_some(number)
+            };
+            for number in self.clients.iter().filter_map(streaming).collect::<Vec<_>>() {
                 self.serve(number);
             }
-            let is_late =
-                |guest: &Guest| !matches!(guest.state, State::Listens { .. }) && guest.since.elapsed() > PATIENCE;
+            let is_late = |client: &HttpClient| {
+                !matches!(client.state, State::Streaming { .. }) && client.since.elapsed() > REQUEST_TIMEOUT
+            };
             let late: Vec<usize> =
-                self.guests.iter().filter(|(_, guest)| is_late(guest)).map(|(number, _)| number).collect();
-            late.into_iter().for_each(|number| self.part(number));
+                self.clients.iter().filter(|(_, client)| is_late(client)).map(|(number, _)| number).collect();
+            late.into_iter().for_each(|number| self.close(number));
         }
     }
 
-    fn welcome(&mut self) {
+    fn accept_clients(&mut self) {
         // One that could not be accepted has gone, or comes with the next.
         while let Ok(Some(stream)) = self.listener.accept() {
-            if self.guests.len() < CONNECTIONS_MAX {
-                let entry = self.guests.vacant_entry();
-                let mut guest =
-                    Guest { stream, token: Token(0), since: Instant::now(), state: State::Asks(Vec::new()) };
-                if let Ok(token) = self.reactor.add(&mut guest.stream, Route::Guest(entry.key())) {
-                    guest.token = token;
-                    entry.insert(guest);
+            if self.clients.len() < MAX_CONNECTIONS {
+                let entry = self.clients.vacant_entry();
+                let mut client = HttpClient {
+                    stream,
+                    token: Token(0),
+                    since: Instant::now(),
+                    state: State::ReadingRequest(Vec::new()),
+                };
+                if let Ok(token) = self.reactor.add(&mut client.stream, Route::Client(entry.key())) {
+                    client.token = token;
+                    entry.insert(client);
                 }
             }
         }
     }
 
-    fn part(&mut self, number: usize) {
-        if let Some(mut guest) = self.guests.try_remove(number) {
-            self.reactor.remove(&mut guest.stream, guest.token);
+    fn close(&mut self, number: usize) {
+        if let Some(mut client) = self.clients.try_remove(number) {
+            self.reactor.remove(&mut client.stream, client.token);
         }
     }
 
     fn serve(&mut self, number: usize) {
-        let Some(guest) = self.guests.get_mut(number) else { return };
-        if !(guest.hear(&self.rules, &self.metrics) && guest.tell(&self.events)) {
-            self.part(number);
+        let Some(client) = self.clients.get_mut(number) else { return };
+        if !(client.read_request(&self.policy, &self.metrics) && client.write_output(&self.events)) {
+            self.close(number);
         }
     }
 }
 
-impl Guest {
+impl HttpClient {
     /// Reads what has come; `false`: the other side has gone.
-    fn hear(&mut self, rules: &Rules, metrics: &str) -> bool {
+    fn read_request(&mut self, policy: &AccessPolicy, metrics: &str) -> bool {
         let mut piece = [0; 4096];
         loop {
             let len = match self.stream.read(&mut piece) {
                 Ok(IoStatus::Bytes(len)) => len,
                 Ok(IoStatus::WouldBlock) => return true,
                 // Who has said all may still want to hear the answer.
-                Ok(IoStatus::Closed) => return matches!(self.state, State::Hears { events: false, .. }),
+                Ok(IoStatus::Closed) => return matches!(self.state, State::SendingResponse { events: false, .. }),
                 Err(_) => return false,
             };
             // What comes behind a request is nothing to us.
-            let State::Asks(head) = &mut self.state else { continue };
+            let State::ReadingRequest(head) = &mut self.state else { continue };
             head.extend_from_slice(&piece[..len]);
-            let Some(asked) = http::read(head, rules) else { continue };
-            let (answer, goes_on) = match asked {
-                Ok(Wanted::Page) => (http::page(), false),
-                Ok(Wanted::Metrics) => (http::metrics(metrics), false),
-                Ok(Wanted::Events) => (http::events(), true),
+            let Some(request) = http::parse_request(head, policy) else { continue };
+            let (response, is_stream) = match request {
+                Ok(Resource::Page) => (http::page(), false),
+                Ok(Resource::Metrics) => (http::metrics(metrics), false),
+                Ok(Resource::Events) => (http::events(), true),
                 Err(refusal) => (refusal, false),
             };
-            self.state = State::Hears { answer, sent: 0, events: goes_on };
+            self.state = State::SendingResponse { response, sent: 0, events: is_stream };
         }
     }
 
     /// Writes as much as is taken; `false`: all is said, or nobody listens.
-    fn tell(&mut self, events: &Events) -> bool {
+    fn write_output(&mut self, events: &Events) -> bool {
         loop {
             let (rest, sent) = match &mut self.state {
-                State::Asks(_) => return true,
-                State::Hears { answer, sent, events: goes_on } if *sent == answer.len() => {
-                    if !*goes_on {
+                State::ReadingRequest(_) => return true,
+                State::SendingResponse { response, sent, events: is_stream } if *sent == response.len() => {
+                    if !*is_stream {
                         return false;
                     }
-                    self.state = State::Listens { event: events.first, sent: 0 };
+                    self.state = State::Streaming { event: events.first, sent: 0 };
                     continue;
                 }
-                State::Hears { answer, sent, .. } => (&answer[*sent..], sent),
-                State::Listens { event, sent } => {
+                State::SendingResponse { response, sent, .. } => (&response[*sent..], sent),
+                State::Streaming { event, sent } => {
                     if *event < events.first {
                         // What it has missed does not matter, unless it has heard the half of it.
                         if *sent > 0 {
@@ -272,12 +278,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_events_go() {
+    fn old_events_are_discarded() {
         let mut events = Events::default();
         (0..EVENTS_MAX as u64 + 5).for_each(|number| events.push(&number.to_string()));
         assert_eq!((events.get(4), events.get(5)), (None, Some(b"data: 5\n\n".as_slice())));
         assert_eq!(events.get(EVENTS_MAX as u64 + 5), None);
         events.push(&"x".repeat(2 * BYTES_MAX));
-        assert_eq!((events.kept.len(), events.bytes > BYTES_MAX), (1, true), "the latest stays, whatever its size");
+        assert_eq!((events.history.len(), events.bytes > BYTES_MAX), (1, true), "the latest stays, whatever its size");
     }
 }

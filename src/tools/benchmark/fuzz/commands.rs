@@ -12,7 +12,7 @@ use crate::spec::syntax::{self, Argument, ArgumentType};
 use crate::spec::{ADMIN, BLOCKING, Group, Spec};
 
 /// What may be sent beside the commands that need nothing but the keyspace.
-const OTHERS: &str = "acl|cat acl|genpass acl|whoami client|getname client|id client|info client|list client|setname \
+const OTHER_ALLOWED: &str = "acl|cat acl|genpass acl|whoami client|getname client|id client|info client|list client|setname \
     client|setinfo command|count command|docs command|getkeys command|getkeysandflags command|info command|list echo eval \
     eval_ro evalsha evalsha_ro fcall fcall_ro function|delete function|dump function|list function|load function|stats info \
     lastsave lolwut memory|stats memory|usage ping publish pubsub|channels pubsub|numpat pubsub|numsub role script|exists \
@@ -49,7 +49,7 @@ const SCRIPTS: &[&str] = &[
 const LIBRARY: &str = "#!lua name=fuzz\nredis.register_function('foo', function(keys, args) return #keys + #args end)";
 
 /// Values that are at the edge of what a number or a text can be.
-const ODD: &[&[u8]] = &[
+const EDGE_CASES: &[&[u8]] = &[
     b"",
     b"-1",
     b"9223372036854775807",
@@ -71,7 +71,7 @@ pub struct Extras {
 
 impl Extras {
     /// As `--fuzz-mode` names them.
-    pub fn named(list: &str) -> Result<Extras, String> {
+    pub fn from_names(list: &str) -> Result<Extras, String> {
         let mut extras = Extras::default();
         for name in list.split(',') {
             match name {
@@ -84,7 +84,7 @@ impl Extras {
     }
 }
 
-struct Known {
+struct CommandSyntax {
     spec: &'static Spec,
     arguments: Vec<Argument>,
 }
@@ -92,7 +92,7 @@ struct Known {
 pub type Command = Vec<Vec<u8>>;
 
 pub struct Generator {
-    commands: Vec<Known>,
+    commands: Vec<CommandSyntax>,
     rng: Rng,
     /// So many keys of each type.
     keys: u64,
@@ -100,7 +100,7 @@ pub struct Generator {
     prefix: Vec<u8>,
     extras: Extras,
     /// As many as the next repeated argument has: a number before it says so.
-    announced: Option<u64>,
+    repeat_count: Option<u64>,
 }
 
 impl Generator {
@@ -111,11 +111,19 @@ impl Generator {
         };
         let may_be_sent = |spec: &Spec, is_data: bool| {
             (is_data && !spec.flags.has(ADMIN) && !is_container(spec.name))
-                || OTHERS.split_ascii_whitespace().any(|name| name == spec.name)
+                || OTHER_ALLOWED.split_ascii_whitespace().any(|name| name == spec.name)
         };
         let known = table.entries().iter().filter(|entry| may_be_sent(entry.spec, entry.is_data));
-        let commands = known.map(|entry| Known { spec: entry.spec, arguments: syntax::parse(entry.spec) }).collect();
-        Generator { commands, rng: Rng::new(seed), keys: keys.max(1), prefix: prefix.to_vec(), extras, announced: None }
+        let commands =
+            known.map(|entry| CommandSyntax { spec: entry.spec, arguments: syntax::parse(entry.spec) }).collect();
+        Generator {
+            commands,
+            rng: Rng::new(seed),
+            keys: keys.max(1),
+            prefix: prefix.to_vec(),
+            extras,
+            repeat_count: None,
+        }
     }
 
     fn one_in(&mut self, times: u64) -> bool {
@@ -144,29 +152,29 @@ impl Generator {
         let at = self.rng.index(self.commands.len());
         let spec = self.commands[at].spec;
         let mut words: Command = spec.name.split('|').map(|word| word.to_ascii_uppercase().into_bytes()).collect();
-        self.announced = None;
+        self.repeat_count = None;
         let arguments = std::mem::take(&mut self.commands[at].arguments);
         arguments.iter().for_each(|argument| self.argument(spec, argument, &mut words));
         self.commands[at].arguments = arguments;
         // A wait without end is a good answer to a wrong limit.
         if self.extras.malformed && !spec.flags.has(BLOCKING) && self.one_in(20) {
-            self.spoil(&mut words);
+            self.corrupt(&mut words);
         }
         words
     }
 
-    fn spoil(&mut self, words: &mut Command) {
+    fn corrupt(&mut self, words: &mut Command) {
         let at = self.rng.index(words.len());
         match self.rng.below(4) {
             0 => words.truncate(at.max(1)),
             1 => words.push(words[at].clone()),
             2 => words[0].push(b'X'),
-            _ => words[at] = self.pick(ODD).to_vec(),
+            _ => words[at] = self.pick(EDGE_CASES).to_vec(),
         }
     }
 
     fn argument(&mut self, spec: &Spec, argument: &Argument, words: &mut Command) {
-        let counted = if argument.multiple { self.announced } else { None };
+        let counted = if argument.multiple { self.repeat_count } else { None };
         if argument.optional && counted.is_none() && self.one_in(2) {
             return;
         }
@@ -210,32 +218,32 @@ impl Generator {
     }
 
     fn value(&mut self, spec: &Spec, argument: &Argument) -> Vec<u8> {
-        let whole = |number: u64| number.to_string().into_bytes();
+        let integer = |number: u64| number.to_string().into_bytes();
         match (&*argument.name, argument.kind) {
             ("numkeys" | "numfields", _) => {
                 let count = 1 + self.rng.below(3);
-                self.announced = Some(count);
-                whole(count)
+                self.repeat_count = Some(count);
+                integer(count)
             }
             // In seconds, or in milliseconds where it is a whole number.
             ("timeout", ArgumentType::Integer) => b"10".to_vec(),
             ("timeout", _) => b"0.01".to_vec(),
             ("cursor", _) => b"0".to_vec(),
-            ("db" | "destination-db" | "index1" | "index2", _) => whole(self.rng.below(4)),
+            ("db" | "destination-db" | "index1" | "index2", _) => integer(self.rng.below(4)),
             (_, ArgumentType::Integer) if self.one_in(5) => format!("-{}", self.rng.below(20)).into_bytes(),
-            (_, ArgumentType::Integer) => whole(1 + self.rng.below(50)),
+            (_, ArgumentType::Integer) => integer(1 + self.rng.below(50)),
             (_, ArgumentType::Double) => format!("{}.{}", self.rng.below(80), self.rng.below(10)).into_bytes(),
             (name, ArgumentType::UnixTime) => {
                 // In the year 2100.
                 let seconds = 4_102_444_800 + self.rng.below(1000);
-                whole(if name.contains("milli") { seconds * 1000 } else { seconds })
+                integer(if name.contains("milli") { seconds * 1000 } else { seconds })
             }
             (_, ArgumentType::Pattern) => self.pick(&["*", "?[a-m]*:*", "list:1", "h[^a]\\*"]).as_bytes().to_vec(),
-            (name, _) => self.text(spec.group, name),
+            (name, _) => self.string(spec.group, name),
         }
     }
 
-    fn text(&mut self, group: Group, name: &str) -> Vec<u8> {
+    fn string(&mut self, group: Group, name: &str) -> Vec<u8> {
         let known: &[&str] = match (name, group) {
             ("script", _) => SCRIPTS,
             ("function-code", _) => &[LIBRARY],
@@ -279,21 +287,21 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_many_and_none_does_harm() {
+    fn generates_many_commands_and_no_destructive_ones() {
         let names = names(Extras::default());
         assert!(names.len() > 150, "{}", names.len());
-        for harm in
+        for destructive in
             ["SHUTDOWN", "FLUSHALL", "MIGRATE", "REPLICAOF", "DEBUG", "CLUSTER", "SUBSCRIBE", "CONFIG", "SAVE", "AUTH"]
         {
-            assert!(!names.contains(harm), "{harm}");
+            assert!(!names.contains(destructive), "{destructive}");
         }
-        for other in OTHERS.split_ascii_whitespace() {
+        for other in OTHER_ALLOWED.split_ascii_whitespace() {
             assert!(specs::table().entries().iter().any(|entry| entry.spec.name == other), "{other}");
         }
     }
 
     #[test]
-    fn a_seed_repeats_the_commands_and_a_number_tells_how_many_keys_follow() {
+    fn same_seed_repeats_commands_and_numkeys_matches_key_count() {
         let mut both = [1, 2].map(|_| Generator::new(7, 5, b"{a}", Extras::default()));
         for _ in 0..20_000 {
             let [one, two] = both.each_mut().map(Generator::next);
@@ -306,9 +314,9 @@ mod tests {
     }
 
     #[test]
-    fn extras_are_chosen_by_name() {
-        assert_eq!(Extras::named("config-commands"), Ok(Extras { config: true, malformed: false }));
-        assert_eq!(Extras::named("malformed-commands,x"), Err("Invalid fuzz mode: x".to_owned()));
+    fn fuzz_modes_are_parsed_by_name() {
+        assert_eq!(Extras::from_names("config-commands"), Ok(Extras { config: true, malformed: false }));
+        assert_eq!(Extras::from_names("malformed-commands,x"), Err("Invalid fuzz mode: x".to_owned()));
         assert!(names(Extras { config: true, malformed: true }).contains("CONFIG"));
     }
 }

@@ -87,14 +87,14 @@ pub const FIELDS: &[(&str, &str, f64, &str)] = &[
 ];
 
 /// Name, field, the word that is 1, and what it is.
-pub const WORDS: &[(&str, &str, &str, &str)] = &[
+pub const STATUS_FIELDS: &[(&str, &str, &str, &str)] = &[
     ("redis_rdb_last_bgsave_status", "rdb_last_bgsave_status", "ok", "0 after a snapshot that failed"),
     ("redis_aof_last_write_status", "aof_last_write_status", "ok", "0 after a write that failed"),
     ("redis_aof_last_bgrewrite_status", "aof_last_bgrewrite_status", "ok", "0 after a rewrite that failed"),
 ];
 
 /// What a replica says of its master, whose address is in the labels.
-pub const OF_MASTER: &[(&str, &str, &str)] = &[
+pub const REPLICA_FIELDS: &[(&str, &str, &str)] = &[
     ("redis_master_last_io_seconds_ago", "master_last_io_seconds_ago", "since a replica has heard its master"),
     ("redis_master_sync_in_progress", "master_sync_in_progress", "1 while a replica copies all data"),
     ("redis_slave_repl_offset", "slave_repl_offset", "how far a replica is in the stream of changes"),
@@ -103,7 +103,7 @@ pub const OF_MASTER: &[(&str, &str, &str)] = &[
 /// Name, part, factor, and what it is: of the lines that INFO has for each database, command and so on. Behind the name of
 /// the label stands what the field begins with.
 #[rustfmt::skip]
-pub const PARTS: &[(&str, &str, &str, &str, f64, &str)] = &[
+pub const LABELED_FIELDS: &[(&str, &str, &str, &str, f64, &str)] = &[
     ("redis_db_keys", "db", "db", "keys", 1.0, "keys of a database"),
     ("redis_db_keys_expiring", "db", "db", "expires", 1.0, "keys of a database that have a deadline"),
     ("redis_db_avg_ttl_seconds", "db", "db", "avg_ttl", 1e-3, "how long those have on average"),
@@ -115,7 +115,7 @@ pub const PARTS: &[(&str, &str, &str, &str, f64, &str)] = &[
 ];
 
 /// What a node of a cluster says in CLUSTER INFO.
-pub const OF_CLUSTER: &[(&str, &str, &str)] = &[
+pub const CLUSTER_FIELDS: &[(&str, &str, &str)] = &[
     ("redis_cluster_slots_assigned", "cluster_slots_assigned", "slots that belong to a node"),
     ("redis_cluster_slots_ok", "cluster_slots_ok", "slots whose node answers"),
     ("redis_cluster_slots_pfail", "cluster_slots_pfail", "slots whose node does not answer this one"),

@@ -17,59 +17,59 @@ use crate::sys::files;
 /// Only the owner reads data files.
 const MODE: u32 = 0o600;
 
-const PIECE: usize = 256 * 1024;
+const CHUNK_SIZE: usize = 256 * 1024;
 
 /// What the checksums say.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Seal {
+pub enum ChecksumStatus {
     /// There are none.
     Absent,
     /// The file beside is none of checksums.
     Unusable(ChecksumFileError),
     Damaged(Damage),
     /// From this offset on stands what another program has written, which knows no checksums.
-    Others(u64),
+    ForeignTail(u64),
     /// The checksums do not match, and `--accept` says that the file is right.
     Overruled,
     Intact(Coverage),
 }
 
-impl Seal {
+impl ChecksumStatus {
     /// The commands that end at this offset or before are those that were written.
-    pub fn trusted(&self) -> u64 {
+    pub fn trusted_up_to(&self) -> u64 {
         match self {
-            Seal::Damaged(damage) => damage.from,
+            ChecksumStatus::Damaged(damage) => damage.from,
             _ => u64::MAX,
         }
     }
 
     /// Up to where the records are about this file.
-    pub fn holds(&self) -> u64 {
+    pub fn applies_up_to(&self) -> u64 {
         match self {
-            Seal::Others(from) => *from,
-            Seal::Overruled => 0,
+            ChecksumStatus::ForeignTail(from) => *from,
+            ChecksumStatus::Overruled => 0,
             _ => u64::MAX,
         }
     }
 
     /// Returns the state in which `--accept` checks the file.
-    pub fn overruled(self) -> Seal {
+    pub fn overruled(self) -> ChecksumStatus {
         match self {
-            Seal::Absent | Seal::Intact(Coverage::Complete | Coverage::UpTo(_)) => self,
-            _ => Seal::Overruled,
+            ChecksumStatus::Absent | ChecksumStatus::Intact(Coverage::Complete | Coverage::UpTo(_)) => self,
+            _ => ChecksumStatus::Overruled,
         }
     }
 }
 
 /// The file of checksums beside `aof`.
-pub fn beside(aof: &Path) -> PathBuf {
+pub fn checksum_path(aof: &Path) -> PathBuf {
     let mut name = OsString::from(aof);
     name.push(aof::CHECKSUM_SUFFIX);
     PathBuf::from(name)
 }
 
 fn records(aof: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(beside(aof)) {
+    match fs::read(checksum_path(aof)) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -77,47 +77,47 @@ fn records(aof: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Reads `file`, which is the AOF `path`, from its beginning to its end.
-pub fn inspect(path: &Path, file: &mut File) -> io::Result<Seal> {
+pub fn inspect(path: &Path, file: &mut File) -> io::Result<ChecksumStatus> {
     let sums = match records(path)?.as_deref().map(Checksums::parse) {
-        None => return Ok(Seal::Absent),
-        Some(Err(error)) => return Ok(Seal::Unusable(error)),
+        None => return Ok(ChecksumStatus::Absent),
+        Some(Err(error)) => return Ok(ChecksumStatus::Unusable(error)),
         Some(Ok(sums)) => sums,
     };
     let mut verifier = Verifier::new(sums.clone());
     let mut damage = None;
-    pieces(file, u64::MAX, |piece| {
+    for_each_chunk(file, u64::MAX, |piece| {
         if damage.is_none() {
             damage = verifier.feed(piece).err();
         }
     })?;
-    let Some(damage) = damage else { return Ok(Seal::Intact(verifier.coverage())) };
+    let Some(damage) = damage else { return Ok(ChecksumStatus::Intact(verifier.coverage())) };
     // As the server decides it.
     file.seek(SeekFrom::Start(damage.from))?;
-    let is_others = !sums.matches_after(damage, file)?;
-    Ok(if is_others { Seal::Others(damage.from) } else { Seal::Damaged(damage) })
+    let is_foreign = !sums.matches_after(damage, file)?;
+    Ok(if is_foreign { ChecksumStatus::ForeignTail(damage.from) } else { ChecksumStatus::Damaged(damage) })
 }
 
 /// Makes the checksums of the AOF `path` fit its first `len` bytes, which `file` holds and of which the records say
 /// nothing bad; those behind `holds` are about another file. Nothing is made where there were none.
-pub fn renew(path: &Path, file: &mut File, len: u64, holds: u64) -> io::Result<()> {
+pub fn rewrite(path: &Path, file: &mut File, len: u64, applies_up_to: u64) -> io::Result<()> {
     let Some(mut records) = records(path)? else { return Ok(()) };
     match Checksums::parse(&records) {
-        Ok(sums) => records.truncate(usize::try_from(sums.bytes_up_to(len.min(holds))).unwrap_or(usize::MAX)),
+        Ok(sums) => records.truncate(usize::try_from(sums.bytes_up_to(len.min(applies_up_to))).unwrap_or(usize::MAX)),
         Err(_) => records = checksum::HEADER.to_vec(),
     }
     if Checksums::parse(&records).map_or(0, |sums| sums.end()) < len {
         let mut chain = RunningChecksum::new();
-        pieces(file, len, |piece| chain.update(piece))?;
+        for_each_chunk(file, len, |piece| chain.update(piece))?;
         records.extend_from_slice(&chain.record());
     }
-    files::replace_file(&beside(path), &records, MODE)
+    files::replace_file(&checksum_path(path), &records, MODE)
 }
 
 /// Hands the first `len` bytes of the file to `each`.
-fn pieces(file: &mut File, len: u64, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+fn for_each_chunk(file: &mut File, len: u64, mut each: impl FnMut(&[u8])) -> io::Result<()> {
     file.seek(SeekFrom::Start(0))?;
     let mut input = file.take(len);
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; CHUNK_SIZE];
     loop {
         match input.read(&mut piece) {
             Ok(0) => return Ok(()),
@@ -133,50 +133,54 @@ mod tests {
     use super::*;
 
     /// An AOF of groups with a record behind each, in a folder of its own.
-    fn sealed(name: &str, groups: &[&[u8]]) -> (PathBuf, File) {
-        let folder = std::env::temp_dir().join(format!("redstart-seal-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("a.incr.aof");
+    fn aof_with_checksums(name: &str, groups: &[&[u8]]) -> (PathBuf, File) {
+        let dir = std::env::temp_dir().join(format!("redstart-seal-{name}-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir_all(&dir).unwrap();
+        let path = dir.join("a.incr.aof");
         let (mut chain, mut records) = (RunningChecksum::new(), checksum::HEADER.to_vec());
         for group in groups {
             chain.update(group);
             records.extend_from_slice(&chain.record());
         }
         fs::write(&path, groups.concat()).unwrap();
-        fs::write(beside(&path), records).unwrap();
+        fs::write(checksum_path(&path), records).unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();
         (path, file)
     }
 
     #[test]
-    fn what_is_cut_behind_sound_groups_is_sealed_again() {
+    fn checksums_are_rewritten_after_truncation() {
         for (len, records) in [(9, 4), (6, 3), (5, 3), (3, 2), (1, 2), (0, 1)] {
-            let (path, mut file) = sealed(&format!("cut-{len}"), &[b"abc", b"def", b"ghi"]);
-            assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Coverage::Complete));
+            let (path, mut file) = aof_with_checksums(&format!("cut-{len}"), &[b"abc", b"def", b"ghi"]);
+            assert_eq!(inspect(&path, &mut file).unwrap(), ChecksumStatus::Intact(Coverage::Complete));
             file.set_len(len).unwrap();
             let lost = inspect(&path, &mut file).unwrap();
-            assert_eq!(matches!(lost, Seal::Intact(Coverage::Truncated { written: 9, .. })), len < 9, "{lost:?}");
-            renew(&path, &mut file, len, u64::MAX).unwrap();
-            assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Coverage::Complete), "{len}");
-            assert_eq!(fs::read(beside(&path)).unwrap().len(), records * checksum::RECORD_BYTES, "{len}");
+            assert_eq!(
+                matches!(lost, ChecksumStatus::Intact(Coverage::Truncated { written: 9, .. })),
+                len < 9,
+                "{lost:?}"
+            );
+            rewrite(&path, &mut file, len, u64::MAX).unwrap();
+            assert_eq!(inspect(&path, &mut file).unwrap(), ChecksumStatus::Intact(Coverage::Complete), "{len}");
+            assert_eq!(fs::read(checksum_path(&path)).unwrap().len(), records * checksum::RECORD_BYTES, "{len}");
             fs::remove_dir_all(path.parent().unwrap()).unwrap();
         }
     }
 
     #[test]
-    fn damage_is_between_two_records_and_what_is_no_record_is_replaced() {
-        let (path, mut file) = sealed("damage", &[b"abc", b"def", b"ghi"]);
+    fn damage_is_located_and_invalid_checksum_file_is_replaced() {
+        let (path, mut file) = aof_with_checksums("damage", &[b"abc", b"def", b"ghi"]);
         fs::write(&path, b"abcdEfghi").unwrap();
-        let seal = inspect(&path, &mut file).unwrap();
-        assert_eq!((&seal, seal.trusted()), (&Seal::Damaged(Damage { from: 3, to: 6 }), 3));
-        fs::write(beside(&path), b"something else altogether").unwrap();
-        assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Unusable(ChecksumFileError::NoHeader));
-        renew(&path, &mut file, 9, u64::MAX).unwrap();
-        assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Intact(Coverage::Complete));
-        fs::remove_file(beside(&path)).unwrap();
-        renew(&path, &mut file, 9, u64::MAX).unwrap();
-        assert_eq!(inspect(&path, &mut file).unwrap(), Seal::Absent);
+        let status = inspect(&path, &mut file).unwrap();
+        assert_eq!((&status, status.trusted_up_to()), (&ChecksumStatus::Damaged(Damage { from: 3, to: 6 }), 3));
+        fs::write(checksum_path(&path), b"something else altogether").unwrap();
+        assert_eq!(inspect(&path, &mut file).unwrap(), ChecksumStatus::Unusable(ChecksumFileError::NoHeader));
+        rewrite(&path, &mut file, 9, u64::MAX).unwrap();
+        assert_eq!(inspect(&path, &mut file).unwrap(), ChecksumStatus::Intact(Coverage::Complete));
+        fs::remove_file(checksum_path(&path)).unwrap();
+        rewrite(&path, &mut file, 9, u64::MAX).unwrap();
+        assert_eq!(inspect(&path, &mut file).unwrap(), ChecksumStatus::Absent);
         fs::remove_dir_all(path.parent().unwrap()).unwrap();
     }
 }

@@ -9,49 +9,49 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const REST: Duration = Duration::from_millis(9);
-const WORK: Duration = Duration::from_millis(1);
+const SLEEP_TIME: Duration = Duration::from_millis(9);
+const SPIN_TIME: Duration = Duration::from_millis(1);
 /// What is older is forgotten.
-const MEMORY: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_secs(600);
 
 /// When a round was over, and the longest standstill in it.
 type Gap = (Instant, Duration);
 
-pub struct Machine {
-    news: Receiver<Gap>,
+pub struct StallMonitor {
+    receiver: Receiver<Gap>,
     gaps: VecDeque<Gap>,
 }
 
-impl Machine {
+impl StallMonitor {
     /// Looks from now on, until this is dropped.
-    pub fn watch() -> Machine {
-        let (sender, news) = channel();
+    pub fn start() -> StallMonitor {
+        let (sender, receiver) = channel();
         thread::spawn(move || {
             loop {
-                let gap = round();
+                let gap = measure_round();
                 if sender.send((Instant::now(), gap)).is_err() {
                     return;
                 }
             }
         });
-        Machine { news, gaps: VecDeque::new() }
+        StallMonitor { receiver, gaps: VecDeque::new() }
     }
 
     /// The longest standstill since then.
     pub fn worst_since(&mut self, begun: Instant) -> Duration {
-        self.gaps.extend(self.news.try_iter());
-        while self.gaps.front().is_some_and(|(at, _)| at.elapsed() > MEMORY) {
+        self.gaps.extend(self.receiver.try_iter());
+        while self.gaps.front().is_some_and(|(at, _)| at.elapsed() > RETENTION) {
             self.gaps.pop_front();
         }
         self.gaps.iter().rev().take_while(|(at, _)| *at >= begun).map(|(_, gap)| *gap).max().unwrap_or_default()
     }
 }
 
-fn round() -> Duration {
+fn measure_round() -> Duration {
     let begun = Instant::now();
-    thread::sleep(REST);
+    thread::sleep(SLEEP_TIME);
     let mut last = Instant::now();
-    let (mut worst, end) = ((last - begun).saturating_sub(REST), last + WORK);
+    let (mut worst, end) = ((last - begun).saturating_sub(SLEEP_TIME), last + SPIN_TIME);
     while last < end {
         let now = Instant::now();
         worst = worst.max(now - last);
@@ -65,10 +65,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_before_does_not_count() {
+    fn worst_since_ignores_earlier_stalls() {
         let (now, ms) = (Instant::now(), Duration::from_millis);
         let gaps = [(1, 90), (2, 5), (3, 7), (4, 1)].map(|(at, gap)| (now + ms(at), ms(gap)));
-        let mut machine = Machine { news: channel().1, gaps: VecDeque::from(gaps) };
+        let mut machine = StallMonitor { receiver: channel().1, gaps: VecDeque::from(gaps) };
         assert_eq!(machine.worst_since(now + ms(2)), ms(7));
         assert_eq!(machine.worst_since(now + ms(5)), ms(0));
     }

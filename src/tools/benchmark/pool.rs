@@ -1,4 +1,4 @@
-//! [`Crew`]: the threads that load a server, and what they are told to do.
+//! [`WorkerPool`]: the threads that load a server, and what they are told to do.
 //!
 //! *Duty:* start the threads with their connections open, give them one order after the other, gather what came of it,
 //! and tell in between how it goes. *Does not know:* connections, which are [`Worker`]'s. *Invariants:* an order begins
@@ -17,11 +17,11 @@ use crate::base::errors::reason;
 use crate::sys::clock::monotonic_ns;
 
 /// How often progress is told.
-const TELL_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What all threads do together.
 #[derive(Clone, Copy, Debug)]
-pub enum Order {
+pub enum Job {
     /// So many requests, or as many as begin within so many nanoseconds, whichever ends first.
     Send { requests: u64, within_ns: u64 },
     /// Keep the connections open, for ever.
@@ -57,7 +57,7 @@ pub struct Progress {
 /// What one thread says while it works. Only that thread writes it, so it has a cache line of its own.
 #[derive(Default)]
 #[repr(align(64))]
-pub struct Meter {
+pub struct ThreadCounters {
     pub requests: AtomicU64,
     pub latency_ns: AtomicU64,
     pub clients: AtomicU64,
@@ -68,7 +68,7 @@ pub struct Shared {
     /// Requests of this order that somebody has taken upon himself.
     pub issued: AtomicU64,
     pub stop: AtomicBool,
-    meters: Vec<Meter>,
+    counters: Vec<ThreadCounters>,
 }
 
 /// What one thread reports: that its connections are open, or what it has measured, from when to when.
@@ -77,27 +77,28 @@ pub enum Report {
     Done { latencies: Latencies, began: u64, ended: u64 },
 }
 
-pub struct Crew<'a> {
+pub struct WorkerPool<'a> {
     shared: &'a Shared,
-    orders: Vec<Sender<Order>>,
+    job_senders: Vec<Sender<Job>>,
     reports: Receiver<Result<Report, String>>,
     digits: usize,
 }
 
 /// Has `work` done with a crew whose connections are open; closes them afterwards.
-pub fn employ<T>(load: &Load, work: impl FnOnce(&mut Crew<'_>) -> Result<T, String>) -> Result<T, String> {
-    let meters = (0..load.threads).map(|_| Meter::default()).collect();
-    let shared = Shared { issued: AtomicU64::new(0), stop: AtomicBool::new(false), meters };
+pub fn with_pool<T>(load: &Load, work: impl FnOnce(&mut WorkerPool<'_>) -> Result<T, String>) -> Result<T, String> {
+    let counters = (0..load.threads).map(|_| ThreadCounters::default()).collect();
+    let shared = Shared { issued: AtomicU64::new(0), stop: AtomicBool::new(false), counters };
     thread::scope(|scope| {
-        let (tell, reports) = channel();
-        let mut orders = Vec::new();
-        for (number, meter) in shared.meters.iter().enumerate() {
-            let ((give, take), tell, shared) = (channel(), tell.clone(), &shared);
+        let (report_tx, reports) = channel();
+        let mut job_senders = Vec::new();
+        for (number, meter) in shared.counters.iter().enumerate() {
+            let ((job_tx, job_rx), report_tx, shared) = (channel(), report_tx.clone(), &shared);
             let work = move || {
-                let worked = Worker::new(number, load, shared, meter).and_then(|mut worker| worker.work(&take, &tell));
+                let worked =
+                    Worker::new(number, load, shared, meter).and_then(|mut worker| worker.work(&job_rx, &report_tx));
                 if let Err(error) = worked {
                     // Nobody listens any more when another thread has failed before.
-                    let _ = tell.send(Err(error));
+                    let _ = report_tx.send(Err(error));
                 }
             };
             let started = thread::Builder::new().name(format!("load-{number}")).spawn_scoped(scope, work);
@@ -105,33 +106,33 @@ pub fn employ<T>(load: &Load, work: impl FnOnce(&mut Crew<'_>) -> Result<T, Stri
                 shared.stop.store(true, Relaxed);
                 return Err(format!("FATAL: Failed to start thread {number}: {}", reason(&error)));
             }
-            orders.push(give);
+            job_senders.push(job_tx);
         }
-        drop(tell);
-        let mut crew = Crew { shared: &shared, orders, reports, digits: load.digits };
-        let done = crew.reports_of_all(0, &mut |_| ()).and_then(|_| work(&mut crew));
+        drop(report_tx);
+        let mut pool = WorkerPool { shared: &shared, job_senders, reports, digits: load.digits };
+        let done = pool.collect_reports(0, &mut |_| ()).and_then(|_| work(&mut pool));
         shared.stop.store(true, Relaxed);
         done
     })
 }
 
-impl Crew<'_> {
+impl WorkerPool<'_> {
     /// Gives an order and waits for its end.
-    pub fn run(&mut self, order: Order, tell: &mut dyn FnMut(Progress)) -> Result<Outcome, String> {
+    pub fn run(&mut self, job: Job, on_progress: &mut dyn FnMut(Progress)) -> Result<Outcome, String> {
         self.shared.issued.store(0, Relaxed);
-        for meter in &self.shared.meters {
+        for meter in &self.shared.counters {
             meter.requests.store(0, Relaxed);
             meter.latency_ns.store(0, Relaxed);
         }
         let start = monotonic_ns();
-        for orders in &self.orders {
-            orders.send(order).map_err(|_| "a thread has ended".to_owned())?;
+        for sender in &self.job_senders {
+            sender.send(job).map_err(|_| "a thread has ended".to_owned())?;
         }
         let mut latencies = Latencies::new(self.digits);
         let (mut began, mut ended) = (u64::MAX, 0);
-        for report in self.reports_of_all(start, tell)? {
-            if let Report::Done { latencies: its, began: first, ended: last } = report {
-                latencies.add(&its);
+        for report in self.collect_reports(start, on_progress)? {
+            if let Report::Done { latencies: thread_latencies, began: first, ended: last } = report {
+                latencies.merge(&thread_latencies);
                 (began, ended) = (began.min(first), ended.max(last));
             }
         }
@@ -139,12 +140,12 @@ impl Crew<'_> {
     }
 
     /// One report of each thread.
-    fn reports_of_all(&mut self, start: u64, tell: &mut dyn FnMut(Progress)) -> Result<Vec<Report>, String> {
+    fn collect_reports(&mut self, start: u64, on_progress: &mut dyn FnMut(Progress)) -> Result<Vec<Report>, String> {
         let mut reports = Vec::new();
-        while reports.len() < self.shared.meters.len() {
-            match self.reports.recv_timeout(TELL_EVERY) {
+        while reports.len() < self.shared.counters.len() {
+            match self.reports.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(report) => reports.push(report?),
-                Err(RecvTimeoutError::Timeout) => tell(self.progress(start)),
+                Err(RecvTimeoutError::Timeout) => on_progress(self.progress(start)),
                 Err(RecvTimeoutError::Disconnected) => return Err("a thread has ended".to_owned()),
             }
         }
@@ -152,7 +153,9 @@ impl Crew<'_> {
     }
 
     fn progress(&self, start: u64) -> Progress {
-        let sum = |of: fn(&Meter) -> &AtomicU64| self.shared.meters.iter().map(|meter| of(meter).load(Relaxed)).sum();
+        let sum = |of: fn(&ThreadCounters) -> &AtomicU64| {
+            self.shared.counters.iter().map(|meter| of(meter).load(Relaxed)).sum()
+        };
         Progress {
             ns: monotonic_ns() - start,
             requests: sum(|meter| &meter.requests),

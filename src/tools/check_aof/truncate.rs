@@ -17,9 +17,9 @@ use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use crate::sys::{clock, files};
 
 /// Keeps servers away from the AOF that this file is a part of, until the lock is dropped. An error: one runs with it.
-pub fn claim(part: &Path) -> Result<Option<FileLock>, LockError> {
+pub fn lock_aof(part: &Path) -> Result<Option<FileLock>, LockError> {
     let info = LockInfo { pid: std::process::id() as i32, port: 0, config: "redis-check-aof".to_owned() };
-    match FileLock::acquire(&whole(part), LockMode::Exclusive, &info) {
+    match FileLock::acquire(&lock_path(part), LockMode::Exclusive, &info) {
         Ok(lock) => Ok(Some(lock)),
         // Where there can be no locks, no server has one.
         Err(LockError::Io { .. }) => Ok(None),
@@ -28,7 +28,7 @@ pub fn claim(part: &Path) -> Result<Option<FileLock>, LockError> {
 }
 
 /// By what name a server locks the AOF: `appendonly.aof` for `appendonly.aof.1.incr.aof`.
-fn whole(part: &Path) -> PathBuf {
+fn lock_path(part: &Path) -> PathBuf {
     let name = part.file_name().unwrap_or_default().as_bytes();
     let numbered = |kind: &[u8]| {
         let end = name.windows(kind.len()).rposition(|window| window == kind)?;
@@ -40,10 +40,10 @@ fn whole(part: &Path) -> PathBuf {
 }
 
 /// Whether `len` bytes that are cut off at `from` can be kept; if not, why.
-pub fn room(path: &Path, from: u64, len: u64) -> io::Result<()> {
-    let (kept, file) = beside(path, from)?;
+pub fn check_disk_space(path: &Path, from: u64, len: u64) -> io::Result<()> {
+    let (tail_path, file) = create_tail_file(path, from)?;
     let reserved = fallocate(&file, FallocateFlags::empty(), 0, len as i64);
-    std::fs::remove_file(kept)?;
+    std::fs::remove_file(tail_path)?;
     match reserved {
         // There are file systems that cannot say it beforehand.
         Ok(()) | Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => Ok(()),
@@ -52,22 +52,22 @@ pub fn room(path: &Path, from: u64, len: u64) -> io::Result<()> {
 }
 
 /// Copies what stands behind `from` to a new file beside; returns its name.
-pub fn keep_tail(path: &Path, file: &mut File, from: u64) -> io::Result<PathBuf> {
-    let (kept, mut copy) = beside(path, from)?;
+pub fn save_tail(path: &Path, file: &mut File, from: u64) -> io::Result<PathBuf> {
+    let (tail_path, mut copy) = create_tail_file(path, from)?;
     file.seek(SeekFrom::Start(from))?;
     let copied = io::copy(file, &mut copy)
         .and_then(|_| copy.sync_all())
-        .and_then(|()| files::fsync_dir(files::parent_dir(&kept)));
+        .and_then(|()| files::fsync_dir(files::parent_dir(&tail_path)));
     if let Err(error) = copied {
         // A part of it is of no use; the first error is what matters.
-        let _ = std::fs::remove_file(&kept);
+        let _ = std::fs::remove_file(&tail_path);
         return Err(error);
     }
-    Ok(kept)
+    Ok(tail_path)
 }
 
 /// A new file for what is cut off at `from`, named as the server names it.
-fn beside(path: &Path, from: u64) -> io::Result<(PathBuf, File)> {
+fn create_tail_file(path: &Path, from: u64) -> io::Result<(PathBuf, File)> {
     let (mut number, seconds) = (0, clock::wall_us() / 1_000_000);
     loop {
         let mut name = path.as_os_str().to_owned();
@@ -75,10 +75,10 @@ fn beside(path: &Path, from: u64) -> io::Result<(PathBuf, File)> {
         if number > 0 {
             name.push(format!(".{number}"));
         }
-        let kept = PathBuf::from(name);
-        match files::create_new_private(&kept) {
+        let tail_path = PathBuf::from(name);
+        match files::create_new_private(&tail_path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
-            other => return Ok((kept, other?)),
+            other => return Ok((tail_path, other?)),
         }
     }
 }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_locked_by_the_name_of_the_whole() {
+    fn lock_path_strips_sequence_and_type_suffix() {
         for (part, name) in [
             ("d/appendonly.aof.12.incr.aof", "d/appendonly.aof"),
             ("appendonly.aof.1.base.rdb", "appendonly.aof"),
@@ -97,7 +97,7 @@ mod tests {
             ("my.base.aof", "my.base.aof"),
             (".incr.aof", ".incr.aof"),
         ] {
-            assert_eq!(whole(Path::new(part)), Path::new(name), "{part}");
+            assert_eq!(lock_path(Path::new(part)), Path::new(name), "{part}");
         }
     }
 }

@@ -8,21 +8,21 @@
 use super::fleet::Member;
 use super::metrics::{METRICS, Metric, Value};
 use super::table::pair;
-use super::verdicts::urgent;
+use super::verdicts::current_problems;
 use crate::base::quote;
 
 /// As the gem has them, then ours.
-const ROW: &[&str] = &[
+const CSV_COLUMNS: &[&str] = &[
     "us", "sy", "cl", "bcl", "mem", "rss", "keys", "cmd/s", "exp/s", "evt/s", "hit%/s", "hit/s", "mis/s", "aofcs",
     "p50", "p99", "avg", "lag", "slots",
 ];
 
 fn columns(verbose: bool) -> impl Iterator<Item = &'static Metric> {
-    let rest = METRICS.iter().filter(move |metric| verbose && !ROW.contains(&metric.column));
-    ROW.iter().filter_map(|name| Metric::named(name)).chain(rest)
+    let rest = METRICS.iter().filter(move |metric| verbose && !CSV_COLUMNS.contains(&metric.column));
+    CSV_COLUMNS.iter().filter_map(|name| Metric::from_name(name)).chain(rest)
 }
 
-pub fn csv_head(verbose: bool) -> String {
+pub fn csv_header(verbose: bool) -> String {
     let names: Vec<&str> = columns(verbose).map(|metric| metric.column).collect();
     format!("time,{},server\n", names.join(","))
 }
@@ -43,7 +43,7 @@ fn plain(value: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-pub fn string(text: &str) -> String {
+pub fn json_string(text: &str) -> String {
     let mut quoted = Vec::new();
     quote::json(&mut quoted, text.as_bytes());
     String::from_utf8_lossy(&quoted).into_owned()
@@ -51,13 +51,13 @@ pub fn string(text: &str) -> String {
 
 /// `seconds`: since 1970.
 pub fn json(member: &Member, seconds: f64) -> String {
-    let mut text = format!("{{\"time\":{seconds:.3},\"server\":{}", string(&member.name));
+    let mut text = format!("{{\"time\":{seconds:.3},\"server\":{}", json_string(&member.name));
     text += &format!(",\"answers\":{}", member.current().is_some());
     if let Some(pair) = pair(member) {
         let role = pair.now.info.text("role").map(str::to_owned);
         for (key, value) in [("version", pair.now.info.version()), ("role", role)] {
             if let Some(value) = value {
-                text += &format!(",\"{key}\":{}", string(&value));
+                text += &format!(",\"{key}\":{}", json_string(&value));
             }
         }
         for metric in METRICS {
@@ -70,7 +70,7 @@ pub fn json(member: &Member, seconds: f64) -> String {
     }
     // Asked for by the page only.
     let slow = member.current().map_or(&[][..], |now| &now.slow).iter().map(|slow| {
-        let (command, client) = (string(&slow.command), string(&slow.client));
+        let (command, client) = (json_string(&slow.command), json_string(&slow.client));
         format!(
             "{{\"id\":{},\"time\":{},\"us\":{},\"command\":{command},\"client\":{client}}}",
             slow.id, slow.unix_s, slow.us
@@ -80,8 +80,8 @@ pub fn json(member: &Member, seconds: f64) -> String {
     if !slow.is_empty() {
         text += &format!(",\"slow\":[{}]", slow.join(","));
     }
-    let verdicts = urgent(member).into_iter().map(|verdict| {
-        let (what, remedy) = (string(&verdict.what), string(&verdict.remedy));
+    let verdicts = current_problems(member).into_iter().map(|verdict| {
+        let (what, remedy) = (json_string(&verdict.problem), json_string(&verdict.remedy));
         format!("{{\"level\":\"{}\",\"what\":{what},\"remedy\":{remedy}}}", verdict.level.word().to_ascii_lowercase())
     });
     text + &format!(",\"wrong\":[{}]}}", verdicts.collect::<Vec<_>>().join(","))
@@ -92,18 +92,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_plain() {
+    fn numbers_are_unscaled_and_strings_are_escaped() {
         assert_eq!([0.0, 20.0, 0.000_264, 1.5, 1e15].map(plain), ["0", "20", "0.000264", "1.5", "1000000000000000"]);
-        assert_eq!(string("<img>\"\\\n\u{1}é"), "\"<img>\\\"\\\\\\n\\u0001é\"");
+        assert_eq!(json_string("<img>\"\\\n\u{1}é"), "\"<img>\\\"\\\\\\n\\u0001é\"");
     }
 
     #[test]
-    fn the_columns_of_the_gem_come_first() {
-        let head = csv_head(false);
+    fn csv_starts_with_ruby_gem_columns() {
+        let head = csv_header(false);
         assert!(
             head.starts_with("time,us,sy,cl,bcl,mem,rss,keys,cmd/s,exp/s,evt/s,hit%/s,hit/s,mis/s,aofcs,p50"),
             "{head}"
         );
-        assert_eq!(csv_head(true).split(',').count(), METRICS.len() + 2);
+        assert_eq!(csv_header(true).split(',').count(), METRICS.len() + 2);
     }
 }

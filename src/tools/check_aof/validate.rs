@@ -12,17 +12,17 @@ use crate::spec::Table;
 use crate::spec::table::{LookupError, is_ignorable};
 use crate::tools::printable;
 
-pub struct Judge {
+pub struct CommandValidator {
     table: Table,
 }
 
-impl Judge {
-    pub fn new() -> Judge {
-        Judge { table: specs::table() }
+impl CommandValidator {
+    pub fn new() -> CommandValidator {
+        CommandValidator { table: specs::table() }
     }
 
     /// Why the server would end its start at this command.
-    pub fn refusal(&self, command: &Command) -> Option<String> {
+    pub fn load_error(&self, command: &Command) -> Option<String> {
         let Some(argc) = usize::try_from(command.argc).ok().filter(|argc| *argc > 0) else {
             return Some("a command without a name".to_owned());
         };
@@ -43,7 +43,9 @@ impl Judge {
             Ok(entry) if entry.spec.name == "select" && !is_number(command.first.as_deref()) => {
                 Some("there is no such database".to_owned())
             }
-            Ok(_) if command.odd => Some(format!("the numbers before the arguments of '{name}' are not plain digits")),
+            Ok(_) if command.noncanonical => {
+                Some(format!("the numbers before the arguments of '{name}' are not plain digits"))
+            }
             Ok(_) => None,
         }
     }
@@ -59,11 +61,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_judged_as_the_server_would() {
-        let judge = Judge::new();
+    fn commands_are_validated_like_the_aof_loader() {
+        let validator = CommandValidator::new();
         let refusal = |argc, name: &str, first: Option<&str>| {
             let first = first.map(|first| first.as_bytes().to_vec());
-            judge.refusal(&Command { at: 0, argc, name: name.as_bytes().to_vec(), first, odd: argc == 9 })
+            validator.load_error(&Command {
+                at: 0,
+                argc,
+                name: name.as_bytes().to_vec(),
+                first,
+                noncanonical: argc == 9,
+            })
         };
         assert_eq!(refusal(3, "SET", Some("k")), None);
         assert_eq!(refusal(5, "xgroup", Some("create")), None);
