@@ -26,7 +26,7 @@ use redstart::ds::wheel::Wheel;
 use redstart::ds::zset_tree::ZsetTree;
 
 /// Processor time of this thread.
-fn worked() -> Duration {
+fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every Linux has this clock").into()
 }
 
@@ -34,17 +34,17 @@ fn worked() -> Duration {
 fn measure<R>(name: &str, count: usize, mut step: impl FnMut(usize) -> R) {
     let clock = Instant::now();
     (0..1000).for_each(|_| _ = black_box(Instant::now()));
-    let reading = clock.elapsed() / 1000;
+    let clock_overhead = clock.elapsed() / 1000;
     let (mut total, mut longest) = (Duration::ZERO, Duration::ZERO);
     for i in 0..count {
-        let before = worked();
+        let before = thread_cpu_time();
         let began = Instant::now();
         black_box(step(i));
-        total += began.elapsed().saturating_sub(reading);
-        longest = longest.max(worked() - before);
+        total += began.elapsed().saturating_sub(clock_overhead);
+        longest = longest.max(thread_cpu_time() - before);
     }
-    let each = total.as_nanos() as f64 / count.max(1) as f64;
-    println!("{name:<36} {count:>9} times {each:>9.1} ns   longest {:>9.1} us", longest.as_nanos() as f64 / 1000.0);
+    let mean_ns = total.as_nanos() as f64 / count.max(1) as f64;
+    println!("{name:<36} {count:>9} times {mean_ns:>9.1} ns   longest {:>9.1} us", longest.as_nanos() as f64 / 1000.0);
 }
 
 fn key(i: usize) -> [u8; 16] {
@@ -106,15 +106,15 @@ fn quicklist(large: usize) {
 }
 
 fn ranked(large: usize) {
-    let (mut ranked, mut rng) = (ZsetTree::new(HashSeed::new(1)), Rng::new(1));
-    measure("ranked insert", large, |i| ranked.insert(&key(i), (i * 7919 % large) as f64));
-    measure("ranked rank", large, |_| ranked.rank(&key(rng.index(large))));
-    measure("ranked new score", large, |i| ranked.insert(&key(i), (i * 104_729 % large) as f64));
+    let (mut tree, mut rng) = (ZsetTree::new(HashSeed::new(1)), Rng::new(1));
+    measure("ranked insert", large, |i| tree.insert(&key(i), (i * 7919 % large) as f64));
+    measure("ranked rank", large, |_| tree.rank(&key(rng.index(large))));
+    measure("ranked new score", large, |i| tree.insert(&key(i), (i * 104_729 % large) as f64));
     measure("ranked range of 100", 10_000, |_| {
         let from = rng.index(large);
-        ranked.range(from..(from + 100).min(large)).map(|(_, score)| score).sum::<f64>()
+        tree.range(from..(from + 100).min(large)).map(|(_, score)| score).sum::<f64>()
     });
-    measure("ranked remove", large, |i| ranked.remove(&key(i)));
+    measure("ranked remove", large, |i| tree.remove(&key(i)));
 }
 
 fn wheel(large: usize) {
@@ -136,9 +136,9 @@ type Bench = fn(usize);
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let whole = args.iter().any(|arg| arg == "--bench");
+    let is_full_run = args.iter().any(|arg| arg == "--bench");
     let wanted = args.iter().find(|arg| !arg.starts_with("--")).map_or("", String::as_str);
-    let large = if whole { 2_000_000 } else { 2_000 };
+    let large = if is_full_run { 2_000_000 } else { 2_000 };
     let all: [(&str, Bench); 6] = [
         ("dict", dict),
         ("intset", intset),

@@ -48,7 +48,7 @@ fn by_key(commands: Vec<Command>) -> BTreeMap<(Vec<u8>, Vec<u8>), Vec<Command>> 
 }
 
 /// Puts the elements of a hash table into an order: they stay in batches of the lengths they had.
-fn order(commands: &mut [Command]) {
+fn sort_elements(commands: &mut [Command]) {
     let width = match &commands[0][0][..] {
         b"SADD" => 1,
         b"HMSET" | b"ZADD" => 2,
@@ -85,7 +85,7 @@ fn rewritten(snapshot: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_base_is_what_a_real_server_writes() {
+fn aof_rewrite_matches_redis_base_file() {
     let (theirs, ours) = (data("base.aof"), rewritten(&data("base.rdb")));
     assert_eq!(ours.len(), theirs.len());
     let (mut theirs, mut ours) = (by_key(commands(&theirs)), by_key(commands(&ours)));
@@ -95,8 +95,8 @@ fn a_base_is_what_a_real_server_writes() {
         // The small forms of hashes and sorted sets have an order, as have integers: it must be the same.
         let is_ordered = [&b"short"[..], b"ints", b"100", b"scores"].iter().any(|tail| key.1.ends_with(tail));
         if !is_ordered {
-            order(theirs);
-            order(ours);
+            sort_elements(theirs);
+            sort_elements(ours);
         }
         for (i, (ours, theirs)) in ours.iter().zip(&*theirs).enumerate() {
             let shown = |command: &Command| command.iter().map(|word| word.escape_ascii().to_string() + " ").collect();

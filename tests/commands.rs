@@ -5,29 +5,29 @@
 //! *Does not know:* a server, a connection, a real clock. tests/commands/FORMAT.md tells what the lines mean.
 //! *Reading order:* `transcript` (the file), `world` (running a request), `reply` (bytes to lines), `rows`.
 
+#[path = "commands/executor.rs"]
+mod executor;
 #[path = "commands/keys.rs"]
 mod keys;
 #[path = "commands/replay.rs"]
 mod replay;
 #[path = "commands/reply.rs"]
 mod reply;
-#[path = "commands/rows.rs"]
-mod rows;
+#[path = "commands/table.rs"]
+mod table;
 #[path = "commands/transcript.rs"]
 mod transcript;
-#[path = "commands/world.rs"]
-mod world;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use executor::{Executor, Outcome};
 use transcript::{Action, Block, Step};
-use world::{Outcome, World};
 
 fn files() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/commands");
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/commands");
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|e| e == "txt")).collect();
     files.sort();
     files
@@ -38,18 +38,18 @@ fn files() -> Vec<PathBuf> {
 #[derive(Default)]
 struct Findings {
     differences: Vec<String>,
-    right: BTreeMap<usize, Vec<String>>,
+    corrected: BTreeMap<usize, Vec<String>>,
 }
 
 fn replay(name: &str, blocks: &[Block]) -> Findings {
     let mut findings = Findings::default();
     for block in blocks {
-        let mut world = World::new(block.resp3);
+        let mut executor = Executor::new(block.resp3);
         for step in &block.steps {
             let outcome = match &step.action {
-                Action::Request(line) => world.request(line),
-                Action::Advance(ms) => world.advance(*ms),
-                Action::Expire => world.expire(),
+                Action::Request(line) => executor.request(line),
+                Action::Advance(ms) => executor.advance(*ms),
+                Action::Expire => executor.expire(),
             };
             findings.compare(name, block, step, outcome);
         }
@@ -75,12 +75,12 @@ impl Findings {
             self.differences.push(text);
         }
         let reply = if reply_is_right { step.reply.clone() } else { outcome.reply };
-        self.right.insert(step.line, [reply, effects].concat());
+        self.corrected.insert(step.line, [reply, effects].concat());
     }
 }
 
 #[test]
-fn the_transcripts_hold() {
+fn transcripts_match_actual_behavior() {
     let files = files();
     assert!(!files.is_empty(), "no transcripts found");
     let bless = std::env::var_os("BLESS").is_some();
@@ -91,7 +91,7 @@ fn the_transcripts_hold() {
         let blocks = transcript::parse(&text).unwrap_or_else(|why| panic!("{name}:{why}"));
         let findings = replay(&name, &blocks);
         if bless && !findings.differences.is_empty() {
-            fs::write(&path, transcript::with_outcomes(&text, &findings.right)).unwrap();
+            fs::write(&path, transcript::with_outcomes(&text, &findings.corrected)).unwrap();
         } else {
             differences.extend(findings.differences);
         }
@@ -109,17 +109,17 @@ fn every_command_appears_in_a_transcript() {
             _ => None,
         }));
     }
-    rows::each_is_requested(&requests);
+    table::assert_all_commands_covered(&requests);
 }
 
 #[test]
-fn a_difference_is_found_and_can_be_blessed() {
+fn transcript_mismatch_is_detected_and_can_be_blessed() {
     let text = "effects\n# a comment\n> SET k v\n< +ok\n~ event set k\n> GET k\n< $ \"v\"\n";
     let right =
         "effects\n# a comment\n> SET k v\n< +OK\n~ op SET k v\n~ event new k\n~ event set k\n> GET k\n< $ \"v\"\n";
     let findings = replay("test", &transcript::parse(text).unwrap());
     assert_eq!(findings.differences.len(), 1, "{:?}", findings.differences);
     assert!(findings.differences[0].starts_with("test:3: > SET k v\n    expected  < +ok"));
-    assert_eq!(transcript::with_outcomes(text, &findings.right), right);
+    assert_eq!(transcript::with_outcomes(text, &findings.corrected), right);
     assert!(replay("test", &transcript::parse(right).unwrap()).differences.is_empty());
 }

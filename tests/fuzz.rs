@@ -12,8 +12,8 @@
 #[path = "fuzz/corpus.rs"]
 mod corpus;
 
-#[path = "fuzz/sound.rs"]
-mod sound;
+#[path = "fuzz/invariants.rs"]
+mod invariants;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
@@ -24,25 +24,25 @@ use redstart::sys::alloc::{control_action, control_number};
 
 /// Memory for each byte of input: a byte of LZF can become 88, two bytes of a listpack a member of a sorted set or a
 /// deadline of a hash's field.
-const BYTES_PER_BYTE: usize = 4096;
-const BYTES_AT_LEAST: usize = 1 << 20;
+const MEMORY_PER_INPUT_BYTE: usize = 4096;
+const BASE_MEMORY_LIMIT: usize = 1 << 20;
 /// Generous, as tests share the machine: what is hunted takes seconds.
-const SLOWEST: Duration = Duration::from_millis(500);
+const TIME_LIMIT: Duration = Duration::from_millis(500);
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
 }
 
 /// Feeds damaged copies of `seeds` to `target`, which tells whether it accepted the input, until time is up.
-fn hunt(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -> bool) {
+fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -> bool) {
     let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
     let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 2));
-    let (mut number, mut accepted, mut most) = (first, 0, (0, 0));
+    let (mut number, mut accepted, mut max_peak) = (first, 0, (0, 0));
     while Instant::now() < end {
         let mut rng = Rng::new(seed ^ number << 20);
         let mut input = seeds[rng.index(seeds.len())].clone();
         for _ in 0..1 + rng.below(3) {
-            damage(&mut input, seeds, &mut rng);
+            mutate(&mut input, seeds, &mut rng);
         }
         control_action(c"thread.peak.reset").expect("jemalloc counts for each thread");
         let began = Instant::now();
@@ -56,14 +56,14 @@ fn hunt(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
                 resume_unwind(panic);
             }
         }
-        let allowed = BYTES_AT_LEAST + input.len() * BYTES_PER_BYTE;
+        let allowed = BASE_MEMORY_LIMIT + input.len() * MEMORY_PER_INPUT_BYTE;
         assert!(peak <= allowed, "{peak} bytes of memory for {} of input: {}", input.len(), shown());
-        assert!(took < SLOWEST + Duration::from_micros(input.len() as u64), "it took {took:?}: {}", shown());
-        most = most.max((peak, input.len()));
+        assert!(took < TIME_LIMIT + Duration::from_micros(input.len() as u64), "it took {took:?}: {}", shown());
+        max_peak = max_peak.max((peak, input.len()));
         number += 1;
     }
     let tried = number - first;
-    let (peak, len) = (most.0 >> 10, most.1);
+    let (peak, len) = (max_peak.0 >> 10, max_peak.1);
     eprintln!("{name}: {tried} inputs tried, {accepted} accepted, at most {peak} KiB of memory (for {len} bytes)");
     assert!(tried >= 100, "hardly anything was tried: {tried}");
     assert!(
@@ -73,8 +73,8 @@ fn hunt(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
 }
 
 /// Does one thing to the input.
-fn damage(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
-    const TELLING: [u8; 17] =
+fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
+    const INTERESTING_BYTES: [u8; 17] =
         [0, 1, 2, 0x3f, 0x40, 0x7f, 0x80, 0x81, 0xbf, 0xc0, 0xc3, 0xdf, 0xe0, 0xf0, 0xf4, 0xfe, 0xff];
     let len = input.len();
     let at = rng.index(len + 1);
@@ -83,11 +83,11 @@ fn damage(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
     let upto = (at + 1 + rng.index(20)).min(len);
     match rng.below(12) {
         0..=2 if at < len => input[at] ^= 1 << rng.below(8),
-        3..=4 if at < len => input[at] = TELLING[rng.index(TELLING.len())],
+        3..=4 if at < len => input[at] = INTERESTING_BYTES[rng.index(INTERESTING_BYTES.len())],
         5 if at < len => input[at] = input[at].wrapping_add([1, 2, 255, 254][rng.index(4)]),
         6 => input.truncate(at),
         7 if at < upto => drop(input.drain(at..upto)),
-        8 => input.splice(at..at, TELLING[..rng.index(4)].to_vec()).for_each(drop),
+        8 => input.splice(at..at, INTERESTING_BYTES[..rng.index(4)].to_vec()).for_each(drop),
         9 if at < upto => {
             let again = input[at..upto].to_vec();
             input.splice(at..at, again).for_each(drop);
@@ -100,8 +100,8 @@ fn damage(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut Rng) {
         _ => {
             // A length beyond everything.
             let huge = [1 << 31, 1 << 40, u64::MAX, len as u64 + 1, 1 << 20][rng.index(5)];
-            let form = [&[0x81], &huge.to_be_bytes()[..]].concat();
-            input.splice(at..(at + 1).min(len), form).for_each(drop);
+            let encoded = [&[0x81], &huge.to_be_bytes()[..]].concat();
+            input.splice(at..(at + 1).min(len), encoded).for_each(drop);
         }
     }
 }
@@ -112,22 +112,22 @@ fn payload(body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_payload_is_read_or_refused() {
+fn corrupted_dump_payload_is_parsed_or_rejected() {
     let bodies = corpus::bodies();
     let limits = corpus::limits();
     for body in &bodies {
         let read = parse_payload(&payload(body), &limits[0], false);
         let value = read.unwrap_or_else(|error| panic!("{error}: \"{}\"", body.escape_ascii()));
-        sound::check(value, &limits[0], &mut Rng::new(1));
+        invariants::check(value, &limits[0], &mut Rng::new(1));
     }
-    hunt("payloads", &bodies, |body, rng| {
+    fuzz("payloads", &bodies, |body, rng| {
         let limits = &limits[rng.index(2)];
-        parse_payload(&payload(body), limits, false).map(|value| sound::check(value, limits, rng)).is_ok()
+        parse_payload(&payload(body), limits, false).map(|value| invariants::check(value, limits, rng)).is_ok()
     });
 }
 
 #[test]
-fn a_snapshot_is_read_or_refused() {
+fn corrupted_rdb_file_is_parsed_or_rejected() {
     let files = corpus::files(&corpus::bodies());
     let read = |file: &[u8], rng: &mut Rng| {
         let limits = corpus::limits()[rng.index(2)];
@@ -146,7 +146,7 @@ fn a_snapshot_is_read_or_refused() {
                     let value = entry.value.into_owned();
                     // The values themselves are the other target's affair.
                     if rng.below(16) == 0 {
-                        sound::check(value, &limits, rng);
+                        invariants::check(value, &limits, rng);
                     }
                     entries += 1;
                 }
@@ -162,12 +162,12 @@ fn a_snapshot_is_read_or_refused() {
     for file in &files {
         assert!(read(file, &mut Rng::new(2)), "a sound file was refused: \"{}\"", file[..50].escape_ascii());
     }
-    hunt("snapshots", &files, read);
+    fuzz("snapshots", &files, read);
 }
 
 /// What stalls and bloats servers that believe a length: 21 bytes or fewer that promise billions.
 #[test]
-fn small_payloads_are_answered_at_once() {
+fn small_payloads_with_huge_lengths_are_rejected_quickly() {
     let limits = &corpus::limits()[0];
     let huge: [&[u8]; 6] = [
         b"\x81\x7f\xff\xff\xff\xff\xff\xff\xff",

@@ -18,7 +18,7 @@ enum Content {
     Str(Vec<u8>),
     List(Vec<Vec<u8>>),
     /// The encoding, and what is in it as text.
-    Rows(&'static str, Vec<Vec<u8>>),
+    Collection(&'static str, Vec<Vec<u8>>),
 }
 
 #[derive(Debug, PartialEq)]
@@ -53,56 +53,56 @@ fn content(value: ValueOwned) -> Content {
                 list.as_ref().for_each(|element| elements.push(element.to_vec()));
                 Content::List(elements)
             }
-            other => Content::Rows(other.as_ref().encoding(), rows(other.as_ref())),
+            other => Content::Collection(other.as_ref().encoding(), element_lines(other.as_ref())),
         },
     }
 }
 
 /// A line for each element, sets and hashes in the order of their bytes.
-fn rows(value: ValueRef<'_>) -> Vec<Vec<u8>> {
+fn element_lines(value: ValueRef<'_>) -> Vec<Vec<u8>> {
     let pair = |left: Vec<u8>, right: Vec<u8>| [left, right].join(&b' ');
     match value {
         ValueRef::Set(set) => {
-            let mut rows: Vec<_> = set.iter().map(|member| member.to_vec()).collect();
-            rows.sort();
-            rows
+            let mut lines: Vec<_> = set.iter().map(|member| member.to_vec()).collect();
+            lines.sort();
+            lines
         }
         ValueRef::Hash(hash) => {
-            let mut rows: Vec<_> = hash.iter().map(|(field, value)| pair(field.to_vec(), value.to_vec())).collect();
-            rows.sort();
-            rows
+            let mut lines: Vec<_> = hash.iter().map(|(field, value)| pair(field.to_vec(), value.to_vec())).collect();
+            lines.sort();
+            lines
         }
         ValueRef::Zset(zset) => {
             zset.iter().map(|(member, score)| pair(format!("{score}").into_bytes(), member.to_vec())).collect()
         }
-        ValueRef::Stream(stream) => stream_rows(stream),
+        ValueRef::Stream(stream) => stream_lines(stream),
         ValueRef::List(_) => unreachable!("lists have a content of their own"),
     }
 }
 
-fn stream_rows(stream: &Stream) -> Vec<Vec<u8>> {
+fn stream_lines(stream: &Stream) -> Vec<Vec<u8>> {
     let id = |id: StreamId| String::from_utf8(id.to_formatted()).unwrap();
     let log = stream.log();
-    let mut rows = Vec::new();
+    let mut lines = Vec::new();
     for entry in log.range(StreamId::MIN, StreamId::MAX) {
-        let mut row = entry.id.to_formatted();
+        let mut line = entry.id.to_formatted();
         for (field, value) in entry.pairs() {
-            row = [row, field.to_vec(), value.to_vec()].join(&b' ');
+            line = [line, field.to_vec(), value.to_vec()].join(&b' ');
         }
-        rows.push(row);
+        lines.push(line);
     }
     let (last, deleted) = (id(log.last_id()), id(log.max_deleted_id()));
-    rows.push(format!("last {last} added {} deleted {deleted}", log.entries_added()).into_bytes());
+    lines.push(format!("last {last} added {} deleted {deleted}", log.entries_added()).into_bytes());
     for (name, group) in stream.groups() {
         let name = String::from_utf8_lossy(name);
-        rows.push(format!("group {name} {} read {}", id(group.last_id), group.entries_read).into_bytes());
+        lines.push(format!("group {name} {} read {}", id(group.last_id), group.entries_read).into_bytes());
         for consumer in group.consumers() {
             let pending: Vec<_> = consumer.pending().iter().map(|pending| id(*pending)).collect();
             let name = String::from_utf8_lossy(consumer.name());
-            rows.push(format!("consumer {name} [{}]", pending.join(" ")).into_bytes());
+            lines.push(format!("consumer {name} [{}]", pending.join(" ")).into_bytes());
         }
     }
-    rows
+    lines
 }
 
 fn read(name: &str) -> File {
@@ -139,7 +139,7 @@ fn read(name: &str) -> File {
     }
 }
 
-fn lasting(content: Content) -> Found {
+fn without_ttl(content: Content) -> Found {
     Found { content, expire: None, idle: None, frequency: None }
 }
 
@@ -160,7 +160,7 @@ fn strings() -> BTreeMap<(u64, Vec<u8>), Found> {
         ("int:64bit-max", i64::MAX),
     ];
     for (key, value) in ints {
-        put(key.as_bytes(), lasting(Content::Int(value)));
+        put(key.as_bytes(), without_ttl(Content::Int(value)));
     }
     let every_byte: Vec<u8> = (0..=255).collect();
     let mut state: u64 = 1;
@@ -185,17 +185,17 @@ fn strings() -> BTreeMap<(u64, Vec<u8>), Found> {
         (&b"long key ".repeat(50), b"v"),
     ];
     for (key, value) in texts {
-        put(key, lasting(Content::Str(value.to_vec())));
+        put(key, without_ttl(Content::Str(value.to_vec())));
     }
-    let expiring = |at, content| Found { expire: Some(at), ..lasting(content) };
+    let expiring = |at, content| Found { expire: Some(at), ..without_ttl(content) };
     put(b"expires:late", expiring(4_102_444_800_123, Content::Str(b"soon".to_vec())));
     put(b"expires:int", expiring(4_102_444_800_000, Content::Int(42)));
-    entries.insert((3, b"other-db".to_vec()), lasting(Content::Str(b"yes".to_vec())));
+    entries.insert((3, b"other-db".to_vec()), without_ttl(Content::Str(b"yes".to_vec())));
     entries
 }
 
 #[test]
-fn strings_of_every_form() {
+fn reads_strings_in_every_encoding() {
     let file = read("strings.rdb");
     assert_eq!(file.entries, strings());
     assert_eq!(file.sizes, [(0, 24, 2), (3, 1, 0)]);
@@ -208,16 +208,16 @@ fn strings_of_every_form() {
 }
 
 #[test]
-fn the_same_without_compression_and_checksum() {
+fn reads_strings_without_compression_and_checksum() {
     let file = read("strings-plain.rdb");
     assert_eq!(file.entries, strings());
     assert_eq!(file.checksum, Some(Checksum::NotWritten));
 }
 
 #[test]
-fn lists_of_listpacks_and_plain_nodes() {
+fn reads_lists_with_listpack_and_plain_nodes() {
     let text = |text: &str| text.as_bytes().to_vec();
-    let list = |elements: Vec<Vec<u8>>| lasting(Content::List(elements));
+    let list = |elements: Vec<Vec<u8>>| without_ttl(Content::List(elements));
     let ints = "0 127 128 -1 -4096 4095 4096 -32768 32767 -8388608 8388607 -2147483648 2147483647 \
                 -9223372036854775808 9223372036854775807 9223372036854775808";
     let expected = BTreeMap::from([
@@ -234,7 +234,7 @@ fn lists_of_listpacks_and_plain_nodes() {
 }
 
 #[test]
-fn access_times_of_both_policies() {
+fn reads_lru_idle_time_and_lfu_frequency() {
     let lru = read("lru.rdb");
     let idle: Vec<_> = lru.entries.iter().map(|((_, key), found)| (&key[..], found.idle, found.frequency)).collect();
     let expected: [(&[u8], _, _); 4] =
@@ -250,28 +250,28 @@ fn access_times_of_both_policies() {
 }
 
 #[test]
-fn every_type_and_encoding() {
+fn reads_every_type_and_encoding() {
     let text = |text: &str| text.as_bytes().to_vec();
-    let rows = |encoding, rows: &[&str]| Content::Rows(encoding, rows.iter().map(|row| text(row)).collect());
+    let rows = |encoding, rows: &[&str]| Content::Collection(encoding, rows.iter().map(|row| text(row)).collect());
     let (long, member) = ("f ".to_string() + &"v".repeat(100), "1.5 ".to_string() + &"m".repeat(100));
-    let expiring = |at, content| Found { expire: Some(at), ..lasting(content) };
+    let expiring = |at, content| Found { expire: Some(at), ..without_ttl(content) };
     let stream =
         ["1-1 f v", "2-1 f w", "last 2-1 added 2 deleted 0-0", "group group 1-1 read 1", "consumer consumer [1-1]"];
     let expected = BTreeMap::from([
-        ((0, text("string")), lasting(Content::Str(text("s")))),
-        ((0, text("set:intset")), lasting(rows("intset", &["1", "2", "300000"]))),
+        ((0, text("string")), without_ttl(Content::Str(text("s")))),
+        ((0, text("set:intset")), without_ttl(rows("intset", &["1", "2", "300000"]))),
         ((0, text("set:table")), expiring(4_102_444_800_123, rows("hashtable", &["a", "b", "c"]))),
-        ((0, text("hash:listpack")), lasting(rows("listpack", &["f 1", "g two"]))),
-        ((0, text("hash:table")), lasting(rows("hashtable", &[&long]))),
-        ((0, text("zset:listpack")), lasting(rows("listpack", &["1 one", "2.5 two"]))),
-        ((0, text("zset:table")), lasting(rows("skiplist", &["-inf low", &member]))),
+        ((0, text("hash:listpack")), without_ttl(rows("listpack", &["f 1", "g two"]))),
+        ((0, text("hash:table")), without_ttl(rows("hashtable", &[&long]))),
+        ((0, text("zset:listpack")), without_ttl(rows("listpack", &["1 one", "2.5 two"]))),
+        ((0, text("zset:table")), without_ttl(rows("skiplist", &["-inf low", &member]))),
         ((0, text("stream")), expiring(4_102_444_800_000, rows("stream", &stream))),
     ]);
     assert_eq!(read("types.rdb").entries, expected);
 }
 
 #[test]
-fn a_check_passes_every_type_and_counts() {
+fn check_accepts_every_type_and_counts_keys() {
     let now = Millis(1_700_000_000_000);
     for (name, keys, expires) in [("types.rdb", 8, 2), ("strings.rdb", 25, 2), ("lists.rdb", 5, 1), ("lru.rdb", 4, 1)] {
         let bytes = data(name);
@@ -292,7 +292,7 @@ fn a_check_passes_every_type_and_counts() {
 }
 
 #[test]
-fn a_check_tells_of_each_key_where_it_is_and_what() {
+fn check_reports_type_offset_and_size_of_each_key() {
     let bytes = data("types.rdb");
     let mut keys = Vec::new();
     let options = ReadOptions { limit: Some(bytes.len() as u64), ..ReadOptions::default() };
@@ -314,7 +314,7 @@ fn a_check_tells_of_each_key_where_it_is_and_what() {
 }
 
 #[test]
-fn a_check_says_where_it_stopped() {
+fn check_failure_reports_phase_key_type_and_offset() {
     let mut bytes = data("lists.rdb");
     // The header of the first listpack: its key and type are known by then.
     let at = bytes.windows(4).position(|w| w == b"ints").unwrap() + 4;
@@ -327,7 +327,7 @@ fn a_check_says_where_it_stopped() {
 }
 
 #[test]
-fn every_cut_of_a_real_file_is_an_error() {
+fn every_truncation_of_a_redis_file_is_an_error() {
     for name in ["strings.rdb", "lists.rdb", "types.rdb", "lfu.rdb"] {
         let bytes = data(name);
         for len in 0..bytes.len() {
@@ -340,7 +340,7 @@ fn every_cut_of_a_real_file_is_an_error() {
 }
 
 #[test]
-fn every_flipped_bit_of_a_real_file_is_an_error() {
+fn every_bit_flip_in_a_redis_file_is_an_error() {
     for name in ["strings.rdb", "types.rdb", "lfu.rdb"] {
         let mut bytes = data(name);
         let limit = Some(bytes.len() as u64);

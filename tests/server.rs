@@ -6,8 +6,8 @@
 #[path = "server/harness.rs"]
 mod harness;
 
-#[path = "server/machines.rs"]
-mod machines;
+#[path = "server/netns.rs"]
+mod netns;
 
 #[path = "server/nodes.rs"]
 mod nodes;
@@ -18,8 +18,8 @@ mod acl;
 #[path = "server/clients.rs"]
 mod clients;
 
-#[path = "server/acknowledged.rs"]
-mod acknowledged;
+#[path = "server/aof_durability.rs"]
+mod aof_durability;
 
 #[path = "server/aof.rs"]
 mod aof;
@@ -36,8 +36,8 @@ mod blocking;
 #[path = "server/check_config.rs"]
 mod check_config;
 
-#[path = "server/children.rs"]
-mod children;
+#[path = "server/child_failures.rs"]
+mod child_failures;
 
 #[path = "server/clocks.rs"]
 mod clocks;
@@ -69,11 +69,11 @@ mod config;
 #[path = "server/config_errors.rs"]
 mod config_errors;
 
-#[path = "server/config_refused.rs"]
-mod config_refused;
+#[path = "server/config_atomicity.rs"]
+mod config_atomicity;
 
-#[path = "server/confined.rs"]
-mod confined;
+#[path = "server/seccomp.rs"]
+mod seccomp;
 
 #[path = "server/connection.rs"]
 mod connection;
@@ -84,11 +84,11 @@ mod container;
 #[path = "server/crash.rs"]
 mod crash;
 
-#[path = "server/damage.rs"]
-mod damage;
+#[path = "server/aof_damage.rs"]
+mod aof_damage;
 
-#[path = "server/disk.rs"]
-mod disk;
+#[path = "server/disk_errors.rs"]
+mod disk_errors;
 
 #[path = "server/debug.rs"]
 mod debug;
@@ -102,8 +102,8 @@ mod defrag;
 #[path = "server/evict.rs"]
 mod evict;
 
-#[path = "server/flight.rs"]
-mod flight;
+#[path = "server/group_commit.rs"]
+mod group_commit;
 
 #[path = "server/foreign_snapshots.rs"]
 mod foreign_snapshots;
@@ -111,8 +111,8 @@ mod foreign_snapshots;
 #[path = "server/functions.rs"]
 mod functions;
 
-#[path = "server/losses.rs"]
-mod losses;
+#[path = "server/cluster_availability.rs"]
+mod cluster_availability;
 
 #[path = "server/large_values.rs"]
 mod large_values;
@@ -120,17 +120,17 @@ mod large_values;
 #[path = "server/info.rs"]
 mod info;
 
-#[path = "server/crowds.rs"]
-mod crowds;
+#[path = "server/fairness.rs"]
+mod fairness;
 
 #[path = "server/install.rs"]
 mod install;
 
-#[path = "server/neighbours.rs"]
-mod neighbours;
+#[path = "server/process_setup.rs"]
+mod process_setup;
 
-#[path = "server/observation.rs"]
-mod observation;
+#[path = "server/diagnostics.rs"]
+mod diagnostics;
 
 #[path = "server/memory_pressure.rs"]
 mod memory_pressure;
@@ -165,8 +165,8 @@ mod skipped_commands;
 #[path = "server/scripting.rs"]
 mod scripting;
 
-#[path = "server/administrator.rs"]
-mod administrator;
+#[path = "server/standalone_admin.rs"]
+mod standalone_admin;
 
 #[path = "server/instances.rs"]
 mod instances;
@@ -178,8 +178,8 @@ mod master_and_replica;
 mod sentinel;
 #[path = "server/sentinel_admin/mod.rs"]
 mod sentinel_admin;
-#[path = "server/sentinel_machines.rs"]
-mod sentinel_machines;
+#[path = "server/sentinel_partitions.rs"]
+mod sentinel_partitions;
 
 #[path = "server/shutdown.rs"]
 mod shutdown;

@@ -31,7 +31,7 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 /// Runs `target` with one generator after the other until time is up. It tells how many operations it did.
-fn hunt(name: &str, mut target: impl FnMut(&mut Rng) -> u64) {
+fn fuzz(name: &str, mut target: impl FnMut(&mut Rng) -> u64) {
     let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
     let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 1));
     let (mut number, mut operations) = (first, 0);
@@ -51,7 +51,7 @@ fn hunt(name: &str, mut target: impl FnMut(&mut Rng) -> u64) {
 }
 
 /// Short and long texts, integers of every width, and texts that look like integers.
-fn text(rng: &mut Rng) -> Vec<u8> {
+fn random_string(rng: &mut Rng) -> Vec<u8> {
     match rng.below(9) {
         0 => (rng.next_u64() as i64 >> rng.below(64)).to_string().into_bytes(),
         1 => vec![b'z'; [0, 60, 63, 64, 300, 4095, 4096, 9000][rng.index(8)]],
@@ -65,8 +65,8 @@ fn index(rng: &mut Rng, len: usize) -> usize {
 }
 
 #[test]
-fn dicts_are_maps() {
-    hunt("dict", |rng| {
+fn dict_matches_hash_map() {
+    fuzz("dict", |rng| {
         let mut dict = Dict::new(HashSeed::new(rng.next_u64()));
         let mut model: HashMap<Vec<u8>, Vec<u8>> = HashMap::new();
         let (count, keys) = (1 + rng.below(3000), 1 + rng.below(2000));
@@ -77,7 +77,7 @@ fn dicts_are_maps() {
             }
             match rng.below(10) {
                 0..6 => {
-                    let value = text(rng);
+                    let value = random_string(rng);
                     assert_eq!(dict.insert(&key, &value), model.insert(key, value).is_none());
                 }
                 6..9 => assert_eq!(dict.remove(&key), model.remove(&key).is_some()),
@@ -103,8 +103,8 @@ fn dicts_are_maps() {
 }
 
 #[test]
-fn intsets_are_sets_of_integers() {
-    hunt("intset", |rng| {
+fn intset_matches_btree_set() {
+    fuzz("intset", |rng| {
         let (mut set, mut model) = (Intset::new(), BTreeSet::new());
         let (count, widest) = (rng.below(400), rng.below(64));
         for _ in 0..count {
@@ -133,17 +133,17 @@ fn intsets_are_sets_of_integers() {
 }
 
 #[test]
-fn packs_are_rows_of_texts() {
-    hunt("pack", |rng| {
+fn forward_listpack_matches_vec() {
+    fuzz("pack", |rng| {
         let (mut pack, mut model) = (ForwardListpack::new(), Vec::<Vec<u8>>::new());
         let count = rng.below(120);
         for _ in 0..count {
-            let (text, i) = (text(rng), rng.index(model.len() + 1));
+            let (string, i) = (random_string(rng), rng.index(model.len() + 1));
             let at = pack.as_ref().nth(i);
             match (rng.below(6), at) {
                 (0, Some(at)) => {
-                    pack.replace(at, &text);
-                    model[i] = text;
+                    pack.replace(at, &string);
+                    model[i] = string;
                 }
                 (1, Some(at)) => {
                     let n = 1 + index(rng, 3);
@@ -152,17 +152,17 @@ fn packs_are_rows_of_texts() {
                 }
                 (2, Some(at)) => assert_eq!(pack.as_ref().get(at).to_vec(), model[i]),
                 (3, _) => {
-                    let found = pack.as_ref().find(&text, 1);
-                    assert_eq!(found, model.iter().position(|t| *t == text).and_then(|i| pack.as_ref().nth(i)));
+                    let found = pack.as_ref().find(&string, 1);
+                    assert_eq!(found, model.iter().position(|t| *t == string).and_then(|i| pack.as_ref().nth(i)));
                 }
                 (_, at) => {
-                    pack.insert(at.unwrap_or(pack.as_ref().end()), &text);
-                    model.insert(i, text);
+                    pack.insert(at.unwrap_or(pack.as_ref().end()), &string);
+                    model.insert(i, string);
                 }
             }
         }
-        let texts = |pack: ForwardListpackRef<'_>| pack.iter().map(|(_, elem)| elem.to_vec()).collect::<Vec<_>>();
-        assert_eq!((pack.len(), texts(pack.as_ref())), (model.len(), model));
+        let strings = |pack: ForwardListpackRef<'_>| pack.iter().map(|(_, elem)| elem.to_vec()).collect::<Vec<_>>();
+        assert_eq!((pack.len(), strings(pack.as_ref())), (model.len(), model));
         let mut bytes = pack.into_bytes();
         for _ in 0..4 {
             let at = index(rng, bytes.len());
@@ -171,7 +171,7 @@ fn packs_are_rows_of_texts() {
             }
             if ForwardListpack::validate(&bytes) {
                 let pack = ForwardListpackRef::new(&bytes);
-                assert_eq!(texts(pack).len(), pack.len());
+                assert_eq!(strings(pack).len(), pack.len());
             }
         }
         count + 4
@@ -179,17 +179,17 @@ fn packs_are_rows_of_texts() {
 }
 
 #[test]
-fn listpacks_are_rows_of_texts_that_can_be_walked_both_ways() {
-    hunt("listpack", |rng| {
+fn listpack_matches_vec_deque_in_both_directions() {
+    fuzz("listpack", |rng| {
         let (mut pack, mut model) = (Listpack::new(), VecDeque::<Vec<u8>>::new());
         let count = rng.below(120);
         for _ in 0..count {
-            let (text, i) = (text(rng), rng.index(model.len() + 1));
+            let (string, i) = (random_string(rng), rng.index(model.len() + 1));
             let at = pack.as_ref().nth(i);
             match (rng.below(8), at) {
                 (0, Some(at)) => {
-                    pack.replace(at, &text);
-                    model[i] = text;
+                    pack.replace(at, &string);
+                    model[i] = string;
                 }
                 (1, Some(at)) => {
                     let n = 1 + index(rng, 3);
@@ -199,27 +199,27 @@ fn listpacks_are_rows_of_texts_that_can_be_walked_both_ways() {
                 (2, _) => assert_eq!(pack.pop_front(|elem| elem.to_vec()), model.pop_front()),
                 (3, _) => assert_eq!(pack.pop_back(|elem| elem.to_vec()), model.pop_back()),
                 (4, _) => {
-                    pack.push_front(&text);
-                    model.push_front(text);
+                    pack.push_front(&string);
+                    model.push_front(string);
                 }
                 (_, at) => {
-                    pack.insert(at.unwrap_or(pack.as_ref().end()), &text);
-                    model.insert(i, text);
+                    pack.insert(at.unwrap_or(pack.as_ref().end()), &string);
+                    model.insert(i, string);
                 }
             }
         }
-        let texts = |pack: ListpackRef<'_>| pack.iter().map(|(_, elem)| elem.to_vec()).collect::<Vec<_>>();
+        let strings = |pack: ListpackRef<'_>| pack.iter().map(|(_, elem)| elem.to_vec()).collect::<Vec<_>>();
         let back = (0..pack.len()).map(|i| pack.as_ref().nth_back(i).expect("so many there are"));
         let back: Vec<_> = back.map(|at| pack.as_ref().get(at).to_vec()).collect();
         assert!(back.iter().rev().eq(model.iter()));
-        assert_eq!((pack.len(), texts(pack.as_ref())), (model.len(), Vec::from(model)));
+        assert_eq!((pack.len(), strings(pack.as_ref())), (model.len(), Vec::from(model)));
         let mut bytes = pack.into_bytes();
         for _ in 0..4 {
             let at = index(rng, bytes.len());
             bytes[at] = rng.next_u64() as u8;
             if Listpack::check(&bytes).is_ok() {
                 let pack = ListpackRef::new(&bytes);
-                assert_eq!(texts(pack).len(), pack.len());
+                assert_eq!(strings(pack).len(), pack.len());
             }
         }
         count + 4
@@ -227,8 +227,8 @@ fn listpacks_are_rows_of_texts_that_can_be_walked_both_ways() {
 }
 
 #[test]
-fn quicklists_are_lists() {
-    hunt("quicklist", |rng| {
+fn quicklist_matches_vec_deque() {
+    fuzz("quicklist", |rng| {
         let fill = [-2, -1, 1, 3, 16][rng.index(5)];
         let plain_threshold = [NodeLimits::PLAIN_THRESHOLD, 100][rng.index(2)];
         let mut list = Quicklist::new(NodeLimits { fill, depth: rng.index(3), plain_threshold });
@@ -236,25 +236,25 @@ fn quicklists_are_lists() {
         let most = if rng.below(8) == 0 { 20_000 } else { 400 };
         let count = rng.below(most);
         for _ in 0..count {
-            let (text, i) = (text(rng), rng.index(model.len() + 1));
+            let (string, i) = (random_string(rng), rng.index(model.len() + 1));
             match rng.below(14) {
                 0..4 => {
-                    list.push(End::Right, Elem::parse(&text));
-                    model.push_back(text);
+                    list.push(End::Right, Elem::parse(&string));
+                    model.push_back(string);
                 }
                 4..8 => {
-                    list.push(End::Left, Elem::parse(&text));
-                    model.push_front(text);
+                    list.push(End::Left, Elem::parse(&string));
+                    model.push_front(string);
                 }
                 8 => assert_eq!(list.pop(End::Left, |elem| elem.to_vec()), model.pop_front()),
                 9 => assert_eq!(list.pop(End::Right, |elem| elem.to_vec()), model.pop_back()),
                 10 => {
-                    list.insert(i, Elem::parse(&text));
-                    model.insert(i, text);
+                    list.insert(i, Elem::parse(&string));
+                    model.insert(i, string);
                 }
                 11 if i < model.len() => {
-                    list.replace(i, Elem::parse(&text));
-                    model[i] = text;
+                    list.replace(i, Elem::parse(&string));
+                    model[i] = string;
                 }
                 12 => {
                     let n = index(rng, 60);
@@ -271,12 +271,12 @@ fn quicklists_are_lists() {
                 }
             }
         }
-        let mut texts = Vec::new();
+        let mut strings = Vec::new();
         list.walk(0, End::Right, |elem| {
-            texts.push(elem.to_vec());
+            strings.push(elem.to_vec());
             ControlFlow::Continue(())
         });
-        assert_eq!((list.len(), texts), (model.len(), Vec::from(model)));
+        assert_eq!((list.len(), strings), (model.len(), Vec::from(model)));
         count
     });
 }
@@ -288,9 +288,9 @@ fn ordered(score: f64) -> i64 {
 }
 
 #[test]
-fn ranked_members_are_in_the_order_of_scores_and_names() {
-    hunt("ranked", |rng| {
-        let mut ranked = ZsetTree::new(HashSeed::new(rng.next_u64()));
+fn zset_tree_orders_by_score_then_member() {
+    fuzz("ranked", |rng| {
+        let mut tree = ZsetTree::new(HashSeed::new(rng.next_u64()));
         let (mut scores, mut order) = (HashMap::<Vec<u8>, f64>::new(), BTreeSet::new());
         let (count, members, spread) = (rng.below(3000), 1 + rng.below(1500), 1 + rng.below(200));
         for _ in 0..count {
@@ -300,31 +300,31 @@ fn ranked_members_are_in_the_order_of_scores_and_names() {
                     let score =
                         [rng.below(spread) as f64 - 9.5, f64::INFINITY, -1e300][rng.index(20).saturating_sub(17)];
                     let before = scores.insert(member.clone(), score);
-                    assert_eq!(ranked.insert(&member, score), before);
+                    assert_eq!(tree.insert(&member, score), before);
                     before.map(|before| order.remove(&(ordered(before), member.clone())));
                     order.insert((ordered(score), member));
                 }
                 7..9 => {
                     let before = scores.remove(&member);
-                    assert_eq!(ranked.remove(&member), before);
+                    assert_eq!(tree.remove(&member), before);
                     before.map(|before| order.remove(&(ordered(before), member)));
                 }
                 9 if rng.below(20) == 0 => {
                     let (from, n) = (index(rng, order.len()), index(rng, 40));
                     let to = (from + n).min(order.len());
-                    ranked.remove_range(from..to, |member, _| assert!(scores.remove(member).is_some()));
+                    tree.remove_range(from..to, |member, _| assert!(scores.remove(member).is_some()));
                     order.retain(|(_, member)| scores.contains_key(member));
                 }
                 _ => {
                     let rank = order.iter().position(|(_, other)| *other == member);
-                    assert_eq!(ranked.rank(&member), rank.map(|rank| (rank, scores[&member])));
+                    assert_eq!(tree.rank(&member), rank.map(|rank| (rank, scores[&member])));
                 }
             }
         }
-        assert_eq!(ranked.len(), order.len());
-        assert!(ranked.iter().map(|(member, _)| member).eq(order.iter().map(|(_, member)| member.as_slice())));
+        assert_eq!(tree.len(), order.len());
+        assert!(tree.iter().map(|(member, _)| member).eq(order.iter().map(|(_, member)| member.as_slice())));
         let bound = rng.below(spread) as f64 - 9.5;
-        assert_eq!(ranked.count_below(bound, false), scores.values().filter(|score| **score < bound).count());
+        assert_eq!(tree.count_below(bound, false), scores.values().filter(|score| **score < bound).count());
         count
     });
 }
@@ -340,17 +340,17 @@ fn rounding(ahead: i64) -> i64 {
 }
 
 #[test]
-fn wheels_fire_what_is_due_in_time_and_early_only_what_was_rounded() {
-    hunt("wheel", |rng| {
+fn timing_wheel_fires_on_time_or_early_within_rounding() {
+    fuzz("wheel", |rng| {
         let (mut wheel, mut now) = (Wheel::new(), 1_700_000_000_000_i64);
         // By number: deadline and time of filing.
         let mut model = BTreeMap::<u64, (i64, i64)>::new();
         let (count, furthest) = (rng.below(600), 1 + rng.below(40));
         for number in 0..count {
             if rng.below(3) > 0 {
-                let deadline = now + (rng.next_u64() >> (63 - rng.below(furthest))) as i64;
-                wheel.schedule(Millis(now), number, Millis(deadline));
-                model.insert(number, (deadline, now));
+                let expire_at = now + (rng.next_u64() >> (63 - rng.below(furthest))) as i64;
+                wheel.schedule(Millis(now), number, Millis(expire_at));
+                model.insert(number, (expire_at, now));
                 continue;
             }
             let most = 1 << rng.below(furthest);
@@ -361,14 +361,14 @@ fn wheels_fire_what_is_due_in_time_and_early_only_what_was_rounded() {
                 assert!(calls < 10_000, "it does not come to rest");
             }
             for record in fired {
-                let (deadline, filed) = model.remove(&record.hash40).expect("a record fires once");
-                if deadline > now {
-                    assert!(deadline - now <= rounding(deadline - filed), "{} ms early", deadline - now);
-                    wheel.schedule(Millis(now), record.hash40, Millis(deadline));
-                    model.insert(record.hash40, (deadline, now));
+                let (expire_at, scheduled_at) = model.remove(&record.hash40).expect("a record fires once");
+                if expire_at > now {
+                    assert!(expire_at - now <= rounding(expire_at - scheduled_at), "{} ms early", expire_at - now);
+                    wheel.schedule(Millis(now), record.hash40, Millis(expire_at));
+                    model.insert(record.hash40, (expire_at, now));
                 }
             }
-            let first = model.values().map(|&(deadline, _)| deadline).min();
+            let first = model.values().map(|&(expire_at, _)| expire_at).min();
             assert!(first.is_none_or(|first| first > now), "all that is due has fired");
             let next = wheel.next_due(Millis(now)).map(|next| next.0);
             assert!(next.is_some() == first.is_some() && next <= first);

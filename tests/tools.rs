@@ -3,8 +3,8 @@
 //! *Duty:* their lines, exit codes and what they do to files. Where the machine has the programs of 7.0.15 they are run
 //! on copies of the same files, and everything they print must be printed here too.
 
-#[path = "server/lacking.rs"]
-mod lacking;
+#[path = "server/prerequisites.rs"]
+mod prerequisites;
 
 #[path = "tools/bench.rs"]
 mod bench;

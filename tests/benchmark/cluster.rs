@@ -7,15 +7,15 @@ const SLOTS: [[&str; 2]; 3] = [["0", "5460"], ["5461", "10922"], ["10923", "1638
 
 #[track_caller]
 fn cluster() -> Vec<Server> {
-    let nodes = Server::nodes(3);
+    let nodes = Server::cluster_nodes(3);
     let first = nodes[0].port;
     for (at, (node, [from, to])) in nodes.iter().zip(SLOTS).enumerate() {
         let mut client = node.client();
-        assert_eq!(client.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(at + 1).to_string()]), status("OK"));
-        assert_eq!(client.ask(&["CLUSTER", "ADDSLOTSRANGE", from, to]), status("OK"));
-        assert_eq!(client.ask(&["CLUSTER", "MEET", "127.0.0.1", &first.to_string()]), status("OK"));
+        assert_eq!(client.call(&["CLUSTER", "SET-CONFIG-EPOCH", &(at + 1).to_string()]), status("OK"));
+        assert_eq!(client.call(&["CLUSTER", "ADDSLOTSRANGE", from, to]), status("OK"));
+        assert_eq!(client.call(&["CLUSTER", "MEET", "127.0.0.1", &first.to_string()]), status("OK"));
     }
-    let is_well = |node: &Server| node.client().ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
+    let is_well = |node: &Server| node.client().call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
     wait_until("the cluster to be well", || nodes.iter().all(is_well));
     nodes
 }
@@ -41,16 +41,16 @@ fn all_masters_are_loaded() {
 #[test]
 fn replicas_are_loaded_where_that_is_asked_for() {
     let mut nodes = cluster();
-    nodes.extend(Server::nodes(1));
-    let (master, mut replica) = (nodes[0].client().ask(&["CLUSTER", "MYID"]).text(), nodes[3].client());
-    assert_eq!(replica.ask(&["CLUSTER", "MEET", "127.0.0.1", &nodes[0].port.to_string()]), status("OK"));
-    wait_until("the new node to follow", || replica.ask(&["CLUSTER", "REPLICATE", &master]) == status("OK"));
+    nodes.extend(Server::cluster_nodes(1));
+    let (master, mut replica) = (nodes[0].client().call(&["CLUSTER", "MYID"]).text(), nodes[3].client());
+    assert_eq!(replica.call(&["CLUSTER", "MEET", "127.0.0.1", &nodes[0].port.to_string()]), status("OK"));
+    wait_until("the new node to follow", || replica.call(&["CLUSTER", "REPLICATE", &master]) == status("OK"));
     // It is not asked before the others know what it is, and it answers only when it has the data.
-    let knows = |node: &Server| node.client().ask(&["CLUSTER", "NODES"]).text().contains(&format!("slave {master}"));
+    let knows = |node: &Server| node.client().call(&["CLUSTER", "NODES"]).text().contains(&format!("slave {master}"));
     wait_until("all to know the replica", || nodes.iter().all(knows));
-    wait_until("the data", || replica.ask(&["INFO", "replication"]).text().contains("master_link_status:up"));
+    wait_until("the data", || replica.call(&["INFO", "replication"]).text().contains("master_link_status:up"));
     let gets = |line: &str| {
-        nodes.iter().for_each(|node| assert_eq!(node.client().ask(&["CONFIG", "RESETSTAT"]), status("OK")));
+        nodes.iter().for_each(|node| assert_eq!(node.client().call(&["CONFIG", "RESETSTAT"]), status("OK")));
         let out = well(nodes[1].port, &format!("--cluster -t get -n 800 -c 8 {line}"));
         (out, nodes.iter().map(|node| calls(&mut node.client(), "get")).collect::<Vec<_>>())
     };
@@ -72,15 +72,15 @@ fn a_slot_that_moves_is_followed() {
     // Which slot the keys of the first node are in.
     well(nodes[0].port, "--cluster -n 100 -q set key{tag} value");
     let (mut old, mut new) = (nodes[0].client(), nodes[1].client());
-    let key = old.ask(&["RANDOMKEY"]).text();
-    let Reply::Int(slot) = old.ask(&["CLUSTER", "KEYSLOT", &key]) else { panic!("no slot") };
-    assert_eq!(old.ask(&["DEL", &key]), Reply::Int(1));
+    let key = old.call(&["RANDOMKEY"]).text();
+    let Reply::Int(slot) = old.call(&["CLUSTER", "KEYSLOT", &key]) else { panic!("no slot") };
+    assert_eq!(old.call(&["DEL", &key]), Reply::Int(1));
 
     let load = start(nodes[0].port, "--cluster -n 1000000000 -q get key{tag}");
     wait_until("load", || calls(&mut old, "get") > 100);
-    let id = new.ask(&["CLUSTER", "MYID"]).text();
+    let id = new.call(&["CLUSTER", "MYID"]).text();
     for client in [&mut new, &mut old] {
-        assert_eq!(client.ask(&["CLUSTER", "SETSLOT", &slot.to_string(), "NODE", &id]), status("OK"));
+        assert_eq!(client.call(&["CLUSTER", "SETSLOT", &slot.to_string(), "NODE", &id]), status("OK"));
     }
     wait_until("the new slots", || load.error().contains("WARNING: Cluster slots configuration changed"));
     let before = calls(&mut old, "get");

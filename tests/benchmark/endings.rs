@@ -53,7 +53,7 @@ fn a_server_that_ends_in_the_middle_ends_the_run() {
     let load = start(server.port, "-n 1000000000 --threads 2 -q get key");
     wait_until("load", || calls(&mut client, "get") > 1000);
     drop(server);
-    let said = load.end();
+    let said = load.wait_for_exit();
     assert!(said.code == Some(1) && said.error.starts_with("Error: ") && said.error.lines().count() == 1, "{said:?}");
 }
 

@@ -10,7 +10,7 @@ fn a_server_takes_what_comes() {
     let mut client = server.client();
     let out = well(server.port, "--fuzz -n 6000 -c 4 --seed 3 --fuzz-mode malformed-commands,config-commands");
     assert!(out.starts_with("Random commands on 4 connections, --seed 3\n6000 commands in "), "{out}");
-    let kinds = client.ask(&["INFO", "commandstats"]).text().lines().count();
+    let kinds = client.call(&["INFO", "commandstats"]).text().lines().count();
     assert!(kinds > 150, "{kinds} commands are not many");
     // Without malformed ones nearly all are commands as the server knows them.
     let out = well(server.port, "--fuzz -n 6000 -c 1 --seed 4");
@@ -33,7 +33,7 @@ fn a_server_that_ends_or_talks_nonsense_is_told_of() {
     let load = start(server.port, "--fuzz -n 1000000000 -c 2");
     wait_until("load", || calls(&mut client, "echo") > 3);
     drop(server);
-    let said = load.end();
+    let said = load.wait_for_exit();
     assert!(said.code == Some(1) && said.error.contains(". The last commands of this connection:\n    \""), "{said:?}");
     let said = run(talker(b"hello\r\n"), "--fuzz -n 100 -c 1");
     assert!(said.code == Some(1) && said.error.contains(": what it says is no reply. The last"), "{said:?}");

@@ -1,7 +1,7 @@
 //! What reaches the server: commands, keys, connections, logins.
 
-use crate::harness::{Reply, Server, bulk, left_out, wait_until};
-use crate::program::{OURS, Running, calls, run, start, well};
+use crate::harness::{Reply, Server, bulk, skip_missing, wait_until};
+use crate::program::{OURS, RunningProcess, calls, run, start, well};
 use std::path::Path;
 
 #[test]
@@ -9,7 +9,7 @@ fn all_tests_are_sent_as_often_as_asked() {
     let server = Server::start();
     let mut client = server.client();
     // The harness may have sent PING while it waited for the start.
-    client.ask(&["CONFIG", "RESETSTAT"]);
+    client.call(&["CONFIG", "RESETSTAT"]);
     let out = well(server.port, "-n 300 -c 7 -r 100 -q");
     assert_eq!(out.lines().filter(|line| line.contains("requests per second")).count(), 22, "{out}");
     for (command, times) in
@@ -21,7 +21,7 @@ fn all_tests_are_sent_as_often_as_asked() {
     well(server.port, "-n 3 -c 50 -q incr a");
     well(server.port, "-n 10 -c 2 -P 4 -q incr b");
     well(server.port, "-n 1000 -c 3 --threads 5 -P 3 -q incr c");
-    assert_eq!(["a", "b", "c"].map(|key| client.ask(&["GET", key])), ["3", "12", "1002"].map(bulk));
+    assert_eq!(["a", "b", "c"].map(|key| client.call(&["GET", key])), ["3", "12", "1002"].map(bulk));
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn functions_are_loaded_and_called_if_they_are_named() {
     assert!(out.contains("FUNCTION LOAD: ") && out.contains("FCALL: "), "{out}");
     // One for the calls, beside those that are measured.
     assert_eq!(["function|load", "fcall"].map(|command| calls(&mut client, command)), [61, 60]);
-    assert_eq!(client.ask(&["FCALL", "foo1", "1", "a"]), bulk("a"));
+    assert_eq!(client.call(&["FCALL", "foo1", "1", "a"]), bulk("a"));
 }
 
 #[test]
@@ -41,11 +41,11 @@ fn commands_may_follow_each_other() {
     let mut client = server.client();
     let out = well(server.port, "-n 700 -P 5 --json -- multi ; 5 incr a ; exec");
     assert!(out.contains("\"test\":\"multi ; 5 incr a ; exec\",\"requests\":700,"), "{out}");
-    assert_eq!((client.ask(&["GET", "a"]), calls(&mut client, "exec")), (bulk("500"), 100));
+    assert_eq!((client.call(&["GET", "a"]), calls(&mut client, "exec")), (bulk("500"), 100));
     // Each sequence has numbers of its own.
     well(server.port, "-n 600 -r 1000 --sequential set key:__rand_1st__ x ; rpush list __rand_1st__ ; ping");
     assert_eq!(
-        (client.ask(&["LLEN", "list"]), client.ask(&["EXISTS", "key:000000000199"])),
+        (client.call(&["LLEN", "list"]), client.call(&["EXISTS", "key:000000000199"])),
         (Reply::Int(200), Reply::Int(1))
     );
 }
@@ -59,13 +59,13 @@ fn multipath_tcp_is_used_where_it_is_asked_for() {
         let line = protocols.lines().find(|line| line.starts_with("MPTCP "))?;
         line.split_ascii_whitespace().nth(2)?.parse::<u32>().ok()
     };
-    let Some(before) = sockets() else { return left_out("Multipath TCP") };
+    let Some(before) = sockets() else { return skip_missing("Multipath TCP") };
     let idle = start(server.port, "--mptcp -I -c 20 --threads 2");
-    wait_until("the connections", || client.ask(&["INFO", "clients"]).text().contains("connected_clients:21"));
+    wait_until("the connections", || client.call(&["INFO", "clients"]).text().contains("connected_clients:21"));
     assert!(sockets() >= Some(before + 20));
     drop(idle);
     well(server.port, "--mptcp -n 100 -c 5 -q incr n");
-    assert_eq!(client.ask(&["GET", "n"]), bulk("100"));
+    assert_eq!(client.call(&["GET", "n"]), bulk("100"));
 }
 
 #[test]
@@ -73,29 +73,30 @@ fn random_numbers_fill_a_command_and_a_seed_repeats_them() {
     let server = Server::start();
     let mut client = server.client();
     well(server.port, "-r 50 -n 2000 -P 5 -q set key:__rand_int__ __rand_int__");
-    let keys = client.ask(&["KEYS", "*"]);
+    let keys = client.call(&["KEYS", "*"]);
     assert!((40..=50).contains(&keys.list().len()), "{keys:?}");
     assert!(keys.list().iter().all(|key| key.text().starts_with("key:0000000000")), "{keys:?}");
     for list in ["one", "two"] {
         well(server.port, &format!("-r 1000000 --seed 5 -c 1 -n 20 -q rpush {list} __rand_int__"));
     }
-    let lists = ["one", "two"].map(|list| client.ask(&["LRANGE", list, "0", "-1"]));
+    let lists = ["one", "two"].map(|list| client.call(&["LRANGE", list, "0", "-1"]));
     assert!(lists[0] == lists[1] && lists[0].list()[0] != lists[0].list()[1], "{lists:?}");
     // Counted up, each number comes once, whoever sends it.
-    client.ask(&["FLUSHALL"]);
+    client.call(&["FLUSHALL"]);
     well(server.port, "-r 5000 --sequential -n 5000 --threads 3 -P 4 -q set key:__rand_int__ __data__");
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(5000));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(5000));
     // Without -r the word stays.
     well(server.port, "-n 1 -q set __rand_int__ x");
-    assert_eq!(client.ask(&["GET", "__rand_int__"]), bulk("x"));
+    assert_eq!(client.call(&["GET", "__rand_int__"]), bulk("x"));
 }
 
 #[test]
 fn the_last_argument_may_come_from_standard_input() {
     let server = Server::start();
-    let said = Running::start(Path::new(OURS), server.port, "-x -n 2 -q set key", b"a b\r\n", &[]).end();
+    let said =
+        RunningProcess::start(Path::new(OURS), server.port, "-x -n 2 -q set key", b"a b\r\n", &[]).wait_for_exit();
     assert_eq!(said.code, Some(0), "{said:?}");
-    assert_eq!(server.client().ask(&["GET", "key"]), bulk("a b\r\n"));
+    assert_eq!(server.client().call(&["GET", "key"]), bulk("a b\r\n"));
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn replies_larger_than_any_buffer_are_counted() {
     let server = Server::start();
     let out = well(server.port, "-t set,get -d 3000000 -n 60 -c 5 -P 2 --json");
     assert_eq!(out.matches("\"requests\":60,").count(), 2, "{out}");
-    assert_eq!(server.client().ask(&["STRLEN", "key:__rand_int__"]), Reply::Int(3_000_000));
+    assert_eq!(server.client().call(&["STRLEN", "key:__rand_int__"]), Reply::Int(3_000_000));
 }
 
 #[test]
@@ -122,12 +123,13 @@ fn who_logs_in_can_be_said_in_each_way() {
         let said = run(port, &format!("{line} -n 100 -q set key value"));
         assert_eq!(said.code, Some(0), "{line}: {said:?}");
         let mut client = server.client();
-        client.ask(&["AUTH", "secret"]);
-        client.ask(&["SELECT", &(number + 1).to_string()]);
-        assert_eq!(client.ask(&["GET", "key"]), bulk("value"), "{line}");
+        client.call(&["AUTH", "secret"]);
+        client.call(&["SELECT", &(number + 1).to_string()]);
+        assert_eq!(client.call(&["GET", "key"]), bulk("value"), "{line}");
     }
     let with = |password: &str| {
-        Running::start(Path::new(OURS), port, "-n 10 -q ping", b"", &[("REDISCLI_AUTH", password)]).end()
+        RunningProcess::start(Path::new(OURS), port, "-n 10 -q ping", b"", &[("REDISCLI_AUTH", password)])
+            .wait_for_exit()
     };
     assert_eq!(with("secret").code, Some(0));
     let refused = with("wrong");
@@ -140,10 +142,10 @@ fn who_logs_in_can_be_said_in_each_way() {
 #[test]
 fn a_unix_socket_will_do() {
     let server = Server::with_config("save \"\"\nunixsocket here\n");
-    let path = server.folder().join("here");
+    let path = server.dir().join("here");
     well(1, &format!("-s {} -n 100 -q incr n", path.display()));
     assert_eq!(run(1, &format!("-s {} -n 100 -k 0 -q incr n", path.display())).code, Some(0));
-    assert_eq!(server.client().ask(&["GET", "n"]), bulk("200"));
+    assert_eq!(server.client().call(&["GET", "n"]), bulk("200"));
 }
 
 #[test]
@@ -152,8 +154,8 @@ fn each_request_may_have_a_connection_of_its_own() {
     let said = run(server.port, "-k 0 -n 200 -c 5 -q incr n");
     assert!(said.code == Some(0) && said.error.starts_with("WARNING: Keepalive disabled."), "{said:?}");
     let mut client = server.client();
-    assert_eq!(client.ask(&["GET", "n"]), bulk("200"));
-    let stats = client.ask(&["INFO", "stats"]).text();
+    assert_eq!(client.call(&["GET", "n"]), bulk("200"));
+    let stats = client.call(&["INFO", "stats"]).text();
     let received = stats.lines().find_map(|line| line.strip_prefix("total_connections_received:")).unwrap();
     assert!(received.parse::<u32>().unwrap() >= 200, "{received}");
 }
@@ -163,10 +165,10 @@ fn idle_connections_stay_open() {
     let server = Server::start();
     let mut client = server.client();
     let idle = start(server.port, "-I -c 150 --threads 2");
-    wait_until("150 connections", || client.ask(&["INFO", "clients"]).text().contains("connected_clients:151"));
+    wait_until("150 connections", || client.call(&["INFO", "clients"]).text().contains("connected_clients:151"));
     drop(client);
     drop(server);
-    let said = idle.end();
+    let said = idle.wait_for_exit();
     assert!(said.code == Some(1) && said.error == "All clients disconnected... aborting.\n", "{said:?}");
     assert!(said.out.starts_with("Creating 150 idle connections and waiting forever (Ctrl+C when done)\n"));
 }
@@ -185,10 +187,10 @@ fn a_rate_a_duration_and_a_warm_up_are_kept() {
     // The first request is due at once, the last one 199 ms later.
     assert!(number(&out, "requests") == 200.0 && number(&out, "seconds") >= 0.19, "{out}");
     let out = well(server.port, "--duration 0.2 --json incr b");
-    let sent: f64 = client.ask(&["GET", "b"]).text().parse().unwrap();
+    let sent: f64 = client.call(&["GET", "b"]).text().parse().unwrap();
     assert!(number(&out, "requests") == sent && number(&out, "seconds") >= 0.19, "{out}");
     let out = well(server.port, "--warmup 0.1 -n 100 --json incr c");
-    let sent: f64 = client.ask(&["GET", "c"]).text().parse().unwrap();
+    let sent: f64 = client.call(&["GET", "c"]).text().parse().unwrap();
     assert!(number(&out, "requests") == 100.0 && sent > 100.0, "{sent}: {out}");
 }
 
@@ -213,11 +215,11 @@ fn sequential_creates_every_member_and_key() {
     let mut client = server.client();
     well(server.port, "-q -r 50 -n 50 --sequential -t zadd,sadd,hset");
     for [command, key] in [["ZCARD", "myzset"], ["SCARD", "myset"], ["HLEN", "myhash"]] {
-        assert_eq!(client.ask(&[command, key]), Reply::Int(50), "{key}");
+        assert_eq!(client.call(&[command, key]), Reply::Int(50), "{key}");
     }
-    client.ask(&["FLUSHALL"]);
+    client.call(&["FLUSHALL"]);
     well(server.port, "-q -r 500 -n 50 --sequential -t mset");
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(500));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(500));
 }
 
 #[test]

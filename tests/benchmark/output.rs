@@ -1,8 +1,8 @@
 //! What is printed, compared in shape with 7.0.15's.
 
 use crate::harness::Server;
-use crate::harness::lacking::reference;
-use crate::program::{OURS, Running, well};
+use crate::harness::prerequisites::redis7_binary;
+use crate::program::{OURS, RunningProcess, well};
 use std::path::Path;
 
 /// Every number as `N`, of a line that was rewritten its last text, and of lines in a row that look the same one.
@@ -63,8 +63,8 @@ fn a5_each_form_has_the_shape_of_the_original() {
         ("-t get -n 20000 --csv", csv),
     ] {
         assert_eq!(shape(&well(server.port, line)), expected, "{line}");
-        if let Some(program) = reference("redis-benchmark") {
-            let theirs = Running::start(&program, server.port, line, b"", &[]).end();
+        if let Some(program) = redis7_binary("redis-benchmark") {
+            let theirs = RunningProcess::start(&program, server.port, line, b"", &[]).wait_for_exit();
             assert_eq!(shape(&theirs.out), expected, "7.0.15: {line}");
         }
     }
@@ -72,9 +72,9 @@ fn a5_each_form_has_the_shape_of_the_original() {
 
 #[test]
 fn a5_the_flags_are_those_of_the_original() {
-    let Some(program) = reference("redis-benchmark") else { return };
-    let theirs = Running::start(&program, 1, "--help", b"", &[]).end().out;
-    let ours = Running::start(Path::new(OURS), 1, "--help", b"", &[]).end().out;
+    let Some(program) = redis7_binary("redis-benchmark") else { return };
+    let theirs = RunningProcess::start(&program, 1, "--help", b"", &[]).wait_for_exit().out;
+    let ours = RunningProcess::start(Path::new(OURS), 1, "--help", b"", &[]).wait_for_exit().out;
     let words: Vec<&str> = ours.split([' ', '\n', ',']).collect();
     let flags: Vec<&str> = theirs.lines().filter_map(|line| line.strip_prefix(" -")?.split(' ').next()).collect();
     assert!(flags.len() > 30, "{theirs}");
@@ -107,8 +107,8 @@ fn json_has_a_line_for_each_test() {
 
 #[test]
 fn help_and_version_need_no_server() {
-    let said = Running::start(Path::new(OURS), 1, "--help", b"", &[]).end();
+    let said = RunningProcess::start(Path::new(OURS), 1, "--help", b"", &[]).wait_for_exit();
     assert!(said.code == Some(0) && said.out.starts_with("Usage: redis-benchmark [OPTIONS] [--] [COMMAND ARGS...]\n"));
-    let said = Running::start(Path::new(OURS), 1, "--version", b"", &[]).end();
+    let said = RunningProcess::start(Path::new(OURS), 1, "--version", b"", &[]).wait_for_exit();
     assert!(said.code == Some(0) && said.out.starts_with("redis-benchmark 7."), "{said:?}");
 }

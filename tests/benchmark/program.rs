@@ -1,28 +1,28 @@
 //! The program, run to its end or left running, and what a server says of the load.
 
 use crate::harness::Client;
-pub use crate::running::{Running, Said};
+pub use crate::running::{ProcessOutput, RunningProcess};
 use std::path::Path;
 use std::process::Command;
 
 pub const OURS: &str = env!("CARGO_BIN_EXE_redis-benchmark");
 
-impl Running {
-    pub fn start(program: &Path, port: u16, line: &str, input: &[u8], environment: &[(&str, &str)]) -> Running {
+impl RunningProcess {
+    pub fn start(program: &Path, port: u16, line: &str, input: &[u8], environment: &[(&str, &str)]) -> RunningProcess {
         let mut command = Command::new(program);
         command.env_remove("REDISCLI_AUTH").envs(environment.iter().copied());
-        Running::new(command.args(["-p", &port.to_string()]).args(line.split_ascii_whitespace()), input)
+        RunningProcess::new(command.args(["-p", &port.to_string()]).args(line.split_ascii_whitespace()), input)
     }
 }
 
-pub fn start(port: u16, line: &str) -> Running {
-    Running::start(Path::new(OURS), port, line, b"", &[])
+pub fn start(port: u16, line: &str) -> RunningProcess {
+    RunningProcess::start(Path::new(OURS), port, line, b"", &[])
 }
 
 /// Runs it with the words of `line`.
 #[track_caller]
-pub fn run(port: u16, line: &str) -> Said {
-    start(port, line).end()
+pub fn run(port: u16, line: &str) -> ProcessOutput {
+    start(port, line).wait_for_exit()
 }
 
 /// As [`run`]; it must have ended well.
@@ -35,7 +35,7 @@ pub fn well(port: u16, line: &str) -> String {
 
 /// How often a server has run a command.
 pub fn calls(client: &mut Client, command: &str) -> u64 {
-    let text = client.ask(&["INFO", "commandstats"]).text();
+    let text = client.call(&["INFO", "commandstats"]).text();
     let calls =
         text.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:calls=")).map(str::to_owned));
     calls.map_or(0, |rest| rest.split(',').next().unwrap().parse().unwrap())

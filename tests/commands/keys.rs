@@ -49,13 +49,13 @@ fn request(template: &str, rng: &mut Rng) -> Vec<String> {
     let mut words = Vec::new();
     let mut rest = template;
     while let Some((before, options)) = rest.split_once('[') {
-        let (options, behind) = options.split_once(']').expect("a bracket is closed");
+        let (options, after) = options.split_once(']').expect("a bracket is closed");
         words.extend(before.split_whitespace());
         let options: Vec<&str> = options.split('|').collect();
         for _ in 0..rng.below(4) {
             words.extend(options[rng.index(options.len())].split(' '));
         }
-        rest = behind;
+        rest = after;
     }
     words.extend(rest.split_whitespace());
     words.into_iter().map(|word| if word == "K" { NAMES[rng.index(NAMES.len())] } else { word }.to_owned()).collect()
@@ -67,18 +67,20 @@ fn run(ks: &mut Keyspace, argv: &Argv) -> Option<[BTreeSet<Vec<u8>>; 2]> {
     let (mut fx, mut reply) = (Effects { mask, ..Effects::default() }, ReplyBuf::new(Proto::Resp2));
     let args = Args::of(argv);
     let name = String::from_utf8_lossy(args.get(0)).into_owned();
-    let rows = || FAMILIES.iter().copied().flatten();
+    let commands = || FAMILIES.iter().copied().flatten();
     let sub = format!("{name}|{}", String::from_utf8_lossy(args.get(1)));
-    let row = rows().find(|row| row.spec.name == sub).or_else(|| rows().find(|row| row.spec.name == name));
+    let command = commands()
+        .find(|command| command.spec.name == sub)
+        .or_else(|| commands().find(|command| command.spec.name == name));
     let caller = Caller::default();
     let mut call = Call { args, caller: &caller, now: Millis(1000), woken_by: None, reply: &mut reply, fx: &mut fx };
-    (row.expect("a data command").run)(ks, &mut call).ok()?;
-    let missed = fx.events.iter().filter(|notice| notice.event.name == "keymiss").map(|notice| notice.key.to_vec());
+    (command.expect("a data command").run)(ks, &mut call).ok()?;
+    let missed = fx.events.iter().filter(|event| event.event.name == "keymiss").map(|event| event.key.to_vec());
     Some([missed.collect(), fx.touched.iter().map(|touched| touched.key.to_vec()).collect()])
 }
 
 #[test]
-fn keys_are_found_where_the_command_finds_them() {
+fn key_extraction_covers_all_keys_that_command_accesses() {
     let mut rng = Rng::new(1);
     let mut ran = BTreeSet::new();
     for round in 0..5_000 {
@@ -86,8 +88,13 @@ fn keys_are_found_where_the_command_finds_them() {
         let words = request(template, &mut rng);
         let argv = Argv::from_args(&words.iter().map(String::as_bytes).collect::<Vec<_>>());
         let args = Args::of(&argv);
-        let spec =
-            FAMILIES.iter().copied().flatten().find(|row| row.spec.name == words[0]).expect("a data command").spec;
+        let spec = FAMILIES
+            .iter()
+            .copied()
+            .flatten()
+            .find(|command| command.spec.name == words[0])
+            .expect("a data command")
+            .spec;
         let found = extract_keys(&spec, args);
         let changes = KeyFlags::INSERT.or(KeyFlags::DELETE).or(KeyFlags::UPDATE);
         let written = |(at, flags): &(usize, KeyFlags)| flags.has(changes).then(|| args.get(*at).to_vec());

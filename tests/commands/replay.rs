@@ -179,12 +179,12 @@ const REQUESTS: &[&str] = &[
 ];
 
 /// What may be sent although 7.0 does not know it: it does not know deadlines of fields either.
-const OF_DEADLINES_OF_FIELDS: &[&str] = &["hpersist", "hpexpireat", "hsetex"];
+const FIELD_EXPIRY_COMMANDS: &[&str] = &["hpersist", "hpexpireat", "hsetex"];
 /// Options that came after 7.0, none of which may be sent.
-const NEWER_WORDS: &[&[u8]] = &[b"KEEPREF", b"DELREF", b"ACKED", b"ONE", b"DIFF", b"FNX", b"IFNE"];
+const NEWER_OPTIONS: &[&[u8]] = &[b"KEEPREF", b"DELREF", b"ACKED", b"ONE", b"DIFF", b"FNX", b"IFNE"];
 
 /// Commands that write and are not among the requests, and why.
-const LEFT_OUT: &[&str] = &[
+const EXCLUDED_COMMANDS: &[&str] = &[
     // Their payload comes from a DUMP.
     "restore",
     "restore-asking",
@@ -206,21 +206,21 @@ fn keys() -> impl Iterator<Item = &'static str> {
     NAMES.iter().flat_map(|(_, names)| names.iter().copied())
 }
 
-struct Side {
+struct Instance {
     ks: Keyspace,
     origin: Origin,
     commands: BTreeMap<&'static str, &'static DataCommand>,
 }
 
-impl Side {
-    fn new(seed: u64, origin: Origin) -> Side {
+impl Instance {
+    fn new(seed: u64, origin: Origin) -> Instance {
         let mut ks = Keyspace::new(2, seed);
         ks.settings.hide_expired = origin == Origin::Master;
         // Small forms keep the order in which things came; large ones have one of their own.
         ks.settings.limits.hash_max_listpack_entries = 2;
         ks.settings.limits.set_max_intset_entries = 2;
-        let rows = FAMILIES.iter().copied().flatten();
-        Side { ks, origin, commands: rows.map(|command| (command.spec.name, command)).collect() }
+        let entries = FAMILIES.iter().copied().flatten();
+        Instance { ks, origin, commands: entries.map(|command| (command.spec.name, command)).collect() }
     }
 
     /// Runs a request; `None`: it was refused.
@@ -243,7 +243,7 @@ impl Side {
     /// What a key holds, as text that does not depend on a table's order. Overdue or not, it is there.
     fn describe(&mut self, db: DbId, now: Millis, key: &str) -> Vec<String> {
         let origin = std::mem::replace(&mut self.origin, Origin::Master);
-        let mut ask = |words: &[&str]| {
+        let mut query = |words: &[&str]| {
             let request: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
             self.run(db, now, &Argv::from_args(&request), &mut Effects::default()).unwrap_or_default()
         };
@@ -251,26 +251,26 @@ impl Side {
             lines.sort();
             lines
         };
-        let mut all = ask(&["type", key]);
-        all.extend(ask(&["pexpiretime", key]));
+        let mut all = query(&["type", key]);
+        all.extend(query(&["pexpiretime", key]));
         match all[0].trim_start_matches(['<', ' ', '+']) {
-            "string" => all.extend(ask(&["get", key])),
-            "list" => all.extend(ask(&["lrange", key, "0", "-1"])),
-            "set" => all.extend(sorted(ask(&["smembers", key]))),
-            "zset" => all.extend(ask(&["zrange", key, "0", "-1", "withscores"])),
+            "string" => all.extend(query(&["get", key])),
+            "list" => all.extend(query(&["lrange", key, "0", "-1"])),
+            "set" => all.extend(sorted(query(&["smembers", key]))),
+            "zset" => all.extend(query(&["zrange", key, "0", "-1", "withscores"])),
             "hash" => {
                 for field in ELEMENTS {
-                    all.extend(ask(&["hget", key, field]));
-                    all.extend(ask(&["hpexpiretime", key, "FIELDS", "1", field]));
+                    all.extend(query(&["hget", key, field]));
+                    all.extend(query(&["hpexpiretime", key, "FIELDS", "1", field]));
                 }
             }
             "stream" => {
-                all.extend(ask(&["xrange", key, "-", "+"]));
-                all.extend(ask(&["xpending", key, "g"]));
-                all.extend(ask(&["xinfo", "groups", key]));
+                all.extend(query(&["xrange", key, "-", "+"]));
+                all.extend(query(&["xpending", key, "g"]));
+                all.extend(query(&["xinfo", "groups", key]));
                 // When each was last seen or reminded of an entry is not told.
                 let of_consumers =
-                    [ask(&["xpending", key, "g", "-", "+", "100"]), ask(&["xinfo", "consumers", key, "g"])];
+                    [query(&["xpending", key, "g", "-", "+", "100"]), query(&["xinfo", "consumers", key, "g"])];
                 all.extend(of_consumers.into_iter().flatten().filter(|line| !line.starts_with("< :")));
             }
             _ => {}
@@ -302,7 +302,7 @@ fn fill(line: &str, now: Millis, rng: &mut Rng) -> Vec<String> {
     words
 }
 
-fn recording() -> Effects {
+fn propagating_effects() -> Effects {
     Effects { mask: EffectMask { ops: true, ..EffectMask::default() }, ..Effects::default() }
 }
 
@@ -311,15 +311,15 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn a_replica_comes_to_the_same_data() {
+fn replaying_propagated_commands_gives_same_data() {
     let (steps, seed) = (setting("REPLAY_STEPS", 25_000), setting("REPLAY_SEED", 1));
     let mut rng = Rng::new(seed);
-    let (mut master, mut replica) = (Side::new(1, Origin::Client), Side::new(2, Origin::Master));
+    let (mut master, mut replica) = (Instance::new(1, Origin::Client), Instance::new(2, Origin::Master));
     let mut now = Millis(1_000_000);
     let mut log: Vec<String> = Vec::new();
     for step in 0..steps {
         now = now.plus(rng.below(4) as i64);
-        let (mut fx, began) = (recording(), log.len());
+        let (mut fx, began) = (propagating_effects(), log.len());
         if rng.below(20) == 0 {
             while master.ks.expire_slice(now, 100, &mut fx) {}
             log.push(format!("{}: expiry", now.0));
@@ -342,9 +342,9 @@ fn a_replica_comes_to_the_same_data() {
             replica.run(op.db, later, &Argv::from_args(&op.args()), &mut Effects::default());
         }
         // What was not named has not changed, but that databases may have changed places.
-        let said = log[began..].join(" ");
-        let meant = keys().filter(|key| said.contains("swapdb") || said.contains(key));
-        for (db, key) in meant.flat_map(|key| [(DbId(0), key), (DbId(1), key)]) {
+        let step_log = log[began..].join(" ");
+        let affected = keys().filter(|key| step_log.contains("swapdb") || step_log.contains(key));
+        for (db, key) in affected.flat_map(|key| [(DbId(0), key), (DbId(1), key)]) {
             let (ours, theirs) = (master.describe(db, now, key), replica.describe(db, now, key));
             let end = &log[log.len().saturating_sub(25)..];
             assert_eq!(ours, theirs, "seed {seed}, step {step}, {key} of {db:?} after\n{}", end.join("\n"));
@@ -356,16 +356,19 @@ fn a_replica_comes_to_the_same_data() {
 fn is_known_to_7_0(args: &[&[u8]]) -> bool {
     let name = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
     let is_newer = |since: &str| since.split('.').take(2).map(|part| part.parse::<u32>().unwrap()).gt([7, 0]);
-    let mut rows = FAMILIES.iter().copied().flatten();
-    let newer = rows.any(|row| row.spec.name == name && is_newer(row.spec.since));
-    (!newer || OF_DEADLINES_OF_FIELDS.contains(&&*name)) && !args.iter().any(|arg| NEWER_WORDS.contains(arg))
+    let mut commands = FAMILIES.iter().copied().flatten();
+    let newer = commands.any(|command| command.spec.name == name && is_newer(command.spec.since));
+    (!newer || FIELD_EXPIRY_COMMANDS.contains(&&*name)) && !args.iter().any(|arg| NEWER_OPTIONS.contains(arg))
 }
 
 #[test]
-fn each_command_that_writes_is_replayed() {
+fn every_write_command_has_a_replay_template() {
     let tried: BTreeSet<&str> = REQUESTS.iter().filter_map(|line| line.split(' ').next()).collect();
-    for row in FAMILIES.iter().copied().flatten().filter(|row| row.spec.flags.has(WRITE)) {
-        let name = row.spec.name;
-        assert!(tried.contains(name) != LEFT_OUT.contains(&name), "{name} is replayed, or left out for a reason");
+    for command in FAMILIES.iter().copied().flatten().filter(|command| command.spec.flags.has(WRITE)) {
+        let name = command.spec.name;
+        assert!(
+            tried.contains(name) != EXCLUDED_COMMANDS.contains(&name),
+            "{name} is replayed, or left out for a reason"
+        );
     }
 }

@@ -9,12 +9,12 @@ use redstart::resp::reader::{self, Element};
 /// The lines of the one reply in `bytes`.
 pub fn lines(bytes: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
-    let rest = take(bytes, &mut lines);
+    let rest = render_element(bytes, &mut lines);
     assert!(rest.is_empty(), "bytes behind the reply: {:?}", rest.escape_ascii().to_string());
     lines
 }
 
-fn take<'a>(bytes: &'a [u8], lines: &mut Vec<String>) -> &'a [u8] {
+fn render_element<'a>(bytes: &'a [u8], lines: &mut Vec<String>) -> &'a [u8] {
     let (element, rest) = reader::next(bytes).expect("a reply").expect("a whole one");
     let (head, parts) = match element {
         Element::NullBulk => ("_".into(), 0),
@@ -29,7 +29,7 @@ fn take<'a>(bytes: &'a [u8], lines: &mut Vec<String>) -> &'a [u8] {
         _ => (String::from_utf8_lossy(bytes[..bytes.len() - rest.len()].trim_ascii_end()).into_owned(), 0),
     };
     lines.push(format!("< {head}"));
-    (0..parts).fold(rest, |rest, _| take(rest, lines))
+    (0..parts).fold(rest, |rest, _| render_element(rest, lines))
 }
 
 pub fn repr(bytes: &[u8]) -> String {
@@ -95,7 +95,7 @@ fn same(expected: &Node<'_>, got: &Node<'_>) -> bool {
 }
 
 #[test]
-fn open_lines_match_what_they_leave_open() {
+fn wildcard_and_unordered_patterns_match() {
     let lines = |text: &str| text.lines().map(|line| format!("< {line}")).collect::<Vec<String>>();
     let holds = |expected: &str, got: &str| matches(&lines(expected), &lines(got));
     assert!(holds("*2\n:1\n:2", "*2\n:1\n:2") && !holds("*2\n:1\n:2", "*2\n:2\n:1"));
@@ -105,7 +105,7 @@ fn open_lines_match_what_they_leave_open() {
 }
 
 #[test]
-fn every_kind_of_reply_has_its_lines() {
+fn every_reply_type_renders_as_lines() {
     let bytes = b"*7\r\n$-1\r\n*-1\r\n%1\r\n$1\r\na\r\n:1\r\n,3.5\r\n#t\r\n=6\r\ntxt:\r\n\r\n-ERR no\r\n";
     let expected = "*7 _ *_ %1 $ \"a\" :1 ,3.5 #t = \"txt:\\r\\n\" -ERR no";
     let lines: Vec<String> = lines(bytes).iter().map(|line| line[2..].to_string()).collect();

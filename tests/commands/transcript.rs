@@ -55,7 +55,7 @@ pub fn parse(text: &str) -> Result<Vec<Block>, String> {
                     effects: Vec::new(),
                 });
             }
-            _ => take_outcome(block, line).ok_or_else(|| format!("{}: not a line of the format: {line}", i + 1))?,
+            _ => add_outcome_line(block, line).ok_or_else(|| format!("{}: not a line of the format: {line}", i + 1))?,
         }
     }
     blocks.retain(|block| !block.steps.is_empty());
@@ -77,7 +77,7 @@ fn action(line: &str) -> Option<Action> {
     }
 }
 
-fn take_outcome(block: &mut Block, line: &str) -> Option<()> {
+fn add_outcome_line(block: &mut Block, line: &str) -> Option<()> {
     let step = block.steps.last_mut()?;
     if line.starts_with("< ") {
         step.reply.push(line.to_string());

@@ -57,26 +57,28 @@ pub fn bodies() -> Vec<Vec<u8>> {
 fn values(limits: &Limits) -> Vec<Value> {
     let mut values = Vec::new();
     for count in [1, 5, 200] {
-        let texts: Vec<Vec<u8>> = (0..count).map(element).collect();
+        let strings: Vec<Vec<u8>> = (0..count).map(element).collect();
         let (mut list, mut set, mut hash, mut zset) = (List::new(), Set::default(), Hash::default(), Zset::new());
-        let (mut ints, mut timed) = (Set::default(), Hash::default());
-        for (i, text) in texts.iter().enumerate() {
-            list.push(End::Right, text, limits);
-            set.insert(text, limits);
-            hash.set(text, &element(count + i), limits);
-            zset.insert(text, [0.5, -0.0, i as f64, f64::INFINITY][i % 4], limits);
+        let (mut ints, mut with_ttls) = (Set::default(), Hash::default());
+        for (i, string) in strings.iter().enumerate() {
+            list.push(End::Right, string, limits);
+            set.insert(string, limits);
+            hash.set(string, &element(count + i), limits);
+            zset.insert(string, [0.5, -0.0, i as f64, f64::INFINITY][i % 4], limits);
             ints.insert(num::format_i64((i as i64) << (count / 4), &mut [0; 20]), limits);
-            timed.set(text, b"value", limits);
+            with_ttls.set(string, b"value", limits);
             if i % 2 == 0 {
-                timed.set_expire(text, Some(Millis(4_102_444_800_000 + i as i64)), limits.seed);
+                with_ttls.set_expire(string, Some(Millis(4_102_444_800_000 + i as i64)), limits.seed);
             }
         }
         values.extend([list.into_value(), set.into_value(), hash.into_value(), zset.into_value()]);
-        values.extend([ints.into_value(), timed.into_value(), stream(count as u64, limits).into_value()]);
+        values.extend([ints.into_value(), with_ttls.into_value(), stream(count as u64, limits).into_value()]);
     }
     let mut list = List::new();
-    let apart = Limits { list_packed_threshold: 100, ..*limits };
-    [&b"short"[..], &[b'x'; 6000], b"", &[7; 101]].iter().for_each(|text| list.push(End::Right, text, &apart));
+    let plain_node_limits = Limits { list_packed_threshold: 100, ..*limits };
+    [&b"short"[..], &[b'x'; 6000], b"", &[7; 101]]
+        .iter()
+        .for_each(|string| list.push(End::Right, string, &plain_node_limits));
     values.push(list.into_value());
     values
 }
@@ -118,19 +120,19 @@ fn old_bodies() -> Vec<Vec<u8>> {
     let scored: &[&[u8]] = &[b"member", b"1.5", b"other", b"3", b"7", b"inf"];
     let (zipped, zipped_scores) = (ziplist(&elements), ziplist(scored));
     let node = Listpack::from_elements(&elements);
-    let plain = [&[1][..], &text(b"plain"), &[2], &text(&node)].concat();
+    let plain = [&[1][..], &rdb_string(b"plain"), &[2], &rdb_string(&node)].concat();
     vec![
-        [&[1, 30][..], &elements.iter().flat_map(|e| text(e)).collect::<Vec<u8>>()].concat(),
+        [&[1, 30][..], &elements.iter().flat_map(|e| rdb_string(e)).collect::<Vec<u8>>()].concat(),
         [&[3, 2, 1, b'a', 3, b'1', b'.', b'5', 1, b'b', 254][..]].concat(),
-        [&[9][..], &text(&zipmap(&elements))].concat(),
-        [&[10][..], &text(&zipped)].concat(),
+        [&[9][..], &rdb_string(&zipmap(&elements))].concat(),
+        [&[10][..], &rdb_string(&zipped)].concat(),
         [&[10][..], &compressed(&ziplist(&[b"again and again".as_slice(); 20]))].concat(),
-        [&[12][..], &text(&zipped_scores)].concat(),
-        [&[13][..], &text(&zipped)].concat(),
-        [&[14, 2][..], &text(&zipped), &text(&zipped_scores)].concat(),
+        [&[12][..], &rdb_string(&zipped_scores)].concat(),
+        [&[13][..], &rdb_string(&zipped)].concat(),
+        [&[14, 2][..], &rdb_string(&zipped), &rdb_string(&zipped_scores)].concat(),
         [&[18, 2][..], &plain].concat(),
-        [&[20][..], &text(&node)].concat(),
-        [&[25][..], &[0; 8], &text(&Listpack::from_elements(&[b"f", b"v", b"0", b"g", b"w", b"9"]))].concat(),
+        [&[20][..], &rdb_string(&node)].concat(),
+        [&[25][..], &[0; 8], &rdb_string(&Listpack::from_elements(&[b"f", b"v", b"0", b"g", b"w", b"9"]))].concat(),
         old_stream(15),
         old_stream(19),
         old_stream(21),
@@ -149,7 +151,7 @@ impl FromElements for Listpack {
     }
 }
 
-fn text(bytes: &[u8]) -> Vec<u8> {
+fn rdb_string(bytes: &[u8]) -> Vec<u8> {
     let len = match bytes.len() {
         len @ 0..64 => vec![len as u8],
         len @ 64..16384 => vec![0x40 | (len >> 8) as u8, len as u8],
@@ -207,7 +209,7 @@ fn old_stream(code: u8) -> Vec<u8> {
     node.extend([&b"0"[..], b"5", b"1", b"2", b"a", b"1", b"b", b"2", b"8"]);
     let first = StreamId { ms: 7, seq: 1 }.to_bytes();
     let node = Listpack::from_elements(&node);
-    let mut out = [&[code, 1, 16][..], &first, &text(&node), &[2, 12, 2]].concat();
+    let mut out = [&[code, 1, 16][..], &first, &rdb_string(&node), &[2, 12, 2]].concat();
     if code != 15 {
         out.extend([7, 1, 0, 0, 2]);
     }
@@ -225,9 +227,9 @@ fn old_stream(code: u8) -> Vec<u8> {
 
 /// Whole files: those of tests/data, and one with an entry for each body.
 pub fn files(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/rdb");
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/rdb");
     let mut paths: Vec<PathBuf> =
-        fs::read_dir(&folder).expect("the folder is there").flatten().map(|e| e.path()).collect();
+        fs::read_dir(&dir).expect("the folder is there").flatten().map(|e| e.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "rdb"));
     paths.sort();
     let mut files: Vec<Vec<u8>> = paths.iter().map(|path| fs::read(path).expect("it is listed")).collect();
@@ -236,7 +238,7 @@ pub fn files(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
         if i % 3 == 0 {
             file.extend([&[0xfc], &4_102_444_800_000i64.to_le_bytes()[..], &[0xf8, 5, 0xf9, 7]].concat());
         }
-        file.extend([&body[..1], &text(format!("key:{i}").as_bytes()), &body[1..]].concat());
+        file.extend([&body[..1], &rdb_string(format!("key:{i}").as_bytes()), &body[1..]].concat());
     }
     file.extend([0xff, 0, 0, 0, 0, 0, 0, 0, 0]);
     files.push(file);

@@ -3,7 +3,7 @@
 //! All of it holds for the real 7.0.15 too (`REDSTART_TEST_SERVER`), but for the fields of 7.2 in ACL LOG and INFO, for
 //! waits that are checked again, and for a file with an open parenthesis, which makes the real one crash.
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, run, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, run, status, wait_until};
 
 const NO_KEY: &str = "NOPERM this user has no permissions to access one of the keys used as arguments";
 const NO_CHANNEL: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
@@ -11,14 +11,14 @@ const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is dis
 
 #[track_caller]
 fn ok(client: &mut Client, line: &str) {
-    assert_eq!(ask(client, line), status("OK"), "{line}");
+    assert_eq!(call(client, line), status("OK"), "{line}");
 }
 
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.ask(&line.split(' ').collect::<Vec<_>>())
+fn call(client: &mut Client, line: &str) -> Reply {
+    client.call(&line.split(' ').collect::<Vec<_>>())
 }
 
-fn no_command(name: &str) -> Reply {
+fn noperm_command(name: &str) -> Reply {
     error(&format!("NOPERM this user has no permissions to run the '{name}' command"))
 }
 
@@ -31,44 +31,44 @@ fn login(server: &Server, user: &str, password: &str) -> Client {
 
 /// ACL LIST without its order.
 fn users(client: &mut Client) -> Vec<String> {
-    ask(client, "ACL LIST").list().iter().map(Reply::text).collect()
+    call(client, "ACL LIST").list().iter().map(Reply::text).collect()
 }
 
 fn is_closed(mut client: Client) -> bool {
-    client.try_ask(&[&["PING"]]).is_none()
+    client.try_call(&[&["PING"]]).is_none()
 }
 
 #[test]
-fn a_user_may_do_what_its_rules_say() {
+fn rules_restrict_commands_keys_and_channels() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER bob on >pw ~a* %R~r* +@read +set +select|1 -mget +config|get &news.*");
     let mut bob = login(&server, "bob", "pw");
-    assert_eq!(ask(&mut bob, "ACL WHOAMI"), no_command("acl|whoami"));
+    assert_eq!(call(&mut bob, "ACL WHOAMI"), noperm_command("acl|whoami"));
     ok(&mut bob, "SET a 1");
-    assert_eq!(ask(&mut bob, "GET r"), Reply::Nil);
-    assert_eq!(ask(&mut bob, "SET r 1"), error(NO_KEY));
-    assert_eq!(ask(&mut bob, "GET b"), error(NO_KEY));
-    assert_eq!(ask(&mut bob, "MGET a"), no_command("mget"));
-    assert_eq!(ask(&mut bob, "DEL a"), no_command("del"));
-    assert_eq!(ask(&mut bob, "CONFIG SET port 1"), no_command("config|set"));
-    assert_eq!(ask(&mut bob, "CONFIG GET port").list().len(), 2);
+    assert_eq!(call(&mut bob, "GET r"), Reply::Nil);
+    assert_eq!(call(&mut bob, "SET r 1"), error(NO_KEY));
+    assert_eq!(call(&mut bob, "GET b"), error(NO_KEY));
+    assert_eq!(call(&mut bob, "MGET a"), noperm_command("mget"));
+    assert_eq!(call(&mut bob, "DEL a"), noperm_command("del"));
+    assert_eq!(call(&mut bob, "CONFIG SET port 1"), noperm_command("config|set"));
+    assert_eq!(call(&mut bob, "CONFIG GET port").list().len(), 2);
     ok(&mut bob, "SELECT 1");
-    assert_eq!(ask(&mut bob, "SELECT 2"), no_command("select"));
-    assert_eq!(ask(&mut bob, "NOSUCH"), error("ERR unknown command 'NOSUCH', with args beginning with: "));
+    assert_eq!(call(&mut bob, "SELECT 2"), noperm_command("select"));
+    assert_eq!(call(&mut bob, "NOSUCH"), error("ERR unknown command 'NOSUCH', with args beginning with: "));
     // What a stranger may do, everybody may.
-    assert_eq!(ask(&mut bob, "RESET"), status("RESET"));
-    assert_eq!(ask(&mut bob, "ACL WHOAMI"), bulk("default"));
+    assert_eq!(call(&mut bob, "RESET"), status("RESET"));
+    assert_eq!(call(&mut bob, "ACL WHOAMI"), bulk("default"));
     ok(&mut admin, "ACL SETUSER bob +publish +subscribe +psubscribe");
     let mut bob = login(&server, "bob", "pw");
-    assert_eq!(ask(&mut bob, "PUBLISH news.a x"), Reply::Int(0));
-    assert_eq!(ask(&mut bob, "PUBLISH old x"), error(NO_CHANNEL));
-    assert_eq!(ask(&mut bob, "PSUBSCRIBE news.a*"), error(NO_CHANNEL));
-    assert_eq!(ask(&mut bob, "PSUBSCRIBE news.*").list()[0], bulk("psubscribe"));
+    assert_eq!(call(&mut bob, "PUBLISH news.a x"), Reply::Int(0));
+    assert_eq!(call(&mut bob, "PUBLISH old x"), error(NO_CHANNEL));
+    assert_eq!(call(&mut bob, "PSUBSCRIBE news.a*"), error(NO_CHANNEL));
+    assert_eq!(call(&mut bob, "PSUBSCRIBE news.*").list()[0], bulk("psubscribe"));
 }
 
 #[test]
-fn keys_are_found_wherever_a_command_has_them() {
+fn dryrun_checks_keys_at_every_argument_position() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER k +@all %R~r* %W~w* %RW~b*");
@@ -87,7 +87,7 @@ fn keys_are_found_wherever_a_command_has_them() {
         "LMOVE b w LEFT LEFT",
         "EXISTS w",
     ] {
-        assert_eq!(ask(&mut admin, &format!("ACL DRYRUN k {line}")), status("OK"), "{line}");
+        assert_eq!(call(&mut admin, &format!("ACL DRYRUN k {line}")), status("OK"), "{line}");
     }
     for (line, key) in [
         ("COPY w r", "w"),
@@ -103,38 +103,38 @@ fn keys_are_found_wherever_a_command_has_them() {
         ("MGET r x", "x"),
         ("EXISTS x", "x"),
     ] {
-        assert_eq!(ask(&mut admin, &format!("ACL DRYRUN k {line}")), denied(key), "{line}");
+        assert_eq!(call(&mut admin, &format!("ACL DRYRUN k {line}")), denied(key), "{line}");
     }
     let no_run = bulk("This user has no permissions to run the 'get' command");
     ok(&mut admin, "ACL SETUSER k -get");
-    assert_eq!(ask(&mut admin, "ACL DRYRUN k GET r"), no_run);
-    assert_eq!(ask(&mut admin, "ACL DRYRUN x GET r"), error("ERR User 'x' not found"));
-    assert_eq!(ask(&mut admin, "ACL DRYRUN k NOSUCH r"), error("ERR Command 'NOSUCH' not found"));
-    assert_eq!(ask(&mut admin, "ACL DRYRUN k GET"), error("ERR wrong number of arguments for 'get' command"));
+    assert_eq!(call(&mut admin, "ACL DRYRUN k GET r"), no_run);
+    assert_eq!(call(&mut admin, "ACL DRYRUN x GET r"), error("ERR User 'x' not found"));
+    assert_eq!(call(&mut admin, "ACL DRYRUN k NOSUCH r"), error("ERR Command 'NOSUCH' not found"));
+    assert_eq!(call(&mut admin, "ACL DRYRUN k GET"), error("ERR wrong number of arguments for 'get' command"));
 }
 
 #[test]
-fn sort_reads_other_keys_only_for_who_may_read_all() {
+fn sort_by_and_get_require_read_access_to_all_keys() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER s on nopass ~l +@all");
     let mut sorter = login(&server, "s", "x");
     let (by, get) = ("ERR BY option of SORT denied due to insufficient ACL permissions.", "ERR GET option of SORT");
-    assert_eq!(ask(&mut sorter, "SORT l BY nosort"), Reply::Array(vec![]));
-    assert_eq!(ask(&mut sorter, "SORT l BY w_*"), error(by));
-    assert!(ask(&mut sorter, "SORT l GET #").text().starts_with(get));
-    assert_eq!(ask(&mut sorter, "SORT l LIMIT a b BY w_*"), error("ERR value is not an integer or out of range"));
-    assert_eq!(ask(&mut sorter, "SORT l NOSUCH BY w_*"), error("ERR syntax error"));
-    assert_eq!(ask(&mut sorter, "SORT x BY w_*"), error(NO_KEY));
+    assert_eq!(call(&mut sorter, "SORT l BY nosort"), Reply::Array(vec![]));
+    assert_eq!(call(&mut sorter, "SORT l BY w_*"), error(by));
+    assert!(call(&mut sorter, "SORT l GET #").text().starts_with(get));
+    assert_eq!(call(&mut sorter, "SORT l LIMIT a b BY w_*"), error("ERR value is not an integer or out of range"));
+    assert_eq!(call(&mut sorter, "SORT l NOSUCH BY w_*"), error("ERR syntax error"));
+    assert_eq!(call(&mut sorter, "SORT x BY w_*"), error(NO_KEY));
     ok(&mut sorter, "MULTI");
-    assert_eq!(ask(&mut sorter, "SORT l BY w_*"), status("QUEUED"));
-    assert_eq!(ask(&mut sorter, "EXEC"), Reply::Array(vec![error(by)]));
+    assert_eq!(call(&mut sorter, "SORT l BY w_*"), status("QUEUED"));
+    assert_eq!(call(&mut sorter, "EXEC"), Reply::Array(vec![error(by)]));
     ok(&mut admin, "ACL SETUSER s %R~*");
-    assert_eq!(ask(&mut sorter, "SORT l BY w_* GET #"), Reply::Array(vec![]));
+    assert_eq!(call(&mut sorter, "SORT l BY w_* GET #"), Reply::Array(vec![]));
 }
 
 #[test]
-fn exec_asks_again() {
+fn exec_rechecks_permissions() {
     let server = Server::start();
     let mut admin = server.client();
     for (rule, reason) in [
@@ -145,27 +145,27 @@ fn exec_asks_again() {
         ok(&mut admin, "ACL SETUSER w reset on nopass ~k +@all &c");
         let mut w = login(&server, "w", "x");
         ok(&mut w, "MULTI");
-        assert_eq!(ask(&mut w, "INCR k"), status("QUEUED"));
-        assert_eq!(ask(&mut w, "PUBLISH c x"), status("QUEUED"));
+        assert_eq!(call(&mut w, "INCR k"), status("QUEUED"));
+        assert_eq!(call(&mut w, "PUBLISH c x"), status("QUEUED"));
         ok(&mut admin, &format!("ACL SETUSER w {rule}"));
-        let Reply::Array(replies) = ask(&mut w, "EXEC") else { panic!("an array") };
+        let Reply::Array(replies) = call(&mut w, "EXEC") else { panic!("an array") };
         let refused = error(&format!(
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
              command is no longer allowed for the following reason: {reason}"
         ));
         assert_eq!(replies.iter().filter(|reply| **reply == refused).count(), 1, "{rule}: {replies:?}");
-        let entry = ask(&mut admin, "ACL LOG 1").list()[0].clone();
+        let entry = call(&mut admin, "ACL LOG 1").list()[0].clone();
         assert_eq!(entry.list()[5], bulk("multi"));
     }
     ok(&mut admin, "ACL SETUSER w reset on nopass ~k +@all");
     let mut w = login(&server, "w", "x");
     ok(&mut w, "MULTI");
-    assert_eq!(ask(&mut w, "GET other"), error(NO_KEY));
-    assert_eq!(ask(&mut w, "EXEC"), error("EXECABORT Transaction discarded because of previous errors."));
+    assert_eq!(call(&mut w, "GET other"), error(NO_KEY));
+    assert_eq!(call(&mut w, "EXEC"), error("EXECABORT Transaction discarded because of previous errors."));
 }
 
 #[test]
-fn rules_that_are_refused_change_nothing() {
+fn invalid_setuser_or_deluser_changes_nothing() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on ~a +get");
@@ -175,55 +175,55 @@ fn rules_that_are_refused_change_nothing() {
         ("+set +nosuch", "ERR Error in ACL SETUSER modifier '+nosuch': Unknown command or category name in ACL"),
         ("off (~b +x)", "ERR Error in ACL SETUSER modifier '(~b +x)': Unknown command or category name in ACL"),
     ] {
-        assert_eq!(ask(&mut admin, &format!("ACL SETUSER u {rules}")), error(why));
-        assert_eq!(ask(&mut admin, &format!("ACL SETUSER new {rules}")), error(why));
+        assert_eq!(call(&mut admin, &format!("ACL SETUSER u {rules}")), error(why));
+        assert_eq!(call(&mut admin, &format!("ACL SETUSER new {rules}")), error(why));
     }
-    let open = admin.ask(&["ACL", "SETUSER", "u", "off", "(~b", "+get"]);
+    let open = admin.call(&["ACL", "SETUSER", "u", "off", "(~b", "+get"]);
     assert!(open.text().starts_with("ERR Unmatched parenthesis in acl selector starting at '"));
     assert_eq!(users(&mut admin), before);
     let spaces = error("ERR Usernames can't contain spaces or null characters");
-    assert_eq!(admin.ask(&["ACL", "SETUSER", "a b"]), spaces);
-    assert_eq!(ask(&mut admin, "ACL DELUSER u default"), error("ERR The 'default' user cannot be removed"));
+    assert_eq!(admin.call(&["ACL", "SETUSER", "a b"]), spaces);
+    assert_eq!(call(&mut admin, "ACL DELUSER u default"), error("ERR The 'default' user cannot be removed"));
     assert_eq!(users(&mut admin), before);
-    assert_eq!(ask(&mut admin, "ACL DELUSER none u u"), Reply::Int(1));
+    assert_eq!(call(&mut admin, "ACL DELUSER none u u"), Reply::Int(1));
     assert_eq!(users(&mut admin), ["user default on nopass ~* &* +@all"]);
 }
 
 #[test]
-fn a_user_is_shown_in_both_protocols() {
+fn getuser_replies_in_resp2_and_resp3() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on >x %R~r ~a resetchannels &c -@all +get (+set ~b)");
     let hash = "2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881";
     let line = format!("user u on #{hash} %R~r ~a resetchannels &c -@all +get (~b resetchannels -@all +set)");
     assert_eq!(users(&mut admin)[1], line);
-    let of = |words: &[&str]| words.iter().map(|word| bulk(word)).collect::<Vec<_>>();
+    let bulks = |words: &[&str]| words.iter().map(|word| bulk(word)).collect::<Vec<_>>();
     let rules = ["commands", "-@all +get", "keys", "%R~r ~a", "channels", "&c"];
-    let selector = of(&["commands", "-@all +set", "keys", "~b", "channels", ""]);
+    let selector = bulks(&["commands", "-@all +set", "keys", "~b", "channels", ""]);
     let shown = |flags: Reply, selector: Reply| {
-        let head = vec![bulk("flags"), flags, bulk("passwords"), Reply::Array(of(&[hash]))];
-        [head, of(&rules), vec![bulk("selectors"), Reply::Array(vec![selector])]].concat()
+        let head = vec![bulk("flags"), flags, bulk("passwords"), Reply::Array(bulks(&[hash]))];
+        [head, bulks(&rules), vec![bulk("selectors"), Reply::Array(vec![selector])]].concat()
     };
-    let expected = shown(Reply::Array(of(&["on"])), Reply::Array(selector.clone()));
-    assert_eq!(ask(&mut admin, "ACL GETUSER u"), Reply::Array(expected));
-    assert_eq!(ask(&mut admin, "ACL GETUSER none"), Reply::Nil);
-    ask(&mut admin, "HELLO 3");
-    let expected = shown(Reply::Set(of(&["on"])), Reply::Map(selector));
-    assert_eq!(ask(&mut admin, "ACL GETUSER u"), Reply::Map(expected));
+    let expected = shown(Reply::Array(bulks(&["on"])), Reply::Array(selector.clone()));
+    assert_eq!(call(&mut admin, "ACL GETUSER u"), Reply::Array(expected));
+    assert_eq!(call(&mut admin, "ACL GETUSER none"), Reply::Nil);
+    call(&mut admin, "HELLO 3");
+    let expected = shown(Reply::Set(bulks(&["on"])), Reply::Map(selector));
+    assert_eq!(call(&mut admin, "ACL GETUSER u"), Reply::Map(expected));
 }
 
 #[test]
-fn refusals_are_logged_and_counted() {
+fn acl_log_records_and_counts_denials() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on >x ~a +get +client|setname");
     let mut u = login(&server, "u", "x");
     ok(&mut u, "CLIENT SETNAME me");
     for line in ["GET b", "GET b", "SET a 1", "GET b"] {
-        assert!(ask(&mut u, line).text().starts_with("NOPERM"));
+        assert!(call(&mut u, line).text().starts_with("NOPERM"));
     }
-    assert_eq!(ask(&mut u, "AUTH u wrong"), error(WRONGPASS));
-    let Reply::Array(entries) = ask(&mut admin, "ACL LOG") else { panic!("an array") };
+    assert_eq!(call(&mut u, "AUTH u wrong"), error(WRONGPASS));
+    let Reply::Array(entries) = call(&mut admin, "ACL LOG") else { panic!("an array") };
     let fields = |entry: &Reply, at: &[usize]| at.iter().map(|at| entry.list()[*at].text()).collect::<Vec<_>>();
     assert_eq!(entries.len(), 3);
     assert_eq!(fields(&entries[0], &[3, 5, 7, 9]), ["auth", "toplevel", "AUTH", "u"]);
@@ -233,25 +233,25 @@ fn refusals_are_logged_and_counted() {
     assert!(entries[1].list()[11].text().parse::<f64>().unwrap() < 60.0);
     let client = entries[1].list()[13].text();
     assert!(client.contains(" name=me ") && client.contains(" user=u ") && client.contains(" cmd=get "), "{client}");
-    assert_eq!(ask(&mut admin, "ACL LOG 1").list().len(), 1);
-    assert_eq!(ask(&mut admin, "ACL LOG -1").list().len(), 0);
+    assert_eq!(call(&mut admin, "ACL LOG 1").list().len(), 1);
+    assert_eq!(call(&mut admin, "ACL LOG -1").list().len(), 0);
     ok(&mut admin, "ACL LOG RESET");
-    assert_eq!(ask(&mut admin, "ACL LOG").list().len(), 0);
+    assert_eq!(call(&mut admin, "ACL LOG").list().len(), 0);
     ok(&mut admin, "CONFIG SET acllog-max-len 2");
     ["GET x", "GET y", "GET z"].iter().for_each(|line| {
-        ask(&mut u, line);
+        call(&mut u, line);
     });
-    assert_eq!(ask(&mut admin, "ACL LOG").list().len(), 2);
+    assert_eq!(call(&mut admin, "ACL LOG").list().len(), 2);
 }
 
 #[test]
-fn info_counts_refusals() {
+fn info_counts_acl_denials() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on >x ~a &c +get +publish");
     let mut u = login(&server, "u", "x");
     for line in ["GET b", "GET b", "SET a 1", "PUBLISH d x", "AUTH u wrong"] {
-        ask(&mut u, line);
+        call(&mut u, line);
     }
     let counts = ["auth", "cmd", "key", "channel"].map(|what| admin.info(&format!("acl_access_denied_{what}")));
     assert_eq!(counts, ["1", "1", "2", "1"]);
@@ -259,16 +259,16 @@ fn info_counts_refusals() {
 }
 
 #[test]
-fn the_log_has_the_fields_of_7_2() {
+fn acl_log_has_the_redis_7_2_fields() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on nopass");
     let mut u = login(&server, "u", "x");
-    ask(&mut u, "GET a");
-    ask(&mut u, "GET a");
-    ask(&mut u, "SET a 1");
-    ask(&mut admin, "HELLO 3");
-    let entries = ask(&mut admin, "ACL LOG");
+    call(&mut u, "GET a");
+    call(&mut u, "GET a");
+    call(&mut u, "SET a 1");
+    call(&mut admin, "HELLO 3");
+    let entries = call(&mut admin, "ACL LOG");
     let entry = entries.list()[1].list();
     let names: Vec<String> = entry.iter().step_by(2).map(Reply::text).collect();
     let new = ["client-info", "entry-id", "timestamp-created", "timestamp-last-updated"];
@@ -279,116 +279,116 @@ fn the_log_has_the_fields_of_7_2() {
 }
 
 #[test]
-fn who_loses_a_channel_or_its_user_is_closed() {
+fn client_is_disconnected_when_its_channel_or_user_is_removed() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER p on nopass +@all ~* &a &b");
     let (mut stays, mut goes, plain) = (login(&server, "p", "x"), login(&server, "p", "x"), login(&server, "p", "x"));
-    ask(&mut stays, "SUBSCRIBE a");
-    ask(&mut goes, "SUBSCRIBE a b");
+    call(&mut stays, "SUBSCRIBE a");
+    call(&mut goes, "SUBSCRIBE a b");
     goes.reply();
     ok(&mut admin, "ACL SETUSER p resetchannels &a");
-    assert!(!ask(&mut admin, "CLIENT LIST").text().contains("sub=2"));
+    assert!(!call(&mut admin, "CLIENT LIST").text().contains("sub=2"));
     assert!(is_closed(goes));
-    assert_eq!(ask(&mut stays, "PING"), Reply::Array(vec![bulk("pong"), bulk("")]));
+    assert_eq!(call(&mut stays, "PING"), Reply::Array(vec![bulk("pong"), bulk("")]));
     let mut own = login(&server, "p", "x");
-    assert_eq!(ask(&mut own, "ACL DELUSER p"), Reply::Int(1));
+    assert_eq!(call(&mut own, "ACL DELUSER p"), Reply::Int(1));
     assert!(is_closed(own) && is_closed(stays) && is_closed(plain));
-    assert_eq!(ask(&mut admin, "AUTH p x"), error(WRONGPASS));
-    assert_eq!(ask(&mut admin, "PING"), status("PONG"));
+    assert_eq!(call(&mut admin, "AUTH p x"), error(WRONGPASS));
+    assert_eq!(call(&mut admin, "PING"), status("PONG"));
 }
 
 #[test]
-fn clients_are_known_by_their_users() {
+fn client_list_and_kill_identify_clients_by_user() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on nopass +@all ~* &*");
     let u = login(&server, "u", "x");
-    assert!(ask(&mut admin, "CLIENT LIST").text().contains(" user=u "));
-    assert!(ask(&mut admin, "CLIENT INFO").text().contains(" user=default "));
-    assert_eq!(ask(&mut admin, "CLIENT KILL USER none"), error("ERR No such user 'none'"));
-    assert_eq!(ask(&mut admin, "CLIENT KILL USER u"), Reply::Int(1));
+    assert!(call(&mut admin, "CLIENT LIST").text().contains(" user=u "));
+    assert!(call(&mut admin, "CLIENT INFO").text().contains(" user=default "));
+    assert_eq!(call(&mut admin, "CLIENT KILL USER none"), error("ERR No such user 'none'"));
+    assert_eq!(call(&mut admin, "CLIENT KILL USER u"), Reply::Int(1));
     assert!(is_closed(u));
 }
 
 #[test]
-fn the_password_of_default_is_requirepass_until_acl_changes_it() {
+fn requirepass_and_setuser_both_set_the_default_password() {
     let server = Server::with_config("requirepass one\n");
     let mut admin = server.client();
-    assert_eq!(ask(&mut admin, "PING"), error("NOAUTH Authentication required."));
+    assert_eq!(call(&mut admin, "PING"), error("NOAUTH Authentication required."));
     ok(&mut admin, "AUTH one");
     ok(&mut admin, "CONFIG SET requirepass two");
-    assert_eq!(ask(&mut server.client(), "AUTH one"), error(WRONGPASS));
+    assert_eq!(call(&mut server.client(), "AUTH one"), error(WRONGPASS));
     ok(&mut server.client(), "AUTH two");
     ok(&mut admin, "ACL SETUSER default >three");
     ok(&mut server.client(), "AUTH three");
     assert_eq!(admin.config("requirepass"), "two");
     ok(&mut admin, "CONFIG SET requirepass four");
-    assert_eq!(ask(&mut server.client(), "AUTH three"), error(WRONGPASS));
-    admin.ask(&["CONFIG", "SET", "requirepass", ""]);
-    assert_eq!(ask(&mut server.client(), "PING"), status("PONG"));
+    assert_eq!(call(&mut server.client(), "AUTH three"), error(WRONGPASS));
+    admin.call(&["CONFIG", "SET", "requirepass", ""]);
+    assert_eq!(call(&mut server.client(), "PING"), status("PONG"));
     ok(&mut admin, "ACL SETUSER default off");
-    assert_eq!(ask(&mut server.client(), "PING"), error("NOAUTH Authentication required."));
+    assert_eq!(call(&mut server.client(), "PING"), error("NOAUTH Authentication required."));
 }
 
 #[test]
-fn rights_are_about_the_names_that_commands_had_first() {
+fn rules_use_the_original_names_of_renamed_commands() {
     let server = Server::with_config("rename-command get fetch\nrename-command set \"\"\nrename-command type TYPE\n");
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on nopass ~* +get +set");
     let mut u = login(&server, "u", "x");
-    assert_eq!(ask(&mut u, "FETCH a"), Reply::Nil);
+    assert_eq!(call(&mut u, "FETCH a"), Reply::Nil);
     ok(&mut admin, "ACL SETUSER u -get");
-    assert_eq!(ask(&mut u, "FETCH a"), no_command("get"));
+    assert_eq!(call(&mut u, "FETCH a"), noperm_command("get"));
     assert_eq!(users(&mut admin)[1], "user u on nopass ~* resetchannels -@all +set -get");
     let unknown = error("ERR Error in ACL SETUSER modifier '+fetch': Unknown command or category name in ACL");
-    assert_eq!(ask(&mut admin, "ACL SETUSER u +fetch"), unknown);
+    assert_eq!(call(&mut admin, "ACL SETUSER u +fetch"), unknown);
 }
 
 #[test]
-fn passwords_do_not_show_in_the_slow_log() {
+fn slowlog_redacts_passwords() {
     let server = Server::with_config("slowlog-log-slower-than 0\n");
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on >hidden");
-    ask(&mut admin, "AUTH u hidden");
+    call(&mut admin, "AUTH u hidden");
     let mut again = server.client();
-    let calls = ask(&mut again, "SLOWLOG GET");
+    let calls = call(&mut again, "SLOWLOG GET");
     let seen: Vec<String> = calls.list().iter().flat_map(|call| call.list()[3].list()).map(Reply::text).collect();
     assert!(!seen.iter().any(|word| word.contains("hidden")) && seen.contains(&"SETUSER".to_owned()), "{seen:?}");
 }
 
 #[test]
-fn users_of_the_configuration_survive_a_rewrite() {
+fn config_rewrite_persists_users() {
     let server = Server::with_config("user default on nopass ~* &* +@all\nuser u on >x ~a +get\nuser v on +@all\n");
     let mut admin = server.client();
     assert_eq!(users(&mut admin).len(), 3);
     ok(&mut admin, "ACL SETUSER u -get +set");
-    assert_eq!(ask(&mut admin, "ACL DELUSER v"), Reply::Int(1));
+    assert_eq!(call(&mut admin, "ACL DELUSER v"), Reply::Int(1));
     ok(&mut admin, "CONFIG REWRITE");
     let before = users(&mut admin);
-    let folder = server.into_folder();
-    let text = folder.read("redis.conf");
+    let dir = server.into_dir();
+    let text = dir.read("redis.conf");
     assert_eq!(text.lines().filter(|line| line.starts_with("user ")).collect::<Vec<_>>(), before);
     let server =
-        Server::with_args(folder, |port| ["redis.conf".to_owned(), "--port".to_owned(), port.to_string()].to_vec());
+        Server::with_args(dir, |port| ["redis.conf".to_owned(), "--port".to_owned(), port.to_string()].to_vec());
     assert_eq!(users(&mut server.client()), before);
 }
 
 #[test]
-fn a_file_of_users_is_loaded_whole_and_saved() {
-    let folder = Folder::new();
-    let path = folder.write("users.acl", "user a on >x ~a +get +ping\nuser b on nopass +@all\n");
-    let server = Server::in_folder(folder, &format!("aclfile {path}\n"));
+fn aclfile_is_saved_and_loaded_atomically() {
+    let dir = TempDir::new();
+    let path = dir.write("users.acl", "user a on >x ~a +get +ping\nuser b on nopass +@all\n");
+    let server = Server::in_dir(dir, &format!("aclfile {path}\n"));
     let mut admin = server.client();
     assert_eq!(users(&mut admin).len(), 3);
     let a = login(&server, "a", "x");
     ok(&mut admin, "ACL SETUSER a +set");
     ok(&mut admin, "ACL SAVE");
-    assert_eq!(server.folder.read("users.acl").lines().collect::<Vec<_>>(), users(&mut admin));
+    assert_eq!(server.dir.read("users.acl").lines().collect::<Vec<_>>(), users(&mut admin));
     ok(&mut admin, "CONFIG REWRITE");
-    assert!(!server.folder.read("redis.conf").contains("\nuser "));
-    server.folder.write("users.acl", "user a on\nnonsense\nuser b +nosuch (\nuser a off\n");
-    let text = ask(&mut admin, "ACL LOAD").text();
+    assert!(!server.dir.read("redis.conf").contains("\nuser "));
+    server.dir.write("users.acl", "user a on\nnonsense\nuser b +nosuch (\nuser a off\n");
+    let text = call(&mut admin, "ACL LOAD").text();
     for part in [
         &format!("ERR {path}:2 should start with user keyword followed by the username. "),
         &format!("{path}:3: Unmatched parenthesis in selector definition."),
@@ -398,49 +398,49 @@ fn a_file_of_users_is_loaded_whole_and_saved() {
         assert!(text.contains(part), "{part} in {text}");
     }
     assert_eq!(users(&mut admin).len(), 3);
-    server.folder.write("users.acl", "user c on nopass +@all\n");
+    server.dir.write("users.acl", "user c on nopass +@all\n");
     ok(&mut admin, "ACL LOAD");
     assert!(is_closed(a));
-    let names: Vec<String> = ask(&mut admin, "ACL USERS").list().iter().map(Reply::text).collect();
+    let names: Vec<String> = call(&mut admin, "ACL USERS").list().iter().map(Reply::text).collect();
     assert_eq!(names, ["c", "default"]);
     std::fs::remove_file(&path).unwrap();
     let missing = format!("ERR Error loading ACLs, opening file '{path}': No such file or directory");
-    assert_eq!(ask(&mut admin, "ACL LOAD"), error(&missing));
-    assert_eq!(ask(&mut admin, "ACL USERS").list().len(), 2);
+    assert_eq!(call(&mut admin, "ACL LOAD"), error(&missing));
+    assert_eq!(call(&mut admin, "ACL USERS").list().len(), 2);
 }
 
 #[test]
-fn a_file_of_users_closes_only_whom_it_takes_something_from() {
-    let folder = Folder::new();
-    let path = folder.write("users.acl", "user a on nopass +@all ~* &*\nuser b on nopass +@all ~* &*\n");
-    let server = Server::in_folder(folder, &format!("aclfile {path}\n"));
+fn acl_load_disconnects_only_clients_that_lose_their_user_or_channel() {
+    let dir = TempDir::new();
+    let path = dir.write("users.acl", "user a on nopass +@all ~* &*\nuser b on nopass +@all ~* &*\n");
+    let server = Server::in_dir(dir, &format!("aclfile {path}\n"));
     let mut admin = login(&server, "a", "x");
-    let [mut plain, mut hears, mut lost, gone] = ["a", "a", "a", "b"].map(|user| login(&server, user, "x"));
-    ask(&mut hears, "SUBSCRIBE one");
-    ask(&mut lost, "SUBSCRIBE two");
+    let [mut plain, mut subscriber, mut lost, gone] = ["a", "a", "a", "b"].map(|user| login(&server, user, "x"));
+    call(&mut subscriber, "SUBSCRIBE one");
+    call(&mut lost, "SUBSCRIBE two");
     ok(&mut admin, "ACL LOAD");
-    assert_eq!(ask(&mut admin, "PUBLISH two m"), Reply::Int(1));
+    assert_eq!(call(&mut admin, "PUBLISH two m"), Reply::Int(1));
     assert_eq!(lost.reply().list().len(), 3);
-    server.folder.write("users.acl", "user a on nopass +@all -set ~* &one\nuser c on nopass +@all ~*\n");
+    server.dir.write("users.acl", "user a on nopass +@all -set ~* &one\nuser c on nopass +@all ~*\n");
     ok(&mut admin, "ACL LOAD");
     assert!(is_closed(lost) && is_closed(gone));
-    assert_eq!(ask(&mut admin, "PUBLISH one m"), Reply::Int(1));
-    assert_eq!(hears.reply().list().len(), 3);
-    assert_eq!(ask(&mut plain, "ACL WHOAMI"), bulk("a"));
-    assert_eq!(ask(&mut plain, "SET k v"), no_command("set"));
+    assert_eq!(call(&mut admin, "PUBLISH one m"), Reply::Int(1));
+    assert_eq!(subscriber.reply().list().len(), 3);
+    assert_eq!(call(&mut plain, "ACL WHOAMI"), bulk("a"));
+    assert_eq!(call(&mut plain, "SET k v"), noperm_command("set"));
 }
 
 #[test]
-fn without_a_file_there_is_nothing_to_load_or_save() {
+fn acl_load_and_save_fail_without_an_aclfile() {
     let server = Server::start();
     for line in ["ACL LOAD", "ACL SAVE"] {
-        let text = ask(&mut server.client(), line).text();
+        let text = call(&mut server.client(), line).text();
         assert!(text.starts_with("ERR This Redis instance is not configured to use an ACL file."), "{text}");
     }
 }
 
 #[test]
-fn a_start_with_wrong_users_is_refused() {
+fn startup_fails_on_invalid_user_definitions() {
     let cases = [
         ("user u on nonsense\n", "Error in user declaration 'u': Syntax error"),
         ("user u on\nuser u off\n", "Error in user declaration 'u': Duplicate user found. A user can only be defined"),
@@ -450,16 +450,16 @@ fn a_start_with_wrong_users_is_refused() {
         ("aclfile missing.acl\n", "Aborting Redis startup because of ACL errors: Error loading ACLs, opening file"),
     ];
     for (text, reason) in cases {
-        let folder = Folder::new();
-        let name = folder.write("redis.conf", text);
-        let ended = run(&folder, &[&name, "--port", "0"]);
-        assert_eq!(ended.code, Some(1), "{text}");
-        assert!(ended.output.contains(reason), "{reason} in {}", ended.output);
+        let dir = TempDir::new();
+        let name = dir.write("redis.conf", text);
+        let exited = run(&dir, &[&name, "--port", "0"]);
+        assert_eq!(exited.code, Some(1), "{text}");
+        assert!(exited.output.contains(reason), "{reason} in {}", exited.output);
     }
 }
 
 #[test]
-fn who_waits_is_asked_again_when_there_is_something() {
+fn blocked_client_permissions_are_rechecked_when_its_key_is_ready() {
     let server = Server::start();
     let mut admin = server.client();
     ok(&mut admin, "ACL SETUSER u on nopass ~l +blpop +ping");
@@ -467,15 +467,15 @@ fn who_waits_is_asked_again_when_there_is_something() {
     u.send(&["BLPOP", "l", "0"]);
     wait_until("the client to wait", || admin.info("blocked_clients") == "1");
     ok(&mut admin, "ACL SETUSER u -blpop");
-    assert_eq!(ask(&mut admin, "RPUSH l x"), Reply::Int(1));
-    assert_eq!(u.reply(), no_command("blpop"));
-    assert_eq!(ask(&mut u, "PING"), status("PONG"));
-    assert_eq!(ask(&mut admin, "LLEN l"), Reply::Int(1));
-    assert_eq!(ask(&mut admin, "ACL LOG").list()[0].list()[7], bulk("blpop"));
+    assert_eq!(call(&mut admin, "RPUSH l x"), Reply::Int(1));
+    assert_eq!(u.reply(), noperm_command("blpop"));
+    assert_eq!(call(&mut u, "PING"), status("PONG"));
+    assert_eq!(call(&mut admin, "LLEN l"), Reply::Int(1));
+    assert_eq!(call(&mut admin, "ACL LOG").list()[0].list()[7], bulk("blpop"));
 }
 
 #[test]
-fn a_replica_follows_as_the_user_that_it_names() {
+fn replica_authenticates_as_masteruser() {
     let master =
         Server::with_config("user default off\nuser sync on >pw +psync +replconf +ping\nuser a on nopass ~* +@all\n");
     let text = format!("replicaof 127.0.0.1 {}\nmasteruser sync\nmasterauth pw\n", master.port);
@@ -483,33 +483,33 @@ fn a_replica_follows_as_the_user_that_it_names() {
     let mut a = login(&master, "a", "x");
     ok(&mut a, "SET k v");
     let mut reader = replica.client();
-    wait_until("the key to arrive", || ask(&mut reader, "GET k") == bulk("v"));
+    wait_until("the key to arrive", || call(&mut reader, "GET k") == bulk("v"));
     // Whatever its own users may do, what the master says is done.
     ok(&mut reader, "ACL SETUSER default resetkeys -set");
     ok(&mut a, "SET k w");
     ok(&mut reader, "ACL SETUSER default +get ~k");
-    wait_until("the change to arrive", || ask(&mut reader, "GET k") == bulk("w"));
+    wait_until("the change to arrive", || call(&mut reader, "GET k") == bulk("w"));
 }
 
 #[test]
-fn of_several_logins_and_names_in_a_hello_the_last_counts_and_a_refused_one_leaves_none() {
+fn hello_uses_the_last_auth_and_setname_and_changes_nothing_on_error() {
     let server = Server::start();
     let mut admin = server.client();
     for user in ["one", "two"] {
-        assert_eq!(ask(&mut admin, &format!("ACL SETUSER {user} on >pw +@all")), status("OK"));
+        assert_eq!(call(&mut admin, &format!("ACL SETUSER {user} on >pw +@all")), status("OK"));
     }
     let mut client = server.client();
-    ask(&mut client, "CLIENT SETNAME first");
-    ask(&mut client, "HELLO 2 AUTH one wrong AUTH two pw AUTH one pw SETNAME a SETNAME b");
-    let who = |client: &mut Client| (ask(client, "ACL WHOAMI").text(), ask(client, "CLIENT GETNAME").text());
-    assert_eq!(who(&mut client), ("one".to_owned(), "b".to_owned()));
+    call(&mut client, "CLIENT SETNAME first");
+    call(&mut client, "HELLO 2 AUTH one wrong AUTH two pw AUTH one pw SETNAME a SETNAME b");
+    let identity = |client: &mut Client| (call(client, "ACL WHOAMI").text(), call(client, "CLIENT GETNAME").text());
+    assert_eq!(identity(&mut client), ("one".to_owned(), "b".to_owned()));
     for refused in [
         "HELLO 2 SETNAME c AUTH two pw AUTH one wrong",
         "HELLO 2 AUTH two pw NOSUCH",
         "HELLO 2 AUTH two pw SETNAME c SETNAME c\u{fc}",
         "HELLO 9 AUTH two pw",
     ] {
-        assert!(matches!(ask(&mut client, refused), Reply::Error(_)), "{refused}");
-        assert_eq!(who(&mut client), ("one".to_owned(), "b".to_owned()), "{refused}");
+        assert!(matches!(call(&mut client, refused), Reply::Error(_)), "{refused}");
+        assert_eq!(identity(&mut client), ("one".to_owned(), "b".to_owned()), "{refused}");
     }
 }

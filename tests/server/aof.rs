@@ -2,7 +2,9 @@
 //!
 //! *Duty:* what only whole processes can show. *Does not know:* the formats (tests of `aof`).
 
-use crate::harness::{Client, Folder, READY, Reply, Server, bulk, preload, run, status, wait_until, wire};
+use crate::harness::{
+    Client, READY, Reply, Server, TempDir, build_preload_library, bulk, encode_request, run, status, wait_until,
+};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::path::PathBuf;
@@ -11,43 +13,43 @@ use std::path::PathBuf;
 pub const ON: &str = "save \"\"\nappendonly yes\nauto-aof-rewrite-percentage 0\nenable-debug-command local\n";
 
 #[track_caller]
-pub fn start(folder: Folder, config: &str) -> Server {
-    let before = folder.read("stdout").matches(READY).count();
-    let server = Server::in_folder(folder, config);
+pub fn start(dir: TempDir, config: &str) -> Server {
+    let before = dir.read("stdout").matches(READY).count();
+    let server = Server::in_dir(dir, config);
     wait_until("the data to be loaded", || server.log().matches(READY).count() > before);
     server
 }
 
 /// Ends the server as a crash does, and gives its folder back.
-pub fn kill(mut server: Server) -> Folder {
+pub fn kill(mut server: Server) -> TempDir {
     server.signal(Signal::SIGKILL);
     server.wait();
-    server.into_folder()
+    server.into_dir()
 }
 
-fn increment(folder: &Folder) -> PathBuf {
-    let names = fs::read_dir(folder.join("appendonlydir")).unwrap().map(|entry| entry.unwrap().path());
-    let mut increments: Vec<PathBuf> = names.filter(|path| path.to_str().unwrap().ends_with(".incr.aof")).collect();
-    assert_eq!(increments.len(), 1, "{increments:?}");
-    increments.remove(0)
+fn incr_file(dir: &TempDir) -> PathBuf {
+    let names = fs::read_dir(dir.join("appendonlydir")).unwrap().map(|entry| entry.unwrap().path());
+    let mut incr_files: Vec<PathBuf> = names.filter(|path| path.to_str().unwrap().ends_with(".incr.aof")).collect();
+    assert_eq!(incr_files.len(), 1, "{incr_files:?}");
+    incr_files.remove(0)
 }
 
 /// Redis removes the files that it has rewritten, and not what lies beside them.
 #[test]
-fn checksums_whose_file_another_server_has_removed_go_too() {
-    let folder = kill(start(Folder::new(), ON));
-    let sums = |number: u32| format!("appendonlydir/appendonly.aof.{number}.incr.aof.sum");
-    fs::copy(folder.join(&sums(1)), folder.join(&sums(7))).unwrap();
-    folder.write("appendonlydir/mine.sum", "");
-    let server = start(folder, ON);
-    assert!(!server.folder.join(&sums(7)).exists());
-    assert!(server.folder.join(&sums(1)).exists() && server.folder.join("appendonlydir/mine.sum").exists());
+fn startup_removes_orphaned_checksum_files() {
+    let dir = kill(start(TempDir::new(), ON));
+    let checksum_path = |number: u32| format!("appendonlydir/appendonly.aof.{number}.incr.aof.sum");
+    fs::copy(dir.join(&checksum_path(1)), dir.join(&checksum_path(7))).unwrap();
+    dir.write("appendonlydir/mine.sum", "");
+    let server = start(dir, ON);
+    assert!(!server.dir.join(&checksum_path(7)).exists());
+    assert!(server.dir.join(&checksum_path(1)).exists() && server.dir.join("appendonlydir/mine.sum").exists());
 }
 
 /// Redis 8.6 names the producer of an entry, and repeats the request for one that it had already.
 #[test]
-fn entries_of_a_producer_are_there_once() {
-    let folder = Folder::new();
+fn idempotent_xadd_in_an_aof_is_loaded_once() {
+    let dir = TempDir::new();
     let lines = [
         &["XADD", "s", "IDMP", "producer", "1", "5-0", "a", "b"][..],
         &["XADD", "s", "IDMP", "producer", "1", "*", "a", "b"],
@@ -59,51 +61,51 @@ fn entries_of_a_producer_are_there_once() {
         let words: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
         format!("*{}\r\n{words}", words.matches('$').count())
     };
-    folder.write("appendonly.aof", &lines.iter().map(request).collect::<String>());
-    let server = start(folder, ON);
-    let Reply::Array(entries) = server.client().ask(&["XRANGE", "s", "-", "+"]) else { panic!("no entries") };
+    dir.write("appendonly.aof", &lines.iter().map(request).collect::<String>());
+    let server = start(dir, ON);
+    let Reply::Array(entries) = server.client().call(&["XRANGE", "s", "-", "+"]) else { panic!("no entries") };
     assert_eq!(entries.len(), 2, "{entries:?}");
-    let refused = server.client().ask(&["XADD", "s", "IDMP", "producer", "2", "*", "a", "b"]);
+    let refused = server.client().call(&["XADD", "s", "IDMP", "producer", "2", "*", "a", "b"]);
     assert!(matches!(refused, Reply::Error(_)), "a client is not promised what is not kept: {refused:?}");
 }
 
 /// `dir` changes and the AOF is rewritten: the files follow, and at no moment is there nothing whole to start with.
 #[test]
-fn a_new_dir_takes_the_files_along() {
+fn bgrewriteaof_moves_the_aof_to_a_new_dir() {
     let config = format!("{ON}enable-protected-configs yes\n");
-    let server = start(Folder::new(), &config);
+    let server = start(TempDir::new(), &config);
     let mut client = server.client();
-    let new = server.folder().join("new");
+    let new = server.dir().join("new");
     fs::create_dir(&new).unwrap();
-    client.ask(&["SET", "before", "1"]);
+    client.call(&["SET", "before", "1"]);
     // Long enough to look into the folders.
-    client.ask(&["CONFIG", "SET", "rdb-key-save-delay", "1000000"]);
-    assert_eq!(client.ask(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
-    client.ask(&["BGREWRITEAOF"]);
+    client.call(&["CONFIG", "SET", "rdb-key-save-delay", "1000000"]);
+    assert_eq!(client.call(&["CONFIG", "SET", "dir", new.to_str().unwrap()]), status("OK"));
+    client.call(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "1");
-    client.ask(&["SET", "meanwhile", "1"]);
+    client.call(&["SET", "meanwhile", "1"]);
     let manifest = new.join("appendonlydir/appendonly.aof.manifest");
     assert!(!manifest.exists(), "nothing names files that are not there yet");
     wait_until("the files to follow", || manifest.exists() && client.info("aof_rewrite_in_progress") == "0");
-    client.ask(&["SET", "after", "1"]);
+    client.call(&["SET", "after", "1"]);
     let mut server = server;
     server.signal(Signal::SIGKILL);
     server.wait();
-    let folder = server.into_folder();
+    let dir = server.into_dir();
     let keys = ["before", "meanwhile", "after"];
-    let ask = |mut client: Client| keys.map(|key| client.ask(&["GET", key]));
-    let there = Folder::new();
-    let moved = Server::in_folder(there, &format!("{ON}dir {}\n", new.display()));
+    let get_keys = |mut client: Client| keys.map(|key| client.call(&["GET", key]));
+    let there = TempDir::new();
+    let moved = Server::in_dir(there, &format!("{ON}dir {}\n", new.display()));
     wait_until("the new folder to be loaded", || moved.log().contains(READY));
-    assert_eq!(ask(moved.client()), [bulk("1"), bulk("1"), bulk("1")]);
+    assert_eq!(get_keys(moved.client()), [bulk("1"), bulk("1"), bulk("1")]);
     drop(moved);
     // What stayed behind is whole as well: the increment is the same file.
-    let old = start(folder, ON);
-    assert_eq!(ask(old.client()), [bulk("1"), bulk("1"), bulk("1")]);
+    let old = start(dir, ON);
+    assert_eq!(get_keys(old.client()), [bulk("1"), bulk("1"), bulk("1")]);
 }
 
 /// One change of each type, and a transaction over two databases.
-fn change_everything(client: &mut Client) {
+fn write_all_types(client: &mut Client) {
     let changes: [&[&str]; 13] = [
         &["SET", "string", "a b\r\nc"],
         &["SET", "soon", "gone", "PX", "1"],
@@ -120,17 +122,17 @@ fn change_everything(client: &mut Client) {
         &["PFADD", "hll", "a", "b"],
     ];
     for change in changes {
-        assert!(!matches!(client.ask(change), Reply::Error(_)), "{change:?}");
+        assert!(!matches!(client.call(change), Reply::Error(_)), "{change:?}");
     }
     for line in
         [&["SELECT", "3"][..], &["MULTI"], &["SET", "x", "1"], &["LPUSH", "y", "1"], &["EXEC"], &["SELECT", "0"]]
     {
-        client.ask(line);
+        client.call(line);
     }
 }
 
 fn digest(client: &mut Client) -> String {
-    client.ask(&["DEBUG", "DIGEST"]).text()
+    client.call(&["DEBUG", "DIGEST"]).text()
 }
 
 #[test]
@@ -138,13 +140,13 @@ fn acknowledged_changes_of_every_type_survive_a_kill() {
     for fsync in ["always", "everysec", "no"] {
         for preamble in ["yes", "no"] {
             let config = format!("{ON}appendfsync {fsync}\naof-use-rdb-preamble {preamble}\n");
-            let server = start(Folder::new(), &config);
+            let server = start(TempDir::new(), &config);
             let mut client = server.client();
-            change_everything(&mut client);
-            assert_eq!(client.ask(&["BGREWRITEAOF"]), status("Background append only file rewriting started"));
+            write_all_types(&mut client);
+            assert_eq!(client.call(&["BGREWRITEAOF"]), status("Background append only file rewriting started"));
             wait_until("the rewrite", || server.log().contains("AOF rewrite finished successfully"));
-            client.ask(&["APPEND", "string", "behind the rewrite"]);
-            wait_until("the key to expire", || client.ask(&["EXISTS", "soon"]) == Reply::Int(0));
+            client.call(&["APPEND", "string", "behind the rewrite"]);
+            wait_until("the key to expire", || client.call(&["EXISTS", "soon"]) == Reply::Int(0));
             let before = digest(&mut client);
             let server = start(kill(server), &config);
             assert_eq!(digest(&mut server.client()), before, "{fsync}, preamble {preamble}");
@@ -153,121 +155,120 @@ fn acknowledged_changes_of_every_type_survive_a_kill() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_where_that_is_allowed_and_kept_beside() {
-    let server = start(Folder::new(), ON);
+fn aof_load_truncated_cuts_a_partial_command_and_saves_the_removed_bytes() {
+    let server = start(TempDir::new(), ON);
     let mut client = server.client();
-    client.ask(&["SET", "kept", "1"]);
-    client.ask(&["SET", "torn", "2"]);
-    let folder = kill(server);
-    let path = increment(&folder);
+    client.call(&["SET", "kept", "1"]);
+    client.call(&["SET", "torn", "2"]);
+    let dir = kill(server);
+    let path = incr_file(&dir);
     let whole = fs::read(&path).unwrap();
     fs::write(&path, &whole[..whole.len() - 3]).unwrap();
 
-    let refused =
-        run(&folder, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--aof-load-truncated", "no"]);
+    let refused = run(&dir, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--aof-load-truncated", "no"]);
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("Unexpected end of file reading the append only file"), "{}", refused.output);
     assert_eq!(fs::read(&path).unwrap(), &whole[..whole.len() - 3], "it was not touched");
 
-    let server = start(folder, ON);
+    let server = start(dir, ON);
     let mut client = server.client();
-    assert_eq!(client.ask(&["GET", "kept"]), bulk("1"));
-    assert_eq!(client.ask(&["GET", "torn"]), Reply::Nil);
-    assert_eq!(client.ask(&["SET", "after", "3"]), status("OK"));
-    let folder = kill(server);
+    assert_eq!(client.call(&["GET", "kept"]), bulk("1"));
+    assert_eq!(client.call(&["GET", "torn"]), Reply::Nil);
+    assert_eq!(client.call(&["SET", "after", "3"]), status("OK"));
+    let dir = kill(server);
     let cut = whole.len() - b"*3\r\n$3\r\nSET\r\n$4\r\ntorn\r\n$1\r\n2\r\n".len();
-    let beside = fs::read_dir(folder.join("appendonlydir")).unwrap().map(|entry| entry.unwrap().path());
-    let beside: Vec<PathBuf> = beside.filter(|path| path.to_str().unwrap().contains(".cut-")).collect();
-    assert_eq!(beside.len(), 1);
-    assert_eq!(fs::read(&beside[0]).unwrap(), &whole[cut..whole.len() - 3]);
-    let server = start(folder, &format!("{ON}aof-load-truncated no\n"));
-    assert_eq!(server.client().ask(&["GET", "after"]), bulk("3"));
+    let saved_tails = fs::read_dir(dir.join("appendonlydir")).unwrap().map(|entry| entry.unwrap().path());
+    let saved_tails: Vec<PathBuf> = saved_tails.filter(|path| path.to_str().unwrap().contains(".cut-")).collect();
+    assert_eq!(saved_tails.len(), 1);
+    assert_eq!(fs::read(&saved_tails[0]).unwrap(), &whole[cut..whole.len() - 3]);
+    let server = start(dir, &format!("{ON}aof-load-truncated no\n"));
+    assert_eq!(server.client().call(&["GET", "after"]), bulk("3"));
 }
 
 #[test]
-fn an_unfinished_transaction_is_dropped_as_a_whole() {
-    let server = start(Folder::new(), ON);
+fn incomplete_transaction_is_discarded_entirely() {
+    let server = start(TempDir::new(), ON);
     let mut client = server.client();
     for line in [&["SET", "before", "1"][..], &["MULTI"], &["SET", "a", "1"], &["SET", "b", "1"], &["EXEC"]] {
-        client.ask(line);
+        client.call(line);
     }
-    let folder = kill(server);
-    let path = increment(&folder);
+    let dir = kill(server);
+    let path = incr_file(&dir);
     let whole = fs::read(&path).unwrap();
     fs::write(&path, whole.strip_suffix(b"*1\r\n$4\r\nEXEC\r\n").unwrap()).unwrap();
-    let server = start(folder, ON);
+    let server = start(dir, ON);
     assert!(server.log().contains("Revert incomplete MULTI/EXEC transaction"));
     let mut client = server.client();
-    assert_eq!(client.ask(&["EXISTS", "before", "a", "b"]), Reply::Int(1));
+    assert_eq!(client.call(&["EXISTS", "before", "a", "b"]), Reply::Int(1));
 }
 
 #[test]
-fn no_flipped_bit_is_read_as_truth() {
-    let server = start(Folder::new(), ON);
+fn checksums_detect_bit_flips() {
+    let server = start(TempDir::new(), ON);
     let mut client = server.client();
     for i in 0..20 {
-        client.ask(&["SET", &format!("key:{i}"), &format!("value {i}")]);
+        client.call(&["SET", &format!("key:{i}"), &format!("value {i}")]);
     }
     // The sums are written out by cron, or at the end.
     let mut server = server;
     server.stop();
-    let folder = server.into_folder();
-    let path = increment(&folder);
+    let dir = server.into_dir();
+    let path = incr_file(&dir);
     let whole = fs::read(&path).unwrap();
     for n in 0..40 {
         let at = n * whole.len() / 40;
         let mut flipped = whole.clone();
         flipped[at] ^= 1 << (n % 8);
         fs::write(&path, &flipped).unwrap();
-        let ended = run(&folder, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--save", ""]);
-        assert_eq!(ended.code, Some(1), "byte {at}");
-        assert!(ended.output.contains("is damaged: bytes"), "byte {at}: {}", ended.output);
+        let exited = run(&dir, &["--appendonly", "yes", "--port", "0", "--unixsocket", "s", "--save", ""]);
+        assert_eq!(exited.code, Some(1), "byte {at}");
+        assert!(exited.output.contains("is damaged: bytes"), "byte {at}: {}", exited.output);
         assert_eq!(fs::read(&path).unwrap(), flipped, "it was not touched");
     }
     fs::write(&path, &whole).unwrap();
-    let server = start(folder, ON);
-    assert_eq!(server.client().ask(&["DBSIZE"]), Reply::Int(20));
+    let server = start(dir, ON);
+    assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(20));
 }
 
 #[test]
-fn a_snapshot_is_where_a_new_append_only_file_begins() {
-    let mut server = start(Folder::new(), "save \"\"\n");
+fn new_aof_is_bootstrapped_from_the_rdb() {
+    let mut server = start(TempDir::new(), "save \"\"\n");
     let mut client = server.client();
-    client.ask(&["SET", "from", "the snapshot"]);
-    assert_eq!(client.ask(&["SAVE"]), status("OK"));
+    client.call(&["SET", "from", "the snapshot"]);
+    assert_eq!(client.call(&["SAVE"]), status("OK"));
     server.stop();
-    let server = start(server.into_folder(), ON);
+    let server = start(server.into_dir(), ON);
     let mut client = server.client();
-    assert_eq!(client.ask(&["GET", "from"]), bulk("the snapshot"));
+    assert_eq!(client.call(&["GET", "from"]), bulk("the snapshot"));
     assert_eq!(client.info("aof_bootstrapped_from_rdb"), "1");
-    let folder = kill(server);
-    fs::remove_file(folder.join("dump.rdb")).unwrap();
-    let server = start(folder, ON);
+    let dir = kill(server);
+    fs::remove_file(dir.join("dump.rdb")).unwrap();
+    let server = start(dir, ON);
     let mut client = server.client();
-    assert_eq!(client.ask(&["GET", "from"]), bulk("the snapshot"));
+    assert_eq!(client.call(&["GET", "from"]), bulk("the snapshot"));
     assert_eq!(client.info("aof_bootstrapped_from_rdb"), "0");
 }
 
 #[test]
-fn a_start_that_is_killed_while_it_writes_the_first_base_leaves_the_snapshot() {
-    let server = start(Folder::new(), "save \"\"\n");
+fn kill_while_writing_the_first_base_preserves_the_rdb_data() {
+    let server = start(TempDir::new(), "save \"\"\n");
     let mut client = server.client();
-    client.ask(&["MSET", "a", "1", "b", "2"]);
-    client.ask(&["SAVE"]);
+    client.call(&["MSET", "a", "1", "b", "2"]);
+    client.call(&["SAVE"]);
     let slow = format!("{ON}rdb-key-save-delay 60000000\n");
-    let server = Server::that_loads(kill(server), &slow);
-    let folder = server.folder().join("appendonlydir");
+    let server = Server::start_loading(kill(server), &slow);
+    let dir = server.dir().join("appendonlydir");
     wait_until("the first base", || {
-        let files = fs::read_dir(&folder).into_iter().flatten().flatten();
+        let files = fs::read_dir(&dir).into_iter().flatten().flatten();
         files.filter(|file| file.file_name().to_str().unwrap().contains(".base")).count() > 0
     });
     let server = start(kill(server), ON);
-    assert_eq!(server.client().ask(&["EXISTS", "a", "b"]), Reply::Int(2));
-    assert!(fs::read_dir(&folder).unwrap().all(|file| !file.unwrap().file_name().to_str().unwrap().contains("temp-")));
+    assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(2));
+    assert!(fs::read_dir(&dir).unwrap().all(|file| !file.unwrap().file_name().to_str().unwrap().contains("temp-")));
 }
 
 /// Ends the process instead of the call number KILL_AT that syncs a file or gives it another name.
-const KILLER: &str = r#"
+const KILL_SHIM: &str = r#"
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -285,137 +286,137 @@ int rename(const char *from, const char *to) { count(); return syscall(SYS_renam
 
 /// Until there is a whole append only file the snapshot is the history, also if it grows before the next attempt.
 #[test]
-fn wherever_the_first_start_is_killed_the_snapshot_counts() {
-    let server = start(Folder::new(), "save \"\"\n");
-    server.client().ask(&["SET", "a", "1"]);
-    server.client().ask(&["SAVE"]);
+fn rdb_stays_authoritative_wherever_aof_bootstrap_is_killed() {
+    let server = start(TempDir::new(), "save \"\"\n");
+    server.client().call(&["SET", "a", "1"]);
+    server.client().call(&["SAVE"]);
     let before = kill(server);
-    let Some(library) = preload(&before, KILLER) else { return };
+    let Some(library) = build_preload_library(&before, KILL_SHIM) else { return };
     for at in 1.. {
-        let folder = Folder::new();
-        fs::copy(before.join("dump.rdb"), folder.join("dump.rdb")).unwrap();
+        let dir = TempDir::new();
+        fs::copy(before.join("dump.rdb"), dir.join("dump.rdb")).unwrap();
         let env = [("LD_PRELOAD", library.as_str()), ("KILL_AT", &at.to_string())];
-        let Err((folder, _)) = Server::start_or_end(folder, ON, &env) else { panic!("{at} calls were not enough") };
-        if folder.read("appendonlydir/appendonly.aof.manifest").contains("type b") {
+        let Err((dir, _)) = Server::try_start(dir, ON, &env) else { panic!("{at} calls were not enough") };
+        if dir.read("appendonlydir/appendonly.aof.manifest").contains("type b") {
             assert!(at > 5, "it was whole before call {at}");
             break;
         }
-        let server = start(folder, "save \"\"\n");
-        server.client().ask(&["SET", "b", "2"]);
-        server.client().ask(&["SAVE"]);
+        let server = start(dir, "save \"\"\n");
+        server.client().call(&["SET", "b", "2"]);
+        server.client().call(&["SAVE"]);
         let server = start(kill(server), ON);
-        assert_eq!(server.client().ask(&["EXISTS", "a", "b"]), Reply::Int(2), "killed at call {at}");
+        assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(2), "killed at call {at}");
     }
 }
 
 #[test]
-fn it_is_switched_on_and_off_while_the_server_runs() {
-    let server = start(Folder::new(), "save \"\"\n");
+fn config_set_appendonly_enables_and_disables_the_aof() {
+    let server = start(TempDir::new(), "save \"\"\n");
     let mut client = server.client();
-    client.ask(&["SET", "before", "1"]);
-    assert_eq!(client.ask(&["CONFIG", "SET", "appendonly", "yes"]), status("OK"));
-    client.ask(&["SET", "while", "2"]);
+    client.call(&["SET", "before", "1"]);
+    assert_eq!(client.call(&["CONFIG", "SET", "appendonly", "yes"]), status("OK"));
+    client.call(&["SET", "while", "2"]);
     wait_until("the first rewrite", || client.info("aof_last_rewrite_time_sec") != "-1");
     assert_eq!(client.info("aof_enabled"), "1");
-    client.ask(&["SET", "after", "3"]);
+    client.call(&["SET", "after", "3"]);
     let server = start(kill(server), ON);
     let mut client = server.client();
-    assert_eq!(client.ask(&["EXISTS", "before", "while", "after"]), Reply::Int(3));
-    assert_eq!(client.ask(&["CONFIG", "SET", "appendonly", "no"]), status("OK"));
+    assert_eq!(client.call(&["EXISTS", "before", "while", "after"]), Reply::Int(3));
+    assert_eq!(client.call(&["CONFIG", "SET", "appendonly", "no"]), status("OK"));
     assert_eq!(client.info("aof_enabled"), "0");
-    client.ask(&["SET", "unheard", "4"]);
+    client.call(&["SET", "unheard", "4"]);
     let server = start(kill(server), ON);
-    assert_eq!(server.client().ask(&["EXISTS", "before", "after", "unheard"]), Reply::Int(2));
+    assert_eq!(server.client().call(&["EXISTS", "before", "after", "unheard"]), Reply::Int(2));
 }
 
 /// Restarts switch it off and on, and not CONFIG SET.
 #[test]
-fn a_start_without_the_file_goes_on_from_the_final_snapshot() {
+fn rdb_saved_after_a_restart_without_aof_supersedes_the_aof() {
     let (on, off) = ("save 3600 1\nappendonly yes\n", "save 3600 1\n");
-    let mut server = start(Folder::new(), on);
-    server.client().ask(&["SET", "a", "1"]);
+    let mut server = start(TempDir::new(), on);
+    server.client().call(&["SET", "a", "1"]);
     server.stop();
-    let mut server = start(server.into_folder(), on);
+    let mut server = start(server.into_dir(), on);
     assert!(server.log().contains("DB loaded from append only file"), "the snapshot has no more than that");
-    server.client().ask(&["SET", "b", "2"]);
+    server.client().call(&["SET", "b", "2"]);
     server.stop();
-    let mut server = start(server.into_folder(), off);
-    server.client().ask(&["SET", "c", "3"]);
+    let mut server = start(server.into_dir(), off);
+    server.client().call(&["SET", "c", "3"]);
     server.stop();
-    let server = start(server.into_folder(), on);
-    assert_eq!(server.client().ask(&["EXISTS", "a", "b", "c"]), Reply::Int(3));
+    let server = start(server.into_dir(), on);
+    assert_eq!(server.client().call(&["EXISTS", "a", "b", "c"]), Reply::Int(3));
 }
 
 #[test]
-fn an_older_snapshot_does_not_take_the_place_of_the_file() {
+fn older_rdb_does_not_supersede_the_aof() {
     let (on, off) = ("save 3600 1\nappendonly yes\n", "save 3600 1\n");
-    let mut server = start(Folder::new(), on);
-    server.client().ask(&["SET", "a", "1"]);
+    let mut server = start(TempDir::new(), on);
+    server.client().call(&["SET", "a", "1"]);
     server.stop();
-    let server = start(server.into_folder(), on);
-    server.client().ask(&["SET", "b", "2"]);
+    let server = start(server.into_dir(), on);
+    server.client().call(&["SET", "b", "2"]);
     let mut server = start(kill(server), off);
-    assert_eq!(server.client().ask(&["EXISTS", "a", "b"]), Reply::Int(1));
+    assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(1));
     server.stop();
-    let server = start(server.into_folder(), on);
-    assert_eq!(server.client().ask(&["EXISTS", "a", "b"]), Reply::Int(2));
+    let server = start(server.into_dir(), on);
+    assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(2));
 }
 
 #[test]
-fn two_servers_do_not_write_one_append_only_file() {
-    let server = start(Folder::new(), ON);
-    let dir = server.folder.path().to_str().unwrap().to_owned();
-    let other = Folder::new();
-    let refused = run(&other, &["--dir", &dir, "--appendonly", "yes", "--save", "", "--port", "0"]);
+fn two_servers_cannot_share_an_aof() {
+    let server = start(TempDir::new(), ON);
+    let dir_path = server.dir.path().to_str().unwrap().to_owned();
+    let other = TempDir::new();
+    let refused = run(&other, &["--dir", &dir_path, "--appendonly", "yes", "--save", "", "--port", "0"]);
     assert_eq!(refused.code, Some(1));
     assert!(refused.output.contains("Another running instance writes"), "{}", refused.output);
     assert!(refused.output.contains("appendfilename"), "{}", refused.output);
     // Another name, and the same snapshot, which neither of them would load.
-    let config = format!("dir {dir}\nsave 3600 1\nappendonly yes\nappendfilename other.aof\n");
-    assert_eq!(start(other, &config).client().ask(&["PING"]), status("PONG"));
-    assert_eq!(server.client().ask(&["CONFIG", "SET", "save", "3600 1"]), status("OK"));
+    let config = format!("dir {dir_path}\nsave 3600 1\nappendonly yes\nappendfilename other.aof\n");
+    assert_eq!(start(other, &config).client().call(&["PING"]), status("PONG"));
+    assert_eq!(server.client().call(&["CONFIG", "SET", "save", "3600 1"]), status("OK"));
 }
 
 /// The data set that the master has sent is a base, however it was loaded, so nothing waits for a child.
 #[test]
-fn a_replica_that_becomes_a_master_keeps_what_it_takes_from_then_on() {
-    let master = start(Folder::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
-    master.client().ask(&["SET", "from", "the master"]);
+fn promoted_replica_persists_new_writes_in_its_aof() {
+    let master = start(TempDir::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
+    master.client().call(&["SET", "from", "the master"]);
     let cases = [("disabled", "yes"), ("disabled", "no"), ("swapdb", "yes"), ("on-empty-db", "yes")];
     for (load, preamble) in cases {
         let slow = "rdb-key-save-delay 60000000\n".repeat(usize::from(preamble == "yes"));
         let config = format!("{ON}aof-use-rdb-preamble {preamble}\nrepl-diskless-load {load}\n{slow}");
-        let server = start(Folder::new(), &config);
+        let server = start(TempDir::new(), &config);
         let mut client = server.client();
         if load != "on-empty-db" {
-            client.ask(&["SET", "old", "1"]);
+            client.call(&["SET", "old", "1"]);
         }
-        client.ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+        client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
         wait_until("the data set", || client.info("master_link_status") == "up");
-        client.ask(&["REPLICAOF", "NO", "ONE"]);
-        client.ask(&["SET", "new", "1"]);
+        client.call(&["REPLICAOF", "NO", "ONE"]);
+        client.call(&["SET", "new", "1"]);
         let kind = if preamble == "yes" { "base.rdb" } else { "base.aof" };
         wait_until("a base of this kind", || {
-            let manifest = server.folder().read("appendonlydir/appendonly.aof.manifest");
+            let manifest = server.dir().read("appendonlydir/appendonly.aof.manifest");
             let has = |what: &str| manifest.lines().any(|line| line.contains(what));
             has(kind) && !has("type h")
         });
         let server = start(kill(server), ON);
-        let found = server.client().ask(&["MGET", "from", "new", "old"]);
+        let found = server.client().call(&["MGET", "from", "new", "old"]);
         assert_eq!(found, Reply::Array(vec![bulk("the master"), bulk("1"), Reply::Nil]), "{load} {preamble}");
     }
 }
 
 /// What is left of deadlines whose keys are gone does not gather until the file is loaded.
 #[test]
-fn a_load_needs_no_memory_for_keys_that_are_gone() {
-    let folder = Folder::new();
-    let life = |key: usize| {
+fn aof_loading_retains_no_memory_for_deleted_keys() {
+    let dir = TempDir::new();
+    let set_and_delete = |key: usize| {
         let key = key.to_string();
-        [wire(&["SET", &key, "x", "PXAT", "4102444800000"]), wire(&["DEL", &key])].concat()
+        [encode_request(&["SET", &key, "x", "PXAT", "4102444800000"]), encode_request(&["DEL", &key])].concat()
     };
-    fs::write(folder.join("appendonly.aof"), (0..80_000).flat_map(life).collect::<Vec<u8>>()).unwrap();
-    let server = start(folder, &format!("{ON}loading-process-events-interval-bytes 65536\n"));
+    fs::write(dir.join("appendonly.aof"), (0..80_000).flat_map(set_and_delete).collect::<Vec<u8>>()).unwrap();
+    let server = start(dir, &format!("{ON}loading-process-events-interval-bytes 65536\n"));
     let mut client = server.client();
     let peak: u64 = client.info("used_memory_peak").parse().unwrap();
     // All of them take 650,000 bytes, and reading takes a million.
@@ -425,21 +426,21 @@ fn a_load_needs_no_memory_for_keys_that_are_gone() {
 #[test]
 fn appendonly_no_starts_next_to_an_unreadable_aof_directory() {
     // Root ignores permissions, so the tests use other ways to make the manifest unreadable.
-    let obstacles: [fn(&Folder); 3] = [
-        |folder| _ = folder.write("appendonlydir", "not a directory"),
-        |folder| fs::create_dir_all(folder.join("appendonlydir/appendonly.aof.manifest")).unwrap(),
-        |folder| {
-            fs::create_dir(folder.join("appendonlydir")).unwrap();
-            folder.write("appendonlydir/appendonly.aof.manifest", "not a manifest\n");
+    let obstacles: [fn(&TempDir); 3] = [
+        |dir| _ = dir.write("appendonlydir", "not a directory"),
+        |dir| fs::create_dir_all(dir.join("appendonlydir/appendonly.aof.manifest")).unwrap(),
+        |dir| {
+            fs::create_dir(dir.join("appendonlydir")).unwrap();
+            dir.write("appendonlydir/appendonly.aof.manifest", "not a manifest\n");
         },
     ];
     for obstacle in obstacles {
-        let folder = Folder::new();
-        obstacle(&folder);
-        let server = start(folder, "save \"\"\n");
+        let dir = TempDir::new();
+        obstacle(&dir);
+        let server = start(dir, "save \"\"\n");
         assert!(server.log().contains("Starting anyway, because appendonly is no"));
         let mut client = server.client();
-        assert_eq!(client.ask(&["SAVE"]), status("OK"));
-        assert!(matches!(client.ask(&["CONFIG", "SET", "appendonly", "yes"]), Reply::Error(_)));
+        assert_eq!(client.call(&["SAVE"]), status("OK"));
+        assert!(matches!(client.call(&["CONFIG", "SET", "appendonly", "yes"]), Reply::Error(_)));
     }
 }

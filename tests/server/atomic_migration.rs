@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, free_port, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, free_port, status, wait_until};
 
 const MASTER_ID: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 const OTHER_ID: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
@@ -43,7 +43,7 @@ impl Master {
     fn with_replica(is_cluster: bool, config: &str, snapshot: &[u8]) -> (Master, Server) {
         let [listener, bus] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [port, bus_port] = [&listener, &bus].map(|listener| listener.local_addr().unwrap().port());
-        let folder = Folder::new();
+        let dir = TempDir::new();
         let role = if is_cluster {
             let nodes = format!(
                 "{MASTER_ID} 127.0.0.1:{port}@{bus_port} master - 0 0 1 connected 0-8191\n\
@@ -51,12 +51,12 @@ impl Master {
                  {REPLICA_ID} :0@0 myself,slave {MASTER_ID} 0 0 1 connected\n\
                  vars currentEpoch 2 lastVoteEpoch 0\n"
             );
-            folder.write("nodes.conf", &nodes);
+            dir.write("nodes.conf", &nodes);
             format!("cluster-enabled yes\ncluster-node-timeout 60000\ncluster-port {}\n", free_port())
         } else {
             format!("replicaof 127.0.0.1 {port}\n")
         };
-        let replica = Server::in_folder(folder, &format!("{CONFIG}{role}{config}"));
+        let replica = Server::in_dir(dir, &format!("{CONFIG}{role}{config}"));
         let (mut stream, _) = listener.accept().unwrap();
         let mut input = BufReader::new(stream.try_clone().unwrap());
         loop {
@@ -105,7 +105,7 @@ fn redis_update(state: &str, slot: u16) -> String {
 }
 
 fn keys(client: &mut Client) -> Vec<String> {
-    let mut keys: Vec<String> = client.ask(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
+    let mut keys: Vec<String> = client.call(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
     keys.sort();
     keys
 }
@@ -136,14 +136,14 @@ fn redis_migration_reaches_the_replica_its_aof_and_its_sub_replica() {
         let expected = ["{a}hash", "{a}set", "{a}string", "{b}3"];
         assert_eq!(keys(&mut replica), expected);
         wait_until("the sub-replica has the same keys", || keys(&mut sub_replica) == expected);
-        let digest = replica.ask(&["DEBUG", "DIGEST"]);
-        assert_eq!(replica.ask(&["DEBUG", "LOADAOF"]), status("OK"));
-        assert_eq!(replica.ask(&["DEBUG", "DIGEST"]), digest);
+        let digest = replica.call(&["DEBUG", "DIGEST"]);
+        assert_eq!(replica.call(&["DEBUG", "LOADAOF"]), status("OK"));
+        assert_eq!(replica.call(&["DEBUG", "DIGEST"]), digest);
 
         // Older servers can read the file too.
-        let files = std::fs::read_dir(server.folder().join("appendonlydir")).unwrap().map(|file| file.unwrap().path());
-        let increments = files.filter(|path| path.to_str().unwrap().ends_with(".incr.aof"));
-        let aof: Vec<u8> = increments.flat_map(|path| std::fs::read(path).unwrap()).collect();
+        let files = std::fs::read_dir(server.dir().join("appendonlydir")).unwrap().map(|file| file.unwrap().path());
+        let incr_files = files.filter(|path| path.to_str().unwrap().ends_with(".incr.aof"));
+        let aof: Vec<u8> = incr_files.flat_map(|path| std::fs::read(path).unwrap()).collect();
         let aof = String::from_utf8_lossy(&aof).to_ascii_uppercase();
         assert!(aof.contains("RESTORE") && !aof.contains("SLOT") && !aof.contains("\0\0\0\0\0\0\0\0\r\n"), "{aof:?}");
     }
@@ -172,17 +172,17 @@ fn takeover_deletes_the_keys_of_an_unfinished_import() {
         let (mut master, server) = Master::with_replica(true, "", snapshot);
         let mut replica = server.client();
         master.run(&mut replica, &[&["SELECT 0", "SET {b} own"], stream].concat());
-        assert_eq!(replica.ask(&["CLUSTER", "FAILOVER", "TAKEOVER"]), status("OK"));
+        assert_eq!(replica.call(&["CLUSTER", "FAILOVER", "TAKEOVER"]), status("OK"));
         wait_until("the replica is a master", || replica.info("role") == "master");
-        assert_eq!(replica.ask(&["CLUSTER", "COUNTKEYSINSLOT", "15495"]), Reply::Int(is_kept.into()), "{stream:?}");
-        assert_eq!(replica.ask(&["CLUSTER", "NODES"]).text().contains("[15495-<-"), is_kept, "{stream:?}");
-        wait_until("the keys are deleted", || replica.ask(&["DBSIZE"]) == Reply::Int(1 + i64::from(is_kept)));
+        assert_eq!(replica.call(&["CLUSTER", "COUNTKEYSINSLOT", "15495"]), Reply::Int(is_kept.into()), "{stream:?}");
+        assert_eq!(replica.call(&["CLUSTER", "NODES"]).text().contains("[15495-<-"), is_kept, "{stream:?}");
+        wait_until("the keys are deleted", || replica.call(&["DBSIZE"]) == Reply::Int(1 + i64::from(is_kept)));
     }
 }
 
 #[test]
 fn aof_with_migration_commands_loads() {
-    let folder = Folder::new();
+    let dir = TempDir::new();
     let lines = [
         "CLUSTER SYNCSLOTS ESTABLISH SOURCE x NAME job SLOTSRANGE 3300 3300",
         "MSET {a} 1 {b} 2 {c} 3",
@@ -190,9 +190,9 @@ fn aof_with_migration_commands_loads() {
         "TRIMSLOTS RANGES 1 15495 15495",
         "CLUSTER FLUSHSLOT 7365",
     ];
-    let aof = lines.map(|line| crate::harness::wire(&line.split(' ').collect::<Vec<_>>())).concat();
-    std::fs::write(folder.join("appendonly.aof"), aof).unwrap();
-    let server = Server::in_folder(folder, "appendonly yes\n");
+    let aof = lines.map(|line| crate::harness::encode_request(&line.split(' ').collect::<Vec<_>>())).concat();
+    std::fs::write(dir.join("appendonly.aof"), aof).unwrap();
+    let server = Server::in_dir(dir, "appendonly yes\n");
     assert_eq!(keys(&mut server.client()), ["{b}"]);
 }
 
@@ -200,9 +200,9 @@ fn aof_with_migration_commands_loads() {
 fn clients_cannot_trim_served_slots_or_start_an_import() {
     let server = Server::with_config(&format!("{CONFIG}cluster-enabled yes\ncluster-port {}\n", free_port()));
     let mut client = server.client();
-    client.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    wait_until("the cluster is up", || client.ask(&["MSET", "{b}1", "v", "{b}2", "v"]) == status("OK"));
-    client.ask(&["SET", "{a}", "v"]);
+    client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    wait_until("the cluster is up", || client.call(&["MSET", "{b}1", "v", "{b}2", "v"]) == status("OK"));
+    client.call(&["SET", "{a}", "v"]);
     let refusals = [
         ("trimslots ranges 1 3300 3301", "ERR the slot 3300 is served by this node"),
         ("trimslots slots 1 5 5", "ERR missing ranges argument"),
@@ -213,10 +213,10 @@ fn clients_cannot_trim_served_slots_or_start_an_import() {
         ("restore {b}3 0 \0\u{1}v\n\0\0\0\0\0\0\0\0\0", "ERR DUMP payload version or checksum are wrong"),
     ];
     for (line, refusal) in refusals {
-        assert_eq!(client.ask(&line.split(' ').collect::<Vec<_>>()), error(refusal));
+        assert_eq!(client.call(&line.split(' ').collect::<Vec<_>>()), error(refusal));
     }
-    assert!(client.ask(&["CLUSTER", "SYNCSLOTS", "ACK"]).text().contains("does not support atomic slot migration"));
-    assert_eq!(client.ask(&["CLUSTER", "FLUSHSLOT", "3300"]), status("OK"));
-    assert_eq!((client.ask(&["DBSIZE"]), client.ask(&["GET", "{a}"])), (Reply::Int(1), bulk("v")));
+    assert!(client.call(&["CLUSTER", "SYNCSLOTS", "ACK"]).text().contains("does not support atomic slot migration"));
+    assert_eq!(client.call(&["CLUSTER", "FLUSHSLOT", "3300"]), status("OK"));
+    assert_eq!((client.call(&["DBSIZE"]), client.call(&["GET", "{a}"])), (Reply::Int(1), bulk("v")));
     assert!(server.log().contains("CLUSTER FLUSHSLOT deleted 2 keys of slots 3300"));
 }

@@ -6,37 +6,37 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use crate::aof::{ON, kill, start};
-use crate::harness::{Client, Folder, Reply, Server, bulk, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, status, wait_until};
 
 const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
 
 /// Returns a server with the key `before` in its AOF, a client, and an empty second directory.
 fn server_and_directory() -> (Server, Client, PathBuf) {
-    let server = start(Folder::new(), &format!("{ON}enable-protected-configs yes\n"));
-    let (mut client, other) = (server.client(), server.folder.join("other"));
+    let server = start(TempDir::new(), &format!("{ON}enable-protected-configs yes\n"));
+    let (mut client, other) = (server.client(), server.dir.join("other"));
     fs::create_dir(&other).unwrap();
-    client.ask(&["SET", "before", "1"]);
+    client.call(&["SET", "before", "1"]);
     (server, client, other)
 }
 
 #[track_caller]
 fn set_dir(client: &mut Client, directory: &Path) {
-    assert_eq!(client.ask(&["CONFIG", "SET", "dir", directory.to_str().unwrap()]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "dir", directory.to_str().unwrap()]), status("OK"));
 }
 
 #[track_caller]
 fn wait_for_children(client: &mut Client) {
     let idle = ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", "rdb_bgsave_in_progress:0"];
     wait_until("rewrites and saves to end", || {
-        let info = client.ask(&["INFO", "persistence"]).text();
+        let info = client.call(&["INFO", "persistence"]).text();
         idle.iter().all(|field| info.contains(field))
     });
 }
 
 /// Returns the sorted keys that a server with an AOF loads from this directory.
 fn keys_in(directory: &Path) -> Vec<String> {
-    let server = start(Folder::new(), &format!("{ON}dir {}\n", directory.display()));
-    let mut keys: Vec<String> = server.client().ask(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
+    let server = start(TempDir::new(), &format!("{ON}dir {}\n", directory.display()));
+    let mut keys: Vec<String> = server.client().call(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
     keys.sort();
     keys
 }
@@ -46,18 +46,18 @@ fn config_set_dir_and_bgsave_leave_the_aof_in_place() {
     for sets_dir_back in [true, false] {
         let (mut server, mut client, backup) = server_and_directory();
         set_dir(&mut client, &backup);
-        assert_eq!(client.ask(&["BGSAVE"]), status("Background saving started"));
+        assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
         wait_for_children(&mut client);
         assert_eq!(client.info("aof_rewrites"), "0");
         if sets_dir_back {
-            set_dir(&mut client, server.folder.path());
+            set_dir(&mut client, server.dir.path());
             let names: Vec<_> = fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             assert_eq!(names, ["dump.rdb"]);
         }
-        client.ask(&["SET", "later", "1"]);
+        client.call(&["SET", "later", "1"]);
         assert_eq!(server.stop(), Some(0));
         assert!(!backup.join(MANIFEST).exists());
-        assert_eq!(keys_in(server.folder.path()), ["before", "later"]);
+        assert_eq!(keys_in(server.dir.path()), ["before", "later"]);
     }
 }
 
@@ -69,7 +69,7 @@ fn config_set_dir_does_not_redirect_a_rewrite_in_progress() {
     assert_eq!([client.reply(), client.reply()][1], status("OK"));
     wait_for_children(&mut client);
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
-    client.ask(&["SET", "later", "1"]);
+    client.call(&["SET", "later", "1"]);
     assert!(!backup.join(MANIFEST).exists());
     assert_eq!(keys_in(kill(server).path()), ["before", "later"]);
 }
@@ -78,8 +78,8 @@ fn config_set_dir_does_not_redirect_a_rewrite_in_progress() {
 fn config_rewrite_moves_the_aof_to_the_new_dir() {
     let (mut server, mut client, new) = server_and_directory();
     set_dir(&mut client, &new);
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    client.ask(&["SET", "later", "1"]);
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    client.call(&["SET", "later", "1"]);
     assert_eq!(server.stop(), Some(0));
     assert_eq!(keys_in(&new), ["before", "later"]);
 }
@@ -88,12 +88,12 @@ fn config_rewrite_moves_the_aof_to_the_new_dir() {
 fn the_aof_moves_back_when_dir_returns() {
     let (server, mut client, backup) = server_and_directory();
     set_dir(&mut client, &backup);
-    client.ask(&["BGREWRITEAOF"]);
+    client.call(&["BGREWRITEAOF"]);
     wait_for_children(&mut client);
     assert!(backup.join(MANIFEST).exists());
-    set_dir(&mut client, server.folder.path());
+    set_dir(&mut client, server.dir.path());
     wait_for_children(&mut client);
-    client.ask(&["SET", "later", "1"]);
+    client.call(&["SET", "later", "1"]);
     let home = kill(server);
     assert_eq!(keys_in(home.path()), ["before", "later"]);
 }
@@ -101,11 +101,11 @@ fn the_aof_moves_back_when_dir_returns() {
 #[test]
 fn the_aof_moves_back_when_dir_returns_during_the_move() {
     let (server, mut client, backup) = server_and_directory();
-    let (away, home) = (backup.display(), server.folder.path().display());
+    let (away, home) = (backup.display(), server.dir.path().display());
     client.send_raw(format!("CONFIG SET dir {away}\r\nBGREWRITEAOF\r\nCONFIG SET dir {home}\r\n").as_bytes());
     assert_eq!([client.reply(), client.reply(), client.reply()][2], status("OK"));
     wait_for_children(&mut client);
-    client.ask(&["SET", "later", "1"]);
+    client.call(&["SET", "later", "1"]);
     assert_eq!(keys_in(kill(server).path()), ["before", "later"]);
 }
 
@@ -114,25 +114,25 @@ fn config_set_dir_replaces_neither_an_earlier_aof_backup_nor_a_restored_aof() {
     let (server, mut client, backup) = server_and_directory();
     let mut visit = |directory: &Path, command: &[&str]| {
         set_dir(&mut client, directory);
-        client.ask(command);
+        client.call(command);
         wait_for_children(&mut client);
     };
     visit(&backup, &["BGREWRITEAOF"]);
-    visit(server.folder.path(), &["PING"]);
+    visit(server.dir.path(), &["PING"]);
     let saved = fs::read(backup.join(MANIFEST)).unwrap();
     visit(&backup, &["BGSAVE"]);
     assert_eq!(fs::read(backup.join(MANIFEST)).unwrap(), saved);
     visit(&backup, &["BGREWRITEAOF"]);
     let restored = "file other.aof seq 1 type i\n";
-    fs::rename(server.folder.write("restored", restored), server.folder.join(MANIFEST)).unwrap();
-    visit(server.folder.path(), &["PING"]);
-    assert_eq!(server.folder.read(MANIFEST), restored);
+    fs::rename(server.dir.write("restored", restored), server.dir.join(MANIFEST)).unwrap();
+    visit(server.dir.path(), &["PING"]);
+    assert_eq!(server.dir.read(MANIFEST), restored);
 }
 
 #[test]
-fn startup_keeps_a_snapshot_that_ends_with_the_mark_of_a_diskless_transfer() {
-    let server = start(Folder::new(), "");
-    assert_eq!(server.client().ask(&["SAVE"]), status("OK"));
+fn startup_keeps_a_temp_rdb_that_ends_with_a_diskless_eof_marker() {
+    let server = start(TempDir::new(), "");
+    assert_eq!(server.client().call(&["SAVE"]), status("OK"));
     let directory = kill(server);
     let backup = directory.join("temp-20240131.rdb");
     fs::write(&backup, [fs::read(directory.join("dump.rdb")).unwrap(), vec![b'a'; 40]].concat()).unwrap();
@@ -142,21 +142,21 @@ fn startup_keeps_a_snapshot_that_ends_with_the_mark_of_a_diskless_transfer() {
 
 #[test]
 fn only_bgrewriteaof_replaces_another_aof_in_the_new_dir() {
-    let other = start(Folder::new(), ON);
-    other.client().ask(&["SET", "theirs", "1"]);
+    let other = start(TempDir::new(), ON);
+    other.client().call(&["SET", "theirs", "1"]);
     let other = kill(other);
     let theirs = other.read(MANIFEST);
     let (server, mut client, _) = server_and_directory();
     set_dir(&mut client, other.path());
-    client.ask(&["CONFIG", "SET", "auto-aof-rewrite-min-size", "1", "auto-aof-rewrite-percentage", "1"]);
+    client.call(&["CONFIG", "SET", "auto-aof-rewrite-min-size", "1", "auto-aof-rewrite-percentage", "1"]);
     wait_until("an automatic rewrite", || client.info("aof_rewrites") != "0");
-    client.ask(&["CONFIG", "SET", "auto-aof-rewrite-percentage", "0"]);
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
+    client.call(&["CONFIG", "SET", "auto-aof-rewrite-percentage", "0"]);
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
     wait_for_children(&mut client);
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
     assert_eq!(other.read(MANIFEST), theirs);
     assert!(server.log().contains("holds another AOF"));
-    client.ask(&["BGREWRITEAOF"]);
+    client.call(&["BGREWRITEAOF"]);
     wait_for_children(&mut client);
     drop(server);
     assert_eq!(keys_in(other.path()), ["before"]);
@@ -164,14 +164,14 @@ fn only_bgrewriteaof_replaces_another_aof_in_the_new_dir() {
 
 #[test]
 fn a_small_full_sync_with_an_aof_causes_no_loading_errors() {
-    let master = start(Folder::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
-    master.client().ask(&["SET", "synced", "1"]);
-    let replica = start(Folder::new(), ON);
+    let master = start(TempDir::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
+    master.client().call(&["SET", "synced", "1"]);
+    let replica = start(TempDir::new(), ON);
     let mut client = replica.client();
-    client.ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     wait_until("the full sync", || {
         // Many requests for each poll, so that some arrive while the dataset is loaded.
-        let replies: Vec<Reply> = (0..500).map(|_| client.ask(&["GET", "synced"])).collect();
+        let replies: Vec<Reply> = (0..500).map(|_| client.call(&["GET", "synced"])).collect();
         assert_eq!(replies.iter().find(|reply| matches!(reply, Reply::Error(_))), None);
         replies.last() != Some(&Reply::Nil)
     });
@@ -179,9 +179,9 @@ fn a_small_full_sync_with_an_aof_causes_no_loading_errors() {
 
 #[test]
 fn overwriting_the_snapshot_after_a_full_sync_leaves_the_aof_intact() {
-    let master = start(Folder::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
-    master.client().ask(&["SET", "synced", "1"]);
-    let replica = start(Folder::new(), &format!("{ON}replicaof 127.0.0.1 {}\n", master.port));
+    let master = start(TempDir::new(), "save \"\"\nrepl-diskless-sync-delay 0\n");
+    master.client().call(&["SET", "synced", "1"]);
+    let replica = start(TempDir::new(), &format!("{ON}replicaof 127.0.0.1 {}\n", master.port));
     let mut client = replica.client();
     wait_until("the full sync", || client.info("master_link_status") == "up");
     assert!(replica.log().contains("The RDB file of the master is the base"));
@@ -201,7 +201,7 @@ fn overwriting_the_snapshot_after_a_full_sync_leaves_the_aof_intact() {
 #[test]
 fn a_base_that_is_a_hard_link_to_the_snapshot_is_rewritten_at_startup() {
     let (server, mut client, _) = server_and_directory();
-    client.ask(&["BGREWRITEAOF"]);
+    client.call(&["BGREWRITEAOF"]);
     wait_for_children(&mut client);
     let directory = kill(server);
     fs::hard_link(directory.join("appendonlydir/appendonly.aof.2.base.rdb"), directory.join("dump.rdb")).unwrap();
@@ -216,9 +216,9 @@ fn a_base_that_is_a_hard_link_to_the_snapshot_is_rewritten_at_startup() {
 fn startup_removes_only_unfinished_files_with_a_temporary_name() {
     // The numbers are above the largest process id.
     let config = format!("{ON}dbfilename temp-20240130.rdb\n");
-    let server = start(Folder::new(), &config);
-    server.client().ask(&["SET", "key", "value"]);
-    assert_eq!(server.client().ask(&["SAVE"]), status("OK"));
+    let server = start(TempDir::new(), &config);
+    server.client().call(&["SET", "key", "value"]);
+    assert_eq!(server.client().call(&["SAVE"]), status("OK"));
     let directory = kill(server);
     let snapshot = fs::read(directory.join("temp-20240130.rdb")).unwrap();
     let files: [(&str, &[u8], bool); 7] = [
@@ -233,18 +233,18 @@ fn startup_removes_only_unfinished_files_with_a_temporary_name() {
     files.iter().for_each(|(name, bytes, _)| fs::write(directory.join(name), bytes).unwrap());
     let server = start(directory, &config);
     for (name, _, is_kept) in files {
-        assert_eq!(server.folder.join(name).exists(), is_kept, "{name}");
+        assert_eq!(server.dir.join(name).exists(), is_kept, "{name}");
     }
 }
 
 const INCR: &str = "appendonlydir/appendonly.aof.1.incr.aof";
 
 /// Returns the directory of a server that ran these commands and stopped, with complete checksums.
-fn written(commands: &[&[&str]]) -> Folder {
-    let mut server = start(Folder::new(), ON);
-    commands.iter().for_each(|command| _ = server.client().ask(command));
+fn dir_after_commands(commands: &[&[&str]]) -> TempDir {
+    let mut server = start(TempDir::new(), ON);
+    commands.iter().for_each(|command| _ = server.client().call(command));
     assert_eq!(server.stop(), Some(0));
-    server.into_folder()
+    server.into_dir()
 }
 
 /// Replaces a file as `tar` or `rsync -a` does, so that it is older than the checksum file.
@@ -253,15 +253,15 @@ fn restore(path: &Path, bytes: &str) {
     fs::File::options().write(true).open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
 }
 
-fn check_aof(options: &[&str], directory: &Folder) -> Option<i32> {
+fn check_aof(options: &[&str], directory: &TempDir) -> Option<i32> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redis-check-aof"));
     command.args(options).arg(directory.join(MANIFEST)).output().unwrap().status.code()
 }
 
 #[test]
 fn a_backup_restored_over_stale_checksums_loads() {
-    let backup = written(&[&["SET", "first", "a longer value"], &["SET", "second", "2"]]);
-    let directory = written(&[&["SET", "probe", "1"]]);
+    let backup = dir_after_commands(&[&["SET", "first", "a longer value"], &["SET", "second", "2"]]);
+    let directory = dir_after_commands(&[&["SET", "probe", "1"]]);
     restore(&directory.join(INCR), &backup.read(INCR));
     assert_eq!(check_aof(&[], &directory), Some(0));
     for _ in 0..2 {
@@ -272,7 +272,7 @@ fn a_backup_restored_over_stale_checksums_loads() {
 #[test]
 fn a_copy_whose_checksums_were_copied_later_loads_without_aof_load_truncated() {
     for has_next_incr in [false, true] {
-        let directory = written(&[&["SET", "copied", "1"], &["SET", "missed", "1"]]);
+        let directory = dir_after_commands(&[&["SET", "copied", "1"], &["SET", "missed", "1"]]);
         let incr = directory.read(INCR);
         restore(&directory.join(INCR), &incr[..incr.rfind('*').unwrap()]);
         if has_next_incr {
@@ -281,24 +281,24 @@ fn a_copy_whose_checksums_were_copied_later_loads_without_aof_load_truncated() {
         }
         assert_eq!(check_aof(&[], &directory), Some(0));
         let server = start(directory, &format!("{ON}aof-load-truncated no\n"));
-        assert_eq!(server.client().ask(&["KEYS", "*"]).list(), [bulk("copied")]);
+        assert_eq!(server.client().call(&["KEYS", "*"]).list(), [bulk("copied")]);
         assert!(server.log().contains("shorter than its checksums say"));
     }
 }
 
 #[test]
 fn an_edit_that_looks_like_damage_loads_after_check_aof_accept() {
-    let directory = written(&[&["SET", "key1", "1"]]);
+    let directory = dir_after_commands(&[&["SET", "key1", "1"]]);
     restore(&directory.join(INCR), &directory.read(INCR).replace("key1", "key2"));
-    let Err((directory, ended)) = Server::start_or_end(directory, ON, &[]) else { panic!("the server started") };
-    assert!(ended.output.contains("redis-check-aof --accept"), "{}", ended.output);
+    let Err((directory, exited)) = Server::try_start(directory, ON, &[]) else { panic!("the server started") };
+    assert!(exited.output.contains("redis-check-aof --accept"), "{}", exited.output);
     assert_eq!(check_aof(&["--accept"], &directory), Some(0));
     assert_eq!(keys_in(directory.path()), ["key2"]);
 }
 
 #[test]
 fn an_unusable_checksum_file_does_not_prevent_startup() {
-    let directory = written(&[&["SET", "key", "1"]]);
+    let directory = dir_after_commands(&[&["SET", "key", "1"]]);
     directory.write(&format!("{INCR}.sum"), "this is not a checksum file");
     assert_eq!(keys_in(directory.path()), ["key"]);
 }

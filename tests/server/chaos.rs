@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::crash::{Dice, Model, number, start};
-use crate::harness::{Client, Folder, PATIENCE, Reply, Server, comes_true, wait_until};
+use crate::crash::{Model, Rng, env_number, start};
+use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, TempDir, poll_until, wait_until};
 use crate::proxy::{Mode, Proxy};
 
 /// The master, its two replicas, and the replica of `FIRST`.
@@ -32,82 +32,82 @@ const WRITERS: usize = 3;
 const WAITERS: usize = 2;
 const REPL_TIMEOUT_MS: u64 = 6_000;
 /// How long a stopped server is waited for by those who only look.
-const GLANCE: Duration = Duration::from_millis(300);
-const SETTLE: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the threads must know of the nodes.
 #[derive(Default)]
-struct Board {
+struct SharedState {
     ports: [AtomicU16; 4],
     /// Counts each time that a node is ended, before it is, and each time that it is back.
-    lives: [AtomicU64; 4],
+    generations: [AtomicU64; 4],
     stop: AtomicBool,
 }
 
 /// What those who wait have seen.
 #[derive(Clone, Copy, Default)]
-struct Waits {
+struct WaitStats {
     answered: u64,
     /// Replicas that WAIT said have it, and replicas that were asked afterwards and had it.
-    promised: u64,
+    reported: u64,
     confirmed: u64,
-    lies: u64,
+    violations: u64,
 }
 
 /// A writer of one key who asks WAIT, and then the replicas themselves.
-fn keep_waiting(board: &Board, key: &str, token: &mut u64, mut dice: Dice) -> Waits {
-    let mut waits = Waits::default();
-    let Some(mut master) = Client::try_connect(board.ports[MASTER].load(Ordering::SeqCst), SETTLE) else {
+fn verify_wait(shared: &SharedState, key: &str, counter: &mut u64, mut rng: Rng) -> WaitStats {
+    let mut waits = WaitStats::default();
+    let Some(mut master) = Client::try_connect(shared.ports[MASTER].load(Ordering::SeqCst), CONVERGENCE_TIMEOUT) else {
         return waits;
     };
-    while !board.stop.load(Ordering::SeqCst) {
-        let before: Vec<u64> = board.lives.iter().map(|life| life.load(Ordering::SeqCst)).collect();
-        *token += 1;
-        let (value, wanted) = (token.to_string(), (1 + dice.below(2)).to_string());
-        let limit = [1, 20, 200, 500][dice.below(4) as usize].to_string();
-        let Some(Reply::Int(promised)) = master.try_ask(&[&["SET", key, &value], &["WAIT", &wanted, &limit]]) else {
+    while !shared.stop.load(Ordering::SeqCst) {
+        let before: Vec<u64> = shared.generations.iter().map(|generation| generation.load(Ordering::SeqCst)).collect();
+        *counter += 1;
+        let (value, wanted) = (counter.to_string(), (1 + rng.below(2)).to_string());
+        let limit = [1, 20, 200, 500][rng.below(4) as usize].to_string();
+        let Some(Reply::Int(reported)) = master.try_call(&[&["SET", key, &value], &["WAIT", &wanted, &limit]]) else {
             break;
         };
-        let (mut has, mut lacks) = (0, 0);
+        let (mut has, mut missing) = (0, 0);
         for node in [FIRST, SECOND] {
-            let found = glance(board, node, &[&["GET", key]]);
-            if board.lives[node].load(Ordering::SeqCst) != before[node] {
+            let found = probe(shared, node, &[&["GET", key]]);
+            if shared.generations[node].load(Ordering::SeqCst) != before[node] {
                 continue;
             }
             match found {
                 // One that loads, or does not answer now, says nothing.
                 None | Some(Reply::Error(_)) => {}
-                Some(Reply::Bulk(bytes)) if String::from_utf8_lossy(&bytes).parse::<u64>().unwrap() >= *token => {
+                Some(Reply::Bulk(bytes)) if String::from_utf8_lossy(&bytes).parse::<u64>().unwrap() >= *counter => {
                     has += 1
                 }
-                Some(_) => lacks += 1,
+                Some(_) => missing += 1,
             }
         }
         waits.answered += 1;
-        waits.promised += promised as u64;
-        waits.confirmed += has.min(promised as u64);
-        if lacks > 2 - promised {
-            waits.lies += 1;
-            eprintln!("WAIT {wanted} {limit} said {promised} for {key} = {value}, but {lacks} of 2 lack it");
+        waits.reported += reported as u64;
+        waits.confirmed += has.min(reported as u64);
+        if missing > 2 - reported {
+            waits.violations += 1;
+            eprintln!("WAIT {wanted} {limit} said {reported} for {key} = {value}, but {missing} of 2 lack it");
         }
     }
     waits
 }
 
 /// Asks a node that may be stopped, or gone.
-fn glance(board: &Board, node: usize, request: &[&[&str]]) -> Option<Reply> {
-    ask(board, node, GLANCE, request)
+fn probe(shared: &SharedState, node: usize, request: &[&[&str]]) -> Option<Reply> {
+    call(shared, node, PROBE_TIMEOUT, request)
 }
 
-fn ask(board: &Board, node: usize, limit: Duration, request: &[&[&str]]) -> Option<Reply> {
-    Client::try_connect(board.ports[node].load(Ordering::SeqCst), limit)?.try_ask(request)
+fn call(shared: &SharedState, node: usize, limit: Duration, request: &[&[&str]]) -> Option<Reply> {
+    Client::try_connect(shared.ports[node].load(Ordering::SeqCst), limit)?.try_call(request)
 }
 
 /// How the master's life ends.
 #[derive(Clone, Copy, PartialEq)]
-enum End {
+enum Termination {
     Killed,
-    Asked,
+    Graceful,
 }
 
 enum Undo {
@@ -115,58 +115,58 @@ enum Undo {
     Open(usize),
 }
 
-struct World {
+struct Topology {
     nodes: Vec<Option<Server>>,
     configs: Vec<String>,
     /// The link of each replica; the master's own is not used.
     links: Vec<Proxy>,
-    board: &'static Board,
-    dice: Dice,
+    shared: &'static SharedState,
+    rng: Rng,
     long: bool,
     undo: Vec<(Instant, Undo)>,
     stopped: [bool; 4],
     faults: BTreeMap<String, u64>,
     /// Full resyncs for which there was a reason.
-    excused: [u64; 4],
+    allowed_full_syncs: [u64; 4],
 }
 
-impl World {
-    fn new(end: End, seed: u64, long: bool) -> World {
+impl Topology {
+    fn new(termination: Termination, seed: u64, long: bool) -> Topology {
         let common = format!(
             "repl-backlog-size 256mb\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout {}\n\
              enable-debug-command local\nshutdown-timeout 1\n",
             REPL_TIMEOUT_MS / 1000
         );
-        let keep = match end {
-            End::Killed => "save \"\"\nappendonly yes\nappendfsync always\nauto-aof-rewrite-percentage 0\n",
-            End::Asked => "save 3600 100000000\nrepl-diskless-sync no\n",
+        let keep = match termination {
+            Termination::Killed => "save \"\"\nappendonly yes\nappendfsync always\nauto-aof-rewrite-percentage 0\n",
+            Termination::Graceful => "save 3600 100000000\nrepl-diskless-sync no\n",
         };
-        let master = start(Folder::new(), &format!("{common}{keep}"));
+        let master = start(TempDir::new(), &format!("{common}{keep}"));
         let port = master.port;
-        let mut world = World {
+        let mut topology = Topology {
             links: (0..4).map(|_| Proxy::to(0)).collect(),
             nodes: vec![Some(master)],
             configs: vec![format!("{common}{keep}")],
-            board: Box::leak(Box::default()),
-            dice: Dice(seed),
+            shared: Box::leak(Box::default()),
+            rng: Rng(seed),
             long,
             undo: Vec::new(),
             stopped: [false; 4],
             faults: BTreeMap::new(),
-            excused: [0, 1, 1, 1],
+            allowed_full_syncs: [0, 1, 1, 1],
         };
-        world.tell_port(MASTER, port);
+        topology.publish_port(MASTER, port);
         for (node, load) in [(FIRST, "disabled"), (SECOND, "swapdb"), (CHAINED, "on-empty-db")] {
-            let link = world.links[node].port;
-            world
+            let link = topology.links[node].port;
+            topology
                 .configs
                 .push(format!("{common}save 3600 100000000\nrepl-diskless-load {load}\nreplicaof 127.0.0.1 {link}\n"));
-            let server = start(Folder::new(), &world.configs[node]);
+            let server = start(TempDir::new(), &topology.configs[node]);
             let port = server.port;
-            world.nodes.push(Some(server));
-            world.tell_port(node, port);
+            topology.nodes.push(Some(server));
+            topology.publish_port(node, port);
         }
-        world
+        topology
     }
 
     fn node(&self, node: usize) -> &Server {
@@ -174,9 +174,11 @@ impl World {
     }
 
     /// 0: nobody is to look for it, or find somebody else, on the port that it had.
-    fn tell_port(&self, node: usize, port: u16) {
-        self.board.ports[node].store(port, Ordering::SeqCst);
-        (1..4).filter(|follower| UPSTREAM[*follower] == node).for_each(|follower| self.links[follower].aim(port));
+    fn publish_port(&self, node: usize, port: u16) {
+        self.shared.ports[node].store(port, Ordering::SeqCst);
+        (1..4)
+            .filter(|follower| UPSTREAM[*follower] == node)
+            .for_each(|follower| self.links[follower].set_target(port));
     }
 
     fn count(&mut self, what: &str) {
@@ -184,19 +186,19 @@ impl World {
     }
 
     /// A replica whose link is not up may be in the middle of a data set, which is begun anew then.
-    fn excuse_if_not_up(&mut self, node: usize) {
-        let info = glance(self.board, node, &[&["INFO", "replication"]]);
+    fn allow_full_sync_if_link_down(&mut self, node: usize) {
+        let info = probe(self.shared, node, &[&["INFO", "replication"]]);
         if !info.is_some_and(|info| info.text().contains("master_link_status:up")) {
-            self.excused[node] += 1;
+            self.allowed_full_syncs[node] += 1;
         }
     }
 
     fn stop_node(&mut self, node: usize) {
         if !self.stopped[node] {
-            (1..4).filter(|n| *n == node || UPSTREAM[*n] == node).for_each(|n| self.excuse_if_not_up(n));
+            (1..4).filter(|n| *n == node || UPSTREAM[*n] == node).for_each(|n| self.allow_full_sync_if_link_down(n));
             self.stopped[node] = true;
             self.node(node).signal(Signal::SIGSTOP);
-            let until = Instant::now() + Duration::from_millis(50 + self.dice.below(1_500));
+            let until = Instant::now() + Duration::from_millis(50 + self.rng.below(1_500));
             self.undo.push((until, Undo::Continue(node)));
         }
     }
@@ -208,74 +210,74 @@ impl World {
     }
 
     /// Ends a node; its files stay.
-    fn end(&mut self, node: usize, end: End) {
-        self.board.lives[node].fetch_add(1, Ordering::SeqCst);
-        if end == End::Asked {
+    fn terminate(&mut self, node: usize, terminate: Termination) {
+        self.shared.generations[node].fetch_add(1, Ordering::SeqCst);
+        if terminate == Termination::Graceful {
             self.continue_node(node);
         }
         self.stopped[node] = false;
-        self.tell_port(node, 0);
+        self.publish_port(node, 0);
         let server = self.nodes[node].as_mut().unwrap();
-        match end {
-            End::Killed => {
+        match terminate {
+            Termination::Killed => {
                 server.signal(Signal::SIGKILL);
                 server.wait();
             }
-            End::Asked => assert_eq!(server.stop(), Some(0), "{} ends in order", NAMES[node]),
+            Termination::Graceful => assert_eq!(server.stop(), Some(0), "{} ends in order", NAMES[node]),
         }
     }
 
     /// Starts it again on its files.
-    fn begin(&mut self, node: usize) {
-        let folder = self.nodes[node].take().unwrap().into_folder();
-        let server = start(folder, &self.configs[node]);
+    fn start_again(&mut self, node: usize) {
+        let dir = self.nodes[node].take().unwrap().into_dir();
+        let server = start(dir, &self.configs[node]);
         let port = server.port;
         self.nodes[node] = Some(server);
         // In this order: whoever finds the port knows that this is another life, which may lack what the last one said
         // it had.
-        self.board.lives[node].fetch_add(1, Ordering::SeqCst);
-        self.tell_port(node, port);
+        self.shared.generations[node].fetch_add(1, Ordering::SeqCst);
+        self.publish_port(node, port);
         // What it kept may be of a time before the stream that its master still has; and its own stream begins anew.
-        (1..4).filter(|n| *n == node || UPSTREAM[*n] == node).for_each(|n| self.excused[n] += 1);
+        (1..4).filter(|n| *n == node || UPSTREAM[*n] == node).for_each(|n| self.allowed_full_syncs[n] += 1);
     }
 
-    fn restart(&mut self, node: usize, end: End) {
-        self.end(node, end);
-        self.begin(node);
+    fn restart(&mut self, node: usize, termination: Termination) {
+        self.terminate(node, termination);
+        self.start_again(node);
     }
 
-    fn one_fault(&mut self) {
-        let replica = 1 + self.dice.below(3) as usize;
-        let ms = 50 + self.dice.below(1_500);
-        let mode = match self.dice.below(12) {
+    fn inject_fault(&mut self) {
+        let replica = 1 + self.rng.below(3) as usize;
+        let ms = 50 + self.rng.below(1_500);
+        let mode = match self.rng.below(12) {
             0..=2 => {
                 self.count("link cut");
-                self.excuse_if_not_up(replica);
+                self.allow_full_sync_if_link_down(replica);
                 return self.links[replica].cut();
             }
             3 => (Mode::Closed, "link closed for a while", ms),
             4 => (Mode::Slow, "link slow", ms * 2),
-            5 if self.long && self.dice.below(3) == 0 => {
-                (Mode::Silent, "link silent beyond repl-timeout", REPL_TIMEOUT_MS + 2_000)
+            5 if self.long && self.rng.below(3) == 0 => {
+                (Mode::Stalled, "link silent beyond repl-timeout", REPL_TIMEOUT_MS + 2_000)
             }
-            5 => (Mode::Silent, "link silent", ms),
+            5 => (Mode::Stalled, "link silent", ms),
             6..=8 => {
-                let node = self.dice.below(4) as usize;
+                let node = self.rng.below(4) as usize;
                 self.count(&format!("SIGSTOP of {}", NAMES[node]));
                 return self.stop_node(node);
             }
             9 | 10 => {
                 self.count(&format!("SIGKILL of {}", NAMES[replica]));
-                return self.restart(replica, End::Killed);
+                return self.restart(replica, Termination::Killed);
             }
             _ => {
                 self.count(&format!("SIGTERM of {}", NAMES[replica]));
-                return self.restart(replica, End::Asked);
+                return self.restart(replica, Termination::Graceful);
             }
         };
         let (mode, name, ms) = mode;
         self.count(name);
-        self.excuse_if_not_up(replica);
+        self.allow_full_sync_if_link_down(replica);
         self.links[replica].set(mode);
         self.undo.push((Instant::now() + Duration::from_millis(ms), Undo::Open(replica)));
     }
@@ -294,90 +296,89 @@ impl World {
         }
     }
 
-    fn rage(&mut self, until: Instant) {
+    fn inject_faults_until(&mut self, until: Instant) {
         let mut next = Instant::now();
         while Instant::now() < until {
             thread::sleep(Duration::from_millis(10));
             self.repair(false);
             if Instant::now() >= next {
-                self.one_fault();
-                next =
-                    Instant::now() + Duration::from_millis(50 + self.dice.below(if self.long { 1_500 } else { 500 }));
+                self.inject_fault();
+                next = Instant::now() + Duration::from_millis(50 + self.rng.below(if self.long { 1_500 } else { 500 }));
             }
         }
     }
 
     /// Until every replica is linked and every data set is the same.
-    fn settle(&mut self) {
+    fn wait_for_convergence(&mut self) {
         self.repair(true);
         let mut digests: Vec<Option<Reply>> = Vec::new();
-        let is_settled = comes_true(SETTLE, || {
-            digests = (0..4).map(|node| ask(self.board, node, PATIENCE, &[&["DEBUG", "DIGEST"]])).collect();
+        let has_converged = poll_until(CONVERGENCE_TIMEOUT, || {
+            digests = (0..4).map(|node| call(self.shared, node, TEST_TIMEOUT, &[&["DEBUG", "DIGEST"]])).collect();
             let up = (1..4).all(|node| {
-                ask(self.board, node, PATIENCE, &[&["INFO", "replication"]])
+                call(self.shared, node, TEST_TIMEOUT, &[&["INFO", "replication"]])
                     .is_some_and(|info| info.text().contains("master_link_status:up"))
             });
             let same = matches!(digests[0], Some(Reply::Status(_))) && digests.iter().all(|d| *d == digests[0]);
             up && same
         });
-        assert!(is_settled, "the data sets do not become the same: {digests:?}");
+        assert!(has_converged, "the data sets do not become the same: {digests:?}");
     }
 
-    fn in_logs(&self, nodes: &[usize], what: &str) -> u64 {
+    fn count_in_logs(&self, nodes: &[usize], what: &str) -> u64 {
         nodes.iter().map(|node| self.node(*node).log().matches(what).count() as u64).sum()
     }
 
-    fn fulls(&self, node: usize) -> u64 {
-        self.in_logs(&[node], "Full resync from master")
+    fn full_syncs(&self, node: usize) -> u64 {
+        self.count_in_logs(&[node], "Full resync from master")
     }
 
-    fn partials(&self, node: usize) -> u64 {
-        self.in_logs(&[node], "Successful partial resynchronization with master")
+    fn partial_syncs(&self, node: usize) -> u64 {
+        self.count_in_logs(&[node], "Successful partial resynchronization with master")
     }
 }
 
-struct Crowd {
+struct Workload {
     models: Vec<Model>,
-    tokens: Vec<u64>,
+    counters: Vec<u64>,
     written: u64,
-    waits: Waits,
+    waits: WaitStats,
 }
 
-impl Crowd {
-    fn new() -> Crowd {
+impl Workload {
+    fn new() -> Workload {
         let models = (0..WRITERS).map(|i| Model::new(format!("w{i}"))).collect();
-        Crowd { models, tokens: vec![0; WAITERS], written: 0, waits: Waits::default() }
+        Workload { models, counters: vec![0; WAITERS], written: 0, waits: WaitStats::default() }
     }
 
     /// All of them at work while `meanwhile` runs.
-    fn work(&mut self, world: &mut World, meanwhile: impl FnOnce(&mut World)) {
-        let board = world.board;
-        board.stop.store(false, Ordering::SeqCst);
-        let seeds: Vec<u64> = (0..WAITERS).map(|_| world.dice.below(u64::MAX - 1) + 1).collect();
-        let port = board.ports[MASTER].load(Ordering::SeqCst);
+    fn run_during(&mut self, topology: &mut Topology, meanwhile: impl FnOnce(&mut Topology)) {
+        let shared = topology.shared;
+        shared.stop.store(false, Ordering::SeqCst);
+        let seeds: Vec<u64> = (0..WAITERS).map(|_| topology.rng.below(u64::MAX - 1) + 1).collect();
+        let port = shared.ports[MASTER].load(Ordering::SeqCst);
         thread::scope(|scope| {
             let writers: Vec<_> =
-                self.models.iter_mut().map(|model| scope.spawn(move || model.write(port, &board.stop))).collect();
-            let waiters: Vec<_> = (self.tokens.iter_mut().zip(seeds).enumerate())
-                .map(|(i, (token, seed))| {
-                    scope.spawn(move || keep_waiting(board, &format!("wait:{i}"), token, Dice(seed)))
+                self.models.iter_mut().map(|model| scope.spawn(move || model.write(port, &shared.stop))).collect();
+            let waiters: Vec<_> = (self.counters.iter_mut().zip(seeds).enumerate())
+                .map(|(i, (counter, seed))| {
+                    scope.spawn(move || verify_wait(shared, &format!("wait:{i}"), counter, Rng(seed)))
                 })
                 .collect();
-            meanwhile(world);
-            board.stop.store(true, Ordering::SeqCst);
+            meanwhile(topology);
+            shared.stop.store(true, Ordering::SeqCst);
             self.written += writers.into_iter().map(|writer| writer.join().unwrap()).sum::<u64>();
             for waits in waiters.into_iter().map(|waiter| waiter.join().unwrap()) {
                 self.waits.answered += waits.answered;
-                self.waits.promised += waits.promised;
+                self.waits.reported += waits.reported;
                 self.waits.confirmed += waits.confirmed;
-                self.waits.lies += waits.lies;
+                self.waits.violations += waits.violations;
             }
         });
     }
 
     /// The node has what was acknowledged, or the request more that was under way.
-    fn check(&mut self, world: &World, node: usize) {
-        let mut client = world.node(node).client();
+    fn check(&mut self, topology: &Topology, node: usize) {
+        let mut client = topology.node(node).client();
         for model in &mut self.models {
             let found = model.read(&mut client);
             match model.reaches(&found, 1) {
@@ -390,92 +391,108 @@ impl Crowd {
 
 /// With nothing else in the way a link that is cut goes on where it was, and so does the stream of a master that was
 /// asked to end. A machine that is busy beyond `repl-timeout` may cut some more.
-fn goes_on_in_peace(world: &mut World, crowd: &mut Crowd, end: End) -> bool {
-    let before: Vec<(u64, u64)> = (1..4).map(|node| (world.fulls(node), world.partials(node))).collect();
-    crowd.work(world, |world| {
+fn resumes_with_partial_resync(topology: &mut Topology, workload: &mut Workload, termination: Termination) -> bool {
+    let before: Vec<(u64, u64)> =
+        (1..4).map(|node| (topology.full_syncs(node), topology.partial_syncs(node))).collect();
+    workload.run_during(topology, |topology| {
         for node in [FIRST, SECOND, CHAINED] {
-            let partials = world.partials(node);
-            world.links[node].cut();
-            wait_until("the link to go on", || world.partials(node) > partials);
+            let partials = topology.partial_syncs(node);
+            topology.links[node].cut();
+            wait_until("the link to go on", || topology.partial_syncs(node) > partials);
         }
     });
-    world.settle();
-    if end == End::Asked {
-        world.restart(MASTER, End::Asked);
-        world.settle();
+    topology.wait_for_convergence();
+    if termination == Termination::Graceful {
+        topology.restart(MASTER, Termination::Graceful);
+        topology.wait_for_convergence();
     }
-    let more = if end == End::Asked { [2, 2, 2] } else { [1, 1, 1] };
-    let mut goes_on = true;
+    let more = if termination == Termination::Graceful { [2, 2, 2] } else { [1, 1, 1] };
+    let mut all_partial = true;
     for (node, (fulls, partials)) in (1..4).zip(before) {
         // What is told of here has a reason for the last check of all.
-        world.excused[node] += world.fulls(node) - fulls;
-        goes_on &= world.fulls(node) == fulls && world.partials(node) >= partials + more[node - 1];
+        topology.allowed_full_syncs[node] += topology.full_syncs(node) - fulls;
+        all_partial &= topology.full_syncs(node) == fulls && topology.partial_syncs(node) >= partials + more[node - 1];
     }
-    goes_on
+    all_partial
 }
 
-fn chaos(end: End, seconds: u64) {
-    let seed = number("REDSTART_CHAOS_SEED", 0x5DEE_CE66_D1CE_4E5B);
+fn chaos(termination: Termination, seconds: u64) {
+    let seed = env_number("REDSTART_CHAOS_SEED", 0x5DEE_CE66_D1CE_4E5B);
     let long = seconds > 60;
-    let mut world = World::new(end, seed, long);
-    let mut crowd = Crowd::new();
-    world.settle();
+    let mut topology = Topology::new(termination, seed, long);
+    let mut workload = Workload::new();
+    topology.wait_for_convergence();
     let over = Instant::now() + Duration::from_secs(seconds);
-    let mut lives = 0;
+    let mut master_restarts = 0;
     while Instant::now() < over {
-        let life = Duration::from_millis(if long { 5_000 } else { 2_000 } + world.dice.below(seconds * 200));
-        crowd.work(&mut world, |world| {
-            world.rage((Instant::now() + life).min(over));
-            world.end(MASTER, end);
+        let uptime = Duration::from_millis(if long { 5_000 } else { 2_000 } + topology.rng.below(seconds * 200));
+        workload.run_during(&mut topology, |topology| {
+            topology.inject_faults_until((Instant::now() + uptime).min(over));
+            topology.terminate(MASTER, termination);
         });
-        world.begin(MASTER);
-        crowd.check(&world, MASTER);
-        lives += 1;
+        topology.start_again(MASTER);
+        workload.check(&topology, MASTER);
+        master_restarts += 1;
     }
-    world.settle();
-    assert!(goes_on_in_peace(&mut world, &mut crowd, end), "a link that was cut in peace did not go on where it was");
-    [MASTER, FIRST, SECOND, CHAINED].into_iter().for_each(|node| crowd.check(&world, node));
-    report(&world, &crowd, end, seed, lives);
-    let waits = crowd.waits;
-    assert_eq!(waits.lies, 0, "WAIT lied");
-    assert!(waits.promised > 0 && waits.confirmed > 0, "WAIT was never put to the test");
-    if end == End::Killed {
-        assert_eq!(world.in_logs(&[MASTER], "for lack of backlog"), 0, "the backlog holds all of this life");
+    topology.wait_for_convergence();
+    assert!(
+        resumes_with_partial_resync(&mut topology, &mut workload, termination),
+        "a link that was cut in peace did not go on where it was"
+    );
+    [MASTER, FIRST, SECOND, CHAINED].into_iter().for_each(|node| workload.check(&topology, node));
+    report(&topology, &workload, termination, seed, master_restarts);
+    let waits = workload.waits;
+    assert_eq!(waits.violations, 0, "WAIT lied");
+    assert!(waits.reported > 0 && waits.confirmed > 0, "WAIT was never put to the test");
+    if termination == Termination::Killed {
+        assert_eq!(topology.count_in_logs(&[MASTER], "for lack of backlog"), 0, "the backlog holds all of this life");
     }
     // A data set from elsewhere ends the stream of the replica that it came to, and so that of its own replica.
-    world.excused[CHAINED] += world.fulls(FIRST);
+    topology.allowed_full_syncs[CHAINED] += topology.full_syncs(FIRST);
     for node in [FIRST, SECOND, CHAINED] {
-        let (fulls, excused) = (world.fulls(node), world.excused[node]);
-        assert!(fulls <= excused, "{} had {fulls} full resyncs, {excused} at most had a reason", NAMES[node]);
+        let (fulls, allowed) = (topology.full_syncs(node), topology.allowed_full_syncs[node]);
+        assert!(fulls <= allowed, "{} had {fulls} full resyncs, {allowed} at most had a reason", NAMES[node]);
     }
 }
 
-fn report(world: &World, crowd: &Crowd, end: End, seed: u64, lives: u64) {
-    let how = if end == End::Killed { "SIGKILL of master (append only file)" } else { "SIGTERM of master (snapshot)" };
-    println!("seed {seed}, {lives} times {how}, {} writes acknowledged, all data sets equal", crowd.written);
-    for (what, times) in &world.faults {
+fn report(topology: &Topology, workload: &Workload, termination: Termination, seed: u64, master_restarts: u64) {
+    let how = if termination == Termination::Killed {
+        "SIGKILL of master (append only file)"
+    } else {
+        "SIGTERM of master (snapshot)"
+    };
+    println!(
+        "seed {seed}, {master_restarts} times {how}, {} writes acknowledged, all data sets equal",
+        workload.written
+    );
+    for (what, times) in &topology.faults {
         println!("  {times:4} {what}");
     }
     for node in [FIRST, SECOND, CHAINED] {
-        println!("  {:8} {:4} partial and {:4} full resyncs", NAMES[node], world.partials(node), world.fulls(node));
+        println!(
+            "  {:8} {:4} partial and {:4} full resyncs",
+            NAMES[node],
+            topology.partial_syncs(node),
+            topology.full_syncs(node)
+        );
     }
-    let waits = crowd.waits;
+    let waits = workload.waits;
     println!(
         "  {} WAITs said that {} replicas have it; {} of those were seen to have it, {} lies",
-        waits.answered, waits.promised, waits.confirmed, waits.lies
+        waits.answered, waits.reported, waits.confirmed, waits.violations
     );
 }
 
 fn seconds() -> u64 {
-    number("REDSTART_CHAOS_SECONDS", 12)
+    env_number("REDSTART_CHAOS_SECONDS", 12)
 }
 
 #[test]
-fn data_sets_are_equal_after_chaos_with_a_master_that_is_killed() {
-    chaos(End::Killed, seconds());
+fn datasets_converge_after_faults_and_master_kills() {
+    chaos(Termination::Killed, seconds());
 }
 
 #[test]
-fn data_sets_are_equal_after_chaos_with_a_master_that_is_asked_to_end() {
-    chaos(End::Asked, seconds());
+fn datasets_converge_after_faults_and_graceful_master_restarts() {
+    chaos(Termination::Graceful, seconds());
 }

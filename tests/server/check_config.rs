@@ -2,11 +2,11 @@
 
 use std::net::TcpListener;
 
-use crate::harness::{Ended, Folder, Server, cluster_ports, free_port, run, status};
+use crate::harness::{ExitInfo, Server, TempDir, cluster_ports, free_port, run, status};
 
 /// Checks a new file in an empty directory. `lines` override its free port.
-fn check(lines: &str) -> Ended {
-    let dir = Folder::new();
+fn check(lines: &str) -> ExitInfo {
+    let dir = TempDir::new();
     let file = dir.write("new.conf", &format!("bind 127.0.0.1\nport {}\n{lines}\n", free_port()));
     let checked = run(&dir, &["--check-config", &file]);
     assert!(!dir.join("appendonlydir").exists() && !dir.join(".dump.rdb.lock").exists());
@@ -14,20 +14,20 @@ fn check(lines: &str) -> Ended {
 }
 
 #[track_caller]
-fn assert_result(checked: &Ended, code: i32, text: &str) {
+fn assert_result(checked: &ExitInfo, code: i32, text: &str) {
     assert!(checked.code == Some(code) && checked.output.contains(text), "{text}: {}", checked.output);
 }
 
 fn started(config: &str) -> Server {
     let server = Server::with_config(&format!("bind 127.0.0.1\n{config}"));
-    server.client().ask(&["PING"]);
+    server.client().call(&["PING"]);
     server
 }
 
 #[test]
 fn check_config_reports_ports_and_files_of_another_server() {
     let server = started("appendonly yes\nunixsocket redis.sock\npidfile redis.pid\n");
-    let (port, dir) = (server.port, server.folder.path().display());
+    let (port, dir) = (server.port, server.dir.path().display());
     let holder = format!("is already in use by process {}", server.pid());
     assert_result(&check(&format!("port {port}\nappendonly yes")), 1, &format!("error: Port {port} {holder}"));
     assert_result(&check(&format!("cluster-enabled yes\ncluster-port {port}")), 1, &holder);
@@ -38,7 +38,7 @@ fn check_config_reports_ports_and_files_of_another_server() {
     assert_result(&check(&format!("pidfile {dir}/redis.pid")), 0, "warning: The PID file");
     assert_result(&check(&format!("dir {dir}\nfile-lock no")), 0, ": usable");
     assert_result(&check(&format!("port {port}\nbind 127.0.0.2")), 0, ": usable");
-    assert_eq!(server.client().ask(&["PING"]), status("PONG"));
+    assert_eq!(server.client().call(&["PING"]), status("PONG"));
 }
 
 #[test]
@@ -56,8 +56,8 @@ fn check_config_reports_a_port_of_another_program_or_of_a_server_without_locks()
 fn check_config_reports_the_cluster_config_file_of_another_node() {
     let cluster = |bus_port: u16| format!("cluster-enabled yes\ncluster-port {bus_port}\n");
     let node = started(&cluster(cluster_ports(1)));
-    assert_result(&run(&node.folder, &["--check-config", "redis.conf"]), 0, "redis.conf: usable");
-    let lines = format!("{}dir {}\nsave \"\"", cluster(free_port()), node.folder.path().display());
+    assert_result(&run(&node.dir, &["--check-config", "redis.conf"]), 0, "redis.conf: usable");
+    let lines = format!("{}dir {}\nsave \"\"", cluster(free_port()), node.dir.path().display());
     assert_result(&check(&lines), 1, "nodes.conf is already in use");
 }
 
@@ -65,12 +65,12 @@ fn check_config_reports_the_cluster_config_file_of_another_node() {
 fn check_config_passes_the_file_of_a_running_server_also_when_edited_or_copied() {
     for config in ["", "save \"\"\n", "appendonly yes\nrequirepass 0123456789abcdef\npidfile redis.pid\n"] {
         let server = started(config);
-        let (text, other_dir) = (server.folder.read("redis.conf"), Folder::new());
+        let (text, other_dir) = (server.dir.read("redis.conf"), TempDir::new());
         // Configuration management tools validate a temporary copy.
         assert_result(&check(&text), 0, "note: Port");
         for edit in [String::new(), format!("port {}", free_port()), format!("dir {}", other_dir.path().display())] {
-            server.folder.write("redis.conf", &format!("{text}{edit}\n"));
-            let checked = run(&server.folder, &["--check-config", "redis.conf"]);
+            server.dir.write("redis.conf", &format!("{text}{edit}\n"));
+            let checked = run(&server.dir, &["--check-config", "redis.conf"]);
             assert_eq!((checked.code, checked.output.as_str()), (Some(0), "redis.conf: usable\n"), "{config}{edit}");
         }
     }

@@ -5,38 +5,38 @@
 use std::path::PathBuf;
 
 use crate::evict::SET_BACK;
-use crate::harness::{Folder, Reply, Server, preload, status, wait_until};
+use crate::harness::{Reply, Server, TempDir, build_preload_library, status, wait_until};
 
 /// A server, and the file that sets its clock back. None: there is no `cc`.
 fn start(options: &[&str]) -> Option<(Server, PathBuf)> {
-    let folder = Folder::new();
-    let library = preload(&folder, SET_BACK)?;
-    let set_back = folder.join("set-back");
+    let dir = TempDir::new();
+    let library = build_preload_library(&dir, SET_BACK)?;
+    let set_back = dir.join("set-back");
     let environment = [("LD_PRELOAD", library.as_str()), ("SET_BACK", set_back.to_str().unwrap())];
-    let args = |_: &Folder, port: u16| {
+    let args = |_: &TempDir, port: u16| {
         let port = port.to_string();
         ["--port", &port, "--save", ""].iter().chain(options).map(|word| (*word).to_owned()).collect()
     };
-    let server = Server::launch(folder, args, &environment);
+    let server = Server::launch(dir, args, &environment);
     Some((server, set_back))
 }
 
 #[test]
-fn waits_of_clients_end_in_time() {
+fn blpop_wait_and_pause_time_out_after_the_clock_is_set_back() {
     let Some((server, set_back)) = start(&[]) else { return };
     let (mut pops, mut waits, mut client) = (server.client(), server.client(), server.client());
     pops.send(&["BLPOP", "list", "1.5"]);
     waits.send(&["WAIT", "1", "1500"]);
     wait_until("two wait", || client.info("blocked_clients") == "2");
-    assert_eq!(client.ask(&["CLIENT", "PAUSE", "1500", "WRITE"]), status("OK"));
+    assert_eq!(client.call(&["CLIENT", "PAUSE", "1500", "WRITE"]), status("OK"));
     std::fs::write(&set_back, "").unwrap();
     assert_eq!(pops.reply(), Reply::Nil);
     assert_eq!(waits.reply(), Reply::Int(0));
-    assert_eq!(client.ask(&["SET", "k", "v"]), status("OK"), "the pause is over");
+    assert_eq!(client.call(&["SET", "k", "v"]), status("OK"), "the pause is over");
 }
 
 #[test]
-fn a_replica_does_not_wait_longer_for_others() {
+fn diskless_sync_delay_elapses_after_the_clock_is_set_back() {
     let Some((master, set_back)) = start(&["--repl-diskless-sync-delay", "2"]) else { return };
     let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\n", master.port));
     wait_until("the master waits for more replicas", || master.log().contains("Delay next BGSAVE for diskless SYNC"));

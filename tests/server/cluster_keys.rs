@@ -25,117 +25,120 @@ impl Node {
     fn with_all_slots(more: &str) -> Node {
         let node = Node::start(more);
         let mut client = node.server.client();
-        assert_eq!(client.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]), status("OK"));
+        assert_eq!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]), status("OK"));
         wait_until("the cluster is up", || is_up(&mut client));
         node
     }
 
     fn id(&self) -> String {
-        self.server.client().ask(&["CLUSTER", "MYID"]).text()
+        self.server.client().call(&["CLUSTER", "MYID"]).text()
     }
 
     /// Makes this node and another one, which has no slots, know each other.
     fn meet(&self, other: &Node) {
         let (port, bus_port) = (other.server.port.to_string(), other.bus_port.to_string());
         let (mut here, mut there) = (self.server.client(), other.server.client());
-        assert_eq!(here.ask(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus_port]), status("OK"));
+        assert_eq!(here.call(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus_port]), status("OK"));
         wait_until("the nodes know each other", || is_up(&mut there) && is_up(&mut here));
         let id = other.id();
-        wait_until("the handshake is over", || here.ask(&["CLUSTER", "NODES"]).text().contains(&id));
+        wait_until("the handshake is over", || here.call(&["CLUSTER", "NODES"]).text().contains(&id));
     }
 }
 
 fn is_up(client: &mut Client) -> bool {
-    client.ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
+    client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
 }
 
 /// Returns true once the node redirects [`SLOT`]. Until then the reply may be a value or nil.
 fn redirects(client: &mut Client) -> bool {
-    matches!(client.ask(&["GET", "{b}:1"]), Reply::Error(text) if text.starts_with("MOVED 3300 "))
+    matches!(client.call(&["GET", "{b}:1"]), Reply::Error(text) if text.starts_with("MOVED 3300 "))
 }
 
-fn count(client: &mut Client) -> Reply {
-    client.ask(&["CLUSTER", "COUNTKEYSINSLOT", SLOT])
+fn count_keys_in_slot(client: &mut Client) -> Reply {
+    client.call(&["CLUSTER", "COUNTKEYSINSLOT", SLOT])
 }
 
-fn names(client: &mut Client, most: &str) -> Vec<String> {
-    let reply = client.ask(&["CLUSTER", "GETKEYSINSLOT", SLOT, most]);
+fn keys_in_slot(client: &mut Client, limit: &str) -> Vec<String> {
+    let reply = client.call(&["CLUSTER", "GETKEYSINSLOT", SLOT, limit]);
     let mut names: Vec<String> = reply.list().iter().map(Reply::text).collect();
     names.sort();
     names
 }
 
 #[test]
-fn the_keys_of_a_slot_are_told_however_they_came_and_went() {
+fn getkeysinslot_and_countkeysinslot_track_all_key_changes() {
     let node = Node::with_all_slots("");
     let mut client = node.server.client();
-    client.ask(&["DEBUG", "POPULATE", "1000", "others"]);
-    client.ask(&["MSET", "{b}1", "1", "{b}2", "2", "{b}3", "3"]);
-    client.ask(&["RPUSH", "{b}list", "x"]);
-    client.ask(&["RENAME", "{b}3", "{b}4"]);
-    client.ask(&["SET", "{b}short", "1", "PX", "1"]);
-    wait_until("the key expires", || count(&mut client) == Reply::Int(4));
-    assert_eq!(names(&mut client, "10"), ["{b}1", "{b}2", "{b}4", "{b}list"]);
-    assert_eq!(names(&mut client, "3").len(), 3);
-    assert_eq!(names(&mut client, "0").len(), 0);
-    client.ask(&["LPOP", "{b}list"]);
-    client.ask(&["DEL", "{b}1"]);
-    assert_eq!((count(&mut client), names(&mut client, "10")), (Reply::Int(2), vec!["{b}2".into(), "{b}4".into()]));
-    client.ask(&["DEBUG", "RELOAD"]);
-    assert_eq!((count(&mut client), names(&mut client, "10").len()), (Reply::Int(2), 2));
-    client.ask(&["FLUSHALL"]);
-    assert_eq!((count(&mut client), names(&mut client, "10").len()), (Reply::Int(0), 0));
-    client.ask(&["SET", "{b}5", "5"]);
-    assert_eq!(names(&mut client, "10"), ["{b}5"]);
+    client.call(&["DEBUG", "POPULATE", "1000", "others"]);
+    client.call(&["MSET", "{b}1", "1", "{b}2", "2", "{b}3", "3"]);
+    client.call(&["RPUSH", "{b}list", "x"]);
+    client.call(&["RENAME", "{b}3", "{b}4"]);
+    client.call(&["SET", "{b}short", "1", "PX", "1"]);
+    wait_until("the key expires", || count_keys_in_slot(&mut client) == Reply::Int(4));
+    assert_eq!(keys_in_slot(&mut client, "10"), ["{b}1", "{b}2", "{b}4", "{b}list"]);
+    assert_eq!(keys_in_slot(&mut client, "3").len(), 3);
+    assert_eq!(keys_in_slot(&mut client, "0").len(), 0);
+    client.call(&["LPOP", "{b}list"]);
+    client.call(&["DEL", "{b}1"]);
+    assert_eq!(
+        (count_keys_in_slot(&mut client), keys_in_slot(&mut client, "10")),
+        (Reply::Int(2), vec!["{b}2".into(), "{b}4".into()])
+    );
+    client.call(&["DEBUG", "RELOAD"]);
+    assert_eq!((count_keys_in_slot(&mut client), keys_in_slot(&mut client, "10").len()), (Reply::Int(2), 2));
+    client.call(&["FLUSHALL"]);
+    assert_eq!((count_keys_in_slot(&mut client), keys_in_slot(&mut client, "10").len()), (Reply::Int(0), 0));
+    client.call(&["SET", "{b}5", "5"]);
+    assert_eq!(keys_in_slot(&mut client, "10"), ["{b}5"]);
 }
 
 #[test]
-fn keys_of_a_lost_slot_go_and_are_gone_when_it_comes_back() {
+fn keys_of_a_lost_slot_are_deleted_even_if_the_slot_returns() {
     let (loser, winner) = (Node::with_all_slots("appendonly yes\n"), Node::start(""));
     loser.meet(&winner);
     let (mut here, mut there) = (loser.server.client(), winner.server.client());
-    here.ask(&["SET", "a", "stays"]);
-    let take = |client: &mut Client, id: &str| {
-        assert_eq!(client.ask(&["CLUSTER", "SETSLOT", SLOT, "NODE", id]), status("OK"));
+    here.call(&["SET", "a", "stays"]);
+    let assign_slot = |client: &mut Client, id: &str| {
+        assert_eq!(client.call(&["CLUSTER", "SETSLOT", SLOT, "NODE", id]), status("OK"));
     };
     for comes_back in [true, false] {
-        here.ask(&["DEBUG", "POPULATE", "50000", TAG]);
-        assert_eq!(count(&mut here), Reply::Int(50_000));
-        take(&mut there, &winner.id());
+        here.call(&["DEBUG", "POPULATE", "50000", TAG]);
+        assert_eq!(count_keys_in_slot(&mut here), Reply::Int(50_000));
+        assign_slot(&mut there, &winner.id());
         wait_until("the slot is lost", || redirects(&mut here));
-        assert_eq!((count(&mut here), names(&mut here, "10").len()), (Reply::Int(0), 0));
+        assert_eq!((count_keys_in_slot(&mut here), keys_in_slot(&mut here, "10").len()), (Reply::Int(0), 0));
         if comes_back {
-            take(&mut here, &loser.id());
-            assert_eq!(here.ask(&["DBSIZE"]), Reply::Int(1), "old keys are gone first");
-            assert_eq!(here.ask(&["SET", "{b}:1", "new"]), status("OK"));
+            assign_slot(&mut here, &loser.id());
+            assert_eq!(here.call(&["DBSIZE"]), Reply::Int(1), "old keys are gone first");
+            assert_eq!(here.call(&["SET", "{b}:1", "new"]), status("OK"));
             wait_until("the other node knows", || redirects(&mut there));
-            assert_eq!(here.ask(&["GET", "{b}:1"]).text(), "new");
+            assert_eq!(here.call(&["GET", "{b}:1"]).text(), "new");
         }
     }
-    wait_until("the keys are gone", || here.ask(&["DBSIZE"]) == Reply::Int(1));
+    wait_until("the keys are gone", || here.call(&["DBSIZE"]) == Reply::Int(1));
     assert_eq!(loser.server.log().matches("Deleting 50000 keys of slots that another node now owns: 3300").count(), 2);
     // The append only file has heard of it.
-    here.ask(&["DEBUG", "LOADAOF"]);
-    assert_eq!((here.ask(&["DBSIZE"]), here.ask(&["GET", "a"]).text()), (Reply::Int(1), "stays".to_owned()));
+    here.call(&["DEBUG", "LOADAOF"]);
+    assert_eq!((here.call(&["DBSIZE"]), here.call(&["GET", "a"]).text()), (Reply::Int(1), "stays".to_owned()));
 }
 
 /// As Valkey 8 tells it.
 #[test]
-fn the_fullest_slots_are_told() {
+fn slot_stats_reports_and_orders_key_counts() {
     let node = Node::with_all_slots("");
     let mut client = node.server.client();
-    client.ask(&["MSET", "{b}1", "1", "{b}2", "2"]);
-    client.ask(&["SET", "{a}1", "1"]);
-    let Reply::Int(other) = client.ask(&["CLUSTER", "KEYSLOT", "a"]) else { panic!("no slot") };
-    let row =
+    client.call(&["MSET", "{b}1", "1", "{b}2", "2"]);
+    client.call(&["SET", "{a}1", "1"]);
+    let Reply::Int(other) = client.call(&["CLUSTER", "KEYSLOT", "a"]) else { panic!("no slot") };
+    let entry =
         |slot: i64, keys| Reply::Array(vec![Reply::Int(slot), Reply::Array(vec![bulk("key-count"), Reply::Int(keys)])]);
     let mut stats = |rest: &str| {
         let request = format!("CLUSTER SLOT-STATS {rest}");
-        client.ask(&request.split(' ').collect::<Vec<_>>())
+        client.call(&request.split(' ').collect::<Vec<_>>())
     };
-    assert_eq!(stats("ORDERBY key-count LIMIT 2").list(), [row(3300, 2), row(other, 1)]);
-    assert_eq!(stats("ORDERBY KEY-COUNT ASC LIMIT 1").list(), [row(0, 0)]);
-    assert_eq!(stats("SLOTSRANGE 3300 3301").list(), [row(3300, 2), row(3301, 0)]);
+    assert_eq!(stats("ORDERBY key-count LIMIT 2").list(), [entry(3300, 2), entry(other, 1)]);
+    assert_eq!(stats("ORDERBY KEY-COUNT ASC LIMIT 1").list(), [entry(0, 0)]);
+    assert_eq!(stats("SLOTSRANGE 3300 3301").list(), [entry(3300, 2), entry(3301, 0)]);
     for (words, refusal) in [
         ("ORDERBY cpu-usec", "ERR Unrecognized sort metric for ORDERBY."),
         ("ORDERBY key-count LIMIT 0", "ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."),
@@ -149,126 +152,126 @@ fn the_fullest_slots_are_told() {
 
 /// The bytes are those that Valkey 8 counts.
 #[test]
-fn slots_are_told_what_they_cost() {
+fn slot_stats_reports_cpu_and_network_usage() {
     let node = Node::with_all_slots("cluster-slot-stats-enabled yes\n");
     let mut client = node.server.client();
     let number = |reply: &Reply| if let Reply::Int(number) = reply { *number } else { panic!("{reply:?}") };
-    let slot_of = |client: &mut Client, key: &str| number(&client.ask(&["CLUSTER", "KEYSLOT", key])).to_string();
-    let figures = |client: &mut Client, slot: &str| -> Vec<i64> {
-        let reply = client.ask(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", slot, slot]);
-        let row = &reply.list()[0].list()[1];
-        let names: Vec<String> = row.list().iter().step_by(2).map(Reply::text).collect();
+    let slot_of = |client: &mut Client, key: &str| number(&client.call(&["CLUSTER", "KEYSLOT", key])).to_string();
+    let slot_stats = |client: &mut Client, slot: &str| -> Vec<i64> {
+        let reply = client.call(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", slot, slot]);
+        let entry = &reply.list()[0].list()[1];
+        let names: Vec<String> = entry.list().iter().step_by(2).map(Reply::text).collect();
         assert_eq!(names, ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"][..names.len()]);
-        row.list().iter().skip(1).step_by(2).map(number).collect()
+        entry.list().iter().skip(1).step_by(2).map(number).collect()
     };
     // Count, bytes in and out; the time is only there.
     let costs = |client: &mut Client, key: &str| {
         let slot = slot_of(client, key);
-        let found = figures(client, &slot);
-        assert_eq!(client.ask(&["CONFIG", "RESETSTAT"]), status("OK"));
-        assert_eq!(figures(client, &slot)[1..], [0, 0, 0]);
+        let found = slot_stats(client, &slot);
+        assert_eq!(client.call(&["CONFIG", "RESETSTAT"]), status("OK"));
+        assert_eq!(slot_stats(client, &slot)[1..], [0, 0, 0]);
         (found[0], found[2], found[3])
     };
-    client.ask(&["SET", "key", "value"]);
+    client.call(&["SET", "key", "value"]);
     assert_eq!(costs(&mut client, "key"), (1, 33, 5));
-    client.ask(&["MULTI"]);
-    client.ask(&["SET", "key", "value"]);
-    client.ask(&["EXEC"]);
+    client.call(&["MULTI"]);
+    client.call(&["SET", "key", "value"]);
+    client.call(&["EXEC"]);
     assert_eq!(costs(&mut client, "key"), (1, 33, 5));
     // What a script calls is not counted beside it.
     let script = ["EVAL", "for i = 1, 100000 do redis.call('GET', KEYS[1]) end return 1", "1", "key"];
-    client.ask(&script);
+    client.call(&script);
     let slot = slot_of(&mut client, "key");
-    let (spent, all) = (figures(&mut client, &slot)[1], client.info("cmdstat_eval"));
+    let (spent, all) = (slot_stats(&mut client, &slot)[1], client.info("cmdstat_eval"));
     let all: i64 = all.split(&['=', ','][..]).nth(3).unwrap().parse().unwrap();
     assert!(spent > 1000 && (spent - all).abs() <= 1 + all / 1000, "{spent} of {all}");
-    client.ask(&["CONFIG", "RESETSTAT"]);
+    client.call(&["CONFIG", "RESETSTAT"]);
     // Who waits is counted when he comes, and his reply when he has it.
-    let mut waits = node.server.client();
-    waits.send(&["BLPOP", "FOO", "0"]);
+    let mut blocked = node.server.client();
+    blocked.send(&["BLPOP", "FOO", "0"]);
     wait_until("it waits", || client.info("blocked_clients") == "1");
-    client.ask(&["LPUSH", "FOO", "value"]);
-    waits.reply();
+    client.call(&["LPUSH", "FOO", "value"]);
+    blocked.reply();
     assert_eq!(costs(&mut client, "FOO"), (0, 31 + 35, 4 + 24));
-    let mut listens = node.server.client();
-    listens.ask(&["SSUBSCRIBE", "channel"]);
-    client.ask(&["SPUBLISH", "channel", "hello"]);
+    let mut subscriber = node.server.client();
+    subscriber.call(&["SSUBSCRIBE", "channel"]);
+    client.call(&["SPUBLISH", "channel", "hello"]);
     assert_eq!(costs(&mut client, "channel"), (0, 34 + 42, 38 + 4 + 42));
     // The busiest slot.
-    client.ask(&["INFO"]);
-    client.ask(&["GET", "key"]);
-    client.ask(&["GET", "FOO"]);
-    client.ask(&["GET", "FOO"]);
+    client.call(&["INFO"]);
+    client.call(&["GET", "key"]);
+    client.call(&["GET", "FOO"]);
+    client.call(&["GET", "FOO"]);
     for metric in ["network-bytes-in", "NETWORK-BYTES-IN"] {
-        let rows = client.ask(&["CLUSTER", "SLOT-STATS", "ORDERBY", metric, "LIMIT", "2"]);
-        let slots: Vec<String> = rows.list().iter().map(|row| number(&row.list()[0]).to_string()).collect();
+        let entries = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", metric, "LIMIT", "2"]);
+        let slots: Vec<String> = entries.list().iter().map(|entry| number(&entry.list()[0]).to_string()).collect();
         assert_eq!(slots, [slot_of(&mut client, "FOO"), slot.clone()]);
     }
     // A slot that goes takes its figures along, and so does the end of the counting.
-    client.ask(&["CLUSTER", "DELSLOTS", &slot]);
-    client.ask(&["CLUSTER", "ADDSLOTS", &slot]);
-    assert_eq!(figures(&mut client, &slot), [1, 0, 0, 0]);
-    assert_eq!(client.ask(&["CONFIG", "SET", "cluster-slot-stats-enabled", "no"]), status("OK"));
-    assert_eq!(figures(&mut client, &slot), [1]);
+    client.call(&["CLUSTER", "DELSLOTS", &slot]);
+    client.call(&["CLUSTER", "ADDSLOTS", &slot]);
+    assert_eq!(slot_stats(&mut client, &slot), [1, 0, 0, 0]);
+    assert_eq!(client.call(&["CONFIG", "SET", "cluster-slot-stats-enabled", "no"]), status("OK"));
+    assert_eq!(slot_stats(&mut client, &slot), [1]);
 }
 
 #[test]
-fn a_server_with_data_brings_them_into_its_cluster() {
+fn enabling_cluster_mode_claims_the_slots_of_existing_keys() {
     let mut server = Server::with_config("enable-debug-command yes\n");
-    server.client().ask(&["MSET", "{b}1", "1", "a", "2"]);
+    server.client().call(&["MSET", "{b}1", "1", "a", "2"]);
     assert_eq!(server.stop(), Some(0));
     let text = format!("enable-debug-command yes\ncluster-enabled yes\ncluster-port {}\n", free_port());
-    let mut server = Server::in_folder(server.into_folder(), &text);
-    let nodes = server.client().ask(&["CLUSTER", "NODES"]).text();
+    let mut server = Server::in_dir(server.into_dir(), &text);
+    let nodes = server.client().call(&["CLUSTER", "NODES"]).text();
     assert!(nodes.trim().ends_with("connected 3300 15495"), "{nodes}");
     // A node has one database.
     assert_eq!(server.stop(), Some(0));
-    let mut alone = Server::in_folder(server.into_folder(), "");
-    let mut client = alone.client();
-    client.ask(&["SELECT", "1"]);
-    client.ask(&["SET", "a", "1"]);
-    assert_eq!(alone.stop(), Some(0));
-    let Err((_, ended)) = Server::start_or_end(alone.into_folder(), &text, &[]) else { panic!("it starts") };
-    assert!(ended.output.contains("You can't have keys in a DB different than DB 0"), "{}", ended.output);
+    let mut standalone = Server::in_dir(server.into_dir(), "");
+    let mut client = standalone.client();
+    client.call(&["SELECT", "1"]);
+    client.call(&["SET", "a", "1"]);
+    assert_eq!(standalone.stop(), Some(0));
+    let Err((_, exited)) = Server::try_start(standalone.into_dir(), &text, &[]) else { panic!("it starts") };
+    assert!(exited.output.contains("You can't have keys in a DB different than DB 0"), "{}", exited.output);
 }
 
 #[test]
-fn an_order_that_cannot_be_written_down_is_refused() {
+fn bumpepoch_fails_if_nodes_conf_cannot_be_written() {
     let node = Node::with_all_slots("");
     let mut client = node.server.client();
     // Nothing can be written where a folder lies.
-    let beside = node.server.folder().join(&format!("nodes.conf.tmp-{}", node.server.pid()));
-    std::fs::create_dir(&beside).unwrap();
-    let refusal = client.ask(&["CLUSTER", "BUMPEPOCH"]).text();
+    let temp_path = node.server.dir().join(&format!("nodes.conf.tmp-{}", node.server.pid()));
+    std::fs::create_dir(&temp_path).unwrap();
+    let refusal = client.call(&["CLUSTER", "BUMPEPOCH"]).text();
     assert!(refusal.starts_with("ERR nodes.conf can't be written."), "{refusal}");
-    assert_eq!(client.ask(&["GET", "a"]).text(), "CLUSTERDOWN The cluster is down");
-    std::fs::remove_dir(&beside).unwrap();
-    wait_until("it is written", || client.ask(&["GET", "a"]) == Reply::Nil);
+    assert_eq!(client.call(&["GET", "a"]).text(), "CLUSTERDOWN The cluster is down");
+    std::fs::remove_dir(&temp_path).unwrap();
+    wait_until("it is written", || client.call(&["GET", "a"]) == Reply::Nil);
 }
 
 #[test]
-fn what_a_restart_would_forget_is_not_done() {
+fn admin_commands_fail_while_nodes_conf_cannot_be_written() {
     let node = Node::with_all_slots("");
     let mut client = node.server.client();
-    let beside = node.server.folder().join(&format!("nodes.conf.tmp-{}", node.server.pid()));
-    let orders = [&["MEET", "127.0.0.1", "1"][..], &["DELSLOTS", "0"], &["ADDSLOTS", "0"]];
-    for (at, order) in orders.iter().enumerate() {
+    let temp_path = node.server.dir().join(&format!("nodes.conf.tmp-{}", node.server.pid()));
+    let commands = [&["MEET", "127.0.0.1", "1"][..], &["DELSLOTS", "0"], &["ADDSLOTS", "0"]];
+    for (at, command) in commands.iter().enumerate() {
         let times = |what: &str| node.server.log().matches(what).count();
-        std::fs::create_dir(&beside).unwrap();
-        let refusal = client.ask(&[&["CLUSTER"], *order].concat()).text();
-        assert!(refusal.starts_with("ERR nodes.conf can't be written."), "{order:?}: {refusal}");
+        std::fs::create_dir(&temp_path).unwrap();
+        let refusal = client.call(&[&["CLUSTER"], *command].concat()).text();
+        assert!(refusal.starts_with("ERR nodes.conf can't be written."), "{command:?}: {refusal}");
         assert!(!is_up(&mut client), "it says what clients find");
         // Some ticks, each of which tries.
-        client.let_pass(350);
+        client.wait_server_ms(350);
         assert_eq!(times("Writing nodes.conf failed"), at + 1, "{}", node.server.log());
-        std::fs::remove_dir(&beside).unwrap();
+        std::fs::remove_dir(&temp_path).unwrap();
         wait_until("it is written", || times("nodes.conf is written again") == at + 1);
     }
     wait_until("the cluster is up", || is_up(&mut client));
 }
 
 #[test]
-fn who_waits_for_a_key_is_sent_after_its_slot() {
+fn blocked_clients_are_redirected_when_their_slot_moves() {
     let (loser, winner) = (Node::with_all_slots(""), Node::start(""));
     loser.meet(&winner);
     let mut here = loser.server.client();
@@ -285,29 +288,29 @@ fn who_waits_for_a_key_is_sent_after_its_slot() {
     let mut stays = wait(&["BLPOP", "a", "0"]);
     wait_until("all wait", || here.info("blocked_clients") == "4");
     let id = winner.id();
-    winner.server.client().ask(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id]);
-    here.ask(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id]);
+    winner.server.client().call(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id]);
+    here.call(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id]);
     for client in &mut moved {
         assert_eq!(client.reply().text(), format!("MOVED {SLOT} 127.0.0.1:{}", winner.server.port));
     }
     assert_eq!(here.info("blocked_clients"), "1");
     // A slot that nobody has takes the whole cluster down.
-    here.ask(&["CLUSTER", "DELSLOTS", "0"]);
+    here.call(&["CLUSTER", "DELSLOTS", "0"]);
     assert_eq!(stays.reply().text(), "CLUSTERDOWN The cluster is down");
-    assert_eq!(stays.ask(&["PING"]), status("PONG"));
+    assert_eq!(stays.call(&["PING"]), status("PONG"));
 }
 
 #[test]
-fn keys_finds_the_same_by_the_slot_of_a_tag_as_among_all() {
+fn keys_with_a_hash_tag_pattern_matches_a_full_scan() {
     let node = Node::with_all_slots("");
     let mut client = node.server.client();
     let odd = ["{a}1", "{a}2", "x{a}1", "{b}{a}1", "{}{a}1", "{}1", "{ab}1", "{*}1", "{{a}}1", "a", "}{a}1"];
     for key in (0..1000).map(|number| format!("key{number}")).chain(odd.map(String::from)) {
-        assert_eq!(client.ask(&["SET", &key, "v"]), status("OK"));
+        assert_eq!(client.call(&["SET", &key, "v"]), status("OK"));
     }
     for (pattern, count) in
         [("{a}*", 2), ("x{a}?", 1), ("*{a}1", 5), ("{}*", 2), ("{*}1", 7), ("{\\*}*", 1), ("{{a}*", 1), ("}{a}*", 1)]
     {
-        assert_eq!(client.ask(&["KEYS", pattern]).list().len(), count, "{pattern}");
+        assert_eq!(client.call(&["KEYS", pattern]).list().len(), count, "{pattern}");
     }
 }

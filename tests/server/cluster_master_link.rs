@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::{Client, Folder, Reply, Server, binary, cluster_ports, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, binary, cluster_ports, status, wait_until};
 
 const PASSWORD: &str = "shared-secret";
 const FALLBACK: &str = "trying this node's requirepass";
@@ -13,20 +13,20 @@ fn start(port: u16, options: &[&str]) -> Server {
     let mut command = Command::new(binary());
     command.args(["--cluster-enabled", "yes", "--cluster-replica-no-failover", "yes", "--save", ""]);
     command.args(["--bind", "127.0.0.1", "--repl-diskless-sync-delay", "0"]).args(options);
-    Server::on_port(Folder::new(), &mut command, port).unwrap_or_else(|(_, ended)| panic!("{}", ended.output))
+    Server::on_port(TempDir::new(), &mut command, port).unwrap_or_else(|(_, exited)| panic!("{}", exited.output))
 }
 
 #[track_caller]
 fn ok(client: &mut Client, args: &[&str]) {
-    assert_eq!(client.ask(args), status("OK"), "{args:?}");
+    assert_eq!(client.call(args), status("OK"), "{args:?}");
 }
 
 /// Introduces the nodes and makes one the replica of the other. Returns the master's id.
 #[track_caller]
 fn replicate(replica: &mut Client, master: &mut Client) -> String {
-    let id = master.ask(&["CLUSTER", "MYID"]).text();
+    let id = master.call(&["CLUSTER", "MYID"]).text();
     ok(replica, &["CLUSTER", "MEET", "127.0.0.1", &master.config("port")]);
-    wait_until("CLUSTER REPLICATE to succeed", || replica.ask(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
+    wait_until("CLUSTER REPLICATE to succeed", || replica.call(&["CLUSTER", "REPLICATE", &id]) == status("OK"));
     id
 }
 
@@ -46,7 +46,7 @@ fn a_replica_keeps_its_data_when_another_server_takes_its_masters_address() {
     let (master, replica) = (start(port, &[]), start(port + 1, &[]));
     let (mut writer, mut client) = (master.client(), replica.client());
     ok(&mut writer, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    wait_until("the master to accept writes", || writer.ask(&["SET", "key", "kept"]) == status("OK"));
+    wait_until("the master to accept writes", || writer.call(&["SET", "key", "kept"]) == status("OK"));
     let id = replicate(&mut client, &mut writer);
     wait_for_link(&mut client);
     drop(master);
@@ -57,16 +57,16 @@ fn a_replica_keeps_its_data_when_another_server_takes_its_masters_address() {
     drop(standalone);
 
     let fresh = start(port, &[]);
-    let fresh_id = fresh.client().ask(&["CLUSTER", "MYID"]).text();
+    let fresh_id = fresh.client().call(&["CLUSTER", "MYID"]).text();
     wait_for_error(&mut client, &format!("is not the master {id} but node {fresh_id}"));
     assert_eq!(fresh.client().info("sync_full"), "0");
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(1));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1));
     assert!(replica.log().contains("this replica keeps its data"), "{}", replica.log());
 
     // The administrator may choose the new node, although its address is the old one.
     replicate(&mut client, &mut fresh.client());
     wait_for_link(&mut client);
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(0));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(0));
 }
 
 #[test]

@@ -4,19 +4,19 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, free_port, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, free_port, status, wait_until};
 
 fn set(client: &mut Client, words: &[&str]) -> String {
     let request: Vec<&str> = ["CONFIG", "SET"].iter().chain(words).copied().collect();
-    client.ask(&request).text()
+    client.call(&request).text()
 }
 
-fn refusal(name: &str, reason: &str) -> String {
+fn config_set_error(name: &str, reason: &str) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 }
 
 #[test]
-fn values_are_set_together_or_not_at_all() {
+fn config_set_of_multiple_values_is_atomic() {
     let server = Server::start();
     let mut client = server.client();
     assert_eq!(set(&mut client, &["timeout", "100", "maxmemory", "1gb"]), "OK");
@@ -26,56 +26,58 @@ fn values_are_set_together_or_not_at_all() {
     assert_eq!(client.config("timeout"), "100");
     assert_eq!(
         set(&mut client, &["port", "1", "daemonize", "yes"]),
-        refusal("daemonize", "can't set immutable config")
+        config_set_error("daemonize", "can't set immutable config")
     );
     assert_eq!(set(&mut client, &["a", "1", "b"]), "ERR syntax error");
-    assert_eq!(client.ask(&["CONFIG", "GET", "nosuch"]).list(), []);
-    assert_eq!(client.ask(&["CONFIG", "GET", "timeou*", "MAXMEMORY"]).list().len(), 4);
+    assert_eq!(client.call(&["CONFIG", "GET", "nosuch"]).list(), []);
+    assert_eq!(client.call(&["CONFIG", "GET", "timeou*", "MAXMEMORY"]).list().len(), 4);
 }
 
 #[test]
-fn a_value_that_cannot_take_effect_leaves_the_old_ones() {
+fn config_set_keeps_the_old_values_if_one_cannot_be_applied() {
     let server = Server::start();
     let mut client = server.client();
     let taken = Server::start();
     let port = taken.port.to_string();
-    let text = refusal("port", "Unable to listen on this port. Check server logs.");
+    let text = config_set_error("port", "Unable to listen on this port. Check server logs.");
     assert_eq!(set(&mut client, &["maxmemory", "1gb", "port", &port]), text);
     assert_eq!((client.config("port"), client.config("maxmemory")), (server.port.to_string(), "0".into()));
     // An address for documentation, which no machine has.
-    let text = refusal("bind", "Failed to bind to specified addresses.");
+    let text = config_set_error("bind", "Failed to bind to specified addresses.");
     assert_eq!(set(&mut client, &["bind", "192.0.2.1"]), text);
-    assert_eq!(server.client().ask(&["ECHO", "still here"]), bulk("still here"));
-    let text = refusal("tls-port", "Unable to update TLS configuration. Check server logs.");
+    assert_eq!(server.client().call(&["ECHO", "still here"]), bulk("still here"));
+    let text = config_set_error("tls-port", "Unable to update TLS configuration. Check server logs.");
     assert_eq!(set(&mut client, &["tls-port", "1"]), text);
     assert_eq!(client.config("tls-port"), "0");
 }
 
 #[test]
-fn more_clients_than_files_are_refused_with_a_number_that_fits() {
+fn maxclients_above_the_file_limit_is_rejected_with_a_usable_value() {
     let server = Server::start();
     let mut client = server.client();
     let text = set(&mut client, &["maxclients", "4000000000"]);
-    let start =
-        refusal("maxclients", "The operating system is not able to handle the specified number of clients, try with ");
+    let start = config_set_error(
+        "maxclients",
+        "The operating system is not able to handle the specified number of clients, try with ",
+    );
     let fits = text.strip_prefix(&start).expect(&text);
     assert_eq!(client.config("maxclients"), "10000");
     assert_eq!(set(&mut client, &["maxclients", fits]), "OK");
 }
 
 #[test]
-fn listeners_move_while_clients_stay() {
-    let folder = Folder::new();
-    let socket = folder.join("socket");
-    let server = Server::in_folder(folder, &format!("unixsocket {}\n", socket.display()));
+fn config_set_port_and_bind_keep_existing_connections() {
+    let dir = TempDir::new();
+    let socket = dir.join("socket");
+    let server = Server::in_dir(dir, &format!("unixsocket {}\n", socket.display()));
     let mut client = server.client();
     let port = free_port();
     assert_eq!(set(&mut client, &["port", &port.to_string()]), "OK");
     assert!(TcpStream::connect(("127.0.0.1", server.port)).is_err());
-    assert_eq!(Client::connect(port).ask(&["ECHO", "a"]), bulk("a"));
+    assert_eq!(Client::connect(port).call(&["ECHO", "a"]), bulk("a"));
     assert_eq!(set(&mut client, &["bind", "127.0.0.1 -192.0.2.1"]), "OK");
     assert_eq!(client.config("bind"), "127.0.0.1 -192.0.2.1");
-    assert_eq!(Client::connect(port).ask(&["ECHO", "b"]), bulk("b"));
+    assert_eq!(Client::connect(port).call(&["ECHO", "b"]), bulk("b"));
     assert_eq!(client.info("listener0"), format!("name=tcp,bind=127.0.0.1,bind=-192.0.2.1,port={port}"));
     assert_eq!(set(&mut client, &["port", "0"]), "OK");
     assert!(TcpStream::connect(("127.0.0.1", port)).is_err());
@@ -91,79 +93,79 @@ fn listeners_move_while_clients_stay() {
 fn dir_is_protected_and_absolute() {
     let server = Server::start();
     let mut client = server.client();
-    assert_eq!(set(&mut client, &["dir", "/"]), refusal("dir", "can't set protected config"));
+    assert_eq!(set(&mut client, &["dir", "/"]), config_set_error("dir", "can't set protected config"));
     let server = Server::with_config("enable-protected-configs local\n");
     let mut client = server.client();
-    let below = server.folder.join("below");
+    let below = server.dir.join("below");
     std::fs::create_dir(&below).unwrap();
     assert_eq!(set(&mut client, &["dir", "below"]), "OK");
     assert_eq!(client.config("dir"), below.display().to_string());
     for missing in ["nosuch", ""] {
-        assert_eq!(set(&mut client, &["dir", missing]), refusal("dir", "No such file or directory"));
+        assert_eq!(set(&mut client, &["dir", missing]), config_set_error("dir", "No such file or directory"));
     }
-    assert_eq!(set(&mut client, &["dir", "../redis.conf"]), refusal("dir", "Not a directory"));
+    assert_eq!(set(&mut client, &["dir", "../redis.conf"]), config_set_error("dir", "Not a directory"));
     assert_eq!(client.config("dir"), below.display().to_string());
 }
 
 #[test]
-fn files_of_a_running_instance_are_not_taken_over() {
+fn config_set_dir_rejects_files_locked_by_another_instance() {
     let holder = Server::with_config("save 900 1\n");
     let server = Server::with_config("save 900 1\nenable-protected-configs yes\n");
     let mut client = server.client();
-    let theirs = holder.folder.path().display().to_string();
+    let theirs = holder.dir.path().display().to_string();
     let text = set(&mut client, &["dir", &theirs]);
     assert!(text.contains("Another running instance writes"), "{text}");
-    assert_eq!(client.config("dir"), server.folder.path().display().to_string());
+    assert_eq!(client.config("dir"), server.dir.path().display().to_string());
     assert_eq!(set(&mut client, &["dir", &theirs, "dbfilename", "other.rdb"]), "OK");
 }
 
 #[test]
-fn changes_take_effect_at_once() {
+fn config_set_takes_effect_immediately() {
     let server = Server::start();
     let mut client = server.client();
     assert_eq!(set(&mut client, &["hz", "100", "dynamic-hz", "no"]), "OK");
     assert_eq!(client.info("hz"), "100");
-    client.ask(&["SET", "n", "5"]);
+    client.call(&["SET", "n", "5"]);
     assert_eq!(set(&mut client, &["maxmemory-policy", "allkeys-lfu", "maxmemory", "1gb"]), "OK");
-    assert_eq!(client.ask(&["OBJECT", "REFCOUNT", "n"]), crate::harness::Reply::Int(1));
+    assert_eq!(client.call(&["OBJECT", "REFCOUNT", "n"]), crate::harness::Reply::Int(1));
     assert_eq!(set(&mut client, &["maxmemory", "1"]), "OK");
-    assert_eq!(client.ask(&["SET", "m", "5"]), error("OOM command not allowed when used memory > 'maxmemory'."));
+    assert_eq!(client.call(&["SET", "m", "5"]), error("OOM command not allowed when used memory > 'maxmemory'."));
     assert_eq!(set(&mut client, &["maxmemory", "0"]), "OK");
-    assert_eq!(client.ask(&["SET", "m", "5"]), status("OK"));
+    assert_eq!(client.call(&["SET", "m", "5"]), status("OK"));
     assert_eq!(set(&mut client, &["proto-max-bulk-len", "1mb"]), "OK");
     assert_eq!(
-        client.ask(&["SETRANGE", "m", "1048576", "x"]).text(),
+        client.call(&["SETRANGE", "m", "1048576", "x"]).text(),
         "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
     );
 }
 
 #[test]
-fn events_flow_when_they_are_asked_for() {
+fn config_set_enables_keyspace_notifications() {
     let server = Server::start();
     let (mut client, mut listener) = (server.client(), server.client());
-    listener.ask(&["SUBSCRIBE", "__keyevent@0__:set"]);
-    client.ask(&["SET", "before", "1"]);
+    listener.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
+    client.call(&["SET", "before", "1"]);
     assert_eq!(set(&mut client, &["notify-keyspace-events", "KEA"]), "OK");
     assert_eq!(client.config("notify-keyspace-events"), "AKE");
-    client.ask(&["SET", "after", "1"]);
+    client.call(&["SET", "after", "1"]);
     assert_eq!(listener.reply().list()[2], bulk("after"));
 }
 
 #[test]
-fn a_password_locks_out_new_clients_only() {
+fn config_set_requirepass_affects_only_new_clients() {
     let server = Server::start();
     let mut client = server.client();
     assert_eq!(set(&mut client, &["requirepass", "secret"]), "OK");
-    assert_eq!(client.ask(&["ECHO", "still in"]), bulk("still in"));
-    let mut stranger = server.client();
-    assert_eq!(stranger.ask(&["ECHO", "x"]), error("NOAUTH Authentication required."));
-    assert!(stranger.ask(&["AUTH", "wrong"]).text().starts_with("WRONGPASS"));
-    assert_eq!(stranger.ask(&["AUTH", "secret"]), status("OK"));
+    assert_eq!(client.call(&["ECHO", "still in"]), bulk("still in"));
+    let mut new_client = server.client();
+    assert_eq!(new_client.call(&["ECHO", "x"]), error("NOAUTH Authentication required."));
+    assert!(new_client.call(&["AUTH", "wrong"]).text().starts_with("WRONGPASS"));
+    assert_eq!(new_client.call(&["AUTH", "secret"]), status("OK"));
     assert_eq!(client.info("acl_access_denied_auth"), "1");
 }
 
 #[test]
-fn the_log_talks_as_much_as_it_is_told_to() {
+fn config_set_loglevel_changes_the_verbosity() {
     let server = Server::start();
     let mut client = server.client();
     drop(server.client());
@@ -173,81 +175,81 @@ fn the_log_talks_as_much_as_it_is_told_to() {
 }
 
 #[test]
-fn a_rewrite_keeps_the_file_and_brings_the_values_back() {
+fn config_rewrite_preserves_the_file_and_persists_the_values() {
     let text = "# mine\nmaxmemory 100mb\nsave 900 1\n\nrename-command FLUSHALL wipe\n";
     let mut server = Server::with_config(text);
     let mut client = server.client();
     let changes = ["CONFIG", "SET", "maxmemory", "1gb", "save", "60 1 30 5", "hash-max-ziplist-entries", "7"];
-    assert_eq!(client.ask(&changes), status("OK"));
-    let path = server.folder.join("redis.conf");
+    assert_eq!(client.call(&changes), status("OK"));
+    let path = server.dir.join("redis.conf");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
-    let written = server.folder.read("redis.conf");
+    let written = server.dir.read("redis.conf");
     assert!(written.contains("\n# mine\nmaxmemory 1gb\nsave 60 1\n"), "{written}");
     assert!(written.contains("\n# Generated by CONFIG REWRITE\n"), "{written}");
     assert!(written.contains("\nrename-command FLUSHALL wipe\n"), "{written}");
-    client.ask(&["CONFIG", "SET", "save", ""]);
+    client.call(&["CONFIG", "SET", "save", ""]);
     assert_eq!(server.stop(), Some(0));
     let ours: Vec<&str> = written.lines().filter(|line| !line.starts_with("port ")).collect();
-    let server = Server::in_folder(server.into_folder(), &ours.join("\n"));
+    let server = Server::in_dir(server.into_dir(), &ours.join("\n"));
     let mut client = server.client();
     assert_eq!(client.config("maxmemory"), "1073741824");
     assert_eq!(client.config("save"), "60 1 30 5");
     assert_eq!(client.config("hash-max-listpack-entries"), "7");
-    assert_eq!(client.ask(&["wipe"]), status("OK"));
+    assert_eq!(client.call(&["wipe"]), status("OK"));
 }
 
 /// Ends a server and starts another one with the same file, on the port that stands in it.
-fn started_again(mut server: Server) -> Server {
+fn restart(mut server: Server) -> Server {
     assert_eq!(server.stop(), Some(0));
     let port = server.port;
-    let folder = server.into_folder();
+    let dir = server.into_dir();
     let mut command = Command::new(crate::harness::binary());
-    command.arg(folder.join("redis.conf"));
-    Server::on_port(folder, &mut command, port).unwrap_or_else(|(_, ended)| panic!("{}", ended.output))
+    command.arg(dir.join("redis.conf"));
+    Server::on_port(dir, &mut command, port).unwrap_or_else(|(_, exited)| panic!("{}", exited.output))
 }
 
 #[test]
-fn a_rewrite_counts_more_than_the_files_that_are_included() {
-    let folder = Folder::new();
+fn config_rewrite_overrides_values_from_included_files() {
+    let dir = TempDir::new();
     let common = "replicaof 127.0.0.1 1\nsave 900 1\ntimeout 5\nuser default on nopass ~* +@all\nuser ann on >a ~*\n";
-    let included = folder.write("common.conf", common);
-    let server = Server::in_folder(folder, &format!("include {included}\n"));
+    let included = dir.write("common.conf", common);
+    let server = Server::in_dir(dir, &format!("include {included}\n"));
     let mut client = server.client();
-    assert_eq!(client.ask(&["REPLICAOF", "NO", "ONE"]), status("OK"));
+    assert_eq!(client.call(&["REPLICAOF", "NO", "ONE"]), status("OK"));
     assert_eq!(set(&mut client, &["timeout", "0", "save", "60 5 30 9"]), "OK");
-    assert_eq!(client.ask(&["ACL", "SETUSER", "ann", "off"]), status("OK"));
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    let server = started_again(server);
+    assert_eq!(client.call(&["ACL", "SETUSER", "ann", "off"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    let server = restart(server);
     let mut client = server.client();
     assert_eq!(client.info("role"), "master");
     assert_eq!((client.config("timeout"), client.config("save")), ("0".into(), "60 5 30 9".into()));
-    assert_eq!(client.ask(&["AUTH", "ann", "a"]).text().split(' ').next(), Some("WRONGPASS"));
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    assert_eq!(started_again(server).client().config("save"), "60 5 30 9");
+    assert_eq!(client.call(&["AUTH", "ann", "a"]).text().split(' ').next(), Some("WRONGPASS"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    assert_eq!(restart(server).client().config("save"), "60 5 30 9");
 }
 
 #[test]
-fn a_rewrite_follows_a_link_that_leads_elsewhere_by_now() {
-    let folder = Folder::new();
-    let (one, two) = (folder.write("one.conf", "timeout 1\n"), folder.write("two.conf", "timeout 1\n"));
-    let link = folder.join("current.conf");
+fn config_rewrite_follows_a_retargeted_symlink() {
+    let dir = TempDir::new();
+    let (one, two) = (dir.write("one.conf", "timeout 1\n"), dir.write("two.conf", "timeout 1\n"));
+    let link = dir.join("current.conf");
     std::os::unix::fs::symlink(&one, &link).unwrap();
     let named = link.display().to_string();
-    let server = Server::with_args(folder, |port| vec![named.clone(), "--port".into(), port.to_string()]);
+    let server = Server::with_args(dir, |port| vec![named.clone(), "--port".into(), port.to_string()]);
     let mut client = server.client();
     assert_eq!(client.info("config_file"), named);
     std::fs::remove_file(&link).unwrap();
     std::os::unix::fs::symlink(&two, &link).unwrap();
     assert_eq!(set(&mut client, &["timeout", "2"]), "OK");
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    assert_eq!(server.folder.read("one.conf"), "timeout 1\n");
-    assert!(server.folder.read("two.conf").starts_with("timeout 2\n"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    assert_eq!(server.dir.read("one.conf"), "timeout 1\n");
+    assert!(server.dir.read("two.conf").starts_with("timeout 2\n"));
 }
 
 #[test]
-fn directives_of_later_releases_are_known_by_their_names_and_kept() {
+fn directives_of_later_releases_are_accepted_and_survive_config_rewrite() {
     let text = "set-max-listpack-entries  256\nprimaryauth x\nmptcp no\n";
     let server = Server::with_config(text);
     let mut client = server.client();
@@ -259,65 +261,65 @@ fn directives_of_later_releases_are_known_by_their_names_and_kept() {
     assert_eq!(set(&mut client, &["primaryauth", "y", "hide-user-data-from-log", "yes", "mptcp", "no"]), "OK");
     assert_eq!(["masterauth", "hide-user-data-from-log"].map(|name| client.config(name)), ["y", "yes"]);
     assert!(server.log().contains("'hide-user-data-from-log' has no effect: it came with Redis 7.4"));
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    let written = server.folder.read("redis.conf");
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    let written = server.dir.read("redis.conf");
     assert!(written.contains("\nset-max-listpack-entries  256\nmasterauth \"y\"\nmptcp no\n"), "{written}");
     assert!(written.contains("\nhide-user-data-from-log \"yes\"\n"), "{written}");
 }
 
 #[test]
-fn a_rewrite_that_cannot_be_written_changes_nothing() {
+fn failed_config_rewrite_leaves_the_file_unchanged() {
     let server = Server::with_config("timeout 5\n");
     let mut client = server.client();
-    let before = server.folder.read("redis.conf");
-    client.ask(&["CONFIG", "SET", "timeout", "6"]);
+    let before = server.dir.read("redis.conf");
+    client.call(&["CONFIG", "SET", "timeout", "6"]);
     // A folder of the temporary file's name stands in the way.
-    let beside = server.folder.join(&format!("redis.conf.{}.tmp", server.pid()));
-    std::fs::create_dir(&beside).unwrap();
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), error("ERR Rewriting config file: File exists"));
-    assert_eq!(server.folder.read("redis.conf"), before);
-    std::fs::remove_dir(&beside).unwrap();
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    assert!(server.folder.read("redis.conf").contains("timeout 6\n"));
+    let temp_path = server.dir.join(&format!("redis.conf.{}.tmp", server.pid()));
+    std::fs::create_dir(&temp_path).unwrap();
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), error("ERR Rewriting config file: File exists"));
+    assert_eq!(server.dir.read("redis.conf"), before);
+    std::fs::remove_dir(&temp_path).unwrap();
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    assert!(server.dir.read("redis.conf").contains("timeout 6\n"));
 }
 
 #[test]
-fn the_lock_of_a_new_name_is_had_before_the_old_one_goes() {
+fn config_set_acquires_the_new_file_lock_before_releasing_the_old() {
     let first = Server::with_config("save 900 1\nenable-protected-configs yes\n");
     let second = Server::with_config("save 900 1\nenable-protected-configs yes\n");
-    let (mut client, folder) = (second.client(), second.folder.path().display().to_string());
-    let theirs = first.folder.path().display().to_string();
-    let Reply::Error(text) = client.ask(&["CONFIG", "SET", "dir", &theirs]) else { panic!("two writers of one file") };
+    let (mut client, dir) = (second.client(), second.dir.path().display().to_string());
+    let theirs = first.dir.path().display().to_string();
+    let Reply::Error(text) = client.call(&["CONFIG", "SET", "dir", &theirs]) else { panic!("two writers of one file") };
     assert!(text.contains("Another running instance writes"), "{text}");
-    assert_eq!(client.config("dir"), folder);
-    assert!(second.folder.join(".dump.rdb.lock").exists(), "the refused change has taken nothing away");
-    assert_eq!(client.ask(&["CONFIG", "SET", "dbfilename", "other.rdb"]), status("OK"));
-    assert!(second.folder.join(".other.rdb.lock").exists() && !second.folder.join(".dump.rdb.lock").exists());
-    assert_eq!(client.ask(&["CONFIG", "SET", "save", ""]), status("OK"));
-    assert!(!second.folder.join(".other.rdb.lock").exists());
+    assert_eq!(client.config("dir"), dir);
+    assert!(second.dir.join(".dump.rdb.lock").exists(), "the refused change has taken nothing away");
+    assert_eq!(client.call(&["CONFIG", "SET", "dbfilename", "other.rdb"]), status("OK"));
+    assert!(second.dir.join(".other.rdb.lock").exists() && !second.dir.join(".dump.rdb.lock").exists());
+    assert_eq!(client.call(&["CONFIG", "SET", "save", ""]), status("OK"));
+    assert!(!second.dir.join(".other.rdb.lock").exists());
 }
 
 /// A locale in which c comes before b, and b before a.
 const BACKWARDS: &str = "LC_COLLATE\norder_start forward\n<U0063>\n<U0062>\n<U0061>\norder_end\nEND LC_COLLATE\n";
 
 #[test]
-fn texts_are_sorted_in_the_order_of_the_locale() {
-    let folder = Folder::new();
-    let source = folder.write("backwards.src", BACKWARDS);
-    let made = folder.join("backwards");
+fn sort_alpha_and_lua_use_the_collation_of_the_locale() {
+    let dir = TempDir::new();
+    let source = dir.write("backwards.src", BACKWARDS);
+    let made = dir.join("backwards");
     // It complains of all that the locale lacks, and makes it.
     let run = Command::new("localedef").args(["-c", "-i", &source]).arg(&made).output();
     if run.is_err() || !made.join("LC_COLLATE").exists() {
         return eprintln!("skipped: no localedef here");
     }
-    let path = folder.path().display().to_string();
-    let args = |_: &Folder, port: u16| ["--port", &port.to_string(), "--save", ""].map(str::to_owned).to_vec();
-    let server = Server::launch(folder, args, &[("LOCPATH", &path), ("LC_ALL", "backwards")]);
+    let path = dir.path().display().to_string();
+    let args = |_: &TempDir, port: u16| ["--port", &port.to_string(), "--save", ""].map(str::to_owned).to_vec();
+    let server = Server::launch(dir, args, &[("LOCPATH", &path), ("LC_ALL", "backwards")]);
     let mut client = server.client();
-    client.ask(&["RPUSH", "l", "a", "c", "b", "ca", "a2"]);
-    client.ask(&["MSET", "w_a", "b", "w_b", "c", "w_c", "a"]);
+    client.call(&["RPUSH", "l", "a", "c", "b", "ca", "a2"]);
+    client.call(&["MSET", "w_a", "b", "w_b", "c", "w_c", "a"]);
     let mut sorted = |request: &str| {
-        let reply = client.ask(&request.split(' ').collect::<Vec<_>>());
+        let reply = client.call(&request.split(' ').collect::<Vec<_>>());
         reply.list().iter().map(Reply::text).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(sorted("SORT l ALPHA"), "c ca b a a2");
@@ -325,11 +327,11 @@ fn texts_are_sorted_in_the_order_of_the_locale() {
     assert_eq!(sorted("SORT l BY w_* ALPHA LIMIT 2 3"), "b a c");
     assert_eq!(sorted("EVAL return{tostring('b'<'a')} 0"), "true");
     // What is stored is the same on every replica.
-    client.ask(&["SORT", "l", "ALPHA", "STORE", "stored"]);
-    assert_eq!(client.ask(&["LINDEX", "stored", "0"]), bulk("a"));
+    client.call(&["SORT", "l", "ALPHA", "STORE", "stored"]);
+    assert_eq!(client.call(&["LINDEX", "stored", "0"]), bulk("a"));
     let refusal = "ERR CONFIG SET failed (possibly related to argument 'locale-collate') - Invalid locale name";
-    assert_eq!(client.ask(&["CONFIG", "SET", "locale-collate", "nowhere"]), error(refusal));
-    assert_eq!(client.ask(&["SORT", "l", "ALPHA", "LIMIT", "0", "1"]).list(), [bulk("c")]);
+    assert_eq!(client.call(&["CONFIG", "SET", "locale-collate", "nowhere"]), error(refusal));
+    assert_eq!(client.call(&["SORT", "l", "ALPHA", "LIMIT", "0", "1"]).list(), [bulk("c")]);
     assert_eq!(set(&mut client, &["locale-collate", "C"]), "OK");
-    assert_eq!(client.ask(&["SORT", "l", "ALPHA", "LIMIT", "0", "1"]).list(), [bulk("a")]);
+    assert_eq!(client.call(&["SORT", "l", "ALPHA", "LIMIT", "0", "1"]).list(), [bulk("a")]);
 }

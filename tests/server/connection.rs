@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use nix::sys::socket::{MsgFlags, send};
 
-use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until, wire};
+use crate::harness::{Client, Reply, Server, bulk, encode_request, error, status, wait_until};
 
 const DEBUG: &str = "enable-debug-command local\nsave \"\"\n";
 
 /// A field of the line that CLIENT INFO shows.
-fn own(client: &mut Client, field: &str) -> String {
-    field_of(&client.ask(&["CLIENT", "INFO"]).text(), field)
+fn client_info_field(client: &mut Client, field: &str) -> String {
+    field_of(&client.call(&["CLIENT", "INFO"]).text(), field)
 }
 
 fn field_of(line: &str, field: &str) -> String {
@@ -22,140 +22,143 @@ fn field_of(line: &str, field: &str) -> String {
 }
 
 #[test]
-fn hello_switches_the_protocol_and_introduces_the_server() {
+fn hello_switches_the_protocol_and_describes_the_server() {
     let server = Server::start();
     let mut client = server.client();
-    let Reply::Map(map) = client.ask(&["HELLO", "3", "SETNAME", "me"]) else { panic!("a map") };
+    let Reply::Map(map) = client.call(&["HELLO", "3", "SETNAME", "me"]) else { panic!("a map") };
     assert_eq!(map[..4], [bulk("server"), bulk("redis"), bulk("version"), bulk("7.4.0")]);
     assert_eq!(map[4..6], [bulk("proto"), Reply::Int(3)]);
     assert_eq!(map[8..12], [bulk("mode"), bulk("standalone"), bulk("role"), bulk("master")]);
     assert_eq!(map[12..], [bulk("modules"), Reply::Array(vec![])]);
-    assert_eq!(client.ask(&["CLIENT", "GETNAME"]), bulk("me"));
-    assert_eq!((own(&mut client, "resp"), own(&mut client, "name")), ("3".into(), "me".into()));
-    assert!(matches!(client.ask(&["HELLO", "2"]), Reply::Array(_)));
-    assert_eq!(client.ask(&["HELLO", "4"]), error("NOPROTO unsupported protocol version"));
-    assert_eq!(client.ask(&["HELLO", "3", "NOSUCH"]), error("ERR Syntax error in HELLO option 'NOSUCH'"));
-    assert_eq!(own(&mut client, "resp"), "2");
+    assert_eq!(client.call(&["CLIENT", "GETNAME"]), bulk("me"));
+    assert_eq!(
+        (client_info_field(&mut client, "resp"), client_info_field(&mut client, "name")),
+        ("3".into(), "me".into())
+    );
+    assert!(matches!(client.call(&["HELLO", "2"]), Reply::Array(_)));
+    assert_eq!(client.call(&["HELLO", "4"]), error("NOPROTO unsupported protocol version"));
+    assert_eq!(client.call(&["HELLO", "3", "NOSUCH"]), error("ERR Syntax error in HELLO option 'NOSUCH'"));
+    assert_eq!(client_info_field(&mut client, "resp"), "2");
 }
 
 #[test]
-fn who_is_no_node_of_a_cluster_says_so() {
+fn cluster_commands_fail_without_cluster_mode() {
     let server = Server::start();
     let mut client = server.client();
     for command in ["READONLY", "READWRITE", "ASKING"] {
-        assert_eq!(client.ask(&[command]), error("ERR This instance has cluster support disabled"));
+        assert_eq!(client.call(&[command]), error("ERR This instance has cluster support disabled"));
     }
-    assert_eq!(client.ask(&["READONLY", "1"]), error("ERR wrong number of arguments for 'readonly' command"));
+    assert_eq!(client.call(&["READONLY", "1"]), error("ERR wrong number of arguments for 'readonly' command"));
     for request in [&["CLUSTER", "SLOTS"][..], &["CLUSTER", "HELP"], &["cluster", "keyslot", "a"]] {
-        assert_eq!(client.ask(request), error("ERR This instance has cluster support disabled"));
+        assert_eq!(client.call(request), error("ERR This instance has cluster support disabled"));
     }
-    assert_eq!(client.ask(&["CLUSTER"]), error("ERR wrong number of arguments for 'cluster' command"));
-    assert_eq!(client.ask(&["CLUSTER", "X"]), error("ERR unknown subcommand 'X'. Try CLUSTER HELP."));
+    assert_eq!(client.call(&["CLUSTER"]), error("ERR wrong number of arguments for 'cluster' command"));
+    assert_eq!(client.call(&["CLUSTER", "X"]), error("ERR unknown subcommand 'X'. Try CLUSTER HELP."));
     let misused = error("ERR wrong number of arguments for 'cluster|slots' command");
-    assert_eq!(client.ask(&["CLUSTER", "SLOTS", "x"]), misused);
+    assert_eq!(client.call(&["CLUSTER", "SLOTS", "x"]), misused);
     let rules = ["ACL", "SETUSER", "bob", "on", "nopass", "+readonly", "+cluster", "-cluster|reset"];
-    assert_eq!(client.ask(&rules), status("OK"));
-    assert_eq!(client.ask(&["ACL", "DRYRUN", "bob", "CLUSTER", "SLOTS"]), status("OK"));
-    assert_eq!(client.ask(&["ACL", "DRYRUN", "bob", "READONLY"]), status("OK"));
+    assert_eq!(client.call(&rules), status("OK"));
+    assert_eq!(client.call(&["ACL", "DRYRUN", "bob", "CLUSTER", "SLOTS"]), status("OK"));
+    assert_eq!(client.call(&["ACL", "DRYRUN", "bob", "READONLY"]), status("OK"));
 }
 
 #[test]
-fn a_refused_exec_says_that_the_transaction_is_gone_even_without_one() {
+fn rejected_exec_replies_execabort_even_without_multi() {
     let server = Server::start();
     let mut client = server.client();
     let misused = "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
-    assert_eq!(client.ask(&["EXEC", "x"]), error(misused));
-    client.ask(&["MULTI"]);
-    assert_eq!(client.ask(&["EXEC", "x"]), error(misused));
-    assert_eq!(client.ask(&["EXEC"]), error("ERR EXEC without MULTI"));
-    client.ask(&["CONFIG", "SET", "requirepass", "secret"]);
-    let stranger = error("EXECABORT Transaction discarded because of: NOAUTH Authentication required.");
-    assert_eq!(server.client().ask(&["EXEC"]), stranger);
+    assert_eq!(client.call(&["EXEC", "x"]), error(misused));
+    client.call(&["MULTI"]);
+    assert_eq!(client.call(&["EXEC", "x"]), error(misused));
+    assert_eq!(client.call(&["EXEC"]), error("ERR EXEC without MULTI"));
+    client.call(&["CONFIG", "SET", "requirepass", "secret"]);
+    let noauth = error("EXECABORT Transaction discarded because of: NOAUTH Authentication required.");
+    assert_eq!(server.client().call(&["EXEC"]), noauth);
 }
 
 #[test]
-fn a_password_keeps_strangers_out() {
+fn requirepass_rejects_unauthenticated_clients() {
     let server = Server::with_config("requirepass secret\n");
     let mut client = server.client();
     let noauth = error("NOAUTH Authentication required.");
     let wrong = error("WRONGPASS invalid username-password pair or user is disabled.");
-    assert_eq!(client.ask(&["GET", "a"]), noauth);
-    assert!(client.ask(&["HELLO", "3"]).text().starts_with("NOAUTH HELLO must be called"));
-    assert_eq!(client.ask(&["AUTH", "secre"]), wrong);
-    assert_eq!(client.ask(&["AUTH", "other", "secret"]), wrong);
-    assert_eq!(client.ask(&["AUTH", "default", "secret"]), status("OK"));
-    assert_eq!(client.ask(&["GET", "a"]), Reply::Nil);
-    assert_eq!(client.ask(&["RESET"]), status("RESET"));
-    assert_eq!(client.ask(&["GET", "a"]), noauth);
-    assert!(matches!(client.ask(&["HELLO", "3", "AUTH", "default", "secret"]), Reply::Map(_)));
-    assert_eq!(client.ask(&["GET", "a"]), Reply::Nil);
+    assert_eq!(client.call(&["GET", "a"]), noauth);
+    assert!(client.call(&["HELLO", "3"]).text().starts_with("NOAUTH HELLO must be called"));
+    assert_eq!(client.call(&["AUTH", "secre"]), wrong);
+    assert_eq!(client.call(&["AUTH", "other", "secret"]), wrong);
+    assert_eq!(client.call(&["AUTH", "default", "secret"]), status("OK"));
+    assert_eq!(client.call(&["GET", "a"]), Reply::Nil);
+    assert_eq!(client.call(&["RESET"]), status("RESET"));
+    assert_eq!(client.call(&["GET", "a"]), noauth);
+    assert!(matches!(client.call(&["HELLO", "3", "AUTH", "default", "secret"]), Reply::Map(_)));
+    assert_eq!(client.call(&["GET", "a"]), Reply::Nil);
 }
 
 #[test]
-fn a_stranger_is_owed_little() {
+fn unauthenticated_client_has_a_small_output_buffer_limit() {
     let server = Server::with_config("requirepass secret\n");
-    let asks = |count| {
+    let send_pings = |count| {
         let mut client = server.client();
         client.send_raw(&b"PING\r\n".repeat(count));
         client.half_close();
-        client.until_closed()
+        client.read_until_closed()
     };
     let refusal = b"-NOAUTH Authentication required.\r\n";
-    assert_eq!(asks(400), refusal.repeat(400));
-    assert_eq!(asks(600), b"");
+    assert_eq!(send_pings(400), refusal.repeat(400));
+    assert_eq!(send_pings(600), b"");
     let mut client = server.client();
-    client.ask(&["AUTH", "secret"]);
+    client.call(&["AUTH", "secret"]);
     assert_eq!(client.info("client_output_buffer_limit_disconnections"), "1");
     client.send_raw(&b"PING\r\n".repeat(4000));
     assert!((0..4000).all(|_| client.reply() == status("PONG")));
 }
 
 #[test]
-fn without_a_password_auth_says_so() {
+fn auth_reports_that_no_password_is_configured() {
     let server = Server::start();
     let mut client = server.client();
-    assert!(client.ask(&["AUTH", "x"]).text().starts_with("ERR AUTH <password> called without any password"));
-    assert_eq!(client.ask(&["AUTH", "default", "x"]), status("OK"));
+    assert!(client.call(&["AUTH", "x"]).text().starts_with("ERR AUTH <password> called without any password"));
+    assert_eq!(client.call(&["AUTH", "default", "x"]), status("OK"));
 }
 
 #[test]
-fn ping_has_another_form_for_who_listens_in_resp2() {
+fn ping_replies_with_an_array_to_a_resp2_subscriber() {
     let server = Server::start();
     let mut client = server.client();
-    client.ask(&["SUBSCRIBE", "news"]);
-    assert_eq!(client.ask(&["PING"]), Reply::Array(vec![bulk("pong"), bulk("")]));
-    assert_eq!(client.ask(&["PING", "x"]), Reply::Array(vec![bulk("pong"), bulk("x")]));
-    assert_eq!(client.ask(&["RESET"]), status("RESET"));
-    assert_eq!(client.ask(&["PING"]), status("PONG"));
+    client.call(&["SUBSCRIBE", "news"]);
+    assert_eq!(client.call(&["PING"]), Reply::Array(vec![bulk("pong"), bulk("")]));
+    assert_eq!(client.call(&["PING", "x"]), Reply::Array(vec![bulk("pong"), bulk("x")]));
+    assert_eq!(client.call(&["RESET"]), status("RESET"));
+    assert_eq!(client.call(&["PING"]), status("PONG"));
 }
 
 #[test]
-fn reset_begins_anew() {
+fn reset_clears_the_connection_state() {
     let server = Server::start();
     let mut client = server.client();
     for command in ["SELECT 3", "CLIENT SETNAME me", "CLIENT NO-TOUCH on", "WATCH a", "MULTI", "GET a"] {
-        client.ask(&command.split(' ').collect::<Vec<_>>());
+        client.call(&command.split(' ').collect::<Vec<_>>());
     }
-    assert_eq!(client.ask(&["RESET"]), status("RESET"));
-    let line = client.ask(&["CLIENT", "INFO"]).text();
+    assert_eq!(client.call(&["RESET"]), status("RESET"));
+    let line = client.call(&["CLIENT", "INFO"]).text();
     let fields = ["db", "name", "flags", "multi"].map(|f| field_of(&line, f));
     assert_eq!(fields, ["0", "", "N", "-1"]);
-    assert_eq!(client.ask(&["EXEC"]), error("ERR EXEC without MULTI"));
+    assert_eq!(client.call(&["EXEC"]), error("ERR EXEC without MULTI"));
 }
 
 #[test]
-fn quit_is_answered_and_closes_even_where_no_reply_is_wanted() {
+fn quit_closes_the_connection_even_with_client_reply_off() {
     let server = Server::start();
     let mut client = server.client();
     client.send_raw(b"QUIT\r\nPING\r\n");
-    assert_eq!(client.until_closed(), b"+OK\r\n");
+    assert_eq!(client.read_until_closed(), b"+OK\r\n");
     let mut silent = server.client();
     silent.send_raw(b"CLIENT REPLY OFF\r\nQUIT\r\n");
-    assert_eq!(silent.until_closed(), b"");
+    assert_eq!(silent.read_until_closed(), b"");
 }
 
 #[test]
-fn client_reply_decides_which_replies_come() {
+fn client_reply_skip_and_off_suppress_replies() {
     let server = Server::start();
     let mut client = server.client();
     client.send_raw(b"CLIENT REPLY SKIP\r\nPING a\r\nPING b\r\n");
@@ -170,14 +173,14 @@ fn client_reply_decides_which_replies_come() {
 fn client_list_shows_each_connection_in_one_line() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
-    client.ask(&["CLIENT", "SETINFO", "lib-name", "redis-x"]);
-    client.ask(&["CLIENT", "SETINFO", "LIB-VER", "1.2"]);
+    client.call(&["CLIENT", "SETINFO", "lib-name", "redis-x"]);
+    client.call(&["CLIENT", "SETINFO", "LIB-VER", "1.2"]);
     assert_eq!(
-        client.ask(&["CLIENT", "SETINFO", "lib-ver", "a b"]),
+        client.call(&["CLIENT", "SETINFO", "lib-ver", "a b"]),
         error("ERR lib-ver cannot contain spaces, newlines or special characters.")
     );
-    other.ask(&["PSUBSCRIBE", "x*"]);
-    let text = client.ask(&["CLIENT", "LIST"]).text();
+    other.call(&["PSUBSCRIBE", "x*"]);
+    let text = client.call(&["CLIENT", "LIST"]).text();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 2, "{text}");
     let names: Vec<&str> = lines[0].split_whitespace().map(|f| f.split_once('=').unwrap().0).collect();
@@ -188,71 +191,75 @@ fn client_list_shows_each_connection_in_one_line() {
     assert_eq!(mine, ["26", "10", "client|list", "redis-x", "1.2"]);
     let theirs = ["flags", "psub", "cmd"].map(|f| field_of(lines[1], f));
     assert_eq!(theirs, ["P", "1", "psubscribe"]);
-    let listeners = client.ask(&["CLIENT", "LIST", "TYPE", "pubsub"]).text();
+    let listeners = client.call(&["CLIENT", "LIST", "TYPE", "pubsub"]).text();
     assert_eq!(field_of(&listeners, "id"), field_of(lines[1], "id"));
-    let nobody = client.ask(&["CLIENT", "LIST", "ID", "999", "998"]);
-    assert_eq!(nobody, bulk(""));
+    let no_match = client.call(&["CLIENT", "LIST", "ID", "999", "998"]);
+    assert_eq!(no_match, bulk(""));
 }
 
 #[test]
-fn an_ended_connection_takes_no_element_with_it() {
+fn killed_blocked_client_does_not_consume_an_element() {
     let server = Server::start();
     let (mut client, mut waiter) = (server.client(), server.client());
-    let Reply::Int(id) = waiter.ask(&["CLIENT", "ID"]) else { panic!("an id") };
+    let Reply::Int(id) = waiter.call(&["CLIENT", "ID"]) else { panic!("an id") };
     waiter.send(&["BLPOP", "queue", "0"]);
     wait_until("the waiter to wait", || {
-        field_of(&client.ask(&["CLIENT", "LIST", "ID", &id.to_string(), "0"]).text(), "flags") == "b"
+        field_of(&client.call(&["CLIENT", "LIST", "ID", &id.to_string(), "0"]).text(), "flags") == "b"
     });
     client.send_raw(format!("CLIENT KILL ID {id}\r\nRPUSH queue kept\r\nLRANGE queue 0 -1\r\n").as_bytes());
     assert_eq!((client.reply(), client.reply()), (Reply::Int(1), Reply::Int(1)));
     assert_eq!(client.reply(), Reply::Array(vec![bulk("kept")]));
-    assert_eq!(waiter.until_closed(), b"");
+    assert_eq!(waiter.read_until_closed(), b"");
 }
 
 #[test]
-fn client_kill_finds_whom_it_means_and_answers_itself_first() {
+fn client_kill_matches_addresses_and_replies_before_closing_itself() {
     let server = Server::start();
     let mut client = server.client();
-    assert_eq!(client.ask(&["CLIENT", "KILL", "1.2.3.4:5"]), error("ERR No such client"));
-    assert_eq!(client.ask(&["CLIENT", "KILL", "MAXAGE", "1000", "SKIPME", "no"]), Reply::Int(0));
-    let addr = own(&mut client, "addr");
-    assert_eq!(client.ask(&["CLIENT", "KILL", "ADDR", &addr]), Reply::Int(0));
-    assert_eq!(client.ask(&["CLIENT", "KILL", &addr]), status("OK"));
-    assert_eq!(client.until_closed(), b"");
+    assert_eq!(client.call(&["CLIENT", "KILL", "1.2.3.4:5"]), error("ERR No such client"));
+    assert_eq!(client.call(&["CLIENT", "KILL", "MAXAGE", "1000", "SKIPME", "no"]), Reply::Int(0));
+    let addr = client_info_field(&mut client, "addr");
+    assert_eq!(client.call(&["CLIENT", "KILL", "ADDR", &addr]), Reply::Int(0));
+    assert_eq!(client.call(&["CLIENT", "KILL", &addr]), status("OK"));
+    assert_eq!(client.read_until_closed(), b"");
 }
 
 #[test]
-fn a_connection_is_listed_with_what_went_through_it() {
+fn client_list_reports_traffic_and_command_counters() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
     let fields = ["watch", "tot-net-in", "tot-net-out", "tot-cmds"];
     let mut listed = |id: &str| {
-        let text = client.ask(&["CLIENT", "LIST", "ID", id]).text();
+        let text = client.call(&["CLIENT", "LIST", "ID", id]).text();
         fields.map(|name| field_of(&text, name).parse::<usize>().unwrap())
     };
-    let Reply::Int(id) = other.ask(&["CLIENT", "ID"]) else { panic!("an id") };
+    let Reply::Int(id) = other.call(&["CLIENT", "ID"]) else { panic!("an id") };
     let id = id.to_string();
     let [_, received, sent, commands] = listed(&id);
-    assert_eq!((received, commands), (wire(&["CLIENT", "ID"]).len(), 1));
+    assert_eq!((received, commands), (encode_request(&["CLIENT", "ID"]).len(), 1));
     // Larger than what is read at once.
     let value = "x".repeat(300_000);
-    other.ask(&["SET", "k", &value]);
-    other.ask(&["WATCH", "k", "l", "k"]);
-    other.ask(&["GET", "k"]);
-    let requests = [wire(&["SET", "k", &value]), wire(&["WATCH", "k", "l", "k"]), wire(&["GET", "k"])];
+    other.call(&["SET", "k", &value]);
+    other.call(&["WATCH", "k", "l", "k"]);
+    other.call(&["GET", "k"]);
+    let requests = [
+        encode_request(&["SET", "k", &value]),
+        encode_request(&["WATCH", "k", "l", "k"]),
+        encode_request(&["GET", "k"]),
+    ];
     let replies = "+OK\r\n+OK\r\n$300000\r\n\r\n".len() + value.len();
     assert_eq!(listed(&id), [2, received + requests.concat().len(), sent + replies, commands + 3]);
     // A command that waits has not been run yet.
     other.send(&["BLPOP", "q", "0"]);
     wait_until("the client to wait", || listed(&id)[1] > received + requests.concat().len());
     assert_eq!(listed(&id)[3], commands + 3);
-    server.client().ask(&["RPUSH", "q", "v"]);
+    server.client().call(&["RPUSH", "q", "v"]);
     other.reply();
     assert_eq!(listed(&id)[3], commands + 4);
 }
 
 #[test]
-fn a_wrong_bulk_length_ends_the_connection_before_the_command_runs() {
+fn wrong_bulk_length_closes_the_connection_before_the_command_runs() {
     let server = Server::start();
     let mut other = server.client();
     let long = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100\r\n{}", "x".repeat(120));
@@ -260,38 +267,38 @@ fn a_wrong_bulk_length_ends_the_connection_before_the_command_runs() {
         let mut client = server.client();
         client.send_raw(format!("PING\r\n{request}*1\r\n$4\r\nPING\r\n").as_bytes());
         let answer = "+PONG\r\n-ERR Protocol error: a bulk does not end where its length says\r\n";
-        assert_eq!(String::from_utf8(client.until_closed()).unwrap(), answer);
-        assert_eq!(other.ask(&["EXISTS", "k"]), Reply::Int(0));
+        assert_eq!(String::from_utf8(client.read_until_closed()).unwrap(), answer);
+        assert_eq!(other.call(&["EXISTS", "k"]), Reply::Int(0));
     }
 }
 
 #[test]
-fn client_unblock_ends_a_wait_in_either_way() {
+fn client_unblock_supports_timeout_and_error() {
     let server = Server::start();
     let (mut client, mut waiter) = (server.client(), server.client());
-    let Reply::Int(id) = waiter.ask(&["CLIENT", "ID"]) else { panic!("an id") };
+    let Reply::Int(id) = waiter.call(&["CLIENT", "ID"]) else { panic!("an id") };
     let id = id.to_string();
-    assert_eq!(client.ask(&["CLIENT", "UNBLOCK", &id]), Reply::Int(0));
+    assert_eq!(client.call(&["CLIENT", "UNBLOCK", &id]), Reply::Int(0));
     for (why, answer) in [("TIMEOUT", Reply::Nil), ("ERROR", error("UNBLOCKED client unblocked via CLIENT UNBLOCK"))] {
         waiter.send(&["BLPOP", "nothing", "0"]);
-        wait_until("the wait to end", || client.ask(&["CLIENT", "UNBLOCK", &id, why]) == Reply::Int(1));
+        wait_until("the wait to end", || client.call(&["CLIENT", "UNBLOCK", &id, why]) == Reply::Int(1));
         assert_eq!(waiter.reply(), answer);
     }
 }
 
 #[test]
-fn flushing_is_a_change_to_who_watches_what_was_there() {
+fn flush_aborts_watch_only_if_the_key_existed() {
     let server = Server::with_config(DEBUG);
     let (mut client, mut watcher) = (server.client(), server.client());
     let mut commits = |prepare: &[&str], flush: &str| {
-        client.ask(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
-        client.ask(prepare);
-        client.ask(&["DEBUG", "SLEEP", "0.01"]);
-        watcher.ask(&["WATCH", "a"]);
-        assert_eq!(client.ask(&[flush]), status("OK"));
-        watcher.ask(&["MULTI"]);
-        watcher.ask(&["PING"]);
-        watcher.ask(&["EXEC"]) != Reply::Nil
+        client.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
+        client.call(prepare);
+        client.call(&["DEBUG", "SLEEP", "0.01"]);
+        watcher.call(&["WATCH", "a"]);
+        assert_eq!(client.call(&[flush]), status("OK"));
+        watcher.call(&["MULTI"]);
+        watcher.call(&["PING"]);
+        watcher.call(&["EXEC"]) != Reply::Nil
     };
     assert!(!commits(&["SET", "a", "1"], "FLUSHALL"));
     assert!(!commits(&["SET", "a", "1"], "FLUSHDB"));
@@ -301,48 +308,48 @@ fn flushing_is_a_change_to_who_watches_what_was_there() {
 }
 
 #[test]
-fn debug_is_for_whom_the_configuration_allows() {
+fn debug_requires_enable_debug_command() {
     let server = Server::start();
-    let refused = server.client().ask(&["DEBUG", "SLEEP", "0"]).text();
+    let refused = server.client().call(&["DEBUG", "SLEEP", "0"]).text();
     assert!(refused.starts_with("ERR DEBUG command not allowed. If the enable-debug-command"));
     // In a transaction the client hears of it at once, and nothing of it is run.
     for forbidden in [&["DEBUG", "SLEEP", "0"][..], &["MODULE", "LOAD", "x.so"]] {
         let mut client = server.client();
-        client.ask(&["MULTI"]);
-        assert!(client.ask(forbidden).text().contains("command not allowed. If the enable-"), "{forbidden:?}");
-        assert_eq!(client.ask(&["SET", "k", "v"]), status("QUEUED"));
-        assert_eq!(client.ask(&["EXEC"]), error("EXECABORT Transaction discarded because of previous errors."));
-        assert_eq!(client.ask(&["EXISTS", "k"]), Reply::Int(0));
+        client.call(&["MULTI"]);
+        assert!(client.call(forbidden).text().contains("command not allowed. If the enable-"), "{forbidden:?}");
+        assert_eq!(client.call(&["SET", "k", "v"]), status("QUEUED"));
+        assert_eq!(client.call(&["EXEC"]), error("EXECABORT Transaction discarded because of previous errors."));
+        assert_eq!(client.call(&["EXISTS", "k"]), Reply::Int(0));
     }
     let server = Server::with_config(DEBUG);
     let mut client = server.client();
-    assert_eq!(client.ask(&["DEBUG", "SLEEP", "0"]), status("OK"));
+    assert_eq!(client.call(&["DEBUG", "SLEEP", "0"]), status("OK"));
     assert_eq!(
-        client.ask(&["DEBUG", "NOSUCH"]),
+        client.call(&["DEBUG", "NOSUCH"]),
         error("ERR unknown subcommand or wrong number of arguments for 'NOSUCH'. Try DEBUG HELP.")
     );
 }
 
 #[test]
-fn debug_digest_depends_on_the_data_alone() {
+fn debug_digest_depends_only_on_the_data() {
     let server = Server::with_config(DEBUG);
     let mut client = server.client();
-    let empty = client.ask(&["DEBUG", "DIGEST"]);
+    let empty = client.call(&["DEBUG", "DIGEST"]);
     assert_eq!(empty, status(&"0".repeat(40)));
-    client.ask(&["MSET", "a", "1", "b", "2"]);
-    let digest = client.ask(&["DEBUG", "DIGEST"]);
-    client.ask(&["FLUSHALL"]);
-    client.ask(&["SET", "b", "2"]);
-    assert_ne!(client.ask(&["DEBUG", "DIGEST"]), digest);
-    client.ask(&["SET", "a", "1"]);
-    assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
-    client.ask(&["SET", "c", "1"]);
-    let values = client.ask(&["DEBUG", "DIGEST-VALUE", "a", "b", "c"]);
+    client.call(&["MSET", "a", "1", "b", "2"]);
+    let digest = client.call(&["DEBUG", "DIGEST"]);
+    client.call(&["FLUSHALL"]);
+    client.call(&["SET", "b", "2"]);
+    assert_ne!(client.call(&["DEBUG", "DIGEST"]), digest);
+    client.call(&["SET", "a", "1"]);
+    assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest);
+    client.call(&["SET", "c", "1"]);
+    let values = client.call(&["DEBUG", "DIGEST-VALUE", "a", "b", "c"]);
     assert!(values.list()[0] == values.list()[2] && values.list()[0] != values.list()[1]);
 }
 
 #[test]
-fn debug_digest_is_the_one_of_a_real_server() {
+fn debug_digest_matches_redis() {
     let server = Server::with_config(DEBUG);
     let mut client = server.client();
     for command in [
@@ -353,45 +360,45 @@ fn debug_digest_is_the_one_of_a_real_server() {
         "ZADD z 1.1 m -inf n",
         "XADD x 1-2 f v",
     ] {
-        client.ask(&command.split(' ').collect::<Vec<_>>());
+        client.call(&command.split(' ').collect::<Vec<_>>());
     }
-    assert_eq!(client.ask(&["DEBUG", "DIGEST"]), status("a31149a86344814a63c1c31a938c50dad69be599"));
-    let missing = client.ask(&["DEBUG", "DIGEST-VALUE", "none", "x"]);
+    assert_eq!(client.call(&["DEBUG", "DIGEST"]), status("a31149a86344814a63c1c31a938c50dad69be599"));
+    let missing = client.call(&["DEBUG", "DIGEST-VALUE", "none", "x"]);
     assert_eq!(missing.list(), [status(&"0".repeat(40)), status("e447c781d6afa47d4b7e754569e4d422c853f851")]);
 }
 
 #[test]
-fn a_number_that_grows_stays_where_it_is() {
+fn incr_updates_the_value_in_place() {
     let server = Server::with_config(DEBUG);
     let mut client = server.client();
-    client.ask(&["SET", "n", "20000"]);
-    let mut place = || {
-        let line = client.ask(&["DEBUG", "OBJECT", "n"]).text();
-        client.ask(&["INCR", "n"]);
+    client.call(&["SET", "n", "20000"]);
+    let mut address = || {
+        let line = client.call(&["DEBUG", "OBJECT", "n"]).text();
+        client.call(&["INCR", "n"]);
         line.split(' ').nth(1).unwrap().to_string()
     };
-    assert_eq!(place(), place());
-    assert_eq!(client.ask(&["DEBUG", "OBJECT", "none"]), error("ERR no such key"));
+    assert_eq!(address(), address());
+    assert_eq!(client.call(&["DEBUG", "OBJECT", "none"]), error("ERR no such key"));
 }
 
 #[test]
-fn debug_populate_makes_keys_and_leaves_those_there_are() {
+fn debug_populate_creates_keys_and_keeps_existing_ones() {
     let server = Server::with_config(DEBUG);
     let mut client = server.client();
-    client.ask(&["SET", "k:1", "mine"]);
-    assert_eq!(client.ask(&["DEBUG", "POPULATE", "1000", "k", "10"]), status("OK"));
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(1000));
-    assert_eq!(client.ask(&["GET", "k:1"]), bulk("mine"));
-    assert_eq!(client.ask(&["GET", "k:999"]), bulk("value:999\0"));
+    client.call(&["SET", "k:1", "mine"]);
+    assert_eq!(client.call(&["DEBUG", "POPULATE", "1000", "k", "10"]), status("OK"));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1000));
+    assert_eq!(client.call(&["GET", "k:1"]), bulk("mine"));
+    assert_eq!(client.call(&["GET", "k:999"]), bulk("value:999\0"));
 }
 
 #[test]
-fn debug_segfault_and_panic_end_the_process_with_a_report() {
+fn debug_segfault_and_panic_crash_with_a_report() {
     for (subcommand, word) in [("SEGFAULT", "crashed by signal: 11"), ("PANIC", "DEBUG PANIC called at Unix time")] {
         let mut server = Server::with_config(DEBUG);
         let mut client = server.client();
         client.send(&["DEBUG", subcommand]);
-        assert_eq!(client.until_closed(), b"");
+        assert_eq!(client.read_until_closed(), b"");
         assert_eq!(server.wait(), None, "ended by a signal");
         assert!(server.log().contains(word), "{subcommand}");
         assert!(server.log().contains("\nFast memory test PASSED"), "{}", server.log());
@@ -399,32 +406,32 @@ fn debug_segfault_and_panic_end_the_process_with_a_report() {
 }
 
 #[test]
-fn there_are_no_modules_and_none_can_be_loaded() {
+fn module_list_is_empty_and_module_load_fails() {
     let server = Server::start();
     let mut client = server.client();
-    assert_eq!(client.ask(&["MODULE", "LIST"]), Reply::Array(vec![]));
-    assert!(client.ask(&["MODULE", "HELP"]).list().len() > 8);
+    assert_eq!(client.call(&["MODULE", "LIST"]), Reply::Array(vec![]));
+    assert!(client.call(&["MODULE", "HELP"]).list().len() > 8);
     for request in [["MODULE", "LOAD", "/x.so"], ["MODULE", "LOADEX", "/x.so"], ["MODULE", "UNLOAD", "x"]] {
-        let refused = client.ask(&request).text();
+        let refused = client.call(&request).text();
         assert!(refused.starts_with("ERR MODULE command not allowed. If the enable-module-command"), "{refused}");
     }
     let server = Server::with_config("enable-module-command local\n");
     let mut client = server.client();
-    let loaded = client.ask(&["MODULE", "LOAD", "/x.so"]);
+    let loaded = client.call(&["MODULE", "LOAD", "/x.so"]);
     assert_eq!(loaded, error("ERR Error loading the extension. Modules are not part of this release yet."));
-    let unloaded = client.ask(&["MODULE", "UNLOAD", "x"]);
+    let unloaded = client.call(&["MODULE", "UNLOAD", "x"]);
     assert_eq!(unloaded, error("ERR Error unloading module: no such module with that name"));
 }
 
 #[test]
-fn what_stands_behind_urgent_data_is_read_at_once() {
+fn input_after_tcp_urgent_data_is_read_immediately() {
     let server = Server::with_config(DEBUG);
     let mut client = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     // All of it is there when the server looks, so nothing that comes later tells of the rest.
     let mut sleeper = server.client();
     sleeper.send(&["DEBUG", "SLEEP", "0.3"]);
-    sleeper.until_read();
+    sleeper.wait_until_read();
     client.write_all(b"PI").unwrap();
     send(client.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap();
     client.write_all(b"NG\r\n").unwrap();

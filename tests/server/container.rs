@@ -7,29 +7,29 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::harness::{Folder, Server, binary, left_out, status};
+use crate::harness::{Server, TempDir, binary, skip_missing, status};
 
 fn entrypoint() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("packaging/docker-entrypoint.sh")
 }
 
 /// Puts a program into the folder `bin`, first on the path that this returns.
-fn on_path(folder: &Folder, name: &str, script: &str) -> String {
-    std::fs::create_dir_all(folder.join("bin")).unwrap();
-    folder.write(&format!("bin/{name}"), script);
-    std::fs::set_permissions(folder.join(&format!("bin/{name}")), PermissionsExt::from_mode(0o755)).unwrap();
-    format!("{}:{}", folder.join("bin").display(), std::env::var("PATH").unwrap())
+fn on_path(dir: &TempDir, name: &str, script: &str) -> String {
+    std::fs::create_dir_all(dir.join("bin")).unwrap();
+    dir.write(&format!("bin/{name}"), script);
+    std::fs::set_permissions(dir.join(&format!("bin/{name}")), PermissionsExt::from_mode(0o755)).unwrap();
+    format!("{}:{}", dir.join("bin").display(), std::env::var("PATH").unwrap())
 }
 
 #[test]
-fn arguments_are_those_of_the_server_or_a_command() {
-    let folder = Folder::new();
-    on_path(&folder, "id", "#!/bin/sh\necho 1000\n");
-    let path = on_path(&folder, "redis-server", "#!/bin/sh\necho redis-server \"$@\"\n");
-    folder.write("plain.conf", "port 7000\n");
-    folder.write("guarded.conf", "port 7000\n  Protected-Mode yes\n");
-    folder.write("parts.conf", "include other.conf\n");
-    for (args, becomes) in [
+fn entrypoint_passes_arguments_to_the_server_or_runs_a_command() {
+    let dir = TempDir::new();
+    on_path(&dir, "id", "#!/bin/sh\necho 1000\n");
+    let path = on_path(&dir, "redis-server", "#!/bin/sh\necho redis-server \"$@\"\n");
+    dir.write("plain.conf", "port 7000\n");
+    dir.write("guarded.conf", "port 7000\n  Protected-Mode yes\n");
+    dir.write("parts.conf", "include other.conf\n");
+    for (args, expected) in [
         ("", "redis-server --protected-mode no"),
         ("redis-server", "redis-server --protected-mode no"),
         ("--port 7000", "redis-server --port 7000 --protected-mode no"),
@@ -44,62 +44,63 @@ fn arguments_are_those_of_the_server_or_a_command() {
         ("echo redis-cli -p 7000", "redis-cli -p 7000"),
     ] {
         let mut command = Command::new(entrypoint());
-        let output =
-            command.args(args.split_whitespace()).env("PATH", &path).current_dir(folder.path()).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout).trim_end(), becomes, "{args}");
+        let output = command.args(args.split_whitespace()).env("PATH", &path).current_dir(dir.path()).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim_end(), expected, "{args}");
     }
 }
 
 /// Starts the server by the entry point in a mount namespace, after `prepare` and by way of `through`; its folder `data`
 /// is /data.
-fn contained(prepare: &str, through: &str) -> Option<Server> {
-    let folder = Folder::new();
-    let path = on_path(&folder, "redis-server", &format!("#!/bin/sh\nexec '{}' \"$@\"\n", binary().display()));
-    std::fs::create_dir(folder.join("data")).unwrap();
-    folder.write("data/of-root", "");
-    let world = format!(
-        "mount --bind '{0}/data' '{0}/data' && {prepare} && cd '{0}/data' && exec {through} '{1}' \"$@\"",
-        folder.path().display(),
+fn start_in_namespace(prepare: &str, wrapper: &str) -> Option<Server> {
+    let dir = TempDir::new();
+    let path = on_path(&dir, "redis-server", &format!("#!/bin/sh\nexec '{}' \"$@\"\n", binary().display()));
+    std::fs::create_dir(dir.join("data")).unwrap();
+    dir.write("data/of-root", "");
+    let script = format!(
+        "mount --bind '{0}/data' '{0}/data' && {prepare} && cd '{0}/data' && exec {wrapper} '{1}' \"$@\"",
+        dir.path().display(),
         entrypoint().display()
     );
     let possible = Command::new("unshare").args(["-m", "mount", "--bind", "/tmp", "/tmp"]).status();
     if !possible.is_ok_and(|status| status.success()) {
-        left_out("root, `unshare` or the right to mount");
+        skip_missing("root, `unshare` or the right to mount");
         return None;
     }
     let mut command = Command::new("unshare");
-    command.args(["-m", "sh", "-c", &world, "sh", "--bind", "127.0.0.1"]).env("PATH", path);
-    Some(Server::by_command(folder, &mut command).unwrap_or_else(|(_, ended)| panic!("{}", ended.output)))
+    command.args(["-m", "sh", "-c", &script, "sh", "--bind", "127.0.0.1"]).env("PATH", path);
+    Some(Server::from_command(dir, &mut command).unwrap_or_else(|(_, exited)| panic!("{}", exited.output)))
 }
 
 /// The user id of the server, as the kernel tells it.
 fn user(server: &Server) -> u32 {
-    server.status("Uid").parse().unwrap()
+    server.proc_status("Uid").parse().unwrap()
 }
 
 #[test]
-fn any_user_will_do_and_the_root_may_be_read_only() {
+fn entrypoint_works_as_any_user_with_a_read_only_root() {
     let read_only = "chown 12345 . data && mount -o remount,bind,ro /";
     let prepare = format!("cd \"$(dirname \"$(command -v redis-server)\")/..\" && {read_only}");
-    let Some(mut server) = contained(&prepare, "setpriv --reuid 12345 --regid 0 --clear-groups") else { return };
+    let Some(mut server) = start_in_namespace(&prepare, "setpriv --reuid 12345 --regid 0 --clear-groups") else {
+        return;
+    };
     assert_eq!(user(&server), 12345);
-    assert_eq!(server.client().ask(&["SET", "k", "v"]), status("OK"));
+    assert_eq!(server.client().call(&["SET", "k", "v"]), status("OK"));
     assert_eq!(server.stop(), Some(0), "a signal reaches the server");
-    assert!(server.folder.join("data/dump.rdb").exists());
+    assert!(server.dir.join("data/dump.rdb").exists());
 }
 
 #[test]
-fn root_becomes_redis_and_gives_it_the_data() {
+fn entrypoint_as_root_chowns_the_data_and_switches_to_user_redis() {
     // The users of this machine are not touched.
     let prepare = "cp -a /etc \"$(dirname \"$(command -v redis-server)\")/etc\" && \
         mount --bind \"$(dirname \"$(command -v redis-server)\")/etc\" /etc && { id redis >/dev/null || useradd -r redis; }";
-    let Some(mut server) = contained(prepare, "") else { return };
+    let Some(mut server) = start_in_namespace(prepare, "") else { return };
     let user = user(&server);
     assert_ne!(user, 0);
-    assert_eq!(server.client().ask(&["SET", "k", "v"]), status("OK"));
+    assert_eq!(server.client().call(&["SET", "k", "v"]), status("OK"));
     assert_eq!(server.stop(), Some(0));
     for name in ["data/of-root", "data/dump.rdb"] {
-        let owner = std::os::unix::fs::MetadataExt::uid(&server.folder.join(name).metadata().unwrap());
+        let owner = std::os::unix::fs::MetadataExt::uid(&server.dir.join(name).metadata().unwrap());
         assert_eq!(owner, user, "{name}");
     }
 }

@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{Client, Folder, PATIENCE, READY, Reply, Server, wait_until};
+use crate::harness::{Client, READY, Reply, Server, TEST_TIMEOUT, TempDir, wait_until};
 
 const WRITERS: usize = 6;
 const KINDS: u64 = 12;
 /// The deadlines of keys that live on: the year 2096.
-const LATER: u64 = 4_000_000_000_000;
+const FAR_FUTURE_MS: u64 = 4_000_000_000_000;
 
 /// A second between two fsyncs, two of waiting for one, and the time it takes to end the writers.
-const EVERYSEC_PROMISE: Duration = Duration::from_millis(3500);
+const EVERYSEC_MAX_LOSS: Duration = Duration::from_millis(3500);
 
 /// What one writer's keys hold: the outcome of its first so many operations.
 #[derive(Clone, Default, PartialEq)]
@@ -36,7 +36,7 @@ pub struct Model {
     set: BTreeSet<String>,
     zset: BTreeMap<String, String>,
     stream: Vec<(String, String)>,
-    deadlines: BTreeMap<String, i64>,
+    expire_times: BTreeMap<String, i64>,
     transaction: Vec<String>,
     /// When each operation of this round was acknowledged.
     times: Vec<Instant>,
@@ -64,7 +64,9 @@ impl Model {
             4 => one(&["ZADD", &self.key("zset"), &n.to_string(), &format!("member:{}", n % 200)]),
             5 => one(&["XADD", &self.key("stream"), &id, "operation", &text]),
             6 => one(&["INCR", &self.key("counter")]),
-            7 => one(&["SET", &self.key(&format!("until:{}", n % 20)), &text, "PXAT", &(LATER + i).to_string()]),
+            7 => {
+                one(&["SET", &self.key(&format!("until:{}", n % 20)), &text, "PXAT", &(FAR_FUTURE_MS + i).to_string()])
+            }
             8 => {
                 let parts: [&[&str]; 5] = [
                     &["MULTI"],
@@ -96,7 +98,7 @@ impl Model {
             6 => drop(self.strings.insert(self.key("counter"), count)),
             7 => {
                 let key = self.key(&format!("until:{}", n % 20));
-                self.deadlines.insert(key.clone(), (LATER + i) as i64);
+                self.expire_times.insert(key.clone(), (FAR_FUTURE_MS + i) as i64);
                 self.strings.insert(key, text);
             }
             8 => {
@@ -113,14 +115,14 @@ impl Model {
 
     /// Writes until the server is gone; what was acknowledged is in the model then.
     pub fn write(&mut self, port: u16, stop: &AtomicBool) -> u64 {
-        let Some(mut client) = Client::try_connect(port, PATIENCE) else { return 0 };
+        let Some(mut client) = Client::try_connect(port, TEST_TIMEOUT) else { return 0 };
         let began = self.next;
         self.times.clear();
         while !stop.load(Ordering::Relaxed) {
             let requests = self.requests();
             let requests: Vec<Vec<&str>> = requests.iter().map(|r| r.iter().map(String::as_str).collect()).collect();
             let requests: Vec<&[&str]> = requests.iter().map(Vec::as_slice).collect();
-            match client.try_ask(&requests) {
+            match client.try_call(&requests) {
                 None => break,
                 Some(Reply::Error(text)) => panic!("{requests:?}: {text}"),
                 Some(_) => {
@@ -137,21 +139,21 @@ impl Model {
         let mut found = Model { next: self.next, ..Model::new(self.name.clone()) };
         let texts = |reply: Reply| reply.list().iter().map(Reply::text).collect::<Vec<_>>();
         let pairs = |texts: Vec<String>| texts.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
-        assert_eq!(client.ask(&["EXISTS", &self.key("gone")]), Reply::Int(0), "its time is over");
-        for key in texts(client.ask(&["KEYS", &format!("{}:*", self.name)])) {
-            if client.ask(&["TYPE", &key]).text() == "string" {
-                found.strings.insert(key.clone(), client.ask(&["GET", &key]).text());
-                if let Reply::Int(at @ 1..) = client.ask(&["PEXPIRETIME", &key]) {
-                    found.deadlines.insert(key, at);
+        assert_eq!(client.call(&["EXISTS", &self.key("gone")]), Reply::Int(0), "its time is over");
+        for key in texts(client.call(&["KEYS", &format!("{}:*", self.name)])) {
+            if client.call(&["TYPE", &key]).text() == "string" {
+                found.strings.insert(key.clone(), client.call(&["GET", &key]).text());
+                if let Reply::Int(at @ 1..) = client.call(&["PEXPIRETIME", &key]) {
+                    found.expire_times.insert(key, at);
                 }
             }
         }
-        found.list = texts(client.ask(&["LRANGE", &self.key("list"), "0", "-1"]));
-        found.transaction = texts(client.ask(&["LRANGE", &self.key("parts"), "0", "-1"]));
-        found.hash = pairs(texts(client.ask(&["HGETALL", &self.key("hash")])));
-        found.set = texts(client.ask(&["SMEMBERS", &self.key("set")])).into_iter().collect();
-        found.zset = pairs(texts(client.ask(&["ZRANGE", &self.key("zset"), "0", "-1", "WITHSCORES"])));
-        let stream = client.ask(&["XRANGE", &self.key("stream"), "-", "+"]);
+        found.list = texts(client.call(&["LRANGE", &self.key("list"), "0", "-1"]));
+        found.transaction = texts(client.call(&["LRANGE", &self.key("parts"), "0", "-1"]));
+        found.hash = pairs(texts(client.call(&["HGETALL", &self.key("hash")])));
+        found.set = texts(client.call(&["SMEMBERS", &self.key("set")])).into_iter().collect();
+        found.zset = pairs(texts(client.call(&["ZRANGE", &self.key("zset"), "0", "-1", "WITHSCORES"])));
+        let stream = client.call(&["XRANGE", &self.key("stream"), "-", "+"]);
         found.stream = stream.list().iter().map(|e| (e.list()[0].text(), e.list()[1].list()[1].text())).collect();
         found
     }
@@ -181,7 +183,7 @@ impl Model {
             ("set", self.set == found.set),
             ("zset", self.zset == found.zset),
             ("stream", self.stream == found.stream),
-            ("deadlines", self.deadlines == found.deadlines),
+            ("deadlines", self.expire_times == found.expire_times),
             ("transaction", self.transaction == found.transaction),
         ];
         let bad = parts.iter().filter(|(_, same)| !same);
@@ -189,9 +191,9 @@ impl Model {
     }
 }
 
-pub struct Dice(pub u64);
+pub struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     pub fn below(&mut self, n: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -200,25 +202,25 @@ impl Dice {
     }
 
     /// Whoever acts at random takes his time, less than so long.
-    pub fn rest(&mut self, most: Duration) {
-        thread::sleep(Duration::from_micros(self.below(most.as_micros() as u64)));
+    pub fn sleep_up_to(&mut self, max: Duration) {
+        thread::sleep(Duration::from_micros(self.below(max.as_micros() as u64)));
     }
 }
 
-pub fn number(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
+pub fn env_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
 /// Keeps the child of `command` at work until the server is gone.
 fn keep_saving(port: u16, command: &str, stop: &AtomicBool) {
     let mut client = Client::connect(port);
-    while !stop.load(Ordering::Relaxed) && client.try_ask(&[&[command]]).is_some() {
+    while !stop.load(Ordering::Relaxed) && client.try_call(&[&[command]]).is_some() {
         thread::sleep(Duration::from_millis(5));
     }
 }
 
 /// Writers at work, and a kill. Returns how many operations were acknowledged.
-fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, dice: &mut Dice) -> u64 {
+fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, rng: &mut Rng) -> u64 {
     let (port, stop) = (server.port, AtomicBool::new(false));
     thread::scope(|scope| {
         let stop = &stop;
@@ -226,7 +228,7 @@ fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, d
             scope.spawn(move || keep_saving(port, meanwhile, stop));
         }
         let writers: Vec<_> = models.iter_mut().map(|model| scope.spawn(move || model.write(port, stop))).collect();
-        dice.rest(Duration::from_millis(550));
+        rng.sleep_up_to(Duration::from_millis(550));
         server.signal(Signal::SIGKILL);
         server.wait();
         // A connection that was made and not accepted yet may wait for ever.
@@ -236,43 +238,43 @@ fn kill_under_load(server: &mut Server, models: &mut [Model], meanwhile: &str, d
 }
 
 /// How many children have begun and not ended, as the log has it.
-fn children_cut_off(log: &str) -> usize {
+fn unfinished_children(log: &str) -> usize {
     log.matches(" started by pid ").count() - log.matches(" terminated with ").count()
 }
 
-pub fn start(folder: Folder, config: &str) -> Server {
-    let before = folder.read("stdout").matches(READY).count();
-    let server = Server::in_folder(folder, config);
+pub fn start(dir: TempDir, config: &str) -> Server {
+    let before = dir.read("stdout").matches(READY).count();
+    let server = Server::in_dir(dir, config);
     wait_until("the data to be loaded", || server.log().matches(READY).count() > before);
     server
 }
 
 #[test]
-fn what_was_acknowledged_survives_kills_under_load() {
-    let rounds = number("REDSTART_CRASH_ROUNDS", 6);
-    let mut dice = Dice(number("REDSTART_CRASH_SEED", 0x9E37_79B9_7F4A_7C15));
+fn acknowledged_writes_survive_kills_under_load() {
+    let rounds = env_number("REDSTART_CRASH_ROUNDS", 6);
+    let mut rng = Rng(env_number("REDSTART_CRASH_SEED", 0x9E37_79B9_7F4A_7C15));
     let mut models: Vec<Model> = (0..WRITERS).map(|i| Model::new(format!("w{i}"))).collect();
-    let mut folder = Folder::new();
+    let mut dir = TempDir::new();
     let (mut acknowledged, mut one_more, mut lost, mut during_child, mut waiting) = (0, 0, 0, 0, 0);
-    let mut told = BTreeMap::new();
+    let mut writes_by_case = BTreeMap::new();
     for round in 0..rounds {
         let fsync = ["always", "everysec"][(round % 2) as usize];
         let meanwhile = ["", "BGREWRITEAOF", "BGSAVE"][(round / 2 % 3) as usize];
         let preamble = ["yes", "no"][(round / 6 % 2) as usize];
         // A delay for each key keeps the child at work long enough to be met by the kill, in most rounds.
-        let delay = [0, 100, 1000][dice.below(3) as usize];
+        let delay = [0, 100, 1000][rng.below(3) as usize];
         let config = format!(
             "save \"\"\nappendonly yes\nappendfsync {fsync}\naof-use-rdb-preamble {preamble}\n\
              rdb-key-save-delay {delay}\nauto-aof-rewrite-percentage 0\n"
         );
-        let mut server = start(folder, &config);
+        let mut server = start(dir, &config);
         let before = models.clone();
-        let written = kill_under_load(&mut server, &mut models, meanwhile, &mut dice);
+        let written = kill_under_load(&mut server, &mut models, meanwhile, &mut rng);
         let killed = Instant::now();
         acknowledged += written;
-        *told.entry((fsync, meanwhile)).or_insert(0) += written;
-        during_child = children_cut_off(&server.log());
-        let server = start(server.into_folder(), &config);
+        *writes_by_case.entry((fsync, meanwhile)).or_insert(0) += written;
+        during_child = unfinished_children(&server.log());
+        let server = start(server.into_dir(), &config);
         let mut client = server.client();
         for (model, before) in models.iter_mut().zip(&before) {
             let found = model.read(&mut client);
@@ -282,7 +284,7 @@ fn what_was_acknowledged_survives_kills_under_load() {
                 *model = state;
             } else if let Some((kept, state)) = before.reaches(&found, done).filter(|_| fsync == "everysec") {
                 let age = killed.duration_since(model.times[kept]);
-                assert!(age < EVERYSEC_PROMISE, "round {round}: acknowledged {age:?} before the kill");
+                assert!(age < EVERYSEC_MAX_LOSS, "round {round}: acknowledged {age:?} before the kill");
                 waiting += done - kept;
                 *model = state;
             } else {
@@ -291,13 +293,13 @@ fn what_was_acknowledged_survives_kills_under_load() {
         }
         assert_eq!(lost, 0, "round {round}: {fsync}, {meanwhile:?}");
         drop(client);
-        folder = server.into_folder();
+        dir = server.into_dir();
     }
     println!(
         "{rounds} kills ({during_child} while a child was at work), {acknowledged} writes acknowledged, {lost} lost; \
          {one_more} that were under way had been done; {waiting} of everysec waited for an fsync of less than two seconds"
     );
-    for ((fsync, meanwhile), written) in told {
+    for ((fsync, meanwhile), written) in writes_by_case {
         println!("  {fsync:8} {:12} {written} acknowledged", if meanwhile.is_empty() { "-" } else { meanwhile });
     }
 }

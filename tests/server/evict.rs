@@ -1,25 +1,27 @@
 //! `maxmemory`: the limit holds under churn, by every policy, and what cannot be kept is refused.
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, preload, status, wait_until, wire};
+use crate::harness::{
+    Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, error, status, wait_until,
+};
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-fn number(client: &mut Client, field: &str) -> u64 {
+fn info_number(client: &mut Client, field: &str) -> u64 {
     client.info(field).parse().unwrap_or_else(|_| panic!("INFO has no number {field}"))
 }
 
 /// Sets the limit to what is used now and `room` bytes more.
-fn limit_to(client: &mut Client, room: u64, policy: &str) -> u64 {
-    let limit = number(client, "used_memory") + room;
+fn limit_to(client: &mut Client, headroom: u64, policy: &str) -> u64 {
+    let limit = info_number(client, "used_memory") + headroom;
     let set = ["CONFIG", "SET", "maxmemory", &limit.to_string(), "maxmemory-policy", policy];
-    assert_eq!(client.ask(&set), status("OK"));
+    assert_eq!(client.call(&set), status("OK"));
     limit
 }
 
 /// The same row of numbers in each run.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn roll(&mut self, below: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (self.0 >> 33) % below
@@ -27,13 +29,13 @@ impl Dice {
 }
 
 /// Writes `count` values of very different sizes; how many were refused for want of memory.
-fn churn(client: &mut Client, dice: &mut Dice, count: usize, volatile: bool) -> usize {
+fn churn(client: &mut Client, rng: &mut Rng, count: usize, volatile: bool) -> usize {
     let mut refused = 0;
     for _ in 0..count / 50 {
         for _ in 0..50 {
-            let longest = [8, 60, 300, 700, 5_000, 20_000][dice.roll(6) as usize];
-            let value = "v".repeat(dice.roll(longest) as usize);
-            let key = format!("key:{}", dice.roll(1_000_000));
+            let longest = [8, 60, 300, 700, 5_000, 20_000][rng.roll(6) as usize];
+            let value = "v".repeat(rng.roll(longest) as usize);
+            let key = format!("key:{}", rng.roll(1_000_000));
             match volatile {
                 true => client.send(&["SET", &key, &value, "EX", "1000"]),
                 false => client.send(&["SET", &key, &value]),
@@ -45,93 +47,93 @@ fn churn(client: &mut Client, dice: &mut Dice, count: usize, volatile: bool) -> 
 }
 
 #[test]
-fn the_limit_holds_under_churn_of_mixed_sizes() {
+fn maxmemory_holds_under_churn_of_mixed_sizes() {
     let server = Server::start();
     let mut client = server.client();
     let limit = limit_to(&mut client, 24 << 20, "allkeys-lru");
-    let mut dice = Dice(1);
+    let mut rng = Rng(1);
     let mut fullest = 0;
     for _ in 0..40 {
-        assert_eq!(churn(&mut client, &mut dice, 500, false), 0);
-        let used = number(&mut client, "used_memory");
+        assert_eq!(churn(&mut client, &mut rng, 500, false), 0);
+        let used = info_number(&mut client, "used_memory");
         assert!(used as f64 <= limit as f64 * 1.005, "{used} of {limit}");
         fullest = fullest.max(used);
     }
-    assert!(number(&mut client, "evicted_keys") > 1000);
+    assert!(info_number(&mut client, "evicted_keys") > 1000);
     assert!(fullest as f64 > limit as f64 * 0.98, "no more goes than must: {fullest} of {limit}");
-    assert_eq!(number(&mut client, "mem_not_counted_for_evict"), 0);
+    assert_eq!(info_number(&mut client, "mem_not_counted_for_evict"), 0);
 }
 
 #[test]
-fn each_policy_keeps_the_limit_and_volatile_ones_keep_the_rest() {
+fn every_policy_enforces_maxmemory_and_volatile_ones_spare_persistent_keys() {
     let server = Server::start();
     let mut client = server.client();
     let policies = ["allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"];
     for (n, policy) in policies.into_iter().enumerate() {
-        client.ask(&["CONFIG", "SET", "maxmemory", "0"]);
-        client.ask(&["FLUSHALL"]);
+        client.call(&["CONFIG", "SET", "maxmemory", "0"]);
+        client.call(&["FLUSHALL"]);
         for i in 0..300 {
-            client.ask(&["SET", &format!("stays:{i}"), "x"]);
+            client.call(&["SET", &format!("stays:{i}"), "x"]);
         }
         // What the background thread has yet to free would be counted as used, and raise the limit.
         wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
         let limit = limit_to(&mut client, 3 << 20, policy);
-        client.ask(&["CONFIG", "RESETSTAT"]);
-        assert_eq!(churn(&mut client, &mut Dice(n as u64), 4_000, true), 0, "{policy}");
-        assert!(number(&mut client, "evicted_keys") > 100, "{policy}");
-        let used = number(&mut client, "used_memory");
+        client.call(&["CONFIG", "RESETSTAT"]);
+        assert_eq!(churn(&mut client, &mut Rng(n as u64), 4_000, true), 0, "{policy}");
+        assert!(info_number(&mut client, "evicted_keys") > 100, "{policy}");
+        let used = info_number(&mut client, "used_memory");
         assert!(used < limit + 100_000, "{policy}: {used} of {limit}");
-        let kept = client.ask(&["EXISTS", "stays:0", "stays:100", "stays:200", "stays:299"]);
+        let kept = client.call(&["EXISTS", "stays:0", "stays:100", "stays:200", "stays:299"]);
         assert!(policy.starts_with("allkeys") || kept == Reply::Int(4), "{policy}: {kept:?}");
     }
 }
 
 #[test]
-fn without_a_key_that_may_go_what_needs_memory_is_refused() {
+fn writes_fail_with_oom_when_no_key_is_evictable() {
     let server = Server::start();
     let mut client = server.client();
     for policy in ["noeviction", "volatile-lru"] {
-        client.ask(&["FLUSHALL"]);
-        client.ask(&["CONFIG", "SET", "maxmemory", "0"]);
+        client.call(&["FLUSHALL"]);
+        client.call(&["CONFIG", "SET", "maxmemory", "0"]);
         wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
         limit_to(&mut client, 200_000, policy);
         let value = "v".repeat(1000);
-        let refused = (0..300).find(|i| client.ask(&["SET", &format!("k{i}"), &value]) == error(OOM));
+        let refused = (0..300).find(|i| client.call(&["SET", &format!("k{i}"), &value]) == error(OOM));
         assert!(refused.is_some_and(|i| (150..=200).contains(&i)), "{refused:?}");
-        assert_eq!(client.ask(&["GET", "k0"]).text(), value);
+        assert_eq!(client.call(&["GET", "k0"]).text(), value);
         assert!(
-            number(&mut client, "current_eviction_exceeded_time")
-                <= number(&mut client, "total_eviction_exceeded_time")
+            info_number(&mut client, "current_eviction_exceeded_time")
+                <= info_number(&mut client, "total_eviction_exceeded_time")
         );
         // What a transaction queues takes memory as well, but it can be ended.
-        client.ask(&["MULTI"]);
-        assert_eq!(client.ask(&["GET", "k0"]), error(OOM));
-        assert_eq!(client.ask(&["DISCARD"]), status("OK"));
+        client.call(&["MULTI"]);
+        assert_eq!(client.call(&["GET", "k0"]), error(OOM));
+        assert_eq!(client.call(&["DISCARD"]), status("OK"));
         for i in 0..60 {
-            assert_eq!(client.ask(&["DEL", &format!("k{i}")]), Reply::Int(1));
+            assert_eq!(client.call(&["DEL", &format!("k{i}")]), Reply::Int(1));
         }
-        assert_eq!(client.ask(&["SET", "k0", &value]), status("OK"));
+        assert_eq!(client.call(&["SET", "k0", &value]), status("OK"));
     }
     assert_eq!(client.info("evicted_keys"), "0");
 }
 
 #[test]
-fn a_lower_limit_is_reached_without_a_command() {
+fn lowering_maxmemory_evicts_without_further_commands() {
     let server = Server::with_config("notify-keyspace-events Ee\nmaxmemory-policy allkeys-random\n");
     let (mut client, mut listener) = (server.client(), server.client());
-    listener.ask(&["SUBSCRIBE", "__keyevent@0__:evicted"]);
-    client.ask(&["SET", "one", "1"]);
-    client.ask(&["SELECT", "5"]);
-    client.ask(&["SET", "two", "2"]);
-    client.ask(&["CONFIG", "SET", "maxmemory", "1"]);
+    listener.call(&["SUBSCRIBE", "__keyevent@0__:evicted"]);
+    client.call(&["SET", "one", "1"]);
+    client.call(&["SELECT", "5"]);
+    client.call(&["SET", "two", "2"]);
+    client.call(&["CONFIG", "SET", "maxmemory", "1"]);
     assert_eq!(listener.reply().list()[2].text(), "one");
-    wait_until("both keys are gone", || client.ask(&["DBSIZE"]) == Reply::Int(0));
+    wait_until("both keys are gone", || client.call(&["DBSIZE"]) == Reply::Int(0));
     assert_eq!(client.info("evicted_keys"), "2");
     assert!(server.log().contains("is smaller than the current memory usage"));
 }
 
 #[test]
-fn memory_on_its_way_is_waited_for_and_not_evicted_twice() {
+fn eviction_waits_for_pending_lazyfree_before_evicting_keys() {
     let server = Server::with_config("lazyfree-lazy-user-flush yes\n");
     let mut client = server.client();
     let value = "v".repeat(400);
@@ -139,47 +141,47 @@ fn memory_on_its_way_is_waited_for_and_not_evicted_twice() {
         (base..base + 500).for_each(|i| client.send(&["SET", &format!("old:{i}"), &value]));
         (0..500).for_each(|_| assert_eq!(client.reply(), status("OK")));
     }
-    client.ask(&["SELECT", "1"]);
-    (0..100).for_each(|i| assert_eq!(client.ask(&["SET", &format!("new:{i}"), "x"]), status("OK")));
-    client.ask(&["SELECT", "0"]);
+    client.call(&["SELECT", "1"]);
+    (0..100).for_each(|i| assert_eq!(client.call(&["SET", &format!("new:{i}"), "x"]), status("OK")));
+    client.call(&["SELECT", "0"]);
     // The eight megabytes of database 0 go to the background thread; none of database 1 has to go for them.
-    let limit = (number(&mut client, "used_memory") - (6 << 20)).to_string();
+    let limit = (info_number(&mut client, "used_memory") - (6 << 20)).to_string();
     client.send(&["MULTI"]);
     client.send(&["FLUSHDB"]);
     client.send(&["CONFIG", "SET", "maxmemory", &limit, "maxmemory-policy", "allkeys-lru"]);
     client.send(&["EXEC"]);
     (0..4).for_each(|_| drop(client.reply()));
-    client.ask(&["SELECT", "1"]);
-    assert_eq!(client.ask(&["SET", "after", "x"]), status("OK"));
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(101));
+    client.call(&["SELECT", "1"]);
+    assert_eq!(client.call(&["SET", "after", "x"]), status("OK"));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(101));
     assert_eq!(client.info("evicted_keys"), "0");
     wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
     assert_eq!(client.info("lazyfreed_objects"), "20000");
 }
 
 #[test]
-fn no_key_goes_for_the_large_arguments_of_a_client_that_was_evicted() {
+fn big_arguments_of_an_evicted_client_cause_no_key_eviction() {
     let server = Server::with_config("maxmemory-clients 100mb\n");
     let (mut client, mut sender) = (server.client(), server.client());
-    client.ask(&["SET", "kept", "x"]);
+    client.call(&["SET", "kept", "x"]);
     limit_to(&mut client, 25 << 20, "allkeys-random");
     let value = "v".repeat(2 << 20);
-    let command = wire(&[&["EXISTS"][..], &[value.as_str(); 9], &["last"]].concat());
+    let command = encode_request(&[&["EXISTS"][..], &[value.as_str(); 9], &["last"]].concat());
     sender.send_raw(&command[..command.len() - 1]);
-    sender.until_read();
+    sender.wait_until_read();
     client.send_raw(b"CONFIG SET maxmemory-clients 8mb\r\nSETRANGE large 15000000 x\r\nSET after x\r\n");
     assert_eq!([(); 3].map(|()| client.reply()), [status("OK"), Reply::Int(15_000_001), status("OK")]);
     assert_eq!((client.info("evicted_clients"), client.info("evicted_keys")), ("1".into(), "0".into()));
 }
 
 #[test]
-fn who_makes_room_by_a_del_may_use_it_at_once() {
+fn memory_freed_by_del_is_usable_by_the_next_command() {
     let server = Server::start();
     let mut client = server.client();
     let value = "v".repeat(3_000_000);
     for round in 0..3 {
         let fill = "for i = 1, 100000 do redis.call('SADD', KEYS[1], 'one of the many members of a set: ' .. i) end";
-        client.ask(&["EVAL", fill, "1", "old"]);
+        client.call(&["EVAL", fill, "1", "old"]);
         wait_until("all is freed", || client.info("lazyfree_pending_objects") == "0");
         limit_to(&mut client, 100_000, "noeviction");
         // The background thread frees the set, and has hardly begun when the others are served.
@@ -188,14 +190,14 @@ fn who_makes_room_by_a_del_may_use_it_at_once() {
         client.send(&["APPEND", "new", "x"]);
         let got = [client.reply(), client.reply(), client.reply()];
         assert_eq!(got, [Reply::Int(1), status("OK"), Reply::Int(3_000_001)], "round {round}");
-        client.ask(&["CONFIG", "SET", "maxmemory", "0"]);
-        client.ask(&["DEL", "new"]);
+        client.call(&["CONFIG", "SET", "maxmemory", "0"]);
+        client.call(&["DEL", "new"]);
     }
 }
 
 /// Bytes of the index of deadlines of database 0.
-fn index_of_deadlines(client: &mut Client) -> i64 {
-    let stats = client.ask(&["MEMORY", "STATS"]);
+fn expiry_index_bytes(client: &mut Client) -> i64 {
+    let stats = client.call(&["MEMORY", "STATS"]);
     let at = stats.list().iter().position(|word| *word == bulk("db.0")).expect("database 0 has keys");
     match stats.list()[at + 1].list() {
         [_, _, name, Reply::Int(bytes), ..] if *name == bulk("overhead.hashtable.expires") => *bytes,
@@ -205,19 +207,19 @@ fn index_of_deadlines(client: &mut Client) -> i64 {
 
 /// For a replica a key that expires is one that is deleted, and it looks for overdue ones only when it is promoted.
 #[test]
-fn keys_that_went_before_their_time_leave_nothing_behind_on_a_replica_either() {
+fn expiry_index_shrinks_after_deletions_on_master_and_replica() {
     let (master, replica) = (Server::with_config("repl-diskless-sync-delay 0\n"), Server::start());
     let (mut client, mut follower) = (master.client(), replica.client());
-    follower.ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    follower.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     wait_until("the replica follows", || follower.info("master_link_status") == "up");
-    client.ask(&["SET", "stays", "1", "EX", "1000"]);
+    client.call(&["SET", "stays", "1", "EX", "1000"]);
     let script = "for i = 1, 30000 do redis.call('SET', i, 1, 'EX', 1000) redis.call('DEL', i) end";
-    client.ask(&["EVAL", script, "0"]);
-    client.ask(&["SET", "last", "1", "EX", "1000"]);
-    wait_until("all has arrived", || follower.ask(&["DBSIZE"]) == Reply::Int(2));
+    client.call(&["EVAL", script, "0"]);
+    client.call(&["SET", "last", "1", "EX", "1000"]);
+    wait_until("all has arrived", || follower.call(&["DBSIZE"]) == Reply::Int(2));
     for client in [&mut client, &mut follower] {
         // Some thousand are not worth a sweep; all of them take 270,000 bytes.
-        wait_until("the index is small again", || index_of_deadlines(client) < 150_000);
+        wait_until("the index is small again", || expiry_index_bytes(client) < 150_000);
     }
 }
 
@@ -235,20 +237,20 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 "#;
 
 #[test]
-fn a_clock_that_is_set_back_does_not_age_what_was_used_just_now() {
-    let folder = Folder::new();
-    let Some(library) = preload(&folder, SET_BACK) else { return };
-    let set_back = folder.join("set-back");
+fn object_idletime_is_unaffected_by_setting_the_clock_back() {
+    let dir = TempDir::new();
+    let Some(library) = build_preload_library(&dir, SET_BACK) else { return };
+    let set_back = dir.join("set-back");
     let environment = [("LD_PRELOAD", library.as_str()), ("SET_BACK", set_back.to_str().unwrap())];
-    let args = |_: &Folder, port: u16| ["--port", &port.to_string(), "--save", ""].map(str::to_owned).to_vec();
-    let server = Server::launch(folder, args, &environment);
+    let args = |_: &TempDir, port: u16| ["--port", &port.to_string(), "--save", ""].map(str::to_owned).to_vec();
+    let server = Server::launch(dir, args, &environment);
     let mut client = server.client();
-    client.ask(&["SET", "key", "1"]);
-    let time = |client: &mut Client| client.ask(&["TIME"]).list()[0].text().parse::<i64>().unwrap();
+    client.call(&["SET", "key", "1"]);
+    let time = |client: &mut Client| client.call(&["TIME"]).list()[0].text().parse::<i64>().unwrap();
     let before = time(&mut client);
     std::fs::write(&set_back, "").unwrap();
     wait_until("the clock is late", || time(&mut client) < before - 3000);
-    match client.ask(&["OBJECT", "IDLETIME", "key"]) {
+    match client.call(&["OBJECT", "IDLETIME", "key"]) {
         Reply::Int(idle) => assert!((0..100).contains(&idle), "{idle}"),
         other => panic!("{other:?}"),
     }

@@ -4,14 +4,14 @@ use std::fs;
 use std::process::Command;
 
 use crate::aof::start;
-use crate::harness::lacking::reference;
-use crate::harness::{Folder, Reply, Server, bulk, status, wait_until};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Reply, Server, TempDir, bulk, status, wait_until};
 
 const CONFIG: &str = "save \"\"\n";
 
 /// Returns a directory with a snapshot of these records and no checksum.
-fn with_snapshot(version: u32, records: &[&[u8]]) -> Folder {
-    let (directory, head) = (Folder::new(), format!("REDIS{version:04}"));
+fn with_snapshot(version: u32, records: &[&[u8]]) -> TempDir {
+    let (directory, head) = (TempDir::new(), format!("REDIS{version:04}"));
     fs::write(directory.join("dump.rdb"), [head.as_bytes(), &records.concat(), b"\xff", &[0; 8]].concat()).unwrap();
     directory
 }
@@ -59,50 +59,50 @@ fn listpacks_load_with_either_back_length_encoding() {
         ];
         let server = start(with_snapshot(11, &records), CONFIG);
         let mut client = server.client();
-        let entries = client.ask(&["XREVRANGE", "s", "+", "-"]);
+        let entries = client.call(&["XREVRANGE", "s", "+", "-"]);
         assert!(entries.list()[0].list()[1].list() == [bulk("f"), bulk(&value)]);
-        assert!(client.ask(&["LRANGE", "l", "0", "-1"]).list() == [bulk(&value), bulk("7")]);
-        assert_eq!(client.ask(&["HGET", "h", &value]), bulk("7"));
-        assert_eq!(client.ask(&["ZSCORE", "z", &value]), bulk("7"));
-        assert_eq!(client.ask(&["SISMEMBER", "t", &value]), Reply::Int(1));
+        assert!(client.call(&["LRANGE", "l", "0", "-1"]).list() == [bulk(&value), bulk("7")]);
+        assert_eq!(client.call(&["HGET", "h", &value]), bulk("7"));
+        assert_eq!(client.call(&["ZSCORE", "z", &value]), bulk("7"));
+        assert_eq!(client.call(&["SISMEMBER", "t", &value]), Reply::Int(1));
     }
 }
 
 #[test]
 fn elements_with_an_ambiguous_back_length_are_saved_outside_listpacks() {
     let limits = "list-max-listpack-size -5\nhash-max-listpack-value 20000\nzset-max-listpack-value 20000\n";
-    let server = start(Folder::new(), &format!("{CONFIG}{limits}list-compress-depth 1\nenable-debug-command local\n"));
+    let server = start(TempDir::new(), &format!("{CONFIG}{limits}list-compress-depth 1\nenable-debug-command local\n"));
     let mut client = server.client();
     let (value, large) = ("v".repeat(16_378), "w".repeat(2_097_146));
-    client.ask(&["RPUSH", "short", "a", &value, "7"]);
-    client.ask(&["RPUSH", "long", &"x".repeat(100_000), &large, &"y".repeat(100_000)]);
-    client.ask(&["RPUSH", "ordinary", &value[1..]]);
-    client.ask(&["HSET", "hash", "f", &value]);
-    client.ask(&["ZADD", "zset", "1.5", &value, "2", "m"]);
+    client.call(&["RPUSH", "short", "a", &value, "7"]);
+    client.call(&["RPUSH", "long", &"x".repeat(100_000), &large, &"y".repeat(100_000)]);
+    client.call(&["RPUSH", "ordinary", &value[1..]]);
+    client.call(&["HSET", "hash", "f", &value]);
+    client.call(&["ZADD", "zset", "1.5", &value, "2", "m"]);
     for (key, rdb_type) in [("short", 1), ("long", 1), ("ordinary", 18), ("hash", 4), ("zset", 5)] {
-        assert!(matches!(client.ask(&["DUMP", key]), Reply::Bulk(payload) if payload[0] == rdb_type), "{key}");
+        assert!(matches!(client.call(&["DUMP", key]), Reply::Bulk(payload) if payload[0] == rdb_type), "{key}");
     }
-    let digest = client.ask(&["DEBUG", "DIGEST"]);
-    assert_eq!(client.ask(&["DEBUG", "RELOAD"]), status("OK"));
-    assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
+    let digest = client.call(&["DEBUG", "DIGEST"]);
+    assert_eq!(client.call(&["DEBUG", "RELOAD"]), status("OK"));
+    assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest);
 
-    let Some(redis) = reference("redis-server") else { return };
+    let Some(redis) = redis7_binary("redis-server") else { return };
     let mut command = Command::new(redis);
     command.args(["--bind", "127.0.0.1", "--save", "", "--enable-debug-command", "local"]);
     let redis =
-        Server::by_command(server.into_folder(), &mut command).unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
+        Server::from_command(server.into_dir(), &mut command).unwrap_or_else(|(_, exited)| panic!("{}", exited.output));
     wait_until("Redis to load the snapshot", || redis.client().info("loading") == "0");
-    assert_eq!(redis.client().ask(&["DEBUG", "DIGEST"]), digest);
+    assert_eq!(redis.client().call(&["DEBUG", "DIGEST"]), digest);
 }
 
 const KEY: &[u8] = b"\x00\x03job\x04todo";
 
 /// Returns the output of a server that must refuse to start in this directory.
 #[track_caller]
-fn refusal(directory: Folder) -> String {
-    let Err((_, ended)) = Server::start_or_end(directory, CONFIG, &[]) else { panic!("the server started") };
-    assert_eq!(ended.code, Some(1));
-    ended.output
+fn startup_error(directory: TempDir) -> String {
+    let Err((_, exited)) = Server::try_start(directory, CONFIG, &[]) else { panic!("the server started") };
+    assert_eq!(exited.code, Some(1));
+    exited.output
 }
 
 /// Returns the id of a module type as an RDB length.
@@ -115,8 +115,8 @@ fn module_id(name: &str) -> Vec<u8> {
 #[test]
 fn rdb_version_15_loads_unless_it_has_hash_templates() {
     let server = start(with_snapshot(15, &[KEY]), CONFIG);
-    assert_eq!(server.client().ask(&["GET", "job"]), bulk("todo"));
-    assert!(refusal(with_snapshot(15, &[KEY, b"\x1d\x01h\x00"])).contains("hash templates"));
+    assert_eq!(server.client().call(&["GET", "job"]), bulk("todo"));
+    assert!(startup_error(with_snapshot(15, &[KEY, b"\x1d\x01h\x00"])).contains("hash templates"));
 }
 
 #[test]
@@ -125,15 +125,15 @@ fn module_records_are_skipped_only_if_they_are_empty() {
     let records: [&[u8]; 4] =
         [&aux("ft_index0", 1, b"\x02\x00"), &aux("scdtype00", 1, b""), KEY, &aux("scdtype00", 2, b"\x02\x00")];
     let server = start(with_snapshot(10, &records), CONFIG);
-    assert_eq!(server.client().ask(&["GET", "job"]), bulk("todo"));
+    assert_eq!(server.client().call(&["GET", "job"]), bulk("todo"));
     for items in [&b"\x02\x01"[..], b"\x02\x00\x05\x01x"] {
-        assert!(refusal(with_snapshot(10, &[&aux("ft_index0", 1, items), KEY])).contains("'ft_index0'"));
+        assert!(startup_error(with_snapshot(10, &[&aux("ft_index0", 1, items), KEY])).contains("'ft_index0'"));
     }
 }
 
 #[test]
 fn a_key_of_a_module_is_refused_with_the_name_of_its_type() {
-    let output = refusal(with_snapshot(10, &[b"\x07\x03doc", &module_id("acme-type"), b"\x05\x02{}\x00"]));
+    let output = startup_error(with_snapshot(10, &[b"\x07\x03doc", &module_id("acme-type"), b"\x05\x02{}\x00"]));
     assert!(output.contains("key 'doc' is of the module type 'acme-type'"), "{output}");
 }
 
@@ -141,7 +141,7 @@ fn a_key_of_a_module_is_refused_with_the_name_of_its_type() {
 fn a_wrong_stream_length_is_repaired_with_a_warning() {
     for stored_length in [0, 1, 5] {
         let server = start(with_snapshot(9, &[&stream(b"\x81v\x02", stored_length)]), CONFIG);
-        assert_eq!(server.client().ask(&["XLEN", "s"]), Reply::Int(1));
+        assert_eq!(server.client().call(&["XLEN", "s"]), Reply::Int(1));
         assert_eq!(server.log().contains("stored length of the stream 's' is wrong"), stored_length != 1);
     }
 }

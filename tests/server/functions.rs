@@ -14,11 +14,11 @@ redis.register_function{function_name = 'see', callback = function(keys) return 
   description = 'reads', flags = {'no-writes'}}";
 
 fn load(client: &mut Client, code: &str) -> Reply {
-    client.ask(&["FUNCTION", "LOAD", code])
+    client.call(&["FUNCTION", "LOAD", code])
 }
 
 /// What a library of this code is refused with.
-fn refused(client: &mut Client, code: &str) -> String {
+fn load_error(client: &mut Client, code: &str) -> String {
     match load(client, &format!("#!lua name=bad\n{code}")) {
         Reply::Error(text) => text,
         other => panic!("{code}: {other:?}"),
@@ -34,23 +34,23 @@ fn restore(client: &mut Client, payload: &[u8], policy: &str) -> Reply {
     client.reply()
 }
 
-fn names(client: &mut Client) -> Vec<String> {
-    let list = client.ask(&["FUNCTION", "LIST"]);
+fn library_names(client: &mut Client) -> Vec<String> {
+    let list = client.call(&["FUNCTION", "LIST"]);
     let mut names: Vec<String> = list.list().iter().map(|library| library.list()[1].text()).collect();
     names.sort();
     names
 }
 
 #[test]
-fn libraries_are_loaded_called_and_refused_as_in_the_reference() {
+fn function_load_and_fcall_match_redis_7_0() {
     let server = Server::with_config(CONFIG);
     let mut client = server.client();
     assert_eq!(load(&mut client, LIBRARY), bulk("lib"));
     assert_eq!(load(&mut client, LIBRARY), error("ERR Library 'lib' already exists"));
-    assert_eq!(client.ask(&["FUNCTION", "LOAD", "REPLACE", LIBRARY]), bulk("lib"));
-    assert_eq!(client.ask(&["FCALL", "TWO", "0"]), Reply::Int(2));
-    assert_eq!(client.ask(&["FCALL", "put", "1", "k", "v"]), status("OK"));
-    assert_eq!(client.ask(&["FCALL_RO", "see", "1", "k"]), bulk("v"));
+    assert_eq!(client.call(&["FUNCTION", "LOAD", "REPLACE", LIBRARY]), bulk("lib"));
+    assert_eq!(client.call(&["FCALL", "TWO", "0"]), Reply::Int(2));
+    assert_eq!(client.call(&["FCALL", "put", "1", "k", "v"]), status("OK"));
+    assert_eq!(client.call(&["FCALL_RO", "see", "1", "k"]), bulk("v"));
     let calls = [
         (&["FCALL", "nope", "x"][..], "ERR Function not found"),
         (&["FCALL", "two", "x"], "ERR Bad number of keys provided"),
@@ -59,7 +59,7 @@ fn libraries_are_loaded_called_and_refused_as_in_the_reference() {
         (&["FCALL_RO", "two", "0"], "ERR Can not execute a script with write flag using *_ro command."),
     ];
     for (call, text) in calls {
-        assert_eq!(client.ask(call), error(text));
+        assert_eq!(client.call(call), error(text));
     }
     let before = "ERR Error registering functions: ERR ";
     let at_load = [
@@ -74,21 +74,21 @@ fn libraries_are_loaded_called_and_refused_as_in_the_reference() {
         ("while true do end", "FUNCTION LOAD timeout"),
     ];
     for (code, text) in at_load {
-        assert_eq!(refused(&mut client, code), format!("{before}{text}"), "{code}");
+        assert_eq!(load_error(&mut client, code), format!("{before}{text}"), "{code}");
     }
-    assert_eq!(refused(&mut client, "return 1"), "ERR No functions registered");
+    assert_eq!(load_error(&mut client, "return 1"), "ERR No functions registered");
     assert_eq!(
-        refused(&mut client, "bad script"),
+        load_error(&mut client, "bad script"),
         "ERR Error compiling function: user_function:2: '=' expected near 'script'"
     );
-    let taken = refused(&mut client, "redis.register_function('Two', function() end)");
+    let taken = load_error(&mut client, "redis.register_function('Two', function() end)");
     assert_eq!(taken, "ERR Function Two already exists");
-    assert_eq!(names(&mut client), ["lib"]);
-    assert_eq!(client.ask(&["FCALL", "two", "0"]), Reply::Int(2), "what failed left it alone");
+    assert_eq!(library_names(&mut client), ["lib"]);
+    assert_eq!(client.call(&["FCALL", "two", "0"]), Reply::Int(2), "what failed left it alone");
 }
 
 #[test]
-fn errors_of_functions_tell_where_they_came_about() {
+fn fcall_errors_include_the_function_name_and_line() {
     let server = Server::with_config(CONFIG);
     let mut client = server.client();
     let code = "#!lua name=lib
@@ -118,117 +118,117 @@ redis.register_function('wide', function() local t = {unpack({1, 2, 3}, 0, 21474
     ];
     for (name, text, line) in cases {
         let expected = format!("ERR {text}, on @user_function:{line}.");
-        assert_eq!(client.ask(&["FCALL", name, "0"]), error(&expected));
+        assert_eq!(client.call(&["FCALL", name, "0"]), error(&expected));
     }
     let expected = "ERR user_function:9: Expected value but found T_END at character 2 script: json, on \
                     @user_function:9.";
-    assert_eq!(client.ask(&["FCALL", "json", "0", "["]), error(expected));
-    assert_eq!(client.ask(&["FCALL", "caught", "0"]), bulk("Expected value but found T_END at character 2"));
+    assert_eq!(client.call(&["FCALL", "json", "0", "["]), error(expected));
+    assert_eq!(client.call(&["FCALL", "caught", "0"]), bulk("Expected value but found T_END at character 2"));
 }
 
 #[test]
-fn a_dump_comes_back_whole_or_not_at_all() {
+fn function_restore_is_atomic() {
     let server = Server::with_config(CONFIG);
     let mut client = server.client();
     load(&mut client, LIBRARY);
     load(&mut client, "#!lua name=other\nredis.register_function('three', function() return 3 end)");
-    let Reply::Bulk(payload) = client.ask(&["FUNCTION", "DUMP"]) else { panic!("no payload") };
+    let Reply::Bulk(payload) = client.call(&["FUNCTION", "DUMP"]) else { panic!("no payload") };
     assert_eq!(restore(&mut client, &payload, "APPEND"), error("ERR Library lib already exists"));
     assert_eq!(restore(&mut client, &payload[1..], "FLUSH"), error("ERR DUMP payload version or checksum are wrong"));
-    assert_eq!(names(&mut client), ["lib", "other"]);
-    client.ask(&["FUNCTION", "FLUSH"]);
+    assert_eq!(library_names(&mut client), ["lib", "other"]);
+    client.call(&["FUNCTION", "FLUSH"]);
     load(&mut client, "#!lua name=mine\nredis.register_function('Three', function() return 33 end)");
     assert_eq!(restore(&mut client, &payload, "REPLACE"), error("ERR Function three already exists"));
-    assert_eq!(names(&mut client), ["mine"]);
-    assert_eq!(client.ask(&["FCALL", "three", "0"]), Reply::Int(33));
+    assert_eq!(library_names(&mut client), ["mine"]);
+    assert_eq!(client.call(&["FCALL", "three", "0"]), Reply::Int(33));
     assert_eq!(restore(&mut client, &payload, "FLUSH"), status("OK"));
-    assert_eq!(names(&mut client), ["lib", "other"]);
-    assert_eq!(client.ask(&["FCALL", "three", "0"]), Reply::Int(3));
-    assert_eq!(client.ask(&["FUNCTION", "DELETE", "lib"]), status("OK"));
-    assert_eq!(client.ask(&["FCALL", "two", "0"]), error("ERR Function not found"));
+    assert_eq!(library_names(&mut client), ["lib", "other"]);
+    assert_eq!(client.call(&["FCALL", "three", "0"]), Reply::Int(3));
+    assert_eq!(client.call(&["FUNCTION", "DELETE", "lib"]), status("OK"));
+    assert_eq!(client.call(&["FCALL", "two", "0"]), error("ERR Function not found"));
     assert_eq!((client.info("number_of_libraries"), client.info("number_of_functions")), ("1".into(), "1".into()));
 }
 
 #[test]
-fn libraries_outlive_flushall_a_reload_and_a_restart_from_a_snapshot() {
+fn libraries_survive_flushall_debug_reload_and_restart_from_rdb() {
     let mut server = Server::with_config(CONFIG);
     let mut client = server.client();
     load(&mut client, LIBRARY);
-    client.ask(&["FLUSHALL"]);
-    client.ask(&["SET", "k", "v"]);
-    assert_eq!(client.ask(&["DEBUG", "RELOAD"]), status("OK"));
-    assert_eq!(client.ask(&["FCALL", "see", "1", "k"]), bulk("v"));
-    assert!(client.ask(&["DEBUG", "RELOAD", "NOFLUSH"]).text().starts_with("ERR Error trying to load the RDB"));
-    assert_eq!(client.ask(&["DEBUG", "RELOAD", "NOFLUSH", "MERGE"]), status("OK"));
-    assert_eq!(client.ask(&["FCALL", "see", "1", "k"]), bulk("v"));
-    assert_eq!(client.ask(&["SAVE"]), status("OK"));
+    client.call(&["FLUSHALL"]);
+    client.call(&["SET", "k", "v"]);
+    assert_eq!(client.call(&["DEBUG", "RELOAD"]), status("OK"));
+    assert_eq!(client.call(&["FCALL", "see", "1", "k"]), bulk("v"));
+    assert!(client.call(&["DEBUG", "RELOAD", "NOFLUSH"]).text().starts_with("ERR Error trying to load the RDB"));
+    assert_eq!(client.call(&["DEBUG", "RELOAD", "NOFLUSH", "MERGE"]), status("OK"));
+    assert_eq!(client.call(&["FCALL", "see", "1", "k"]), bulk("v"));
+    assert_eq!(client.call(&["SAVE"]), status("OK"));
     server.stop();
-    let server = Server::in_folder(server.into_folder(), CONFIG);
+    let server = Server::in_dir(server.into_dir(), CONFIG);
     let mut client = server.client();
-    wait_until("the library is there", || names(&mut client) == ["lib"]);
-    assert_eq!(client.ask(&["FCALL", "see", "1", "k"]), bulk("v"));
+    wait_until("the library is there", || library_names(&mut client) == ["lib"]);
+    assert_eq!(client.call(&["FCALL", "see", "1", "k"]), bulk("v"));
 }
 
 #[test]
-fn libraries_are_in_the_append_only_file_in_either_kind_of_base() {
+fn libraries_persist_in_the_aof_with_and_without_rdb_preamble() {
     for preamble in ["yes", "no"] {
         let config =
             format!("{CONFIG}appendonly yes\naof-use-rdb-preamble {preamble}\nauto-aof-rewrite-percentage 0\n");
         let server = Server::with_config(&config);
         let mut client = server.client();
         load(&mut client, LIBRARY);
-        client.ask(&["BGREWRITEAOF"]);
+        client.call(&["BGREWRITEAOF"]);
         wait_until("the rewrite is done", || {
             client.info("aof_rewrite_in_progress") == "0" && client.info("aof_rewrite_scheduled") == "0"
         });
         assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
         load(&mut client, "#!lua name=later\nredis.register_function('three', function() return 3 end)");
         load(&mut client, "#!lua name=gone\nredis.register_function('four', function() return 4 end)");
-        client.ask(&["FUNCTION", "DELETE", "gone"]);
-        client.ask(&["FCALL", "put", "1", "k", preamble]);
-        let server = Server::in_folder(server.into_folder(), &config);
+        client.call(&["FUNCTION", "DELETE", "gone"]);
+        client.call(&["FCALL", "put", "1", "k", preamble]);
+        let server = Server::in_dir(server.into_dir(), &config);
         let mut client = server.client();
         wait_until("all is loaded", || client.info("loading") == "0");
-        assert_eq!(names(&mut client), ["later", "lib"]);
-        assert_eq!(client.ask(&["FCALL", "see", "1", "k"]), bulk(preamble));
+        assert_eq!(library_names(&mut client), ["later", "lib"]);
+        assert_eq!(client.call(&["FCALL", "see", "1", "k"]), bulk(preamble));
     }
 }
 
 #[test]
-fn a_replica_has_the_libraries_of_its_master() {
+fn libraries_are_replicated() {
     let (one, other) = (Server::with_config(CONFIG), Server::with_config(CONFIG));
     let (mut master, mut replica) = (one.client(), other.client());
     load(&mut master, LIBRARY);
     load(&mut replica, "#!lua name=own\nredis.register_function('own', function() end)");
-    replica.ask(&["REPLICAOF", "127.0.0.1", &one.port.to_string()]);
-    wait_until("the data set has come", || names(&mut replica) == ["lib"]);
+    replica.call(&["REPLICAOF", "127.0.0.1", &one.port.to_string()]);
+    wait_until("the data set has come", || library_names(&mut replica) == ["lib"]);
     load(&mut master, "#!lua name=more\nredis.register_function('three', function() return 3 end)");
-    wait_until("the library has come", || names(&mut replica) == ["lib", "more"]);
-    master.ask(&["FCALL", "put", "1", "k", "v"]);
-    wait_until("the effect has come", || replica.ask(&["FCALL_RO", "see", "1", "k"]) == bulk("v"));
-    let refused = replica.ask(&["FUNCTION", "DELETE", "lib"]).text();
+    wait_until("the library has come", || library_names(&mut replica) == ["lib", "more"]);
+    master.call(&["FCALL", "put", "1", "k", "v"]);
+    wait_until("the effect has come", || replica.call(&["FCALL_RO", "see", "1", "k"]) == bulk("v"));
+    let refused = replica.call(&["FUNCTION", "DELETE", "lib"]).text();
     assert_eq!(refused, "READONLY You can't write against a read only replica.");
-    master.ask(&["FUNCTION", "FLUSH"]);
-    wait_until("all are gone", || names(&mut replica).is_empty());
+    master.call(&["FUNCTION", "FLUSH"]);
+    wait_until("all are gone", || library_names(&mut replica).is_empty());
 }
 
 #[test]
-fn a_slow_function_can_be_looked_at_and_ended() {
+fn function_stats_and_kill_work_during_a_slow_function() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 10\n");
     let (mut client, mut caller) = (server.client(), server.client());
     load(&mut client, "#!lua name=lib\nredis.register_function('spin', function() while true do end end)");
     caller.send(&["FCALL", "spin", "0"]);
     let busy = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
-    wait_until("the others are told", || client.ask(&["PING"]) == error(busy));
-    let stats = client.ask(&["FUNCTION", "STATS"]);
+    wait_until("the others are told", || client.call(&["PING"]) == error(busy));
+    let stats = client.call(&["FUNCTION", "STATS"]);
     let running = stats.list()[1].list();
     assert_eq!(running[1], bulk("spin"));
     assert_eq!(running[3], Reply::Array(vec![bulk("FCALL"), bulk("spin"), bulk("0")]));
-    assert!(matches!(client.ask(&["SCRIPT", "KILL"]), Reply::Error(text) if text.starts_with("BUSY")));
-    assert_eq!(client.ask(&["FUNCTION", "KILL"]), status("OK"));
+    assert!(matches!(client.call(&["SCRIPT", "KILL"]), Reply::Error(text) if text.starts_with("BUSY")));
+    assert_eq!(client.call(&["FUNCTION", "KILL"]), status("OK"));
     assert!(caller.reply().text().contains("Script killed by user with SCRIPT KILL"));
-    wait_until("all is well again", || client.ask(&["PING"]) == status("PONG"));
-    assert_eq!(client.ask(&["FUNCTION", "KILL"]), error("NOTBUSY No scripts in execution right now."));
+    wait_until("all is well again", || client.call(&["PING"]) == status("PONG"));
+    assert_eq!(client.call(&["FUNCTION", "KILL"]), error("NOTBUSY No scripts in execution right now."));
 }
 
 #[test]
@@ -238,33 +238,33 @@ fn libraries_and_scripts_written_for_valkey_run() {
     let library =
         "#!lua name=shop\nserver.register_function('stock', function(keys) return server.call('GET', keys[1]) end)";
     assert_eq!(load(&mut client, library), bulk("shop"));
-    assert_eq!(client.ask(&["SET", "apples", "3"]), status("OK"));
-    assert_eq!(client.ask(&["FCALL", "stock", "1", "apples"]), bulk("3"));
+    assert_eq!(client.call(&["SET", "apples", "3"]), status("OK"));
+    assert_eq!(client.call(&["FCALL", "stock", "1", "apples"]), bulk("3"));
     let script =
         "return {type(os.clock()), tostring(server.call == redis.call), tostring(pcall(function() os.clock = 1 end))}";
-    let answer = client.ask(&["EVAL", script, "0"]);
+    let answer = client.call(&["EVAL", script, "0"]);
     assert_eq!(answer, Reply::Array(vec![bulk("number"), bulk("true"), bulk("false")]));
 }
 
 #[test]
-fn the_version_of_files_and_payloads_is_that_of_what_is_inside() {
+fn rdb_and_dump_version_depends_on_the_content() {
     let server = Server::with_config(CONFIG);
     let mut client = server.client();
     let version = |client: &mut Client| {
-        assert_eq!(client.ask(&["SAVE"]), status("OK"));
-        std::fs::read(server.folder.join("dump.rdb")).unwrap()[..9].to_vec()
+        assert_eq!(client.call(&["SAVE"]), status("OK"));
+        std::fs::read(server.dir.join("dump.rdb")).unwrap()[..9].to_vec()
     };
-    let footer = |client: &mut Client| match client.ask(&["DUMP", "h"]) {
+    let footer = |client: &mut Client| match client.call(&["DUMP", "h"]) {
         Reply::Bulk(payload) => payload[payload.len() - 10],
         other => panic!("{other:?}"),
     };
-    client.ask(&["HSET", "h", "f", "1", "g", "2"]);
+    client.call(&["HSET", "h", "f", "1", "g", "2"]);
     assert_eq!((version(&mut client), footer(&mut client)), (b"REDIS0010".to_vec(), 10));
-    client.ask(&["HEXPIRE", "h", "1000", "FIELDS", "1", "f"]);
+    client.call(&["HEXPIRE", "h", "1000", "FIELDS", "1", "f"]);
     assert_eq!((version(&mut client), footer(&mut client)), (b"REDIS0012".to_vec(), 12));
-    client.ask(&["HPERSIST", "h", "FIELDS", "1", "f"]);
-    client.ask(&["HDEL", "h", "f"]);
-    client.ask(&["DEL", "h"]);
-    client.ask(&["SET", "a", "1"]);
+    client.call(&["HPERSIST", "h", "FIELDS", "1", "f"]);
+    client.call(&["HDEL", "h", "f"]);
+    client.call(&["DEL", "h"]);
+    client.call(&["SET", "a", "1"]);
     assert_eq!(version(&mut client), b"REDIS0010".to_vec());
 }

@@ -9,10 +9,10 @@
 
 #![allow(dead_code, reason = "each module of tests uses a part of it")]
 
-#[path = "lacking.rs"]
-pub mod lacking;
+#[path = "prerequisites.rs"]
+pub mod prerequisites;
 
-pub use lacking::left_out;
+pub use prerequisites::skip_missing;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -30,10 +30,10 @@ use std::time::{Duration, Instant};
 pub const READY: &str = "Ready to accept connections";
 
 /// How long anything may take before the test fails. Generous, because the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `condition` until it holds; `false`: it did not within `limit`.
-pub fn comes_true(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
+pub fn poll_until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let end = Instant::now() + limit;
     loop {
         if condition() {
@@ -49,32 +49,32 @@ pub fn comes_true(limit: Duration, mut condition: impl FnMut() -> bool) -> bool 
 /// Waits for `condition`; the test fails with `what` when it does not hold in time.
 #[track_caller]
 pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
-    assert!(comes_true(PATIENCE, condition), "waited {PATIENCE:?} in vain: {what}");
+    assert!(poll_until(TEST_TIMEOUT, condition), "waited {TEST_TIMEOUT:?} in vain: {what}");
 }
 
 /// One end of a local connection as the kernel has it. On a busy machine it may hear of something later than another
 /// connection does.
-pub struct End {
+pub struct SocketState {
     pub is_established: bool,
     /// Bytes that were sent and have not arrived at the other end.
-    pub under_way: u64,
+    pub in_flight: u64,
     pub unread: u64,
 }
 
-pub fn end_of(port: u16, peer: u16) -> Option<End> {
+pub fn socket_state(port: u16, peer: u16) -> Option<SocketState> {
     let ends = format!(":{port:04X} 0100007F:{peer:04X} ");
     let connections = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let (_, rest) = connections.lines().find_map(|line| line.split_once(&ends))?;
     let mut fields = rest.split([':', ' ']);
     let is_established = fields.next() == Some("01");
     let mut bytes = || u64::from_str_radix(fields.next().expect("two queues"), 16).unwrap();
-    Some(End { is_established, under_way: bytes(), unread: bytes() })
+    Some(SocketState { is_established, in_flight: bytes(), unread: bytes() })
 }
 
 /// Whether all that one port has sent to another was read there.
-fn is_read(sender: u16, reader: u16) -> bool {
-    end_of(sender, reader).is_some_and(|end| end.under_way == 0)
-        && end_of(reader, sender).is_some_and(|end| end.unread == 0)
+fn has_read_all(sender: u16, reader: u16) -> bool {
+    socket_state(sender, reader).is_some_and(|end| end.in_flight == 0)
+        && socket_state(reader, sender).is_some_and(|end| end.unread == 0)
 }
 
 pub fn binary() -> PathBuf {
@@ -114,16 +114,16 @@ pub fn cluster_ports(count: u16) -> u16 {
 }
 
 /// A folder of this test alone; removed at the end, unless the test fails.
-pub struct Folder(PathBuf);
+pub struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     #[allow(clippy::new_without_default, reason = "each one is another folder")]
-    pub fn new() -> Folder {
+    pub fn new() -> TempDir {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let name = format!("redstart-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let path = std::env::temp_dir().join(name);
         fs::create_dir(&path).unwrap();
-        Folder(path)
+        TempDir(path)
     }
 
     pub fn path(&self) -> &Path {
@@ -146,7 +146,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("the folder is kept: {}", self.0.display());
@@ -158,58 +158,58 @@ impl Drop for Folder {
 
 /// A library for LD_PRELOAD, made of `source` in C. `None`: there is no compiler, which is told.
 #[track_caller]
-pub fn preload(folder: &Folder, source: &str) -> Option<String> {
-    let (source, library) = (folder.write("shim.c", source), folder.join("shim.so"));
+pub fn build_preload_library(dir: &TempDir, source: &str) -> Option<String> {
+    let (source, library) = (dir.write("shim.c", source), dir.join("shim.so"));
     let made = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).arg("-ldl").status();
     match made {
         Ok(status) => assert!(status.success(), "the library does not compile"),
-        Err(_) => left_out("a C compiler"),
+        Err(_) => skip_missing("a C compiler"),
     }
     library.exists().then(|| library.to_str().unwrap().to_owned())
 }
 
 /// Starts the binary in `folder`, standard output and standard error appended to its file `stdout`.
-fn spawn(folder: &Folder, args: &[&str], environment: &[(&str, &str)]) -> Child {
-    spawn_as(folder, Command::new(binary()).args(args).envs(environment.iter().copied()))
+fn spawn(dir: &TempDir, args: &[&str], environment: &[(&str, &str)]) -> Child {
+    spawn_command(dir, Command::new(binary()).args(args).envs(environment.iter().copied()))
 }
 
 /// The same for a command that somebody has prepared, so that the server finds a world that is not the usual one.
-fn spawn_as(folder: &Folder, command: &mut Command) -> Child {
-    let out = OpenOptions::new().create(true).append(true).open(folder.join("stdout")).unwrap();
-    let command = command.current_dir(folder.path()).stdin(Stdio::null()).stderr(out.try_clone().unwrap());
+fn spawn_command(dir: &TempDir, command: &mut Command) -> Child {
+    let out = OpenOptions::new().create(true).append(true).open(dir.join("stdout")).unwrap();
+    let command = command.current_dir(dir.path()).stdin(Stdio::null()).stderr(out.try_clone().unwrap());
     command.stdout(out).spawn().unwrap()
 }
 
 /// How a process that was meant to end by itself ended.
-pub struct Ended {
+pub struct ExitInfo {
     pub code: Option<i32>,
     pub output: String,
 }
 
 /// Runs the binary to its end: for starts that are refused, `--version`, `--check-config`, and for daemonizing parents.
 #[track_caller]
-pub fn run(folder: &Folder, args: &[&str]) -> Ended {
-    let before = folder.read("stdout").len();
-    let mut child = spawn(folder, args, &[]);
+pub fn run(dir: &TempDir, args: &[&str]) -> ExitInfo {
+    let before = dir.read("stdout").len();
+    let mut child = spawn(dir, args, &[]);
     let code = wait_for_exit(&mut child).code();
-    Ended { code, output: folder.read("stdout").split_off(before) }
+    ExitInfo { code, output: dir.read("stdout").split_off(before) }
 }
 
 #[track_caller]
 fn wait_for_exit(child: &mut Child) -> ExitStatus {
-    if comes_true(PATIENCE, || child.try_wait().unwrap().is_some()) {
+    if poll_until(TEST_TIMEOUT, || child.try_wait().unwrap().is_some()) {
         return child.wait().unwrap();
     }
     child.kill().unwrap();
     child.wait().unwrap();
-    panic!("the process did not end within {PATIENCE:?}");
+    panic!("the process did not end within {TEST_TIMEOUT:?}");
 }
 
 /// A running server in the foreground. Dropping it kills it.
 pub struct Server {
     child: Child,
     pub port: u16,
-    pub folder: Folder,
+    pub dir: TempDir,
 }
 
 impl Server {
@@ -222,151 +222,152 @@ impl Server {
     /// With a configuration file: our port and folder first, then `text`.
     #[track_caller]
     pub fn with_config(text: &str) -> Server {
-        Server::in_folder(Folder::new(), text)
+        Server::in_dir(TempDir::new(), text)
     }
 
     #[track_caller]
-    pub fn in_folder(folder: Folder, text: &str) -> Server {
-        let make = |folder: &Folder, port: u16| {
-            let name = folder.write("redis.conf", &format!("port {port}\ndir {}\n{text}", folder.path().display()));
+    pub fn in_dir(dir: TempDir, text: &str) -> Server {
+        let make = |dir: &TempDir, port: u16| {
+            let name = dir.write("redis.conf", &format!("port {port}\ndir {}\n{text}", dir.path().display()));
             vec![name]
         };
-        Server::launch(folder, make, &[])
+        Server::launch(dir, make, &[])
     }
 
     /// With arguments made for a port; no configuration file unless they name one.
     #[track_caller]
-    pub fn with_args(folder: Folder, args: impl Fn(u16) -> Vec<String>) -> Server {
-        Server::launch(folder, |_, port| args(port), &[])
+    pub fn with_args(dir: TempDir, args: impl Fn(u16) -> Vec<String>) -> Server {
+        Server::launch(dir, |_, port| args(port), &[])
     }
 
     #[track_caller]
-    pub fn launch(mut folder: Folder, args: impl Fn(&Folder, u16) -> Vec<String>, env: &[(&str, &str)]) -> Server {
+    pub fn launch(mut dir: TempDir, args: impl Fn(&TempDir, u16) -> Vec<String>, env: &[(&str, &str)]) -> Server {
         for _ in 0..5 {
             let port = free_port();
-            let args = args(&folder, port);
+            let args = args(&dir, port);
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
-            let before = folder.read("stdout").len();
-            let child = spawn(&folder, &args, env);
-            let mut server = Server { child, port, folder };
-            if server.is_up(before) {
+            let before = dir.read("stdout").len();
+            let child = spawn(&dir, &args, env);
+            let mut server = Server { child, port, dir };
+            if server.wait_until_ready(before) {
                 return server;
             }
-            let said = server.folder.read("stdout").split_off(before);
-            assert!(said.contains("in use"), "the server ended at its start and said:\n{said}");
-            folder = server.into_folder();
+            let output = server.dir.read("stdout").split_off(before);
+            assert!(output.contains("in use"), "the server ended at its start and said:\n{output}");
+            dir = server.into_dir();
         }
         panic!("no free port in five tries");
     }
 
     /// By a command that ends in the binary and its arguments, less the port. `Err`: how it ended.
     #[track_caller]
-    pub fn by_command(folder: Folder, command: &mut Command) -> Result<Server, (Folder, Ended)> {
-        Server::on_port(folder, command, free_port())
+    pub fn from_command(dir: TempDir, command: &mut Command) -> Result<Server, (TempDir, ExitInfo)> {
+        Server::on_port(dir, command, free_port())
     }
 
     /// The same on a port that others know already.
     #[track_caller]
-    pub fn on_port(folder: Folder, command: &mut Command, port: u16) -> Result<Server, (Folder, Ended)> {
-        let before = folder.read("stdout").len();
-        let child = spawn_as(&folder, command.args(["--port", &port.to_string()]));
-        let mut server = Server { child, port, folder };
-        if server.is_up(before) {
+    pub fn on_port(dir: TempDir, command: &mut Command, port: u16) -> Result<Server, (TempDir, ExitInfo)> {
+        let before = dir.read("stdout").len();
+        let child = spawn_command(&dir, command.args(["--port", &port.to_string()]));
+        let mut server = Server { child, port, dir };
+        if server.wait_until_ready(before) {
             return Ok(server);
         }
         let code = server.child.wait().unwrap().code();
         let output = server.log().split_off(before);
-        Err((server.into_folder(), Ended { code, output }))
+        Err((server.into_dir(), ExitInfo { code, output }))
     }
 
     /// Like `on_port`, but returns as soon as the server answers, which may be while it loads its data.
     #[track_caller]
-    pub fn loading_on_port(folder: Folder, command: &mut Command, port: u16) -> Server {
-        let server = Server { child: spawn_as(&folder, command.args(["--port", &port.to_string()])), port, folder };
-        let ping = || Client::try_connect(port, PATIENCE)?.try_ask(&[&["PING"]]);
+    pub fn loading_on_port(dir: TempDir, command: &mut Command, port: u16) -> Server {
+        let server = Server { child: spawn_command(&dir, command.args(["--port", &port.to_string()])), port, dir };
+        let ping = || Client::try_connect(port, TEST_TIMEOUT)?.try_call(&[&["PING"]]);
         wait_until("a reply to PING", || ping().is_some());
         server
     }
 
     /// So many nodes that do not know each other, on ports in a row.
     #[track_caller]
-    pub fn nodes(count: u16) -> Vec<Server> {
+    pub fn cluster_nodes(count: u16) -> Vec<Server> {
         let first = cluster_ports(count);
         let node = |port| {
             let mut command = Command::new(binary());
             command.args(["--cluster-enabled", "yes", "--save", ""]);
-            Server::on_port(Folder::new(), &mut command, port).unwrap_or_else(|(_, ended)| panic!("{}", ended.output))
+            Server::on_port(TempDir::new(), &mut command, port)
+                .unwrap_or_else(|(_, exited)| panic!("{}", exited.output))
         };
         (first..first + count).map(node).collect()
     }
 
     /// For starts that may be refused: the server, or how it ended.
     #[track_caller]
-    pub fn start_or_end(mut folder: Folder, text: &str, env: &[(&str, &str)]) -> Result<Server, (Folder, Ended)> {
+    pub fn try_start(mut dir: TempDir, text: &str, env: &[(&str, &str)]) -> Result<Server, (TempDir, ExitInfo)> {
         loop {
             let port = free_port();
-            let name = folder.write("redis.conf", &format!("port {port}\ndir {}\n{text}", folder.path().display()));
-            let before = folder.read("stdout").len();
-            let child = spawn(&folder, &[&name], env);
-            let mut server = Server { child, port, folder };
-            let mut ended = None;
+            let name = dir.write("redis.conf", &format!("port {port}\ndir {}\n{text}", dir.path().display()));
+            let before = dir.read("stdout").len();
+            let child = spawn(&dir, &[&name], env);
+            let mut server = Server { child, port, dir };
+            let mut exited = None;
             wait_until("the server to load its data or to end", || {
-                ended = server.child.try_wait().unwrap();
-                ended.is_some() || server.log()[before..].contains(READY)
+                exited = server.child.try_wait().unwrap();
+                exited.is_some() || server.log()[before..].contains(READY)
             });
-            let Some(status) = ended else { return Ok(server) };
-            let output = server.folder.read("stdout").split_off(before);
-            folder = server.into_folder();
+            let Some(status) = exited else { return Ok(server) };
+            let output = server.dir.read("stdout").split_off(before);
+            dir = server.into_dir();
             if !output.contains("in use") {
-                return Err((folder, Ended { code: status.code(), output }));
+                return Err((dir, ExitInfo { code: status.code(), output }));
             }
         }
     }
 
     /// As soon as somebody can connect: it may have data to load.
     #[track_caller]
-    pub fn that_loads(folder: Folder, text: &str) -> Server {
+    pub fn start_loading(dir: TempDir, text: &str) -> Server {
         let port = free_port();
-        let name = folder.write("redis.conf", &format!("port {port}\ndir {}\n{text}", folder.path().display()));
-        let server = Server { child: spawn(&folder, &[&name], &[]), port, folder };
+        let name = dir.write("redis.conf", &format!("port {port}\ndir {}\n{text}", dir.path().display()));
+        let server = Server { child: spawn(&dir, &[&name], &[]), port, dir };
         wait_until("an open port", || TcpStream::connect(("127.0.0.1", port)).is_ok());
         server
     }
 
     /// Waits for the server to be ready (true) or to end (false).
     #[track_caller]
-    fn is_up(&mut self, before: usize) -> bool {
-        let mut ended = false;
+    fn wait_until_ready(&mut self, before: usize) -> bool {
+        let mut exited = false;
         wait_until("the server to be ready", || {
-            ended = self.child.try_wait().unwrap().is_some();
-            ended || self.log()[before.min(self.log().len())..].contains(READY) || self.answers(before)
+            exited = self.child.try_wait().unwrap().is_some();
+            exited || self.log()[before.min(self.log().len())..].contains(READY) || self.is_ready_by_ping(before)
         });
-        !ended
+        !exited
     }
 
     /// With a `logfile` the ready line is elsewhere; then an answer will do. Otherwise it will not: the first address
     /// is open before the others are, and before the data is there.
-    fn answers(&self, before: usize) -> bool {
+    fn is_ready_by_ping(&self, before: usize) -> bool {
         // Checked first as well, because a PING would show in the statistics that tests compare.
-        let logs_to_stdout = || self.folder.read("stdout")[before..].contains("Redis is starting");
+        let logs_to_stdout = || self.dir.read("stdout")[before..].contains("Redis is starting");
         if logs_to_stdout() {
             return false;
         }
         // An open port alone proves nothing: another test may be finding out that it is free.
         let client = Client::try_connect(self.port, Duration::from_millis(200));
-        let reply = client.and_then(|mut client| client.try_ask(&[&["PING"]]));
+        let reply = client.and_then(|mut client| client.try_call(&[&["PING"]]));
         let is_answer = matches!(reply, Some(Reply::Status(_) | Reply::Error(_)));
         is_answer && !logs_to_stdout()
     }
 
     /// Kills the server, as a crash would; its folder stays, for the next one.
-    pub fn into_folder(mut self) -> Folder {
-        self.end();
-        std::mem::replace(&mut self.folder, Folder::new())
+    pub fn into_dir(mut self) -> TempDir {
+        self.kill_if_running();
+        std::mem::replace(&mut self.dir, TempDir::new())
     }
 
-    pub fn folder(&self) -> &Folder {
-        &self.folder
+    pub fn dir(&self) -> &TempDir {
+        &self.dir
     }
 
     pub fn pid(&self) -> Pid {
@@ -374,7 +375,7 @@ impl Server {
     }
 
     /// The first word of a line that the kernel has on the process.
-    pub fn status(&self, name: &str) -> String {
+    pub fn proc_status(&self, name: &str) -> String {
         let text = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         line.and_then(|line| line.split_whitespace().next()).expect("the kernel has such a line").to_owned()
@@ -382,7 +383,7 @@ impl Server {
 
     /// What the server wrote to standard output and standard error.
     pub fn log(&self) -> String {
-        self.folder.read("stdout")
+        self.dir.read("stdout")
     }
 
     #[track_caller]
@@ -407,7 +408,7 @@ impl Server {
         wait_for_exit(&mut self.child).code()
     }
 
-    fn end(&mut self) {
+    fn kill_if_running(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             let _ = self.child.kill();
             let _ = self.child.wait();
@@ -417,7 +418,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.end();
+        self.kill_if_running();
         if std::thread::panicking() {
             let log = self.log();
             let tail: Vec<&str> = log.lines().rev().take(20).collect();
@@ -431,8 +432,8 @@ pub struct Daemon(pub Pid);
 
 impl Daemon {
     #[track_caller]
-    pub fn from_pid_file(folder: &Folder, name: &str) -> Daemon {
-        Daemon(Pid::from_raw(folder.read(name).trim().parse().expect("a pid in the pid file")))
+    pub fn from_pid_file(dir: &TempDir, name: &str) -> Daemon {
+        Daemon(Pid::from_raw(dir.read(name).trim().parse().expect("a pid in the pid file")))
     }
 
     pub fn is_alive(&self) -> bool {
@@ -475,11 +476,11 @@ pub enum Reply {
 
 impl Reply {
     /// Takes a whole reply off its bytes.
-    fn take(bytes: &mut &[u8]) -> Reply {
+    fn parse(bytes: &mut &[u8]) -> Reply {
         let (element, rest) = reader::next(bytes).ok().flatten().expect("it was whole");
         *bytes = rest;
         let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
-        let mut parts = |count: usize| (0..count).map(|_| Reply::take(bytes)).collect();
+        let mut parts = |count: usize| (0..count).map(|_| Reply::parse(bytes)).collect();
         match element {
             Element::Status(line) => Reply::Status(text(line)),
             Element::Error(line) => Reply::Error(text(line)),
@@ -532,7 +533,7 @@ impl Reply {
 }
 
 /// A request as it goes over the wire.
-pub fn wire<S: AsRef<str>>(args: &[S]) -> Vec<u8> {
+pub fn encode_request<S: AsRef<str>>(args: &[S]) -> Vec<u8> {
     let mut request = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args.iter().map(AsRef::as_ref) {
         request.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
@@ -554,8 +555,8 @@ impl Client {
     #[track_caller]
     pub fn connect_to(host: &str, port: u16) -> Client {
         let stream = TcpStream::connect((host, port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TEST_TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         Client { stream: BufReader::new(stream) }
     }
@@ -571,14 +572,14 @@ impl Client {
 
     /// One command and its reply.
     #[track_caller]
-    pub fn ask(&mut self, args: &[&str]) -> Reply {
+    pub fn call(&mut self, args: &[&str]) -> Reply {
         self.send(args);
         self.reply()
     }
 
     /// Requests as they go over the wire, and the last of their replies. None: the server is gone.
-    pub fn try_ask(&mut self, requests: &[&[&str]]) -> Option<Reply> {
-        let bytes: Vec<u8> = requests.iter().flat_map(|args| wire(args)).collect();
+    pub fn try_call(&mut self, requests: &[&[&str]]) -> Option<Reply> {
+        let bytes: Vec<u8> = requests.iter().flat_map(|args| encode_request(args)).collect();
         self.stream.get_mut().write_all(&bytes).ok()?;
         let mut last = None;
         for _ in requests {
@@ -593,7 +594,7 @@ impl Client {
 
     #[track_caller]
     pub fn send(&mut self, args: &[&str]) {
-        self.send_raw(&wire(args));
+        self.send_raw(&encode_request(args));
     }
 
     /// Bytes as they are, to a server that may have closed the connection.
@@ -619,7 +620,7 @@ impl Client {
             ErrorKind::InvalidData => panic!("not RESP"),
             _ => error,
         })?;
-        Ok(Reply::take(&mut bytes.as_slice()))
+        Ok(Reply::parse(&mut bytes.as_slice()))
     }
 
     /// This end's port, by which the other end knows the connection.
@@ -629,16 +630,16 @@ impl Client {
 
     /// Waits until the server has taken what was sent, and so is at work on it.
     #[track_caller]
-    pub fn until_read(&self) {
+    pub fn wait_until_read(&self) {
         let server = self.stream.get_ref().peer_addr().unwrap().port();
-        wait_until("the request to be read", || is_read(self.port(), server));
+        wait_until("the request to be read", || has_read_all(self.port(), server));
     }
 
     /// Waits until so much time has passed by the server's clock.
     #[track_caller]
-    pub fn let_pass(&mut self, ms: u64) {
+    pub fn wait_server_ms(&mut self, ms: u64) {
         let mut now_ms = || {
-            let time: Vec<u64> = self.ask(&["TIME"]).list().iter().map(|part| part.text().parse().unwrap()).collect();
+            let time: Vec<u64> = self.call(&["TIME"]).list().iter().map(|part| part.text().parse().unwrap()).collect();
             time[0] * 1000 + time[1] / 1000
         };
         let end = now_ms() + ms;
@@ -647,16 +648,16 @@ impl Client {
 
     /// Waits until all replicas have taken in what this server has sent them, whether they have run it or not.
     #[track_caller]
-    pub fn until_stream_is_read(&mut self) {
+    pub fn wait_until_replicas_have_read(&mut self) {
         let server = self.stream.get_ref().peer_addr().unwrap().port();
         let has_read = |replica: &str| {
             let field = |name| replica.split(' ').find_map(|field| field.strip_prefix(name)).unwrap();
             let port = field("addr=").rsplit(':').next().unwrap().parse().unwrap();
-            field("omem=") == "0" && is_read(server, port)
+            field("omem=") == "0" && has_read_all(server, port)
         };
         let list = ["CLIENT", "LIST", "TYPE", "replica"];
         wait_until("the replicas to read", || {
-            self.ask(&list).text().lines().filter(|line| !line.is_empty()).all(has_read)
+            self.call(&list).text().lines().filter(|line| !line.is_empty()).all(has_read)
         });
     }
 
@@ -668,7 +669,7 @@ impl Client {
 
     /// Waits for the server to close the connection; whatever else comes first is returned.
     #[track_caller]
-    pub fn until_closed(&mut self) -> Vec<u8> {
+    pub fn read_until_closed(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         match self.stream.read_to_end(&mut rest) {
             Ok(_) => rest,
@@ -680,13 +681,13 @@ impl Client {
     /// The value of one `CONFIG GET` parameter.
     #[track_caller]
     pub fn config(&mut self, name: &str) -> String {
-        self.ask(&["CONFIG", "GET", name]).list()[1].text()
+        self.call(&["CONFIG", "GET", name]).list()[1].text()
     }
 
     /// One field of INFO, empty when it is missing.
     #[track_caller]
     pub fn info(&mut self, field: &str) -> String {
-        let text = self.ask(&["INFO", "everything"]).text();
+        let text = self.call(&["INFO", "everything"]).text();
         let start = format!("{field}:");
         text.lines().find_map(|line| line.strip_prefix(&start)).unwrap_or("").to_string()
     }
@@ -697,7 +698,7 @@ mod tests {
     use super::*;
 
     /// A listener that sends `bytes` to the first client and closes.
-    fn served(bytes: &'static [u8]) -> Client {
+    fn client_of_mock(bytes: &'static [u8]) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         std::thread::spawn(move || listener.accept().unwrap().0.write_all(bytes).unwrap());
@@ -705,9 +706,10 @@ mod tests {
     }
 
     #[test]
-    fn the_client_reads_each_kind_of_reply() {
-        let mut client =
-            served(b"+OK\r\n-ERR no\r\n:-3\r\n$2\r\n\r\n\r\n$-1\r\n*2\r\n*-1\r\n*1\r\n:1\r\n%1\r\n+a\r\n,1.5\r\n_\r\n");
+    fn client_parses_each_reply_type() {
+        let mut client = client_of_mock(
+            b"+OK\r\n-ERR no\r\n:-3\r\n$2\r\n\r\n\r\n$-1\r\n*2\r\n*-1\r\n*1\r\n:1\r\n%1\r\n+a\r\n,1.5\r\n_\r\n",
+        );
         assert_eq!(client.reply(), status("OK"));
         assert_eq!(client.reply(), error("ERR no"));
         assert_eq!(client.reply(), Reply::Int(-3));
@@ -716,12 +718,12 @@ mod tests {
         assert_eq!(client.reply(), Reply::Array(vec![Reply::Nil, Reply::Array(vec![Reply::Int(1)])]));
         assert_eq!(client.reply(), Reply::Map(vec![status("a"), Reply::Other(',', "1.5".to_string())]));
         assert_eq!(client.reply(), Reply::Nil);
-        assert_eq!(client.until_closed(), b"");
+        assert_eq!(client.read_until_closed(), b"");
     }
 
     #[test]
     #[should_panic(expected = "the connection ended")]
-    fn a_cut_reply_fails_the_test() {
-        served(b"+OK").reply();
+    fn truncated_reply_fails_the_test() {
+        client_of_mock(b"+OK").reply();
     }
 }

@@ -1,13 +1,13 @@
 //! Big arguments and zero-copy replies: clients must see no difference from small values.
 
-use crate::harness::{Client, Reply, Server, bulk, status, wait_until, wire};
+use crate::harness::{Client, Reply, Server, bulk, encode_request, status, wait_until};
 
 #[test]
-fn large_answers_to_a_pipeline_come_whole_and_in_order() {
+fn large_pipelined_replies_arrive_intact_and_in_order() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
     let value = |n: usize| format!("{n:07}").repeat(20_000);
-    (0..4).for_each(|n| _ = client.ask(&["SET", &format!("k{n}"), &value(n)]));
+    (0..4).for_each(|n| _ = client.call(&["SET", &format!("k{n}"), &value(n)]));
     // More than the kernel takes at once, and a command behind it that has no answer for now.
     let requests: String = (0..120).map(|n| format!("GET k{}\r\nECHO {n}\r\n", n % 4)).collect();
     client.send_raw(format!("{requests}BLPOP list 0\r\nPING\r\n").as_bytes());
@@ -16,14 +16,14 @@ fn large_answers_to_a_pipeline_come_whole_and_in_order() {
         assert!(client.reply() == bulk(&value(n % 4)), "answer {n} is another one");
         assert_eq!(client.reply(), bulk(&n.to_string()));
     }
-    other.ask(&["RPUSH", "list", "x"]);
+    other.call(&["RPUSH", "list", "x"]);
     assert_eq!(client.reply(), Reply::Array(vec![bulk("list"), bulk("x")]));
     assert_eq!(client.reply(), status("PONG"));
 }
 
 /// Where nothing stands in the way, the reply to GET is written from where the value lies.
 #[test]
-fn a_large_value_is_read_like_a_small_one() {
+fn large_string_replies_match_those_for_small_strings() {
     let value = |size: usize| "0123456789".repeat(size / 10);
     let pipeline = [
         "PING",
@@ -69,26 +69,26 @@ fn a_large_value_is_read_like_a_small_one() {
     let restricted = "user default on nopass ~* &* +@all -debug\n";
     for config in ["", "appendonly yes\n", "appendonly yes\nappendfsync always\n", "maxmemory 1gb\n", restricted] {
         let server = Server::with_config(config);
-        let answers = |size: usize| {
+        let replies_for = |size: usize| {
             let mut client = server.client();
-            client.ask(&["MSET", "k", &value(size), "old", &value(size)]);
+            client.call(&["MSET", "k", &value(size), "old", &value(size)]);
             client.send_raw(pipeline.join("\r\n").as_bytes());
-            String::from_utf8(client.until_closed()).unwrap()
+            String::from_utf8(client.read_until_closed()).unwrap()
         };
-        let small = answers(100);
+        let small = replies_for(100);
         assert_eq!(small.matches(&value(100)).count(), 15, "{small}");
         for size in [9_000, 20_000, 40_000, 1_500_000] {
             let large = format!("${size}\r\n{}", value(size));
             let expected =
                 small.replace(&format!("$100\r\n{}", value(100)), &large).replace(":100\r", &format!(":{size}\r"));
-            assert!(answers(size) == expected, "of {size} bytes, {config:?}");
+            assert!(replies_for(size) == expected, "of {size} bytes, {config:?}");
         }
     }
 }
 
 /// The same for what lies in a collection, and with writers between the readers.
 #[test]
-fn a_large_element_is_read_like_a_small_one() {
+fn large_element_replies_match_those_for_small_elements() {
     let value = |size: usize| "0123456789".repeat(size / 10);
     let readers = "HGET h a; HMGET h b none a; HVALS one; HGETALL one; LINDEX l 2; LINDEX l 9; LRANGE l 0 -1; LRANGE l 2 3; \
         XRANGE x - +; XREVRANGE x + - COUNT 1; XRANGE x - + COUNT 0; GET k";
@@ -107,43 +107,46 @@ fn a_large_element_is_read_like_a_small_one() {
     ];
     for config in ["", "appendonly yes\n", "list-compress-depth 1\n", "hash-max-listpack-value 1000000\n"] {
         let server = Server::with_config(config);
-        let answers = |size: usize, between: &str| {
+        let replies_for = |size: usize, between: &str| {
             let (mut client, value) = (server.client(), value(size));
-            client.ask(&["FLUSHALL"]);
-            client.ask(&["SET", "k", &value]);
-            client.ask(&["HSET", "h", "a", &value, "b", &format!("{value}b"), "c", "small"]);
-            client.ask(&["HSET", "one", "7", &value]);
-            client.ask(&["RPUSH", "l", &format!("{value}0"), "1", &format!("{value}2"), &value, "4"]);
-            client.ask(&["XADD", "x", "1-1", "a", "1", "b", &value, "c", &format!("{value}c")]);
-            client.ask(&["XADD", "x", "1-2", "a", &value]);
+            client.call(&["FLUSHALL"]);
+            client.call(&["SET", "k", &value]);
+            client.call(&["HSET", "h", "a", &value, "b", &format!("{value}b"), "c", "small"]);
+            client.call(&["HSET", "one", "7", &value]);
+            client.call(&["RPUSH", "l", &format!("{value}0"), "1", &format!("{value}2"), &value, "4"]);
+            client.call(&["XADD", "x", "1-1", "a", "1", "b", &value, "c", &format!("{value}c")]);
+            client.call(&["XADD", "x", "1-2", "a", &value]);
             let each: String = readers.split("; ").map(|reader| format!("{reader}; {between}; ")).collect();
             let first =
                 readers.split("; ").filter(|reader| between.split(' ').nth(1) == reader.split(' ').nth(1)).take(1);
             let first: String = first.map(|reader| format!("{reader}; {between}; ")).collect();
             let requests = format!("{readers}; MULTI; {readers}; EXEC; SELECT 0; {first}{each}QUIT; ");
             client.send_raw(requests.replace("; ", "\r\n").as_bytes());
-            String::from_utf8(client.until_closed()).unwrap()
+            String::from_utf8(client.read_until_closed()).unwrap()
         };
         for (between, size) in others.into_iter().flat_map(|between| [(between, 33_000), (between, 200_000)]) {
-            let expected = (0..2).fold(answers(100, between), |text, more| {
+            let expected = (0..2).fold(replies_for(100, between), |text, more| {
                 text.replace(
                     &format!("${}\r\n{}", 100 + more, value(100)),
                     &format!("${}\r\n{}", size + more, value(size)),
                 )
             });
-            assert!(expected.len() > 30 * size && answers(size, between) == expected, "{size}, {between}, {config:?}");
+            assert!(
+                expected.len() > 30 * size && replies_for(size, between) == expected,
+                "{size}, {between}, {config:?}"
+            );
         }
     }
 }
 
 /// Those of GETs in a row leave together. There are more than a batch holds and than the kernel takes at once.
 #[test]
-fn large_values_in_a_row_keep_their_order() {
+fn consecutive_large_replies_keep_their_order() {
     let server = Server::start();
     let mut client = server.client();
     let mut values = [9_000, 100_000, 40_000, 700_000, 5].map(|len| len.to_string().repeat(len)[..len].to_owned());
     for (key, value) in values.iter().enumerate() {
-        client.ask(&["SET", &key.to_string(), value]);
+        client.call(&["SET", &key.to_string(), value]);
     }
     let (mut requests, mut expected) = (String::new(), String::new());
     for (i, key) in [0, 1, 1, 2, 0, 3, 3, 4, 2].into_iter().cycle().take(90).enumerate() {
@@ -156,18 +159,18 @@ fn large_values_in_a_row_keep_their_order() {
         }
     }
     client.send_raw((requests + "QUIT\r\n").as_bytes());
-    assert!(client.until_closed() == (expected + "+OK\r\n").as_bytes());
+    assert!(client.read_until_closed() == (expected + "+OK\r\n").as_bytes());
 }
 
 /// `maxmemory` and a cluster have ways of their own through the server.
 #[test]
-fn large_values_leave_in_one_write_with_the_replies_between_them() {
-    let node = Server::nodes(1).remove(0);
-    node.client().ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    wait_until("the cluster to be up", || node.client().ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"));
+fn large_and_small_replies_are_sent_in_one_write() {
+    let node = Server::cluster_nodes(1).remove(0);
+    node.client().call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    wait_until("the cluster to be up", || node.client().call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"));
     for server in [Server::start(), Server::with_config("maxmemory 1gb\n"), node] {
         let (mut client, value) = (server.client(), "x".repeat(33_000));
-        client.ask(&["SET", "k", &value]);
+        client.call(&["SET", "k", &value]);
         let writes = |client: &mut Client| client.info("total_writes_processed").parse::<usize>().unwrap();
         // The kernel gives a new connection little room.
         wait_until("all to leave in one write", || {
@@ -181,111 +184,111 @@ fn large_values_leave_in_one_write_with_the_replies_between_them() {
 }
 
 #[test]
-fn a_value_that_was_read_in_time_is_sent_although_a_later_reader_removes_it() {
+fn zero_copy_reply_survives_lazy_expiry_by_a_later_read() {
     let server = Server::start();
     let (mut client, value) = (server.client(), "x".repeat(40_000));
-    let forms = [
+    let cases = [
         ("SET k", "PEXPIRE k 3\r\nGET k", 1, "EXISTS k"),
         ("SET k", "GET k\r\nPEXPIRE k 3", 0, "EXISTS k"),
         ("SET k", "PING\r\nGETEX k PX 3", 1, "EXISTS k"),
         ("HSET k f", "PEXPIRE k 3\r\nHGET k f", 1, "EXISTS k"),
         ("HSET k f", "HPEXPIRE k 3 FIELDS 1 f\r\nHGET k f", 1, "HEXISTS k f"),
     ];
-    for (writer, readers, place, later) in forms {
+    for (writer, readers, value_index, later) in cases {
         let mut len = 500;
         wait_until("the key to expire while LCS runs", || {
             len = (2 * len).min(8000);
-            client.ask(&["FLUSHALL"]);
-            client.ask(&["MSET", "a", &"ab".repeat(len / 2), "b", &"ba".repeat(len / 2)]);
-            client.ask(&writer.split(' ').chain([value.as_str()]).collect::<Vec<_>>());
+            client.call(&["FLUSHALL"]);
+            client.call(&["MSET", "a", &"ab".repeat(len / 2), "b", &"ba".repeat(len / 2)]);
+            client.call(&writer.split(' ').chain([value.as_str()]).collect::<Vec<_>>());
             client.send_raw(format!("{readers}\r\nLCS a b\r\nLCS b a\r\n{later}\r\n").as_bytes());
             let replies = [(); 5].map(|()| client.reply());
-            assert!(replies[place] == bulk(&value) || replies[place] == Reply::Nil);
-            replies[place] != Reply::Nil && replies[4] == Reply::Int(0)
+            assert!(replies[value_index] == bulk(&value) || replies[value_index] == Reply::Nil);
+            replies[value_index] != Reply::Nil && replies[4] == Reply::Int(0)
         });
     }
 }
 
 #[test]
-fn the_time_for_a_huge_value_is_that_of_its_command() {
+fn slowlog_attributes_the_time_for_a_huge_reply_to_its_command() {
     let server = Server::with_config("slowlog-log-slower-than 1000\n");
     let mut client = server.client();
-    client.ask(&["SETRANGE", "k", "50000000", "x"]);
-    client.ask(&["GET", "k"]);
-    let log = client.ask(&["SLOWLOG", "GET"]);
+    client.call(&["SETRANGE", "k", "50000000", "x"]);
+    client.call(&["GET", "k"]);
+    let log = client.call(&["SLOWLOG", "GET"]);
     assert!(log.list().iter().any(|entry| entry.list()[3].list()[0] == bulk("GET")), "{log:?}");
 }
 
 /// A master that dies behind the GET would have told of a change that it has sent to nobody.
 #[test]
-fn a_large_value_takes_no_answer_to_a_write_out_before_replicas_are_served() {
+fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
     let master = Server::start();
     let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\n", master.port));
     let mut client = master.client();
-    client.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+    client.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
     wait_until("the link", || replica.client().info("master_link_status") == "up");
-    client.ask(&["SET", "large", &"x".repeat(300_000)]);
+    client.call(&["SET", "large", &"x".repeat(300_000)]);
     let sent = |info: Reply| field(&info, "total_net_output_bytes") - field(&info, "total_net_repl_output_bytes");
     client.send_raw(b"INFO\r\nSET k v\r\nGET large\r\nINFO\r\n");
-    let [before, _, _, behind] = [(); 4].map(|()| client.reply());
-    assert_eq!(sent(behind), sent(before));
+    let [before, _, _, after] = [(); 4].map(|()| client.reply());
+    assert_eq!(sent(after), sent(before));
 }
 
 /// Only what is lent leaves before a command that is no read, and the statistics that follow have counted it.
 #[test]
-fn large_values_are_not_copied_for_their_readers() {
+fn get_and_mget_send_large_values_without_copying() {
     let server = Server::start();
     let (mut client, value) = (server.client(), "x".repeat(150_000));
-    client.ask(&["SET", "k", &value]);
+    client.call(&["SET", "k", &value]);
     for reader in ["GET k", "MGET k"] {
         // One value alone would be copied: two are written only if the first reference lasts across the other reads.
         client.send_raw(format!("INFO\r\n{reader}\r\nTTL k\r\nGET other\r\n{reader}\r\nINFO\r\n").as_bytes());
-        let [before, .., behind] = [(); 6].map(|()| client.reply());
-        assert!(field(&behind, "total_net_output_bytes") > field(&before, "total_net_output_bytes"), "{reader}");
+        let [before, .., after] = [(); 6].map(|()| client.reply());
+        assert!(field(&after, "total_net_output_bytes") > field(&before, "total_net_output_bytes"), "{reader}");
     }
 }
 
 #[test]
-fn the_length_of_a_common_subsequence_takes_no_table() {
+fn lcs_len_does_not_allocate_the_full_table() {
     let server = Server::start();
     let mut client = server.client();
-    client.ask(&["SETRANGE", "long", "8000000", "x"]);
-    client.ask(&["SET", "short", "x"]);
+    client.call(&["SETRANGE", "long", "8000000", "x"]);
+    client.call(&["SET", "short", "x"]);
     let before = peak_kb(&server);
-    assert_eq!(client.ask(&["LCS", "long", "short", "LEN"]), Reply::Int(1));
+    assert_eq!(client.call(&["LCS", "long", "short", "LEN"]), Reply::Int(1));
     assert!(peak_kb(&server) < before + 32_000, "the table has 64 MB");
 }
 
 #[test]
-fn a_sorted_set_that_has_members_gets_no_room_for_each_pair_of_zadd() {
+fn zadd_to_an_existing_set_does_not_reserve_space_for_every_pair() {
     let server = Server::start();
     let mut client = server.client();
-    client.ask(&["ZADD", "z", "1", "0"]);
+    client.call(&["ZADD", "z", "1", "0"]);
     let members: Vec<String> = (0..20_000).map(|number| (number % 200).to_string()).collect();
     let pairs = members.iter().flat_map(|member| ["1", member]);
-    assert_eq!(client.ask(&["ZADD", "z"].into_iter().chain(pairs).collect::<Vec<_>>()), Reply::Int(199));
-    let usage = client.ask(&["MEMORY", "USAGE", "z"]);
+    assert_eq!(client.call(&["ZADD", "z"].into_iter().chain(pairs).collect::<Vec<_>>()), Reply::Int(199));
+    let usage = client.call(&["MEMORY", "USAGE", "z"]);
     assert!(matches!(usage, Reply::Int(..20_000)), "{usage:?}");
 }
 
 fn peak_kb(server: &Server) -> usize {
-    server.status("VmHWM").parse().unwrap()
+    server.proc_status("VmHWM").parse().unwrap()
 }
 
 #[test]
-fn the_log_of_large_replies_counts_what_is_not_copied() {
+fn commandlog_large_reply_counts_zero_copy_bytes() {
     let server = Server::with_config("commandlog-reply-larger-than 50000\n");
     let mut client = server.client();
-    client.ask(&["SET", "k", &"x".repeat(20_000)]);
+    client.call(&["SET", "k", &"x".repeat(20_000)]);
     client.send_raw(b"GET k\r\nGET k\r\nGET k\r\nMGET k k k\r\n");
     (0..4).for_each(|_| _ = client.reply());
-    let log = client.ask(&["COMMANDLOG", "GET", "-1", "large-reply"]);
+    let log = client.call(&["COMMANDLOG", "GET", "-1", "large-reply"]);
     let sizes: Vec<_> = log.list().iter().map(|entry| &entry.list()[2]).collect();
     assert_eq!(sizes, [&Reply::Int(4 + 3 * 20_010)]);
 }
 
 #[test]
-fn large_values_of_a_transaction_arrive_whole() {
+fn big_arguments_in_a_transaction_arrive_intact() {
     let server = Server::with_config("appendonly yes\nenable-debug-command yes\n");
     let mut client = server.client();
     let [a, b, c] = ["a,", "bb,", "ccc,"].map(|text| text.repeat(100_000));
@@ -299,32 +302,32 @@ fn large_values_of_a_transaction_arrive_whole() {
         &["HSET", "h", "f", &a, "g", &c],
         &["GET", "a"],
     ];
-    let commands: Vec<u8> = queued.iter().flat_map(|command| wire(command)).collect();
+    let commands: Vec<u8> = queued.iter().flat_map(|command| encode_request(command)).collect();
     for end in ["DISCARD", "EXEC"] {
-        client.send_raw(&[wire(&["MULTI"]), commands.clone(), wire(&[end])].concat());
+        client.send_raw(&[encode_request(&["MULTI"]), commands.clone(), encode_request(&[end])].concat());
         assert_eq!(client.reply(), status("OK"));
         queued.iter().for_each(|_| assert_eq!(client.reply(), status("QUEUED")));
         let (ok, both, reply) = (|| status("OK"), a.clone() + &b, client.reply());
         let done = [ok(), Reply::Int(500_000), Reply::Nil, Reply::Nil, bulk(&c), ok(), Reply::Int(2), bulk(&both)];
         assert!(reply == if end == "EXEC" { Reply::Array(done.to_vec()) } else { ok() });
     }
-    assert_eq!(client.ask(&["EXISTS", "gone"]), Reply::Int(0));
-    let digest = client.ask(&["DEBUG", "DIGEST"]);
-    assert_eq!(client.ask(&["DEBUG", "LOADAOF"]), status("OK"));
-    assert_eq!(client.ask(&["DEBUG", "DIGEST"]), digest);
+    assert_eq!(client.call(&["EXISTS", "gone"]), Reply::Int(0));
+    let digest = client.call(&["DEBUG", "DIGEST"]);
+    assert_eq!(client.call(&["DEBUG", "LOADAOF"]), status("OK"));
+    assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest);
 }
 
 /// A copy would be gone before any command could ask for it, but the kernel keeps the highest count of pages.
 #[test]
-fn large_values_take_at_most_twice_their_size_on_their_way_to_keys() {
+fn mset_of_large_values_peaks_at_twice_their_size() {
     let value = "x".repeat(20 << 20);
     let mset: &[&str] = &["MSET", "a", &value, "b", &value, "c", &value];
     for commands in [&[mset][..], &[&["MULTI"], mset, &["EXEC"]]] {
         let server = Server::start();
         let mut client = server.client();
         let before = peak_kb(&server);
-        commands.iter().for_each(|command| _ = client.ask(command));
-        assert_eq!(client.ask(&["STRLEN", "c"]), Reply::Int(20 << 20));
+        commands.iter().for_each(|command| _ = client.call(command));
+        assert_eq!(client.call(&["STRLEN", "c"]), Reply::Int(20 << 20));
         assert!(peak_kb(&server).saturating_sub(before) < 140 << 10, "{before} kB, then {}", peak_kb(&server));
     }
 }
@@ -363,12 +366,12 @@ const WITH_LARGE_ARGUMENTS: [&str; 28] = [
 
 /// Each has a buffer of its own, wherever it stands and whoever reads the command.
 #[test]
-fn several_large_arguments_of_a_command_do_what_small_ones_do() {
+fn multiple_big_arguments_behave_like_small_ones() {
     let master = Server::with_config("appendonly yes\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n");
     let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\nenable-debug-command yes\n", master.port));
     let mut client = master.client();
     wait_until("the link", || replica.client().info("master_link_status") == "up");
-    let mut answers = |size: usize| {
+    let mut replies_for = |size: usize| {
         let [a, b] = ["<A>", "<B>"].map(|text| text.repeat(size / 3));
         let word = |word: &'static str| match word {
             "A" => a.as_str(),
@@ -376,7 +379,7 @@ fn several_large_arguments_of_a_command_do_what_small_ones_do() {
             "-" => "",
             _ => word,
         };
-        client.ask(&["FLUSHALL"]);
+        client.call(&["FLUSHALL"]);
         for line in WITH_LARGE_ARGUMENTS {
             let mut words: Vec<_> = line.trim_start_matches("MANY ").split(' ').map(word).collect();
             if line.starts_with("MANY") {
@@ -384,24 +387,24 @@ fn several_large_arguments_of_a_command_do_what_small_ones_do() {
             }
             client.send(&words);
         }
-        let answers = WITH_LARGE_ARGUMENTS.map(|_| shortened(client.reply(), &a, &b));
-        assert_eq!(client.ask(&["WAIT", "1", "0"]), Reply::Int(1));
-        let digest = client.ask(&["DEBUG", "DIGEST"]);
-        assert_eq!(replica.client().ask(&["DEBUG", "DIGEST"]), digest);
-        answers
+        let replies = WITH_LARGE_ARGUMENTS.map(|_| normalize_reply(client.reply(), &a, &b));
+        assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
+        let digest = client.call(&["DEBUG", "DIGEST"]);
+        assert_eq!(replica.client().call(&["DEBUG", "DIGEST"]), digest);
+        replies
     };
-    let small = answers(300);
+    let small = replies_for(300);
     for size in [33_000, 120_000, 1_500_000] {
-        assert_eq!(answers(size), small, "of {size} bytes");
+        assert_eq!(replies_for(size), small, "of {size} bytes");
     }
-    let digest = client.ask(&["DEBUG", "DIGEST"]);
-    assert_eq!((client.ask(&["DEBUG", "LOADAOF"]), client.ask(&["DEBUG", "DIGEST"])), (status("OK"), digest));
+    let digest = client.call(&["DEBUG", "DIGEST"]);
+    assert_eq!((client.call(&["DEBUG", "LOADAOF"]), client.call(&["DEBUG", "DIGEST"])), (status("OK"), digest));
 }
 
 /// A reply with these texts as `A` and `B`, and without numbers that are lengths of them.
-fn shortened(reply: Reply, a: &str, b: &str) -> Reply {
+fn normalize_reply(reply: Reply, a: &str, b: &str) -> Reply {
     match reply {
-        Reply::Array(list) => Reply::Array(list.into_iter().map(|reply| shortened(reply, a, b)).collect()),
+        Reply::Array(list) => Reply::Array(list.into_iter().map(|reply| normalize_reply(reply, a, b)).collect()),
         Reply::Bulk(bytes) => bulk(&String::from_utf8(bytes).unwrap().replace(a, "A").replace(b, "B")),
         Reply::Int(len) if len as usize == a.len() + b.len() => bulk("both"),
         other => other,
@@ -410,10 +413,10 @@ fn shortened(reply: Reply, a: &str, b: &str) -> Reply {
 
 /// Large commands in a row are read in one turn, but not while replies wait.
 #[test]
-fn who_reads_what_he_writes_in_large_pieces_stays_within_his_limit() {
+fn pipelined_large_set_and_get_stay_within_the_output_buffer_limit() {
     let server = Server::with_config("client-output-buffer-limit normal 256kb 0 0\n");
     let (mut client, value) = (server.client(), "x".repeat(40_000));
-    let pair = [wire(&["SET", "k", &value]), wire(&["GET", "k"])].concat();
+    let pair = [encode_request(&["SET", "k", &value]), encode_request(&["GET", "k"])].concat();
     for _ in 0..30 {
         client.send_raw(&pair.repeat(10));
         (0..10).for_each(|_| assert!(client.reply() == status("OK") && client.reply() == bulk(&value)));
@@ -421,28 +424,28 @@ fn who_reads_what_he_writes_in_large_pieces_stays_within_his_limit() {
 }
 
 #[test]
-fn commands_of_all_sizes_in_a_row_arrive_whole_wherever_a_read_ends() {
+fn pipelined_commands_of_mixed_sizes_parse_at_any_read_boundary() {
     let server = Server::start();
     let mut new = server.client();
     let values: Vec<_> = (0..150).map(|n| format!("{n},").repeat(n * n * 7919 % [30, 3000, 20_000][n % 3])).collect();
-    let requests: Vec<_> = values.iter().flat_map(|value| wire(&["APPEND", "k", value])).collect();
+    let requests: Vec<_> = values.iter().flat_map(|value| encode_request(&["APPEND", "k", value])).collect();
     for client in [&mut new, &mut server.client()] {
         for piece in [requests.len(), 50_001, 4_999] {
             for part in requests.chunks(piece) {
                 client.send_raw(part);
-                client.until_read();
+                client.wait_until_read();
             }
             values.iter().for_each(|_| assert!(matches!(client.reply(), Reply::Int(_))));
-            assert!(client.ask(&["GETDEL", "k"]) == bulk(&values.concat()), "in pieces of {piece}");
+            assert!(client.call(&["GETDEL", "k"]) == bulk(&values.concat()), "in pieces of {piece}");
         }
     }
 }
 
 #[test]
-fn small_commands_behind_large_ones_are_read_in_large_pieces() {
+fn small_commands_after_large_ones_are_read_in_large_chunks() {
     let server = Server::start();
     let mut client = server.client();
-    (0..3).for_each(|_| _ = client.ask(&["SET", "k", &"x".repeat(100_000)]));
+    (0..3).for_each(|_| _ = client.call(&["SET", "k", &"x".repeat(100_000)]));
     let reads = |client: &mut Client| client.info("total_reads_processed").parse::<usize>().unwrap();
     let before = reads(&mut client);
     // Their length divides that of any read.
@@ -461,20 +464,20 @@ fn used_memory(info: &Reply) -> usize {
 }
 
 #[test]
-fn options_behind_large_values_in_a_row_do_not_make_the_buffer_grow() {
+fn options_after_big_arguments_do_not_grow_the_query_buffer() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
     // The buffer that this leaves has more room than the values need.
-    client.ask(&["HSET", "h", "f", &"x".repeat(110_000)]);
-    client.send_raw(&wire(&["SET", "k", &"x".repeat(100_000), "EX", "1000"]).repeat(8));
+    client.call(&["HSET", "h", "f", &"x".repeat(110_000)]);
+    client.send_raw(&encode_request(&["SET", "k", &"x".repeat(100_000), "EX", "1000"]).repeat(8));
     (0..8).for_each(|_| assert_eq!(client.reply(), status("OK")));
-    let list = other.ask(&["CLIENT", "LIST"]).text();
-    let rooms = list.split(' ').filter_map(|word| word.strip_prefix("qbuf-free=")?.parse::<usize>().ok());
-    assert!(rooms.max().is_some_and(|room| room < 150_000), "{list}");
+    let list = other.call(&["CLIENT", "LIST"]).text();
+    let free_sizes = list.split(' ').filter_map(|word| word.strip_prefix("qbuf-free=")?.parse::<usize>().ok());
+    assert!(free_sizes.max().is_some_and(|free| free < 150_000), "{list}");
 }
 
 #[test]
-fn arguments_of_middle_size_behind_large_ones_are_read_in_large_pieces() {
+fn medium_arguments_after_big_ones_are_read_in_large_chunks() {
     let server = Server::start();
     let (mut client, large, middle) = (server.client(), "x".repeat(40_000), "y".repeat(31_000));
     let reads = |client: &mut Client| client.info("total_reads_processed").parse::<usize>().unwrap();
@@ -485,17 +488,17 @@ fn arguments_of_middle_size_behind_large_ones_are_read_in_large_pieces() {
 }
 
 #[test]
-fn a_command_of_many_arguments_takes_twice_its_size_at_most() {
+fn command_with_many_arguments_uses_at_most_twice_its_size() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
     for len in [1000, 100_000] {
         let words: Vec<_> =
             std::iter::once("EXISTS".to_owned()).chain(vec!["k".repeat(len); 30_000_000 / len]).collect();
-        let (command, before) = (wire(&words), used_memory(&other.ask(&["INFO"])));
+        let (command, before) = (encode_request(&words), used_memory(&other.call(&["INFO"])));
         for (part, mb) in command[..command.len() - 1].chunks(1_000_000).zip(1..) {
             client.send_raw(part);
-            client.until_read();
-            let more = used_memory(&other.ask(&["INFO"])).saturating_sub(before);
+            client.wait_until_read();
+            let more = used_memory(&other.call(&["INFO"])).saturating_sub(before);
             assert!(more < (mb + 1) * 2_200_000, "{more} bytes for {mb} MB");
         }
         client.send_raw(b"\n");
@@ -504,44 +507,44 @@ fn a_command_of_many_arguments_takes_twice_its_size_at_most() {
 }
 
 #[test]
-fn a_large_value_is_there_once_whatever_comes_with_its_end() {
+fn big_argument_is_not_copied_when_more_commands_follow_in_the_same_read() {
     let server = Server::start();
     let (mut client, value) = (server.client(), "x".repeat(10_000_000));
-    let behind = [wire(&["INFO", "memory"]), wire(&["EXISTS", &"y".repeat(20_000)])].concat();
-    for set in [wire(&["SET", "k", &value]), wire(&["SET", "k", &value, "EX", "1000"])] {
+    let following = [encode_request(&["INFO", "memory"]), encode_request(&["EXISTS", &"y".repeat(20_000)])].concat();
+    for set in [encode_request(&["SET", "k", &value]), encode_request(&["SET", "k", &value, "EX", "1000"])] {
         for late in [1, 10, 20_000] {
             let (begun, end) = set.split_at(set.len() - late);
             client.send_raw(begun);
-            client.until_read();
-            client.send_raw(&[end, &behind].concat());
+            client.wait_until_read();
+            client.send_raw(&[end, &following].concat());
             assert_eq!(client.reply(), status("OK"));
             let used = used_memory(&client.reply());
             assert!(used < 18_000_000, "{used} bytes, with the last {late} late");
-            assert_eq!((client.reply(), client.ask(&["FLUSHALL", "SYNC"])), (Reply::Int(0), status("OK")));
-            wait_until("the value has gone", || used_memory(&client.ask(&["INFO"])) < 8_000_000);
+            assert_eq!((client.reply(), client.call(&["FLUSHALL", "SYNC"])), (Reply::Int(0), status("OK")));
+            wait_until("the value has gone", || used_memory(&client.call(&["INFO"])) < 8_000_000);
         }
     }
 }
 
 #[test]
-fn a_large_value_comes_after_a_pause() {
+fn large_reply_is_sent_after_client_unpause() {
     let server = Server::start();
     let (mut monitor, mut first, mut second) = (server.client(), server.client(), server.client());
     let value = "x".repeat(100_000);
-    first.ask(&["SET", "k", &value]);
-    monitor.ask(&["MONITOR"]);
-    first.ask(&["CLIENT", "PAUSE", "100000", "ALL"]);
+    first.call(&["SET", "k", &value]);
+    monitor.call(&["MONITOR"]);
+    first.call(&["CLIENT", "PAUSE", "100000", "ALL"]);
     first.send_raw(b"GET k\r\nPING\r\n");
-    first.until_read();
+    first.wait_until_read();
     second.send_raw(b"GET k\r\n");
-    second.until_read();
+    second.wait_until_read();
     monitor.send(&["CLIENT", "UNPAUSE"]);
     assert!(first.reply() == bulk(&value) && first.reply() == status("PONG"));
     assert!(second.reply() == bulk(&value));
 }
 
 #[test]
-fn a_large_value_arrives_whole_however_it_is_cut() {
+fn big_argument_arrives_intact_when_split_across_reads() {
     let server = Server::start();
     let mut client = server.client();
     let value = "0123456789".repeat(500_000);
@@ -555,29 +558,29 @@ fn a_large_value_arrives_whole_however_it_is_cut() {
     // What follows the value comes late, in pieces, and with the next request.
     let head = format!("*5\r\n$3\r\nSET\r\n$1\r\nl\r\n${}\r\n", value.len());
     client.send_raw([head.as_bytes(), value.as_bytes(), b"\r\n$2\r\nE"].concat().as_slice());
-    client.until_read();
+    client.wait_until_read();
     client.send_raw(b"X\r\n$4\r\n10");
-    client.until_read();
+    client.wait_until_read();
     client.send_raw(b"00\r\nTTL l\r\nGET l\r\n");
     assert_eq!(client.reply(), status("OK"));
     assert!(matches!(client.reply(), Reply::Int(999..=1000)));
     assert!(client.reply() == bulk(&value), "another value came back");
-    assert_eq!(client.ask(&["NOSUCH"]).text().split(' ').next(), Some("ERR"));
+    assert_eq!(client.call(&["NOSUCH"]).text().split(' ').next(), Some("ERR"));
 }
 
 #[test]
-fn a_large_value_arrives_whole_whatever_stands_around_it() {
-    [5_000, 16_000, 300_000].into_iter().for_each(large_values_arrive_whole);
+fn big_argument_arrives_intact_in_pipelines_multi_scripts_and_the_aof() {
+    [5_000, 16_000, 300_000].into_iter().for_each(assert_large_values_intact);
 }
 
-fn large_values_arrive_whole(numbers: usize) {
+fn assert_large_values_intact(numbers: usize) {
     let config = "save \"\"\nappendonly yes\nappendfsync always\n";
     let server = Server::with_config(config);
     let (mut client, mut other) = (server.client(), server.client());
     let value: String = (0..numbers).map(|i| format!("{i:07}")).collect();
     let len = Reply::Int(value.len() as i64);
-    let is_whole = |client: &mut Client, key: &str| {
-        let Reply::Bulk(got) = client.ask(&["GET", key]) else { panic!("{key} has no text") };
+    let assert_intact = |client: &mut Client, key: &str| {
+        let Reply::Bulk(got) = client.call(&["GET", key]) else { panic!("{key} has no text") };
         assert!(got == value.as_bytes(), "{key}");
     };
     client.send(&["SET", "plain", &value]);
@@ -600,44 +603,44 @@ fn large_values_arrive_whole(numbers: usize) {
     assert_eq!((client.reply(), client.reply(), client.reply()), (status("OK"), status("QUEUED"), status("QUEUED")));
     assert_eq!(client.reply(), Reply::Array(vec![status("OK"), len.clone()]));
     let script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('STRLEN', KEYS[1])";
-    assert_eq!(client.ask(&["EVAL", script, "1", "scripted", &value]), len);
+    assert_eq!(client.call(&["EVAL", script, "1", "scripted", &value]), len);
     let keys = ["plain", "options", "ex", "queued", "scripted"];
-    keys.iter().for_each(|key| is_whole(&mut other, key));
-    let server = Server::in_folder(server.into_folder(), config);
+    keys.iter().for_each(|key| assert_intact(&mut other, key));
+    let server = Server::in_dir(server.into_dir(), config);
     let mut client = server.client();
-    keys.iter().for_each(|key| is_whole(&mut client, key));
+    keys.iter().for_each(|key| assert_intact(&mut client, key));
 }
 
 /// The kernel is asked to keep quiet until much of a large value has come, once it has made room for that.
 #[test]
-fn who_sends_a_large_value_slowly_is_read_and_is_idle_when_he_stops() {
+fn slowly_sent_big_argument_is_read_and_a_stalled_sender_times_out() {
     let server = Server::start();
-    let (mut client, command) = (server.client(), wire(&["SET", "k", &"x".repeat(3_000_000)]));
+    let (mut client, command) = (server.client(), encode_request(&["SET", "k", &"x".repeat(3_000_000)]));
     client.send_raw(&command.repeat(20));
     (0..20).for_each(|_| assert_eq!(client.reply(), status("OK")));
     for piece in [&command[..1_000_000], &command[1_000_000..1_000_010], &command[1_000_010..]] {
         client.send_raw(piece);
-        client.until_read();
+        client.wait_until_read();
     }
-    assert_eq!((client.reply(), client.ask(&["PING"])), (status("OK"), status("PONG")));
+    assert_eq!((client.reply(), client.call(&["PING"])), (status("OK"), status("PONG")));
 
     client.send_raw(&command[..1_000_000]);
-    server.client().ask(&["CONFIG", "SET", "timeout", "1"]);
-    assert_eq!(client.until_closed(), b"");
+    server.client().call(&["CONFIG", "SET", "timeout", "1"]);
+    assert_eq!(client.read_until_closed(), b"");
 }
 
 #[test]
-fn who_ends_in_the_middle_of_a_large_value_and_reads_nothing_is_idle() {
+fn client_that_half_closes_in_a_big_argument_and_never_reads_times_out() {
     let server = Server::start();
     let mut client = server.client();
-    let command = wire(&["SET", "k", &"x".repeat(3_000_000)]);
+    let command = encode_request(&["SET", "k", &"x".repeat(3_000_000)]);
     client.send_raw(&command.repeat(20));
     (0..20).for_each(|_| assert_eq!(client.reply(), status("OK")));
     client.send_raw(&[&b"GET k\r\n".repeat(10), &command[..1_000_000]].concat());
-    client.until_read();
+    client.wait_until_read();
     client.send_raw(b"the last");
     client.half_close();
-    server.client().ask(&["CONFIG", "SET", "timeout", "2", "loglevel", "debug"]);
+    server.client().call(&["CONFIG", "SET", "timeout", "2", "loglevel", "debug"]);
     let address = format!("addr=127.0.0.1:{} ", client.port());
     wait_until("it to be closed for that", || {
         server.log().lines().any(|line| line.contains("idle client") && line.contains(&address))

@@ -4,14 +4,14 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, status, wait_until};
 
-const SAVES_NOTHING: &str = "save \"\"\n";
+const NO_SAVE: &str = "save \"\"\n";
 
 /// Seven keys, one of them with a blank.
-fn seven_keys(client: &mut Client) {
+fn set_seven_keys(client: &mut Client) {
     for key in ["age", "qq", "name", "user2", "java framework", "a", "username"] {
-        assert_eq!(client.ask(&["SET", key, "value"]), status("OK"));
+        assert_eq!(client.call(&["SET", key, "value"]), status("OK"));
     }
 }
 
@@ -20,9 +20,9 @@ fn wait_for_link(replica: &mut Client) {
 }
 
 #[test]
-fn c1_slaveof_in_the_file_is_followed_and_a_wrong_port_is_named() {
-    let master = Server::with_config(&format!("{SAVES_NOTHING}requirepass johnny\n"));
-    let text = format!("{SAVES_NOTHING}slaveof 127.0.0.1 {}\nmasterauth johnny\n", master.port);
+fn slaveof_directive_works_and_a_mistyped_port_is_diagnosed() {
+    let master = Server::with_config(&format!("{NO_SAVE}requirepass johnny\n"));
+    let text = format!("{NO_SAVE}slaveof 127.0.0.1 {}\nmasterauth johnny\n", master.port);
     let replica = Server::with_config(&text);
     wait_for_link(&mut replica.client());
     assert!(replica.log().contains("MASTER <-> REPLICA sync: Finished with success"));
@@ -30,74 +30,77 @@ fn c1_slaveof_in_the_file_is_followed_and_a_wrong_port_is_named() {
     // Nothing listens there, and the digits are those of the usual port. That is all that is known: on that, somebody
     // listens, and nobody has asked to be connected with him.
     let host = "127.91.195.67";
-    let usual = TcpListener::bind((host, 6379)).ok();
-    let replica = Server::with_config(&format!("{SAVES_NOTHING}replicaof {host} 6739\nmasterauth johnny\n"));
+    let default_port_listener = TcpListener::bind((host, 6379)).ok();
+    let replica = Server::with_config(&format!("{NO_SAVE}replicaof {host} 6739\nmasterauth johnny\n"));
     let mut client = replica.client();
     assert_eq!(client.info("role"), "slave");
-    let said =
+    let expected =
         format!("{host}:6739 refuses connections: nothing listens on port 6739 at that host; did you mean 6379?");
-    wait_until("INFO says why", || client.info("master_link_error").starts_with(&said));
+    wait_until("INFO says why", || client.info("master_link_error").starts_with(&expected));
     let attempts = |text: String| text.rsplit(' ').nth(1).and_then(|count| count.parse::<u32>().ok());
     wait_until("the third refusal", || attempts(client.info("master_link_error")) > Some(3));
-    let told = client.info("master_link_error");
-    assert!(told.contains("; for ") && told.contains(" s, ") && told.ends_with(" attempts"), "since when: {told}");
+    let link_error = client.info("master_link_error");
+    assert!(
+        link_error.contains("; for ") && link_error.contains(" s, ") && link_error.ends_with(" attempts"),
+        "since when: {link_error}"
+    );
     assert_eq!(client.info("master_link_status"), "down");
-    assert_eq!(replica.log().matches(&said).count(), 1, "one line, not one each second");
-    if let Some(usual) = usual {
-        usual.set_nonblocking(true).unwrap();
-        assert!(usual.accept().is_err(), "nobody has knocked there");
+    assert_eq!(replica.log().matches(&expected).count(), 1, "one line, not one each second");
+    if let Some(default_port_listener) = default_port_listener {
+        default_port_listener.set_nonblocking(true).unwrap();
+        assert!(default_port_listener.accept().is_err(), "nobody has knocked there");
     }
 }
 
 #[test]
-fn c2_a_missing_masterauth_is_named() {
-    let master = Server::with_config(&format!("{SAVES_NOTHING}requirepass johnny\n"));
-    let replica = Server::with_config(SAVES_NOTHING);
+fn missing_masterauth_is_diagnosed() {
+    let master = Server::with_config(&format!("{NO_SAVE}requirepass johnny\n"));
+    let replica = Server::with_config(NO_SAVE);
     let mut client = replica.client();
-    assert_eq!(client.ask(&["SLAVEOF", "127.0.0.1", &master.port.to_string()]), status("OK"));
-    let said = format!("127.0.0.1:{} asks for a password: set masterauth (and masteruser) here", master.port);
-    wait_until("INFO says why", || client.info("master_link_error").starts_with(&said));
-    wait_until("the log does too", || replica.log().contains(&said));
+    assert_eq!(client.call(&["SLAVEOF", "127.0.0.1", &master.port.to_string()]), status("OK"));
+    let expected = format!("127.0.0.1:{} asks for a password: set masterauth (and masteruser) here", master.port);
+    wait_until("INFO says why", || client.info("master_link_error").starts_with(&expected));
+    wait_until("the log does too", || replica.log().contains(&expected));
     assert_eq!(client.info("master_link_status"), "down");
-    assert_eq!(client.ask(&["CONFIG", "SET", "masterauth", "johnny"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "masterauth", "johnny"]), status("OK"));
     wait_for_link(&mut client);
     assert_eq!(client.info("master_link_error"), "", "there is none any more");
 }
 
 #[test]
-fn c3_auth_with_the_password() {
-    let server = Server::with_config(&format!("{SAVES_NOTHING}requirepass johnny\n"));
+fn auth_works_directly_and_through_redis_cli() {
+    let server = Server::with_config(&format!("{NO_SAVE}requirepass johnny\n"));
     let mut client = server.client();
-    assert_eq!(client.ask(&["GET", "a"]), error("NOAUTH Authentication required."));
-    assert_eq!(client.ask(&["AUTH", "johnny"]), status("OK"));
-    assert_eq!(client.ask(&["GET", "a"]), Reply::Nil);
+    assert_eq!(client.call(&["GET", "a"]), error("NOAUTH Authentication required."));
+    assert_eq!(client.call(&["AUTH", "johnny"]), status("OK"));
+    assert_eq!(client.call(&["GET", "a"]), Reply::Nil);
 
-    let typed = server.folder.write("typed", "get a\nauth johnny\nset a 1\n");
+    let typed = server.dir.write("typed", "get a\nauth johnny\nset a 1\n");
     let mut command = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
     command.args(["-p", &server.port.to_string()]).stdin(File::open(typed).unwrap()).env_remove("REDISCLI_AUTH");
-    let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
-    assert_eq!(said.lines().collect::<Vec<_>>(), ["NOAUTH Authentication required.", "", "OK", "OK"]);
+    let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
+    assert_eq!(output.lines().collect::<Vec<_>>(), ["NOAUTH Authentication required.", "", "OK", "OK"]);
 }
 
 #[test]
-fn c4_slaveof_at_run_time_brings_the_masters_data() {
-    let (master, replica) = (Server::with_config(SAVES_NOTHING), Server::with_config(SAVES_NOTHING));
-    seven_keys(&mut master.client());
+fn slaveof_command_replaces_the_dataset_with_that_of_the_master() {
+    let (master, replica) = (Server::with_config(NO_SAVE), Server::with_config(NO_SAVE));
+    set_seven_keys(&mut master.client());
     let mut client = replica.client();
-    assert_eq!(client.ask(&["SET", "old", "data"]), status("OK"));
-    assert_eq!(client.ask(&["slaveof", "127.0.0.1", &master.port.to_string()]), status("OK"));
+    assert_eq!(client.call(&["SET", "old", "data"]), status("OK"));
+    assert_eq!(client.call(&["slaveof", "127.0.0.1", &master.port.to_string()]), status("OK"));
     wait_for_link(&mut client);
-    assert_eq!(client.ask(&["EXISTS", "old"]), Reply::Int(0));
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(7));
-    assert_eq!(client.ask(&["CONFIG", "GET", "slaveof"]).list()[1], bulk(&format!("127.0.0.1 {}", master.port)));
+    assert_eq!(client.call(&["EXISTS", "old"]), Reply::Int(0));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(7));
+    assert_eq!(client.call(&["CONFIG", "GET", "slaveof"]).list()[1], bulk(&format!("127.0.0.1 {}", master.port)));
 }
 
 #[test]
-fn c5_keys_on_the_replica_are_those_of_the_master() {
-    let master = Server::with_config(SAVES_NOTHING);
+fn replica_has_the_same_keys_as_the_master() {
+    let master = Server::with_config(NO_SAVE);
     let mut client = master.client();
-    seven_keys(&mut client);
-    let replica = Server::with_config(&format!("{SAVES_NOTHING}slaveof 127.0.0.1 {}\n", master.port));
+    set_seven_keys(&mut client);
+    let replica = Server::with_config(&format!("{NO_SAVE}slaveof 127.0.0.1 {}\n", master.port));
     let mut reader = replica.client();
     wait_for_link(&mut reader);
     let sorted = |reply: Reply| {
@@ -105,45 +108,45 @@ fn c5_keys_on_the_replica_are_those_of_the_master() {
         names.sort();
         names
     };
-    let keys = sorted(reader.ask(&["keys", "*"]));
+    let keys = sorted(reader.call(&["keys", "*"]));
     assert_eq!(keys.len(), 7);
-    assert_eq!(keys, sorted(client.ask(&["keys", "*"])));
+    assert_eq!(keys, sorted(client.call(&["keys", "*"])));
 }
 
 #[test]
-fn c6_a_replica_refuses_writes_until_it_is_told_otherwise() {
-    let master = Server::with_config(SAVES_NOTHING);
-    let replica = Server::with_config(&format!("{SAVES_NOTHING}slaveof 127.0.0.1 {}\n", master.port));
+fn replica_rejects_writes_until_slave_read_only_is_disabled() {
+    let master = Server::with_config(NO_SAVE);
+    let replica = Server::with_config(&format!("{NO_SAVE}slaveof 127.0.0.1 {}\n", master.port));
     let mut client = replica.client();
     wait_for_link(&mut client);
-    assert_eq!(client.ask(&["set", "a", "a"]), error("READONLY You can't write against a read only replica."));
-    assert_eq!(client.ask(&["CONFIG", "SET", "compat-version", "3.0"]), status("OK"));
-    assert_eq!(client.ask(&["set", "a", "a"]), error("READONLY You can't write against a read only slave."));
-    assert_eq!(client.ask(&["CONFIG", "SET", "slave-read-only", "no"]), status("OK"));
-    assert_eq!(client.ask(&["set", "a", "a"]), status("OK"));
-    assert_eq!(client.ask(&["get", "a"]), bulk("a"));
-    assert_eq!(master.client().ask(&["get", "a"]), Reply::Nil, "it does not go to the master");
+    assert_eq!(client.call(&["set", "a", "a"]), error("READONLY You can't write against a read only replica."));
+    assert_eq!(client.call(&["CONFIG", "SET", "compat-version", "3.0"]), status("OK"));
+    assert_eq!(client.call(&["set", "a", "a"]), error("READONLY You can't write against a read only slave."));
+    assert_eq!(client.call(&["CONFIG", "SET", "slave-read-only", "no"]), status("OK"));
+    assert_eq!(client.call(&["set", "a", "a"]), status("OK"));
+    assert_eq!(client.call(&["get", "a"]), bulk("a"));
+    assert_eq!(master.client().call(&["get", "a"]), Reply::Nil, "it does not go to the master");
 }
 
 #[test]
-fn c7_slave_read_only_no_in_the_file() {
-    let master = Server::with_config(SAVES_NOTHING);
-    let text = format!("{SAVES_NOTHING}slaveof 127.0.0.1 {}\nslave-read-only no\n", master.port);
-    let replica = Server::in_folder(Folder::new(), &text);
+fn slave_read_only_no_directive_makes_the_replica_writable() {
+    let master = Server::with_config(NO_SAVE);
+    let text = format!("{NO_SAVE}slaveof 127.0.0.1 {}\nslave-read-only no\n", master.port);
+    let replica = Server::in_dir(TempDir::new(), &text);
     let mut client = replica.client();
     wait_for_link(&mut client);
-    assert_eq!(client.ask(&["set", "own", "1"]), status("OK"));
+    assert_eq!(client.call(&["set", "own", "1"]), status("OK"));
     assert_eq!(client.info("slave_read_only"), "0");
-    assert_eq!(master.client().ask(&["get", "own"]), Reply::Nil);
+    assert_eq!(master.client().call(&["get", "own"]), Reply::Nil);
 }
 
 #[test]
-fn c8_what_is_set_on_the_master_appears_on_the_replica() {
-    let master = Server::with_config(SAVES_NOTHING);
-    let replica = Server::with_config(&format!("{SAVES_NOTHING}slaveof 127.0.0.1 {}\n", master.port));
+fn writes_on_the_master_reach_the_replica() {
+    let master = Server::with_config(NO_SAVE);
+    let replica = Server::with_config(&format!("{NO_SAVE}slaveof 127.0.0.1 {}\n", master.port));
     let (mut client, mut reader) = (master.client(), replica.client());
     wait_for_link(&mut reader);
-    assert_eq!(client.ask(&["set", "a", "new"]), status("OK"));
-    assert_eq!(client.ask(&["WAIT", "1", "10000"]), Reply::Int(1));
-    assert_eq!(reader.ask(&["get", "a"]), bulk("new"));
+    assert_eq!(client.call(&["set", "a", "new"]), status("OK"));
+    assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1));
+    assert_eq!(reader.call(&["get", "a"]), bulk("new"));
 }

@@ -3,48 +3,48 @@
 //! *Duty:* the cases in which excess memory evicted keys, closed clients or grew without bound. *Does not know:* how a
 //! victim is sampled; `src/keyspace/evict.rs` tests that.
 
-use crate::harness::{Client, Reply, Server, status, wait_until, wire};
+use crate::harness::{Client, Reply, Server, encode_request, status, wait_until};
 
 const KEYS: usize = 40_000;
 
 /// Stores 40 MB, and requests all of it in one pipeline before reading any reply.
 fn read_everything_at_once(server: &Server) -> Client {
     let mut client = server.client();
-    assert_eq!(client.ask(&["DEBUG", "POPULATE", &KEYS.to_string(), "key", "1000"]), status("OK"));
-    client.send_raw(&(0..KEYS).flat_map(|n| wire(&["GET", &format!("key:{n}")])).collect::<Vec<_>>());
+    assert_eq!(client.call(&["DEBUG", "POPULATE", &KEYS.to_string(), "key", "1000"]), status("OK"));
+    client.send_raw(&(0..KEYS).flat_map(|n| encode_request(&["GET", &format!("key:{n}")])).collect::<Vec<_>>());
     let has_run = format!("cmdstat_get:calls={KEYS},");
-    wait_until("every GET to run", || server.client().ask(&["INFO", "commandstats"]).text().contains(&has_run));
+    wait_until("every GET to run", || server.client().call(&["INFO", "commandstats"]).text().contains(&has_run));
     (0..KEYS).for_each(|_| assert_eq!(client.reply().text().len(), 1000));
     client
 }
 
 #[test]
-fn waiting_replies_evict_no_keys_while_they_fit() {
+fn pending_replies_evict_no_keys_while_they_fit_in_maxmemory() {
     let server =
         Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory 90mb\nmaxmemory-policy allkeys-lru\n");
-    assert_eq!(read_everything_at_once(&server).ask(&["DBSIZE"]), Reply::Int(KEYS as i64));
+    assert_eq!(read_everything_at_once(&server).call(&["DBSIZE"]), Reply::Int(KEYS as i64));
 }
 
 #[test]
 fn buffers_of_sent_replies_evict_no_keys() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-policy allkeys-lru\n");
     let mut client = server.client();
-    assert_eq!(client.ask(&["DEBUG", "POPULATE", "1000", "key", "1000"]), status("OK"));
+    assert_eq!(client.call(&["DEBUG", "POPULATE", "1000", "key", "1000"]), status("OK"));
     let mut subscribers: Vec<Client> = (0..40).map(|_| server.client()).collect();
     for subscriber in &mut subscribers {
-        subscriber.ask(&["SUBSCRIBE", "news"]);
+        subscriber.call(&["SUBSCRIBE", "news"]);
     }
     let limit = client.info("used_memory").parse::<usize>().unwrap() + 400_000;
-    assert_eq!(client.ask(&["CONFIG", "SET", "maxmemory", &limit.to_string()]), status("OK"));
-    assert_eq!(client.ask(&["PUBLISH", "news", &"m".repeat(25_000)]), Reply::Int(40));
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]), status("OK"));
+    assert_eq!(client.call(&["PUBLISH", "news", &"m".repeat(25_000)]), Reply::Int(40));
     for subscriber in &mut subscribers {
         assert_eq!(subscriber.reply().list()[2].text().len(), 25_000);
     }
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(1000));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1000));
 }
 
 #[test]
-fn waiting_replies_below_maxmemory_clients_close_no_client() {
+fn pending_replies_below_maxmemory_clients_evict_no_client() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-clients 42mb\n");
     assert_eq!(read_everything_at_once(&server).info("evicted_clients"), "0");
 }
@@ -54,8 +54,8 @@ fn queued_commands_count_against_the_query_buffer_limit() {
     let server = Server::with_config("save \"\"\nclient-query-buffer-limit 1mb\n");
     for size in [1_000, 100_000] {
         let (mut client, value) = (server.client(), "v".repeat(size));
-        assert_eq!(client.ask(&["MULTI"]), status("OK"));
-        let queued = (0..2_000_000 / size).take_while(|_| client.try_ask(&[&["SET", "k", &value]]).is_some()).count();
+        assert_eq!(client.call(&["MULTI"]), status("OK"));
+        let queued = (0..2_000_000 / size).take_while(|_| client.try_call(&[&["SET", "k", &value]]).is_some()).count();
         assert!((950_000..1_150_000).contains(&(queued * size)), "{queued} commands of {size} bytes");
     }
     assert_eq!(server.client().info("client_query_buffer_limit_disconnections"), "2");
@@ -66,7 +66,7 @@ fn keys_left_after_batches(server: &Server) -> i64 {
     const BATCH: &str = "for i = 1, 10000 do redis.call('set', ARGV[1] .. ':' .. i, 'v', 'px', 1) end \
                          return redis.call('dbsize')";
     let mut client = server.client();
-    let counts: Vec<Reply> = (0..100).map(|batch| client.ask(&["EVAL", BATCH, "0", &batch.to_string()])).collect();
+    let counts: Vec<Reply> = (0..100).map(|batch| client.call(&["EVAL", BATCH, "0", &batch.to_string()])).collect();
     let Some(Reply::Int(left)) = counts.last() else { panic!("{counts:?}") };
     *left
 }
@@ -82,11 +82,11 @@ fn active_expiry_keeps_up_on_a_writable_replica() {
     let server = Server::with_config("save \"\"\nreplicaof 127.0.0.1 1\nreplica-read-only no\n");
     let mut client = server.client();
     for (key, ttl) in [("extended", "1"), ("extended", "600000"), ("persistent", "600000")] {
-        assert_eq!(client.ask(&["SET", key, "v", "PX", ttl]), status("OK"));
+        assert_eq!(client.call(&["SET", key, "v", "PX", ttl]), status("OK"));
     }
-    assert_eq!(client.ask(&["PERSIST", "persistent"]), Reply::Int(1));
+    assert_eq!(client.call(&["PERSIST", "persistent"]), Reply::Int(1));
     let left = keys_left_after_batches(&server);
     assert!(left < 700_000, "{left}");
-    wait_until("the expired keys to be deleted", || client.ask(&["DBSIZE"]) == Reply::Int(2));
+    wait_until("the expired keys to be deleted", || client.call(&["DBSIZE"]) == Reply::Int(2));
     assert_eq!(client.info("slave_expires_tracked_keys"), "1");
 }

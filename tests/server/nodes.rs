@@ -2,7 +2,7 @@
 //!
 //! *Duty:* start, end and ask them. *Does not know:* what is tested.
 
-use crate::harness::{Client, Folder, Reply, Server, cluster_ports, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, cluster_ports, status, wait_until};
 use crate::tls;
 use nix::sys::signal::Signal;
 use std::ops::{Index, IndexMut};
@@ -17,12 +17,12 @@ pub struct Node {
     pub host: &'static str,
     /// For clients. Other nodes know it by `known`, which is the same unless they speak TLS.
     pub port: u16,
-    pub known: u16,
+    pub announced_port: u16,
     /// Command line options that override the defaults.
     options: Vec<String>,
     /// While it runs; else its folder waits for the next start.
     server: Option<Server>,
-    folder: Option<Folder>,
+    dir: Option<TempDir>,
 }
 
 impl Node {
@@ -32,8 +32,8 @@ impl Node {
     }
 
     fn on_port(program: PathBuf, port: u16) -> Node {
-        let folder = Some(Folder::new());
-        Node { program, host: "127.0.0.1", port, known: port, options: Vec::new(), server: None, folder }
+        let dir = Some(TempDir::new());
+        Node { program, host: "127.0.0.1", port, announced_port: port, options: Vec::new(), server: None, dir }
     }
 
     /// Adds command line options, separated by spaces, for every later start.
@@ -52,8 +52,15 @@ impl Node {
         command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout, "--save", ""]);
         command.args(["--repl-diskless-sync-delay", "0", "--appendonly", "yes", "--enable-debug-command", "yes"]);
         command.args(["--bind", self.host, "--bind-source-addr", self.host, "--protected-mode", "no"]);
-        if self.known != self.port {
-            command.args(["--tls-cluster", "yes", "--tls-replication", "yes", "--tls-port", &self.known.to_string()]);
+        if self.announced_port != self.port {
+            command.args([
+                "--tls-cluster",
+                "yes",
+                "--tls-replication",
+                "yes",
+                "--tls-port",
+                &self.announced_port.to_string(),
+            ]);
             command.args(["--tls-cert-file", &tls::file("server.crt"), "--tls-key-file", &tls::file("server.key")]);
             command.args(["--tls-ca-cert-file", &tls::file("ca.crt")]);
         }
@@ -63,18 +70,18 @@ impl Node {
 
     #[track_caller]
     pub fn start(&mut self) {
-        let started = Server::on_port(self.folder.take().unwrap(), &mut self.command(), self.port);
-        self.server = Some(started.unwrap_or_else(|(_, ended)| panic!("the node does not start: {}", ended.output)));
+        let started = Server::on_port(self.dir.take().unwrap(), &mut self.command(), self.port);
+        self.server = Some(started.unwrap_or_else(|(_, exited)| panic!("the node does not start: {}", exited.output)));
     }
 
     /// Starts the node without waiting until it has loaded its data.
     #[track_caller]
     pub fn start_loading(&mut self) {
-        self.server = Some(Server::loading_on_port(self.folder.take().unwrap(), &mut self.command(), self.port));
+        self.server = Some(Server::loading_on_port(self.dir.take().unwrap(), &mut self.command(), self.port));
     }
 
-    pub fn folder(&self) -> &Folder {
-        self.server.as_ref().map(Server::folder).or(self.folder.as_ref()).unwrap()
+    pub fn dir(&self) -> &TempDir {
+        self.server.as_ref().map(Server::dir).or(self.dir.as_ref()).unwrap()
     }
 
     pub fn is_up(&self) -> bool {
@@ -82,7 +89,7 @@ impl Node {
     }
 
     pub fn kill(&mut self) {
-        self.folder = self.server.take().map(Server::into_folder);
+        self.dir = self.server.take().map(Server::into_dir);
     }
 
     /// Shuts the node down cleanly.
@@ -117,49 +124,49 @@ impl Node {
     }
 
     #[track_caller]
-    pub fn ask(&self, args: &[&str]) -> Reply {
-        self.client().ask(args)
+    pub fn call(&self, args: &[&str]) -> Reply {
+        self.client().call(args)
     }
 
     #[track_caller]
-    pub fn obeys(&self, args: &[&str]) {
-        assert_eq!(self.ask(args), status("OK"), "{}: {args:?}", self.port);
+    pub fn call_ok(&self, args: &[&str]) {
+        assert_eq!(self.call(args), status("OK"), "{}: {args:?}", self.port);
     }
 
     /// Its own line in CLUSTER NODES.
-    pub fn line(&self) -> String {
-        let nodes = self.ask(&["CLUSTER", "NODES"]).text();
+    pub fn myself_line(&self) -> String {
+        let nodes = self.call(&["CLUSTER", "NODES"]).text();
         nodes.lines().find(|line| line.contains("myself")).unwrap_or_default().to_owned()
     }
 
     pub fn id(&self) -> String {
-        self.ask(&["CLUSTER", "MYID"]).text()
+        self.call(&["CLUSTER", "MYID"]).text()
     }
 
     pub fn is_master(&self) -> bool {
-        self.line().contains("master")
+        self.myself_line().contains("master")
     }
 
     /// It can be used, and has the data that it should have.
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         let mut client = self.client();
-        let is_ok = client.ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
+        let is_ok = client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
         is_ok && (client.info("role") == "master" || client.info("master_link_status") == "up")
     }
 
     /// Returns true if this node has completed the handshake with every running node of `cluster`.
     pub fn knows_all_of(&self, cluster: &Cluster) -> bool {
-        let text = self.ask(&["CLUSTER", "NODES"]).text();
+        let text = self.call(&["CLUSTER", "NODES"]).text();
         let is_known = |node: &Node| {
-            let bus_port = format!("@{}", node.known + 10_000);
+            let bus_port = format!("@{}", node.announced_port + 10_000);
             text.contains(&node.id())
                 && !text.lines().any(|line| line.contains(&bus_port) && line.contains("handshake"))
         };
         cluster.0.iter().filter(|node| node.is_up()).all(is_known)
     }
 
-    pub fn follows(&self, master: &Node) -> bool {
-        self.line().contains(&format!("slave {} ", master.id())) && self.is_well()
+    pub fn is_replica_of(&self, master: &Node) -> bool {
+        self.myself_line().contains(&format!("slave {} ", master.id())) && self.is_healthy()
     }
 }
 
@@ -184,7 +191,7 @@ impl Cluster {
     #[track_caller]
     pub fn form(programs: Vec<PathBuf>, masters: usize) -> Cluster {
         let hosts = vec!["127.0.0.1"; programs.len()];
-        Cluster::at(&hosts, programs, masters)
+        Cluster::on_hosts(&hosts, programs, masters)
     }
 
     /// The same with nothing but TLS between the nodes.
@@ -197,16 +204,22 @@ impl Cluster {
 
     /// The same with an address for each.
     #[track_caller]
-    pub fn at(hosts: &[&'static str], programs: Vec<PathBuf>, masters: usize) -> Cluster {
+    pub fn on_hosts(hosts: &[&'static str], programs: Vec<PathBuf>, masters: usize) -> Cluster {
         let first = cluster_ports(programs.len() as u16);
         Cluster::on_ports(first, first, hosts, programs, masters)
     }
 
     #[track_caller]
-    fn on_ports(first: u16, known: u16, hosts: &[&'static str], programs: Vec<PathBuf>, masters: usize) -> Cluster {
+    fn on_ports(
+        first: u16,
+        first_announced: u16,
+        hosts: &[&'static str],
+        programs: Vec<PathBuf>,
+        masters: usize,
+    ) -> Cluster {
         let node = |((program, port), host): ((PathBuf, u16), &&'static str)| Node {
             host,
-            known: known + port - first,
+            announced_port: first_announced + port - first,
             ..Node::on_port(program, port)
         };
         Cluster::from_nodes(programs.into_iter().zip(first..).zip(hosts).map(node).collect(), masters)
@@ -217,18 +230,18 @@ impl Cluster {
     pub fn from_nodes(mut nodes: Vec<Node>, masters: usize) -> Cluster {
         for (node, epoch) in nodes.iter_mut().zip(1..) {
             node.start();
-            node.obeys(&["CLUSTER", "SET-CONFIG-EPOCH", &i32::to_string(&epoch)]);
+            node.call_ok(&["CLUSTER", "SET-CONFIG-EPOCH", &i32::to_string(&epoch)]);
         }
         for (at, node) in nodes[..masters].iter().enumerate() {
             let (from, to) = (16384 * at / masters, 16384 * (at + 1) / masters - 1);
-            node.obeys(&["CLUSTER", "ADDSLOTSRANGE", &from.to_string(), &to.to_string()]);
+            node.call_ok(&["CLUSTER", "ADDSLOTSRANGE", &from.to_string(), &to.to_string()]);
         }
         let cluster = Cluster(nodes);
         cluster.meet_all();
         for (at, node) in cluster.0[masters..].iter().enumerate() {
-            node.obeys(&["CLUSTER", "REPLICATE", &cluster[at % masters].id()]);
+            node.call_ok(&["CLUSTER", "REPLICATE", &cluster[at % masters].id()]);
         }
-        cluster.until_well();
+        cluster.wait_until_healthy();
         cluster
     }
 
@@ -248,9 +261,11 @@ impl Cluster {
         // MEET is repeated because a handshake that exceeds the node timeout is abandoned, possibly by one side only.
         wait_until("all nodes to know each other", || {
             for node in &running {
-                let text = node.ask(&["CLUSTER", "NODES"]).text();
-                for other in running.iter().filter(|other| !text.contains(&format!("@{}", other.known + 10_000))) {
-                    node.obeys(&["CLUSTER", "MEET", other.host, &other.known.to_string()]);
+                let text = node.call(&["CLUSTER", "NODES"]).text();
+                for other in
+                    running.iter().filter(|other| !text.contains(&format!("@{}", other.announced_port + 10_000)))
+                {
+                    node.call_ok(&["CLUSTER", "MEET", other.host, &other.announced_port.to_string()]);
                 }
             }
             running.iter().all(|node| node.knows_all_of(self))
@@ -258,15 +273,15 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub fn until_well(&self) {
-        wait_until("all nodes to be well", || self.0.iter().all(Node::is_well));
+    pub fn wait_until_healthy(&self) {
+        wait_until("all nodes to be well", || self.0.iter().all(Node::is_healthy));
     }
 
     /// A hash tag whose slot this master has.
     #[track_caller]
     pub fn tag_of(&self, node: usize) -> String {
         let mut client = self.0[node].client();
-        let is_here = |tag: &String| client.ask(&["GET", &format!("{{{tag}}}")]) == Reply::Nil;
+        let is_here = |tag: &String| client.call(&["GET", &format!("{{{tag}}}")]) == Reply::Nil;
         (0..).map(|number: u32| number.to_string()).find(is_here).unwrap()
     }
 }

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use redstart::base::crc64;
 
-use crate::harness::lacking::reference;
-use crate::harness::{Client, Folder, Reply, Server, binary, bulk, status, wait_until};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, status, wait_until};
 
 /// Creates the keys that the cases work on. Group `g` has 1-0 to 4-0 pending, except for 2-0.
 const SETUP: &str = "FLUSHALL; MSET a old b abc n 10; SET t 5 EX 9000; HSET h f 1 g 2; ZADD z 1 x 2 y; ZADD y 5 x; \
@@ -96,7 +96,7 @@ fn other_replica() -> Option<PathBuf> {
 
 impl Pair {
     fn with_older_replica() -> Option<Pair> {
-        other_replica().or_else(|| reference("redis-server")).map(|program| Pair::new(&program))
+        other_replica().or_else(|| redis7_binary("redis-server")).map(|program| Pair::new(&program))
     }
 
     fn new(program: &Path) -> Pair {
@@ -104,11 +104,11 @@ impl Pair {
         let mut command = Command::new(program);
         command.args(["--bind", "127.0.0.1", "--save", "", "--enable-debug-command", "local"]);
         command.args(["--replicaof", "127.0.0.1", &first.port.to_string()]);
-        let second = Server::by_command(Folder::new(), &mut command);
+        let second = Server::from_command(TempDir::new(), &mut command);
         let second = second.unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
         let (master, mut replica) = (first.client(), second.client());
         wait_until("the full sync", || replica.info("master_link_status") == "up");
-        let has_field_expiry = replica.ask(&["COMMAND", "INFO", "hpexpireat"]).list()[0] != Reply::Nil;
+        let has_field_expiry = replica.call(&["COMMAND", "INFO", "hpexpireat"]).list()[0] != Reply::Nil;
         Pair { master, replica, has_field_expiry, _servers: [first, second] }
     }
 
@@ -116,7 +116,7 @@ impl Pair {
     fn run(&mut self, prefix: &[&str], commands: &str) {
         for command in commands.split("; ") {
             let args: Vec<&str> = prefix.iter().copied().chain(command.split(' ')).collect();
-            let reply = self.master.ask(&args);
+            let reply = self.master.call(&args);
             assert!(!matches!(reply, Reply::Error(_)), "{command}: {reply:?}");
         }
     }
@@ -124,7 +124,7 @@ impl Pair {
     fn state(&self) -> impl Fn(&mut Client) -> Vec<Reply> + use<> {
         let has_field_expiry = self.has_field_expiry;
         move |client| {
-            let mut keys: Vec<String> = client.ask(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
+            let mut keys: Vec<String> = client.call(&["KEYS", "*"]).list().iter().map(Reply::text).collect();
             keys.sort();
             keys.iter().flat_map(|key| describe_key(client, key, has_field_expiry)).collect()
         }
@@ -132,7 +132,7 @@ impl Pair {
 
     #[track_caller]
     fn assert_same_data(&mut self, case: &str) {
-        assert_eq!(self.master.ask(&["WAIT", "1", "0"]), Reply::Int(1));
+        assert_eq!(self.master.call(&["WAIT", "1", "0"]), Reply::Int(1));
         assert_eq!(self.replica.info("unexpected_error_replies"), "0", "{case}");
         let state = self.state();
         assert_eq!(state(&mut self.replica), state(&mut self.master), "{case}");
@@ -168,31 +168,31 @@ impl Pair {
 
 /// Returns the value, the expire times and the pending entries of a key, in a form that is the same on all servers.
 fn describe_key(client: &mut Client, key: &str, has_field_expiry: bool) -> Vec<Reply> {
-    let mut parts = vec![bulk(key), client.ask(&["PEXPIRETIME", key])];
-    match client.ask(&["TYPE", key]).text().as_str() {
+    let mut parts = vec![bulk(key), client.call(&["PEXPIRETIME", key])];
+    match client.call(&["TYPE", key]).text().as_str() {
         "hash" => {
-            let mut fields: Vec<String> = client.ask(&["HKEYS", key]).list().iter().map(Reply::text).collect();
+            let mut fields: Vec<String> = client.call(&["HKEYS", key]).list().iter().map(Reply::text).collect();
             fields.sort();
             for field in fields {
-                parts.extend([bulk(&field), client.ask(&["HGET", key, &field])]);
-                parts.extend(has_field_expiry.then(|| client.ask(&["HPEXPIRETIME", key, "FIELDS", "1", &field])));
+                parts.extend([bulk(&field), client.call(&["HGET", key, &field])]);
+                parts.extend(has_field_expiry.then(|| client.call(&["HPEXPIRETIME", key, "FIELDS", "1", &field])));
             }
         }
         "zset" => {
-            for pair in client.ask(&["ZRANGE", key, "0", "-1", "WITHSCORES"]).list().chunks(2) {
+            for pair in client.call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]).list().chunks(2) {
                 parts.extend([pair[0].clone(), bulk(&pair[1].text().parse::<f64>().unwrap().to_string())]);
             }
         }
         "stream" => {
-            parts.push(client.ask(&["XRANGE", key, "-", "+"]));
+            parts.push(client.call(&["XRANGE", key, "-", "+"]));
             // Name, consumers, pending, last-delivered-id and entries-read, but not the lag, which releases estimate
             // differently.
-            parts.extend_from_slice(&client.ask(&["XINFO", "GROUPS", key]).list()[0].list()[..10]);
-            for entry in client.ask(&["XPENDING", key, "g", "-", "+", "100"]).list() {
+            parts.extend_from_slice(&client.call(&["XINFO", "GROUPS", key]).list()[0].list()[..10]);
+            for entry in client.call(&["XPENDING", key, "g", "-", "+", "100"]).list() {
                 parts.extend([0, 1, 3].map(|i| entry.list()[i].clone()));
             }
         }
-        _ => parts.push(client.ask(&["DEBUG", "DIGEST-VALUE", key])),
+        _ => parts.push(client.call(&["DEBUG", "DIGEST-VALUE", key])),
     }
     parts
 }
@@ -212,7 +212,7 @@ fn newer_commands_give_the_same_data_on_the_replica() {
 fn every_write_command_that_the_replica_lacks_has_a_case() {
     let Some(mut pair) = Pair::with_older_replica() else { return };
     let names = |client: &mut Client| -> BTreeSet<String> {
-        client.ask(&["COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"]).list().iter().map(Reply::text).collect()
+        client.call(&["COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"]).list().iter().map(Reply::text).collect()
     };
     let commands = CASES.iter().chain(FIELD_EXPIRY_CASES).flat_map(|case| case.split("; "));
     let covered: BTreeSet<String> =
@@ -227,15 +227,15 @@ fn restore_of_newer_payloads_reaches_the_replica() {
     let Some(mut pair) = Pair::with_older_replica() else { return };
     let listpack_set = b"\x14\x0a\x0a\0\0\0\x01\0\x81x\x02\xff";
     let code = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
-    assert_eq!(pair.master.ask(&["FUNCTION", "LOAD", code]), bulk("lib"));
-    let Reply::Bulk(functions) = pair.master.ask(&["FUNCTION", "DUMP"]) else { panic!("expected a bulk string") };
+    assert_eq!(pair.master.call(&["FUNCTION", "LOAD", code]), bulk("lib"));
+    let Reply::Bulk(functions) = pair.master.call(&["FUNCTION", "DUMP"]) else { panic!("expected a bulk string") };
     for version in [11, 12, 14, 80] {
         pair.run(&[], "FLUSHALL; FUNCTION FLUSH");
         pair.send_payload("RESTORE string 9000000 @", &payload(b"\x00\x01v", version));
         pair.send_payload("RESTORE set 0 @ REPLACE", &payload(listpack_set, version));
         pair.send_payload("FUNCTION RESTORE @ REPLACE", &payload(&functions[..functions.len() - 10], version));
         pair.assert_same_data(&format!("version {version}"));
-        assert_eq!(pair.replica.ask(&["FUNCTION", "LIST"]).list().len(), 1);
+        assert_eq!(pair.replica.call(&["FUNCTION", "LIST"]).list().len(), 1);
     }
 }
 
@@ -245,7 +245,7 @@ fn hash_field_expiry_reaches_a_replica_that_supports_it() {
     let mut pair = Pair::new(&other_replica().unwrap_or_else(binary));
     pair.check(FIELD_EXPIRY_CASES);
     pair.run(&[], "FLUSHALL; HSET h f 1 g 2 7 3 kept 4; HEXPIRE h 9000 FIELDS 2 f 7; HEXPIRE h 8000 FIELDS 1 g");
-    let Reply::Bulk(dump) = pair.master.ask(&["DUMP", "h"]) else { panic!("DUMP returns a bulk string") };
+    let Reply::Bulk(dump) = pair.master.call(&["DUMP", "h"]) else { panic!("DUMP returns a bulk string") };
     pair.send_payload("RESTORE copy 9000000 @", &dump);
     let valkey_hash = [&b"\x16\x01\x01f\x01v"[..], &4_102_444_800_000_i64.to_le_bytes()].concat();
     pair.send_payload("RESTORE h 0 @ REPLACE", &payload(&valkey_hash, 80));

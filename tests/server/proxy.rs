@@ -16,16 +16,16 @@ use std::time::Duration;
 pub enum Mode {
     Open = 0,
     /// Nothing passes, nothing is refused.
-    Silent = 1,
+    Stalled = 1,
     /// Some 200 KB a second.
     Slow = 2,
     /// Whatever connects is closed at once.
     Closed = 3,
 }
 
-const PIECE: usize = 16 * 1024;
-const SLOW_PIECE: usize = 2 * 1024;
-const STEP: Duration = Duration::from_millis(10);
+const CHUNK_SIZE: usize = 16 * 1024;
+const SLOW_CHUNK_SIZE: usize = 2 * 1024;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 struct State {
@@ -33,7 +33,7 @@ struct State {
     mode: AtomicU8,
     /// Connections of an earlier epoch are closed.
     epoch: AtomicU64,
-    over: AtomicBool,
+    stopped: AtomicBool,
 }
 
 impl State {
@@ -60,7 +60,7 @@ impl Proxy {
         Proxy { state, port }
     }
 
-    pub fn aim(&self, target: u16) {
+    pub fn set_target(&self, target: u16) {
         self.state.target.store(target, Ordering::SeqCst);
     }
 
@@ -79,43 +79,47 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.state.over.store(true, Ordering::SeqCst);
+        self.state.stopped.store(true, Ordering::SeqCst);
         self.cut();
     }
 }
 
 fn accept(listener: &TcpListener, state: &Arc<State>) {
-    while !state.over.load(Ordering::SeqCst) {
+    while !state.stopped.load(Ordering::SeqCst) {
         match listener.accept() {
-            Ok((near, _)) if !state.is(Mode::Closed) => {
+            Ok((downstream, _)) if !state.is(Mode::Closed) => {
                 let epoch = state.epoch.load(Ordering::SeqCst);
-                let Ok(far) = TcpStream::connect(("127.0.0.1", state.target.load(Ordering::SeqCst))) else { continue };
-                for (from, to) in [(near.try_clone(), far.try_clone()), (far.try_clone(), near.try_clone())] {
+                let Ok(upstream) = TcpStream::connect(("127.0.0.1", state.target.load(Ordering::SeqCst))) else {
+                    continue;
+                };
+                for (from, to) in
+                    [(downstream.try_clone(), upstream.try_clone()), (upstream.try_clone(), downstream.try_clone())]
+                {
                     let (from, to, state) = (from.unwrap(), to.unwrap(), Arc::clone(state));
                     thread::spawn(move || forward(from, to, &state, epoch));
                 }
             }
-            _ => thread::sleep(STEP),
+            _ => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
 fn forward(mut from: TcpStream, mut to: TcpStream, state: &State, epoch: u64) {
-    let mut piece = [0; PIECE];
-    from.set_read_timeout(Some(STEP)).unwrap();
+    let mut buf = [0; CHUNK_SIZE];
+    from.set_read_timeout(Some(POLL_INTERVAL)).unwrap();
     to.set_nodelay(true).unwrap();
     while state.epoch.load(Ordering::SeqCst) == epoch {
-        if state.is(Mode::Silent) {
-            thread::sleep(STEP);
+        if state.is(Mode::Stalled) {
+            thread::sleep(POLL_INTERVAL);
             continue;
         }
         let slow = state.is(Mode::Slow);
         if slow {
-            thread::sleep(STEP);
+            thread::sleep(POLL_INTERVAL);
         }
-        match from.read(&mut piece[..if slow { SLOW_PIECE } else { PIECE }]) {
+        match from.read(&mut buf[..if slow { SLOW_CHUNK_SIZE } else { CHUNK_SIZE }]) {
             Ok(0) => break,
-            Ok(n) if to.write_all(&piece[..n]).is_err() => break,
+            Ok(n) if to.write_all(&buf[..n]).is_err() => break,
             Ok(_) => {}
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => {}
             Err(_) => break,
@@ -127,24 +131,24 @@ fn forward(mut from: TcpStream, mut to: TcpStream, state: &State, epoch: u64) {
 }
 
 #[test]
-fn a_proxy_forwards_is_silent_and_cuts() {
+fn proxy_forwards_throttles_and_closes_connections() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy = Proxy::to(listener.local_addr().unwrap().port());
-    let mut near = TcpStream::connect(("127.0.0.1", proxy.port)).unwrap();
-    near.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    let (mut far, _) = listener.accept().unwrap();
-    far.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    let mut downstream = TcpStream::connect(("127.0.0.1", proxy.port)).unwrap();
+    downstream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    let (mut upstream, _) = listener.accept().unwrap();
+    upstream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     let mut bytes = [0; 4];
-    near.write_all(b"ping").unwrap();
-    far.read_exact(&mut bytes).unwrap();
+    downstream.write_all(b"ping").unwrap();
+    upstream.read_exact(&mut bytes).unwrap();
     assert_eq!(&bytes, b"ping");
     proxy.set(Mode::Slow);
-    far.write_all(b"pong").unwrap();
-    near.read_exact(&mut bytes).unwrap();
+    upstream.write_all(b"pong").unwrap();
+    downstream.read_exact(&mut bytes).unwrap();
     assert_eq!(&bytes, b"pong");
     proxy.set(Mode::Closed);
-    assert!(matches!(near.read(&mut bytes), Ok(0) | Err(_)), "the near end is closed");
-    assert!(matches!(far.read(&mut bytes), Ok(0) | Err(_)), "so is the far end");
+    assert!(matches!(downstream.read(&mut bytes), Ok(0) | Err(_)), "the near end is closed");
+    assert!(matches!(upstream.read(&mut bytes), Ok(0) | Err(_)), "so is the far end");
     let mut refused = TcpStream::connect(("127.0.0.1", proxy.port)).unwrap();
     refused.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     assert!(matches!(refused.read(&mut bytes), Ok(0) | Err(_)), "who comes is closed at once");

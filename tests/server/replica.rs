@@ -9,14 +9,14 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::Signal;
 
-use crate::harness::lacking::reference;
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, free_port, status, wait_until};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, free_port, status, wait_until};
 
 const REPLICA: &str = "save \"\"\nenable-debug-command local\n";
 const MASTER: &str = "save \"\"\nrepl-diskless-sync yes\nrepl-diskless-sync-delay 0\nenable-debug-command local\n";
 
-fn follow(replica: &mut Client, port: u16) {
-    assert_eq!(replica.ask(&["REPLICAOF", "127.0.0.1", &port.to_string()]), status("OK"));
+fn replicaof(replica: &mut Client, port: u16) {
+    assert_eq!(replica.call(&["REPLICAOF", "127.0.0.1", &port.to_string()]), status("OK"));
 }
 
 fn wait_for_link(replica: &mut Client) {
@@ -24,34 +24,34 @@ fn wait_for_link(replica: &mut Client) {
 }
 
 /// Until the replica has all that its master has.
-fn wait_for_all(master: &mut Client, replica: &mut Client) {
+fn wait_for_offset_sync(master: &mut Client, replica: &mut Client) {
     let offset = master.info("master_repl_offset");
     wait_until("the replica has all", || replica.info("slave_repl_offset") == offset);
 }
 
-struct Reference {
+struct RedisServer {
     child: Child,
     port: u16,
-    _folder: Folder,
+    _dir: TempDir,
 }
 
-impl Reference {
+impl RedisServer {
     /// A real 7.0.15, where the machine has one.
-    fn start() -> Option<Reference> {
-        let program = reference("redis-server")?;
-        let (folder, port) = (Folder::new(), free_port());
+    fn start() -> Option<RedisServer> {
+        let program = redis7_binary("redis-server")?;
+        let (dir, port) = (TempDir::new(), free_port());
         let child = Command::new(program)
             .args(["--port", &port.to_string(), "--save", "", "--repl-diskless-sync-delay", "0"])
-            .args(["--dir", folder.path().to_str().unwrap(), "--repl-diskless-sync", "no"])
+            .args(["--dir", dir.path().to_str().unwrap(), "--repl-diskless-sync", "no"])
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
         wait_until("the reference listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
-        Some(Reference { child, port, _folder: folder })
+        Some(RedisServer { child, port, _dir: dir })
     }
 }
 
-impl Drop for Reference {
+impl Drop for RedisServer {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -59,98 +59,98 @@ impl Drop for Reference {
 }
 
 #[test]
-fn a_reference_master_is_followed_cut_off_and_followed_again() {
-    let Some(reference) = Reference::start() else { return };
-    let mut master = Client::connect(reference.port);
+fn replica_of_redis_master_uses_psync_after_disconnects_and_restart() {
+    let Some(redis) = RedisServer::start() else { return };
+    let mut master = Client::connect(redis.port);
     for i in 0..2_000 {
-        master.ask(&["SET", &format!("key:{i}"), "value"]);
+        master.call(&["SET", &format!("key:{i}"), "value"]);
     }
     let server = Server::with_config("save 3600 1\nenable-debug-command local\n");
     let mut replica = server.client();
-    follow(&mut replica, reference.port);
+    replicaof(&mut replica, redis.port);
     wait_for_link(&mut replica);
     for command in [&["MULTI"][..], &["INCR", "n"], &["SELECT", "3"], &["LPUSH", "l", "a", "b"], &["EXEC"]] {
-        master.ask(command);
+        master.call(command);
     }
-    wait_for_all(&mut master, &mut replica);
-    assert_eq!(replica.ask(&["DBSIZE"]), Reply::Int(2_001));
-    replica.ask(&["SELECT", "3"]);
-    assert_eq!(replica.ask(&["LRANGE", "l", "0", "-1"]), Reply::Array(vec![bulk("b"), bulk("a")]));
-    assert!(replica.ask(&["CLIENT", "LIST", "TYPE", "master"]).text().contains("flags=M"));
+    wait_for_offset_sync(&mut master, &mut replica);
+    assert_eq!(replica.call(&["DBSIZE"]), Reply::Int(2_001));
+    replica.call(&["SELECT", "3"]);
+    assert_eq!(replica.call(&["LRANGE", "l", "0", "-1"]), Reply::Array(vec![bulk("b"), bulk("a")]));
+    assert!(replica.call(&["CLIENT", "LIST", "TYPE", "master"]).text().contains("flags=M"));
 
-    master.ask(&["CLIENT", "KILL", "TYPE", "replica"]);
-    master.ask(&["SET", "after", "1"]);
+    master.call(&["CLIENT", "KILL", "TYPE", "replica"]);
+    master.call(&["SET", "after", "1"]);
     wait_until("the link is back", || master.info("sync_partial_ok") == "1");
     wait_for_link(&mut replica);
-    replica.ask(&["CLIENT", "KILL", "TYPE", "master"]);
+    replica.call(&["CLIENT", "KILL", "TYPE", "master"]);
     wait_until("the link is back again", || master.info("sync_partial_ok") == "2");
     wait_for_link(&mut replica);
-    wait_for_all(&mut master, &mut replica);
+    wait_for_offset_sync(&mut master, &mut replica);
 
     // The snapshot tells where the stream goes on.
     replica.send(&["SHUTDOWN"]);
-    replica.until_closed();
-    master.ask(&["SELECT", "3"]);
-    master.ask(&["SET", "meanwhile", "1"]);
-    let text = format!("save 3600 1\nreplicaof 127.0.0.1 {}\n", reference.port);
-    let server = Server::in_folder(server.into_folder(), &text);
+    replica.read_until_closed();
+    master.call(&["SELECT", "3"]);
+    master.call(&["SET", "meanwhile", "1"]);
+    let config = format!("save 3600 1\nreplicaof 127.0.0.1 {}\n", redis.port);
+    let server = Server::in_dir(server.into_dir(), &config);
     let mut replica = server.client();
     wait_for_link(&mut replica);
-    wait_for_all(&mut master, &mut replica);
-    replica.ask(&["SELECT", "3"]);
-    assert_eq!(replica.ask(&["GET", "meanwhile"]), bulk("1"));
+    wait_for_offset_sync(&mut master, &mut replica);
+    replica.call(&["SELECT", "3"]);
+    assert_eq!(replica.call(&["GET", "meanwhile"]), bulk("1"));
     assert_eq!(master.info("sync_full"), "1");
 }
 
 #[test]
-fn what_a_replica_refuses_and_what_it_becomes() {
+fn replica_enforces_read_only_and_stale_data_settings_and_can_be_promoted() {
     let (first, second) = (Server::with_config(MASTER), Server::with_config(REPLICA));
     let (mut master, mut replica) = (first.client(), second.client());
-    master.ask(&["SET", "k", "1"]);
-    follow(&mut replica, first.port);
+    master.call(&["SET", "k", "1"]);
+    replicaof(&mut replica, first.port);
     wait_for_link(&mut replica);
     assert_eq!(
-        replica.ask(&["REPLICAOF", "127.0.0.1", &first.port.to_string()]),
+        replica.call(&["REPLICAOF", "127.0.0.1", &first.port.to_string()]),
         status("OK Already connected to specified master")
     );
-    assert_eq!(replica.ask(&["SET", "k", "2"]), error("READONLY You can't write against a read only replica."));
-    assert_eq!(replica.ask(&["GET", "k"]), bulk("1"));
-    replica.ask(&["CONFIG", "SET", "replica-read-only", "no"]);
-    replica.ask(&["SET", "own", "1", "PX", "100"]);
-    let said = replica.ask(&["HELLO", "2"]);
-    assert_eq!(said.list()[10..12], [bulk("role"), bulk("replica")]);
-    wait_until("a key of its own expires", || replica.ask(&["DBSIZE"]) == Reply::Int(1));
+    assert_eq!(replica.call(&["SET", "k", "2"]), error("READONLY You can't write against a read only replica."));
+    assert_eq!(replica.call(&["GET", "k"]), bulk("1"));
+    replica.call(&["CONFIG", "SET", "replica-read-only", "no"]);
+    replica.call(&["SET", "own", "1", "PX", "100"]);
+    let hello = replica.call(&["HELLO", "2"]);
+    assert_eq!(hello.list()[10..12], [bulk("role"), bulk("replica")]);
+    wait_until("a key of its own expires", || replica.call(&["DBSIZE"]) == Reply::Int(1));
 
     let id = replica.info("master_replid");
     assert_eq!(id, master.info("master_replid"));
-    assert_eq!(replica.ask(&["SLAVEOF", "no", "one"]), status("OK"));
+    assert_eq!(replica.call(&["SLAVEOF", "no", "one"]), status("OK"));
     assert_eq!(replica.info("role"), "master");
     assert_eq!(replica.info("master_replid2"), id);
-    follow(&mut replica, 1);
+    replicaof(&mut replica, 1);
     wait_until("the reason", || replica.info("master_link_error").starts_with("127.0.0.1:1 refuses connections"));
-    replica.ask(&["CONFIG", "SET", "replica-serve-stale-data", "no"]);
-    assert!(replica.ask(&["GET", "k"]).text().contains("MASTERDOWN"));
+    replica.call(&["CONFIG", "SET", "replica-serve-stale-data", "no"]);
+    assert!(replica.call(&["GET", "k"]).text().contains("MASTERDOWN"));
 }
 
 /// A master that the test plays: answers each handshake up to PSYNC, and then says `sends`.
-fn play_master(sends: &'static [&'static [u8]]) -> u16 {
+fn start_fake_master(psync_replies: &'static [&'static [u8]]) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
-        for (turn, stream) in listener.incoming().enumerate() {
+        for (attempt, stream) in listener.incoming().enumerate() {
             let mut stream = stream.unwrap();
             let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
             while let Some(Ok(line)) = lines.next() {
                 let answer: &[u8] = match line.to_ascii_uppercase().as_str() {
                     "PING" => b"+PONG\r\n",
                     "REPLCONF" => b"+OK\r\n",
-                    "PSYNC" => sends[turn.min(sends.len() - 1)],
+                    "PSYNC" => psync_replies[attempt.min(psync_replies.len() - 1)],
                     _ => continue,
                 };
                 if stream.write_all(answer).is_err() {
                     break;
                 }
-                if line == "PSYNC" && turn + 1 < sends.len() {
+                if line == "PSYNC" && attempt + 1 < psync_replies.len() {
                     break;
                 }
             }
@@ -160,19 +160,19 @@ fn play_master(sends: &'static [&'static [u8]]) -> u16 {
 }
 
 #[test]
-fn a_bad_data_set_leaves_the_old_one_and_the_server_alone() {
+fn full_sync_with_corrupt_rdb_keeps_old_dataset() {
     for load in ["disabled", "swapdb"] {
         let server = Server::with_config(&format!("{REPLICA}repl-diskless-load {load}\n"));
         let mut client = server.client();
-        client.ask(&["SET", "old", "data"]);
-        let port = play_master(&[
+        client.call(&["SET", "old", "data"]);
+        let port = start_fake_master(&[
             b"+FULLRESYNC 0123456789012345678901234567890123456789 7\r\n$EOF:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa\r\n\
               REDIS0010 this is no data set at all, whatever it says of itself\
               aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
         ]);
-        follow(&mut client, port);
+        replicaof(&mut client, port);
         wait_until("the reason", || client.info("master_link_error").contains("cannot be loaded"));
-        assert_eq!(client.ask(&["GET", "old"]), bulk("data"), "{load}");
+        assert_eq!(client.call(&["GET", "old"]), bulk("data"), "{load}");
         assert_eq!(client.info("master_link_status"), "down");
         assert!(server.log().contains("The next attempt to reach the master is made in"));
     }
@@ -180,7 +180,7 @@ fn a_bad_data_set_leaves_the_old_one_and_the_server_alone() {
 
 /// What a checksum cannot tell, since the master has summed up what it should not have sent.
 #[test]
-fn a_data_set_that_cannot_be_loaded_costs_nothing_whatever_its_sum_says() {
+fn full_sync_with_unloadable_rdb_keeps_old_dataset_without_checksum_error() {
     const BAD: [(&[u8], &str); 3] = [
         (b"\xfe\x00\x00\x03new\x011\x63\x01k\x01v", "99"),
         (b"\xfe\x63\x00\x03new\x011", "more than 16 databases"),
@@ -196,94 +196,94 @@ fn a_data_set_that_cannot_be_loaded_costs_nothing_whatever_its_sum_says() {
         let answer: &'static [u8] = answer.leak();
         let server = Server::with_config(REPLICA);
         let mut client = server.client();
-        client.ask(&["SET", "old", "data"]);
-        follow(&mut client, play_master(vec![answer].leak()));
+        client.call(&["SET", "old", "data"]);
+        replicaof(&mut client, start_fake_master(vec![answer].leak()));
         wait_until("the reason", || client.info("master_link_error").contains(why));
-        assert_eq!(client.ask(&["GET", "old"]), bulk("data"), "{why}");
+        assert_eq!(client.call(&["GET", "old"]), bulk("data"), "{why}");
         wait_until("another attempt", || server.log().matches("Full resync from master").count() > 1);
-        assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(1), "{why}");
+        assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1), "{why}");
         assert!(!server.log().contains("Flushing old data"), "{why}");
     }
 }
 
 #[test]
-fn a_stream_without_sense_is_given_up_and_begun_anew() {
+fn protocol_error_in_replication_stream_triggers_full_sync() {
     // An empty data set of version 10 without a checksum, then commands.
     const EMPTY: &[u8] =
         b"+FULLRESYNC 0123456789012345678901234567890123456789 7\r\n$18\r\nREDIS0010\xff\0\0\0\0\0\0\0\0\
         *3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n*3\r\n$x\r\n";
     let server = Server::with_config(REPLICA);
     let mut client = server.client();
-    follow(&mut client, play_master(&[EMPTY]));
+    replicaof(&mut client, start_fake_master(&[EMPTY]));
     wait_until("the reason", || client.info("master_link_error").contains("makes no sense"));
-    assert_eq!(client.ask(&["GET", "a"]), bulk("1"));
+    assert_eq!(client.call(&["GET", "a"]), bulk("1"));
     wait_until("another attempt", || server.log().matches("Full resync from master").count() > 1);
 }
 
 #[test]
-fn a_replica_ends_over_an_error_if_it_was_told_to() {
+fn propagation_error_behavior_panic_on_replicas_stops_replica() {
     const DATA: &[u8] =
         b"+FULLRESYNC 0123456789012345678901234567890123456789 7\r\n$18\r\nREDIS0010\xff\0\0\0\0\0\0\0\0\
         *3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nx\r\n*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
     let mut server = Server::with_config(REPLICA);
     let mut client = server.client();
-    follow(&mut client, play_master(&[DATA]));
-    let said = "This replica is sending an error to its master: 'ERR value is not an integer or out of range'";
-    wait_until("it goes on", || server.log().contains(said));
-    assert_eq!(client.ask(&["GET", "a"]), bulk("x"));
-    client.ask(&["REPLICAOF", "NO", "ONE"]);
-    client.ask(&["CONFIG", "SET", "propagation-error-behavior", "panic-on-replicas"]);
-    follow(&mut client, play_master(&[DATA]));
+    replicaof(&mut client, start_fake_master(&[DATA]));
+    let message = "This replica is sending an error to its master: 'ERR value is not an integer or out of range'";
+    wait_until("it goes on", || server.log().contains(message));
+    assert_eq!(client.call(&["GET", "a"]), bulk("x"));
+    client.call(&["REPLICAOF", "NO", "ONE"]);
+    client.call(&["CONFIG", "SET", "propagation-error-behavior", "panic-on-replicas"]);
+    replicaof(&mut client, start_fake_master(&[DATA]));
     assert_ne!(server.wait(), Some(0));
     assert!(server.log().contains("This replica panicked sending an error to its master after processing the command"));
 }
 
 #[test]
-fn a_data_set_is_loaded_as_it_comes() {
+fn diskless_load_parses_rdb_from_socket() {
     for load in ["on-empty-db", "swapdb"] {
         let first = Server::with_config(MASTER);
         let second = Server::with_config(&format!("{REPLICA}repl-diskless-load {load}\n"));
         let (mut master, mut replica) = (first.client(), second.client());
-        master.ask(&["DEBUG", "POPULATE", "10000", "key", "100"]);
-        follow(&mut replica, first.port);
+        master.call(&["DEBUG", "POPULATE", "10000", "key", "100"]);
+        replicaof(&mut replica, first.port);
         wait_for_link(&mut replica);
-        master.ask(&["SET", "more", "1"]);
-        wait_for_all(&mut master, &mut replica);
-        assert_eq!(master.ask(&["DEBUG", "DIGEST"]), replica.ask(&["DEBUG", "DIGEST"]), "{load}");
+        master.call(&["SET", "more", "1"]);
+        wait_for_offset_sync(&mut master, &mut replica);
+        assert_eq!(master.call(&["DEBUG", "DIGEST"]), replica.call(&["DEBUG", "DIGEST"]), "{load}");
         assert!(second.log().contains("to parser"));
     }
 }
 
 #[test]
-fn exec_is_refused_during_a_load_like_what_it_would_run() {
+fn exec_during_load_is_rejected_if_a_queued_command_would_be() {
     for (load, queued) in [("disabled", ["GET", "key:1", ""]), ("swapdb", ["REPLICAOF", "NO", "ONE"])] {
         let first = Server::with_config(&format!("{MASTER}repl-backlog-size 16kb\n"));
         let second = Server::with_config(&format!("{REPLICA}repl-diskless-load {load}\n"));
         let (mut master, mut replica, mut client) = (first.client(), second.client(), second.client());
-        master.ask(&["DEBUG", "POPULATE", "3000", "key", "100"]);
-        follow(&mut replica, first.port);
+        master.call(&["DEBUG", "POPULATE", "3000", "key", "100"]);
+        replicaof(&mut replica, first.port);
         wait_for_link(&mut replica);
-        replica.ask(&["CONFIG", "SET", "key-load-delay", "1000", "loading-process-events-interval-bytes", "1024"]);
-        client.ask(&["MULTI"]);
+        replica.call(&["CONFIG", "SET", "key-load-delay", "1000", "loading-process-events-interval-bytes", "1024"]);
+        client.call(&["MULTI"]);
         let words = queued.split(|word| word.is_empty()).next().unwrap();
-        assert_eq!(client.ask(words), status("QUEUED"));
+        assert_eq!(client.call(words), status("QUEUED"));
         // It misses more than the backlog holds.
         second.signal(Signal::SIGSTOP);
-        master.ask(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
-        master.ask(&["SET", "more", &"x".repeat(40_000)]);
+        master.call(&["CLIENT", "KILL", "TYPE", "REPLICA"]);
+        master.call(&["SET", "more", &"x".repeat(40_000)]);
         second.signal(Signal::SIGCONT);
         let field = if load == "swapdb" { "async_loading" } else { "loading" };
         wait_until("it loads", || replica.info(field) == "1");
         let why = "EXECABORT Transaction discarded because of: LOADING Redis is loading the dataset in memory";
-        assert_eq!(client.ask(&["EXEC"]), error(why), "{load}");
+        assert_eq!(client.call(&["EXEC"]), error(why), "{load}");
     }
 }
 
 #[test]
-fn a_master_that_is_gone_is_gone_for_whoever_asks_next() {
+fn info_reports_link_down_in_same_iteration_as_master_disconnect() {
     let (first, second) = (Server::with_config(MASTER), Server::with_config(REPLICA));
     let (mut sleeper, mut replica) = (second.client(), second.client());
-    follow(&mut replica, first.port);
+    replicaof(&mut replica, first.port);
     wait_for_link(&mut replica);
     // The end of the connection and the question are there when the replica wakes: both belong to one turn.
     sleeper.send(&["DEBUG", "SLEEP", "0.3"]);
@@ -293,41 +293,41 @@ fn a_master_that_is_gone_is_gone_for_whoever_asks_next() {
 }
 
 #[test]
-fn a_master_that_was_replaced_while_it_was_down_goes_on_where_it_was() {
+fn restarted_old_master_uses_psync_with_promoted_replica() {
     let config = "save 3600 1000000\nrepl-diskless-sync-delay 0\nenable-debug-command local\n";
     let (mut first, second) = (Server::with_config(config), Server::with_config(config));
     let (mut client, mut other) = (first.client(), second.client());
-    follow(&mut other, first.port);
+    replicaof(&mut other, first.port);
     wait_for_link(&mut other);
-    client.ask(&["SELECT", "3"]);
-    client.ask(&["SET", "saved", "1"]);
+    client.call(&["SELECT", "3"]);
+    client.call(&["SET", "saved", "1"]);
     // The replica can be in sync before the master has reaped the child that sent the data.
     wait_until("the end of the transfer", || client.info("rdb_bgsave_in_progress") == "0");
-    assert_eq!(client.ask(&["SAVE"]), status("OK"));
+    assert_eq!(client.call(&["SAVE"]), status("OK"));
     // The stream does not say once more which database this is for.
-    client.ask(&["SET", "later", "1"]);
-    wait_for_all(&mut client, &mut other);
+    client.call(&["SET", "later", "1"]);
+    wait_for_offset_sync(&mut client, &mut other);
     first.signal(Signal::SIGKILL);
     first.wait();
-    other.ask(&["REPLICAOF", "NO", "ONE"]);
-    other.ask(&["SET", "since", "1"]);
-    let mut first = Server::in_folder(first.into_folder(), config);
+    other.call(&["REPLICAOF", "NO", "ONE"]);
+    other.call(&["SET", "since", "1"]);
+    let mut first = Server::in_dir(first.into_dir(), config);
     let mut client = first.client();
     assert_eq!(client.info("role"), "master");
-    follow(&mut client, second.port);
+    replicaof(&mut client, second.port);
     wait_for_link(&mut client);
-    wait_for_all(&mut other, &mut client);
+    wait_for_offset_sync(&mut other, &mut client);
     assert_eq!((other.info("sync_full"), other.info("sync_partial_ok")), ("0".to_owned(), "1".to_owned()));
-    assert_eq!(client.ask(&["DEBUG", "DIGEST"]), other.ask(&["DEBUG", "DIGEST"]));
-    client.ask(&["SELECT", "3"]);
-    assert_eq!(client.ask(&["EXISTS", "saved", "later"]), Reply::Int(2));
+    assert_eq!(client.call(&["DEBUG", "DIGEST"]), other.call(&["DEBUG", "DIGEST"]));
+    client.call(&["SELECT", "3"]);
+    assert_eq!(client.call(&["EXISTS", "saved", "later"]), Reply::Int(2));
 
     // One that has made a change since its start gives that up.
     assert_eq!(first.stop(), Some(0));
-    let first = Server::in_folder(first.into_folder(), config);
+    let first = Server::in_dir(first.into_dir(), config);
     let mut client = first.client();
-    client.ask(&["SET", "own", "1"]);
-    follow(&mut client, second.port);
+    client.call(&["SET", "own", "1"]);
+    replicaof(&mut client, second.port);
     wait_for_link(&mut client);
-    assert_eq!(client.ask(&["EXISTS", "own"]), Reply::Int(0));
+    assert_eq!(client.call(&["EXISTS", "own"]), Reply::Int(0));
 }

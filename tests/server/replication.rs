@@ -8,23 +8,23 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::lacking::reference;
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, free_port, status, wait_until};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, free_port, status, wait_until};
 
 const DISK: &str = "save \"\"\nrepl-diskless-sync no\nenable-debug-command local\n";
 const DISKLESS: &str = "save \"\"\nrepl-diskless-sync yes\nrepl-diskless-sync-delay 0\nenable-debug-command local\n";
 
 /// A replica played by the test.
-struct Peer(BufReader<TcpStream>);
+struct FakeReplica(BufReader<TcpStream>);
 
-impl Peer {
-    fn connect(server: &Server) -> Peer {
+impl FakeReplica {
+    fn connect(server: &Server) -> FakeReplica {
         let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
-        Peer(BufReader::new(stream))
+        FakeReplica(BufReader::new(stream))
     }
 
-    fn say(&mut self, line: &str) {
+    fn send(&mut self, line: &str) {
         self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
     }
 
@@ -39,8 +39,8 @@ impl Peer {
         }
     }
 
-    fn ask(&mut self, line: &str) -> String {
-        self.say(line);
+    fn call(&mut self, line: &str) -> String {
+        self.send(line);
         self.line()
     }
 
@@ -51,14 +51,14 @@ impl Peer {
     }
 
     /// A data set behind its length.
-    fn data_set(&mut self) -> Vec<u8> {
+    fn read_rdb(&mut self) -> Vec<u8> {
         let head = self.line();
         let size = head.strip_prefix('$').and_then(|n| n.parse().ok());
         self.bytes(size.unwrap_or_else(|| panic!("a length: {head}")))
     }
 
     /// A data set between marks.
-    fn marked_data_set(&mut self) -> Vec<u8> {
+    fn read_rdb_with_eof_marker(&mut self) -> Vec<u8> {
         let head = self.line();
         let mark = head.strip_prefix("$EOF:").unwrap_or_else(|| panic!("a mark: {head}")).as_bytes().to_vec();
         let mut bytes = Vec::new();
@@ -92,25 +92,25 @@ fn offset(client: &mut Client) -> u64 {
     client.info("master_repl_offset").parse().unwrap()
 }
 
-fn synced(server: &Server) -> (Peer, String) {
-    let mut peer = Peer::connect(server);
-    assert_eq!(peer.ask("REPLCONF listening-port 7001 capa psync2"), "+OK");
-    let answer = peer.ask("PSYNC ? -1");
+fn connect_and_full_sync(server: &Server) -> (FakeReplica, String) {
+    let mut peer = FakeReplica::connect(server);
+    assert_eq!(peer.call("REPLCONF listening-port 7001 capa psync2"), "+OK");
+    let answer = peer.call("PSYNC ? -1");
     let id = answer.split(' ').nth(1).unwrap().to_string();
     assert!(answer.starts_with("+FULLRESYNC "), "{answer}");
-    assert!(peer.data_set().starts_with(b"REDIS00"));
+    assert!(peer.read_rdb().starts_with(b"REDIS00"));
     (peer, id)
 }
 
 #[test]
-fn a_full_sync_then_every_change() {
+fn full_sync_is_followed_by_stream_of_writes() {
     let server = Server::with_config(DISK);
     let mut client = server.client();
-    client.ask(&["SET", "before", "1"]);
-    let (mut peer, id) = synced(&server);
+    client.call(&["SET", "before", "1"]);
+    let (mut peer, id) = connect_and_full_sync(&server);
     assert_eq!(client.info("master_replid"), id);
     for command in ["SET a 1", "MULTI", "SET b 2", "INCR a", "EXEC", "SELECT 3", "GETDEL a", "SETEX x 100 y", "DEL x"] {
-        client.ask(&command.split(' ').collect::<Vec<_>>());
+        client.call(&command.split(' ').collect::<Vec<_>>());
     }
     let seen = peer.stream_until("DEL x");
     assert_eq!(seen[..6], ["SELECT 0", "SET a 1", "MULTI", "SET b 2", "INCR a", "EXEC"]);
@@ -123,113 +123,113 @@ fn a_full_sync_then_every_change() {
 
 /// A master that dies in between must not have told of a change that it has sent to nobody.
 #[test]
-fn a_change_is_sent_to_replicas_before_its_writer_is_answered() {
+fn write_is_sent_to_replicas_before_client_gets_reply() {
     let server = Server::with_config(&format!("{DISK}unixsocket redis.sock\n"));
     let mut client = server.client();
     // What is written to a Unix socket has arrived when the write is over. TCP may take its time.
-    let mut replica = UnixStream::connect(server.folder().join("redis.sock")).unwrap();
+    let mut replica = UnixStream::connect(server.dir().join("redis.sock")).unwrap();
     replica.write_all(b"SYNC\r\n").unwrap();
     replica.set_nonblocking(true).unwrap();
-    let mut has_at_once = |value: &str| {
-        client.ask(&["SET", "k", value]);
+    let mut is_replicated_before_reply = |value: &str| {
+        client.call(&["SET", "k", value]);
         let mut stream = Vec::new();
         assert_eq!(replica.read_to_end(&mut stream).unwrap_err().kind(), ErrorKind::WouldBlock);
         String::from_utf8_lossy(&stream).contains(&format!("\r\n{value}\r\n"))
     };
-    wait_until("the stream to flow", || has_at_once("first"));
-    (0..2000).for_each(|round| assert!(has_at_once(&format!("round {round}")), "round {round}"));
+    wait_until("the stream to flow", || is_replicated_before_reply("first"));
+    (0..2000).for_each(|round| assert!(is_replicated_before_reply(&format!("round {round}")), "round {round}"));
 }
 
 #[test]
-fn a_replica_goes_on_where_it_was() {
+fn psync_continues_from_requested_offset() {
     let server = Server::with_config(DISK);
     let mut client = server.client();
-    let (peer, id) = synced(&server);
+    let (peer, id) = connect_and_full_sync(&server);
     drop(peer);
-    client.ask(&["SET", "a", "1"]);
-    client.ask(&["SET", "b", "2"]);
+    client.call(&["SET", "a", "1"]);
+    client.call(&["SET", "b", "2"]);
     let end = offset(&mut client);
     // From the first byte that is held, and from the end.
-    let mut peer = Peer::connect(&server);
-    peer.ask("REPLCONF capa psync2");
-    assert_eq!(peer.ask(&format!("PSYNC {id} 1")), format!("+CONTINUE {id}"));
+    let mut peer = FakeReplica::connect(&server);
+    peer.call("REPLCONF capa psync2");
+    assert_eq!(peer.call(&format!("PSYNC {id} 1")), format!("+CONTINUE {id}"));
     assert_eq!(peer.stream_until("SET b 2"), ["SELECT 0", "SET a 1", "SET b 2"]);
-    let mut old = Peer::connect(&server);
-    assert_eq!(old.ask(&format!("PSYNC {id} {}", end + 1)), "+CONTINUE");
-    client.ask(&["SET", "c", "3"]);
+    let mut old = FakeReplica::connect(&server);
+    assert_eq!(old.call(&format!("PSYNC {id} {}", end + 1)), "+CONTINUE");
+    client.call(&["SET", "c", "3"]);
     assert_eq!(old.stream_until("SET c 3"), ["SET c 3"]);
     assert_eq!((client.info("sync_partial_ok"), client.info("sync_partial_err")), ("2".into(), "0".into()));
     // Beyond the end, before the beginning, another history.
     let beyond = offset(&mut client) + 1000;
     for request in [format!("{id} {beyond}"), format!("{id} 0"), format!("{} 1", "0123456789".repeat(4))] {
-        let answer = Peer::connect(&server).ask(&format!("PSYNC {request}"));
+        let answer = FakeReplica::connect(&server).call(&format!("PSYNC {request}"));
         assert!(answer.starts_with(&format!("+FULLRESYNC {id} ")), "{request}: {answer}");
     }
     assert_eq!(client.info("sync_partial_err"), "3");
-    assert_eq!(Peer::connect(&server).ask("PSYNC ? x"), "-ERR value is not an integer or out of range");
+    assert_eq!(FakeReplica::connect(&server).call("PSYNC ? x"), "-ERR value is not an integer or out of range");
 }
 
 #[test]
-fn what_has_left_the_backlog_needs_a_full_sync() {
+fn psync_before_backlog_start_forces_full_sync() {
     let server = Server::with_config(&format!("{DISK}repl-backlog-size 16384\n"));
     let mut client = server.client();
-    let (peer, id) = synced(&server);
+    let (peer, id) = connect_and_full_sync(&server);
     drop(peer);
     wait_until("the replica to be gone", || client.info("connected_slaves") == "0");
     let value = "x".repeat(1000);
     for _ in 0..100 {
-        client.ask(&["SET", "a", &value]);
+        client.call(&["SET", "a", &value]);
     }
     let first: u64 = client.info("repl_backlog_first_byte_offset").parse().unwrap();
     assert!(first > 1, "{first}");
-    let mut peer = Peer::connect(&server);
-    let answer = peer.ask(&format!("PSYNC {id} {}", first - 1));
+    let mut peer = FakeReplica::connect(&server);
+    let answer = peer.call(&format!("PSYNC {id} {}", first - 1));
     assert!(answer.starts_with("+FULLRESYNC"), "{answer}");
-    assert_eq!(Peer::connect(&server).ask(&format!("PSYNC {id} {first}")), "+CONTINUE");
+    assert_eq!(FakeReplica::connect(&server).call(&format!("PSYNC {id} {first}")), "+CONTINUE");
 }
 
 #[test]
-fn several_that_ask_at_once_share_a_diskless_child() {
+fn concurrent_replicas_share_one_diskless_sync_child() {
     let server = Server::with_config(&format!("{DISKLESS}repl-diskless-sync-delay 1\n"));
     let mut client = server.client();
-    client.ask(&["DEBUG", "POPULATE", "2000", "key", "500"]);
-    let mut peers: Vec<Peer> = (0..3).map(|_| Peer::connect(&server)).collect();
+    client.call(&["DEBUG", "POPULATE", "2000", "key", "500"]);
+    let mut peers: Vec<FakeReplica> = (0..3).map(|_| FakeReplica::connect(&server)).collect();
     for peer in &mut peers {
-        peer.ask("REPLCONF capa eof capa psync2");
-        peer.say("PSYNC ? -1");
+        peer.call("REPLCONF capa eof capa psync2");
+        peer.send("PSYNC ? -1");
     }
     let sets: Vec<Vec<u8>> = peers
         .iter_mut()
         .map(|peer| {
             assert!(peer.line().starts_with("+FULLRESYNC"));
-            peer.marked_data_set()
+            peer.read_rdb_with_eof_marker()
         })
         .collect();
     assert!(sets[0].len() > 10_000 && sets[0] == sets[1] && sets[1] == sets[2]);
-    client.ask(&["SET", "a", "1"]);
+    client.call(&["SET", "a", "1"]);
     for peer in &mut peers {
         // The stream begins with the first word of the replica.
-        peer.say("REPLCONF ACK 0");
+        peer.send("REPLCONF ACK 0");
         assert_eq!(peer.stream_until("SET a 1"), ["SELECT 0", "SET a 1"]);
     }
     assert_eq!((client.info("total_forks"), client.info("sync_full")), ("1".into(), "3".into()));
 }
 
 #[test]
-fn who_asks_while_a_snapshot_is_written_for_another_shares_it() {
+fn replicas_attach_to_running_disk_based_sync() {
     let server = Server::with_config(&format!("{DISK}rdb-key-save-delay 2000\n"));
     let mut client = server.client();
-    client.ask(&["DEBUG", "POPULATE", "500", "key", "10"]);
-    let mut peers: Vec<Peer> = (0..3).map(|_| Peer::connect(&server)).collect();
+    client.call(&["DEBUG", "POPULATE", "500", "key", "10"]);
+    let mut peers: Vec<FakeReplica> = (0..3).map(|_| FakeReplica::connect(&server)).collect();
     for peer in &mut peers {
-        peer.ask("REPLCONF capa eof capa psync2");
-        assert!(peer.ask("PSYNC ? -1").starts_with("+FULLRESYNC"));
+        peer.call("REPLCONF capa eof capa psync2");
+        assert!(peer.call("PSYNC ? -1").starts_with("+FULLRESYNC"));
         // Nobody's data set has this one, and everybody's stream.
-        client.ask(&["INCR", "n"]);
+        client.call(&["INCR", "n"]);
     }
-    let sets: Vec<Vec<u8>> = peers.iter_mut().map(Peer::data_set).collect();
+    let sets: Vec<Vec<u8>> = peers.iter_mut().map(FakeReplica::read_rdb).collect();
     assert!(sets[0].len() > 5_000 && sets[0] == sets[1] && sets[1] == sets[2]);
-    client.ask(&["SET", "a", "1"]);
+    client.call(&["SET", "a", "1"]);
     for peer in &mut peers {
         assert_eq!(peer.stream_until("SET a 1"), ["SELECT 0", "INCR n", "INCR n", "INCR n", "SET a 1"]);
     }
@@ -237,108 +237,108 @@ fn who_asks_while_a_snapshot_is_written_for_another_shares_it() {
 }
 
 #[test]
-fn a_replica_asks_nothing() {
+fn replica_commands_that_produce_replies_are_rejected() {
     let server = Server::with_config(DISK);
-    let (mut peer, _) = synced(&server);
-    peer.say("PING");
+    let (mut peer, _) = connect_and_full_sync(&server);
+    peer.send("PING");
     let mut rest = Vec::new();
     peer.0.read_to_end(&mut rest).unwrap();
     assert_eq!(rest, b"");
     assert!(server.log().contains("Replica generated a reply to command 'ping', disconnecting it: "));
-    let (mut peer, _) = synced(&server);
-    peer.say("GET key");
-    let said = "== CRITICAL == This master is sending an error to its replica: 'ERR Replica can't interact with the \
+    let (mut peer, _) = connect_and_full_sync(&server);
+    peer.send("GET key");
+    let message = "== CRITICAL == This master is sending an error to its replica: 'ERR Replica can't interact with the \
                 keyspace' after processing the command 'get'";
-    wait_until("the error is logged", || server.log().contains(said));
+    wait_until("the error is logged", || server.log().contains(message));
 }
 
 #[test]
-fn wait_counts_those_who_have_it() {
+fn wait_counts_replicas_that_acknowledged_offset() {
     let server = Server::with_config(DISK);
     let mut client = server.client();
-    assert_eq!(client.ask(&["WAIT", "0", "0"]), Reply::Int(0));
-    assert_eq!(client.ask(&["WAIT", "1", "20"]), Reply::Int(0));
-    assert_eq!(client.ask(&["WAIT", "1", "-1"]), error("ERR timeout is negative"));
-    assert_eq!(client.ask(&["WAIT", "x", "1"]), error("ERR value is not an integer or out of range"));
-    let (mut peer, _) = synced(&server);
-    client.ask(&["SET", "a", "1"]);
-    assert_eq!(client.ask(&["WAIT", "1", "20"]), Reply::Int(0));
+    assert_eq!(client.call(&["WAIT", "0", "0"]), Reply::Int(0));
+    assert_eq!(client.call(&["WAIT", "1", "20"]), Reply::Int(0));
+    assert_eq!(client.call(&["WAIT", "1", "-1"]), error("ERR timeout is negative"));
+    assert_eq!(client.call(&["WAIT", "x", "1"]), error("ERR value is not an integer or out of range"));
+    let (mut peer, _) = connect_and_full_sync(&server);
+    client.call(&["SET", "a", "1"]);
+    assert_eq!(client.call(&["WAIT", "1", "20"]), Reply::Int(0));
     let end = offset(&mut client);
     client.send(&["WAIT", "1", "10000"]);
-    peer.say(&format!("REPLCONF ACK {end}"));
+    peer.send(&format!("REPLCONF ACK {end}"));
     assert_eq!(client.reply(), Reply::Int(1));
     // Several may be sent in a row.
     client.send(&["WAIT", "1", "0"]);
     client.send(&["PING"]);
     assert_eq!((client.reply(), client.reply()), (Reply::Int(1), status("PONG")));
-    assert_eq!(client.ask(&["ROLE"]).list()[2].list()[0].list()[2], bulk(&end.to_string()));
+    assert_eq!(client.call(&["ROLE"]).list()[2].list()[0].list()[2], bulk(&end.to_string()));
 }
 
 #[test]
-fn too_few_replicas_refuse_a_change() {
+fn min_replicas_to_write_rejects_writes() {
     let server = Server::with_config(&format!("{DISK}min-replicas-to-write 1\n"));
     let mut client = server.client();
     let refusal = error("NOREPLICAS Not enough good replicas to write.");
-    assert_eq!(client.ask(&["SET", "a", "1"]), refusal);
-    assert_eq!(client.ask(&["GET", "a"]), Reply::Nil);
-    let _peer = synced(&server);
+    assert_eq!(client.call(&["SET", "a", "1"]), refusal);
+    assert_eq!(client.call(&["GET", "a"]), Reply::Nil);
+    let _peer = connect_and_full_sync(&server);
     wait_until("the replica to count", || client.info("min_slaves_good_slaves") == "1");
-    assert_eq!(client.ask(&["SET", "a", "1"]), status("OK"));
-    client.ask(&["CONFIG", "SET", "min-replicas-to-write", "2"]);
-    assert_eq!(client.ask(&["SET", "a", "1"]), refusal);
+    assert_eq!(client.call(&["SET", "a", "1"]), status("OK"));
+    client.call(&["CONFIG", "SET", "min-replicas-to-write", "2"]);
+    assert_eq!(client.call(&["SET", "a", "1"]), refusal);
 }
 
 #[test]
-fn a_restart_keeps_the_place_in_the_stream() {
+fn master_restart_preserves_replication_offset_for_psync() {
     let config = "save 3600 1000\nrepl-diskless-sync no\n";
     let mut server = Server::with_config(config);
     let mut client = server.client();
-    let (mut peer, id) = synced(&server);
-    client.ask(&["SET", "a", "1"]);
+    let (mut peer, id) = connect_and_full_sync(&server);
+    client.call(&["SET", "a", "1"]);
     let end = offset(&mut client);
     peer.stream_until("SET a 1");
     drop(peer);
     wait_until("the replica to be gone", || client.info("connected_slaves") == "0");
     assert_eq!(server.stop(), Some(0));
-    let server = Server::in_folder(server.into_folder(), config);
+    let server = Server::in_dir(server.into_dir(), config);
     let mut client = server.client();
     assert_eq!(client.info("master_replid2"), id);
     assert_eq!(offset(&mut client), end);
-    let mut peer = Peer::connect(&server);
-    peer.ask("REPLCONF capa psync2");
+    let mut peer = FakeReplica::connect(&server);
+    peer.call("REPLCONF capa psync2");
     let new = client.info("master_replid");
-    assert_eq!(peer.ask(&format!("PSYNC {id} {}", end + 1)), format!("+CONTINUE {new}"));
-    client.ask(&["SET", "b", "2"]);
+    assert_eq!(peer.call(&format!("PSYNC {id} {}", end + 1)), format!("+CONTINUE {new}"));
+    client.call(&["SET", "b", "2"]);
     assert_eq!(peer.stream_until("SET b 2"), ["SELECT 0", "SET b 2"]);
 }
 
 #[test]
-fn shutdown_waits_for_who_lags() {
+fn shutdown_waits_for_lagging_replicas() {
     let mut server = Server::with_config(&format!("{DISK}shutdown-timeout 60\n"));
-    let (mut peer, _) = synced(&server);
+    let (mut peer, _) = connect_and_full_sync(&server);
     let mut client = server.client();
-    client.ask(&["SET", "a", "1"]);
+    client.call(&["SET", "a", "1"]);
     client.send(&["SHUTDOWN"]);
     wait_until("the server to wait", || server.log().contains("Waiting for replicas before shutting down."));
     let mut other = server.client();
-    assert_eq!(other.ask(&["SHUTDOWN", "ABORT"]), status("OK"));
+    assert_eq!(other.call(&["SHUTDOWN", "ABORT"]), status("OK"));
     assert_eq!(client.reply(), error("ERR Errors trying to SHUTDOWN. Check logs."));
-    assert_eq!(client.ask(&["SET", "a", "2"]), status("OK"));
+    assert_eq!(client.call(&["SET", "a", "2"]), status("OK"));
     client.send(&["SHUTDOWN"]);
     wait_until("it to wait again", || server.log().matches("Waiting for replicas").count() == 2);
     let end = offset(&mut other);
-    peer.say(&format!("REPLCONF ACK {end}"));
+    peer.send(&format!("REPLCONF ACK {end}"));
     assert_eq!(server.wait(), Some(0));
     assert!(server.log().contains("1 of 1 replicas are in sync when shutting down."));
 }
 
 /// A replica of the reference, ended with the test.
-struct Real {
+struct RedisReplica {
     process: Child,
-    _folder: Folder,
+    _dir: TempDir,
 }
 
-impl Drop for Real {
+impl Drop for RedisReplica {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -346,46 +346,46 @@ impl Drop for Real {
 }
 
 /// None where the reference is not installed.
-fn real_replica(server: &Server) -> Option<(Real, Client)> {
-    let program = reference("redis-server")?;
-    let (folder, port) = (Folder::new(), free_port());
+fn start_redis_replica(server: &Server) -> Option<(RedisReplica, Client)> {
+    let program = redis7_binary("redis-server")?;
+    let (dir, port) = (TempDir::new(), free_port());
     let child = Command::new(program)
         .args(["--port", &port.to_string(), "--save", "", "--enable-debug-command", "local"])
-        .args(["--dir", folder.path().to_str().unwrap()])
+        .args(["--dir", dir.path().to_str().unwrap()])
         .args(["--replicaof", &format!("127.0.0.1 {}", server.port)])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let real = Real { process: child, _folder: folder };
+    let redis = RedisReplica { process: child, _dir: dir };
     wait_until("the reference to listen", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut client = Client::connect(port);
     wait_until("the reference to follow", || client.info("master_link_status") == "up");
-    Some((real, client))
+    Some((redis, client))
 }
 
 #[test]
-fn the_reference_follows_and_comes_back() {
+fn redis_replica_syncs_and_reconnects_with_psync() {
     for config in [DISK, DISKLESS] {
         let server = Server::with_config(config);
         let mut client = server.client();
-        client.ask(&["DEBUG", "POPULATE", "3000", "key", "100"]);
+        client.call(&["DEBUG", "POPULATE", "3000", "key", "100"]);
         for command in
             ["RPUSH l a b c", "HSET h f v", "ZADD z 1.5 m", "SADD s x 1", "XADD st 1-1 f v", "SET n 12 EX 999"]
         {
-            client.ask(&command.split(' ').collect::<Vec<_>>());
+            client.call(&command.split(' ').collect::<Vec<_>>());
         }
-        let Some((_real, mut replica)) = real_replica(&server) else { return };
+        let Some((_redis, mut replica)) = start_redis_replica(&server) else { return };
         for command in ["MULTI", "INCR n", "LPOP l", "EXEC", "SPOP s", "XADD st * f w", "HINCRBYFLOAT h g 1.5"] {
-            client.ask(&command.split(' ').collect::<Vec<_>>());
+            client.call(&command.split(' ').collect::<Vec<_>>());
         }
-        assert_eq!(client.ask(&["WAIT", "1", "10000"]), Reply::Int(1));
-        assert_eq!(client.ask(&["DEBUG", "DIGEST"]), replica.ask(&["DEBUG", "DIGEST"]));
-        replica.ask(&["CLIENT", "KILL", "TYPE", "master"]);
+        assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1));
+        assert_eq!(client.call(&["DEBUG", "DIGEST"]), replica.call(&["DEBUG", "DIGEST"]));
+        replica.call(&["CLIENT", "KILL", "TYPE", "master"]);
         wait_until("it to come back", || client.info("sync_partial_ok") == "1");
-        client.ask(&["SET", "again", "1"]);
-        assert_eq!(client.ask(&["WAIT", "1", "10000"]), Reply::Int(1));
-        assert_eq!(client.ask(&["DEBUG", "DIGEST"]), replica.ask(&["DEBUG", "DIGEST"]));
+        client.call(&["SET", "again", "1"]);
+        assert_eq!(client.call(&["WAIT", "1", "10000"]), Reply::Int(1));
+        assert_eq!(client.call(&["DEBUG", "DIGEST"]), replica.call(&["DEBUG", "DIGEST"]));
         assert_eq!(client.info("sync_full"), "1");
     }
 }

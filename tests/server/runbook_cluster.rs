@@ -9,14 +9,14 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use crate::harness::{Client, Folder, Reply, Server, binary, bulk, cluster_ports, error, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, cluster_ports, error, status, wait_until};
 
 /// Two masters, and the replica of each.
 const MACHINES: [&str; 4] = ["127.5.6.195", "127.5.7.161", "127.5.6.116", "127.5.7.162"];
 const PASSWORD: &str = "johnny";
 const NODES_FILE: &str = "nodes-6379.conf";
 /// What he adds to his files to make nodes of his servers.
-const AS_NODE: &str = "appendonly\tyes\ncluster-enabled\tyes\ncluster-config-file\tnodes-6379.conf\n\
+const CLUSTER_CONFIG: &str = "appendonly\tyes\ncluster-enabled\tyes\ncluster-config-file\tnodes-6379.conf\n\
                        cluster-node-timeout\t5000\n";
 /// What is there already, by slot.
 const KEYS: [(&str, u16); 7] = [
@@ -36,53 +36,53 @@ macro_rules! steps {
     ($($step:ident)*) => {
         const STEPS: &[(&str, fn(&mut Nodes))] = &[$((stringify!($step), $step)),*];
         mod step {
-            $(#[test] fn $step() { super::went_well(stringify!($step)); })*
+            $(#[test] fn $step() { super::assert_step_passed(stringify!($step)); })*
         }
     };
 }
 
 steps! {
-    d8_a_server_in_use_becomes_a_node_with_its_keys
-    d4_a_node_keeps_its_id
+    d8_standalone_server_keeps_keys_when_cluster_is_enabled
+    d4_node_id_survives_restart
     d2_each_key_has_one_of_16384_slots
     d9_a_node_claims_the_slots_of_its_keys
-    d10_nodes_that_meet_know_each_other
-    d11_of_two_with_the_same_slot_the_newer_claim_counts
+    d10_cluster_meet_connects_all_nodes
+    d11_slot_conflict_is_won_by_higher_epoch
     d12_empty_nodes_become_replicas
-    d13_cluster_info_says_what_is_missing
-    d14_without_all_slots_nothing_is_served
-    d15_the_key_in_the_lost_slot_is_gone
-    d16_slots_that_were_written_into_the_file_are_served
-    d17_who_asks_the_wrong_node_is_told_the_right_one
-    d1_several_keys_have_to_be_in_one_slot
-    d7_what_has_left_a_slot_on_the_move_is_asked_for_where_it_goes
-    d6_nodes_are_listed_and_files_of_every_release_are_read
-    d3_one_slot_that_nobody_has_stops_all
-    d19_where_both_of_two_masters_must_agree_all_nodes_say_so
-    d20_a_replica_takes_over_by_order
-    d18_he_stops_a_master_and_its_replica_takes_over
+    d13_cluster_info_reports_incomplete_slot_coverage
+    d14_incomplete_slot_coverage_gives_clusterdown
+    d15_key_in_lost_slot_is_deleted
+    d16_slots_added_to_nodes_conf_are_served
+    d17_wrong_node_redirects_with_moved
+    d1_multi_key_commands_require_one_slot
+    d7_missing_key_in_migrating_slot_redirects_with_ask
+    d6_cluster_nodes_output_and_nodes_conf_formats_of_all_releases
+    d3_one_unassigned_slot_takes_cluster_down
+    d19_all_nodes_report_that_two_voting_masters_cannot_fail_over
+    d20_cluster_failover_takeover_promotes_replica
+    d18_stopped_master_fails_over_automatically
 }
 
 /// Whoever comes first takes all steps, and fails with any of them: the logs of the nodes are in its output.
 #[track_caller]
-fn went_well(step: &str) {
+fn assert_step_passed(step: &str) {
     static FAILED: OnceLock<Option<(usize, String)>> = OnceLock::new();
     let mut is_first = false;
     let failed = FAILED.get_or_init(|| {
         is_first = true;
-        first_that_fails()
+        run_steps()
     });
     let own = STEPS.iter().position(|(name, _)| *name == step).unwrap();
-    if let Some((at, said)) = failed.as_ref().filter(|(at, _)| is_first || *at <= own) {
-        panic!("{}: {said}", STEPS[*at].0);
+    if let Some((at, message)) = failed.as_ref().filter(|(at, _)| is_first || *at <= own) {
+        panic!("{}: {message}", STEPS[*at].0);
     }
 }
 
 /// The first step that fails, and what it says.
-fn first_that_fails() -> Option<(usize, String)> {
+fn run_steps() -> Option<(usize, String)> {
     let mut at = 0;
-    let take_all = || {
-        let mut nodes = servers_in_use();
+    let run_all = || {
+        let mut nodes = start_standalone_servers();
         for (number, (name, step)) in STEPS.iter().enumerate() {
             at = number;
             let begun = Instant::now();
@@ -90,9 +90,9 @@ fn first_that_fails() -> Option<(usize, String)> {
             println!("{name}: {:?}", begun.elapsed());
         }
     };
-    let panic = catch_unwind(AssertUnwindSafe(take_all)).err()?;
-    let said = panic.downcast_ref::<String>().cloned();
-    Some((at, said.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default()))
+    let panic = catch_unwind(AssertUnwindSafe(run_all)).err()?;
+    let message = panic.downcast_ref::<String>().cloned();
+    Some((at, message.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default()))
 }
 
 struct Machine {
@@ -100,35 +100,35 @@ struct Machine {
     port: u16,
     /// While it runs; else its folder waits for the next start.
     server: Option<Server>,
-    folder: Option<Folder>,
+    dir: Option<TempDir>,
 }
 
 impl Machine {
     #[track_caller]
     fn start(&mut self) {
         let mut command = Command::new(binary());
-        let started = Server::on_port(self.folder.take().unwrap(), command.arg("redis.conf"), self.port);
+        let started = Server::on_port(self.dir.take().unwrap(), command.arg("redis.conf"), self.port);
         self.server = Some(started.unwrap_or_else(|(_, ended)| panic!("{self} does not start: {}", ended.output)));
     }
 
     /// Its files, for an editor.
     #[track_caller]
-    fn stop(&mut self) -> &Folder {
+    fn stop(&mut self) -> &TempDir {
         let mut server = self.server.take().unwrap();
         assert_eq!(server.stop(), Some(0));
-        self.folder.insert(server.into_folder())
+        self.dir.insert(server.into_dir())
     }
 
     #[track_caller]
     fn client(&self) -> Client {
         let mut client = Client::connect_to(self.address, self.port);
-        assert_eq!(client.ask(&["AUTH", PASSWORD]), status("OK"));
+        assert_eq!(client.call(&["AUTH", PASSWORD]), status("OK"));
         client
     }
 
     #[track_caller]
-    fn ask(&self, args: &[&str]) -> Reply {
-        self.client().ask(args)
+    fn call(&self, args: &[&str]) -> Reply {
+        self.client().call(args)
     }
 
     fn log(&self) -> String {
@@ -136,28 +136,29 @@ impl Machine {
     }
 
     fn id(&self) -> String {
-        self.ask(&["CLUSTER", "MYID"]).text()
+        self.call(&["CLUSTER", "MYID"]).text()
     }
 
     /// The words that CLUSTER NODES has here for a node.
-    fn line_of(&self, id: &str) -> Vec<String> {
-        let nodes = self.ask(&["CLUSTER", "NODES"]).text();
+    fn cluster_nodes_fields(&self, id: &str) -> Vec<String> {
+        let nodes = self.call(&["CLUSTER", "NODES"]).text();
         let line = nodes.lines().find(|line| line.starts_with(id)).unwrap_or_default();
         line.split(' ').map(str::to_owned).collect()
     }
 
     fn slots_of(&self, id: &str) -> String {
-        self.line_of(id).get(8..).unwrap_or_default().join(" ")
+        self.cluster_nodes_fields(id).get(8..).unwrap_or_default().join(" ")
     }
 
     /// A field of CLUSTER INFO.
-    fn tells(&self, field: &str) -> String {
-        let text = self.ask(&["CLUSTER", "INFO"]).text();
+    fn cluster_info(&self, field: &str) -> String {
+        let text = self.call(&["CLUSTER", "INFO"]).text();
         text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or("").to_owned()
     }
 
-    fn follows(&self, master: &str) -> bool {
-        self.line_of(&self.id())[2..4] == ["myself,slave", master] && self.client().info("master_link_status") == "up"
+    fn is_replica_of(&self, master: &str) -> bool {
+        self.cluster_nodes_fields(&self.id())[2..4] == ["myself,slave", master]
+            && self.client().info("master_link_status") == "up"
     }
 }
 
@@ -172,91 +173,91 @@ fn moved(slot: u16, to: &Machine) -> Reply {
 }
 
 #[track_caller]
-fn until_well(nodes: &Nodes) {
-    wait_until("all to be well", || nodes.iter().all(|node| node.tells("cluster_state") == "ok"));
+fn wait_for_cluster_ok(nodes: &Nodes) {
+    wait_until("all to be well", || nodes.iter().all(|node| node.cluster_info("cluster_state") == "ok"));
 }
 
 /// For now, and for the next start.
 #[track_caller]
 fn configure(nodes: &Nodes, name: &str, value: &str) {
     for node in nodes {
-        assert_eq!(node.ask(&["CONFIG", "SET", name, value]), status("OK"));
-        assert_eq!(node.ask(&["CONFIG", "REWRITE"]), status("OK"));
+        assert_eq!(node.call(&["CONFIG", "SET", name, value]), status("OK"));
+        assert_eq!(node.call(&["CONFIG", "REWRITE"]), status("OK"));
     }
 }
 
 /// Four servers, of which two have been in use for long.
 #[track_caller]
-fn servers_in_use() -> Nodes {
+fn start_standalone_servers() -> Nodes {
     let port = cluster_ports(1);
     MACHINES.map(|address| {
-        let folder = Folder::new();
+        let dir = TempDir::new();
         let text = format!(
             "bind\t{address}\nbind-source-addr\t{address}\nrequirepass\t{PASSWORD}\nmasterauth\t{PASSWORD}\n\
              repl-diskless-sync-delay\t0\n"
         );
-        folder.write("redis.conf", &text);
-        let mut machine = Machine { address, port, server: None, folder: Some(folder) };
+        dir.write("redis.conf", &text);
+        let mut machine = Machine { address, port, server: None, dir: Some(dir) };
         machine.start();
         let keys = if address == MACHINES[0] { &KEYS[..] } else { &KEYS[1..2] };
         for (key, _) in keys.iter().filter(|_| MACHINES[..2].contains(&address)) {
-            assert_eq!(machine.ask(&["SET", key, address]), status("OK"));
+            assert_eq!(machine.call(&["SET", key, address]), status("OK"));
         }
         machine
     })
 }
 
 /// Until then they have snapshots, and from then on their append only files count.
-fn d8_a_server_in_use_becomes_a_node_with_its_keys(nodes: &mut Nodes) {
+fn d8_standalone_server_keeps_keys_when_cluster_is_enabled(nodes: &mut Nodes) {
     for node in nodes.iter_mut() {
-        let folder = node.stop();
-        folder.write("redis.conf", &(folder.read("redis.conf") + AS_NODE));
+        let dir = node.stop();
+        dir.write("redis.conf", &(dir.read("redis.conf") + CLUSTER_CONFIG));
         node.start();
     }
-    assert_eq!(nodes[0].ask(&["DBSIZE"]), Reply::Int(7));
+    assert_eq!(nodes[0].call(&["DBSIZE"]), Reply::Int(7));
     assert_eq!(nodes[0].client().info("aof_bootstrapped_from_rdb"), "1");
 }
 
-fn d4_a_node_keeps_its_id(nodes: &mut Nodes) {
+fn d4_node_id_survives_restart(nodes: &mut Nodes) {
     let node = &mut nodes[0];
     let id = node.id();
     assert!(id.len() == 40 && id.bytes().all(|b| b.is_ascii_hexdigit()), "{id}");
     assert!(node.stop().read(NODES_FILE).contains(&id));
     node.start();
     assert_eq!(node.id(), id);
-    assert_eq!(node.ask(&["DBSIZE"]), Reply::Int(7));
+    assert_eq!(node.call(&["DBSIZE"]), Reply::Int(7));
 }
 
 fn d2_each_key_has_one_of_16384_slots(nodes: &mut Nodes) {
     for (key, slot) in KEYS {
-        assert_eq!(nodes[0].ask(&["CLUSTER", "KEYSLOT", key]), Reply::Int(slot.into()));
+        assert_eq!(nodes[0].call(&["CLUSTER", "KEYSLOT", key]), Reply::Int(slot.into()));
     }
-    assert_eq!(nodes[2].ask(&["CLUSTER", "ADDSLOTS", "16384"]), error("ERR Invalid or out of range slot"));
+    assert_eq!(nodes[2].call(&["CLUSTER", "ADDSLOTS", "16384"]), error("ERR Invalid or out of range slot"));
 }
 
 fn d9_a_node_claims_the_slots_of_its_keys(nodes: &mut Nodes) {
     assert_eq!(nodes[0].slots_of(&nodes[0].id()), "741 5474 5598 5798 12233 13119 15495");
 }
 
-fn d10_nodes_that_meet_know_each_other(nodes: &mut Nodes) {
+fn d10_cluster_meet_connects_all_nodes(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     let port = nodes[0].port.to_string();
     // Else it is chance whose claim of the slot that two of them have is the newer one.
-    assert!(nodes[1].ask(&["CLUSTER", "BUMPEPOCH"]).text().starts_with("BUMPED"));
+    assert!(nodes[1].call(&["CLUSTER", "BUMPEPOCH"]).text().starts_with("BUMPED"));
     let is_master = |node: &Machine, id: &String| {
-        node.line_of(id).get(2).is_some_and(|word| word.trim_start_matches("myself,") == "master")
+        node.cluster_nodes_fields(id).get(2).is_some_and(|word| word.trim_start_matches("myself,") == "master")
     };
     for (other, id) in nodes.iter().zip(&ids).skip(1) {
-        assert_eq!(nodes[0].ask(&["CLUSTER", "MEET", other.address, &port]), status("OK"));
+        assert_eq!(nodes[0].call(&["CLUSTER", "MEET", other.address, &port]), status("OK"));
         wait_until("the node to be a master here", || is_master(&nodes[0], id));
     }
     wait_until("all to know four masters", || nodes.iter().all(|node| ids.iter().all(|id| is_master(node, id))));
-    assert_eq!(nodes[0].tells("cluster_failover_possible"), "0");
+    assert_eq!(nodes[0].cluster_info("cluster_failover_possible"), "0");
     // OK means that it will try.
-    assert_eq!(nodes[0].ask(&["CLUSTER", "MEET", nodes[2].address, "1"]), status("OK"));
+    assert_eq!(nodes[0].call(&["CLUSTER", "MEET", nodes[2].address, "1"]), status("OK"));
 }
 
-fn d11_of_two_with_the_same_slot_the_newer_claim_counts(nodes: &mut Nodes) {
+fn d11_slot_conflict_is_won_by_higher_epoch(nodes: &mut Nodes) {
     let id = nodes[1].id();
     wait_until("all to know whose slot it is", || nodes.iter().all(|node| node.slots_of(&id) == "5474"));
 }
@@ -264,20 +265,20 @@ fn d11_of_two_with_the_same_slot_the_newer_claim_counts(nodes: &mut Nodes) {
 fn d12_empty_nodes_become_replicas(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     // Who has keys stays what he is, and strangers give no orders.
-    let order = ["CLUSTER", "REPLICATE", &ids[0]];
+    let request = ["CLUSTER", "REPLICATE", &ids[0]];
     let refusal = "ERR To set a master the node must be empty and without assigned slots.";
-    assert_eq!(nodes[1].ask(&order), error(refusal));
-    let mut stranger = Client::connect_to(nodes[2].address, nodes[2].port);
-    assert_eq!(stranger.ask(&order), error("NOAUTH Authentication required."));
+    assert_eq!(nodes[1].call(&request), error(refusal));
+    let mut unauthenticated = Client::connect_to(nodes[2].address, nodes[2].port);
+    assert_eq!(unauthenticated.call(&request), error("NOAUTH Authentication required."));
     for (replica, master) in nodes[2..].iter().zip(&ids) {
-        assert_eq!(replica.ask(&["CLUSTER", "REPLICATE", master]), status("OK"));
+        assert_eq!(replica.call(&["CLUSTER", "REPLICATE", master]), status("OK"));
     }
-    wait_until("the replicas to follow", || nodes[2..].iter().zip(&ids).all(|(replica, id)| replica.follows(id)));
+    wait_until("the replicas to follow", || nodes[2..].iter().zip(&ids).all(|(replica, id)| replica.is_replica_of(id)));
 }
 
-fn d13_cluster_info_says_what_is_missing(nodes: &mut Nodes) {
+fn d13_cluster_info_reports_incomplete_slot_coverage(nodes: &mut Nodes) {
     for (field, value) in [("state", "fail"), ("slots_assigned", "7"), ("known_nodes", "4"), ("size", "2")] {
-        assert_eq!(nodes[1].tells(&format!("cluster_{field}")), value, "{field}");
+        assert_eq!(nodes[1].cluster_info(&format!("cluster_{field}")), value, "{field}");
     }
     for field in [
         "slots_ok",
@@ -289,164 +290,167 @@ fn d13_cluster_info_says_what_is_missing(nodes: &mut Nodes) {
         "stats_messages_received",
         "quorum",
     ] {
-        let value = nodes[1].tells(&format!("cluster_{field}"));
+        let value = nodes[1].cluster_info(&format!("cluster_{field}"));
         assert!(value.parse::<u64>().is_ok(), "{field}: {value}");
     }
 }
 
-fn d14_without_all_slots_nothing_is_served(nodes: &mut Nodes) {
-    assert_eq!(nodes[0].ask(&["GET", "user2"]), error("CLUSTERDOWN The cluster is down"));
-    assert_eq!(nodes[0].ask(&["GET", "password"]), error("CLUSTERDOWN Hash slot not served"));
+fn d14_incomplete_slot_coverage_gives_clusterdown(nodes: &mut Nodes) {
+    assert_eq!(nodes[0].call(&["GET", "user2"]), error("CLUSTERDOWN The cluster is down"));
+    assert_eq!(nodes[0].call(&["GET", "password"]), error("CLUSTERDOWN Hash slot not served"));
 }
 
-fn d15_the_key_in_the_lost_slot_is_gone(nodes: &mut Nodes) {
-    wait_until("one key to go", || nodes[0].ask(&["KEYS", "*"]).list().len() == 6);
-    assert!(!nodes[0].ask(&["KEYS", "*"]).list().contains(&bulk("user")));
-    assert_eq!(nodes[1].ask(&["KEYS", "*"]).list(), [bulk("user")]);
+fn d15_key_in_lost_slot_is_deleted(nodes: &mut Nodes) {
+    wait_until("one key to go", || nodes[0].call(&["KEYS", "*"]).list().len() == 6);
+    assert!(!nodes[0].call(&["KEYS", "*"]).list().contains(&bulk("user")));
+    assert_eq!(nodes[1].call(&["KEYS", "*"]).list(), [bulk("user")]);
 }
 
 /// Some of the slots stand in his files at the other master too, and stay there.
-fn d16_slots_that_were_written_into_the_file_are_served(nodes: &mut Nodes) {
+fn d16_slots_added_to_nodes_conf_are_served(nodes: &mut Nodes) {
     let ids = nodes.each_ref().map(Machine::id);
     for (node, slots) in nodes.iter_mut().zip(["0-10000", "10001-16383", "", ""]) {
-        let folder = node.stop();
+        let dir = node.stop();
         let edited = |line: &str| {
             let words: Vec<&str> = line.split(' ').take(8).collect();
             let is_edited = line.contains("myself") && !slots.is_empty();
             if is_edited { format!("{} {slots}\n", words.join(" ")) } else { format!("{line}\n") }
         };
-        let text: String = folder.read(NODES_FILE).lines().map(edited).collect();
-        folder.write(NODES_FILE, &text);
+        let text: String = dir.read(NODES_FILE).lines().map(edited).collect();
+        dir.write(NODES_FILE, &text);
     }
     nodes.iter_mut().for_each(Machine::start);
     assert_eq!(nodes.each_ref().map(Machine::id), ids);
-    until_well(nodes);
-    wait_until("the replicas to follow", || nodes[2..].iter().zip(&ids).all(|(replica, id)| replica.follows(id)));
+    wait_for_cluster_ok(nodes);
+    wait_until("the replicas to follow", || nodes[2..].iter().zip(&ids).all(|(replica, id)| replica.is_replica_of(id)));
 }
 
-fn d17_who_asks_the_wrong_node_is_told_the_right_one(nodes: &mut Nodes) {
+fn d17_wrong_node_redirects_with_moved(nodes: &mut Nodes) {
     let [first, second, replica, _] = &*nodes;
-    assert_eq!(first.ask(&["SET", "username", PASSWORD]), moved(14315, second));
-    assert_eq!(first.ask(&["GET", "user"]), moved(5474, second));
-    assert_eq!(second.ask(&["GET", "user"]), bulk(second.address));
-    assert_eq!(first.ask(&["SET", "password", "123"]), status("OK"));
+    assert_eq!(first.call(&["SET", "username", PASSWORD]), moved(14315, second));
+    assert_eq!(first.call(&["GET", "user"]), moved(5474, second));
+    assert_eq!(second.call(&["GET", "user"]), bulk(second.address));
+    assert_eq!(first.call(&["SET", "password", "123"]), status("OK"));
     let mut client = replica.client();
-    assert_eq!(client.ask(&["GET", "password"]), moved(9540, first));
-    assert_eq!(client.ask(&["READONLY"]), status("OK"));
-    wait_until("the replica to have it", || client.ask(&["GET", "password"]) == bulk("123"));
+    assert_eq!(client.call(&["GET", "password"]), moved(9540, first));
+    assert_eq!(client.call(&["READONLY"]), status("OK"));
+    wait_until("the replica to have it", || client.call(&["GET", "password"]) == bulk("123"));
 }
 
-fn d1_several_keys_have_to_be_in_one_slot(nodes: &mut Nodes) {
+fn d1_multi_key_commands_require_one_slot(nodes: &mut Nodes) {
     let refusal = "CROSSSLOT Keys in request don't hash to the same slot";
-    assert_eq!(nodes[0].ask(&["MGET", "age", "password"]), error(refusal));
-    assert_eq!(nodes[0].ask(&["MSET", "{password}1", "a", "{password}2", "b"]), status("OK"));
-    assert_eq!(nodes[0].ask(&["DEL", "{password}1", "{password}2"]), Reply::Int(2));
+    assert_eq!(nodes[0].call(&["MGET", "age", "password"]), error(refusal));
+    assert_eq!(nodes[0].call(&["MSET", "{password}1", "a", "{password}2", "b"]), status("OK"));
+    assert_eq!(nodes[0].call(&["DEL", "{password}1", "{password}2"]), Reply::Int(2));
 }
 
-fn d7_what_has_left_a_slot_on_the_move_is_asked_for_where_it_goes(nodes: &mut Nodes) {
+fn d7_missing_key_in_migrating_slot_redirects_with_ask(nodes: &mut Nodes) {
     let [first, second, ..] = &*nodes;
-    assert_eq!(first.ask(&["CLUSTER", "SETSLOT", "9540", "MIGRATING", &second.id()]), status("OK"));
-    assert_eq!(first.ask(&["GET", "{password}1"]), error(&format!("ASK 9540 {second}")));
-    assert_eq!(first.ask(&["GET", "password"]), bulk("123"));
-    assert_eq!(first.ask(&["CLUSTER", "SETSLOT", "9540", "STABLE"]), status("OK"));
+    assert_eq!(first.call(&["CLUSTER", "SETSLOT", "9540", "MIGRATING", &second.id()]), status("OK"));
+    assert_eq!(first.call(&["GET", "{password}1"]), error(&format!("ASK 9540 {second}")));
+    assert_eq!(first.call(&["GET", "password"]), bulk("123"));
+    assert_eq!(first.call(&["CLUSTER", "SETSLOT", "9540", "STABLE"]), status("OK"));
 }
 
 /// A line of nodes.conf as this release has it.
 fn as_written_by(release: &str, line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
-    let Some((place, bus)) = words[1].split_once('@') else { return line.to_owned() };
+    let Some((host_port, bus)) = words[1].split_once('@') else { return line.to_owned() };
     let shard = if words[3] == "-" { words[0] } else { words[3] };
     let address = match release {
-        "3.0" => place.to_owned(),
-        "4.0" => format!("{place}@{bus}"),
-        "7.0" => format!("{place}@{bus},name.example"),
-        _ => format!("{place}@{bus},,tls-port=0,shard-id={shard}"),
+        "3.0" => host_port.to_owned(),
+        "4.0" => format!("{host_port}@{bus}"),
+        "7.0" => format!("{host_port}@{bus},name.example"),
+        _ => format!("{host_port}@{bus},,tls-port=0,shard-id={shard}"),
     };
     format!("{} {address} {}", words[0], words[2..].join(" "))
 }
 
-fn d6_nodes_are_listed_and_files_of_every_release_are_read(nodes: &mut Nodes) {
+fn d6_cluster_nodes_output_and_nodes_conf_formats_of_all_releases(nodes: &mut Nodes) {
     let own = nodes[0].id();
     let bus = format!("{}@{}", nodes[0], nodes[0].port + 10_000);
-    let line = nodes[1].line_of(&own);
+    let line = nodes[1].cluster_nodes_fields(&own);
     assert_eq!([&line[1..4], &line[7..8]].concat(), [bus.as_str(), "master", "-", "connected"]);
     assert!(line[4..7].iter().all(|number| number.parse::<u64>().is_ok()), "{line:?}");
     let slots = nodes[0].slots_of(&own);
     assert_eq!(slots, "0-5473 5475-10000 12233 13119 15495");
 
     for release in ["3.0", "4.0", "7.0", "7.2"] {
-        let folder = nodes[0].stop();
-        let text: String = folder.read(NODES_FILE).lines().map(|line| as_written_by(release, line) + "\n").collect();
-        folder.write(NODES_FILE, &text);
+        let dir = nodes[0].stop();
+        let text: String = dir.read(NODES_FILE).lines().map(|line| as_written_by(release, line) + "\n").collect();
+        dir.write(NODES_FILE, &text);
         nodes[0].start();
         assert_eq!((nodes[0].id(), nodes[0].slots_of(&own)), (own.clone(), slots.clone()), "{release}");
     }
-    until_well(nodes);
+    wait_for_cluster_ok(nodes);
 }
 
-fn d3_one_slot_that_nobody_has_stops_all(nodes: &mut Nodes) {
+fn d3_one_unassigned_slot_takes_cluster_down(nodes: &mut Nodes) {
     let first = &nodes[0];
-    assert_eq!(first.ask(&["CLUSTER", "DELSLOTS", "0"]), status("OK"));
-    assert_eq!(first.ask(&["GET", "password"]), error("CLUSTERDOWN The cluster is down"));
+    assert_eq!(first.call(&["CLUSTER", "DELSLOTS", "0"]), status("OK"));
+    assert_eq!(first.call(&["GET", "password"]), error("CLUSTERDOWN The cluster is down"));
     assert!(first.log().contains("Cluster state changed: fail: 1 slot"));
-    assert_eq!(first.ask(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]), status("OK"));
-    wait_until("the others to be served", || first.ask(&["GET", "password"]) == bulk("123"));
-    assert_eq!(first.ask(&["CONFIG", "SET", "cluster-require-full-coverage", "yes"]), status("OK"));
-    assert_eq!(first.ask(&["CLUSTER", "ADDSLOTS", "0"]), status("OK"));
-    until_well(nodes);
+    assert_eq!(first.call(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]), status("OK"));
+    wait_until("the others to be served", || first.call(&["GET", "password"]) == bulk("123"));
+    assert_eq!(first.call(&["CONFIG", "SET", "cluster-require-full-coverage", "yes"]), status("OK"));
+    assert_eq!(first.call(&["CLUSTER", "ADDSLOTS", "0"]), status("OK"));
+    wait_for_cluster_ok(nodes);
 }
 
 /// The rule of Redis, under which none of his masters was ever replaced. From here on his nodes wait two seconds for each
 /// other and not five, and so do these tests.
-fn d19_where_both_of_two_masters_must_agree_all_nodes_say_so(nodes: &mut Nodes) {
+fn d19_all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nodes) {
     configure(nodes, "cluster-node-timeout", "2000");
     configure(nodes, "cluster-voters", "masters");
-    let said = "2 masters, and both must agree: no failover is possible";
-    wait_until("all to say so", || nodes.iter().all(|node| node.client().info("cluster_failover").starts_with(said)));
-    until_well(nodes);
+    let message = "2 masters, and both must agree: no failover is possible";
+    wait_until("all to say so", || {
+        nodes.iter().all(|node| node.client().info("cluster_failover").starts_with(message))
+    });
+    wait_for_cluster_ok(nodes);
     let logged = nodes.each_ref().map(|node| node.log().len());
     nodes[0].stop();
-    let said = "With fewer than three masters no replica takes over by itself";
+    let message = "With fewer than three masters no replica takes over by itself";
     let mut left = nodes.iter().zip(logged).skip(1);
-    wait_until("their logs to say so", || left.clone().all(|(node, before)| node.log()[before..].contains(said)));
-    assert!(left.all(|(node, _)| node.tells("cluster_failover_possible") == "0"));
+    wait_until("their logs to say so", || left.clone().all(|(node, before)| node.log()[before..].contains(message)));
+    assert!(left.all(|(node, _)| node.cluster_info("cluster_failover_possible") == "0"));
 }
 
 /// The master that he has stopped is still away.
-fn d20_a_replica_takes_over_by_order(nodes: &mut Nodes) {
+fn d20_cluster_failover_takeover_promotes_replica(nodes: &mut Nodes) {
     let replica = &nodes[2];
     let refusal = error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
-    wait_until("the replica to miss its master", || replica.ask(&["CLUSTER", "FAILOVER"]) == refusal);
+    wait_until("the replica to miss its master", || replica.call(&["CLUSTER", "FAILOVER"]) == refusal);
     let refusal = error("ERR Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
-    assert_eq!(replica.ask(&["CLUSTER", "FAILOVER", "FORCE"]), refusal);
+    assert_eq!(replica.call(&["CLUSTER", "FAILOVER", "FORCE"]), refusal);
     assert_eq!(replica.client().info("role"), "slave");
-    assert_eq!(replica.ask(&["CLUSTER", "FAILOVER", "TAKEOVER"]), status("OK"));
-    wait_until("it to be served", || replica.ask(&["GET", "password"]) == bulk("123"));
+    assert_eq!(replica.call(&["CLUSTER", "FAILOVER", "TAKEOVER"]), status("OK"));
+    wait_until("it to be served", || replica.call(&["GET", "password"]) == bulk("123"));
     let id = replica.id();
     nodes[0].start();
-    wait_until("the old master to follow", || nodes[0].follows(&id));
+    wait_until("the old master to follow", || nodes[0].is_replica_of(&id));
 }
 
 /// What he has waited for since his first cluster: as it is without a word in the file, three of the nodes decide.
-fn d18_he_stops_a_master_and_its_replica_takes_over(nodes: &mut Nodes) {
+fn d18_stopped_master_fails_over_automatically(nodes: &mut Nodes) {
     configure(nodes, "cluster-voters", "auto");
-    let three_decide = |nodes: &Nodes| nodes.iter().all(|node| node.tells("cluster_failover_possible") == "1");
+    let failover_possible =
+        |nodes: &Nodes| nodes.iter().all(|node| node.cluster_info("cluster_failover_possible") == "1");
     let ids = nodes.each_ref().map(Machine::id);
     // Of the first pair the replica is the master now.
-    for (master, heir) in [(2, 0), (1, 3)] {
-        wait_until("three voters that answer", || three_decide(nodes));
+    for (master, candidate) in [(2, 0), (1, 3)] {
+        wait_until("three voters that answer", || failover_possible(nodes));
         assert_eq!(nodes[master].client().info("cluster_failover"), "possible for masters that have a replica");
         let key = if master == 1 { "username" } else { "password" };
         let mut client = nodes[master].client();
-        assert_eq!(client.ask(&["SET", key, "456"]), status("OK"));
-        assert_eq!(client.ask(&["WAIT", "1", "0"]), Reply::Int(1));
+        assert_eq!(client.call(&["SET", key, "456"]), status("OK"));
+        assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
         let new = format!("{{{key}}}new");
         nodes[master].stop();
         let stopped = Instant::now();
-        wait_until("its replica to take writes", || nodes[heir].ask(&["SET", &new, "1"]) == status("OK"));
+        wait_until("its replica to take writes", || nodes[candidate].call(&["SET", &new, "1"]) == status("OK"));
         println!("replaced after {:?}", stopped.elapsed());
-        assert_eq!(nodes[heir].ask(&["GET", key]), bulk("456"));
+        assert_eq!(nodes[candidate].call(&["GET", key]), bulk("456"));
         nodes[master].start();
-        wait_until("the old master to follow", || nodes[master].follows(&ids[heir]));
+        wait_until("the old master to follow", || nodes[master].is_replica_of(&ids[candidate]));
     }
 }

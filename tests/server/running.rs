@@ -5,51 +5,51 @@
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
-use crate::harness::{Folder, PATIENCE, comes_true};
+use crate::harness::{TEST_TIMEOUT, TempDir, poll_until};
 
 /// How it ended, and what it said.
 #[derive(Debug)]
-pub struct Said {
+pub struct ProcessOutput {
     pub code: Option<i32>,
     pub out: String,
     pub error: String,
 }
 
-pub struct Running {
+pub struct RunningProcess {
     child: Child,
-    folder: Folder,
+    dir: TempDir,
 }
 
-impl Running {
+impl RunningProcess {
     /// `input` is all that it can read.
-    pub fn new(command: &mut Command, input: &[u8]) -> Running {
-        let folder = Folder::new();
-        let file = |name| std::fs::File::create_new(folder.join(name)).unwrap();
-        let command = command.current_dir(folder.path()).stdin(Stdio::piped());
+    pub fn new(command: &mut Command, input: &[u8]) -> RunningProcess {
+        let dir = TempDir::new();
+        let file = |name| std::fs::File::create_new(dir.join(name)).unwrap();
+        let command = command.current_dir(dir.path()).stdin(Stdio::piped());
         let mut child = command.stdout(file("out")).stderr(file("error")).spawn().unwrap();
         // One that does not read it may have ended.
         let _ = child.stdin.take().unwrap().write_all(input);
-        Running { child, folder }
+        RunningProcess { child, dir }
     }
 
     pub fn out(&self) -> String {
-        self.folder.read("out")
+        self.dir.read("out")
     }
 
     pub fn error(&self) -> String {
-        self.folder.read("error")
+        self.dir.read("error")
     }
 
     #[track_caller]
-    pub fn end(mut self) -> Said {
-        let ended = comes_true(4 * PATIENCE, || self.child.try_wait().unwrap().is_some());
+    pub fn wait_for_exit(mut self) -> ProcessOutput {
+        let ended = poll_until(4 * TEST_TIMEOUT, || self.child.try_wait().unwrap().is_some());
         let (out, error) = (self.out(), self.error());
         assert!(ended, "it still runs, and said {out}{error}");
-        Said { code: self.child.wait().unwrap().code(), out, error }
+        ProcessOutput { code: self.child.wait().unwrap().code(), out, error }
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -2,15 +2,15 @@
 //!
 //! *Duty:* EVAL and SCRIPT as clients meet them. *Does not know:* the inside of the engine (tests of `script`).
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, error, status, wait_until, wire};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, error, status, wait_until};
 
 #[track_caller]
 fn eval(client: &mut Client, script: &str) -> Reply {
-    client.ask(&["EVAL", script, "1", "k", "a"])
+    client.call(&["EVAL", script, "1", "k", "a"])
 }
 
 #[test]
-fn values_go_both_ways() {
+fn eval_converts_values_between_lua_and_resp() {
     let server = Server::start();
     let mut client = server.client();
     assert_eq!(eval(&mut client, "return {KEYS[1], ARGV[1], 3.9, true, false}"), {
@@ -26,7 +26,7 @@ fn values_go_both_ways() {
     client.send(&["EVAL", "local t = {1} for i = 1, 2000 do t = {t} end return t", "0"]);
     client.send(&["EVAL", "local t = {} t[1] = t return t", "0"]);
     client.send(&["QUIT"]);
-    let text = String::from_utf8(client.until_closed()).unwrap();
+    let text = String::from_utf8(client.read_until_closed()).unwrap();
     let (first, second) = text.split_once(":1\r\n").unwrap();
     assert_eq!(first, "*1\r\n".repeat(2001));
     assert!(second.ends_with("-ERR reached lua stack limit\r\n+OK\r\n"));
@@ -41,7 +41,7 @@ fn results(client: &mut Client, code: &str) -> Reply {
 }
 
 #[test]
-fn basic_functions_read_libraries_and_change_none() {
+fn lua_base_functions_can_read_but_not_modify_libraries() {
     let server = Server::start();
     let mut client = server.client();
     for (code, expected) in [
@@ -65,7 +65,7 @@ fn basic_functions_read_libraries_and_change_none() {
 }
 
 #[test]
-fn helpers_take_and_refuse_arguments() {
+fn lua_helper_functions_validate_arguments() {
     let server = Server::start();
     let mut client = server.client();
     for (code, expected) in [
@@ -86,10 +86,10 @@ fn helpers_take_and_refuse_arguments() {
 }
 
 #[test]
-fn errors_say_where_they_came_about() {
+fn script_errors_include_sha_and_line_number() {
     let server = Server::start();
     let mut client = server.client();
-    let place = |sha: &str, line: u32| format!(" script: {sha}, on @user_script:{line}.");
+    let location = |sha: &str, line: u32| format!(" script: {sha}, on @user_script:{line}.");
     for (script, text, line) in [
         ("return redis.call('NOSUCH')", "ERR Unknown Redis command called from script", 1),
         ("return foo", "ERR user_script:1: Script attempted to access nonexistent global variable 'foo'", 1),
@@ -102,17 +102,17 @@ fn errors_say_where_they_came_about() {
         ("return math.random(0)", "ERR user_script:1: bad argument #1 to 'random' (interval is empty)", 1),
         ("for a in pairs(nil) do end", "ERR user_script:1: bad argument #1 to 'pairs' (table expected, got nil)", 1),
     ] {
-        let sha = client.ask(&["SCRIPT", "LOAD", script]).text();
-        assert_eq!(eval(&mut client, script), error(&format!("{text}{}", place(&sha, line))), "{script}");
+        let sha = client.call(&["SCRIPT", "LOAD", script]).text();
+        assert_eq!(eval(&mut client, script), error(&format!("{text}{}", location(&sha, line))), "{script}");
     }
     let compile = "ERR Error compiling script (new function): user_script:1: '=' expected near '+'";
     assert_eq!(eval(&mut client, "x+"), error(compile));
-    assert_eq!(eval(&mut client, "\u{1b}Lua"), client.ask(&["SCRIPT", "LOAD", "\u{1b}Lua"]));
+    assert_eq!(eval(&mut client, "\u{1b}Lua"), client.call(&["SCRIPT", "LOAD", "\u{1b}Lua"]));
     assert_eq!(eval(&mut client, "return loadstring(string.dump(function() end))"), Reply::Nil);
 }
 
 #[test]
-fn nothing_of_a_script_is_there_for_the_next() {
+fn sandbox_keeps_no_state_between_scripts() {
     let server = Server::start();
     let mut client = server.client();
     for script in [
@@ -132,97 +132,97 @@ fn nothing_of_a_script_is_there_for_the_next() {
 }
 
 #[test]
-fn scripts_are_known_by_their_digest_until_they_are_flushed() {
+fn evalsha_finds_script_until_script_flush() {
     let server = Server::start();
     let mut client = server.client();
-    let sha = client.ask(&["SCRIPT", "LOAD", "return 7"]).text();
+    let sha = client.call(&["SCRIPT", "LOAD", "return 7"]).text();
     assert_eq!(sha.len(), 40);
-    assert_eq!(client.ask(&["EVALSHA", &sha.to_ascii_uppercase(), "0"]), Reply::Int(7));
-    assert_eq!(client.ask(&["SCRIPT", "EXISTS", &sha, "x"]), Reply::Array(vec![Reply::Int(1), Reply::Int(0)]));
-    assert_eq!(client.ask(&["SCRIPT", "FLUSH", "ASYNC"]), status("OK"));
+    assert_eq!(client.call(&["EVALSHA", &sha.to_ascii_uppercase(), "0"]), Reply::Int(7));
+    assert_eq!(client.call(&["SCRIPT", "EXISTS", &sha, "x"]), Reply::Array(vec![Reply::Int(1), Reply::Int(0)]));
+    assert_eq!(client.call(&["SCRIPT", "FLUSH", "ASYNC"]), status("OK"));
     let unknown = error("NOSCRIPT No matching script. Please use EVAL.");
-    assert_eq!(client.ask(&["EVALSHA", &sha, "0"]), unknown);
-    assert_eq!(client.ask(&["SCRIPT", "KILL"]), error("NOTBUSY No scripts in execution right now."));
+    assert_eq!(client.call(&["EVALSHA", &sha, "0"]), unknown);
+    assert_eq!(client.call(&["SCRIPT", "KILL"]), error("NOTBUSY No scripts in execution right now."));
 }
 
 /// As since 7.4.
 #[test]
-fn of_the_scripts_that_eval_sent_the_500_used_last_stay() {
+fn eval_cache_keeps_500_most_recently_used_scripts() {
     let server = Server::start();
     let mut client = server.client();
-    let loaded = client.ask(&["SCRIPT", "LOAD", "return 'loaded'"]).text();
+    let loaded = client.call(&["SCRIPT", "LOAD", "return 'loaded'"]).text();
     let library = "#!lua name=l\nredis.register_function('f', function() return 'function' end)";
-    assert_eq!(client.ask(&["FUNCTION", "LOAD", library]), bulk("l"));
+    assert_eq!(client.call(&["FUNCTION", "LOAD", library]), bulk("l"));
     let sent = |i: usize| vec!["EVAL".to_owned(), format!("return {i}"), "0".to_owned()];
     let send = |client: &mut Client, which: std::ops::Range<usize>| {
-        client.send_raw(&which.clone().flat_map(|i| wire(&sent(i))).collect::<Vec<u8>>());
+        client.send_raw(&which.clone().flat_map(|i| encode_request(&sent(i))).collect::<Vec<u8>>());
         which.for_each(|i| assert_eq!(client.reply(), Reply::Int(i as i64)));
     };
     send(&mut client, 0..500);
     assert_eq!((client.info("number_of_cached_scripts"), client.info("evicted_scripts")), ("501".into(), "0".into()));
     let digest = |client: &mut Client, i: usize| {
-        client.ask(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", &format!("return {i}")]).text()
+        client.call(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", &format!("return {i}")]).text()
     };
     // The script that tells digests takes the place of the first one.
     let digests = [1, 2].map(|i| digest(&mut client, i));
-    assert_eq!(client.ask(&["EVALSHA", &digests[0], "0"]), Reply::Int(1));
+    assert_eq!(client.call(&["EVALSHA", &digests[0], "0"]), Reply::Int(1));
     send(&mut client, 1000..1001);
-    let known = client.ask(&["SCRIPT", "EXISTS", &loaded, &digests[0], &digests[1]]);
+    let known = client.call(&["SCRIPT", "EXISTS", &loaded, &digests[0], &digests[1]]);
     assert_eq!(known, Reply::Array(vec![Reply::Int(1), Reply::Int(1), Reply::Int(0)]));
     assert_eq!((client.info("number_of_cached_scripts"), client.info("evicted_scripts")), ("501".into(), "2".into()));
-    assert_eq!(client.ask(&["FCALL", "f", "0"]), bulk("function"));
+    assert_eq!(client.call(&["FCALL", "f", "0"]), bulk("function"));
 }
 
 /// Redis before 7 writes EVAL once, and EVALSHA from then on.
 #[test]
-fn no_script_of_an_append_only_file_goes_before_its_end() {
-    let folder = Folder::new();
+fn scripts_are_not_evicted_during_aof_load() {
+    let dir = TempDir::new();
     let scripts = (0..501).map(|i| format!("return redis.call('INCRBY', KEYS[1], {i})"));
-    let mut file: Vec<u8> = scripts.flat_map(|script| wire(&["EVAL", &script, "1", "sum"])).collect();
+    let mut file: Vec<u8> = scripts.flat_map(|script| encode_request(&["EVAL", &script, "1", "sum"])).collect();
     // The first one.
-    file.extend(wire(&["EVALSHA", "d7ab65dff4bcfd0e4dba6d73bc020ecf16e9ec9c", "1", "again"]));
-    std::fs::write(folder.join("appendonly.aof"), file).unwrap();
-    let server = Server::in_folder(folder, "appendonly yes\n");
+    file.extend(encode_request(&["EVALSHA", "d7ab65dff4bcfd0e4dba6d73bc020ecf16e9ec9c", "1", "again"]));
+    std::fs::write(dir.join("appendonly.aof"), file).unwrap();
+    let server = Server::in_dir(dir, "appendonly yes\n");
     let mut client = server.client();
     wait_until("the file to be loaded", || client.info("loading") == "0");
-    assert_eq!(client.ask(&["MGET", "sum", "again"]), Reply::Array(vec![bulk("125250"), bulk("0")]));
+    assert_eq!(client.call(&["MGET", "sum", "again"]), Reply::Array(vec![bulk("125250"), bulk("0")]));
 }
 
 /// As since 7.2. In 7.0.15 no key runs out in the middle, but TIME goes on.
 #[test]
-fn a_transaction_and_a_script_have_one_moment() {
+fn clock_is_frozen_during_transaction_and_script() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut client = server.client();
     let same = "local a = redis.call('TIME') for i = 1, 1000000 do end local b = redis.call('TIME') \
                 return a[1] == b[1] and a[2] == b[2]";
-    assert_eq!(client.ask(&["EVAL", same, "0"]), Reply::Int(1));
-    let before = client.ask(&["TIME"]);
+    assert_eq!(client.call(&["EVAL", same, "0"]), Reply::Int(1));
+    let before = client.call(&["TIME"]);
     // In one piece, so that nothing but the sleep takes long.
     client.send_raw(
         b"SET k v PX 40\r\nMULTI\r\nEXISTS k\r\nTIME\r\nDEBUG SLEEP 0.08\r\nEXISTS k\r\nTIME\r\nEXEC\r\nEXISTS k\r\n",
     );
     (0..7).for_each(|_| _ = client.reply());
-    let told = client.reply();
-    let [first, time, _, second, later] = told.list() else { panic!("{told:?}") };
+    let exec_reply = client.reply();
+    let [first, time, _, second, later] = exec_reply.list() else { panic!("{exec_reply:?}") };
     assert_eq!((first, second), (&Reply::Int(1), &Reply::Int(1)));
     assert_eq!(time, later);
     // Afterwards time has passed, also for who comes in the same turn of the loop.
     assert_eq!(client.reply(), Reply::Int(0));
     let us =
         |time: &Reply| time.list().iter().map(Reply::text).fold(0, |us, n| us * 1_000_000 + n.parse::<i64>().unwrap());
-    assert!(us(&before) <= us(time) && us(time) <= us(&client.ask(&["TIME"])));
+    assert!(us(&before) <= us(time) && us(time) <= us(&client.call(&["TIME"])));
 }
 
 /// Some wait in a script by asking for the time.
 #[test]
 fn time_passes_in_a_slow_script() {
     let server = Server::start();
-    let waits = "local began = redis.call('TIME')[1] while redis.call('TIME')[1] == began do end return 1";
-    assert_eq!(server.client().ask(&["EVAL", waits, "0"]), Reply::Int(1));
+    let script = "local began = redis.call('TIME')[1] while redis.call('TIME')[1] == began do end return 1";
+    assert_eq!(server.client().call(&["EVAL", script, "0"]), Reply::Int(1));
 }
 
 #[test]
-fn a_script_says_what_it_does() {
+fn script_flags_and_eval_ro_restrict_writes() {
     let server = Server::start();
     let mut client = server.client();
     let reads = "#!lua flags=no-writes\nreturn redis.call('SET', KEYS[1], 1)";
@@ -230,8 +230,8 @@ fn a_script_says_what_it_does() {
     assert!(text.starts_with("ERR Write commands are not allowed from read-only scripts. script: "), "{text}");
     assert!(text.ends_with("on @user_script:2."), "{text}");
     let refused = error("ERR Can not execute a script with write flag using *_ro command.");
-    assert_eq!(client.ask(&["EVAL_RO", "#!lua\nreturn 1", "0"]), refused);
-    assert_eq!(client.ask(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", "k"]), Reply::Nil);
+    assert_eq!(client.call(&["EVAL_RO", "#!lua\nreturn 1", "0"]), refused);
+    assert_eq!(client.call(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", "k"]), Reply::Nil);
 }
 
 #[test]
@@ -241,21 +241,21 @@ fn a_busy_script_can_be_killed_until_it_writes() {
     let busy = error("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.");
     // It catches errors, and still ends.
     slow.send(&["EVAL", "while true do pcall(function() while true do end end) end", "0"]);
-    wait_until("the script to be slow", || other.ask(&["PING"]) == busy);
-    assert_eq!(other.ask(&["SCRIPT", "KILL"]), status("OK"));
+    wait_until("the script to be slow", || other.call(&["PING"]) == busy);
+    assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"));
     let Reply::Error(text) = slow.reply() else { panic!("it ended by itself") };
     assert!(text.contains("Script killed by user with SCRIPT KILL."), "{text}");
-    wait_until("the server to serve again", || other.ask(&["PING"]) == status("PONG"));
+    wait_until("the server to serve again", || other.call(&["PING"]) == status("PONG"));
     slow.send(&["EVAL", "while true do pcall(redis.call, 'GET', 'k') end", "0"]);
-    wait_until("the script to be slow", || other.ask(&["PING"]) == busy);
-    assert_eq!(other.ask(&["SCRIPT", "KILL"]), status("OK"));
+    wait_until("the script to be slow", || other.call(&["PING"]) == busy);
+    assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"));
     let Reply::Error(text) = slow.reply() else { panic!("it ended by itself") };
     assert!(text.contains("Script killed by user with SCRIPT KILL."), "{text}");
     slow.send(&["EVAL", "redis.call('SET', 'k', 1) while true do end", "0"]);
-    wait_until("the script to be slow", || other.ask(&["PING"]) == busy);
-    let Reply::Error(text) = other.ask(&["SCRIPT", "KILL"]) else { panic!("it was killed") };
+    wait_until("the script to be slow", || other.call(&["PING"]) == busy);
+    let Reply::Error(text) = other.call(&["SCRIPT", "KILL"]) else { panic!("it was killed") };
     assert!(text.starts_with("UNKILLABLE "), "{text}");
-    assert_eq!(other.ask(&["SHUTDOWN"]), busy);
+    assert_eq!(other.call(&["SHUTDOWN"]), busy);
     other.send(&["SHUTDOWN", "NOSAVE"]);
     let mut server = server;
     assert_eq!(server.wait(), Some(0));
@@ -263,7 +263,7 @@ fn a_busy_script_can_be_killed_until_it_writes() {
 
 /// In each of these one call, or few instructions, take from seconds to centuries.
 #[test]
-fn no_function_keeps_a_busy_script_from_being_killed() {
+fn script_kill_interrupts_long_running_library_calls() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 20\n");
     let (mut slow, mut other) = (server.client(), server.client());
     let busy = error("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.");
@@ -286,29 +286,29 @@ fn no_function_keeps_a_busy_script_from_being_killed() {
         "local function f() while true do end end while true do xpcall(f, f) end",
     ] {
         slow.send(&["EVAL", script, "0"]);
-        wait_until("the script to be slow", || other.ask(&["PING"]) == busy);
-        assert_eq!(other.ask(&["SCRIPT", "KILL"]), status("OK"), "{script}");
+        wait_until("the script to be slow", || other.call(&["PING"]) == busy);
+        assert_eq!(other.call(&["SCRIPT", "KILL"]), status("OK"), "{script}");
         let Reply::Error(text) = slow.reply() else { panic!("it ended by itself: {script}") };
         assert!(text.contains("Script killed by user with SCRIPT KILL."), "{text}");
-        wait_until("the server to serve again", || other.ask(&["PING"]) == status("PONG"));
+        wait_until("the server to serve again", || other.call(&["PING"]) == status("PONG"));
     }
 }
 
 #[test]
-fn what_a_script_wrote_is_replayed_as_one() {
+fn script_effects_are_written_to_aof_as_one_transaction() {
     let config = "save \"\"\nappendonly yes\nappendfsync always\nauto-aof-rewrite-percentage 0\n";
     let mut server = Server::with_config(config);
     let mut client = server.client();
     let script = "redis.call('SET', 'a', 1) redis.call('INCR', 'a') redis.set_repl(redis.REPL_NONE) \
                   redis.call('SET', 'b', 1) redis.set_repl(redis.REPL_ALL) return redis.call('SET', 'c', 1)";
-    assert_eq!(client.ask(&["EVAL", script, "0"]), status("OK"));
-    assert_eq!(client.ask(&["EVAL", "return redis.call('SET', 'd', 1)", "0"]), status("OK"));
-    assert_eq!(client.ask(&["EVAL", "return redis.call('GET', 'd')", "0"]), bulk("1"));
+    assert_eq!(client.call(&["EVAL", script, "0"]), status("OK"));
+    assert_eq!(client.call(&["EVAL", "return redis.call('SET', 'd', 1)", "0"]), status("OK"));
+    assert_eq!(client.call(&["EVAL", "return redis.call('GET', 'd')", "0"]), bulk("1"));
     server.stop();
-    let folder: Folder = server.into_folder();
-    let mut names = std::fs::read_dir(folder.join("appendonlydir")).unwrap().map(|entry| entry.unwrap().path());
-    let increment = names.find(|path| path.to_str().unwrap().ends_with(".incr.aof")).unwrap();
-    let text = std::fs::read_to_string(increment).unwrap();
+    let dir: TempDir = server.into_dir();
+    let mut names = std::fs::read_dir(dir.join("appendonlydir")).unwrap().map(|entry| entry.unwrap().path());
+    let incr_file = names.find(|path| path.to_str().unwrap().ends_with(".incr.aof")).unwrap();
+    let text = std::fs::read_to_string(incr_file).unwrap();
     let words: Vec<&str> =
         text.split("\r\n").filter(|word| !word.starts_with(['*', '$']) && !word.is_empty()).collect();
     let expected = "SELECT 0 MULTI SET a 1 INCR a SET c 1 EXEC SET d 1";
@@ -317,7 +317,7 @@ fn what_a_script_wrote_is_replayed_as_one() {
 
 /// A value that Rust holds takes one of some 8,000 places of mlua, which panics when there is none left.
 #[test]
-fn no_number_of_values_ends_the_server() {
+fn scripts_with_very_many_values_do_not_crash_server() {
     let server = Server::start();
     let mut client = server.client();
     let list = |n: usize| format!("local t = {{}} for i = 1, {n} do t[i] = 'v' .. i end ");
@@ -365,13 +365,13 @@ fn no_number_of_values_ends_the_server() {
         "local s, t = string.rep('x', 2^25), {} for i = 1, 130 do t[i] = s end return redis.call('DEL', unpack(t))",
     ] {
         assert!(matches!(eval(&mut client, code), Reply::Error(_)), "{code}");
-        assert_eq!(client.ask(&["PING"]), status("PONG"), "{code}");
+        assert_eq!(client.call(&["PING"]), status("PONG"), "{code}");
     }
 }
 
 /// As deep as 7.0.15 writes an answer, to the level.
 #[test]
-fn an_answer_is_as_deep_as_a_stack_of_lua() {
+fn script_reply_depth_is_limited_by_lua_stack_size() {
     let server = Server::start();
     let mut client = server.client();
     for (inner, n, deep) in
@@ -379,7 +379,7 @@ fn an_answer_is_as_deep_as_a_stack_of_lua() {
     {
         client.send(&["EVAL", &format!("local t = {{1}} for i = 1, {n} do t = {{{inner}}} end return t"), "0"]);
         client.send(&["QUIT"]);
-        let text = String::from_utf8(client.until_closed()).unwrap();
+        let text = String::from_utf8(client.read_until_closed()).unwrap();
         assert_eq!(text.ends_with("-ERR reached lua stack limit\r\n+OK\r\n"), deep, "{inner} {n}");
         assert_eq!(text.ends_with(":1\r\n+OK\r\n"), !deep, "{inner} {n}");
         client = server.client();
@@ -388,17 +388,17 @@ fn an_answer_is_as_deep_as_a_stack_of_lua() {
 
 /// What Lua has yet to collect goes by itself; keys do not come back.
 #[test]
-fn what_a_script_leaves_in_lua_drives_no_key_out() {
+fn lua_garbage_does_not_trigger_eviction() {
     let server = Server::with_config("save \"\"\nmaxmemory 30mb\nmaxmemory-policy allkeys-lru\n");
     let mut client = server.client();
     eval(&mut client, "for i = 1, 1000 do redis.call('SET', i, string.rep('x', 10000)) end");
-    let much =
+    let garbage_script =
         "local t = {} for i = 1, 40 do t[i] = string.rep('x', 1000000) .. i end return redis.call('SET', 'k', #t)";
     for _ in 0..3 {
-        assert_eq!(eval(&mut client, much), status("OK"));
-        assert_eq!(client.ask(&["SET", "other", "1"]), status("OK"));
+        assert_eq!(eval(&mut client, garbage_script), status("OK"));
+        assert_eq!(client.call(&["SET", "other", "1"]), status("OK"));
     }
-    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(1002));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1002));
     assert_eq!(client.info("evicted_keys"), "0");
 }
 

@@ -2,8 +2,8 @@
 //!
 //! *Duty:* INFO, WAIT, a restart and a Sentinel failover of such a replica. `rename-command` stands in for an older version.
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, status, wait_until, wire};
-use crate::sentinel::{master_port, own_sentinel};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, status, wait_until};
+use crate::sentinel::{master_port, redstart_sentinel};
 
 fn replica_config(master: &Server, more: &str) -> String {
     format!("replicaof 127.0.0.1 {}\n{more}", master.port)
@@ -14,17 +14,17 @@ fn diverged_pair(more: &str) -> (Server, Server) {
     let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
     let replica = Server::with_config(&replica_config(&master, &format!("rename-command LPUSH \"\"\n{more}")));
     let mut client = master.client();
-    client.ask(&["SET", "before", "v"]);
-    wait_until("the replica to acknowledge", || client.ask(&["WAIT", "1", "100"]) == Reply::Int(1));
+    client.call(&["SET", "before", "v"]);
+    wait_until("the replica to acknowledge", || client.call(&["WAIT", "1", "100"]) == Reply::Int(1));
     assert_eq!(replica.client().info("slave_skipped_commands"), "");
-    client.try_ask(&[&["MULTI"], &["LPUSH", "list", "x"], &["SET", "within", "v"], &["EXEC"], &["SET", "after", "v"]]);
-    wait_until("the later write", || replica.client().ask(&["EXISTS", "after"]) == Reply::Int(1));
+    client.try_call(&[&["MULTI"], &["LPUSH", "list", "x"], &["SET", "within", "v"], &["EXEC"], &["SET", "after", "v"]]);
+    wait_until("the later write", || replica.client().call(&["EXISTS", "after"]) == Reply::Int(1));
     (master, replica)
 }
 
 fn acknowledged(client: &mut Client) -> Reply {
-    client.ask(&["SET", "probe", "v"]);
-    client.ask(&["WAIT", "1", "300"])
+    client.call(&["SET", "probe", "v"]);
+    client.call(&["WAIT", "1", "300"])
 }
 
 #[test]
@@ -33,13 +33,13 @@ fn replica_that_skipped_a_command_is_not_counted_until_a_full_sync() {
     let mut client = master.client();
     assert_eq!(replica.client().info("slave_skipped_commands"), "1");
     assert_eq!(acknowledged(&mut client), Reply::Int(0));
-    client.ask(&["CLIENT", "KILL", "TYPE", "replica"]);
+    client.call(&["CLIENT", "KILL", "TYPE", "replica"]);
     wait_until("a partial resynchronization", || client.info("sync_partial_ok") == "1");
     assert_eq!(acknowledged(&mut client), Reply::Int(0));
-    assert_eq!(replica.client().ask(&["SAVE"]), status("OK"));
-    let replica = Server::in_folder(replica.into_folder(), &replica_config(&master, ""));
+    assert_eq!(replica.client().call(&["SAVE"]), status("OK"));
+    let replica = Server::in_dir(replica.into_dir(), &replica_config(&master, ""));
     wait_until("the replica to acknowledge", || acknowledged(&mut client) == Reply::Int(1));
-    assert_eq!(replica.client().ask(&["EXISTS", "list", "within"]), Reply::Int(2));
+    assert_eq!(replica.client().call(&["EXISTS", "list", "within"]), Reply::Int(2));
 }
 
 #[test]
@@ -47,11 +47,11 @@ fn replica_that_skipped_a_command_is_the_last_choice_of_a_sentinel() {
     let (master, _diverged) = diverged_pair("replica-priority 1\n");
     let complete = Server::with_config(&replica_config(&master, ""));
     wait_until("the second replica", || complete.client().info("master_link_status") == "up");
-    let sentinel = own_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port));
+    let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port));
     let mut client = sentinel.client();
     let choice = format!("127.0.0.1:{} would take over", complete.port);
-    wait_until("the sentinel's choice", || client.ask(&["SENTINEL", "DOCTOR", "main"]).text().contains(&choice));
-    assert_eq!(client.ask(&["SENTINEL", "FAILOVER", "main"]), status("OK"));
+    wait_until("the sentinel's choice", || client.call(&["SENTINEL", "DOCTOR", "main"]).text().contains(&choice));
+    assert_eq!(client.call(&["SENTINEL", "FAILOVER", "main"]), status("OK"));
     wait_until("a new master", || master_port(&sentinel) != master.port);
     assert_eq!(master_port(&sentinel), complete.port);
 }
@@ -59,7 +59,7 @@ fn replica_that_skipped_a_command_is_the_last_choice_of_a_sentinel() {
 #[test]
 fn sub_replica_of_a_replica_that_skipped_a_command_uses_the_right_database() {
     let (master, diverged) = diverged_pair("repl-diskless-sync-delay 0\n");
-    let in_db3 = |server: &Server, command: &[&str]| server.client().try_ask(&[&["SELECT", "3"], command]);
+    let in_db3 = |server: &Server, command: &[&str]| server.client().try_call(&[&["SELECT", "3"], command]);
     in_db3(&master, &["SET", "first", "v"]);
     wait_until("the first write", || in_db3(&diverged, &["EXISTS", "first"]) == Some(Reply::Int(1)));
     let sub_replica = Server::with_config(&replica_config(&diverged, ""));
@@ -77,8 +77,8 @@ fn combined_conditions_of_a_newer_master_are_executed() {
         &["SET", "new", "v", "IFNE", "x", "NX"],
         &["MSETEX", "1", "q", "1", "NX", "NX"],
     ];
-    let directory = Folder::new();
-    std::fs::write(directory.join("appendonly.aof"), commands.map(wire).concat()).unwrap();
-    let server = Server::in_folder(directory, "appendonly yes\n");
-    assert_eq!(server.client().ask(&["MGET", "s", "new", "q"]).list(), ["2", "v", "1"].map(bulk));
+    let directory = TempDir::new();
+    std::fs::write(directory.join("appendonly.aof"), commands.map(encode_request).concat()).unwrap();
+    let server = Server::in_dir(directory, "appendonly yes\n");
+    assert_eq!(server.client().call(&["MGET", "s", "new", "q"]).list(), ["2", "v", "1"].map(bulk));
 }

@@ -15,15 +15,15 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::geteuid;
 
-use crate::harness::{Client, Daemon, Folder, Server, binary, bulk, free_port, left_out, run, status, wait_until};
+use crate::harness::{Client, Daemon, Server, TempDir, binary, bulk, free_port, run, skip_missing, status, wait_until};
 
 const NOBODY: u32 = 65_534;
 
 /// A server that begins in mounts of its own: `script` makes them. `None`: this cannot be had here.
-fn in_own_mounts(script: &str) -> Option<Command> {
+fn in_mount_namespace(script: &str) -> Option<Command> {
     let possible = Command::new("unshare").args(["-m", "true"]).status().is_ok_and(|status| status.success());
     if !possible {
-        left_out("root, `unshare` or the right to mount");
+        skip_missing("root, `unshare` or the right to mount");
         return None;
     }
     let mut command = Command::new("unshare");
@@ -32,122 +32,122 @@ fn in_own_mounts(script: &str) -> Option<Command> {
 }
 
 #[track_caller]
-fn up(folder: Folder, command: &mut Command) -> Server {
-    Server::by_command(folder, command).unwrap_or_else(|(_, ended)| panic!("{:?}: {}", ended.code, ended.output))
+fn start_server(dir: TempDir, command: &mut Command) -> Server {
+    Server::from_command(dir, command).unwrap_or_else(|(_, ended)| panic!("{:?}: {}", ended.code, ended.output))
 }
 
-fn complaints(server: &Server) -> usize {
+fn lock_warning_count(server: &Server) -> usize {
     server.log().matches("Can't lock ").count()
 }
 
 #[test]
-fn a_folder_that_may_not_be_written_costs_the_snapshots_only() {
+fn unwritable_dir_allows_startup_unless_aof_is_enabled() {
     if !geteuid().is_root() {
-        left_out("root, who can become somebody else");
+        skip_missing("root, who can become somebody else");
         return;
     }
-    let folder = Folder::new();
-    fs::create_dir(folder.join("data")).unwrap();
+    let dir = TempDir::new();
+    fs::create_dir(dir.join("data")).unwrap();
     let mut command = Command::new(binary());
     command.args(["--dir", "data"]).uid(NOBODY).gid(NOBODY);
-    let server = up(folder, &mut command);
+    let server = start_server(dir, &mut command);
     let mut client = server.client();
-    assert_eq!(client.ask(&["SET", "a", "1"]), status("OK"));
-    assert_eq!(complaints(&server), 1, "{}", server.log());
-    assert!(client.ask(&["SAVE"]).text().starts_with("ERR"));
+    assert_eq!(client.call(&["SET", "a", "1"]), status("OK"));
+    assert_eq!(lock_warning_count(&server), 1, "{}", server.log());
+    assert!(client.call(&["SAVE"]).text().starts_with("ERR"));
 
-    let folder = server.into_folder();
+    let dir = server.into_dir();
     let mut command = Command::new(binary());
     command.args(["--dir", "data", "--appendonly", "yes"]).uid(NOBODY).gid(NOBODY);
-    let (_, ended) = Server::by_command(folder, &mut command).err().expect("there is no place for the file");
+    let (_, ended) = Server::from_command(dir, &mut command).err().expect("there is no place for the file");
     assert_eq!(ended.code, Some(1));
-    let said = "Can't open or create append-only dir appendonlydir: Permission denied";
-    assert!(ended.output.contains(said), "{}", ended.output);
+    let message = "Can't open or create append-only dir appendonlydir: Permission denied";
+    assert!(ended.output.contains(message), "{}", ended.output);
 }
 
 /// Names are bytes, in whatever encoding somebody once had.
 #[test]
-fn names_that_are_no_text_are_names() {
-    let folder = Folder::new();
-    let data = folder.path().join(OsStr::from_bytes(b"caf\xe9"));
+fn non_utf8_paths_are_supported() {
+    let dir = TempDir::new();
+    let data = dir.path().join(OsStr::from_bytes(b"caf\xe9"));
     let config = data.join(OsStr::from_bytes(b"\xfc.conf"));
     fs::create_dir(&data).unwrap();
     fs::write(&config, "databases 7\n").unwrap();
     let script = "cd \"$1\"; shift; exec \"$0\" \"$@\"";
-    let start = |folder| {
+    let start = |dir| {
         let mut command = Command::new("sh");
-        up(folder, command.args(["-c", script]).arg(binary()).arg(&data).arg(&config))
+        start_server(dir, command.args(["-c", script]).arg(binary()).arg(&data).arg(&config))
     };
-    let server = start(folder);
+    let server = start(dir);
     let mut client = server.client();
     assert_eq!(client.config("databases"), "7");
-    assert_eq!(client.ask(&["SET", "a", "1"]), status("OK"));
-    assert_eq!(client.ask(&["CONFIG", "SET", "maxclients", "99"]), status("OK"));
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
+    assert_eq!(client.call(&["SET", "a", "1"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "maxclients", "99"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
     assert!(fs::read_to_string(&config).unwrap().contains("maxclients 99"));
-    assert_eq!(client.ask(&["SAVE"]), status("OK"));
+    assert_eq!(client.call(&["SAVE"]), status("OK"));
     assert!(data.join("dump.rdb").exists());
-    let server = start(server.into_folder());
-    assert_eq!(server.client().ask(&["GET", "a"]), bulk("1"));
+    let server = start(server.into_dir());
+    assert_eq!(server.client().call(&["GET", "a"]), bulk("1"));
 }
 
 #[test]
-fn a_working_folder_that_was_removed_costs_the_snapshots_only() {
-    let folder = Folder::new();
-    fs::create_dir(folder.join("gone")).unwrap();
+fn deleted_working_dir_only_breaks_saving() {
+    let dir = TempDir::new();
+    fs::create_dir(dir.join("gone")).unwrap();
     let mut command = Command::new("sh");
     command.args(["-c", "cd gone; rmdir ../gone; exec \"$0\" \"$@\""]).arg(binary());
-    let server = up(folder, &mut command);
+    let server = start_server(dir, &mut command);
     let mut client = server.client();
-    assert_eq!(client.ask(&["SET", "a", "1"]), status("OK"));
-    assert!(client.ask(&["SAVE"]).text().starts_with("ERR"));
+    assert_eq!(client.call(&["SET", "a", "1"]), status("OK"));
+    assert!(client.call(&["SAVE"]).text().starts_with("ERR"));
 }
 
 #[test]
-fn disks_that_take_nothing_cost_the_snapshots_only() {
+fn read_only_or_full_file_system_allows_startup() {
     for options in ["ro", "nr_inodes=1"] {
-        let folder = Folder::new();
-        fs::create_dir(folder.join("data")).unwrap();
-        let Some(mut command) = in_own_mounts(&format!("mount -t tmpfs -o {options} none data")) else { return };
-        let server = up(folder, command.args(["--dir", "data"]));
-        assert_eq!(server.client().ask(&["SET", "a", "1"]), status("OK"), "{options}");
-        assert_eq!(complaints(&server), 1, "{options}: {}", server.log());
+        let dir = TempDir::new();
+        fs::create_dir(dir.join("data")).unwrap();
+        let Some(mut command) = in_mount_namespace(&format!("mount -t tmpfs -o {options} none data")) else { return };
+        let server = start_server(dir, command.args(["--dir", "data"]));
+        assert_eq!(server.client().call(&["SET", "a", "1"]), status("OK"), "{options}");
+        assert_eq!(lock_warning_count(&server), 1, "{options}: {}", server.log());
     }
 }
 
 #[test]
-fn a_file_system_can_be_made_read_only_under_a_server() {
-    let folder = Folder::new();
-    fs::create_dir(folder.join("data")).unwrap();
-    let Some(mut command) = in_own_mounts("mount -t tmpfs none data") else { return };
-    let server = up(folder, command.args(["--dir", "data"]));
-    let data = server.folder.join("data");
+fn file_system_can_be_remounted_read_only_while_running() {
+    let dir = TempDir::new();
+    fs::create_dir(dir.join("data")).unwrap();
+    let Some(mut command) = in_mount_namespace("mount -t tmpfs none data") else { return };
+    let server = start_server(dir, command.args(["--dir", "data"]));
+    let data = server.dir.join("data");
     let inside = ["-t", &server.pid().to_string(), "-m", "mount", "-o", "remount,ro", data.to_str().unwrap()];
     assert!(Command::new("nsenter").args(inside).status().unwrap().success());
-    assert_eq!(server.client().ask(&["SET", "a", "1"]), status("OK"));
+    assert_eq!(server.client().call(&["SET", "a", "1"]), status("OK"));
 }
 
 /// As `docker run -v ./redis.conf:/etc/redis.conf` mounts them: no other file can take their names.
 #[test]
-fn files_that_are_mounted_by_themselves_are_rewritten() {
-    let folder = Folder::new();
-    folder.write("redis.conf", "# ours\nmaxclients 100\n");
-    folder.write("users.acl", "user default on nopass ~* &* +@all\n");
+fn config_rewrite_and_acl_save_work_on_bind_mounted_files() {
+    let dir = TempDir::new();
+    dir.write("redis.conf", "# ours\nmaxclients 100\n");
+    dir.write("users.acl", "user default on nopass ~* &* +@all\n");
     let mounts = "mount --bind redis.conf redis.conf && mount --bind users.acl users.acl";
-    let Some(mut command) = in_own_mounts(mounts) else { return };
-    let server = up(folder, command.args(["redis.conf", "--aclfile", "users.acl"]));
+    let Some(mut command) = in_mount_namespace(mounts) else { return };
+    let server = start_server(dir, command.args(["redis.conf", "--aclfile", "users.acl"]));
     let mut client = server.client();
-    assert_eq!(client.ask(&["CONFIG", "SET", "maxclients", "99"]), status("OK"));
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    assert_eq!(client.ask(&["ACL", "SETUSER", "ann", "on"]), status("OK"));
-    assert_eq!(client.ask(&["ACL", "SAVE"]), status("OK"));
-    let text = server.folder.read("redis.conf");
+    assert_eq!(client.call(&["CONFIG", "SET", "maxclients", "99"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    assert_eq!(client.call(&["ACL", "SETUSER", "ann", "on"]), status("OK"));
+    assert_eq!(client.call(&["ACL", "SAVE"]), status("OK"));
+    let text = server.dir.read("redis.conf");
     assert!(text.starts_with("# ours\nmaxclients 99\n"), "{text}");
-    assert!(server.folder.read("users.acl").contains("user ann on"));
+    assert!(server.dir.read("users.acl").contains("user ann on"));
 }
 
 /// Between fork and exec: system calls of this list end in `action`.
-fn filtered(command: &mut Command, calls: &[i64], action: u32) {
+fn add_seccomp_filter(command: &mut Command, calls: &[i64], action: u32) {
     let statement = |code: u16, k: u32| libc::sock_filter { code, jt: 0, jf: 0, k };
     let mut program = vec![statement(0x20, 0)];
     for call in calls {
@@ -169,24 +169,24 @@ fn filtered(command: &mut Command, calls: &[i64], action: u32) {
 }
 
 /// Everything that a server does with files and children.
-fn uses_everything(server: &mut Server) {
+fn exercise_files_and_children(server: &mut Server) {
     let mut client = server.client();
-    assert_eq!(client.ask(&["SET", "a", "1"]), status("OK"));
-    assert_eq!(client.ask(&["CONFIG", "SET", "appendfsync", "always"]), status("OK"));
-    assert_eq!(client.ask(&["SET", "a", "2"]), status("OK"));
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
-    assert_eq!(client.ask(&["SAVE"]), status("OK"));
-    client.ask(&["BGSAVE"]);
+    assert_eq!(client.call(&["SET", "a", "1"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "appendfsync", "always"]), status("OK"));
+    assert_eq!(client.call(&["SET", "a", "2"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    assert_eq!(client.call(&["SAVE"]), status("OK"));
+    client.call(&["BGSAVE"]);
     wait_until("the snapshot", || client.info("rdb_bgsave_in_progress") == "0");
     assert_eq!(client.info("rdb_last_bgsave_status"), "ok", "{}", server.log());
-    client.ask(&["BGREWRITEAOF"]);
+    client.call(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok", "{}", server.log());
     assert_eq!(server.stop(), Some(0));
 }
 
 #[test]
-fn a_service_managers_filter_of_system_calls_has_nothing_to_object_to() {
+fn server_makes_no_syscall_forbidden_by_systemd_filter() {
     // What `SystemCallFilter=~ @privileged @resources` refuses, and what `@system-service` does not have.
     let forbidden = [
         libc::SYS_setpriority,
@@ -206,20 +206,20 @@ fn a_service_managers_filter_of_system_calls_has_nothing_to_object_to() {
         libc::SYS_setgroups,
         libc::SYS_mincore,
     ];
-    let folder = Folder::new();
+    let dir = TempDir::new();
     let lists = "server_cpulist 0\nbio_cpulist 0\nbgsave_cpulist 0\naof_rewrite_cpulist 0\n";
-    let conf = folder.write("redis.conf", &format!("appendonly yes\n{lists}"));
+    let conf = dir.write("redis.conf", &format!("appendonly yes\n{lists}"));
     if geteuid().is_root() {
         // To be kept when the file is written anew; that is a forbidden call, and can be done without.
         std::os::unix::fs::chown(&conf, Some(NOBODY), Some(NOBODY)).unwrap();
     }
     let mut command = Command::new(binary());
-    filtered(&mut command, &forbidden, libc::SECCOMP_RET_KILL_PROCESS);
-    uses_everything(&mut up(folder, command.arg(conf)));
+    add_seccomp_filter(&mut command, &forbidden, libc::SECCOMP_RET_KILL_PROCESS);
+    exercise_files_and_children(&mut start_server(dir, command.arg(conf)));
 }
 
 #[test]
-fn a_refused_system_call_costs_its_own_benefit_only() {
+fn server_tolerates_failure_of_optional_syscalls() {
     let dispensable = [
         libc::SYS_prctl,
         libc::SYS_setsockopt,
@@ -231,87 +231,87 @@ fn a_refused_system_call_costs_its_own_benefit_only() {
         libc::SYS_madvise,
     ];
     for errno in [libc::EPERM, libc::ENOSYS] {
-        let folder = Folder::new();
-        let conf = folder.write("redis.conf", "appendonly yes\nbio_cpulist 0\nbgsave_cpulist 0\n");
+        let dir = TempDir::new();
+        let conf = dir.write("redis.conf", "appendonly yes\nbio_cpulist 0\nbgsave_cpulist 0\n");
         let mut command = Command::new(binary());
-        filtered(&mut command, &dispensable, libc::SECCOMP_RET_ERRNO | errno as u32);
-        uses_everything(&mut up(folder, command.arg(conf)));
+        add_seccomp_filter(&mut command, &dispensable, libc::SECCOMP_RET_ERRNO | errno as u32);
+        exercise_files_and_children(&mut start_server(dir, command.arg(conf)));
     }
 }
 
 #[test]
-fn a_signal_that_the_parent_has_blocked_ends_the_server() {
+fn sigterm_works_when_blocked_in_inherited_signal_mask() {
     let mut command = Command::new(binary());
     // SAFETY: one system call, no memory.
     unsafe { command.pre_exec(|| Ok(SigSet::all().thread_set_mask()?)) };
-    assert_eq!(up(Folder::new(), command.args(["--save", ""])).stop(), Some(0));
+    assert_eq!(start_server(TempDir::new(), command.args(["--save", ""])).stop(), Some(0));
 }
 
 #[test]
-fn a_file_that_may_not_grow_does_not_end_the_server() {
+fn file_size_limit_does_not_kill_server() {
     let mut command = Command::new(binary());
     // SAFETY: one system call, no memory.
     unsafe { command.pre_exec(|| Ok(setrlimit(Resource::RLIMIT_FSIZE, 200_000, 200_000)?)) };
-    let server = up(Folder::new(), command.args(["--save", "", "--appendonly", "yes"]));
+    let server = start_server(TempDir::new(), command.args(["--save", "", "--appendonly", "yes"]));
     let mut client = server.client();
-    client.ask(&["SET", "big", &"x".repeat(300_000)]);
+    client.call(&["SET", "big", &"x".repeat(300_000)]);
     wait_until("the file to be full", || client.info("aof_last_write_status") == "err");
-    assert_eq!(client.ask(&["GET", "none"]), crate::harness::Reply::Nil);
+    assert_eq!(client.call(&["GET", "none"]), crate::harness::Reply::Nil);
 }
 
 #[test]
-fn numbers_beyond_what_the_kernel_takes_are_cut() {
+fn tcp_backlog_and_keepalive_are_clamped_to_kernel_limits() {
     let server = Server::with_config("save \"\"\ntcp-backlog 100000\ntcp-keepalive 100000\n");
-    assert_eq!(server.client().ask(&["PING"]), status("PONG"));
-    assert_eq!(server.client().ask(&["CONFIG", "SET", "tcp-keepalive", "2147483647"]), status("OK"));
-    assert_eq!(server.client().ask(&["PING"]), status("PONG"));
+    assert_eq!(server.client().call(&["PING"]), status("PONG"));
+    assert_eq!(server.client().call(&["CONFIG", "SET", "tcp-keepalive", "2147483647"]), status("OK"));
+    assert_eq!(server.client().call(&["PING"]), status("PONG"));
 }
 
 #[test]
-fn a_cache_without_a_file_name_starts() {
-    let folder = Folder::new();
+fn empty_dbfilename_allows_startup() {
+    let dir = TempDir::new();
     let args = ["--save", "", "--dbfilename", "", "--port"].map(str::to_owned);
-    let server = Server::with_args(folder, |port| [&args[..], &[port.to_string()]].concat());
-    assert_eq!(server.client().ask(&["SET", "a", "1"]), status("OK"));
-    assert!(server.client().ask(&["SAVE"]).text().starts_with("ERR"));
+    let server = Server::with_args(dir, |port| [&args[..], &[port.to_string()]].concat());
+    assert_eq!(server.client().call(&["SET", "a", "1"]), status("OK"));
+    assert!(server.client().call(&["SAVE"]).text().starts_with("ERR"));
 }
 
 #[test]
-fn a_name_stands_for_all_its_addresses() {
-    let folder = Folder::new();
-    folder.write("hosts", "127.0.0.1 localhost\n127.77.0.2 twice\n127.77.0.3 twice\n");
+fn bind_and_replicaof_use_all_addresses_of_a_hostname() {
+    let dir = TempDir::new();
+    dir.write("hosts", "127.0.0.1 localhost\n127.77.0.2 twice\n127.77.0.3 twice\n");
     let hosts = "mount --bind hosts /etc/hosts";
-    let Some(mut command) = in_own_mounts(hosts) else { return };
-    let server = up(folder, command.args(["--save", "", "--bind", "127.0.0.1", "twice", "127.77.0.3"]));
+    let Some(mut command) = in_mount_namespace(hosts) else { return };
+    let server = start_server(dir, command.args(["--save", "", "--bind", "127.0.0.1", "twice", "127.77.0.3"]));
     for host in ["127.77.0.2", "127.77.0.3"] {
         assert!(std::net::TcpStream::connect((host, server.port)).is_ok(), "{host}");
     }
-    server.client().ask(&["SET", "a", "1"]);
+    server.client().call(&["SET", "a", "1"]);
     // The master is at the second address only.
-    server.client().ask(&["CONFIG", "SET", "bind", "127.0.0.1 127.77.0.3"]);
-    let folder = Folder::new();
-    fs::copy(server.folder.join("hosts"), folder.join("hosts")).unwrap();
-    let mut command = in_own_mounts(hosts).unwrap();
+    server.client().call(&["CONFIG", "SET", "bind", "127.0.0.1 127.77.0.3"]);
+    let dir = TempDir::new();
+    fs::copy(server.dir.join("hosts"), dir.join("hosts")).unwrap();
+    let mut command = in_mount_namespace(hosts).unwrap();
     let replicaof = ["--replicaof", "twice", &server.port.to_string()];
-    let replica = up(folder, command.args(["--save", "", "--bind", "127.0.0.1"]).args(replicaof));
+    let replica = start_server(dir, command.args(["--save", "", "--bind", "127.0.0.1"]).args(replicaof));
     let mut client = replica.client();
     wait_until("the link is up", || client.info("master_link_status") == "up");
-    assert_eq!(client.ask(&["GET", "a"]), bulk("1"));
+    assert_eq!(client.call(&["GET", "a"]), bulk("1"));
 }
 
 #[test]
-fn the_umask_says_who_may_read_data_files() {
+fn umask_determines_data_file_permissions() {
     for (umask, snapshot, log) in [("022", 0o644, 0o644), ("007", 0o660, 0o640), ("077", 0o600, 0o600)] {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]).arg(binary());
-        let server = up(Folder::new(), command.args(["--appendonly", "yes"]));
+        let server = start_server(TempDir::new(), command.args(["--appendonly", "yes"]));
         let mut client = server.client();
-        assert_eq!(client.ask(&["SAVE"]), status("OK"));
-        client.ask(&["BGREWRITEAOF"]);
+        assert_eq!(client.call(&["SAVE"]), status("OK"));
+        client.call(&["BGREWRITEAOF"]);
         wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
         let mode = |path: &std::path::Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode(&server.folder.join("dump.rdb")), snapshot, "{umask}");
-        for entry in fs::read_dir(server.folder.join("appendonlydir")).unwrap() {
+        assert_eq!(mode(&server.dir.join("dump.rdb")), snapshot, "{umask}");
+        for entry in fs::read_dir(server.dir.join("appendonlydir")).unwrap() {
             let path = entry.unwrap().path();
             let is_lock = path.extension().is_some_and(|kind| kind == "lock");
             assert!(is_lock || mode(&path) == log, "{umask}: {}: {:o}", path.display(), mode(&path));
@@ -320,25 +320,25 @@ fn the_umask_says_who_may_read_data_files() {
 }
 
 #[test]
-fn containers_that_share_a_folder_do_not_share_temporary_files() {
+fn containers_sharing_a_dir_use_distinct_temp_files() {
     let in_container = ["--pid", "--fork", "--kill-child", "--mount-proc"];
     let possible = Command::new("unshare").args(in_container).arg("true").status().is_ok_and(|status| status.success());
     if !possible {
-        left_out("root, `unshare` or the right to make namespaces");
+        skip_missing("root, `unshare` or the right to make namespaces");
         return;
     }
-    let shared = Folder::new();
+    let shared = TempDir::new();
     let begin = |name: &str| {
         let mut command = Command::new("unshare");
         command.args(in_container).arg(binary()).args(["--dir", shared.path().to_str().unwrap(), "--save", ""]);
-        let server = up(Folder::new(), command.args(["--dbfilename", name, "--rdb-key-save-delay", "1000"]));
+        let server = start_server(TempDir::new(), command.args(["--dbfilename", name, "--rdb-key-save-delay", "1000"]));
         let mut client = server.client();
-        (0..300).for_each(|key| drop(client.ask(&["SET", &format!("key:{key}"), &format!("for {name}")])));
+        (0..300).for_each(|key| drop(client.call(&["SET", &format!("key:{key}"), &format!("for {name}")])));
         (server, client)
     };
     let mut both = ["one.rdb", "two.rdb"].map(begin);
     // The children have the same process id.
-    both.iter_mut().for_each(|(_, client)| drop(client.ask(&["BGSAVE"])));
+    both.iter_mut().for_each(|(_, client)| drop(client.call(&["BGSAVE"])));
     for (at, name) in ["one.rdb", "two.rdb"].iter().enumerate() {
         let (server, client) = &mut both[at];
         wait_until("the snapshot", || client.info("rdb_bgsave_in_progress") == "0");
@@ -348,46 +348,46 @@ fn containers_that_share_a_folder_do_not_share_temporary_files() {
 }
 
 #[test]
-fn a_daemons_parent_does_not_wait_for_large_data() {
+fn daemonize_parent_exits_before_slow_load_finishes() {
     let server = Server::with_config("save \"\"\n");
     let mut client = server.client();
     for key in 0..1000 {
-        client.ask(&["SET", &format!("key:{key}"), &"x".repeat(100)]);
+        client.call(&["SET", &format!("key:{key}"), &"x".repeat(100)]);
     }
-    assert_eq!(client.ask(&["SAVE"]), status("OK"));
-    let folder = server.into_folder();
+    assert_eq!(client.call(&["SAVE"]), status("OK"));
+    let dir = server.into_dir();
     let port = crate::harness::free_port();
     // Ten seconds for all of it.
     let text = format!(
         "port {port}\ndir {}\nsave \"\"\ndaemonize yes\npidfile redis.pid\nlogfile redis.log\nkey-load-delay 10000\n\
          loading-process-events-interval-bytes 1024\nrdbcompression no\n",
-        folder.path().display()
+        dir.path().display()
     );
-    let parent = run(&folder, &[&folder.write("redis.conf", &text)]);
-    let daemon = crate::harness::Daemon::from_pid_file(&folder, "redis.pid");
+    let parent = run(&dir, &[&dir.write("redis.conf", &text)]);
+    let daemon = crate::harness::Daemon::from_pid_file(&dir, "redis.pid");
     assert_eq!(parent.code, Some(0), "{}", parent.output);
     assert!(parent.output.contains(&format!("process {}, and is still loading", daemon.0)), "{}", parent.output);
-    assert!(Client::connect(port).ask(&["GET", "a"]).text().starts_with("LOADING "));
+    assert!(Client::connect(port).call(&["GET", "a"]).text().starts_with("LOADING "));
     daemon.stop();
-    assert!(!folder.read("redis.log").contains("Ready to accept"), "it ended before it was");
+    assert!(!dir.read("redis.log").contains("Ready to accept"), "it ended before it was");
 }
 
 #[test]
-fn a_daemon_needs_no_devices() {
-    let folder = Folder::new();
-    let Some(mut command) = in_own_mounts("mount -t tmpfs tmpfs /dev") else { return };
+fn daemonize_works_with_empty_dev() {
+    let dir = TempDir::new();
+    let Some(mut command) = in_mount_namespace("mount -t tmpfs tmpfs /dev") else { return };
     let port = free_port().to_string();
-    command.current_dir(folder.path()).args(["--daemonize", "yes", "--save", "", "--pidfile", "pid", "--port", &port]);
+    command.current_dir(dir.path()).args(["--daemonize", "yes", "--save", "", "--pidfile", "pid", "--port", &port]);
     assert!(command.status().unwrap().success(), "it returns, and the server runs");
-    let daemon = Daemon::from_pid_file(&folder, "pid");
+    let daemon = Daemon::from_pid_file(&dir, "pid");
     assert!(daemon.is_alive());
     daemon.stop();
 }
 
 #[test]
-fn a_failed_start_tells_its_cause_where_it_was_started() {
-    let folder = Folder::new();
-    folder.write("dump.rdb", "REDIS0011\u{1}nonsense");
+fn startup_failure_is_reported_on_terminal_and_in_log() {
+    let dir = TempDir::new();
+    dir.write("dump.rdb", "REDIS0011\u{1}nonsense");
     for daemonize in ["no", "yes"] {
         let args = [
             "--daemonize",
@@ -401,11 +401,11 @@ fn a_failed_start_tells_its_cause_where_it_was_started() {
             "--pidfile",
             "redis.pid",
         ];
-        let ended = run(&folder, &args);
+        let ended = run(&dir, &args);
         assert_eq!(ended.code, Some(1));
         assert!(ended.output.contains("[offset "), "{daemonize}: {}", ended.output);
-        assert!(!folder.join("redis.pid").exists(), "nothing is left of it");
+        assert!(!dir.join("redis.pid").exists(), "nothing is left of it");
     }
-    run(&folder, &["--logfile", "redis.log", "--port", "0", "--unixsocket", "missing/redis.sock"]);
-    assert!(folder.read("redis.log").contains("Failed opening Unix socket"), "the log has it too");
+    run(&dir, &["--logfile", "redis.log", "--port", "0", "--unixsocket", "missing/redis.sock"]);
+    assert!(dir.read("redis.log").contains("Failed opening Unix socket"), "the log has it too");
 }

@@ -1,6 +1,6 @@
 //! The script that starts a cluster on one machine, and looks after it.
 
-use crate::harness::{Client, Daemon, Folder, binary, cluster_ports, comes_true, left_out, status, wait_until};
+use crate::harness::{Client, Daemon, TempDir, binary, cluster_ports, poll_until, skip_missing, status, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use std::fs;
@@ -12,43 +12,43 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// A cluster made by the script. What of it still runs at the end of the test is ended.
-struct Made {
-    folder: Folder,
+struct ScriptedCluster {
+    dir: TempDir,
     first: u16,
     count: u16,
 }
 
-impl Made {
-    fn new(count: u16) -> Made {
-        Made { folder: Folder::new(), first: cluster_ports(count), count }
+impl ScriptedCluster {
+    fn new(count: u16) -> ScriptedCluster {
+        ScriptedCluster { dir: TempDir::new(), first: cluster_ports(count), count }
     }
 
     /// Runs the script with `input`: whether it was content, and what it said.
     fn run(&self, args: &[&str], input: &str) -> (bool, String) {
-        self.run_by(&mut Command::new(SCRIPT), args, input)
+        self.run_with(&mut Command::new(SCRIPT), args, input)
     }
 
-    fn run_by(&self, command: &mut Command, args: &[&str], input: &str) -> (bool, String) {
-        command.args(args).arg("--dir").arg(self.folder.join("a cluster")).arg("--bin").arg(binary().parent().unwrap());
+    fn run_with(&self, command: &mut Command, args: &[&str], input: &str) -> (bool, String) {
+        command.args(args).arg("--dir").arg(self.dir.join("a cluster")).arg("--bin").arg(binary().parent().unwrap());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         // Only some calls read it.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+        let combined = [output.stdout, output.stderr].concat();
+        (output.status.success(), String::from_utf8_lossy(&combined).into_owned())
     }
 
     #[track_caller]
-    fn well(&self, args: &[&str], input: &str) -> String {
-        let (is_well, said) = self.run(args, input);
-        assert!(is_well, "{args:?}: {said}");
-        said
+    fn assert_succeeds(&self, args: &[&str], input: &str) -> String {
+        let (succeeded, text) = self.run(args, input);
+        assert!(succeeded, "{args:?}: {text}");
+        text
     }
 
     #[track_caller]
-    fn refused(&self, args: &[&str], input: &str, reason: &str) {
-        let (is_well, said) = self.run(args, input);
-        assert!(!is_well && said.contains(reason), "{args:?}: {said}");
+    fn assert_fails(&self, args: &[&str], input: &str, reason: &str) {
+        let (succeeded, text) = self.run(args, input);
+        assert!(!succeeded && text.contains(reason), "{args:?}: {text}");
     }
 
     fn ports(&self) -> std::ops::Range<u16> {
@@ -60,12 +60,12 @@ impl Made {
     }
 
     fn pids(&self) -> Vec<Pid> {
-        let text = |port| self.folder.read(&self.file(port, "redis.pid"));
+        let text = |port| self.dir.read(&self.file(port, "redis.pid"));
         self.ports().filter_map(|port| text(port).trim().parse().ok().map(Pid::from_raw)).collect()
     }
 }
 
-impl Drop for Made {
+impl Drop for ScriptedCluster {
     fn drop(&mut self) {
         // The folder of a failed test stays, its servers do not.
         self.pids().into_iter().map(Daemon).for_each(drop);
@@ -76,115 +76,115 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/start-cluster
 const PASSWORD: &str = "jö \"h\\n ny$";
 
 #[test]
-fn a_script_starts_watches_stops_and_removes_a_cluster() {
-    let made = Made::new(4);
-    let port = made.first.to_string();
+fn start_cluster_script_supports_start_status_stop_and_clean() {
+    let cluster = ScriptedCluster::new(4);
+    let port = cluster.first.to_string();
     let start = ["--masters", "2", "--replicas", "1", "--port", &port];
     let with_password = [&start[..], &["--password"]].concat();
-    made.refused(&["status"], "", "there is no cluster");
-    made.refused(&[&with_password[..], &["secret"]].concat(), "", "everybody sees command lines");
-    let said = made.well(&with_password, &format!("{PASSWORD}\n"));
+    cluster.assert_fails(&["status"], "", "there is no cluster");
+    cluster.assert_fails(&[&with_password[..], &["secret"]].concat(), "", "everybody sees command lines");
+    let text = cluster.assert_succeeds(&with_password, &format!("{PASSWORD}\n"));
     for line in ["master   0-8191", "master   8192-16383", "those of 127.0.0.1", "Any one node may fail"] {
-        assert!(said.contains(line), "{line}: {said}");
+        assert!(text.contains(line), "{line}: {text}");
     }
-    let configuration = made.folder.join(&made.file(made.first, "redis.conf"));
+    let configuration = cluster.dir.join(&cluster.file(cluster.first, "redis.conf"));
     assert_eq!(fs::metadata(configuration).unwrap().mode() & 0o777, 0o600);
-    let mut client = Client::connect(made.first);
-    assert_eq!(client.ask(&["AUTH", PASSWORD]), status("OK"));
+    let mut client = Client::connect(cluster.first);
+    assert_eq!(client.call(&["AUTH", PASSWORD]), status("OK"));
 
     // Everything is right already.
-    let before = made.pids();
-    assert_eq!(made.well(&start, ""), said);
-    assert_eq!(made.pids(), before);
-    assert_eq!(made.well(&["status"], ""), said);
-    made.refused(&["--masters", "3"], "", "was made with --masters 2");
-    made.refused(&["--password"], "another\n", "another password");
-    made.refused(&["clean"], "", "stop the cluster first");
+    let before = cluster.pids();
+    assert_eq!(cluster.assert_succeeds(&start, ""), text);
+    assert_eq!(cluster.pids(), before);
+    assert_eq!(cluster.assert_succeeds(&["status"], ""), text);
+    cluster.assert_fails(&["--masters", "3"], "", "was made with --masters 2");
+    cluster.assert_fails(&["--password"], "another\n", "another password");
+    cluster.assert_fails(&["clean"], "", "stop the cluster first");
 
     // One is missing, and comes back as who it was.
-    let last = made.first + 3;
+    let last = cluster.first + 3;
     kill(before[3], Signal::SIGKILL).unwrap();
-    wait_until("the node to end", || !made.run(&["status"], "").0);
-    made.refused(&["status"], "", &format!("node {last} does not run"));
-    assert_eq!(made.well(&[], ""), said);
-    assert_eq!(made.pids()[..3], before[..3]);
+    wait_until("the node to end", || !cluster.run(&["status"], "").0);
+    cluster.assert_fails(&["status"], "", &format!("node {last} does not run"));
+    assert_eq!(cluster.assert_succeeds(&[], ""), text);
+    assert_eq!(cluster.pids()[..3], before[..3]);
 
     // The pid file names somebody else: he is left alone.
-    let (name, own) = (made.file(last, "redis.pid"), made.pids()[3]);
-    let mut stranger = Command::new("sleep").arg("60").spawn().unwrap();
-    made.folder.write(&name, &format!("{}\n", stranger.id()));
-    made.well(&["stop"], "");
-    assert_eq!(stranger.try_wait().unwrap(), None);
-    stranger.kill().unwrap();
-    stranger.wait().unwrap();
-    made.folder.write(&name, &format!("{own}\n"));
-    made.well(&["stop"], "");
-    assert_eq!(made.pids(), []);
+    let (name, own) = (cluster.file(last, "redis.pid"), cluster.pids()[3]);
+    let mut unrelated = Command::new("sleep").arg("60").spawn().unwrap();
+    cluster.dir.write(&name, &format!("{}\n", unrelated.id()));
+    cluster.assert_succeeds(&["stop"], "");
+    assert_eq!(unrelated.try_wait().unwrap(), None);
+    unrelated.kill().unwrap();
+    unrelated.wait().unwrap();
+    cluster.dir.write(&name, &format!("{own}\n"));
+    cluster.assert_succeeds(&["stop"], "");
+    assert_eq!(cluster.pids(), []);
 
-    let kept = made.folder.write(&made.file(last, "mine"), "");
-    assert!(made.well(&["clean"], "").contains("kept"));
-    let left: Vec<_> = fs::read_dir(made.folder.join("a cluster")).unwrap().collect();
+    let kept = cluster.dir.write(&cluster.file(last, "mine"), "");
+    assert!(cluster.assert_succeeds(&["clean"], "").contains("kept"));
+    let left: Vec<_> = fs::read_dir(cluster.dir.join("a cluster")).unwrap().collect();
     assert!(left.len() == 1 && Path::new(&kept).exists(), "{left:?}");
 }
 
 #[test]
-fn a_cluster_that_does_not_come_up_says_why() {
-    let made = Made::new(1);
-    let port = made.first.to_string();
-    let taken = std::net::TcpListener::bind(("127.0.0.1", made.first)).unwrap();
+fn start_cluster_script_reports_why_startup_failed() {
+    let cluster = ScriptedCluster::new(1);
+    let port = cluster.first.to_string();
+    let taken = std::net::TcpListener::bind(("127.0.0.1", cluster.first)).unwrap();
     let start = ["--masters", "1", "--replicas", "0", "--port", &port];
-    made.refused(&start, "", "in use");
+    cluster.assert_fails(&start, "", "in use");
     drop(taken);
-    assert!(made.well(&start, "").contains("master   0-16383"));
-    made.well(&["stop"], "");
-    made.well(&["clean"], "");
-    assert!(!made.folder.join("a cluster").exists());
+    assert!(cluster.assert_succeeds(&start, "").contains("master   0-16383"));
+    cluster.assert_succeeds(&["stop"], "");
+    cluster.assert_succeeds(&["clean"], "");
+    assert!(!cluster.dir.join("a cluster").exists());
 }
 
 /// Nodes that somebody else has started look as if they did not run, and `clean` removes the data of such.
 #[test]
-fn nodes_of_another_user_are_no_stopped_ones() {
+fn nodes_of_another_user_are_not_treated_as_stopped() {
     if !geteuid().is_root() {
-        left_out("root, who can become somebody else");
+        skip_missing("root, who can become somebody else");
         return;
     }
-    let made = Made::new(1);
-    let start = ["--masters", "1", "--replicas", "0", "--port", &made.first.to_string()];
-    made.well(&start, "");
-    let given = Command::new("chown").args(["-R", "65534:65534"]).arg(made.folder.path()).status();
+    let cluster = ScriptedCluster::new(1);
+    let start = ["--masters", "1", "--replicas", "0", "--port", &cluster.first.to_string()];
+    cluster.assert_succeeds(&start, "");
+    let given = Command::new("chown").args(["-R", "65534:65534"]).arg(cluster.dir.path()).status();
     assert!(given.unwrap().success());
     for verb in ["status", "stop", "clean"] {
-        let (is_well, said) = made.run_by(Command::new(SCRIPT).uid(65_534).gid(65_534), &[verb], "");
-        assert!(!is_well && said.contains("was started by another user"), "{verb}: {said}");
+        let (succeeded, text) = cluster.run_with(Command::new(SCRIPT).uid(65_534).gid(65_534), &[verb], "");
+        assert!(!succeeded && text.contains("was started by another user"), "{verb}: {text}");
     }
-    assert_eq!(Client::connect(made.first).ask(&["PING"]), status("PONG"));
+    assert_eq!(Client::connect(cluster.first).call(&["PING"]), status("PONG"));
     // A node that root starts has files that its user cannot use any more.
-    made.refused(&start, "", "belongs to user nobody");
-    made.well(&["stop"], "");
-    let taken = std::net::TcpListener::bind(("127.0.0.1", made.first)).unwrap();
-    made.refused(&["clean"], "", "something listens");
+    cluster.assert_fails(&start, "", "belongs to user nobody");
+    cluster.assert_succeeds(&["stop"], "");
+    let taken = std::net::TcpListener::bind(("127.0.0.1", cluster.first)).unwrap();
+    cluster.assert_fails(&["clean"], "", "something listens");
     drop(taken);
-    made.well(&["clean"], "");
+    cluster.assert_succeeds(&["clean"], "");
 }
 
 #[test]
-fn a_link_to_the_script_finds_the_programs_beside_the_script() {
-    let folder = Folder::new();
+fn symlinked_script_finds_binaries_relative_to_its_real_path() {
+    let dir = TempDir::new();
     for name in ["installed/scripts", "elsewhere/bin"] {
-        fs::create_dir_all(folder.join(name)).unwrap();
+        fs::create_dir_all(dir.join(name)).unwrap();
     }
-    let script = folder.join("installed/scripts/start-cluster.sh");
+    let script = dir.join("installed/scripts/start-cluster.sh");
     fs::copy(SCRIPT, &script).unwrap();
-    symlink(binary().parent().unwrap(), folder.join("installed/bin")).unwrap();
-    symlink(&script, folder.join("elsewhere/bin/cluster")).unwrap();
-    let mut command = Command::new(folder.join("elsewhere/bin/cluster"));
-    let output = command.args(["status", "--dir"]).arg(folder.join("none")).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("there is no cluster of this script"), "{said}");
+    symlink(binary().parent().unwrap(), dir.join("installed/bin")).unwrap();
+    symlink(&script, dir.join("elsewhere/bin/cluster")).unwrap();
+    let mut command = Command::new(dir.join("elsewhere/bin/cluster"));
+    let output = command.args(["status", "--dir"]).arg(dir.join("none")).output().unwrap();
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr_text.contains("there is no cluster of this script"), "{stderr_text}");
 }
 
 /// Nanoseconds that these processes have had a processor, all threads together.
-fn processor_time(pids: &[Pid]) -> u64 {
+fn cpu_time_ns(pids: &[Pid]) -> u64 {
     let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).unwrap());
     let used = |thread: fs::DirEntry| {
         // A thread may just have ended.
@@ -196,22 +196,22 @@ fn processor_time(pids: &[Pid]) -> u64 {
 
 /// `REDSTART_CLUSTER_MASTERS` says how many masters there are, each with a replica.
 #[test]
-fn nodes_at_rest_take_little_processor_time() {
+fn idle_cluster_nodes_use_little_cpu() {
     let masters = std::env::var("REDSTART_CLUSTER_MASTERS").map_or(3, |text| text.parse().expect("a number"));
-    let made = Made::new(2 * masters);
-    let (shown, port) = (masters.to_string(), made.first.to_string());
-    made.well(&["--masters", &shown, "--replicas", "1", "--port", &port], "");
+    let cluster = ScriptedCluster::new(2 * masters);
+    let (shown, port) = (masters.to_string(), cluster.first.to_string());
+    cluster.assert_succeeds(&["--masters", &shown, "--replicas", "1", "--port", &port], "");
     let knows_all = |port| {
         let mut client = Client::connect(port);
-        let nodes = client.ask(&["CLUSTER", "NODES"]).text();
+        let nodes = client.call(&["CLUSTER", "NODES"]).text();
         nodes.matches("slave ").count() == usize::from(masters) && client.info("aof_rewrite_in_progress") == "0"
     };
     // Who follows whom is told in pings alone, and each node sends few.
-    assert!(comes_true(Duration::from_secs(60), || made.ports().all(knows_all)));
-    let (pids, started) = (made.pids(), Instant::now());
-    let before = processor_time(&pids);
+    assert!(poll_until(Duration::from_secs(60), || cluster.ports().all(knows_all)));
+    let (pids, started) = (cluster.pids(), Instant::now());
+    let before = cpu_time_ns(&pids);
     std::thread::sleep(Duration::from_secs(5));
-    let used = (processor_time(&pids) - before) as f64 / 1e9;
+    let used = (cpu_time_ns(&pids) - before) as f64 / 1e9;
     let percent = 100.0 * used / started.elapsed().as_secs_f64() / pids.len() as f64;
     println!("each of {} nodes takes {percent:.3} % of a processor", pids.len());
     // An unoptimised build takes ten times what a release does.

@@ -15,7 +15,9 @@ use std::time::Duration;
 use redstart::net::tls::{Identity, Settings};
 use redstart::tools::tls::TlsStream;
 
-use crate::harness::{Client, Folder, Reply, Server, bulk, cluster_ports, free_port, status, wait_until, wire};
+use crate::harness::{
+    Client, Reply, Server, TempDir, bulk, cluster_ports, encode_request, free_port, status, wait_until,
+};
 
 pub fn file(name: &str) -> String {
     format!("{}/tests/data/tls/{name}", env!("CARGO_MANIFEST_DIR"))
@@ -44,7 +46,7 @@ fn caller(port: u16, name: &str) -> std::io::Result<TlsStream> {
 
 /// The first line of the answer. With TLS 1.3 a server refuses a certificate only after the client has spoken.
 fn ask(caller: &mut TlsStream, args: &[&str]) -> std::io::Result<String> {
-    caller.write_all(&wire(args))?;
+    caller.write_all(&encode_request(args))?;
     let mut line = Vec::new();
     while !line.ends_with(b"\r\n") {
         let mut byte = [0];
@@ -69,9 +71,9 @@ fn who_has_a_good_certificate_is_let_in() {
         assert_eq!(greets(port, name), is_good, "{name}");
     }
     wait_until("the log has the reason", || server.log().contains("Error accepting a client connection: "));
-    assert_eq!(client.ask(&["CONFIG", "SET", "tls-auth-clients", "optional"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "tls-auth-clients", "optional"]), status("OK"));
     assert!(greets(port, "") && !greets(port, "other"));
-    assert_eq!(client.ask(&["CONFIG", "SET", "tls-auth-clients", "no"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "tls-auth-clients", "no"]), status("OK"));
     assert!(greets(port, ""));
     // Who does not speak TLS gets no answer that he could take for one.
     let mut plain = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -86,18 +88,18 @@ fn a_certificate_can_stand_for_a_password() {
     let port = free_port();
     let server = Server::with_config(&(lines(port) + "requirepass secret\ntls-auth-clients-user CN\n"));
     let mut client = server.client();
-    client.ask(&["AUTH", "secret"]);
-    client.ask(&["ACL", "SETUSER", "ann", "on", "+@all", "~*"]);
-    client.ask(&["ACL", "SETUSER", "redis:ann", "on", "+@all"]);
+    client.call(&["AUTH", "secret"]);
+    client.call(&["ACL", "SETUSER", "ann", "on", "+@all", "~*"]);
+    client.call(&["ACL", "SETUSER", "redis:ann", "on", "+@all"]);
     let who = |name: &str| {
         let mut caller = caller(port, name).unwrap();
         ask(&mut caller, &["ACL", "WHOAMI"]).unwrap()
     };
     assert_eq!(who("client"), "$3", "ann");
     assert!(who("plain").starts_with("-NOAUTH"), "nobody has that name");
-    client.ask(&["CONFIG", "SET", "tls-auth-clients-user", "URI"]);
+    client.call(&["CONFIG", "SET", "tls-auth-clients-user", "URI"]);
     assert_eq!(who("client"), "$9", "redis:ann");
-    client.ask(&["ACL", "SETUSER", "redis:ann", "off"]);
+    client.call(&["ACL", "SETUSER", "redis:ann", "off"]);
     assert!(who("client").starts_with("-NOAUTH"));
 }
 
@@ -109,9 +111,9 @@ fn much_passes_both_ways() {
     let value: String = (0..3_000_000).map(|at| char::from(b'a' + (at % 23) as u8)).collect();
     assert_eq!(ask(&mut caller, &["SET", "k", &value]).unwrap(), "+OK");
     // More than the kernel holds waits for a reader who is late.
-    caller.write_all(&wire(&["GET", "k"]).repeat(8)).unwrap();
+    caller.write_all(&encode_request(&["GET", "k"]).repeat(8)).unwrap();
     let mut client = server.client();
-    wait_until("it waits", || client.ask(&["CLIENT", "LIST"]).text().lines().any(|line| !line.contains(" omem=0 ")));
+    wait_until("it waits", || client.call(&["CLIENT", "LIST"]).text().lines().any(|line| !line.contains(" omem=0 ")));
     let mut expected = format!("${}\r\n", value.len()).into_bytes();
     expected.extend_from_slice(value.as_bytes());
     expected.extend_from_slice(b"\r\n");
@@ -124,7 +126,7 @@ fn much_passes_both_ways() {
 
 #[test]
 fn new_files_are_taken_and_bad_ones_are_not() {
-    let (port, folder) = (free_port(), Folder::new());
+    let (port, folder) = (free_port(), TempDir::new());
     let put = |name: &str| {
         for end in ["crt", "key"] {
             // In place at once, as those who renew certificates do it.
@@ -157,7 +159,7 @@ fn new_files_are_taken_and_bad_ones_are_not() {
     wait_until("a whole chain is in force", || client.info("tls_server_cert_serial") == "22");
 
     let refused = |client: &mut Client, name: &str, value: &str| {
-        let answer = client.ask(&["CONFIG", "SET", name, value]);
+        let answer = client.call(&["CONFIG", "SET", name, value]);
         assert!(
             matches!(&answer, Reply::Error(text) if text.contains("Unable to update TLS configuration")),
             "{answer:?}"
@@ -168,8 +170,8 @@ fn new_files_are_taken_and_bad_ones_are_not() {
     refused(&mut client, "tls-ciphers", "AES128-SHA256");
     refused(&mut client, "tls-protocols", "TLSv1.1");
     let change = ["CONFIG", "SET", "tls-cert-file", &file("server.crt"), "tls-key-file", &file("sealed.key")];
-    assert!(matches!(client.ask(&change), Reply::Error(_)));
-    assert_eq!(client.ask(&[&change[..], &["tls-key-file-pass", "sesame"]].concat()), status("OK"));
+    assert!(matches!(client.call(&change), Reply::Error(_)));
+    assert_eq!(client.call(&[&change[..], &["tls-key-file-pass", "sesame"]].concat()), status("OK"));
     assert!(greets(port, "client"));
 }
 
@@ -179,9 +181,9 @@ fn the_port_changes_while_the_server_runs() {
     let server = Server::with_config(&(lines(port) + "bind 127.0.0.1\n"));
     let mut client = server.client();
     // Bound anew, as it was.
-    assert_eq!(client.ask(&["CONFIG", "SET", "bind", "127.0.0.1"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "bind", "127.0.0.1"]), status("OK"));
     assert!(greets(port, "client"));
-    assert_eq!(client.ask(&["CONFIG", "SET", "tls-port", &next.to_string(), "port", "0"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "tls-port", &next.to_string(), "port", "0"]), status("OK"));
     assert!(greets(next, "client") && !greets(port, "client"));
 }
 
@@ -191,15 +193,18 @@ fn a_replica_follows_by_tls() {
     let only = |port| lines(port) + "tls-replication yes\nrepl-diskless-sync-delay 0\n";
     let master = Server::with_config(&only(first));
     let mut client = master.client();
-    client.ask(&["SET", "large", &"x".repeat(5_000_000)]);
+    client.call(&["SET", "large", &"x".repeat(5_000_000)]);
     let replica = Server::with_config(&format!("{}replicaof 127.0.0.1 {first}\n", only(second)));
     let mut reader = replica.client();
     wait_until("the link is up", || reader.info("master_link_status") == "up");
     for at in 0..1000 {
-        client.ask(&["SET", &format!("k{at}"), "v"]);
+        client.call(&["SET", &format!("k{at}"), "v"]);
     }
-    assert_eq!(client.ask(&["WAIT", "1", "0"]), Reply::Int(1));
-    assert_eq!((reader.ask(&["DBSIZE"]), reader.ask(&["STRLEN", "large"])), (Reply::Int(1001), Reply::Int(5_000_000)));
+    assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
+    assert_eq!(
+        (reader.call(&["DBSIZE"]), reader.call(&["STRLEN", "large"])),
+        (Reply::Int(1001), Reply::Int(5_000_000))
+    );
     assert!(client.info("slave0").contains(&format!("port={second}")), "the port that others reach it by");
 }
 
@@ -211,11 +216,11 @@ fn scripts_are_debugged_over_tls() {
         let mut caller = caller(port, "client").unwrap();
         assert_eq!(ask(&mut caller, &["SCRIPT", "DEBUG", place]).unwrap(), "+OK");
         assert_eq!(ask(&mut caller, &["EVAL", "redis.call('SET', 'k', 'v')\nreturn 7", "0"]).unwrap(), "*2");
-        caller.write_all(&wire(&["continue"])).unwrap();
+        caller.write_all(&encode_request(&["continue"])).unwrap();
         let mut rest = String::new();
         caller.read_to_string(&mut rest).unwrap();
         assert!(rest.ends_with("\r\n*1\r\n+<endsession>\r\n:7\r\n"), "{place}: {rest}");
-        assert_eq!(server.client().ask(&["GET", "k"]), left);
+        assert_eq!(server.client().call(&["GET", "k"]), left);
     }
 }
 
@@ -229,16 +234,16 @@ fn nodes_of_a_cluster_speak_tls() {
     };
     let ((first_port, first), (second_port, second)) = (node(), node());
     let (mut client, mut other) = (first.client(), second.client());
-    assert_eq!(client.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "8000"]), status("OK"));
-    assert_eq!(other.ask(&["CLUSTER", "ADDSLOTSRANGE", "8001", "16383"]), status("OK"));
-    assert_eq!(client.ask(&["CLUSTER", "MEET", "127.0.0.1", &second_port.to_string()]), status("OK"));
+    assert_eq!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "8000"]), status("OK"));
+    assert_eq!(other.call(&["CLUSTER", "ADDSLOTSRANGE", "8001", "16383"]), status("OK"));
+    assert_eq!(client.call(&["CLUSTER", "MEET", "127.0.0.1", &second_port.to_string()]), status("OK"));
     wait_until("both know all slots", || {
-        let is_ok = |client: &mut Client| client.ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
+        let is_ok = |client: &mut Client| client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
         is_ok(&mut client) && is_ok(&mut other)
     });
     // The slot of `foo` is 12182. Each is sent to the port that it can use.
     let moved = |port: u16| format!("-MOVED 12182 127.0.0.1:{port}");
-    assert_eq!(client.ask(&["GET", "foo"]), Reply::Error(moved(second.port)[1..].to_owned()));
+    assert_eq!(client.call(&["GET", "foo"]), Reply::Error(moved(second.port)[1..].to_owned()));
     let mut caller = caller(first_port, "client").unwrap();
     assert_eq!(ask(&mut caller, &["GET", "foo"]).unwrap(), moved(second_port));
 }

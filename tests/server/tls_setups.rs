@@ -5,23 +5,23 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::harness::lacking::{left_out, reference};
-use crate::harness::{Folder, Server, binary, free_port, wait_until};
+use crate::harness::prerequisites::{redis7_binary, skip_missing};
+use crate::harness::{Server, TempDir, binary, free_port, wait_until};
 
 const EC: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
 const LEAF: &str = "basicConstraints=CA:FALSE";
 const CA: &str = "basicConstraints=critical,CA:TRUE";
 
 /// A directory with certificates. It starts with the root CA `ca` and the certificate `node` that `ca` has issued.
-struct Pki(Folder);
+struct Pki(TempDir);
 
 impl Pki {
     fn new() -> Option<Pki> {
         if Command::new("openssl").arg("version").output().is_err() {
-            left_out("openssl");
+            skip_missing("openssl");
             return None;
         }
-        let pki = Pki(Folder::new());
+        let pki = Pki(TempDir::new());
         pki.root("ca", "-newkey rsa:2048");
         pki.issue("node", "ca", LEAF);
         Some(pki)
@@ -57,7 +57,7 @@ impl Pki {
 
     /// Starts `program` with the certificate `own` and the given directives, in which `@` stands for this directory.
     fn start(&self, program: &Path, own: &str, directives: &str) -> (Server, u16) {
-        let (dir, port, tls_port) = (Folder::new(), free_port(), free_port());
+        let (dir, port, tls_port) = (TempDir::new(), free_port(), free_port());
         let text = format!(
             "port {port}\ntls-port {tls_port}\nbind 127.0.0.1\nsave \"\"\ntls-cert-file @{own}.crt\n\
              tls-key-file @{own}.key\n{directives}\n"
@@ -86,7 +86,7 @@ impl Pki {
     /// Asserts that both servers accept exactly the clients in `accepted`, with TLS 1.2 and TLS 1.3.
     #[track_caller]
     fn check(&self, own: &str, directives: &str, accepted: &[&str], rejected: &[&str]) {
-        for program in [Some(binary()), reference("redis-server")].iter().flatten() {
+        for program in [Some(binary()), redis7_binary("redis-server")].iter().flatten() {
             let (_server, port) = self.start(program, own, directives);
             for client in accepted.iter().chain(rejected) {
                 for version in ["-tls1_2", "-tls1_3"] {

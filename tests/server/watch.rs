@@ -3,44 +3,44 @@
 use crate::harness::{Client, Reply, Server, bulk, status};
 
 #[test]
-fn the_last_of_many_watched_keys_costs_no_more_than_the_first() {
+fn watch_of_many_keys_takes_linear_time() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
     let keys: Vec<String> = (0..200_000).map(|n| format!("key:{n}")).collect();
     let request: Vec<&str> = std::iter::once("WATCH").chain(keys.iter().map(String::as_str)).collect();
     let transact = |client: &mut Client| {
-        client.ask(&["MULTI"]);
-        client.ask(&["SET", "done", "1"]);
-        client.ask(&["EXEC"])
+        client.call(&["MULTI"]);
+        client.call(&["SET", "done", "1"]);
+        client.call(&["EXEC"])
     };
     // Where each key is compared with all before it, this takes minutes, and the client gives up.
-    assert_eq!(client.ask(&request), status("OK"));
-    assert_eq!(other.ask(&["SET", "key:199999", "1"]), status("OK"));
+    assert_eq!(client.call(&request), status("OK"));
+    assert_eq!(other.call(&["SET", "key:199999", "1"]), status("OK"));
     assert_eq!(transact(&mut client), Reply::Nil);
-    assert_eq!(client.ask(&request), status("OK"));
+    assert_eq!(client.call(&request), status("OK"));
     assert_eq!(transact(&mut client), Reply::Array(vec![status("OK")]));
 }
 
 #[test]
-fn events_of_a_transaction_are_heard_before_what_follows_them() {
+fn keyspace_events_and_publish_in_transaction_arrive_in_order() {
     let server = Server::with_config("save \"\"\nnotify-keyspace-events KEA\n");
     let (mut client, mut listener) = (server.client(), server.client());
-    listener.ask(&["SUBSCRIBE", "__keyevent@0__:set"]);
-    listener.ask(&["SUBSCRIBE", "news"]);
-    client.ask(&["MULTI"]);
-    client.ask(&["SET", "a", "1"]);
-    client.ask(&["PUBLISH", "news", "a is set"]);
-    client.ask(&["SET", "b", "1"]);
-    client.ask(&["CONFIG", "SET", "notify-keyspace-events", ""]);
-    client.ask(&["SET", "c", "1"]);
-    client.ask(&["EXEC"]);
-    client.ask(&["PUBLISH", "news", "the end"]);
-    let heard: Vec<Reply> = (0..4).map(|_| listener.reply().list()[2].clone()).collect();
-    assert_eq!(heard, [bulk("a"), bulk("a is set"), bulk("b"), bulk("the end")]);
+    listener.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
+    listener.call(&["SUBSCRIBE", "news"]);
+    client.call(&["MULTI"]);
+    client.call(&["SET", "a", "1"]);
+    client.call(&["PUBLISH", "news", "a is set"]);
+    client.call(&["SET", "b", "1"]);
+    client.call(&["CONFIG", "SET", "notify-keyspace-events", ""]);
+    client.call(&["SET", "c", "1"]);
+    client.call(&["EXEC"]);
+    client.call(&["PUBLISH", "news", "the end"]);
+    let received: Vec<Reply> = (0..4).map(|_| listener.reply().list()[2].clone()).collect();
+    assert_eq!(received, [bulk("a"), bulk("a is set"), bulk("b"), bulk("the end")]);
 }
 
 #[test]
-fn the_backlog_is_no_data() {
+fn replication_backlog_counts_as_overhead_not_dataset() {
     let server = Server::with_config("save \"\"\nrepl-backlog-size 4mb\nrepl-diskless-sync-delay 0\n");
     let (mut client, mut replica) = (server.client(), server.client());
     replica.send(&["PSYNC", "?", "-1"]);
@@ -48,14 +48,14 @@ fn the_backlog_is_no_data() {
     drop(replica);
     let text = "x".repeat(1 << 20);
     for _ in 0..5 {
-        assert_eq!(client.ask(&["SET", "key", &text]), status("OK"));
+        assert_eq!(client.call(&["SET", "key", &text]), status("OK"));
     }
     let number = |text: String| text.parse::<u64>().unwrap();
     let held = number(client.info("mem_replication_backlog"));
     assert!(held >= 4 << 20, "{held}");
     assert!(number(client.info("used_memory_overhead")) > held);
     assert!(number(client.info("used_memory_dataset")) < 3 << 20);
-    let stats = client.ask(&["MEMORY", "STATS"]);
+    let stats = client.call(&["MEMORY", "STATS"]);
     let at = stats.list().iter().position(|word| *word == bulk("replication.backlog")).unwrap();
     assert_eq!(stats.list()[at + 1], Reply::Int(held as i64));
 }

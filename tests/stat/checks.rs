@@ -4,7 +4,7 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{Client, Folder, Reply, Server, binary, free_port, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, binary, free_port, status, wait_until};
 use crate::program::{run, well};
 use crate::table::under;
 
@@ -21,7 +21,7 @@ fn replica_of(master: &Server, config: &str) -> Server {
 
 #[track_caller]
 fn wait_for_error(client: &mut Client, command: &[&str], code: &str) {
-    wait_until(code, || matches!(client.ask(command), Reply::Error(text) if text.starts_with(code)));
+    wait_until(code, || matches!(client.call(command), Reply::Error(text) if text.starts_with(code)));
 }
 
 /// Asserts that both `--check well` and `doctor` exit with 2 and name the cause.
@@ -45,7 +45,7 @@ fn lost_sentinel_lease_is_critical() {
     let master = server_with("");
     let replica = replica_of(&master, "");
     let start_sentinel = |_| {
-        let folder = Folder::new();
+        let folder = TempDir::new();
         let config = format!(
             "bind 127.0.0.1\ndir {}\nsentinel monitor m 127.0.0.1 {} 2\n\
              sentinel down-after-milliseconds m 1000\nsentinel lease m yes\n",
@@ -69,12 +69,12 @@ fn lost_sentinel_lease_is_critical() {
 fn failed_snapshot_is_critical_only_while_writes_are_refused() {
     let server = server_with("save 3600 1");
     // The snapshot cannot be renamed onto a directory.
-    std::fs::create_dir(server.folder().join("dump.rdb")).unwrap();
+    std::fs::create_dir(server.dir().join("dump.rdb")).unwrap();
     let mut client = server.client();
-    client.ask(&["BGSAVE"]);
+    client.call(&["BGSAVE"]);
     wait_for_error(&mut client, &["SET", "k", "v"], "MISCONF");
     assert_critical(&server, "writes are refused (MISCONF)");
-    client.ask(&["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"]);
+    client.call(&["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"]);
     assert_check(&server, "well", 1, "the last snapshot failed");
 }
 
@@ -82,7 +82,7 @@ fn failed_snapshot_is_critical_only_while_writes_are_refused() {
 fn oom_is_critical_under_every_policy_that_has_nothing_to_evict() {
     let server = server_with("maxmemory 1");
     for policy in ["noeviction", "volatile-lru", "allkeys-lru"] {
-        server.client().ask(&["CONFIG", "SET", "maxmemory-policy", policy]);
+        server.client().call(&["CONFIG", "SET", "maxmemory-policy", policy]);
         wait_for_error(&mut server.client(), &["SET", "k", "v"], "OOM");
         assert_critical(&server, "writes are refused (OOM)");
     }
@@ -95,7 +95,7 @@ fn too_few_replicas_are_critical() {
     let _replica = replica_of(&master, "");
     wait_until("a good replica", || master.client().info("min_slaves_good_slaves") == "1");
     assert_critical(&master, "NOREPLICAS");
-    master.client().ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    master.client().call(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     assert_check(&master, "well", 0, "OK ");
 }
 
@@ -105,11 +105,11 @@ fn loading_is_critical() {
     let mut client = server.client();
     let value = "x".repeat(1024);
     for key in 0..600 {
-        client.ask(&["SET", &key.to_string(), &value]);
+        client.call(&["SET", &key.to_string(), &value]);
     }
-    client.ask(&["SAVE"]);
+    client.call(&["SAVE"]);
     let slow_load = "save \"\"\nkey-load-delay 100000\nloading-process-events-interval-bytes 1024\n";
-    let server = Server::that_loads(server.into_folder(), slow_load);
+    let server = Server::start_loading(server.into_dir(), slow_load);
     wait_for_error(&mut server.client(), &["GET", "0"], "LOADING");
     assert_critical(&server, "LOADING");
 }
@@ -122,12 +122,12 @@ fn masterdown_is_critical() {
 
 #[test]
 fn unserved_slots_are_critical_even_without_full_coverage() {
-    let node = Server::nodes(1).remove(0);
+    let node = Server::cluster_nodes(1).remove(0);
     assert_critical(&node, "the cluster is down");
     let mut client = node.client();
-    client.ask(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]);
-    client.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "100"]);
-    wait_until("the cluster", || client.ask(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"));
+    client.call(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]);
+    client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "100"]);
+    wait_until("the cluster", || client.call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"));
     assert_critical(&node, "some slots are not served");
 }
 
@@ -135,10 +135,10 @@ fn unserved_slots_are_critical_even_without_full_coverage() {
 fn maxclients_is_critical() {
     let server = server_with("");
     let mut client = server.client();
-    client.ask(&["CONFIG", "SET", "maxclients", "1"]);
+    client.call(&["CONFIG", "SET", "maxclients", "1"]);
     assert_critical(&server, "no answer");
     // redis-stat itself gets the last connection.
-    client.ask(&["CONFIG", "SET", "maxclients", "2"]);
+    client.call(&["CONFIG", "SET", "maxclients", "2"]);
     wait_until("one client", || client.info("connected_clients") == "1");
     assert_check(&server, "well", 2, "new connections are refused");
 }
@@ -156,12 +156,12 @@ fn busy_script_is_critical() {
 fn client_pause_is_critical_and_the_probe_publishes_nothing() {
     let server = server_with("");
     let mut client = server.client();
-    assert_eq!(client.ask(&["CLIENT", "PAUSE", "600000", "WRITE"]), status("OK"));
+    assert_eq!(client.call(&["CLIENT", "PAUSE", "600000", "WRITE"]), status("OK"));
     assert_critical(&server, "writes are paused");
-    client.ask(&["CLIENT", "UNPAUSE"]);
+    client.call(&["CLIENT", "UNPAUSE"]);
     assert_check(&server, "well", 0, "OK ");
     assert_eq!(client.info("cmdstat_publish"), "");
-    client.ask(&["CLIENT", "PAUSE", "600000", "ALL"]);
+    client.call(&["CLIENT", "PAUSE", "600000", "ALL"]);
     assert_critical(&server, "no answer");
 }
 
@@ -169,7 +169,7 @@ fn client_pause_is_critical_and_the_probe_publishes_nothing() {
 fn lag_check_passes_on_an_idle_replica_and_fails_without_a_replica() {
     let master = server_with("repl-ping-replica-period 3600");
     let replica = replica_of(&master, "");
-    master.client().ask(&["SET", "k", "v"]);
+    master.client().call(&["SET", "k", "v"]);
     wait_until("an idle link", || replica.client().info("master_last_io_seconds_ago").parse::<i64>().unwrap() >= 2);
     assert_check(&replica, "lag<2s", 0, "lag 0");
     assert_check(&master, "lag<2s", 0, "lag 0");
@@ -182,8 +182,8 @@ fn lag_check_passes_on_an_idle_replica_and_fails_without_a_replica() {
 fn lag_check_fails_for_a_connected_replica_that_applies_nothing() {
     let master = server_with("");
     let replica = replica_of(&master, "");
-    replica.client().ask(&["CLIENT", "PAUSE", "600000", "WRITE"]);
-    master.client().ask(&["SET", "k", "v"]);
+    replica.client().call(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+    master.client().call(&["SET", "k", "v"]);
     assert_check(&master, "lag<2s", 1, "FAILED ");
     replica.signal(Signal::SIGSTOP);
     assert_check(&master, "lag<2s", 1, "FAILED ");
@@ -193,8 +193,8 @@ fn lag_check_fails_for_a_connected_replica_that_applies_nothing() {
 fn total_counts_the_keys_of_each_dataset_once() {
     let (master, other) = (server_with(""), server_with(""));
     let replicas = [replica_of(&master, ""), replica_of(&master, "")];
-    master.client().ask(&["MSET", "a", "1", "b", "2"]);
-    other.client().ask(&["SET", "c", "3"]);
+    master.client().call(&["MSET", "a", "1", "b", "2"]);
+    other.client().call(&["SET", "c", "3"]);
     wait_until("the keys", || replicas.iter().all(|replica| replica.client().info("db0").starts_with("keys=2,")));
     for servers in [&[&replicas[0], &master, &replicas[1], &other][..], &[&replicas[0], &replicas[1], &other]] {
         let hosts: String = servers.iter().map(|server| format!("127.0.0.1:{} ", server.port)).collect();

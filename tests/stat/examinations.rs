@@ -10,7 +10,7 @@ fn latency_names_the_slow_part() {
     running.until_it_says("busy");
     let mut client = server.client();
     wait_until("the slow command", || {
-        client.ask(&["DEBUG", "SLEEP", "0.2"]);
+        client.call(&["DEBUG", "SLEEP", "0.2"]);
         running.out().contains("? command: debug took up to 2")
     });
     assert!(running.out().lines().all(|line| line.chars().count() <= 80), "{}", running.out());
@@ -49,7 +49,7 @@ fn the_doctor_says_what_to_do() {
 #[test]
 fn a_replica_without_its_master_is_wrong() {
     let (port, replica) = (free_port(), Server::start());
-    replica.client().ask(&["REPLICAOF", "127.0.0.1", &port.to_string()]);
+    replica.client().call(&["REPLICAOF", "127.0.0.1", &port.to_string()]);
     let said = run(&format!("--check well 127.0.0.1:{} 0.1", replica.port));
     assert!(said.code == Some(1) && said.out.contains(&format!("no link to 127.0.0.1:{port}")), "{said:?}");
 }
@@ -59,10 +59,10 @@ fn keys_are_drawn_from_all_databases() {
     let server = Server::start();
     let mut client = server.client();
     let large = "x".repeat(3_000_000);
-    client.ask(&["SET", "a \x1b[2Jlarge one", &large]);
-    client.ask(&["SELECT", "3"]);
+    client.call(&["SET", "a \x1b[2Jlarge one", &large]);
+    client.call(&["SELECT", "3"]);
     for number in 0..50 {
-        client.ask(&["HSET", &format!("hash:{number}"), "field", "value"]);
+        client.call(&["HSET", &format!("hash:{number}"), "field", "value"]);
     }
     let out = well(&format!("keys 127.0.0.1:{} samplesize 500", server.port));
     // More often than there are keys.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::{Folder, Server, binary, free_port, wait_until};
+use crate::harness::{Server, TempDir, binary, free_port, wait_until};
 use crate::program::{run, start, well};
 
 /// The figure under a title, in the last row.
@@ -16,7 +16,7 @@ pub fn under<'a>(out: &'a str, title: &str) -> &'a str {
 #[test]
 fn a_table_fits_a_screen_of_80_columns() {
     let (a, b) = (Server::start(), Server::start());
-    a.client().ask(&["SET", "key", "value"]);
+    a.client().call(&["SET", "key", "value"]);
     let out = well(&format!("127.0.0.1:{} 0.2 3", a.port));
     assert!(out.lines().all(|line| line.chars().count() <= 80), "{out}");
     assert_eq!((under(&out, "keys"), under(&out, "bcl")), ("1", "0"), "{out}");
@@ -33,7 +33,7 @@ fn a_table_fits_a_screen_of_80_columns() {
 
 #[test]
 fn sentinels_tell_which_servers_there_are() {
-    let (master, folder) = (Server::with_config("save \"\"\nrequirepass pw\nmasterauth pw\n"), Folder::new());
+    let (master, folder) = (Server::with_config("save \"\"\nrequirepass pw\nmasterauth pw\n"), TempDir::new());
     let (dir, port) = (folder.path().display().to_string(), free_port());
     let watched = format!("sentinel monitor main 127.0.0.1 {} 1\nsentinel auth-pass main pw\n", master.port);
     folder.write("sentinel.conf", &format!("bind 127.0.0.1\ndir {dir}\nrequirepass guard\n{watched}"));
@@ -49,8 +49,8 @@ fn sentinels_tell_which_servers_there_are() {
     // One that comes later is watched too.
     let replica = Server::with_config("save \"\"\nrequirepass pw\nmasterauth pw\n");
     let mut client = replica.client();
-    client.ask(&["AUTH", "pw"]);
-    client.ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    client.call(&["AUTH", "pw"]);
+    client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     running.until_it_says(&format!("127.0.0.1:{}", replica.port));
     let said = run(&format!("--sentinel other {hosts} 0.2 1"));
     assert!(said.code == Some(2) && said.error.starts_with("No sentinel tells of other. "), "{said:?}");
@@ -65,10 +65,10 @@ fn percentiles_are_those_of_the_server() {
     // While nobody asks anything there is nothing to measure, which is not 0.
     running.until_it_says("\"p99_seconds\":null");
     wait_until("a percentile", || {
-        client.ask(&["SET", "key", "value"]);
+        client.call(&["SET", "key", "value"]);
         running.out().contains("\"p99_seconds\":0.0")
     });
-    client.ask(&["DEBUG", "SLEEP", "0.3"]);
+    client.call(&["DEBUG", "SLEEP", "0.3"]);
     running.until_it_says("\"p99_seconds\":0.5");
 }
 
@@ -80,7 +80,7 @@ fn a_server_that_goes_away_and_comes_back_ends_nothing() {
     running.until_it_says("cmd/s");
     assert_eq!(server.stop(), Some(0));
     running.until_it_says("! no answer: ");
-    let folder = server.into_folder();
+    let folder = server.into_dir();
     let again = Server::with_args(folder, |_| vec!["--port".into(), port.to_string(), "--save".into(), String::new()]);
     running.until_it_says("all is well again");
     drop(again);
@@ -88,14 +88,14 @@ fn a_server_that_goes_away_and_comes_back_ends_nothing() {
 
 #[test]
 fn all_nodes_of_a_cluster_are_found() {
-    let nodes = Server::nodes(3);
+    let nodes = Server::cluster_nodes(3);
     let first = nodes[0].port;
     let running = start(&format!("--cluster 127.0.0.1:{first} 0.2 -v"), &[]);
     running.until_it_says("16384 slots belong to nobody");
     for node in &nodes[1..] {
-        node.client().ask(&["CLUSTER", "MEET", "127.0.0.1", &first.to_string()]);
+        node.client().call(&["CLUSTER", "MEET", "127.0.0.1", &first.to_string()]);
     }
-    nodes[1].client().ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    nodes[1].client().call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
     let last = format!("\n127.0.0.1:{}", first + 2);
     wait_until("all three nodes and their slots", || running.out().contains(&last) && running.out().contains("16.4k"));
 }
@@ -119,7 +119,8 @@ fn a_check_tells_by_its_exit_code() {
     assert!(said.code == Some(2) && said.out.contains("Connection refused"), "{said:?}");
     let said = run(&format!("--check well 127.0.0.1:{}", server.port));
     assert!(said.code == Some(2) && said.out.contains("NOAUTH"), "{said:?}");
-    let said = start(&format!("--check well 127.0.0.1:{}", server.port), &[("REDISCLI_AUTH", "secret")]).end();
+    let said =
+        start(&format!("--check well 127.0.0.1:{}", server.port), &[("REDISCLI_AUTH", "secret")]).wait_for_exit();
     assert_eq!(said.code, Some(0), "{said:?}");
 }
 
@@ -129,7 +130,7 @@ fn csv_has_a_row_for_each_server_and_interval() {
     let out = well(&format!("--csv 127.0.0.1:{} 0.1 2", server.port));
     let rows: Vec<usize> = out.lines().map(|line| line.split(',').count()).collect();
     assert_eq!(rows, [21, 21, 21], "{out}");
-    let file = Folder::new();
+    let file = TempDir::new();
     let path = file.join("stat.csv").display().to_string();
     well(&format!("--csv={path} 127.0.0.1:{} 0.1 2", server.port));
     assert_eq!(file.read("stat.csv").lines().next(), out.lines().next());
@@ -147,7 +148,7 @@ fn the_lag_of_replicas_is_shown() {
     let (master, replica) = (Server::start(), Server::start());
     let single = well(&format!("127.0.0.1:{} 0.1 1", master.port));
     assert!(!single.contains("   lag"), "without replicas there is none: {single}");
-    replica.client().ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    replica.client().call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     wait_until("the replica", || master.client().info("slave0").contains("state=online"));
     let out = well(&format!("127.0.0.1:{} 127.0.0.1:{} 0.1 1", master.port, replica.port));
     assert!(out.contains("master+1") && out.contains("replica") && out.contains("   lag"), "{out}");

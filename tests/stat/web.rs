@@ -1,7 +1,7 @@
 //! The page, its events and the metrics, as a browser gets them.
 
-use crate::harness::{Folder, Server, comes_true, wait_until};
-use crate::program::{Running, start};
+use crate::harness::{Server, TempDir, poll_until, wait_until};
+use crate::program::{RunningProcess, start};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -10,7 +10,7 @@ use std::time::Duration;
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tools/stat/page.html");
 
 /// Where it serves: it says so on standard error.
-fn port(running: &Running) -> u16 {
+fn port(running: &RunningProcess) -> u16 {
     let mut port = None;
     wait_until("the address", || {
         let said = running.error();
@@ -79,7 +79,7 @@ fn the_page_and_its_events_are_for_us_only() {
 
 #[test]
 fn others_need_the_token() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let file = folder.join("token").display().to_string();
     folder.write("token", "0123456789abcdef\n");
     let server = Server::start();
@@ -91,7 +91,8 @@ fn others_need_the_token() {
     assert!(get(port, "/", "").starts_with("HTTP/1.1 404 "), "there is no page without --server");
     assert!(!running.error().contains("0123456789abcdef"));
     folder.write("token", "short");
-    let said = start(&format!("127.0.0.1:{} --listen=127.0.0.1:0 --token-file={file}", server.port), &[]).end();
+    let said =
+        start(&format!("127.0.0.1:{} --listen=127.0.0.1:0 --token-file={file}", server.port), &[]).wait_for_exit();
     assert!(said.code == Some(2) && said.error.contains("16 characters"), "{said:?}");
 }
 
@@ -113,7 +114,7 @@ fn browsers_that_do_not_read_cost_nothing() {
     assert!(let_in.count() <= 1, "more than 64 connections");
     drop(lazy);
     // Their places are free again.
-    assert!(comes_true(Duration::from_secs(60), || {
+    assert!(poll_until(Duration::from_secs(60), || {
         let mut stream = open(port, "/", "");
         let mut text = String::new();
         // A connection that is turned away ends, with or without an error.
@@ -126,7 +127,7 @@ fn seen(answers: &str, hash: &str) -> Option<String> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stat/page.js");
     let node = Command::new("node").args([script, PAGE, hash]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let Ok(mut node) = node else {
-        crate::harness::left_out("Node.js");
+        crate::harness::skip_missing("Node.js");
         return None;
     };
     node.stdin.take().unwrap().write_all(answers.as_bytes()).unwrap();
@@ -140,9 +141,9 @@ fn names_are_text_and_what_is_wrong_stands_first() {
     // What a real one sends, with a name that would be markup in a page that is careless.
     let server = Server::with_config("save \"\"\nslowlog-log-slower-than 0\n");
     let mut client = server.client();
-    client.ask(&["CLIENT", "SETNAME", "<img/src=x/onerror=alert(1)>"]);
-    client.ask(&["SET", "</script><b>key", "\n\n\"quoted\\"]);
-    client.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]);
+    client.call(&["CLIENT", "SETNAME", "<img/src=x/onerror=alert(1)>"]);
+    client.call(&["SET", "</script><b>key", "\n\n\"quoted\\"]);
+    client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]);
     let gone = crate::harness::free_port();
     let running = start(&format!("127.0.0.1:{} 127.0.0.1:{gone} 0.1 --server=127.0.0.1:0", server.port), &[]);
     let mut events = open(port(&running), "/events", "");

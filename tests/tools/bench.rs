@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-pub use crate::lacking::reference;
+pub use crate::prerequisites::redis7_binary;
 
 pub const CHECK_DUMP: &str = env!("CARGO_BIN_EXE_redis-check-dump");
 pub const CHECK_AOF: &str = env!("CARGO_BIN_EXE_redis-check-aof");

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use redstart::base::rng::Rng;
 
-use crate::bench::{CHECK_AOF, Folder, Said, command, commands, reference, snapshot};
+use crate::bench::{CHECK_AOF, Folder, Said, command, commands, redis7_binary, snapshot};
 
 /// Lines that 7.0.15 does not have.
 const OURS: [&str; 4] =
@@ -21,7 +21,7 @@ fn without_ours(out: &str) -> String {
 fn check(files: &[(&str, &[u8])], args: &[&str], answer: &str) -> (Folder, Said) {
     let folder = Folder::with(files);
     let said = folder.run(CHECK_AOF, args, answer);
-    if let Some(real) = reference("redis-check-aof") {
+    if let Some(real) = redis7_binary("redis-check-aof") {
         let copy = Folder::with(files);
         let theirs = copy.run(real, args, answer);
         let out = without_ours(&said.out);

@@ -4,14 +4,14 @@ use std::os::unix::fs::symlink;
 
 use redstart::server::version::{REDIS_VERSION, REDSTART_VERSION};
 
-use crate::bench::{CHECK_AOF, CHECK_DUMP, Folder, SERVER, reference, snapshot};
+use crate::bench::{CHECK_AOF, CHECK_DUMP, Folder, SERVER, redis7_binary, snapshot};
 
 const SNAPSHOTS: [&str; 6] = ["types.rdb", "strings.rdb", "strings-plain.rdb", "lists.rdb", "lru.rdb", "lfu.rdb"];
 
 #[test]
 fn good_files_are_told_in_the_lines_of_the_reference_and_then_summed_up() {
     let folder = Folder::new();
-    let real = reference("redis-check-rdb");
+    let real = redis7_binary("redis-check-rdb");
     for name in SNAPSHOTS {
         folder.write(name, &snapshot(name));
         let ours = folder.run(CHECK_DUMP, &[name], "");
@@ -60,7 +60,7 @@ fn counts_by_type_are_told_as_valkey_does() {
 fn a6_a_file_that_was_cut_is_bad_where_the_reference_says_so() {
     let whole = snapshot("types.rdb");
     let folder = Folder::new();
-    let real = reference("redis-check-rdb");
+    let real = redis7_binary("redis-check-rdb");
     for len in (10..whole.len()).step_by(whole.len() / 40) {
         folder.write("cut.rdb", &whole[..len]);
         let ours = folder.run(CHECK_DUMP, &["cut.rdb"], "");

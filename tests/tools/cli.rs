@@ -14,7 +14,7 @@ use std::thread;
 
 use redstart::base::quote::split_args;
 
-use crate::bench::reference;
+use crate::bench::redis7_binary;
 
 pub const CLI: &str = env!("CARGO_BIN_EXE_redis-cli");
 const TRANSCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tools/cli.txt");
@@ -134,7 +134,7 @@ fn each_kind_of_reply_is_printed_as_redis_cli_prints_it() {
             reply.splice(at..at + 5, other.bytes());
         }
     }
-    let (port, real) = (listen(replies).to_string(), reference("redis-cli"));
+    let (port, real) = (listen(replies).to_string(), redis7_binary("redis-cli"));
     let bless = std::env::var_os("BLESS").is_some();
     let (mut written, mut wrong) = (head, Vec::new());
     for block in &blocks {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::bench::{Folder, SERVER, Said, reference};
+use crate::bench::{Folder, SERVER, Said, redis7_binary};
 use crate::cli::CLI;
 
 pub struct Node {
@@ -247,7 +247,7 @@ fn slots_move_with_their_keys_and_back() {
 
 #[test]
 fn a_mixed_cluster_moves_slots_both_ways() {
-    if let Some(redis) = reference("redis-server") {
+    if let Some(redis) = redis7_binary("redis-server") {
         let ours = Path::new(SERVER);
         moves_slots(&Nodes::formed(&[ours, &redis, ours, &redis], 3, "0"));
     }
@@ -446,7 +446,7 @@ fn what_many_orders_at_once_have_changed_outlives_the_process() {
 
 #[test]
 fn a_node_that_has_gone_comes_back_as_a_replica() {
-    let program = reference("redis-server").unwrap_or_else(|| SERVER.into());
+    let program = redis7_binary("redis-server").unwrap_or_else(|| SERVER.into());
     let nodes = Nodes::formed(&[program.as_path(); 4], 3, "0");
     let (first, last) = (nodes.0[0].place(), nodes.0[3].place());
     let add = |more: &[&str]| {

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::bench::{SERVER, reference};
+use crate::bench::{SERVER, redis7_binary};
 use crate::cli::CLI;
 use crate::cli_modes::Server;
 
@@ -40,8 +40,8 @@ fn difference(one: &str, other: &str) -> String {
 #[test]
 fn all_replies_are_printed_as_redis_cli_prints_them() {
     assert!(COMMANDS.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).count() > 300);
-    let servers: Vec<PathBuf> = [Some(SERVER.into()), reference("redis-server")].into_iter().flatten().collect();
-    let programs: Vec<PathBuf> = [Some(CLI.into()), reference("redis-cli")].into_iter().flatten().collect();
+    let servers: Vec<PathBuf> = [Some(SERVER.into()), redis7_binary("redis-server")].into_iter().flatten().collect();
+    let programs: Vec<PathBuf> = [Some(CLI.into()), redis7_binary("redis-cli")].into_iter().flatten().collect();
     let servers: Vec<Server> =
         servers.iter().map(|program| Server::of(program, &["--enable-debug-command", "yes"])).collect();
     let kept = printed(&programs[0], &servers[0], "--no-raw", "-3");

@@ -6,7 +6,7 @@
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use crate::bench::{SERVER, Said, reference};
+use crate::bench::{SERVER, Said, redis7_binary};
 use crate::cli::CLI;
 use crate::cli_modes::Server;
 use crate::cli_prompt::start;
@@ -28,7 +28,7 @@ fn debug(program: &Path, (server, port): &(Server, String), options: &[&str], li
 
 #[test]
 fn a_script_is_debugged_as_redis_cli_does_it() {
-    let (redis, cli) = (reference("redis-server"), reference("redis-cli"));
+    let (redis, cli) = (redis7_binary("redis-server"), redis7_binary("redis-cli"));
     let servers: Vec<(Server, String)> =
         [Some(PathBuf::from(SERVER)), redis].iter().flatten().map(|program| listening(program)).collect();
     let script = ["--eval", "a.lua", "k", ",", "x y"];

@@ -1,7 +1,7 @@
 //! The addresses that nodes use for each other and announce to clients.
 
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, cli, field, form, form_from, form_with, node, slot_of};
-use crate::harness::{Client, Reply, bulk, cluster_ports, error, left_out};
+use crate::harness::{Client, Reply, bulk, cluster_ports, error, skip_missing};
 use crate::nodes::{Cluster, Node};
 use crate::tls;
 use std::net::TcpListener;
@@ -16,16 +16,16 @@ fn moved_to(address: &str) -> Reply {
 #[track_caller]
 fn assert_topology_address(client: &mut Client, id: &str, ip: &str, port: u16) {
     let expected = [bulk(ip), Reply::Int(port.into())];
-    let slots = client.ask(&["CLUSTER", "SLOTS"]);
+    let slots = client.call(&["CLUSTER", "SLOTS"]);
     assert_eq!(slots.list()[0].list()[2].list()[..2], expected, "CLUSTER SLOTS");
 
-    let shards = client.ask(&["CLUSTER", "SHARDS"]);
+    let shards = client.call(&["CLUSTER", "SHARDS"]);
     let mut members = shards.list().iter().flat_map(|shard| field(shard, "nodes").list());
     let member = members.find(|member| *field(member, "id") == bulk(id)).unwrap();
     assert_eq!([field(member, "endpoint").clone(), field(member, "port").clone()], expected, "CLUSTER SHARDS");
     assert_eq!(*field(member, "ip"), bulk(ip), "CLUSTER SHARDS");
 
-    let nodes = client.ask(&["CLUSTER", "NODES"]).text();
+    let nodes = client.call(&["CLUSTER", "NODES"]).text();
     assert!(nodes.contains(&format!("{id} {ip}:{port}@")), "{nodes}");
 }
 
@@ -43,14 +43,14 @@ fn announce_client_address_is_given_to_clients_but_not_used_for_replication() {
 
     if TcpListener::bind("[::1]:0").is_ok() {
         let mut client = Client::connect_to("::1", cluster[1].port);
-        assert_eq!(client.ask(&["GET", "{b}"]), moved_to(&format!("::1:{port}")));
+        assert_eq!(client.call(&["GET", "{b}"]), moved_to(&format!("::1:{port}")));
         assert_topology_address(&mut client, &id, "::1", port);
     } else {
-        left_out("an IPv6 loopback address");
+        skip_missing("an IPv6 loopback address");
     }
 
     cluster[1].restart();
-    cluster.wait("the replica is in sync and redirects", || cluster[1].is_well() && is_announced(&cluster));
+    cluster.wait("the replica is in sync and redirects", || cluster[1].is_healthy() && is_announced(&cluster));
     assert_eq!(cluster[1].client().info("master_port"), cluster[0].port.to_string());
 }
 
@@ -112,7 +112,7 @@ fn node_restarted_at_a_new_address_is_listed_there_by_all_nodes() {
 fn clone_of_a_running_node_gets_no_clients() {
     let cluster = form(3, 0, LONG_TIMEOUT);
     let mut clone = node(LONG_TIMEOUT);
-    clone.folder().write("nodes.conf", &cluster[0].folder().read("nodes.conf"));
+    clone.dir().write("nodes.conf", &cluster[0].dir().read("nodes.conf"));
     clone.start();
     let moved = moved_to(&cluster[0].address());
     // Long enough for several pings from the clone.

@@ -48,7 +48,7 @@ fn failover_happens_when_a_new_node_takes_the_address_of_the_master() {
     cluster.wait_replicated(0, 3);
     cluster[0].kill();
     let mut newcomer = node(SHORT_TIMEOUT);
-    (newcomer.port, newcomer.known) = (cluster[0].port, cluster[0].port);
+    (newcomer.port, newcomer.announced_port) = (cluster[0].port, cluster[0].port);
     newcomer.start();
     wait_for_promotion(&cluster, 3);
     cluster.assert_key_kept("{b}");
@@ -116,7 +116,7 @@ fn planned_failover_never_answers_clusterdown() {
     let (end, mut target, mut acknowledged) = (Instant::now() + PROMPTLY, 0, 0);
     loop {
         assert!(Instant::now() < end, "the replica was not promoted");
-        match clients[target].ask(&["INCR", "{b}counter"]) {
+        match clients[target].call(&["INCR", "{b}counter"]) {
             Reply::Int(value) => {
                 acknowledged += 1;
                 assert_eq!(value, acknowledged, "an acknowledged write is lost");
@@ -140,7 +140,7 @@ fn planned_failover_succeeds_right_after_the_replicas_restarted() {
     for replica in [2, 3] {
         cluster[replica].restart();
     }
-    cluster.until_well();
+    cluster.wait_until_healthy();
     for (master, replica) in [(0, 2), (1, 3)] {
         let id = cluster[master].id();
         cluster.wait("the bus link is up", || cluster[replica].column_of(&id, 7) == "connected");
@@ -191,13 +191,13 @@ fn failover_takeover_serves_without_a_majority() {
 /// Returns whether a failover is possible according to each running node and to both doctors.
 fn failover_claims(cluster: &Cluster) -> Vec<bool> {
     let entry = cluster[0].address();
-    let says = |name: &str, args: &str, claim: &str| {
+    let reports = |name: &str, args: &str, claim: &str| {
         let output = tool(name, &format!("{args} {entry}")).1;
         output.split_whitespace().collect::<Vec<_>>().join(" ").contains(claim)
     };
     let doctors = [
-        says("redis-cli", "--cluster doctor", "a failover is possible"),
-        says("redis-stat", "doctor --cluster", "each master of the cluster can be replaced"),
+        reports("redis-cli", "--cluster doctor", "a failover is possible"),
+        reports("redis-stat", "doctor --cluster", "each master of the cluster can be replaced"),
     ];
     cluster.running().map(|node| node.cluster_info("cluster_failover_possible") == "1").chain(doctors).collect()
 }

@@ -1,6 +1,6 @@
 //! Cluster shapes, queries and waits that the administration tests share.
 
-use crate::harness::{Reply, binary, bulk, comes_true, status};
+use crate::harness::{Reply, binary, bulk, poll_until, status};
 use crate::nodes::{Cluster, NODE_TIMEOUT, Node};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -97,7 +97,7 @@ impl Node {
     /// Sends a command whose arguments are separated by spaces.
     #[track_caller]
     pub fn run(&self, command: &str) -> Reply {
-        self.ask(&command.split(' ').collect::<Vec<_>>())
+        self.call(&command.split(' ').collect::<Vec<_>>())
     }
 
     #[track_caller]
@@ -173,18 +173,18 @@ impl Cluster {
     /// Waits for `condition`, and fails with every node's view of the cluster after `limit`.
     #[track_caller]
     pub fn wait_at_most(&self, limit: Duration, what: &str, condition: impl FnMut() -> bool) {
-        assert!(comes_true(limit, condition), "not true within {limit:?}: {what}\n{}", self.describe());
+        assert!(poll_until(limit, condition), "not true within {limit:?}: {what}\n{}", self.describe());
     }
 
     #[track_caller]
     pub fn wait(&self, what: &str, condition: impl FnMut() -> bool) {
-        self.wait_at_most(crate::harness::PATIENCE, what, condition);
+        self.wait_at_most(crate::harness::TEST_TIMEOUT, what, condition);
     }
 
     /// Polls `invariant` for `period`.
     #[track_caller]
     pub fn assert_holds_for(&self, period: Duration, what: &str, mut invariant: impl FnMut() -> bool) {
-        assert!(!comes_true(period, || !invariant()), "no longer true: {what}\n{}", self.describe());
+        assert!(!poll_until(period, || !invariant()), "no longer true: {what}\n{}", self.describe());
     }
 
     fn describe(&self) -> String {
@@ -258,6 +258,6 @@ impl Cluster {
     #[track_caller]
     pub fn fail_over(&self, master: usize, replica: usize) {
         self[replica].ok("CLUSTER FAILOVER");
-        self.wait_at_most(PROMPTLY, "the roles are swapped", || self[master].follows(&self[replica]));
+        self.wait_at_most(PROMPTLY, "the roles are swapped", || self[master].is_replica_of(&self[replica]));
     }
 }

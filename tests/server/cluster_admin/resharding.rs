@@ -3,7 +3,7 @@
 use super::fixture::{
     LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, close_slot, form, is_error, migrate, node, open_slot, slot_of,
 };
-use crate::harness::{Reply, error, status, wire};
+use crate::harness::{Reply, encode_request, error, status};
 use crate::nodes::{Cluster, Node};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const MEDIUM_TIMEOUT: Duration = Duration::from_secs(2);
 #[track_caller]
 fn let_new_master_idle(cluster: &Cluster, added: usize) {
     cluster.assert_holds_for(MEDIUM_TIMEOUT, "the new node is a master", || cluster[added].is_master());
-    cluster.until_well();
+    cluster.wait_until_healthy();
 }
 
 /// Waits until every node agrees that `owner` has the slot.
@@ -137,7 +137,7 @@ fn setslot_migrating_to_the_node_itself_is_refused() {
         let reply = master.run(&format!("CLUSTER SETSLOT {command} {}", master.id()));
         assert!(is_error(&reply, "ERR"), "{command}: {reply:?}");
     }
-    assert!(!master.line().contains('['));
+    assert!(!master.myself_line().contains('['));
 }
 
 #[test]
@@ -150,8 +150,8 @@ fn config_set_allow_replica_migration_applies_to_the_next_pipelined_command() {
 
     open_slot(0, &cluster[small], &cluster[0]);
     let mut client = cluster[small].client();
-    let disable = wire(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
-    client.send_raw(&[disable, wire(&["CLUSTER", "SETSLOT", "0", "NODE", &cluster[0].id()])].concat());
+    let disable = encode_request(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
+    client.send_raw(&[disable, encode_request(&["CLUSTER", "SETSLOT", "0", "NODE", &cluster[0].id()])].concat());
     assert_eq!((client.reply(), client.reply()), (status("OK"), status("OK")));
     assert!(cluster[small].is_master(), "the master became a replica when it gave up its last slot");
 }

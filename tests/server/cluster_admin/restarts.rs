@@ -1,7 +1,7 @@
 //! Restarts of masters and of whole clusters: without data, with a slow load, and with a damaged nodes.conf.
 
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, form, form_from, form_with, is_error, node};
-use crate::harness::lacking::reference;
+use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, bulk, status};
 use crate::nodes::{Cluster, Node};
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn assert_empty_master_hands_over(mut cluster: Cluster, replica: usize) {
     cluster[0].kill();
     cluster[0].start();
     cluster.wait_at_most(PROMPTLY, "the replica serves and the old master follows it", || {
-        cluster[0].follows(&cluster[replica]) && cluster.is_writable()
+        cluster[0].is_replica_of(&cluster[replica]) && cluster.is_writable()
     });
     cluster.assert_key_kept("{b}");
 }
@@ -45,7 +45,7 @@ fn master_restarted_empty_hands_over_at_once_in_a_cluster_of_two_nodes() {
 
 #[test]
 fn master_restarted_empty_does_not_wait_for_a_redis_replica() {
-    let Some(redis) = reference("redis-server") else { return };
+    let Some(redis) = redis7_binary("redis-server") else { return };
     let mut nodes: Vec<Node> = (0..4).map(|_| node(LONG_TIMEOUT)).collect();
     nodes[3].program = redis;
     let mut cluster = form_from(nodes, 3);
@@ -58,7 +58,7 @@ fn master_restarted_empty_does_not_wait_for_a_redis_replica() {
 
 /// A replica keeps the RDB of its last full sync even without persistence.
 #[test]
-fn cache_restarted_as_a_whole_does_not_promote_a_replica_with_an_old_file() {
+fn full_restart_without_persistence_does_not_promote_a_stale_replica() {
     let mut cluster = form(1, 1, LONG_TIMEOUT);
     cluster[0].ok("SET {b} old");
     cluster.wait_replicated(0, 1);
@@ -86,7 +86,7 @@ fn two_of_three_masters_restarted_empty_hand_over_together() {
 
 /// Restarts every node of a cluster of two masters and two replicas without its data.
 #[track_caller]
-fn assert_restarted_cache_serves(mut cluster: Cluster) {
+fn assert_serves_after_empty_restart(mut cluster: Cluster) {
     for (master, replica, key) in [(0, 2, "{b}"), (1, 3, "{a}")] {
         cluster[master].ok(&format!("SET {key} v"));
         cluster.wait_replicated(master, replica);
@@ -97,18 +97,18 @@ fn assert_restarted_cache_serves(mut cluster: Cluster) {
 }
 
 #[test]
-fn cache_restarted_as_a_whole_serves_empty() {
+fn full_restart_without_persistence_serves_an_empty_dataset() {
     let cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[]);
-    assert_restarted_cache_serves(cluster);
+    assert_serves_after_empty_restart(cluster);
 }
 
 #[test]
-fn cache_with_redis_replicas_restarted_as_a_whole_serves_empty() {
-    let Some(redis) = reference("redis-server") else { return };
+fn full_restart_without_persistence_serves_with_redis_replicas() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
     let mut nodes: Vec<Node> = (0..4).map(|_| node(LONG_TIMEOUT)).collect();
     nodes[2..].iter_mut().for_each(|replica| replica.program = redis.clone());
-    assert_restarted_cache_serves(form_from(nodes, 2));
+    assert_serves_after_empty_restart(form_from(nodes, 2));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn master_restarted_after_its_queue_was_drained_serves_empty() {
     cluster.wait_replicated(0, 3);
     // A new bus link makes the replica report its state while it still has the key.
     cluster[3].restart();
-    cluster.until_well();
+    cluster.wait_until_healthy();
     assert_eq!(cluster[0].run("LPOP {b}queue"), bulk("job"));
     cluster.wait_replicated(0, 3);
     cluster[0].kill();
@@ -140,7 +140,7 @@ fn full_restart_keeps_fsynced_writes_when_a_stale_replica_loads_first() {
     cluster[0].start_loading();
     cluster.0[1..].iter_mut().for_each(Node::start);
     cluster.wait("the master has loaded", || cluster[0].client().info("loading") == "0");
-    cluster.until_well();
+    cluster.wait_until_healthy();
     cluster.assert_key_kept("{b}late");
 }
 
@@ -187,8 +187,8 @@ fn node_keeps_its_identity_when_the_last_line_of_nodes_conf_is_truncated() {
     let mut cluster = form(3, 0, LONG_TIMEOUT);
     let id = cluster[1].id();
     cluster[1].kill();
-    let text = cluster[1].folder().read("nodes.conf");
-    cluster[1].folder().write("nodes.conf", &text[..text.find("\nvars").unwrap() + "\nva".len()]);
+    let text = cluster[1].dir().read("nodes.conf");
+    cluster[1].dir().write("nodes.conf", &text[..text.find("\nvars").unwrap() + "\nva".len()]);
     cluster[1].start();
     assert_eq!(cluster[1].id(), id);
     cluster.wait("all shards accept writes", || cluster.is_writable());

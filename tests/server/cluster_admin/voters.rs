@@ -52,7 +52,7 @@ fn one_master_with_two_replicas() -> Cluster {
 }
 
 #[track_caller]
-fn wait_for_masters_rule(cluster: &Cluster) {
+fn wait_until_only_masters_vote(cluster: &Cluster) {
     cluster.wait_at_most(PROMPTLY, "the masters' rule applies", || {
         cluster.running().all(|node| node.voting_rule() == "masters")
     });
@@ -72,14 +72,14 @@ fn kill_both_replicas_at_once(cluster: &mut Cluster) {
 fn single_master_serves_after_its_replicas_shut_down_in_turn_or_together() {
     let mut cluster = one_master_with_two_replicas();
     cluster.0[1..].iter_mut().for_each(Node::stop);
-    wait_for_masters_rule(&cluster);
+    wait_until_only_masters_vote(&cluster);
     cluster.wait_writable_after_lease_expiry();
 
     cluster.0[1..].iter_mut().for_each(Node::start);
     cluster.wait_for_voters(&[0, 1, 2]);
     cluster.0[1..].iter().for_each(|replica| replica.signal(Signal::SIGTERM));
     cluster.0[1..].iter_mut().for_each(Node::wait_for_exit);
-    wait_for_masters_rule(&cluster);
+    wait_until_only_masters_vote(&cluster);
     cluster.wait_writable_after_lease_expiry();
 }
 
@@ -102,7 +102,7 @@ fn single_master_serves_during_the_final_save_of_its_replicas() {
 fn single_master_serves_after_its_replicas_are_killed_in_turn() {
     let mut cluster = one_master_with_two_replicas();
     cluster[1].kill();
-    wait_for_masters_rule(&cluster);
+    wait_until_only_masters_vote(&cluster);
     cluster[2].kill();
     cluster.wait_writable_after_lease_expiry();
     assert_eq!(cluster[0].voting_rule(), "masters");

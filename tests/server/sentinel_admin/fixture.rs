@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Client, Folder, PATIENCE, Reply, Server, binary, free_port, status, wait_until};
-use crate::sentinel::{field, master_port, says, sentinel};
+use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, TempDir, binary, free_port, status, wait_until};
+use crate::sentinel::{field, info_has_line, master_port, sentinel};
 
 /// A `down-after-milliseconds` that never elapses during a test.
 pub const NEVER: u32 = 600_000;
 
 /// Starts a data server. `args` are separated by spaces.
 #[track_caller]
-pub fn data_server(directory: Folder, port: u16, args: &str) -> Server {
+pub fn data_server(directory: TempDir, port: u16, args: &str) -> Server {
     let mut command = Command::new(binary());
     command.args(["--bind", "127.0.0.1", "127.0.0.3", "--save", "", "--repl-diskless-sync-delay", "0"]);
     command.args(args.split_whitespace());
@@ -24,21 +24,21 @@ pub fn replicaof(port: u16) -> String {
 
 /// Returns true if the server accepts a write. Sentinels close its client connections when its role changes.
 pub fn accepts_write(port: u16) -> bool {
-    let client = Client::try_connect(port, PATIENCE);
-    client.and_then(|mut client| client.try_ask(&[&["SET", "probe", "1"]])) == Some(status("OK"))
+    let client = Client::try_connect(port, TEST_TIMEOUT);
+    client.and_then(|mut client| client.try_call(&[&["SET", "probe", "1"]])) == Some(status("OK"))
 }
 
 #[track_caller]
 pub fn wait_for_info(port: u16, line: &str) {
-    wait_until(line, || says(port, line) == Some(true));
+    wait_until(line, || info_has_line(port, line) == Some(true));
 }
 
 /// Starts a sentinel that polls often, so that discovery is quick.
 #[track_caller]
-pub fn start_sentinel(program: &Path, directory: Folder, lines: &str, port: u16) -> Server {
+pub fn start_sentinel(program: &Path, directory: TempDir, lines: &str, port: u16) -> Server {
     let server = sentinel(program, directory, lines, port);
     let request = ["SENTINEL", "DEBUG", "info-period", "1000", "publish-period", "500"];
-    assert_eq!(server.client().ask(&request), status("OK"));
+    assert_eq!(server.client().call(&request), status("OK"));
     server
 }
 
@@ -52,7 +52,7 @@ pub fn wait_for_new_master(sentinel: &Server, old: u16) -> u16 {
 #[track_caller]
 pub fn manual_failover(sentinel: &Server) {
     wait_until("SENTINEL FAILOVER to start", || {
-        sentinel.client().ask(&["SENTINEL", "FAILOVER", "main"]) == status("OK")
+        sentinel.client().call(&["SENTINEL", "FAILOVER", "main"]) == status("OK")
     });
 }
 
@@ -70,9 +70,9 @@ impl Group {
     #[track_caller]
     pub fn servers(replicas: usize, args: &str) -> Group {
         let first = free_port();
-        let mut servers = vec![data_server(Folder::new(), first, args)];
+        let mut servers = vec![data_server(TempDir::new(), first, args)];
         let args = format!("{args} {}", replicaof(first));
-        servers.extend((0..replicas).map(|_| data_server(Folder::new(), free_port(), &args)));
+        servers.extend((0..replicas).map(|_| data_server(TempDir::new(), free_port(), &args)));
         servers[1..].iter().for_each(|replica| wait_for_info(replica.port, "master_link_status:up"));
         Group { servers, sentinels: Vec::new(), first, has_lease: false }
     }
@@ -88,14 +88,14 @@ impl Group {
     pub fn monitored(mut self, has_lease: bool, down_after: [u32; 3]) -> Group {
         self.has_lease = has_lease;
         for ms in down_after {
-            self.sentinels.push(start_sentinel(&binary(), Folder::new(), &self.sentinel_lines(ms), free_port()));
+            self.sentinels.push(start_sentinel(&binary(), TempDir::new(), &self.sentinel_lines(ms), free_port()));
         }
         let knows_all = |sentinel: &Server| {
             let mut client = sentinel.client();
-            let replicas = client.ask(&["SENTINEL", "REPLICAS", "main"]);
+            let replicas = client.call(&["SENTINEL", "REPLICAS", "main"]);
             let is_linked = |replica: &&Reply| field(replica, "master-link-status") == "ok";
             replicas.list().iter().filter(is_linked).count() == self.servers.len() - 1
-                && client.ask(&["SENTINEL", "SENTINELS", "main"]).list().len() == 2
+                && client.call(&["SENTINEL", "SENTINELS", "main"]).list().len() == 2
         };
         wait_until("discovery", || self.sentinels.iter().all(knows_all));
         wait_for_info(self.first, if has_lease { "sentinel_lease:held" } else { "sentinel_lease:off" });
@@ -113,8 +113,8 @@ impl Group {
     }
 
     /// Kills the server on `port`, and returns its directory.
-    pub fn kill(&mut self, port: u16) -> Folder {
+    pub fn kill(&mut self, port: u16) -> TempDir {
         let index = self.servers.iter().position(|server| server.port == port).expect("a server has this port");
-        self.servers.remove(index).into_folder()
+        self.servers.remove(index).into_dir()
     }
 }

@@ -4,7 +4,7 @@
 //! what they answer. *Invariants:* few keys, so that many commands meet at each; a key's first letter names its type,
 //! though RENAME, COPY and the like put others there. A deadline is over within [`SOON_MS`], or in years.
 
-use crate::crash::Dice;
+use crate::crash::Rng;
 
 /// The longest of the near deadlines.
 pub const SOON_MS: u64 = 300;
@@ -129,7 +129,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// What 7.0.15 does not know.
-const OWN_COMMANDS: &[&str] = &[
+const REDSTART_ONLY_COMMANDS: &[&str] = &[
     "HPEXPIRE %h %soon FIELDS 2 %m weight",
     "HPEXPIRE %h %soon FIELDS 1 weight",
     "HEXPIRE %h %later FIELDS 1 %m",
@@ -143,41 +143,43 @@ const OWN_COMMANDS: &[&str] = &[
 /// Keys' first letters, by type.
 const TYPES: &[&str] = &["s", "n", "p", "l", "e", "h", "z", "g", "x"];
 
-pub fn key(dice: &mut Dice, letter: &str) -> String {
-    format!("{letter}:{}", dice.below(KEYS))
+pub fn key(rng: &mut Rng, letter: &str) -> String {
+    format!("{letter}:{}", rng.below(KEYS))
 }
 
-fn draw(dice: &mut Dice, word: &str) -> String {
+fn expand_placeholder(rng: &mut Rng, word: &str) -> String {
     match word {
         // A member, an element, a field, a consumer: numbers, so that SORT finds weights.
-        "%m" | "%i" => dice.below(KEYS).to_string(),
-        "%soon" => (1 + dice.below(SOON_MS)).to_string(),
+        "%m" | "%i" => rng.below(KEYS).to_string(),
+        "%soon" => (1 + rng.below(SOON_MS)).to_string(),
         "%later" => "100000".to_owned(),
-        "%v" => value(dice),
+        "%v" => value(rng),
         "%k" => {
-            let letter = TYPES[dice.below(TYPES.len() as u64) as usize];
-            key(dice, letter)
+            let letter = TYPES[rng.below(TYPES.len() as u64) as usize];
+            key(rng, letter)
         }
-        _ => key(dice, &word[1..]),
+        _ => key(rng, &word[1..]),
     }
 }
 
 /// Texts of the sizes at which values change their form.
-fn value(dice: &mut Dice) -> String {
-    let length = match dice.below(20) {
+fn value(rng: &mut Rng) -> String {
+    let length = match rng.below(20) {
         0 => 5_000,
         1 => 600,
         2..=5 => 70,
         _ => 8,
     };
-    let letter = char::from(b'a' + dice.below(26) as u8);
-    letter.to_string().repeat(1 + dice.below(length) as usize)
+    let letter = char::from(b'a' + rng.below(26) as u8);
+    letter.to_string().repeat(1 + rng.below(length) as usize)
 }
 
-pub fn random_command(dice: &mut Dice, reference: bool) -> Request {
-    let own = if reference { 0 } else { OWN_COMMANDS.len() };
-    let n = dice.below((COMMANDS.len() + own) as u64) as usize;
-    let template = COMMANDS.get(n).unwrap_or_else(|| &OWN_COMMANDS[n - COMMANDS.len()]);
-    let drawn = template.split(' ').map(|word| if word.starts_with('%') { draw(dice, word) } else { word.to_owned() });
+pub fn random_command(rng: &mut Rng, against_redis: bool) -> Request {
+    let own = if against_redis { 0 } else { REDSTART_ONLY_COMMANDS.len() };
+    let n = rng.below((COMMANDS.len() + own) as u64) as usize;
+    let template = COMMANDS.get(n).unwrap_or_else(|| &REDSTART_ONLY_COMMANDS[n - COMMANDS.len()]);
+    let drawn = template
+        .split(' ')
+        .map(|word| if word.starts_with('%') { expand_placeholder(rng, word) } else { word.to_owned() });
     drawn.collect()
 }

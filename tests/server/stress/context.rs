@@ -11,67 +11,67 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::commands::{Request, words};
-use super::is_late;
-use crate::harness::{Client, PATIENCE, Reply, wire};
+use super::is_timeout;
+use crate::harness::{Client, Reply, TEST_TIMEOUT, encode_request};
 
 /// Lines kept for each key.
 const KEPT_LINES: usize = 12;
 /// Characters of a line that are kept.
 const KEPT_LENGTH: usize = 300;
 
-pub struct Scene {
+pub struct StressContext {
     pub port: u16,
     /// A 7.0.15, which lacks some commands and has known faults.
-    pub reference: bool,
+    pub against_redis: bool,
     stop: AtomicBool,
     numbers: AtomicU64,
-    answers: AtomicU64,
+    replies: AtomicU64,
     journal: Mutex<BTreeMap<String, VecDeque<String>>>,
     /// How often each kind was found, and how it looked first.
     findings: Mutex<BTreeMap<&'static str, (u64, String)>>,
 }
 
-impl Scene {
-    pub fn new(port: u16, reference: bool) -> Scene {
-        Scene {
+impl StressContext {
+    pub fn new(port: u16, against_redis: bool) -> StressContext {
+        StressContext {
             port,
-            reference,
+            against_redis,
             stop: AtomicBool::new(false),
             numbers: AtomicU64::new(1),
-            answers: AtomicU64::new(0),
+            replies: AtomicU64::new(0),
             journal: Mutex::default(),
             findings: Mutex::default(),
         }
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    pub fn number(&self) -> u64 {
+    pub fn unique_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub fn end(&self) {
+    pub fn request_stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    pub fn find(&self, kind: &'static str, example: String) {
+    pub fn record_failure(&self, kind: &'static str, example: String) {
         let mut findings = self.findings.lock().unwrap();
         findings.entry(kind).or_insert((0, shorten(&example, KEPT_LENGTH))).0 += 1;
     }
 
     /// How many requests were served and not refused.
-    pub fn answers(&self) -> u64 {
-        self.answers.load(Ordering::Relaxed)
+    pub fn reply_count(&self) -> u64 {
+        self.replies.load(Ordering::Relaxed)
     }
 
     /// Notes what is not right, and says whether it is.
-    pub fn check(&self, right: bool, kind: &'static str, example: impl FnOnce() -> String) -> bool {
-        if !right {
-            self.find(kind, example());
+    pub fn check(&self, ok: bool, kind: &'static str, example: impl FnOnce() -> String) -> bool {
+        if !ok {
+            self.record_failure(kind, example());
         }
-        right
+        ok
     }
 
     pub fn findings(&self) -> Vec<String> {
@@ -80,21 +80,21 @@ impl Scene {
     }
 
     /// Follows MONITOR, until the end.
-    pub fn keep_journal(&self) {
-        while !self.is_over() {
+    pub fn record_journal(&self) {
+        while !self.is_stopped() {
             let Some(mut client) = Client::try_connect(self.port, Duration::from_millis(200)) else { continue };
             let mut is_open = client.try_send(b"CLIENT NO-EVICT ON\r\nMONITOR\r\n").is_ok();
             while is_open {
                 match client.try_reply() {
-                    Ok(Reply::Status(line)) => self.note(&line),
+                    Ok(Reply::Status(line)) => self.add_to_journal(&line),
                     Ok(_) => {}
-                    Err(e) => is_open = is_late(&e) && !self.is_over(),
+                    Err(e) => is_open = is_timeout(&e) && !self.is_stopped(),
                 }
             }
         }
     }
 
-    fn note(&self, line: &str) {
+    fn add_to_journal(&self, line: &str) {
         // The words of a line are quoted; a key is a letter, a colon and a number.
         let is_key = |word: &&str| word.len() > 2 && word.as_bytes()[1] == b':' && word.as_bytes()[2].is_ascii_digit();
         let keys: Vec<String> = line.split('"').filter(is_key).map(str::to_owned).collect();
@@ -117,52 +117,55 @@ impl Scene {
 }
 
 /// Ends the run for all when one of them fails.
-pub struct StopIfPanicking<'a>(pub &'a Scene);
+pub struct StopIfPanicking<'a>(pub &'a StressContext);
 
 impl Drop for StopIfPanicking<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.end();
+            self.0.request_stop();
         }
     }
 }
 
 /// A connection that the server may end, and that is made anew then.
-pub struct Line<'a> {
-    scene: &'a Scene,
+pub struct Connection<'a> {
+    ctx: &'a StressContext,
     port: u16,
     client: Option<Client>,
     /// What is said first on each connection.
-    greeting: Vec<Request>,
+    setup: Vec<Request>,
 }
 
-impl<'a> Line<'a> {
-    pub fn new(scene: &'a Scene, greeting: &[&str]) -> Line<'a> {
-        Line::to(scene, scene.port, greeting)
+impl<'a> Connection<'a> {
+    pub fn new(ctx: &'a StressContext, setup: &[&str]) -> Connection<'a> {
+        Connection::with_port(ctx, ctx.port, setup)
     }
 
-    pub fn to(scene: &'a Scene, port: u16, greeting: &[&str]) -> Line<'a> {
-        Line { scene, port, client: None, greeting: greeting.iter().map(|text| words(text)).collect() }
+    pub fn with_port(ctx: &'a StressContext, port: u16, setup: &[&str]) -> Connection<'a> {
+        Connection { ctx, port, client: None, setup: setup.iter().map(|text| words(text)).collect() }
     }
 
     /// The connection, made if need be. None: the run is over.
     pub fn client(&mut self) -> Option<&mut Client> {
-        while self.client.is_none() && !self.scene.is_over() {
+        while self.client.is_none() && !self.ctx.is_stopped() {
             self.client = self.connect();
         }
         self.client.as_mut()
     }
 
     fn connect(&self) -> Option<Client> {
-        let Some(mut client) = Client::try_connect(self.port, PATIENCE) else {
-            self.scene.find("a server is gone", format!("the one on port {}", self.port));
-            self.scene.end();
+        let Some(mut client) = Client::try_connect(self.port, TEST_TIMEOUT) else {
+            self.ctx.record_failure("a server is gone", format!("the one on port {}", self.port));
+            self.ctx.request_stop();
             return None;
         };
         let accepted = |request: &Request| {
-            client.try_send(&wire(request)).and_then(|()| client.try_reply()).is_ok_and(|reply| !is_error(&reply))
+            client
+                .try_send(&encode_request(request))
+                .and_then(|()| client.try_reply())
+                .is_ok_and(|reply| !is_error(&reply))
         };
-        if self.greeting.iter().all(accepted) {
+        if self.setup.iter().all(accepted) {
             return Some(client);
         }
         // While a script runs nothing is accepted; the next one may be luckier.
@@ -170,16 +173,16 @@ impl<'a> Line<'a> {
         None
     }
 
-    pub fn hang_up(&mut self) {
+    pub fn disconnect(&mut self) {
         self.client = None;
     }
 
     /// False: nobody is there to answer.
     pub fn send(&mut self, requests: &[Request]) -> bool {
-        let bytes: Vec<u8> = requests.iter().flat_map(|request| wire(request)).collect();
+        let bytes: Vec<u8> = requests.iter().flat_map(|request| encode_request(request)).collect();
         let sent = self.client().is_some_and(|client| client.try_send(&bytes).is_ok());
         if !sent {
-            self.hang_up();
+            self.disconnect();
         }
         sent
     }
@@ -187,28 +190,28 @@ impl<'a> Line<'a> {
     /// The next reply. None: the server ended the connection, or left it without an answer.
     pub fn reply(&mut self, to: &Request) -> Option<Reply> {
         let reply = self.client.as_mut()?.try_reply();
-        if reply.as_ref().is_err_and(is_late) {
-            self.scene.find("an answer never came", format!("to {to:?}"));
+        if reply.as_ref().is_err_and(is_timeout) {
+            self.ctx.record_failure("an answer never came", format!("to {to:?}"));
         }
         if reply.is_err() {
-            self.hang_up();
+            self.disconnect();
         }
         if reply.as_ref().is_ok_and(|reply| !is_busy(reply)) {
-            self.scene.answers.fetch_add(1, Ordering::Relaxed);
+            self.ctx.replies.fetch_add(1, Ordering::Relaxed);
         }
         reply.ok()
     }
 
     /// The next reply on a connection that the server has no reason to end.
-    pub fn sure_reply(&mut self, to: &Request) -> Option<Reply> {
+    pub fn expect_reply(&mut self, to: &Request) -> Option<Reply> {
         let reply = self.reply(to);
         if reply.is_none() {
-            self.scene.find("a connection was ended without a reason", format!("behind {to:?}"));
+            self.ctx.record_failure("a connection was ended without a reason", format!("behind {to:?}"));
         }
         reply
     }
 
-    pub fn ask(&mut self, request: &Request) -> Option<Reply> {
+    pub fn call(&mut self, request: &Request) -> Option<Reply> {
         if !self.send(std::slice::from_ref(request)) {
             return None;
         }

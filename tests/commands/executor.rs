@@ -21,7 +21,7 @@ use crate::reply;
 const START: Millis = Millis(1000);
 const EXPIRE_BUDGET: usize = 100;
 
-pub struct World {
+pub struct Executor {
     ks: Keyspace,
     now: Millis,
     db: DbId,
@@ -36,18 +36,18 @@ pub struct Outcome {
     pub effects: Vec<String>,
 }
 
-impl World {
-    pub fn new(resp3: bool) -> World {
-        let rows = FAMILIES.iter().copied().flatten();
-        let mut world = World {
+impl Executor {
+    pub fn new(resp3: bool) -> Executor {
+        let entries = FAMILIES.iter().copied().flatten();
+        let mut executor = Executor {
             ks: Keyspace::new(16, 1),
             now: START,
             db: DbId(0),
             proto: if resp3 { Proto::Resp3 } else { Proto::Resp2 },
-            commands: rows.map(|command| (command.spec.name, command)).collect(),
+            commands: entries.map(|command| (command.spec.name, command)).collect(),
         };
-        world.ks.access.tick(START);
-        world
+        executor.ks.access.tick(START);
+        executor
     }
 
     pub fn advance(&mut self, ms: i64) -> Outcome {
@@ -98,9 +98,12 @@ impl World {
         let caller = Caller { db: self.db, ..Caller::default() };
         let mut call = Call { args, caller: &caller, now: self.now, woken_by: None, reply, fx };
         let result = (command.run)(&mut self.ks, &mut call);
-        let silent = fx.dirty == 0 && fx.replicate == Replicate::Verbatim;
+        let unchanged = fx.dirty == 0 && fx.replicate == Replicate::Verbatim;
         let flags = command.spec.flags;
-        assert!(silent || !flags.has(READONLY) || flags.has(MAY_REPLICATE), "{name} is read-only and changes the data");
+        assert!(
+            unchanged || !flags.has(READONLY) || flags.has(MAY_REPLICATE),
+            "{name} is read-only and changes the data"
+        );
         result
     }
 
@@ -143,30 +146,30 @@ fn all_effects() -> Effects {
 fn effect_lines(fx: &Effects) -> Vec<String> {
     let mut lines = Vec::new();
     for op in fx.ops.iter() {
-        lines.push(format!("~ {}op{}", in_db(op.db), words(op.args().into_iter())));
+        lines.push(format!("~ {}op{}", db_prefix(op.db), format_arguments(op.args().into_iter())));
     }
-    for notice in &fx.events {
+    for event in &fx.events {
         lines.push(format!(
             "~ {}event {}{}",
-            in_db(notice.db),
-            notice.event.name,
-            words(std::iter::once(&*notice.key))
+            db_prefix(event.db),
+            event.event.name,
+            format_arguments(std::iter::once(&*event.key))
         ));
     }
     if let Some(block) = &fx.block {
         let until = block.deadline.map_or("forever".to_string(), |at| format!("until {}", at.0));
-        lines.push(format!("~ wait{} {until}", words(block.keys.iter().map(|key| &**key))));
+        lines.push(format!("~ wait{} {until}", format_arguments(block.keys.iter().map(|key| &**key))));
     }
     lines
 }
 
 /// Nothing for database 0, of which nearly all lines are.
-fn in_db(db: DbId) -> String {
+fn db_prefix(db: DbId) -> String {
     if db.0 == 0 { String::new() } else { format!("db{} ", db.0) }
 }
 
 /// Each word with a blank before it; quoted when it would not read back as one.
-fn words<'a>(args: impl Iterator<Item = &'a [u8]>) -> String {
+fn format_arguments<'a>(args: impl Iterator<Item = &'a [u8]>) -> String {
     let mut out = String::new();
     for arg in args {
         let is_plain = |b: &u8| b.is_ascii_graphic() && !matches!(b, b'"' | b'\'' | b'\\');

@@ -6,22 +6,22 @@
 
 use std::process::Command;
 
-use crate::harness::left_out;
+use crate::harness::skip_missing;
 
 /// Runs a test where these addresses are this machine's, and there are no others.
-pub fn with_machines(addresses: &[&str], test: impl FnOnce() + Send) {
+pub fn with_netns(addresses: &[&str], test: impl FnOnce() + Send) {
     let prepared = || {
         // SAFETY: it takes no memory of ours, and concerns this thread and the processes that it starts.
-        let is_alone = unsafe { nix::libc::unshare(nix::libc::CLONE_NEWNET) } == 0;
+        let is_isolated = unsafe { nix::libc::unshare(nix::libc::CLONE_NEWNET) } == 0;
         let script = "ip link set lo up && for address; do ip address add \"$address\" dev lo || exit 1; done && \
                       ip rule add pref 100 lookup local && ip rule del pref 0 && \
                       ip link add void type veth peer name nobody && ip link set void up && ip link set nobody up && \
                       ip route add default dev void table 77";
         let add = || Command::new("sh").args(["-c", script, "sh"]).args(addresses).status();
-        if is_alone && add().is_ok_and(|status| status.success()) {
+        if is_isolated && add().is_ok_and(|status| status.success()) {
             test();
         } else {
-            left_out("root, `ip` or the right to make network namespaces");
+            skip_missing("root, `ip` or the right to make network namespaces");
         }
     };
     // In a thread, since the one that runs this test may run others after it.
@@ -34,20 +34,20 @@ pub fn with_machines(addresses: &[&str], test: impl FnOnce() + Send) {
 
 /// Nothing that one sends reaches the other any more, and neither hears of that.
 #[track_caller]
-pub fn cut(one: &str, other: &str) {
-    route("add", [one, other]);
+pub fn cut_link(one: &str, other: &str) {
+    update_blackhole_rules("add", [one, other]);
 }
 
 #[track_caller]
-pub fn mend(one: &str, other: &str) {
-    route("del", [one, other]);
+pub fn restore_link(one: &str, other: &str) {
+    update_blackhole_rules("del", [one, other]);
 }
 
 /// By a rule that comes before what is local, packets between both go where nobody takes them.
 #[track_caller]
-fn route(order: &str, [one, other]: [&str; 2]) {
+fn update_blackhole_rules(action: &str, [one, other]: [&str; 2]) {
     for (from, to) in [(one, other), (other, one)] {
-        let words = ["rule", order, "pref", "1", "from", from, "to", to, "lookup", "77"];
+        let words = ["rule", action, "pref", "1", "from", from, "to", to, "lookup", "77"];
         let status = Command::new("ip").args(words).status().unwrap();
         assert!(status.success(), "ip {words:?}");
     }

@@ -13,23 +13,23 @@ use redstart::value::{Limits, Stream, Value, ValueRef};
 
 /// Panics if the value is not sound.
 pub fn check(mut value: ValueOwned, limits: &Limits, rng: &mut Rng) {
-    comes_back(&value, limits);
+    assert_round_trip(&value, limits);
     if let ValueOwned::Object(object) = &mut value {
         change(object, limits, rng);
         if !object.should_delete() {
-            comes_back(&value, limits);
+            assert_round_trip(&value, limits);
         }
     }
 }
 
-fn comes_back(value: &ValueOwned, limits: &Limits) {
+fn assert_round_trip(value: &ValueOwned, limits: &Limits) {
     let dumped = dump_payload(value.as_ref(), true);
     let back = parse_payload(&dumped, limits, true).expect("what was written can be read");
-    assert_eq!(rows(&back), rows(value));
+    assert_eq!(canonical_content(&back), canonical_content(value));
 }
 
 /// What is in it, in an order of its own.
-fn rows(value: &ValueOwned) -> Vec<Vec<u8>> {
+fn canonical_content(value: &ValueOwned) -> Vec<Vec<u8>> {
     match value {
         ValueOwned::Int(int) => vec![int.to_string().into_bytes()],
         ValueOwned::Bytes(bytes) => vec![bytes.clone()],
@@ -43,35 +43,35 @@ fn rows(value: &ValueOwned) -> Vec<Vec<u8>> {
 }
 
 fn elements(value: ValueRef<'_>) -> Vec<Vec<u8>> {
-    let mut rows = Vec::new();
+    let mut items = Vec::new();
     match value {
         ValueRef::List(list) => {
-            list.for_each(|element| rows.push(element.to_vec()));
+            list.for_each(|element| items.push(element.to_vec()));
             let mut back = Vec::new();
             list.walk(list.len() - 1, End::Left, |element| {
                 back.push(element.to_vec());
                 ControlFlow::Continue(())
             });
             back.reverse();
-            assert_eq!(rows, back);
-            assert_eq!(rows.len(), list.len());
+            assert_eq!(items, back);
+            assert_eq!(items.len(), list.len());
         }
         ValueRef::Set(set) => {
-            rows.extend(set.iter().map(|member| member.to_vec()));
-            assert!(rows.iter().all(|member| set.contains(member)));
-            assert_eq!(rows.len(), set.len());
-            rows.sort();
+            items.extend(set.iter().map(|member| member.to_vec()));
+            assert!(items.iter().all(|member| set.contains(member)));
+            assert_eq!(items.len(), set.len());
+            items.sort();
         }
         ValueRef::Hash(hash) => {
             for (field, value) in hash.iter() {
                 let field = field.to_vec();
                 assert_eq!(hash.get(&field).map(|value| value.to_vec()), Some(value.to_vec()));
-                rows.push(
+                items.push(
                     [&field, &b"="[..], &value.to_vec(), format!("{:?}", hash.expire_at(&field)).as_bytes()].concat(),
                 );
             }
-            assert_eq!(rows.len(), hash.len());
-            rows.sort();
+            assert_eq!(items.len(), hash.len());
+            items.sort();
         }
         ValueRef::Zset(zset) => {
             let mut last = None;
@@ -79,74 +79,74 @@ fn elements(value: ValueRef<'_>) -> Vec<Vec<u8>> {
                 let member = member.to_vec();
                 // -0 and 0 are equal, and which of them it is depends on the form.
                 assert_eq!(zset.rank(&member), Some((rank, score)));
-                let place = (score, member.clone());
-                assert!(last.is_none_or(|last| last < place), "members ascend");
-                last = Some(place);
-                rows.push([format!("{} ", score + 0.0).as_bytes(), &member].concat());
+                let sort_key = (score, member.clone());
+                assert!(last.is_none_or(|last| last < sort_key), "members ascend");
+                last = Some(sort_key);
+                items.push([format!("{} ", score + 0.0).as_bytes(), &member].concat());
             }
-            assert_eq!(rows.len(), zset.len());
+            assert_eq!(items.len(), zset.len());
         }
-        ValueRef::Stream(stream) => rows = stream_rows(stream),
+        ValueRef::Stream(stream) => items = stream_content(stream),
     }
-    rows
+    items
 }
 
-fn stream_rows(stream: &Stream) -> Vec<Vec<u8>> {
+fn stream_content(stream: &Stream) -> Vec<Vec<u8>> {
     let log = stream.log();
-    let (mut rows, mut last) = (Vec::new(), None);
+    let (mut items, mut last) = (Vec::new(), None);
     for entry in log.range(StreamId::MIN, StreamId::MAX) {
         assert!(last < Some(entry.id), "ids ascend");
         last = Some(entry.id);
         let pairs = entry.pairs().map(|(field, value)| [field.to_vec(), value.to_vec()].concat());
-        rows.push([entry.id.to_formatted(), pairs.collect::<Vec<_>>().concat()].concat());
+        items.push([entry.id.to_formatted(), pairs.collect::<Vec<_>>().concat()].concat());
     }
     let back = log.range_back(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
-    assert_eq!((back.count(), rows.len() as u64), (rows.len(), log.len()));
+    assert_eq!((back.count(), items.len() as u64), (items.len(), log.len()));
     assert!(last.is_none_or(|last| last <= log.last_id()));
     for (name, group) in stream.groups() {
         let _ = stream.lag(group);
         let owned: usize = group.consumers().map(|consumer| consumer.pending().len()).sum();
         assert_eq!(owned, group.pending().len());
-        rows.push([name, &group.last_id.to_formatted()[..], &group.entries_read.to_le_bytes()].concat());
+        items.push([name, &group.last_id.to_formatted()[..], &group.entries_read.to_le_bytes()].concat());
         for consumer in group.consumers() {
             let pending: Vec<Vec<u8>> = consumer.pending().iter().map(|id| id.to_formatted()).collect();
-            rows.push([consumer.name(), &pending.join(&b' ')].concat());
+            items.push([consumer.name(), &pending.join(&b' ')].concat());
         }
     }
-    rows.push([log.last_id().to_formatted(), log.max_deleted_id().to_formatted()].join(&b' '));
-    rows.push(log.entries_added().to_le_bytes().to_vec());
-    rows
+    items.push([log.last_id().to_formatted(), log.max_deleted_id().to_formatted()].join(&b' '));
+    items.push(log.entries_added().to_le_bytes().to_vec());
+    items
 }
 
 /// Some changes of every kind that the type knows.
 fn change(value: &mut Value, limits: &Limits, rng: &mut Rng) {
-    let text = [&b"new"[..], b"77", &[b'n'; 80]][rng.index(3)];
+    let string = [&b"new"[..], b"77", &[b'n'; 80]][rng.index(3)];
     match value {
         Value::List(list) => {
             let middle = rng.index(list.len());
-            list.insert(middle, text, limits);
+            list.insert(middle, string, limits);
             list.replace(rng.index(list.len()), b"0", limits);
-            list.push([End::Left, End::Right][rng.index(2)], text, limits);
+            list.push([End::Left, End::Right][rng.index(2)], string, limits);
             list.pop([End::Left, End::Right][rng.index(2)], |_| ());
-            list.remove_matching(text, 1, End::Right);
+            list.remove_matching(string, 1, End::Right);
             drop(list.remove(middle, rng.index(4)));
         }
         Value::Set(set) => {
             let member = set.as_ref().random(rng).expect("it has some").to_vec();
             assert!(set.remove(&member) && !set.remove(&member));
-            set.insert(text, limits);
+            set.insert(string, limits);
             set.pop(rng, |_| ());
         }
         Value::Hash(hash) => {
             let field = hash.as_ref().random(rng).expect("it has some").0.to_vec();
-            hash.set(&field, text, limits);
-            hash.set(text, &field, limits);
+            hash.set(&field, string, limits);
+            hash.set(string, &field, limits);
             assert!(hash.remove(&field) && !hash.remove(&field));
         }
         Value::Zset(zset) => {
             let member = zset.as_ref().random(rng).expect("it has some").0.to_vec();
             zset.insert(&member, rng.index(100) as f64 - 50.5, limits);
-            zset.insert(text, 1.0, limits);
+            zset.insert(string, 1.0, limits);
             let first = rng.index(zset.len());
             zset.remove_range(first..first + 1, |_, _| ());
             zset.remove(&member);

@@ -10,40 +10,40 @@ use crate::harness::{Client, Server, status, wait_until};
 /// Starts a child that has much to do; its id.
 fn save_slowly(server: &Server, client: &mut Client) -> Pid {
     let before = server.log().len();
-    assert_eq!(client.ask(&["BGSAVE"]), status("Background saving started"));
+    assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
     let log = server.log().split_off(before);
     let line = log.lines().find_map(|line| line.split_once("Background saving started by pid ")).expect("it is logged");
     Pid::from_raw(line.1.trim().parse().unwrap())
 }
 
-fn with_much_to_save(save_points: &str) -> (Server, Client) {
+fn start_with_slow_save(save_points: &str) -> (Server, Client) {
     let text = format!("pidfile server.pid\nsave {save_points}\nrdb-key-save-delay 1000000\n");
     let server = Server::with_config(&text);
     let mut client = server.client();
-    (0..60).for_each(|n| assert_eq!(client.ask(&["SET", &format!("k{n}"), "v"]), status("OK")));
+    (0..60).for_each(|n| assert_eq!(client.call(&["SET", &format!("k{n}"), "v"]), status("OK")));
     (server, client)
 }
 
 #[test]
-fn a_child_that_crashes_leaves_the_servers_pid_file() {
-    let (server, mut client) = with_much_to_save("\"\"");
+fn child_crash_keeps_the_pid_file_of_the_server() {
+    let (server, mut client) = start_with_slow_save("\"\"");
     let child = save_slowly(&server, &mut client);
     // By then it has handlers of its own.
     wait_until("the child writes", || {
-        std::fs::read_dir(server.folder().path())
+        std::fs::read_dir(server.dir().path())
             .unwrap()
             .any(|file| file.unwrap().file_name().to_string_lossy().starts_with("temp-"))
     });
     kill(child, Signal::SIGSEGV).unwrap();
     wait_until("the end is noted", || server.log().contains("Background saving terminated by signal 11"));
     assert!(server.log().contains("REDIS BUG REPORT END"));
-    assert_eq!(server.folder().read("server.pid").trim(), server.pid().to_string());
+    assert_eq!(server.dir().read("server.pid").trim(), server.pid().to_string());
 }
 
 /// Else the kernel ends whoever has more memory, which is the server.
 #[test]
-fn a_child_offers_itself_where_memory_runs_out() {
-    let (server, mut client) = with_much_to_save("\"\"");
+fn child_raises_its_oom_score() {
+    let (server, mut client) = start_with_slow_save("\"\"");
     let score = |pid: Pid| {
         let text = std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).unwrap();
         text.trim().parse::<i32>().unwrap()
@@ -60,10 +60,10 @@ fn a_child_offers_itself_where_memory_runs_out() {
 
 /// Changes are refused meanwhile, so it may not take until the next save point.
 #[test]
-fn a_snapshot_that_failed_is_tried_again() {
-    let (server, mut client) = with_much_to_save("3600 1");
+fn failed_bgsave_is_retried() {
+    let (server, mut client) = start_with_slow_save("3600 1");
     kill(save_slowly(&server, &mut client), Signal::SIGKILL).unwrap();
-    wait_until("changes are refused", || client.ask(&["SET", "k", "v"]).text().starts_with("MISCONF"));
-    assert_eq!(client.ask(&["CONFIG", "SET", "rdb-key-save-delay", "0"]), status("OK"));
-    wait_until("changes are taken again", || client.ask(&["SET", "k", "v"]) == status("OK"));
+    wait_until("changes are refused", || client.call(&["SET", "k", "v"]).text().starts_with("MISCONF"));
+    assert_eq!(client.call(&["CONFIG", "SET", "rdb-key-save-delay", "0"]), status("OK"));
+    wait_until("changes are taken again", || client.call(&["SET", "k", "v"]) == status("OK"));
 }

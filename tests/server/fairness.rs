@@ -13,27 +13,27 @@ fn info(client: &mut Client, field: &str) -> u64 {
 }
 
 #[test]
-fn a_promise_of_512_megabytes_costs_nothing_until_it_is_kept() {
+fn announced_bulk_length_allocates_nothing_until_the_data_arrives() {
     let server = Server::start();
     let mut client = server.client();
     let before = info(&mut client, "used_memory");
-    let promise = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$536870912\r\nabc";
-    let crowd: Vec<TcpStream> = (0..100)
+    let partial_request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$536870912\r\nabc";
+    let clients: Vec<TcpStream> = (0..100)
         .map(|_| {
             let mut stream = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
-            stream.write_all(promise).expect("room for a few bytes");
+            stream.write_all(partial_request).expect("room for a few bytes");
             stream
         })
         .collect();
     wait_until("all promises have been read", || {
-        info(&mut client, "total_net_input_bytes") >= 100 * promise.len() as u64
+        info(&mut client, "total_net_input_bytes") >= 100 * partial_request.len() as u64
     });
     let held = info(&mut client, "used_memory").saturating_sub(before);
-    assert!(held < 1 << 20, "{held} bytes are held for {} promises", crowd.len());
+    assert!(held < 1 << 20, "{held} bytes are held for {} promises", clients.len());
 }
 
 #[test]
-fn a_client_that_pipelines_without_end_does_not_starve_one_that_pings() {
+fn endless_pipeline_does_not_starve_other_clients() {
     let server = Server::start();
     let mut greedy = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
     greedy.set_nonblocking(true).expect("a socket can be made non-blocking");
@@ -51,39 +51,39 @@ fn a_client_that_pipelines_without_end_does_not_starve_one_that_pings() {
             sent += n;
         }
         let asked = Instant::now();
-        assert_eq!(patient.ask(&["PING"]), status("PONG"));
+        assert_eq!(patient.call(&["PING"]), status("PONG"));
         assert!(asked.elapsed() < Duration::from_secs(1), "a ping took {:?}", asked.elapsed());
     }
     assert!(sent > 10 * pipeline.len(), "only {sent} bytes of pipeline");
 }
 
 #[test]
-fn a_large_reply_leaves_in_many_turns_however_fast_it_is_read() {
+fn large_reply_is_spread_over_many_event_loop_iterations() {
     const SIZE: usize = 64 << 20;
     let server = Server::start();
     let mut client = server.client();
-    client.ask(&["SETRANGE", "k", &(SIZE - 1).to_string(), "x"]);
-    let mut turns = || client.info("eventloop_cycles").parse::<usize>().expect("a number");
-    let before = turns();
+    client.call(&["SETRANGE", "k", &(SIZE - 1).to_string(), "x"]);
+    let mut iterations = || client.info("eventloop_cycles").parse::<usize>().expect("a number");
+    let before = iterations();
     let mut reader = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
     reader.write_all(b"GET k\r\n").expect("it reads");
     let (mut left, mut buffer) = (SIZE + b"$67108864\r\n\r\n".len(), vec![0; 4 << 20]);
     while left > 0 {
         left -= reader.read(&mut buffer).expect("bytes");
     }
-    assert!(turns() - before >= SIZE >> 20, "{} turns", turns() - before);
+    assert!(iterations() - before >= SIZE >> 20, "{} turns", iterations() - before);
 }
 
 /// As many connections as are asked for, or as this process may open beside those of other tests.
-fn connections(wanted: u64) -> u64 {
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("there is a limit");
-    setrlimit(Resource::RLIMIT_NOFILE, most, most).expect("it may be used up");
-    wanted.min(most.saturating_sub(1000))
+fn available_connections(wanted: u64) -> u64 {
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE).expect("there is a limit");
+    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit).expect("it may be used up");
+    wanted.min(hard_limit.saturating_sub(1000))
 }
 
 #[test]
-fn ten_thousand_idle_connections_and_a_busy_one() {
-    let count = connections(10_000);
+fn busy_client_is_served_among_ten_thousand_idle_connections() {
+    let count = available_connections(10_000);
     let server = Server::with_config("maxclients 10100\n");
     let mut busy = server.client();
     let mut idle: Vec<Client> = (0..count).map(|_| server.client()).collect();
@@ -93,9 +93,9 @@ fn ten_thousand_idle_connections_and_a_busy_one() {
     for client in &mut idle {
         assert_eq!(client.reply(), status("PONG"));
     }
-    assert_eq!(busy.ask(&["SET", "k", "v"]), status("OK"));
+    assert_eq!(busy.call(&["SET", "k", "v"]), status("OK"));
     for _ in 0..1000 {
-        assert_eq!(busy.ask(&["GET", "k"]), bulk("v"));
+        assert_eq!(busy.call(&["GET", "k"]), bulk("v"));
     }
     assert_eq!(info(&mut busy, "connected_clients"), count + 1);
     drop(idle);
@@ -103,15 +103,15 @@ fn ten_thousand_idle_connections_and_a_busy_one() {
 }
 
 #[test]
-fn the_client_too_many_is_told_so() {
+fn client_beyond_maxclients_gets_an_error() {
     let server = Server::with_config("maxclients 2\n");
     let (mut first, mut second) = (server.client(), server.client());
-    assert_eq!((first.ask(&["PING"]), second.ask(&["PING"])), (status("PONG"), status("PONG")));
+    assert_eq!((first.call(&["PING"]), second.call(&["PING"])), (status("PONG"), status("PONG")));
     assert_eq!(server.client().reply(), error("ERR max number of clients reached"));
 }
 
 #[test]
-fn a_key_expires_on_time_among_many_that_do_not() {
+fn key_expires_on_time_among_many_keys_with_long_ttls() {
     let server = Server::with_config("notify-keyspace-events Ex\n");
     let mut client = server.client();
     for batch in 0..200 {
@@ -121,26 +121,26 @@ fn a_key_expires_on_time_among_many_that_do_not() {
         (0..1000).for_each(|_| assert_eq!(client.reply(), status("OK")));
     }
     let mut listener = server.client();
-    listener.ask(&["SUBSCRIBE", "__keyevent@0__:expired"]);
+    listener.call(&["SUBSCRIBE", "__keyevent@0__:expired"]);
     let set = Instant::now();
-    assert_eq!(client.ask(&["SET", "short", "x", "PX", "500"]), status("OK"));
+    assert_eq!(client.call(&["SET", "short", "x", "PX", "500"]), status("OK"));
     let event = listener.reply();
     let late = set.elapsed().saturating_sub(Duration::from_millis(500));
     assert_eq!(event.list()[2].text(), "short");
     // 100 ms is what the design promises on a machine of its own; a test machine is shared.
     assert!(late < Duration::from_millis(400), "the event came {late:?} after the deadline");
-    assert_eq!(client.ask(&["EXISTS", "short", "long:0:0"]), Reply::Int(1));
+    assert_eq!(client.call(&["EXISTS", "short", "long:0:0"]), Reply::Int(1));
 }
 
 #[test]
-fn an_exec_that_would_take_more_memory_than_there_is_ends_the_transaction() {
+fn exec_above_maxmemory_aborts_the_transaction() {
     let server = Server::start();
     let mut client = server.client();
-    assert_eq!(client.ask(&["MULTI"]), status("OK"));
-    assert_eq!(client.ask(&["SET", "k", "v"]), status("QUEUED"));
-    assert_eq!(server.client().ask(&["CONFIG", "SET", "maxmemory", "1"]), status("OK"));
-    let text = client.ask(&["EXEC"]).text();
+    assert_eq!(client.call(&["MULTI"]), status("OK"));
+    assert_eq!(client.call(&["SET", "k", "v"]), status("QUEUED"));
+    assert_eq!(server.client().call(&["CONFIG", "SET", "maxmemory", "1"]), status("OK"));
+    let text = client.call(&["EXEC"]).text();
     assert!(text.starts_with("EXECABORT Transaction discarded because of: OOM"), "{text}");
-    assert_eq!(client.ask(&["EXEC"]), error("ERR EXEC without MULTI"));
-    assert_eq!(client.ask(&["GET", "k"]), Reply::Nil);
+    assert_eq!(client.call(&["EXEC"]), error("ERR EXEC without MULTI"));
+    assert_eq!(client.call(&["GET", "k"]), Reply::Nil);
 }

@@ -6,70 +6,70 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::scene::{Scene, shorten};
+use super::context::{StressContext, shorten};
 use crate::harness::{Client, Reply};
 
 const DATABASES: usize = 4;
 const SHOWN_LENGTH: usize = 600;
 
 /// Looks at every key, so that those that are over go.
-pub fn take_out_what_is_over(client: &mut Client) {
+pub fn delete_expired_keys(client: &mut Client) {
     for database in 0..DATABASES {
-        client.ask(&["SELECT", &database.to_string()]);
-        client.ask(&["KEYS", "*"]);
+        client.call(&["SELECT", &database.to_string()]);
+        client.call(&["KEYS", "*"]);
     }
-    client.ask(&["SELECT", "0"]);
+    client.call(&["SELECT", "0"]);
 }
 
 pub fn have_same_data(one: &mut Client, other: &mut Client) -> bool {
-    let digests = [one, other].map(|client| client.ask(&["DEBUG", "DIGEST"]));
+    let digests = [one, other].map(|client| client.call(&["DEBUG", "DIGEST"]));
     matches!(digests[0], Reply::Status(_)) && digests[0] == digests[1]
 }
 
 /// The keys that differ, with both values and what was last done to them.
-pub fn differences(scene: &Scene, names: [&str; 2], one: &mut Client, other: &mut Client) -> Vec<String> {
+pub fn differences(ctx: &StressContext, names: [&str; 2], one: &mut Client, other: &mut Client) -> Vec<String> {
     let mut found = Vec::new();
     for database in 0..DATABASES {
         let mut sides = [&mut *one, &mut *other];
         let keys: BTreeSet<String> = sides.iter_mut().flat_map(|client| keys(client, database)).collect();
         for key in keys {
-            let digests = sides.each_mut().map(|client| client.ask(&["DEBUG", "DIGEST-VALUE", &key]));
-            let ends = sides.each_mut().map(|client| client.ask(&["TTL", &key]) == Reply::Int(-1));
-            if digests[0] == digests[1] && ends[0] == ends[1] {
+            let digests = sides.each_mut().map(|client| client.call(&["DEBUG", "DIGEST-VALUE", &key]));
+            let has_no_ttl = sides.each_mut().map(|client| client.call(&["TTL", &key]) == Reply::Int(-1));
+            if digests[0] == digests[1] && has_no_ttl[0] == has_no_ttl[1] {
                 continue;
             }
             let values = sides.each_mut().map(|client| show(client, &key));
-            found.push(difference(scene, &format!("{key} in database {database}"), names, values));
+            found.push(difference(ctx, &format!("{key} in database {database}"), names, values));
         }
     }
     found
 }
 
 /// What differs begins with the key.
-fn difference(scene: &Scene, what: &str, names: [&str; 2], values: [String; 2]) -> String {
-    let commands = scene.last_commands(what.split(' ').next().unwrap_or_default());
+fn difference(ctx: &StressContext, what: &str, names: [&str; 2], values: [String; 2]) -> String {
+    let commands = ctx.last_commands(what.split(' ').next().unwrap_or_default());
     let ([name, other_name], [value, other]) = (names, values);
     format!("{what} differs\n    {name}: {value}\n    {other_name}: {other}\n    the last commands about it:{commands}")
 }
 
 fn keys(client: &mut Client, database: usize) -> Vec<String> {
-    client.ask(&["SELECT", &database.to_string()]);
-    client.ask(&["KEYS", "*"]).list().iter().map(Reply::text).collect()
+    client.call(&["SELECT", &database.to_string()]);
+    client.call(&["KEYS", "*"]).list().iter().map(Reply::text).collect()
 }
 
 /// A key's value as text.
 fn show(client: &mut Client, key: &str) -> String {
-    let kind = client.ask(&["TYPE", key]).text();
+    let kind = client.call(&["TYPE", key]).text();
     let value = match kind.as_str() {
         "none" => return "no such key".to_owned(),
-        "string" => client.ask(&["GET", key]),
-        "list" => client.ask(&["LRANGE", key, "0", "-1"]),
-        "set" => client.ask(&["SMEMBERS", key]),
-        "hash" => client.ask(&["HGETALL", key]),
-        "zset" => client.ask(&["ZRANGE", key, "0", "-1", "WITHSCORES"]),
-        _ => client.ask(&["XRANGE", key, "-", "+"]),
+        "string" => client.call(&["GET", key]),
+        "list" => client.call(&["LRANGE", key, "0", "-1"]),
+        "set" => client.call(&["SMEMBERS", key]),
+        "hash" => client.call(&["HGETALL", key]),
+        "zset" => client.call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]),
+        _ => client.call(&["XRANGE", key, "-", "+"]),
     };
-    let ttl = client.ask(&["PTTL", key]);
+    let ttl = client.call(&["PTTL", key]);
     shorten(&format!("{kind}, PTTL {ttl:?}, {}", plain(&value)), SHOWN_LENGTH)
 }
 
@@ -83,24 +83,24 @@ fn plain(value: &Reply) -> String {
 }
 
 /// Differences in what no digest covers: function libraries, and the groups of each stream.
-pub fn differences_beside_the_data(
-    scene: &Scene,
+pub fn metadata_differences(
+    ctx: &StressContext,
     names: [&str; 2],
     one: &mut Client,
     other: &mut Client,
 ) -> Vec<String> {
-    let [ours, theirs] = [one, other].map(|client| beside_the_data(client, scene.reference));
+    let [ours, theirs] = [one, other].map(|client| read_metadata(client, ctx.against_redis));
     let differ = ours.iter().filter(|(what, value)| theirs.get(*what) != Some(value)).map(|(what, _)| what);
     let more = theirs.keys().filter(|what| !ours.contains_key(*what));
-    let tell = |what: &String| {
+    let describe = |what: &String| {
         let values = [&ours, &theirs].map(|side| side.get(what).cloned().unwrap_or_else(|| "nothing".to_owned()));
-        difference(scene, what, names, values)
+        difference(ctx, what, names, values)
     };
-    differ.chain(more).map(tell).collect()
+    differ.chain(more).map(describe).collect()
 }
 
-fn beside_the_data(client: &mut Client, reference: bool) -> BTreeMap<String, String> {
-    let libraries = client.ask(&["FUNCTION", "LIST", "WITHCODE"]);
+fn read_metadata(client: &mut Client, against_redis: bool) -> BTreeMap<String, String> {
+    let libraries = client.call(&["FUNCTION", "LIST", "WITHCODE"]);
     let mut found: BTreeMap<String, String> = libraries
         .list()
         .iter()
@@ -108,13 +108,13 @@ fn beside_the_data(client: &mut Client, reference: bool) -> BTreeMap<String, Str
         .collect();
     for database in 0..DATABASES {
         for key in keys(client, database) {
-            if client.ask(&["TYPE", &key]).text() != "stream" {
+            if client.call(&["TYPE", &key]).text() != "stream" {
                 continue;
             }
-            for group in client.ask(&["XINFO", "GROUPS", &key]).list() {
+            for group in client.call(&["XINFO", "GROUPS", &key]).list() {
                 let [_, name, _, consumers, _, pending, _, last, ..] = group.list() else { panic!("{group:?}") };
                 // 7.0.15 does not tell replicas of each consumer.
-                let consumers = if reference { String::new() } else { format!("{} consumers, ", plain(consumers)) };
+                let consumers = if against_redis { String::new() } else { format!("{} consumers, ", plain(consumers)) };
                 let value = format!("{consumers}{} pending, last {}", plain(pending), plain(last));
                 found.insert(format!("{key} in database {database}, group {}", plain(name)), value);
             }

@@ -12,8 +12,8 @@ use std::thread;
 
 use nix::sys::signal::Signal;
 
-use crate::disk::shim;
-use crate::harness::{Folder, Reply, Server, bulk, status, wait_until};
+use crate::disk_errors::shim;
+use crate::harness::{Reply, Server, TempDir, bulk, status, wait_until};
 
 const WRITERS: usize = 8;
 
@@ -23,23 +23,23 @@ fn config(fsync: &str) -> String {
 
 /// A server whose syncs obey the files `refuse` and `log` of its folder and take so long. `None`: no C compiler.
 fn start(fsync: &str, slow_ms: &str) -> Option<Server> {
-    let folder = Folder::new();
-    let library = shim(&folder)?;
-    let (refuse, log) = (folder.join("refuse"), folder.join("synced"));
+    let dir = TempDir::new();
+    let library = shim(&dir)?;
+    let (refuse, log) = (dir.join("refuse"), dir.join("synced"));
     let env = [
         ("LD_PRELOAD", library.as_str()),
         ("REFUSE_SYNC", refuse.to_str().unwrap()),
         ("SYNC_LOG", log.to_str().unwrap()),
         ("SLOW_SYNC_MS", slow_ms),
     ];
-    let Ok(server) = Server::start_or_end(folder, &config(fsync), &env) else { panic!("it did not start") };
+    let Ok(server) = Server::try_start(dir, &config(fsync), &env) else { panic!("it did not start") };
     Some(server)
 }
 
 /// Threads that look at it end also if the test fails.
-struct SetAtEnd<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for SetAtEnd<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -53,28 +53,28 @@ fn synced(log: &Path) -> usize {
 }
 
 #[test]
-fn no_reply_leaves_before_the_sync_of_what_it_tells() {
+fn reads_and_writes_are_answered_only_after_the_fsync() {
     let Some(server) = start("always", "2") else { return };
-    let increment = server.folder().join("appendonlydir/appendonly.aof.1.incr.aof");
-    let log = server.folder().join("synced");
+    let incr_file = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
+    let log = server.dir().join("synced");
     // The setting up has been synced as well, with sizes of other files.
     fs::write(&log, "").unwrap();
     let on_disk = |text: &str| {
         let size = synced(&log);
-        let bytes = fs::read(&increment).unwrap();
+        let bytes = fs::read(&incr_file).unwrap();
         bytes[..size].windows(text.len()).any(|part| part == text.as_bytes())
     };
-    let (stop, told) = (AtomicBool::new(false), AtomicU64::new(0));
+    let (stop, values_read) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
         let readers: Vec<_> = (0..4)
             .map(|reader| {
-                let (mut client, stop, told, on_disk) = (server.client(), &stop, &told, &on_disk);
+                let (mut client, stop, values_read, on_disk) = (server.client(), &stop, &values_read, &on_disk);
                 scope.spawn(move || {
                     while !stop.load(Ordering::Relaxed) {
-                        let Reply::Bulk(value) = client.ask(&["GET", &format!("key:{reader}")]) else { continue };
+                        let Reply::Bulk(value) = client.call(&["GET", &format!("key:{reader}")]) else { continue };
                         let value = String::from_utf8(value).unwrap();
                         assert!(on_disk(&value), "{value} was read before it was on disk");
-                        told.fetch_add(1, Ordering::Relaxed);
+                        values_read.fetch_add(1, Ordering::Relaxed);
                     }
                 })
             })
@@ -85,7 +85,7 @@ fn no_reply_leaves_before_the_sync_of_what_it_tells() {
                 scope.spawn(move || {
                     for i in 0..100 {
                         let value = format!("<{writer}-{i}>");
-                        assert_eq!(client.ask(&["SET", &format!("key:{writer}"), &value]), status("OK"));
+                        assert_eq!(client.call(&["SET", &format!("key:{writer}"), &value]), status("OK"));
                         assert!(on_disk(&value), "{value} was acknowledged before it was on disk");
                     }
                 })
@@ -96,16 +96,16 @@ fn no_reply_leaves_before_the_sync_of_what_it_tells() {
         readers.into_iter().for_each(|reader| reader.join().unwrap());
     });
     let syncs = fs::read_to_string(&log).unwrap().lines().count();
-    println!("{} writes by {WRITERS} clients, {} values read, {syncs} syncs", WRITERS * 100, told.into_inner());
+    println!("{} writes by {WRITERS} clients, {} values read, {syncs} syncs", WRITERS * 100, values_read.into_inner());
     assert!(syncs < WRITERS * 100, "a sync is for more than one");
 }
 
 #[test]
-fn a_thread_that_could_not_be_started_is_tried_again() {
+fn aof_writer_thread_start_is_retried_after_a_failure() {
     let server = Server::with_config(&config("always"));
     let pid = server.pid().to_string();
     let clients: Vec<_> = (0..2 * WRITERS).map(|_| server.client()).collect();
-    server.client().ask(&["PING"]);
+    server.client().call(&["PING"]);
     let allow = |files: usize| {
         let limit = format!("--nofile={files}:");
         assert!(Command::new("prlimit").args(["--pid", &pid, &limit]).status().unwrap().success());
@@ -114,12 +114,12 @@ fn a_thread_that_could_not_be_started_is_tried_again() {
     allow((0..).find(|file| !Path::new(&format!("/proc/{pid}/fd/{file}")).exists()).unwrap());
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        let _end = SetAtEnd(&stop);
+        let _end = SetOnDrop(&stop);
         for (number, mut client) in clients.into_iter().enumerate() {
             let stop = &stop;
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    client.ask(if number < WRITERS { &["SET", "a", "1"] } else { &["GET", "b"] });
+                    client.call(if number < WRITERS { &["SET", "a", "1"] } else { &["GET", "b"] });
                 }
             });
         }
@@ -133,14 +133,14 @@ fn a_thread_that_could_not_be_started_is_tried_again() {
 }
 
 #[test]
-fn a_sync_that_fails_in_flight_refuses_exactly_the_changes() {
+fn failed_batch_fsync_rejects_only_the_write_commands() {
     let Some(server) = start("always", "1") else { return };
-    let refuse = server.folder().join("refuse");
-    let (stop, refused, taken) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let refuse = server.dir().join("refuse");
+    let (stop, refused, accepted) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let kept: Vec<BTreeMap<String, String>> = thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                let (mut client, stop, refused, taken) = (server.client(), &stop, &refused, &taken);
+                let (mut client, stop, refused, accepted) = (server.client(), &stop, &refused, &accepted);
                 scope.spawn(move || {
                     let mut kept = BTreeMap::new();
                     for i in 0.. {
@@ -164,7 +164,7 @@ fn a_sync_that_fails_in_flight_refuses_exactly_the_changes() {
                                 reply => {
                                     assert_eq!(*reply, status("OK"));
                                     kept.insert(key, text.clone());
-                                    taken.fetch_add(1, Ordering::Relaxed);
+                                    accepted.fetch_add(1, Ordering::Relaxed);
                                 }
                             }
                         }
@@ -174,31 +174,31 @@ fn a_sync_that_fails_in_flight_refuses_exactly_the_changes() {
             })
             .collect();
         let mut client = server.client();
-        let take_more = || {
-            let before = taken.load(Ordering::Relaxed);
-            wait_until("changes to be taken", || taken.load(Ordering::Relaxed) > before + 50);
+        let wait_for_accepted_writes = || {
+            let before = accepted.load(Ordering::Relaxed);
+            wait_until("changes to be taken", || accepted.load(Ordering::Relaxed) > before + 50);
         };
         for _ in 0..2 {
-            take_more();
+            wait_for_accepted_writes();
             let before = refused.load(Ordering::Relaxed);
             fs::write(&refuse, "").unwrap();
             wait_until("changes to be refused", || refused.load(Ordering::Relaxed) > before + 50);
             fs::remove_file(&refuse).unwrap();
-            wait_until("service to resume", || client.ask(&["SET", "probe", "1"]) == status("OK"));
+            wait_until("service to resume", || client.call(&["SET", "probe", "1"]) == status("OK"));
         }
-        take_more();
+        wait_for_accepted_writes();
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     });
     let mut server = server;
     server.signal(Signal::SIGKILL);
     server.wait();
-    let Ok(server) = Server::start_or_end(server.into_folder(), &config("always"), &[]) else { panic!("no start") };
+    let Ok(server) = Server::try_start(server.into_dir(), &config("always"), &[]) else { panic!("no start") };
     let mut client = server.client();
     let (mut acknowledged, mut lost) = (0, 0);
     for (key, value) in kept.iter().flatten() {
         acknowledged += 1;
-        lost += usize::from(client.ask(&["GET", key]) != bulk(value));
+        lost += usize::from(client.call(&["GET", key]) != bulk(value));
     }
     println!("{acknowledged} acknowledged, {} refused, {lost} lost", refused.into_inner());
     assert_eq!(lost, 0);
@@ -206,11 +206,11 @@ fn a_sync_that_fails_in_flight_refuses_exactly_the_changes() {
 
 /// With `everysec` a process that is killed while an fsync takes long has lost nothing: the kernel has it all.
 #[test]
-fn a_kill_during_a_slow_fsync_of_everysec_loses_nothing() {
+fn kill_during_a_slow_everysec_fsync_loses_nothing() {
     let (mut acknowledged, mut lost) = (0, 0);
     for _ in 0..3 {
         let Some(mut server) = start("everysec", "1500") else { return };
-        let log = server.folder().join("synced");
+        let log = server.dir().join("synced");
         let stop = AtomicBool::new(false);
         let done: Vec<u64> = thread::scope(|scope| {
             let writers: Vec<_> = (0..WRITERS)
@@ -220,7 +220,7 @@ fn a_kill_during_a_slow_fsync_of_everysec_loses_nothing() {
                         let mut done = 0u64;
                         while !stop.load(Ordering::Relaxed) {
                             let key = format!("key:{writer}:{done}");
-                            match client.try_ask(&[&["SET", &key, "value"]]) {
+                            match client.try_call(&[&["SET", &key, "value"]]) {
                                 Some(reply) => assert_eq!(reply, status("OK")),
                                 None => break,
                             }
@@ -240,12 +240,12 @@ fn a_kill_during_a_slow_fsync_of_everysec_loses_nothing() {
             stop.store(true, Ordering::Relaxed);
             writers.into_iter().map(|writer| writer.join().unwrap()).collect()
         });
-        let started = Server::start_or_end(server.into_folder(), &config("everysec"), &[]);
+        let started = Server::try_start(server.into_dir(), &config("everysec"), &[]);
         let Ok(server) = started else { panic!("no start") };
         let mut client = server.client();
         for (writer, done) in done.into_iter().enumerate() {
             acknowledged += done;
-            lost += (0..done).filter(|i| client.ask(&["GET", &format!("key:{writer}:{i}")]) != bulk("value")).count();
+            lost += (0..done).filter(|i| client.call(&["GET", &format!("key:{writer}:{i}")]) != bulk("value")).count();
         }
     }
     println!("{acknowledged} acknowledged, {lost} lost");

@@ -13,7 +13,9 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::harness::{Client, Folder, Reply, Server, binary, bulk, free_port, left_out, preload, status, wait_until};
+use crate::harness::{
+    Client, Reply, Server, TempDir, binary, build_preload_library, bulk, free_port, skip_missing, status, wait_until,
+};
 
 const VALUE_BYTES: usize = 10_000;
 
@@ -39,7 +41,7 @@ impl SmallDisk {
         BufReader::new(holder.stdout.take().unwrap()).read_line(&mut line).unwrap();
         let disk = SmallDisk { holder, path };
         if line != "mounted\n" {
-            left_out("root, `unshare` or the right to mount");
+            skip_missing("root, `unshare` or the right to mount");
             return None;
         }
         Some(disk)
@@ -64,11 +66,11 @@ impl SmallDisk {
         assert!(command.status().unwrap().success());
     }
 
-    fn start(&self, log: &Path, fsync: &str) -> OnSmallDisk {
+    fn start(&self, log: &Path, fsync: &str) -> SmallDiskServer {
         self.start_with(log, &["--appendonly", "yes", "--appendfsync", fsync])
     }
 
-    pub fn start_with(&self, log: &Path, options: &[&str]) -> OnSmallDisk {
+    pub fn start_with(&self, log: &Path, options: &[&str]) -> SmallDiskServer {
         let port = free_port();
         let out = fs::File::options().create(true).append(true).open(log).unwrap();
         let mut command = self.command(&binary());
@@ -81,12 +83,12 @@ impl SmallDisk {
             .stdout(out)
             .spawn()
             .unwrap();
-        let mut server = OnSmallDisk { child, port };
+        let mut server = SmallDiskServer { child, port };
         wait_until("the server on the small disk", || {
-            let ended = server.child.try_wait().unwrap();
-            assert!(ended.is_none(), "it ended: {}", fs::read_to_string(log).unwrap());
+            let exited = server.child.try_wait().unwrap();
+            assert!(exited.is_none(), "it ended: {}", fs::read_to_string(log).unwrap());
             std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
-                && Client::connect(port).ask(&["PING"]) == status("PONG")
+                && Client::connect(port).call(&["PING"]) == status("PONG")
         });
         server
     }
@@ -99,12 +101,12 @@ impl Drop for SmallDisk {
     }
 }
 
-pub struct OnSmallDisk {
+pub struct SmallDiskServer {
     pub child: Child,
     pub port: u16,
 }
 
-impl Drop for OnSmallDisk {
+impl Drop for SmallDiskServer {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -124,7 +126,7 @@ impl Ledger {
         let key = format!("key:{}", self.next);
         let value = format!("{:0size$}", self.next);
         self.next += 1;
-        match client.ask(&["SET", &key, &value]) {
+        match client.call(&["SET", &key, &value]) {
             Reply::Error(text) => {
                 assert!(text.starts_with("MISCONF Errors writing to the AOF file: "), "{text}");
                 self.refused += 1;
@@ -141,25 +143,25 @@ impl Ledger {
     fn lost(&self, client: &mut Client) -> usize {
         self.kept
             .iter()
-            .filter(|(key, value)| client.ask(&["GET", key]) != Reply::Bulk(value.as_bytes().into()))
+            .filter(|(key, value)| client.call(&["GET", key]) != Reply::Bulk(value.as_bytes().into()))
             .count()
     }
 }
 
-fn check_aof(mut command: Command, folder: &Path) {
-    let said = command.arg(folder.join("appendonlydir/appendonly.aof.manifest")).output().unwrap();
-    let text = String::from_utf8_lossy(&said.stdout).into_owned();
-    assert!(said.status.success() && text.contains("All AOF files and manifest are valid"), "{text}");
+fn check_aof(mut command: Command, dir: &Path) {
+    let output = command.arg(dir.join("appendonlydir/appendonly.aof.manifest")).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success() && text.contains("All AOF files and manifest are valid"), "{text}");
 }
 
 const CHECKER: &str = env!("CARGO_BIN_EXE_redis-check-aof");
 
 #[test]
-fn a_full_disk_loses_nothing_acknowledged_and_service_resumes() {
+fn full_disk_loses_no_acknowledged_write_and_service_resumes() {
     for fsync in ["always", "everysec"] {
-        let folder = Folder::new();
-        let Some(disk) = SmallDisk::new(folder.join("small")) else { return };
-        let log = folder.join("log");
+        let dir = TempDir::new();
+        let Some(disk) = SmallDisk::new(dir.join("small")) else { return };
+        let log = dir.join("log");
         let mut ledger = Ledger::default();
         let server = disk.start(&log, fsync);
         let mut client = Client::connect(server.port);
@@ -190,51 +192,51 @@ fn a_full_disk_loses_nothing_acknowledged_and_service_resumes() {
             assert!(ledger.set(&mut client, VALUE_BYTES));
         }
         assert_eq!(client.info("aof_last_write_status"), "ok");
-        assert_eq!(client.ask(&["WAITAOF", "1", "0", "0"]).list()[0], Reply::Int(1));
+        assert_eq!(client.call(&["WAITAOF", "1", "0", "0"]).list()[0], Reply::Int(1));
         drop(server);
         check_aof(disk.command(Path::new(CHECKER)), &disk.path);
         let server = disk.start(&log, fsync);
         let lost = ledger.lost(&mut Client::connect(server.port));
-        let said = fs::read_to_string(&log).unwrap();
+        let output = fs::read_to_string(&log).unwrap();
         println!(
             "{fsync}: full after {full_at} values of {VALUE_BYTES} bytes, {} refused, {} acknowledged in all, {lost} lost",
             ledger.refused,
             ledger.kept.len()
         );
-        assert_eq!(lost, 0, "{said}");
-        assert!(!said.contains("damaged") && !said.contains("longer once"), "{said}");
+        assert_eq!(lost, 0, "{output}");
+        assert!(!output.contains("damaged") && !output.contains("longer once"), "{output}");
     }
 }
 
 /// A master's data set takes the place of what the file told, and there is no room for a file about that.
 #[test]
-fn a_replica_that_could_not_begin_its_file_does_later_and_a_master_tells() {
-    let folder = Folder::new();
-    let Some(disk) = SmallDisk::new(folder.join("small")) else { return };
+fn replica_retries_aof_creation_and_rejects_writes_once_promoted() {
+    let dir = TempDir::new();
+    let Some(disk) = SmallDisk::new(dir.join("small")) else { return };
     let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
-    master.client().ask(&["SET", "from", "the master"]);
+    master.client().call(&["SET", "from", "the master"]);
     let options = ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-load", "swapdb"];
-    let server = disk.start_with(&folder.join("log"), &options);
+    let server = disk.start_with(&dir.join("log"), &options);
     let mut client = Client::connect(server.port);
-    client.ask(&["SET", "old", "1"]);
+    client.call(&["SET", "old", "1"]);
     disk.run("cat /dev/zero > full 2> /dev/null; true");
-    client.ask(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
     wait_until("the data set", || client.info("master_link_status") == "up");
-    assert_eq!(client.ask(&["PING"]), status("PONG"), "its master has the data");
+    assert_eq!(client.call(&["PING"]), status("PONG"), "its master has the data");
     let again = ["CONFIG", "SET", "appendonly", "yes"];
-    assert!(matches!(client.ask(&again), Reply::Error(_)), "that tries at once");
+    assert!(matches!(client.call(&again), Reply::Error(_)), "that tries at once");
     drop(master);
-    client.ask(&["REPLICAOF", "NO", "ONE"]);
-    let refused = client.ask(&["SET", "new", "1"]).text();
+    client.call(&["REPLICAOF", "NO", "ONE"]);
+    let refused = client.call(&["SET", "new", "1"]).text();
     assert!(refused.starts_with("MISCONF Errors writing to the AOF file: No space left on device"), "{refused}");
     disk.run("rm full");
-    wait_until("service to resume", || client.ask(&["SET", "new", "1"]) == status("OK"));
+    wait_until("service to resume", || client.call(&["SET", "new", "1"]) == status("OK"));
     assert_eq!(client.info("aof_last_write_status"), "ok");
     drop(server);
-    let server = disk.start_with(&folder.join("log"), &options);
+    let server = disk.start_with(&dir.join("log"), &options);
     let mut client = Client::connect(server.port);
     assert_eq!(
-        client.ask(&["MGET", "from", "new", "old"]),
+        client.call(&["MGET", "from", "new", "old"]),
         Reply::Array(vec![bulk("the master"), bulk("1"), Reply::Nil])
     );
 }
@@ -294,19 +296,19 @@ int fdatasync(int fd) { return sync_by(SYS_fdatasync, fd); }
 /// A library that makes syncing fail while the file REFUSE_SYNC exists (that of folders alone, if something is in it),
 /// lets it take SLOW_SYNC_MS, and adds to the file SYNC_LOG with what size each sync that succeeded had begun, to
 /// FOLDER_LOG which folders were synced. While the file SET_BACK exists the wall clock is an hour late. None: there is no `cc`.
-pub fn shim(folder: &Folder) -> Option<String> {
-    preload(folder, SHIM)
+pub fn shim(dir: &TempDir) -> Option<String> {
+    build_preload_library(dir, SHIM)
 }
 
 #[test]
-fn a_failing_fsync_is_told_and_everything_is_written_anew() {
+fn fsync_failure_rejects_writes_until_an_aof_rewrite_succeeds() {
     for fsync in ["always", "everysec"] {
-        let folder = Folder::new();
-        let Some(library) = shim(&folder) else { return };
-        let refuse = folder.join("refuse");
+        let dir = TempDir::new();
+        let Some(library) = shim(&dir) else { return };
+        let refuse = dir.join("refuse");
         let config = format!("save \"\"\nappendonly yes\nappendfsync {fsync}\nauto-aof-rewrite-percentage 0\n");
         let env = [("LD_PRELOAD", library.as_str()), ("REFUSE_SYNC", refuse.to_str().unwrap())];
-        let Ok(server) = Server::start_or_end(folder, &config, &env) else { panic!("it did not start") };
+        let Ok(server) = Server::try_start(dir, &config, &env) else { panic!("it did not start") };
         let mut client = server.client();
         let mut ledger = Ledger::default();
         for _ in 0..50 {
@@ -333,9 +335,9 @@ fn a_failing_fsync_is_told_and_everything_is_written_anew() {
             assert!(ledger.set(&mut client, 100));
         }
         assert_eq!(client.info("aof_last_write_status"), "ok");
-        let folder = server.into_folder();
-        check_aof(Command::new(CHECKER), folder.path());
-        let Ok(server) = Server::start_or_end(folder, &config, &[]) else { panic!("it did not start again") };
+        let dir = server.into_dir();
+        check_aof(Command::new(CHECKER), dir.path());
+        let Ok(server) = Server::try_start(dir, &config, &[]) else { panic!("it did not start again") };
         let lost = ledger.lost(&mut server.client());
         println!(
             "{fsync}: {} acknowledged ({unsure} before the failure was told), {} refused, {lost} lost",
@@ -354,19 +356,19 @@ fn a_full_disk_does_not_prevent_startup() {
         "echo '#newer-snapshot 1' >> appendonlydir/appendonly.aof.manifest",
     ];
     for preparation in preparations {
-        let directory = Folder::new();
+        let directory = TempDir::new();
         let Some(disk) = SmallDisk::new(directory.join("small")) else { return };
         let log = directory.join("log");
         let server = disk.start(&log, "always");
-        assert_eq!(Client::connect(server.port).ask(&["SET", "before", "1"]), status("OK"));
+        assert_eq!(Client::connect(server.port).call(&["SET", "before", "1"]), status("OK"));
         drop(server);
         disk.run(preparation);
         disk.run("! cat /dev/zero > filler 2> /dev/null");
         let server = disk.start(&log, "always");
         disk.run("rm filler");
-        assert_eq!(Client::connect(server.port).ask(&["SET", "after", "1"]), status("OK"), "{preparation}");
+        assert_eq!(Client::connect(server.port).call(&["SET", "after", "1"]), status("OK"), "{preparation}");
         drop(server);
         let server = disk.start(&log, "always");
-        assert_eq!(Client::connect(server.port).ask(&["EXISTS", "before", "after"]), Reply::Int(2), "{preparation}");
+        assert_eq!(Client::connect(server.port).call(&["EXISTS", "before", "after"]), Reply::Int(2), "{preparation}");
     }
 }

@@ -27,9 +27,9 @@ const VALUES: &[&str] = &[
 
 const NEEDS_ANOTHER_BUILD: &[&str] = &["tls-port", "tls-replication", "tls-cluster"];
 
-fn set(client: &mut Client, pairs: [(&str, &str); 2]) -> String {
+fn set_expecting_error(client: &mut Client, pairs: [(&str, &str); 2]) -> String {
     let [(a, x), (b, y)] = pairs;
-    match client.ask(&["CONFIG", "SET", a, x, b, y]) {
+    match client.call(&["CONFIG", "SET", a, x, b, y]) {
         Reply::Error(text) => text,
         other => panic!("{a} {x} beside {b} {y}: {other:?}"),
     }
@@ -37,18 +37,18 @@ fn set(client: &mut Client, pairs: [(&str, &str); 2]) -> String {
 
 /// The names out of which a parameter's value is chosen, if it is of that kind.
 fn choices(client: &mut Client, name: &str) -> Vec<String> {
-    let text = client.ask(&["CONFIG", "SET", name, "?"]).text();
+    let text = client.call(&["CONFIG", "SET", name, "?"]).text();
     let names = text.split_once("must be one of the following: ").map(|(_, names)| names.split(", "));
     names.into_iter().flatten().map(str::to_owned).collect()
 }
 
 /// Everything that a parameter could have changed.
 fn state(server: &Server, client: &mut Client) -> Vec<(String, String)> {
-    let parameters = client.ask(&["CONFIG", "GET", "*"]);
+    let parameters = client.call(&["CONFIG", "GET", "*"]);
     let mut found: Vec<(String, String)> =
         parameters.list().chunks(2).map(|pair| (pair[0].text(), pair[1].text())).collect();
     for request in [&["ACL", "LIST"][..], &["ACL", "GETUSER", "default"], &["SLOWLOG", "GET", "-1"]] {
-        found.push((request.join(" "), format!("{:?}", client.ask(request))));
+        found.push((request.join(" "), format!("{:?}", client.call(request))));
     }
     for field in [
         "repl_backlog_histlen",
@@ -66,15 +66,15 @@ fn state(server: &Server, client: &mut Client) -> Vec<(String, String)> {
     let read = |name: &str| std::fs::read_to_string(format!("{process}/{name}")).unwrap();
     found.push(("oom_score_adj".to_owned(), read("oom_score_adj")));
     found.push(("title".to_owned(), read("cmdline")));
-    let folder = std::fs::read_link(format!("{process}/cwd")).unwrap();
-    let mut files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|file| file.unwrap().file_name()).collect();
+    let dir = std::fs::read_link(format!("{process}/cwd")).unwrap();
+    let mut files: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|file| file.unwrap().file_name()).collect();
     files.sort();
-    found.push((folder.display().to_string(), format!("{files:?}")));
+    found.push((dir.display().to_string(), format!("{files:?}")));
     found
 }
 
 /// A server with something to lose: a user's second password, a slow log, a backlog.
-fn server_with_a_past(text: &str) -> (Server, Client) {
+fn server_with_state(text: &str) -> (Server, Client) {
     let server = Server::with_config(&format!(
         "save \"\"\nenable-protected-configs yes\nlogfile log\nslowlog-log-slower-than 0\nrepl-diskless-sync-delay 0\n{text}"
     ));
@@ -87,19 +87,19 @@ fn server_with_a_past(text: &str) -> (Server, Client) {
         client.info("connected_slaves") == "0" && client.info("rdb_bgsave_in_progress") == "0"
     });
     for _ in 0..20 {
-        assert_eq!(client.ask(&["SET", "key", &"x".repeat(10_000)]), status("OK"));
+        assert_eq!(client.call(&["SET", "key", &"x".repeat(10_000)]), status("OK"));
     }
-    assert_eq!(client.ask(&["ACL", "SETUSER", "default", "resetpass", ">first", ">second"]), status("OK"));
-    assert_eq!(client.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), status("OK"));
+    assert_eq!(client.call(&["ACL", "SETUSER", "default", "resetpass", ">first", ">second"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), status("OK"));
     (server, client)
 }
 
-fn try_all(server: &Server, client: &mut Client, refused: &[(&str, &str)]) {
-    let parameters = client.ask(&["CONFIG", "GET", "*"]);
+fn assert_rejections_change_nothing(server: &Server, client: &mut Client, refused: &[(&str, &str)]) {
+    let parameters = client.call(&["CONFIG", "GET", "*"]);
     let mut tried = 0;
     let mut before = state(server, client);
     for name in parameters.list().chunks(2).map(|pair| pair[0].text()) {
-        let alone = client.ask(&["CONFIG", "SET", &name, "?", "bind", "192.0.2.1"]).text();
+        let alone = client.call(&["CONFIG", "SET", &name, "?", "bind", "192.0.2.1"]).text();
         if alone.contains("immutable") || NEEDS_ANOTHER_BUILD.contains(&name.as_str()) {
             continue;
         }
@@ -108,16 +108,17 @@ fn try_all(server: &Server, client: &mut Client, refused: &[(&str, &str)]) {
         values.extend(VALUES.iter().map(|value| (*value).to_owned()));
         values.retain(|value| *value != now);
         // "?" may be a good value: then it was set.
-        client.ask(&["CONFIG", "SET", &name, &now]);
+        client.call(&["CONFIG", "SET", &name, &now]);
         if name == "requirepass" {
-            client.ask(&["ACL", "SETUSER", "default", "resetpass", ">first", ">second"]);
+            client.call(&["ACL", "SETUSER", "default", "resetpass", ">first", ">second"]);
         }
         before = if alone.contains(&format!("'{name}'")) { before } else { state(server, client) };
         let own = format!("argument '{name}')");
         for (other, bad) in refused.iter().filter(|(other, _)| *other != name) {
-            let good = values.iter().find(|value| !set(client, [(&name, value), (other, bad)]).contains(&own));
+            let good =
+                values.iter().find(|value| !set_expecting_error(client, [(&name, value), (other, bad)]).contains(&own));
             let Some(good) = good else { continue };
-            set(client, [(other, bad), (&name, good)]);
+            set_expecting_error(client, [(other, bad), (&name, good)]);
             tried += 1;
         }
         let after = state(server, client);
@@ -129,10 +130,10 @@ fn try_all(server: &Server, client: &mut Client, refused: &[(&str, &str)]) {
 }
 
 #[test]
-fn beside_a_refused_value_nothing_changes() {
+fn config_set_with_a_rejected_value_changes_nothing() {
     let taken = Server::with_config("save 900 1\n");
-    let (port, theirs) = (taken.port.to_string(), taken.folder.path().display().to_string());
-    let (server, mut client) = server_with_a_past("");
+    let (port, theirs) = (taken.port.to_string(), taken.dir.path().display().to_string());
+    let (server, mut client) = server_with_state("");
     let refused = [
         ("dir", "/nonexistent"),
         ("bind", "192.0.2.1"),
@@ -140,38 +141,38 @@ fn beside_a_refused_value_nothing_changes() {
         ("maxclients", "4000000000"),
         ("tls-port", "1"),
     ];
-    try_all(&server, &mut client, &refused);
-    let text = set(&mut client, [("save", "900 1"), ("dir", &theirs)]);
+    assert_rejections_change_nothing(&server, &mut client, &refused);
+    let text = set_expecting_error(&mut client, [("save", "900 1"), ("dir", &theirs)]);
     assert!(text.contains("Another running instance writes"), "{text}");
     assert_eq!(client.config("save"), "");
 }
 
 #[test]
-fn an_append_only_file_that_cannot_begin_leaves_everything_as_it_was() {
+fn failed_config_set_appendonly_changes_nothing() {
     for lock in ["file-lock yes\n", "file-lock no\n"] {
-        let (server, mut client) = server_with_a_past(lock);
+        let (server, mut client) = server_with_state(lock);
         // A file stands where the folder should be.
-        server.folder.write("appendonlydir", "");
-        try_all(&server, &mut client, &[("appendonly", "yes")]);
-        std::fs::remove_file(server.folder.join("appendonlydir")).unwrap();
-        assert_eq!(client.ask(&["CONFIG", "SET", "appendonly", "yes"]), status("OK"));
+        server.dir.write("appendonlydir", "");
+        assert_rejections_change_nothing(&server, &mut client, &[("appendonly", "yes")]);
+        std::fs::remove_file(server.dir.join("appendonlydir")).unwrap();
+        assert_eq!(client.call(&["CONFIG", "SET", "appendonly", "yes"]), status("OK"));
     }
 }
 
 #[test]
-fn sockets_on_other_addresses_of_the_same_port() {
+fn config_set_bind_rebinds_the_same_port_and_rolls_back_on_conflict() {
     let server = Server::start();
     let mut client = server.client();
     let connects = |address: &str| TcpStream::connect((address, server.port)).is_ok();
     for (bind, second) in [("127.0.0.1", false), ("*", true), ("127.0.0.2 127.0.0.1", true), ("127.0.0.1", false)] {
-        assert_eq!(client.ask(&["CONFIG", "SET", "bind", bind]), status("OK"));
+        assert_eq!(client.call(&["CONFIG", "SET", "bind", bind]), status("OK"));
         assert_eq!((connects("127.0.0.1"), connects("127.0.0.2")), (true, second), "{bind}");
     }
     // Somebody else has the port on another address, so all addresses are not to be had.
     let other = std::net::TcpListener::bind(("127.0.0.3", server.port)).unwrap();
-    assert!(matches!(client.ask(&["CONFIG", "SET", "bind", "*"]), Reply::Error(_)));
+    assert!(matches!(client.call(&["CONFIG", "SET", "bind", "*"]), Reply::Error(_)));
     assert_eq!(client.config("bind"), "127.0.0.1");
-    assert_eq!(server.client().ask(&["ECHO", "still here"]), bulk("still here"));
+    assert_eq!(server.client().call(&["ECHO", "still here"]), bulk("still here"));
     drop(other);
-    assert_eq!(client.ask(&["CONFIG", "SET", "bind", "*"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "SET", "bind", "*"]), status("OK"));
 }

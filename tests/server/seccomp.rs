@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Folder, Server, binary, left_out, status, wait_until};
+use crate::harness::{Server, TempDir, binary, skip_missing, status, wait_until};
 
 /// Starts a program under the filter of the unit. `None`: this machine cannot.
 fn filtered(program: &Path) -> Option<Command> {
@@ -18,7 +18,7 @@ fn filtered(program: &Path) -> Option<Command> {
         command
     };
     if !under(Path::new("true")).status().is_ok_and(|status| status.success()) {
-        left_out("python3, libseccomp or systemd-analyze");
+        skip_missing("python3, libseccomp or systemd-analyze");
         return None;
     }
     // The filter is one: a call that nobody may make ends the program.
@@ -28,37 +28,37 @@ fn filtered(program: &Path) -> Option<Command> {
 }
 
 fn start(replica_of: Option<u16>) -> Option<Server> {
-    let folder = Folder::new();
-    let mut text = format!("dir {}\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n", folder.path().display());
+    let dir = TempDir::new();
+    let mut text = format!("dir {}\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n", dir.path().display());
     if let Some(master) = replica_of {
         text += &format!("replicaof 127.0.0.1 {master}\n");
     }
-    let conf = folder.write("redis.conf", &text);
-    let server = Server::by_command(folder, filtered(&binary())?.arg(conf));
-    Some(server.unwrap_or_else(|(_, ended)| panic!("{:?}: {}", ended.code, ended.output)))
+    let conf = dir.write("redis.conf", &text);
+    let server = Server::from_command(dir, filtered(&binary())?.arg(conf));
+    Some(server.unwrap_or_else(|(_, exited)| panic!("{:?}: {}", exited.code, exited.output)))
 }
 
 #[test]
-fn a_service_needs_no_call_that_its_unit_forbids() {
+fn server_needs_no_system_call_that_its_systemd_unit_forbids() {
     let Some(mut master) = start(None) else { return };
     let mut client = master.client();
-    client.ask(&["DEBUG", "POPULATE", "5000"]);
-    assert_eq!(client.ask(&["EVAL", "return redis.call('SET', 'k', 'v')", "0"]), status("OK"));
-    assert_eq!(client.ask(&["SAVE"]), status("OK"));
-    client.ask(&["BGSAVE"]);
+    client.call(&["DEBUG", "POPULATE", "5000"]);
+    assert_eq!(client.call(&["EVAL", "return redis.call('SET', 'k', 'v')", "0"]), status("OK"));
+    assert_eq!(client.call(&["SAVE"]), status("OK"));
+    client.call(&["BGSAVE"]);
     wait_until("the snapshot", || client.info("rdb_bgsave_in_progress") == "0");
     assert_eq!(client.info("rdb_last_bgsave_status"), "ok");
-    client.ask(&["CONFIG", "SET", "appendonly", "yes"]);
+    client.call(&["CONFIG", "SET", "appendonly", "yes"]);
     wait_until("the append only file", || client.info("aof_rewrite_in_progress") == "0");
-    client.ask(&["BGREWRITEAOF"]);
+    client.call(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
-    assert_eq!(client.ask(&["CONFIG", "REWRITE"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
 
     let mut replica = start(Some(master.port)).expect("it could a moment ago");
     wait_until("the replica", || replica.client().info("master_link_status") == "up");
-    assert_eq!(replica.client().ask(&["DBSIZE"]), client.ask(&["DBSIZE"]));
-    assert_eq!(client.ask(&["FLUSHALL", "ASYNC"]), status("OK"));
+    assert_eq!(replica.client().call(&["DBSIZE"]), client.call(&["DBSIZE"]));
+    assert_eq!(client.call(&["FLUSHALL", "ASYNC"]), status("OK"));
     assert_eq!(replica.stop(), Some(0));
 
     // The report of a crash reads the memory of the process and its threads.
