@@ -10,8 +10,8 @@ mod running;
 
 #[path = "benchmark/cluster.rs"]
 mod cluster;
-#[path = "benchmark/endings.rs"]
-mod endings;
+#[path = "benchmark/failures.rs"]
+mod failures;
 #[path = "benchmark/fuzz.rs"]
 mod fuzz;
 #[path = "benchmark/load.rs"]

@@ -10,10 +10,10 @@ mod running;
 
 #[path = "stat/checks.rs"]
 mod checks;
-#[path = "stat/examinations.rs"]
-mod examinations;
 #[path = "stat/man_pages.rs"]
 mod man_pages;
+#[path = "stat/modes.rs"]
+mod modes;
 #[path = "stat/program.rs"]
 mod program;
 #[path = "stat/table.rs"]

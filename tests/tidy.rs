@@ -4,43 +4,43 @@
 //! *Does not know:* the rules themselves: each is a function in tests/tidy/, beside a test that feeds it bad code,
 //! so that a rule which can no longer fail is noticed.
 
+#[path = "tidy/boundaries.rs"]
+mod boundaries;
 #[path = "tidy/docs.rs"]
 mod docs;
+#[path = "tidy/forbidden.rs"]
+mod forbidden;
 #[path = "tidy/layers.rs"]
 mod layers;
 #[path = "tidy/lengths.rs"]
 mod lengths;
 #[path = "tidy/manifest.rs"]
 mod manifest;
-#[path = "tidy/rooms.rs"]
-mod rooms;
 #[path = "tidy/source.rs"]
 mod source;
-#[path = "tidy/words.rs"]
-mod words;
 
 use source::{Finding, Source, read_all};
 use std::path::Path;
 
 /// Every Rust file of the library and the programs; with `tests`, those of the tests too.
-fn tree(folders: &[&str]) -> Vec<Source> {
+fn tree(dirs: &[&str]) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let sources: Vec<Source> = folders.iter().flat_map(|folder| read_all(root, folder)).collect();
+    let sources: Vec<Source> = dirs.iter().flat_map(|dir| read_all(root, dir)).collect();
     assert!(sources.iter().any(|s| s.path == "src/lib.rs"), "the walk does not find the sources");
     sources
 }
 
 fn report(findings: Vec<Finding>) {
-    let lines: Vec<String> = findings.iter().map(|f| format!("{}:{}: {}", f.path, f.line, f.what)).collect();
+    let lines: Vec<String> = findings.iter().map(|f| format!("{}:{}: {}", f.path, f.line, f.message)).collect();
     assert!(lines.is_empty(), "{} finding(s)\n{}\n", lines.len(), lines.join("\n"));
 }
 
-fn for_each(folders: &[&str], rule: impl Fn(&Source) -> Vec<Finding>) {
-    report(tree(folders).iter().flat_map(rule).collect());
+fn for_each(dirs: &[&str], rule: impl Fn(&Source) -> Vec<Finding>) {
+    report(tree(dirs).iter().flat_map(rule).collect());
 }
 
 #[test]
-fn folders_use_only_what_the_layer_table_allows() {
+fn imports_follow_the_layer_table() {
     for_each(&["src"], layers::check);
 }
 
@@ -56,23 +56,23 @@ fn files_and_functions_are_short() {
 }
 
 #[test]
-fn the_pure_side_has_no_clock_socket_file_or_thread() {
-    for_each(&["src"], words::pure_side);
+fn pure_modules_use_no_clock_socket_file_or_thread() {
+    for_each(&["src"], forbidden::io_in_pure_modules);
 }
 
 #[test]
-fn state_has_one_owner() {
-    for_each(&["src"], words::cells);
+fn no_shared_ownership_outside_listed_files() {
+    for_each(&["src"], forbidden::shared_ownership);
 }
 
 #[test]
-fn connections_are_opened_in_one_room() {
-    for_each(&["src"], rooms::connections);
+fn connections_are_opened_only_in_listed_files() {
+    for_each(&["src"], boundaries::connections);
 }
 
 #[test]
-fn each_core_has_one_file_that_carries_out_its_actions() {
-    report(rooms::drivers(&tree(&["src"])));
+fn each_core_has_exactly_one_driver() {
+    report(boundaries::drivers(&tree(&["src"])));
 }
 
 #[test]
@@ -88,45 +88,45 @@ fn every_program_is_installed() {
 }
 
 #[test]
-fn what_the_manual_names_is_there() {
+fn manual_has_no_dead_links_or_paths() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let pages = docs::read_all(root);
     assert!(pages.iter().any(|page| page.path == "docs/architecture.md"), "the walk does not find the manual");
     report(
-        pages.iter().flat_map(|page| docs::dead_ends(page, |path| std::fs::read_to_string(root.join(path)))).collect(),
+        pages.iter().flat_map(|page| docs::dead_links(page, |path| std::fs::read_to_string(root.join(path)))).collect(),
     );
 }
 
 #[test]
-fn the_manual_lists_the_gates_in_their_order() {
+fn manual_lists_pre_execution_checks_in_order() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
     let (source, page) = (read("src/server/checks.rs"), read("docs/requests.md"));
-    let gates = docs::gates(&source);
-    assert!(gates.contains(&"arity"), "the list is not found");
-    assert_eq!(docs::told_gates(&page), gates);
+    let checks = docs::checks_in_source(&source);
+    assert!(checks.contains(&"arity"), "the list is not found");
+    assert_eq!(docs::checks_in_manual(&page), checks);
 }
 
 #[test]
-fn files_are_made_with_care() {
-    for_each(&["src"], words::careless_files);
+fn file_create_is_not_used() {
+    for_each(&["src"], forbidden::file_create);
 }
 
 #[test]
-fn unsafe_stands_only_in_its_files() {
-    for_each(&["src"], words::unsafe_code);
+fn unsafe_is_only_in_listed_files() {
+    for_each(&["src"], forbidden::unsafe_code);
 }
 
 #[test]
-fn unwrap_stands_only_in_tests() {
-    for_each(&["src"], words::unwraps);
+fn unwrap_is_only_in_tests() {
+    for_each(&["src"], forbidden::unwraps);
 }
 
 #[test]
-fn nothing_is_left_unfinished() {
-    for_each(&["src", "tests"], words::unfinished);
+fn no_stubs_or_unfinished_work_markers() {
+    for_each(&["src", "tests"], forbidden::unfinished);
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
-    for_each(&["src", "tests"], words::header);
+fn every_file_has_a_header_comment() {
+    for_each(&["src", "tests"], forbidden::header);
 }

@@ -6,18 +6,20 @@
 #[path = "server/prerequisites.rs"]
 mod prerequisites;
 
-#[path = "tools/bench.rs"]
-mod bench;
 #[path = "tools/check_aof.rs"]
 mod check_aof;
-#[path = "tools/check_aof_trouble.rs"]
-mod check_aof_trouble;
+#[path = "tools/check_aof_faults.rs"]
+mod check_aof_faults;
 #[path = "tools/check_dump.rs"]
 mod check_dump;
+#[path = "tools/checksums.rs"]
+mod checksums;
 #[path = "tools/cli.rs"]
 mod cli;
 #[path = "tools/cli_cluster.rs"]
 mod cli_cluster;
+#[path = "tools/cli_cluster_faults.rs"]
+mod cli_cluster_faults;
 #[path = "tools/cli_commands.rs"]
 mod cli_commands;
 #[path = "tools/cli_debugger.rs"]
@@ -28,9 +30,7 @@ mod cli_encoding;
 mod cli_modes;
 #[path = "tools/cli_prompt.rs"]
 mod cli_prompt;
-#[path = "tools/cli_trouble.rs"]
-mod cli_trouble;
+#[path = "tools/harness.rs"]
+mod harness;
 #[path = "tools/server.rs"]
 mod server;
-#[path = "tools/sums.rs"]
-mod sums;

@@ -1,7 +1,7 @@
 //! Three masters: all are loaded, each with keys of its own, and slots may move meanwhile.
 
 use crate::harness::{Reply, Server, status, wait_until};
-use crate::program::{calls, run, start, well};
+use crate::program::{calls, run, run_ok, start};
 
 const SLOTS: [[&str; 2]; 3] = [["0", "5460"], ["5461", "10922"], ["10923", "16383"]];
 
@@ -15,31 +15,31 @@ fn cluster() -> Vec<Server> {
         assert_eq!(client.call(&["CLUSTER", "ADDSLOTSRANGE", from, to]), status("OK"));
         assert_eq!(client.call(&["CLUSTER", "MEET", "127.0.0.1", &first.to_string()]), status("OK"));
     }
-    let is_well = |node: &Server| node.client().call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
-    wait_until("the cluster to be well", || nodes.iter().all(is_well));
+    let is_up = |node: &Server| node.client().call(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
+    wait_until("the cluster to be well", || nodes.iter().all(is_up));
     nodes
 }
 
 #[test]
-fn all_masters_are_loaded() {
+fn cluster_mode_loads_all_masters() {
     let nodes = cluster();
-    let out = well(nodes[1].port, "--cluster -t set,mset -r 1000 -n 3000 -c 10 -P 3");
+    let out = run_ok(nodes[1].port, "--cluster -t set,mset -r 1000 -n 3000 -c 10 -P 3");
     assert!(out.starts_with("Cluster has 3 master nodes:\n\nMaster 0: "), "{out}");
     assert!(out.contains("  cluster mode: yes (3 masters)\n  node [0] configuration:\n    save: NONE\n"), "{out}");
     assert!(out.contains("  multi-thread: yes\n  threads: 3\n"), "{out}");
     let calls: Vec<u64> = nodes.iter().map(|node| calls(&mut node.client(), "set")).collect();
     assert!(calls.iter().all(|calls| *calls > 0) && calls.iter().sum::<u64>() == 3000, "{calls:?}");
     // A command that says nothing of slots goes wrong, and a single server is no cluster.
-    let said = run(nodes[0].port, "--cluster -q get key");
-    assert!(said.code == Some(1) && said.error.contains("Error from server 127.0.0.1:"), "{said:?}");
+    let result = run(nodes[0].port, "--cluster -q get key");
+    assert!(result.code == Some(1) && result.error.contains("Error from server 127.0.0.1:"), "{result:?}");
     let single = Server::start();
-    let said = run(single.port, "--cluster -q");
+    let result = run(single.port, "--cluster -q");
     let last = format!("Failed to fetch cluster configuration from 127.0.0.1:{}\n", single.port);
-    assert!(said.code == Some(1) && said.error.ends_with(&last), "{said:?}");
+    assert!(result.code == Some(1) && result.error.ends_with(&last), "{result:?}");
 }
 
 #[test]
-fn replicas_are_loaded_where_that_is_asked_for() {
+fn rfr_selects_masters_replicas_or_both() {
     let mut nodes = cluster();
     nodes.extend(Server::cluster_nodes(1));
     let (master, mut replica) = (nodes[0].client().call(&["CLUSTER", "MYID"]).text(), nodes[3].client());
@@ -51,7 +51,7 @@ fn replicas_are_loaded_where_that_is_asked_for() {
     wait_until("the data", || replica.call(&["INFO", "replication"]).text().contains("master_link_status:up"));
     let gets = |line: &str| {
         nodes.iter().for_each(|node| assert_eq!(node.client().call(&["CONFIG", "RESETSTAT"]), status("OK")));
-        let out = well(nodes[1].port, &format!("--cluster -t get -n 800 -c 8 {line}"));
+        let out = run_ok(nodes[1].port, &format!("--cluster -t get -n 800 -c 8 {line}"));
         (out, nodes.iter().map(|node| calls(&mut node.client(), "get")).collect::<Vec<_>>())
     };
     let (out, calls) = gets("--rfr yes");
@@ -67,10 +67,10 @@ fn replicas_are_loaded_where_that_is_asked_for() {
 }
 
 #[test]
-fn a_slot_that_moves_is_followed() {
+fn cluster_mode_follows_a_moved_slot() {
     let nodes = cluster();
     // Which slot the keys of the first node are in.
-    well(nodes[0].port, "--cluster -n 100 -q set key{tag} value");
+    run_ok(nodes[0].port, "--cluster -n 100 -q set key{tag} value");
     let (mut old, mut new) = (nodes[0].client(), nodes[1].client());
     let key = old.call(&["RANDOMKEY"]).text();
     let Reply::Int(slot) = old.call(&["CLUSTER", "KEYSLOT", &key]) else { panic!("no slot") };

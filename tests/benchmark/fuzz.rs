@@ -1,40 +1,43 @@
 //! Random commands: a server takes them, and one that cannot is told of.
 
-use crate::endings::talker;
+use crate::failures::mock_server;
 use crate::harness::{Server, wait_until};
-use crate::program::{calls, run, start, well};
+use crate::program::{calls, run, run_ok, start};
 
 #[test]
-fn a_server_takes_what_comes() {
+fn fuzz_run_succeeds_against_healthy_server() {
     let server = Server::start();
     let mut client = server.client();
-    let out = well(server.port, "--fuzz -n 6000 -c 4 --seed 3 --fuzz-mode malformed-commands,config-commands");
+    let out = run_ok(server.port, "--fuzz -n 6000 -c 4 --seed 3 --fuzz-mode malformed-commands,config-commands");
     assert!(out.starts_with("Random commands on 4 connections, --seed 3\n6000 commands in "), "{out}");
     let kinds = client.call(&["INFO", "commandstats"]).text().lines().count();
     assert!(kinds > 150, "{kinds} commands are not many");
     // Without malformed ones nearly all are commands as the server knows them.
-    let out = well(server.port, "--fuzz -n 6000 -c 1 --seed 4");
-    let misread: u32 = out.split_once(" refused, ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
-    assert!(misread < 600, "{out}");
+    let out = run_ok(server.port, "--fuzz -n 6000 -c 1 --seed 4");
+    let syntax_errors: u32 = out.split_once(" refused, ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+    assert!(syntax_errors < 600, "{out}");
 }
 
 #[test]
-fn each_command_is_told_if_wanted() {
+fn fuzz_loglevel_controls_command_logging() {
     let server = Server::start();
-    let out = well(server.port, "--fuzz -n 500 -c 3 --fuzz-loglevel debug");
+    let out = run_ok(server.port, "--fuzz -n 500 -c 3 --fuzz-loglevel debug");
     assert_eq!(out.lines().filter(|line| line.contains(" -> ")).count(), 500, "{out}");
-    assert_eq!(well(server.port, "--fuzz -n 10 --fuzz-loglevel none"), "");
+    assert_eq!(run_ok(server.port, "--fuzz -n 10 --fuzz-loglevel none"), "");
 }
 
 #[test]
-fn a_server_that_ends_or_talks_nonsense_is_told_of() {
+fn fuzz_reports_server_exit_and_protocol_errors() {
     let server = Server::start();
     let mut client = server.client();
     let load = start(server.port, "--fuzz -n 1000000000 -c 2");
     wait_until("load", || calls(&mut client, "echo") > 3);
     drop(server);
-    let said = load.wait_for_exit();
-    assert!(said.code == Some(1) && said.error.contains(". The last commands of this connection:\n    \""), "{said:?}");
-    let said = run(talker(b"hello\r\n"), "--fuzz -n 100 -c 1");
-    assert!(said.code == Some(1) && said.error.contains(": what it says is no reply. The last"), "{said:?}");
+    let result = load.wait_for_exit();
+    assert!(
+        result.code == Some(1) && result.error.contains(". The last commands of this connection:\n    \""),
+        "{result:?}"
+    );
+    let result = run(mock_server(b"hello\r\n"), "--fuzz -n 100 -c 1");
+    assert!(result.code == Some(1) && result.error.contains(": what it says is no reply. The last"), "{result:?}");
 }

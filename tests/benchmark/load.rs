@@ -1,16 +1,16 @@
 //! What reaches the server: commands, keys, connections, logins.
 
 use crate::harness::{Reply, Server, bulk, skip_missing, wait_until};
-use crate::program::{OURS, RunningProcess, calls, run, start, well};
+use crate::program::{BENCHMARK, RunningProcess, calls, run, run_ok, start};
 use std::path::Path;
 
 #[test]
-fn all_tests_are_sent_as_often_as_asked() {
+fn each_test_sends_the_requested_number_of_commands() {
     let server = Server::start();
     let mut client = server.client();
     // The harness may have sent PING while it waited for the start.
     client.call(&["CONFIG", "RESETSTAT"]);
-    let out = well(server.port, "-n 300 -c 7 -r 100 -q");
+    let out = run_ok(server.port, "-n 300 -c 7 -r 100 -q");
     assert_eq!(out.lines().filter(|line| line.contains("requests per second")).count(), 22, "{out}");
     for (command, times) in
         [("ping", 600), ("set", 300), ("lpush", 600), ("lrange", 1200), ("mset", 300), ("xadd", 300)]
@@ -18,17 +18,17 @@ fn all_tests_are_sent_as_often_as_asked() {
         assert_eq!(calls(&mut client, command), times, "{command}");
     }
     // Fewer than there are connections, and a pipeline that does not come out even.
-    well(server.port, "-n 3 -c 50 -q incr a");
-    well(server.port, "-n 10 -c 2 -P 4 -q incr b");
-    well(server.port, "-n 1000 -c 3 --threads 5 -P 3 -q incr c");
+    run_ok(server.port, "-n 3 -c 50 -q incr a");
+    run_ok(server.port, "-n 10 -c 2 -P 4 -q incr b");
+    run_ok(server.port, "-n 1000 -c 3 --threads 5 -P 3 -q incr c");
     assert_eq!(["a", "b", "c"].map(|key| client.call(&["GET", key])), ["3", "12", "1002"].map(bulk));
 }
 
 #[test]
-fn functions_are_loaded_and_called_if_they_are_named() {
+fn function_load_and_fcall_run_when_selected() {
     let server = Server::start();
     let mut client = server.client();
-    let out = well(server.port, "-t function_load,fcall -n 60 -c 3 --num-functions 4 --num-keys-in-fcall 2 -q");
+    let out = run_ok(server.port, "-t function_load,fcall -n 60 -c 3 --num-functions 4 --num-keys-in-fcall 2 -q");
     assert!(out.contains("FUNCTION LOAD: ") && out.contains("FCALL: "), "{out}");
     // One for the calls, beside those that are measured.
     assert_eq!(["function|load", "fcall"].map(|command| calls(&mut client, command)), [61, 60]);
@@ -36,14 +36,14 @@ fn functions_are_loaded_and_called_if_they_are_named() {
 }
 
 #[test]
-fn commands_may_follow_each_other() {
+fn command_sequence_is_sent_in_order() {
     let server = Server::start();
     let mut client = server.client();
-    let out = well(server.port, "-n 700 -P 5 --json -- multi ; 5 incr a ; exec");
+    let out = run_ok(server.port, "-n 700 -P 5 --json -- multi ; 5 incr a ; exec");
     assert!(out.contains("\"test\":\"multi ; 5 incr a ; exec\",\"requests\":700,"), "{out}");
     assert_eq!((client.call(&["GET", "a"]), calls(&mut client, "exec")), (bulk("500"), 100));
     // Each sequence has numbers of its own.
-    well(server.port, "-n 600 -r 1000 --sequential set key:__rand_1st__ x ; rpush list __rand_1st__ ; ping");
+    run_ok(server.port, "-n 600 -r 1000 --sequential set key:__rand_1st__ x ; rpush list __rand_1st__ ; ping");
     assert_eq!(
         (client.call(&["LLEN", "list"]), client.call(&["EXISTS", "key:000000000199"])),
         (Reply::Int(200), Reply::Int(1))
@@ -51,7 +51,7 @@ fn commands_may_follow_each_other() {
 }
 
 #[test]
-fn multipath_tcp_is_used_where_it_is_asked_for() {
+fn mptcp_option_uses_multipath_tcp() {
     let server = Server::start();
     let mut client = server.client();
     let sockets = || {
@@ -64,51 +64,51 @@ fn multipath_tcp_is_used_where_it_is_asked_for() {
     wait_until("the connections", || client.call(&["INFO", "clients"]).text().contains("connected_clients:21"));
     assert!(sockets() >= Some(before + 20));
     drop(idle);
-    well(server.port, "--mptcp -n 100 -c 5 -q incr n");
+    run_ok(server.port, "--mptcp -n 100 -c 5 -q incr n");
     assert_eq!(client.call(&["GET", "n"]), bulk("100"));
 }
 
 #[test]
-fn random_numbers_fill_a_command_and_a_seed_repeats_them() {
+fn rand_int_is_replaced_and_seed_is_reproducible() {
     let server = Server::start();
     let mut client = server.client();
-    well(server.port, "-r 50 -n 2000 -P 5 -q set key:__rand_int__ __rand_int__");
+    run_ok(server.port, "-r 50 -n 2000 -P 5 -q set key:__rand_int__ __rand_int__");
     let keys = client.call(&["KEYS", "*"]);
     assert!((40..=50).contains(&keys.list().len()), "{keys:?}");
     assert!(keys.list().iter().all(|key| key.text().starts_with("key:0000000000")), "{keys:?}");
     for list in ["one", "two"] {
-        well(server.port, &format!("-r 1000000 --seed 5 -c 1 -n 20 -q rpush {list} __rand_int__"));
+        run_ok(server.port, &format!("-r 1000000 --seed 5 -c 1 -n 20 -q rpush {list} __rand_int__"));
     }
     let lists = ["one", "two"].map(|list| client.call(&["LRANGE", list, "0", "-1"]));
     assert!(lists[0] == lists[1] && lists[0].list()[0] != lists[0].list()[1], "{lists:?}");
     // Counted up, each number comes once, whoever sends it.
     client.call(&["FLUSHALL"]);
-    well(server.port, "-r 5000 --sequential -n 5000 --threads 3 -P 4 -q set key:__rand_int__ __data__");
+    run_ok(server.port, "-r 5000 --sequential -n 5000 --threads 3 -P 4 -q set key:__rand_int__ __data__");
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(5000));
     // Without -r the word stays.
-    well(server.port, "-n 1 -q set __rand_int__ x");
+    run_ok(server.port, "-n 1 -q set __rand_int__ x");
     assert_eq!(client.call(&["GET", "__rand_int__"]), bulk("x"));
 }
 
 #[test]
-fn the_last_argument_may_come_from_standard_input() {
+fn x_option_reads_last_argument_from_stdin() {
     let server = Server::start();
-    let said =
-        RunningProcess::start(Path::new(OURS), server.port, "-x -n 2 -q set key", b"a b\r\n", &[]).wait_for_exit();
-    assert_eq!(said.code, Some(0), "{said:?}");
+    let result =
+        RunningProcess::start(Path::new(BENCHMARK), server.port, "-x -n 2 -q set key", b"a b\r\n", &[]).wait_for_exit();
+    assert_eq!(result.code, Some(0), "{result:?}");
     assert_eq!(server.client().call(&["GET", "key"]), bulk("a b\r\n"));
 }
 
 #[test]
 fn replies_larger_than_any_buffer_are_counted() {
     let server = Server::start();
-    let out = well(server.port, "-t set,get -d 3000000 -n 60 -c 5 -P 2 --json");
+    let out = run_ok(server.port, "-t set,get -d 3000000 -n 60 -c 5 -P 2 --json");
     assert_eq!(out.matches("\"requests\":60,").count(), 2, "{out}");
     assert_eq!(server.client().call(&["STRLEN", "key:__rand_int__"]), Reply::Int(3_000_000));
 }
 
 #[test]
-fn who_logs_in_can_be_said_in_each_way() {
+fn credentials_are_accepted_from_options_uri_and_environment() {
     let server = Server::with_config("save \"\"\nrequirepass secret\nuser ann on >pw ~* +@all\n");
     let port = server.port;
     for (number, line) in [
@@ -120,39 +120,39 @@ fn who_logs_in_can_be_said_in_each_way() {
     .into_iter()
     .enumerate()
     {
-        let said = run(port, &format!("{line} -n 100 -q set key value"));
-        assert_eq!(said.code, Some(0), "{line}: {said:?}");
+        let result = run(port, &format!("{line} -n 100 -q set key value"));
+        assert_eq!(result.code, Some(0), "{line}: {result:?}");
         let mut client = server.client();
         client.call(&["AUTH", "secret"]);
         client.call(&["SELECT", &(number + 1).to_string()]);
         assert_eq!(client.call(&["GET", "key"]), bulk("value"), "{line}");
     }
     let with = |password: &str| {
-        RunningProcess::start(Path::new(OURS), port, "-n 10 -q ping", b"", &[("REDISCLI_AUTH", password)])
+        RunningProcess::start(Path::new(BENCHMARK), port, "-n 10 -q ping", b"", &[("REDISCLI_AUTH", password)])
             .wait_for_exit()
     };
     assert_eq!(with("secret").code, Some(0));
     let refused = with("wrong");
     let words = format!("Node 127.0.0.1:{port} replied with error:\nWRONGPASS ");
     assert!(refused.code == Some(1) && refused.error.starts_with(&words), "{refused:?}");
-    let said = run(port, "-n 10 -q ping");
-    assert!(said.code == Some(1) && said.error.contains("Error from server: NOAUTH "), "{said:?}");
+    let result = run(port, "-n 10 -q ping");
+    assert!(result.code == Some(1) && result.error.contains("Error from server: NOAUTH "), "{result:?}");
 }
 
 #[test]
-fn a_unix_socket_will_do() {
+fn unix_socket_is_supported() {
     let server = Server::with_config("save \"\"\nunixsocket here\n");
     let path = server.dir().join("here");
-    well(1, &format!("-s {} -n 100 -q incr n", path.display()));
+    run_ok(1, &format!("-s {} -n 100 -q incr n", path.display()));
     assert_eq!(run(1, &format!("-s {} -n 100 -k 0 -q incr n", path.display())).code, Some(0));
     assert_eq!(server.client().call(&["GET", "n"]), bulk("200"));
 }
 
 #[test]
-fn each_request_may_have_a_connection_of_its_own() {
+fn keepalive_off_reconnects_for_each_request() {
     let server = Server::start();
-    let said = run(server.port, "-k 0 -n 200 -c 5 -q incr n");
-    assert!(said.code == Some(0) && said.error.starts_with("WARNING: Keepalive disabled."), "{said:?}");
+    let result = run(server.port, "-k 0 -n 200 -c 5 -q incr n");
+    assert!(result.code == Some(0) && result.error.starts_with("WARNING: Keepalive disabled."), "{result:?}");
     let mut client = server.client();
     assert_eq!(client.call(&["GET", "n"]), bulk("200"));
     let stats = client.call(&["INFO", "stats"]).text();
@@ -168,9 +168,9 @@ fn idle_connections_stay_open() {
     wait_until("150 connections", || client.call(&["INFO", "clients"]).text().contains("connected_clients:151"));
     drop(client);
     drop(server);
-    let said = idle.wait_for_exit();
-    assert!(said.code == Some(1) && said.error == "All clients disconnected... aborting.\n", "{said:?}");
-    assert!(said.out.starts_with("Creating 150 idle connections and waiting forever (Ctrl+C when done)\n"));
+    let result = idle.wait_for_exit();
+    assert!(result.code == Some(1) && result.error == "All clients disconnected... aborting.\n", "{result:?}");
+    assert!(result.out.starts_with("Creating 150 idle connections and waiting forever (Ctrl+C when done)\n"));
 }
 
 /// A figure of the JSON output.
@@ -180,24 +180,24 @@ fn number(out: &str, name: &str) -> f64 {
 }
 
 #[test]
-fn a_rate_a_duration_and_a_warm_up_are_kept() {
+fn rps_duration_and_warmup_are_honored() {
     let server = Server::start();
     let mut client = server.client();
-    let out = well(server.port, "--rps 1000 -n 200 --json incr a");
+    let out = run_ok(server.port, "--rps 1000 -n 200 --json incr a");
     // The first request is due at once, the last one 199 ms later.
     assert!(number(&out, "requests") == 200.0 && number(&out, "seconds") >= 0.19, "{out}");
-    let out = well(server.port, "--duration 0.2 --json incr b");
+    let out = run_ok(server.port, "--duration 0.2 --json incr b");
     let sent: f64 = client.call(&["GET", "b"]).text().parse().unwrap();
     assert!(number(&out, "requests") == sent && number(&out, "seconds") >= 0.19, "{out}");
-    let out = well(server.port, "--warmup 0.1 -n 100 --json incr c");
+    let out = run_ok(server.port, "--warmup 0.1 -n 100 --json incr c");
     let sent: f64 = client.call(&["GET", "c"]).text().parse().unwrap();
     assert!(number(&out, "requests") == 100.0 && sent > 100.0, "{sent}: {out}");
 }
 
 #[test]
-fn two_servers_take_turns() {
+fn vs_alternates_between_two_servers() {
     let (one, two) = (Server::start(), Server::start());
-    let out = well(one.port, &format!("--vs 127.0.0.1:{} -t set,lrange_100 -n 900 -c 4", two.port));
+    let out = run_ok(one.port, &format!("--vs 127.0.0.1:{} -t set,lrange_100 -n 900 -c 4", two.port));
     let names = format!("A is 127.0.0.1:{}, B is 127.0.0.1:{}; 9 pairs of turns", one.port, two.port);
     assert!(out.starts_with(&names), "{out}");
     for name in ["SET ", "LPUSH ", "LRANGE_100 "] {
@@ -213,12 +213,12 @@ fn two_servers_take_turns() {
 fn sequential_creates_every_member_and_key() {
     let server = Server::start();
     let mut client = server.client();
-    well(server.port, "-q -r 50 -n 50 --sequential -t zadd,sadd,hset");
+    run_ok(server.port, "-q -r 50 -n 50 --sequential -t zadd,sadd,hset");
     for [command, key] in [["ZCARD", "myzset"], ["SCARD", "myset"], ["HLEN", "myhash"]] {
         assert_eq!(client.call(&[command, key]), Reply::Int(50), "{key}");
     }
     client.call(&["FLUSHALL"]);
-    well(server.port, "-q -r 500 -n 50 --sequential -t mset");
+    run_ok(server.port, "-q -r 500 -n 50 --sequential -t mset");
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(500));
 }
 

@@ -2,7 +2,7 @@
 
 use crate::harness::Server;
 use crate::harness::prerequisites::redis7_binary;
-use crate::program::{OURS, RunningProcess, well};
+use crate::program::{BENCHMARK, RunningProcess, run_ok};
 use std::path::Path;
 
 /// Every number as `N`, of a line that was rewritten its last text, and of lines in a row that look the same one.
@@ -51,7 +51,7 @@ Summary:
 ";
 
 #[test]
-fn a5_each_form_has_the_shape_of_the_original() {
+fn a5_output_formats_match_redis_benchmark() {
     let server = Server::with_config("save 3600 1\n");
     let csv = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"pN_latency_ms\",\"pN_latency_ms\",\
                \"pN_latency_ms\",\"max_latency_ms\"\n\
@@ -62,7 +62,7 @@ fn a5_each_form_has_the_shape_of_the_original() {
         ("-n 20000 -P 2 -q get key", "get key: N requests per second, pN=N msec"),
         ("-t get -n 20000 --csv", csv),
     ] {
-        assert_eq!(shape(&well(server.port, line)), expected, "{line}");
+        assert_eq!(shape(&run_ok(server.port, line)), expected, "{line}");
         if let Some(program) = redis7_binary("redis-benchmark") {
             let theirs = RunningProcess::start(&program, server.port, line, b"", &[]).wait_for_exit();
             assert_eq!(shape(&theirs.out), expected, "7.0.15: {line}");
@@ -71,10 +71,10 @@ fn a5_each_form_has_the_shape_of_the_original() {
 }
 
 #[test]
-fn a5_the_flags_are_those_of_the_original() {
+fn a5_help_lists_every_redis_benchmark_flag() {
     let Some(program) = redis7_binary("redis-benchmark") else { return };
     let theirs = RunningProcess::start(&program, 1, "--help", b"", &[]).wait_for_exit().out;
-    let ours = RunningProcess::start(Path::new(OURS), 1, "--help", b"", &[]).wait_for_exit().out;
+    let ours = RunningProcess::start(Path::new(BENCHMARK), 1, "--help", b"", &[]).wait_for_exit().out;
     let words: Vec<&str> = ours.split([' ', '\n', ',']).collect();
     let flags: Vec<&str> = theirs.lines().filter_map(|line| line.strip_prefix(" -")?.split(' ').next()).collect();
     assert!(flags.len() > 30, "{theirs}");
@@ -84,19 +84,19 @@ fn a5_the_flags_are_those_of_the_original() {
 }
 
 #[test]
-fn a_line_is_rewritten_while_it_runs() {
+fn progress_line_is_shown_except_with_csv() {
     let server = Server::start();
     // Long enough for the first of them, which comes after a quarter of a second.
-    let out = well(server.port, "--duration 0.6 --rps 500 -q get key");
+    let out = run_ok(server.port, "--duration 0.6 --rps 500 -q get key");
     let running = out.split('\r').find(|part| part.contains("rps=")).unwrap();
     assert_eq!(shape(running), "get key: rps=N (overall: N) avg_msec=N (overall: N)");
-    assert!(!well(server.port, "--duration 0.6 --rps 500 --csv get key").contains('\r'));
+    assert!(!run_ok(server.port, "--duration 0.6 --rps 500 --csv get key").contains('\r'));
 }
 
 #[test]
 fn json_has_a_line_for_each_test() {
     let server = Server::start();
-    let out = well(server.port, "-t ping -n 500 --json");
+    let out = run_ok(server.port, "-t ping -n 500 --json");
     let lines: Vec<&str> = out.lines().collect();
     assert_eq!(lines.len(), 2, "{out}");
     for (line, name) in lines.into_iter().zip(["PING_INLINE", "PING_MBULK"]) {
@@ -107,8 +107,10 @@ fn json_has_a_line_for_each_test() {
 
 #[test]
 fn help_and_version_need_no_server() {
-    let said = RunningProcess::start(Path::new(OURS), 1, "--help", b"", &[]).wait_for_exit();
-    assert!(said.code == Some(0) && said.out.starts_with("Usage: redis-benchmark [OPTIONS] [--] [COMMAND ARGS...]\n"));
-    let said = RunningProcess::start(Path::new(OURS), 1, "--version", b"", &[]).wait_for_exit();
-    assert!(said.code == Some(0) && said.out.starts_with("redis-benchmark 7."), "{said:?}");
+    let result = RunningProcess::start(Path::new(BENCHMARK), 1, "--help", b"", &[]).wait_for_exit();
+    assert!(
+        result.code == Some(0) && result.out.starts_with("Usage: redis-benchmark [OPTIONS] [--] [COMMAND ARGS...]\n")
+    );
+    let result = RunningProcess::start(Path::new(BENCHMARK), 1, "--version", b"", &[]).wait_for_exit();
+    assert!(result.code == Some(0) && result.out.starts_with("redis-benchmark 7."), "{result:?}");
 }

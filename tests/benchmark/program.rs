@@ -5,7 +5,7 @@ pub use crate::running::{ProcessOutput, RunningProcess};
 use std::path::Path;
 use std::process::Command;
 
-pub const OURS: &str = env!("CARGO_BIN_EXE_redis-benchmark");
+pub const BENCHMARK: &str = env!("CARGO_BIN_EXE_redis-benchmark");
 
 impl RunningProcess {
     pub fn start(program: &Path, port: u16, line: &str, input: &[u8], environment: &[(&str, &str)]) -> RunningProcess {
@@ -16,7 +16,7 @@ impl RunningProcess {
 }
 
 pub fn start(port: u16, line: &str) -> RunningProcess {
-    RunningProcess::start(Path::new(OURS), port, line, b"", &[])
+    RunningProcess::start(Path::new(BENCHMARK), port, line, b"", &[])
 }
 
 /// Runs it with the words of `line`.
@@ -27,10 +27,10 @@ pub fn run(port: u16, line: &str) -> ProcessOutput {
 
 /// As [`run`]; it must have ended well.
 #[track_caller]
-pub fn well(port: u16, line: &str) -> String {
-    let said = run(port, line);
-    assert_eq!((said.code, said.error.as_str()), (Some(0), ""), "{line}: {said:?}");
-    said.out
+pub fn run_ok(port: u16, line: &str) -> String {
+    let result = run(port, line);
+    assert_eq!((result.code, result.error.as_str()), (Some(0), ""), "{line}: {result:?}");
+    result.out
 }
 
 /// How often a server has run a command.

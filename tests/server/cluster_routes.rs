@@ -360,7 +360,7 @@ fn replication_uses_the_plain_port_when_only_the_bus_uses_tls() {
     let mut nodes: Vec<(Server, u16, u16)> = Vec::new();
     for _ in 0..2 {
         let tls_port = free_port();
-        let (server, bus) = start(&(tls::lines(tls_port) + "tls-cluster yes\n"));
+        let (server, bus) = start(&(tls::tls_config(tls_port) + "tls-cluster yes\n"));
         nodes.push((server, tls_port, bus));
     }
     let (mut master, mut replica) = (nodes[0].0.client(), nodes[1].0.client());
@@ -374,7 +374,7 @@ fn replication_uses_the_plain_port_when_only_the_bus_uses_tls() {
     // nodes.conf has one port of each node.
     let (mut server, tls_port, bus) = nodes.pop().unwrap();
     assert_eq!(server.stop(), Some(0));
-    let text = format!("{}tls-cluster yes\ncluster-enabled yes\ncluster-port {bus}\n", tls::lines(tls_port));
+    let text = format!("{}tls-cluster yes\ncluster-enabled yes\ncluster-port {bus}\n", tls::tls_config(tls_port));
     let server = Server::in_dir(server.into_dir(), &text);
     let mut replica = server.client();
     wait_until("the link is up again", || replica.info("master_link_status") == "up");

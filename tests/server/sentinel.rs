@@ -554,8 +554,10 @@ fn failover_between_redis_and_redstart_works_over_tls() {
     let (redstart, Some(redis)) = (binary(), redis7_binary("redis-server")) else { return };
     let redis = redis.as_path();
     let start = |program: &Path, dir: TempDir, tls_port: u16, more: &str| {
-        let text =
-            format!("{}tls-replication yes\nbind 127.0.0.1\nrepl-diskless-sync-delay 0\n{more}", tls::lines(tls_port));
+        let text = format!(
+            "{}tls-replication yes\nbind 127.0.0.1\nrepl-diskless-sync-delay 0\n{more}",
+            tls::tls_config(tls_port)
+        );
         let mut command = Command::new(program);
         command.arg(dir.write("redis.conf", &text));
         let started = Server::on_port(dir, &mut command, free_port());
@@ -572,7 +574,7 @@ fn failover_between_redis_and_redstart_works_over_tls() {
              sentinel failover-timeout main 3000\ntls-replication yes\n",
             ports[0]
         );
-        sentinel(program, TempDir::new(), &(tls::lines(free_port()) + &monitor_config), free_port())
+        sentinel(program, TempDir::new(), &(tls::tls_config(free_port()) + &monitor_config), free_port())
     });
     let knows_all = |sentinel: &Server| {
         let master = sentinel.client().call(&["SENTINEL", "MASTER", "main"]);

@@ -24,33 +24,33 @@ pub fn file(name: &str) -> String {
 }
 
 /// The lines of a server that speaks TLS on `port`, beside its plain one.
-pub fn lines(port: u16) -> String {
+pub fn tls_config(port: u16) -> String {
     let (certificate, key, ca) = (file("server.crt"), file("server.key"), file("ca.crt"));
     format!("tls-port {port}\ntls-cert-file {certificate}\ntls-key-file {key}\ntls-ca-cert-file {ca}\nsave \"\"\n")
 }
 
 /// A client that shows the certificate of this name; an empty one shows none.
-fn caller(port: u16, name: &str) -> std::io::Result<TlsStream> {
-    let terms = Settings { ca_file: file("ca.crt"), ..Settings::default() }.read().unwrap();
+fn tls_connect(port: u16, name: &str) -> std::io::Result<TlsStream> {
+    let settings = Settings { ca_file: file("ca.crt"), ..Settings::default() }.read().unwrap();
     let files = Identity {
         certificate: file(&format!("{name}.crt")),
         key: file(&format!("{name}.key")),
         ..Identity::default()
     };
-    let shown = (!name.is_empty()).then(|| terms.load_identity(&files).unwrap());
-    let connector = terms.connector(shown.as_ref(), None, false).unwrap();
+    let identity = (!name.is_empty()).then(|| settings.load_identity(&files).unwrap());
+    let connector = settings.connector(identity.as_ref(), None, false).unwrap();
     let socket = TcpStream::connect(("127.0.0.1", port))?;
     socket.set_read_timeout(Some(Duration::from_secs(30)))?;
     TlsStream::connect(socket, &connector)
 }
 
 /// The first line of the answer. With TLS 1.3 a server refuses a certificate only after the client has spoken.
-fn ask(caller: &mut TlsStream, args: &[&str]) -> std::io::Result<String> {
-    caller.write_all(&encode_request(args))?;
+fn call(conn: &mut TlsStream, args: &[&str]) -> std::io::Result<String> {
+    conn.write_all(&encode_request(args))?;
     let mut line = Vec::new();
     while !line.ends_with(b"\r\n") {
         let mut byte = [0];
-        if caller.read(&mut byte)? == 0 {
+        if conn.read(&mut byte)? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         line.push(byte[0]);
@@ -58,23 +58,23 @@ fn ask(caller: &mut TlsStream, args: &[&str]) -> std::io::Result<String> {
     Ok(String::from_utf8(line).unwrap().trim_end().to_owned())
 }
 
-fn greets(port: u16, name: &str) -> bool {
-    caller(port, name).and_then(|mut caller| ask(&mut caller, &["PING"])).is_ok_and(|answer| answer == "+PONG")
+fn can_ping(port: u16, name: &str) -> bool {
+    tls_connect(port, name).and_then(|mut conn| call(&mut conn, &["PING"])).is_ok_and(|answer| answer == "+PONG")
 }
 
 #[test]
-fn who_has_a_good_certificate_is_let_in() {
+fn tls_accepts_only_trusted_client_certificates() {
     let port = free_port();
-    let server = Server::with_config(&lines(port));
+    let server = Server::with_config(&tls_config(port));
     let mut client = server.client();
     for (name, is_good) in [("client", true), ("plain", true), ("server", true), ("", false), ("other", false)] {
-        assert_eq!(greets(port, name), is_good, "{name}");
+        assert_eq!(can_ping(port, name), is_good, "{name}");
     }
     wait_until("the log has the reason", || server.log().contains("Error accepting a client connection: "));
     assert_eq!(client.call(&["CONFIG", "SET", "tls-auth-clients", "optional"]), status("OK"));
-    assert!(greets(port, "") && !greets(port, "other"));
+    assert!(can_ping(port, "") && !can_ping(port, "other"));
     assert_eq!(client.call(&["CONFIG", "SET", "tls-auth-clients", "no"]), status("OK"));
-    assert!(greets(port, ""));
+    assert!(can_ping(port, ""));
     // Who does not speak TLS gets no answer that he could take for one.
     let mut plain = TcpStream::connect(("127.0.0.1", port)).unwrap();
     plain.write_all(b"PING\r\n").unwrap();
@@ -84,34 +84,34 @@ fn who_has_a_good_certificate_is_let_in() {
 }
 
 #[test]
-fn a_certificate_can_stand_for_a_password() {
+fn tls_client_certificate_authenticates_acl_user() {
     let port = free_port();
-    let server = Server::with_config(&(lines(port) + "requirepass secret\ntls-auth-clients-user CN\n"));
+    let server = Server::with_config(&(tls_config(port) + "requirepass secret\ntls-auth-clients-user CN\n"));
     let mut client = server.client();
     client.call(&["AUTH", "secret"]);
     client.call(&["ACL", "SETUSER", "ann", "on", "+@all", "~*"]);
     client.call(&["ACL", "SETUSER", "redis:ann", "on", "+@all"]);
-    let who = |name: &str| {
-        let mut caller = caller(port, name).unwrap();
-        ask(&mut caller, &["ACL", "WHOAMI"]).unwrap()
+    let whoami = |name: &str| {
+        let mut conn = tls_connect(port, name).unwrap();
+        call(&mut conn, &["ACL", "WHOAMI"]).unwrap()
     };
-    assert_eq!(who("client"), "$3", "ann");
-    assert!(who("plain").starts_with("-NOAUTH"), "nobody has that name");
+    assert_eq!(whoami("client"), "$3", "ann");
+    assert!(whoami("plain").starts_with("-NOAUTH"), "nobody has that name");
     client.call(&["CONFIG", "SET", "tls-auth-clients-user", "URI"]);
-    assert_eq!(who("client"), "$9", "redis:ann");
+    assert_eq!(whoami("client"), "$9", "redis:ann");
     client.call(&["ACL", "SETUSER", "redis:ann", "off"]);
-    assert!(who("client").starts_with("-NOAUTH"));
+    assert!(whoami("client").starts_with("-NOAUTH"));
 }
 
 #[test]
-fn much_passes_both_ways() {
+fn tls_transfers_large_values_in_both_directions() {
     let port = free_port();
-    let server = Server::with_config(&lines(port));
-    let mut caller = caller(port, "client").unwrap();
+    let server = Server::with_config(&tls_config(port));
+    let mut conn = tls_connect(port, "client").unwrap();
     let value: String = (0..3_000_000).map(|at| char::from(b'a' + (at % 23) as u8)).collect();
-    assert_eq!(ask(&mut caller, &["SET", "k", &value]).unwrap(), "+OK");
+    assert_eq!(call(&mut conn, &["SET", "k", &value]).unwrap(), "+OK");
     // More than the kernel holds waits for a reader who is late.
-    caller.write_all(&encode_request(&["GET", "k"]).repeat(8)).unwrap();
+    conn.write_all(&encode_request(&["GET", "k"]).repeat(8)).unwrap();
     let mut client = server.client();
     wait_until("it waits", || client.call(&["CLIENT", "LIST"]).text().lines().any(|line| !line.contains(" omem=0 ")));
     let mut expected = format!("${}\r\n", value.len()).into_bytes();
@@ -119,43 +119,43 @@ fn much_passes_both_ways() {
     expected.extend_from_slice(b"\r\n");
     let mut answer = vec![0; expected.len()];
     for _ in 0..8 {
-        caller.read_exact(&mut answer).unwrap();
+        conn.read_exact(&mut answer).unwrap();
         assert!(answer == expected);
     }
 }
 
 #[test]
-fn new_files_are_taken_and_bad_ones_are_not() {
-    let (port, folder) = (free_port(), TempDir::new());
+fn tls_reload_applies_valid_files_and_rejects_invalid_ones() {
+    let (port, dir) = (free_port(), TempDir::new());
     let put = |name: &str| {
         for end in ["crt", "key"] {
             // In place at once, as those who renew certificates do it.
-            fs::copy(file(&format!("{name}.{end}")), folder.join(&format!("new.{end}"))).unwrap();
-            fs::rename(folder.join(&format!("new.{end}")), folder.join(&format!("own.{end}"))).unwrap();
+            fs::copy(file(&format!("{name}.{end}")), dir.join(&format!("new.{end}"))).unwrap();
+            fs::rename(dir.join(&format!("new.{end}")), dir.join(&format!("own.{end}"))).unwrap();
         }
     };
     put("server");
-    let own = format!("tls-cert-file {0}/own.crt\ntls-key-file {0}/own.key\n", folder.path().display());
-    let server = Server::with_config(&(lines(port) + &own + "tls-auto-reload-interval 1\n"));
+    let own = format!("tls-cert-file {0}/own.crt\ntls-key-file {0}/own.key\n", dir.path().display());
+    let server = Server::with_config(&(tls_config(port) + &own + "tls-auto-reload-interval 1\n"));
     let mut client = server.client();
     assert_eq!(client.info("tls_server_cert_serial"), "01");
     assert!(client.info("tls_server_cert_expires_in_seconds").parse::<i64>().unwrap() > 1_000_000);
     put("expired");
     wait_until("the log says so", || server.log().contains("the certificate has expired"));
     assert_eq!(client.info("tls_server_cert_serial"), "01");
-    assert!(greets(port, "client"));
+    assert!(can_ping(port, "client"));
     put("plain");
     wait_until("the new one is in force", || client.info("tls_server_cert_serial") == "03");
-    assert!(greets(port, "client"));
+    assert!(can_ping(port, "client"));
     // Those who know only an authority would have to guess who stands between it and the certificate.
-    fs::copy(file("leaf.key"), folder.join("own.key")).unwrap();
+    fs::copy(file("leaf.key"), dir.join("own.key")).unwrap();
     let chain = |names: &[&str]| names.iter().map(|name| fs::read_to_string(file(name)).unwrap()).collect::<String>();
-    folder.write("own.crt", &chain(&["leaf.crt", "middle.crt"]));
+    dir.write("own.crt", &chain(&["leaf.crt", "middle.crt"]));
     wait_until("the log names who is missing", || {
         server.log().contains("lacks the certificate of 'CN=root.localhost'")
     });
     assert_eq!(client.info("tls_server_cert_serial"), "03");
-    folder.write("own.crt", &chain(&["leaf.crt", "middle.crt", "root.crt"]));
+    dir.write("own.crt", &chain(&["leaf.crt", "middle.crt", "root.crt"]));
     wait_until("a whole chain is in force", || client.info("tls_server_cert_serial") == "22");
 
     let refused = |client: &mut Client, name: &str, value: &str| {
@@ -172,25 +172,25 @@ fn new_files_are_taken_and_bad_ones_are_not() {
     let change = ["CONFIG", "SET", "tls-cert-file", &file("server.crt"), "tls-key-file", &file("sealed.key")];
     assert!(matches!(client.call(&change), Reply::Error(_)));
     assert_eq!(client.call(&[&change[..], &["tls-key-file-pass", "sesame"]].concat()), status("OK"));
-    assert!(greets(port, "client"));
+    assert!(can_ping(port, "client"));
 }
 
 #[test]
-fn the_port_changes_while_the_server_runs() {
+fn tls_port_can_be_changed_at_runtime() {
     let (port, next) = (free_port(), free_port());
-    let server = Server::with_config(&(lines(port) + "bind 127.0.0.1\n"));
+    let server = Server::with_config(&(tls_config(port) + "bind 127.0.0.1\n"));
     let mut client = server.client();
     // Bound anew, as it was.
     assert_eq!(client.call(&["CONFIG", "SET", "bind", "127.0.0.1"]), status("OK"));
-    assert!(greets(port, "client"));
+    assert!(can_ping(port, "client"));
     assert_eq!(client.call(&["CONFIG", "SET", "tls-port", &next.to_string(), "port", "0"]), status("OK"));
-    assert!(greets(next, "client") && !greets(port, "client"));
+    assert!(can_ping(next, "client") && !can_ping(port, "client"));
 }
 
 #[test]
-fn a_replica_follows_by_tls() {
+fn replication_works_over_tls() {
     let (first, second) = (free_port(), free_port());
-    let only = |port| lines(port) + "tls-replication yes\nrepl-diskless-sync-delay 0\n";
+    let only = |port| tls_config(port) + "tls-replication yes\nrepl-diskless-sync-delay 0\n";
     let master = Server::with_config(&only(first));
     let mut client = master.client();
     client.call(&["SET", "large", &"x".repeat(5_000_000)]);
@@ -211,25 +211,25 @@ fn a_replica_follows_by_tls() {
 #[test]
 fn scripts_are_debugged_over_tls() {
     let port = free_port();
-    let server = Server::with_config(&lines(port));
-    for (place, left) in [("YES", Reply::Nil), ("SYNC", bulk("v"))] {
-        let mut caller = caller(port, "client").unwrap();
-        assert_eq!(ask(&mut caller, &["SCRIPT", "DEBUG", place]).unwrap(), "+OK");
-        assert_eq!(ask(&mut caller, &["EVAL", "redis.call('SET', 'k', 'v')\nreturn 7", "0"]).unwrap(), "*2");
-        caller.write_all(&encode_request(&["continue"])).unwrap();
+    let server = Server::with_config(&tls_config(port));
+    for (mode, left) in [("YES", Reply::Nil), ("SYNC", bulk("v"))] {
+        let mut conn = tls_connect(port, "client").unwrap();
+        assert_eq!(call(&mut conn, &["SCRIPT", "DEBUG", mode]).unwrap(), "+OK");
+        assert_eq!(call(&mut conn, &["EVAL", "redis.call('SET', 'k', 'v')\nreturn 7", "0"]).unwrap(), "*2");
+        conn.write_all(&encode_request(&["continue"])).unwrap();
         let mut rest = String::new();
-        caller.read_to_string(&mut rest).unwrap();
-        assert!(rest.ends_with("\r\n*1\r\n+<endsession>\r\n:7\r\n"), "{place}: {rest}");
+        conn.read_to_string(&mut rest).unwrap();
+        assert!(rest.ends_with("\r\n*1\r\n+<endsession>\r\n:7\r\n"), "{mode}: {rest}");
         assert_eq!(server.client().call(&["GET", "k"]), left);
     }
 }
 
 #[test]
-fn nodes_of_a_cluster_speak_tls() {
+fn cluster_works_over_tls() {
     let mut ports = cluster_ports(2)..;
     let mut node = || {
         let port = ports.next().unwrap();
-        let text = lines(port) + "cluster-enabled yes\ntls-cluster yes\ncluster-node-timeout 5000\n";
+        let text = tls_config(port) + "cluster-enabled yes\ntls-cluster yes\ncluster-node-timeout 5000\n";
         (port, Server::with_config(&text))
     };
     let ((first_port, first), (second_port, second)) = (node(), node());
@@ -244,6 +244,6 @@ fn nodes_of_a_cluster_speak_tls() {
     // The slot of `foo` is 12182. Each is sent to the port that it can use.
     let moved = |port: u16| format!("-MOVED 12182 127.0.0.1:{port}");
     assert_eq!(client.call(&["GET", "foo"]), Reply::Error(moved(second.port)[1..].to_owned()));
-    let mut caller = caller(first_port, "client").unwrap();
-    assert_eq!(ask(&mut caller, &["GET", "foo"]).unwrap(), moved(second_port));
+    let mut conn = tls_connect(first_port, "client").unwrap();
+    assert_eq!(call(&mut conn, &["GET", "foo"]).unwrap(), moved(second_port));
 }

@@ -5,8 +5,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use crate::harness::{Client, Reply, Server, TempDir, binary, free_port, status, wait_until};
-use crate::program::{run, well};
-use crate::table::under;
+use crate::program::{run, run_ok};
+use crate::table::column_value;
 
 fn server_with(config: &str) -> Server {
     Server::with_config(&format!("save \"\"\nrepl-diskless-sync-delay 0\n{config}\n"))
@@ -36,8 +36,8 @@ fn assert_critical(server: &Server, cause: &str) {
 
 #[track_caller]
 fn assert_check(server: &Server, check: &str, code: i32, text: &str) {
-    let said = run(&format!("--check {check} 127.0.0.1:{} 0.1", server.port));
-    assert!(said.code == Some(code) && said.out.contains(text), "{said:?}");
+    let result = run(&format!("--check {check} 127.0.0.1:{} 0.1", server.port));
+    assert!(result.code == Some(code) && result.out.contains(text), "{result:?}");
 }
 
 #[test]
@@ -45,16 +45,16 @@ fn lost_sentinel_lease_is_critical() {
     let master = server_with("");
     let replica = replica_of(&master, "");
     let start_sentinel = |_| {
-        let folder = TempDir::new();
+        let dir = TempDir::new();
         let config = format!(
             "bind 127.0.0.1\ndir {}\nsentinel monitor m 127.0.0.1 {} 2\n\
              sentinel down-after-milliseconds m 1000\nsentinel lease m yes\n",
-            folder.path().display(),
+            dir.path().display(),
             master.port
         );
         let mut command = Command::new(binary());
-        command.arg(folder.write("sentinel.conf", &config)).arg("--sentinel");
-        Server::on_port(folder, &mut command, free_port()).unwrap_or_else(|(_, ended)| panic!("{}", ended.output))
+        command.arg(dir.write("sentinel.conf", &config)).arg("--sentinel");
+        Server::on_port(dir, &mut command, free_port()).unwrap_or_else(|(_, ended)| panic!("{}", ended.output))
     };
     let sentinels: Vec<Server> = (0..3).map(start_sentinel).collect();
     wait_until("the lease", || master.client().info("sentinel_lease") == "held");
@@ -198,15 +198,15 @@ fn total_counts_the_keys_of_each_dataset_once() {
     wait_until("the keys", || replicas.iter().all(|replica| replica.client().info("db0").starts_with("keys=2,")));
     for servers in [&[&replicas[0], &master, &replicas[1], &other][..], &[&replicas[0], &replicas[1], &other]] {
         let hosts: String = servers.iter().map(|server| format!("127.0.0.1:{} ", server.port)).collect();
-        let out = well(&format!("{hosts} 0.1 1"));
-        assert_eq!(under(&out, "keys"), "3", "{out}");
+        let out = run_ok(&format!("{hosts} 0.1 1"));
+        assert_eq!(column_value(&out, "keys"), "3", "{out}");
     }
 }
 
 #[test]
 fn usage_error_exits_with_nagios_unknown() {
     for line in ["--nothing", "--check", "--check lag<2", "doctor --json"] {
-        let said = run(line);
-        assert!(said.code == Some(3) && !said.error.is_empty(), "{line}: {said:?}");
+        let result = run(line);
+        assert!(result.code == Some(3) && !result.error.is_empty(), "{line}: {result:?}");
     }
 }

@@ -13,7 +13,7 @@ pub fn start(line: &str, environment: &[(&str, &str)]) -> RunningProcess {
 
 impl RunningProcess {
     #[track_caller]
-    pub fn until_it_says(&self, words: &str) {
+    pub fn wait_for_output(&self, words: &str) {
         wait_until(words, || self.out().contains(words));
     }
 }
@@ -26,8 +26,8 @@ pub fn run(line: &str) -> ProcessOutput {
 
 /// As [`run`]; it must have ended well.
 #[track_caller]
-pub fn well(line: &str) -> String {
-    let said = run(line);
-    assert_eq!((said.code, said.error.as_str()), (Some(0), ""), "{line}: {said:?}");
-    said.out
+pub fn run_ok(line: &str) -> String {
+    let result = run(line);
+    assert_eq!((result.code, result.error.as_str()), (Some(0), ""), "{line}: {result:?}");
+    result.out
 }

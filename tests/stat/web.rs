@@ -13,8 +13,8 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tools/stat/page.htm
 fn port(running: &RunningProcess) -> u16 {
     let mut port = None;
     wait_until("the address", || {
-        let said = running.error();
-        port = said
+        let stderr = running.error();
+        port = stderr
             .split_once("Serving http://")
             .and_then(|(_, rest)| rest.split_once(':')?.1.split('/').next()?.parse().ok());
         port.is_some()
@@ -22,23 +22,23 @@ fn port(running: &RunningProcess) -> u16 {
     port.unwrap()
 }
 
-fn open(port: u16, path: &str, more: &str) -> TcpStream {
+fn open(port: u16, path: &str, extra_headers: &str) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let host = if more.contains("Host:") { "" } else { "Host: localhost\r\n" };
+    let host = if extra_headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
     // One that was turned away shows it when it is read.
-    let _ = write!(stream, "GET {path} HTTP/1.1\r\n{host}{more}\r\n");
+    let _ = write!(stream, "GET {path} HTTP/1.1\r\n{host}{extra_headers}\r\n");
     stream
 }
 
-fn get(port: u16, path: &str, more: &str) -> String {
+fn get(port: u16, path: &str, extra_headers: &str) -> String {
     let mut text = String::new();
-    open(port, path, more).read_to_string(&mut text).unwrap();
+    open(port, path, extra_headers).read_to_string(&mut text).unwrap();
     text
 }
 
 /// Reads until these words have come.
-fn until(stream: &mut TcpStream, words: &str) -> String {
+fn read_until(stream: &mut TcpStream, words: &str) -> String {
     let (mut all, mut piece) = (Vec::new(), [0; 4096]);
     loop {
         let len = stream.read(&mut piece).unwrap();
@@ -52,7 +52,7 @@ fn until(stream: &mut TcpStream, words: &str) -> String {
 }
 
 #[test]
-fn the_page_and_its_events_are_for_us_only() {
+fn page_events_and_metrics_are_served_only_for_allowed_hosts() {
     let server = Server::start();
     let running = start(&format!("127.0.0.1:{} 0.1 --server=127.0.0.1:0", server.port), &[]);
     let port = port(&running);
@@ -65,7 +65,7 @@ fn the_page_and_its_events_are_for_us_only() {
     }
     let mut events = open(port, "/events", "");
     // From the second look on there are rates.
-    let text = until(&mut events, "\"commands_per_second\":");
+    let text = read_until(&mut events, "\"commands_per_second\":");
     assert!(
         text.contains("Content-Type: text/event-stream\r\n") && text.contains("\r\n\r\ndata: [{\"time\":"),
         "{text}"
@@ -78,10 +78,10 @@ fn the_page_and_its_events_are_for_us_only() {
 }
 
 #[test]
-fn others_need_the_token() {
-    let folder = TempDir::new();
-    let file = folder.join("token").display().to_string();
-    folder.write("token", "0123456789abcdef\n");
+fn token_file_protects_metrics() {
+    let dir = TempDir::new();
+    let file = dir.join("token").display().to_string();
+    dir.write("token", "0123456789abcdef\n");
     let server = Server::start();
     let running = start(&format!("127.0.0.1:{} --listen=127.0.0.1:0 --token-file={file}", server.port), &[]);
     let port = port(&running);
@@ -90,14 +90,14 @@ fn others_need_the_token() {
     assert!(get(port, "/metrics", "Authorization: Bearer 0123456789abcdef\r\n").contains("redis_up{"));
     assert!(get(port, "/", "").starts_with("HTTP/1.1 404 "), "there is no page without --server");
     assert!(!running.error().contains("0123456789abcdef"));
-    folder.write("token", "short");
-    let said =
+    dir.write("token", "short");
+    let result =
         start(&format!("127.0.0.1:{} --listen=127.0.0.1:0 --token-file={file}", server.port), &[]).wait_for_exit();
-    assert!(said.code == Some(2) && said.error.contains("16 characters"), "{said:?}");
+    assert!(result.code == Some(2) && result.error.contains("16 characters"), "{result:?}");
 }
 
 #[test]
-fn browsers_that_do_not_read_cost_nothing() {
+fn slow_browsers_do_not_block_others_and_connections_are_limited() {
     let server = Server::start();
     let running = start(&format!("127.0.0.1:{} 0.05 --server=127.0.0.1:0", server.port), &[]);
     let port = port(&running);
@@ -106,12 +106,12 @@ fn browsers_that_do_not_read_cost_nothing() {
     let mut eager = open(port, "/events", "");
     let mut last = String::new();
     for _ in 0..20 {
-        last = until(&mut eager, "\n\n");
+        last = read_until(&mut eager, "\n\n");
     }
     assert!(last.contains("\"answers\":true"), "{last}");
     let refused: Vec<TcpStream> = (0..20).map(|_| open(port, "/events", "")).collect();
-    let let_in = refused.into_iter().filter_map(|mut stream| stream.read(&mut [0; 10]).ok()).filter(|len| *len > 0);
-    assert!(let_in.count() <= 1, "more than 64 connections");
+    let accepted = refused.into_iter().filter_map(|mut stream| stream.read(&mut [0; 10]).ok()).filter(|len| *len > 0);
+    assert!(accepted.count() <= 1, "more than 64 connections");
     drop(lazy);
     // Their places are free again.
     assert!(poll_until(Duration::from_secs(60), || {
@@ -123,7 +123,7 @@ fn browsers_that_do_not_read_cost_nothing() {
 }
 
 /// Runs the page's script with these answers, one a line; what a reader sees after each. `None`: there is no Node.js.
-fn seen(answers: &str, hash: &str) -> Option<String> {
+fn render_page(answers: &str, hash: &str) -> Option<String> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stat/page.js");
     let node = Command::new("node").args([script, PAGE, hash]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let Ok(mut node) = node else {
@@ -137,7 +137,7 @@ fn seen(answers: &str, hash: &str) -> Option<String> {
 }
 
 #[test]
-fn names_are_text_and_what_is_wrong_stands_first() {
+fn page_escapes_names_and_lists_problems_first() {
     // What a real one sends, with a name that would be markup in a page that is careless.
     let server = Server::with_config("save \"\"\nslowlog-log-slower-than 0\n");
     let mut client = server.client();
@@ -147,8 +147,8 @@ fn names_are_text_and_what_is_wrong_stands_first() {
     let gone = crate::harness::free_port();
     let running = start(&format!("127.0.0.1:{} 127.0.0.1:{gone} 0.1 --server=127.0.0.1:0", server.port), &[]);
     let mut events = open(port(&running), "/events", "");
-    let text = until(&mut events, "\"commands_per_second\":");
-    let text = text + &until(&mut events, "\n\n");
+    let text = read_until(&mut events, "\"commands_per_second\":");
+    let text = text + &read_until(&mut events, "\n\n");
     let body = text.split_once("\r\n\r\n").unwrap().1;
     let body = &body[..body.rfind("\n\n").unwrap() + 2];
     // Cut in the middle, as a network may do; then the connection is refused.
@@ -159,7 +159,7 @@ fn names_are_text_and_what_is_wrong_stands_first() {
         String::from_utf8(out).unwrap()
     };
     let answers = format!("{{\"status\":200,\"pieces\":[{},{}]}}\n{{\"status\":0}}\n", quoted(first), quoted(second));
-    let Some(seen) = seen(&answers, "") else { return };
+    let Some(seen) = render_page(&answers, "") else { return };
     for words in [
         "WRONG 127.0.0.1:",
         "no answer: Connection refused",
@@ -178,8 +178,8 @@ fn names_are_text_and_what_is_wrong_stands_first() {
 }
 
 #[test]
-fn a_page_without_the_token_asks_for_it() {
-    let Some(seen) = seen("{\"status\":401,\"pieces\":[]}\n", "#s3cret") else { return };
+fn page_asks_for_token_after_401() {
+    let Some(seen) = render_page("{\"status\":401,\"pieces\":[]}\n", "#s3cret") else { return };
     assert!(seen.contains("\"login\": true") && seen.contains("This token is wrong."), "{seen}");
     assert!(seen.contains("\"asked\": \"Bearer s3cret\""), "{seen}");
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 use crate::source::{Finding, Source};
 
 const PAGES: &[&str] = &["README.md", "BUILD.md", "CHANGELOG.md", "SECURITY.md", "tests/commands/FORMAT.md"];
-const FOLDERS: &[&str] = &["src/", "tests/", "docs/", "scripts/", "conf/", "packaging/", "benches/", ".ci/"];
+const DIRS: &[&str] = &["src/", "tests/", "docs/", "scripts/", "conf/", "packaging/", "benches/", ".ci/"];
 
 /// All pages of the manual.
 pub fn read_all(root: &Path) -> Vec<Source> {
@@ -22,24 +22,24 @@ pub fn read_all(root: &Path) -> Vec<Source> {
 }
 
 /// Links and paths of a page that lead nowhere. `read` gives the text of a file, and any error but `NotFound` for a folder.
-pub fn dead_ends(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> Vec<Finding> {
+pub fn dead_links(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let is_there = |path: &str| !matches!(read(path), Err(error) if error.kind() == io::ErrorKind::NotFound);
+    let exists = |path: &str| !matches!(read(path), Err(error) if error.kind() == io::ErrorKind::NotFound);
     for (number, line) in page.text.lines().enumerate() {
         let links = line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target);
         for link in links.filter(|link| !link.contains("://")) {
             let (path, heading) = link.split_once('#').unwrap_or((link, ""));
-            let path = if path.is_empty() { page.path.clone() } else { beside(&page.path, path) };
+            let path = if path.is_empty() { page.path.clone() } else { resolve_link(&page.path, path) };
             let found =
                 heading.is_empty() || read(&path).is_ok_and(|text| text.lines().any(|line| anchor(line) == heading));
-            if !is_there(&path) || !found {
+            if !exists(&path) || !found {
                 findings.push(page.finding(number + 1, format!("the link {link} leads nowhere")));
             }
         }
         for code in line.split('`').skip(1).step_by(2) {
             // What may follow a path: arguments, or a pattern.
             let path = code.split([' ', '*']).next().unwrap_or("");
-            if FOLDERS.iter().any(|folder| path.starts_with(folder)) && !is_there(path) {
+            if DIRS.iter().any(|dir| path.starts_with(dir)) && !exists(path) {
                 findings.push(page.finding(number + 1, format!("there is no {path}")));
             }
         }
@@ -48,13 +48,13 @@ pub fn dead_ends(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> Ve
 }
 
 /// The gates of src/server/checks.rs, in the order in which they are asked.
-pub fn gates(source: &str) -> Vec<&str> {
+pub fn checks_in_source(source: &str) -> Vec<&str> {
     let list = source.lines().skip_while(|line| !line.starts_with("const GATES")).skip(1);
     list.take_while(|line| *line != "];").map(|line| line.trim().trim_end_matches(',')).collect()
 }
 
 /// Those that the chapter "Gates" of a page names: what stands in backquotes in the first cell of each row.
-pub fn told_gates(page: &str) -> Vec<&str> {
+pub fn checks_in_manual(page: &str) -> Vec<&str> {
     let chapter =
         page.lines().skip_while(|line| *line != "## Gates").skip(1).take_while(|line| !line.starts_with("## "));
     let cells = chapter.filter(|line| line.starts_with('|')).filter_map(|line| line.split('|').nth(1));
@@ -62,7 +62,7 @@ pub fn told_gates(page: &str) -> Vec<&str> {
 }
 
 /// The path of a link that stands in `page`.
-fn beside(page: &str, link: &str) -> String {
+fn resolve_link(page: &str, link: &str) -> String {
     let mut parts: Vec<&str> = page.split('/').collect();
     parts.pop();
     for part in link.split('/') {
@@ -95,9 +95,9 @@ mod tests {
             _ => Err(io::ErrorKind::NotFound.into()),
         };
         let good = "[a](../README.md) [b](a.md#what-it-is-for-you) [c](#page) [d](https://x.y/z) `src/ds/` `ds/x` `src/ds/*.rs`";
-        assert_eq!(dead_ends(&Source::new("docs/a.md", good), read), Vec::<Finding>::new());
+        assert_eq!(dead_links(&Source::new("docs/a.md", good), read), Vec::<Finding>::new());
         let bad = "[a](README.md) [b](a.md#who)\n`scripts/gone --x` [c](#pages)";
-        let lines: Vec<usize> = dead_ends(&Source::new("docs/a.md", bad), read).iter().map(|f| f.line).collect();
+        let lines: Vec<usize> = dead_links(&Source::new("docs/a.md", bad), read).iter().map(|f| f.line).collect();
         assert_eq!(lines, [1, 1, 2, 2]);
     }
 }

@@ -44,7 +44,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The folders that may touch clocks, sockets, files and threads. All others are the pure side.
-pub const KERNEL_AND_SHELL: &[&str] = &["sys", "net", "server", "tools", "bin", "lib"];
+pub const IO_LAYERS: &[&str] = &["sys", "net", "server", "tools", "bin", "lib"];
 
 /// The findings of one file.
 pub fn check(source: &Source) -> Vec<Finding> {
@@ -74,7 +74,7 @@ pub fn check(source: &Source) -> Vec<Finding> {
             let Some(named) = from_root(&path.segments, depth, layer) else {
                 continue;
             };
-            if let Some(what) = refuse(layer, allowed, named) {
+            if let Some(what) = violation(layer, allowed, named) {
                 findings.push(source.finding(path.line, what));
             }
         }
@@ -102,10 +102,10 @@ fn from_root<'p, 'a>(segments: &'p [&'a str], depth: usize, layer: &str) -> Opti
     }
 }
 
-fn refuse(layer: &str, allowed: &[&str], named: &[&str]) -> Option<String> {
-    let folder = *named.first()?;
+fn violation(layer: &str, allowed: &[&str], named: &[&str]) -> Option<String> {
+    let top_module = *named.first()?;
     let fits = |entry: &&str| named.starts_with(&entry.split("::").collect::<Vec<_>>());
-    if folder == layer || allowed.iter().any(fits) {
+    if top_module == layer || allowed.iter().any(fits) {
         return None;
     }
     let list = if allowed.is_empty() { "nothing of this crate".to_string() } else { allowed.join(", ") };
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upward_path_is_found_wherever_it_hides() {
+    fn forbidden_import_is_found_in_every_syntax() {
         assert_eq!(lines("src/ds/table.rs", "use crate::base::rng;\nuse crate::server::Server;\n"), [2]);
         assert_eq!(lines("src/ds/table.rs", "use crate::{\n base::rng,\n keyspace::{Db,\n Keyspace},\n};"), [3, 4]);
         assert_eq!(lines("src/ds/table.rs", "fn f(k: &crate::value::Value) {}"), [1]);
@@ -161,18 +161,18 @@ mod tests {
     }
 
     #[test]
-    fn a_row_may_allow_one_module_of_a_folder() {
+    fn layer_entry_may_allow_a_single_submodule() {
         assert_eq!(lines("src/tools/mod.rs", "use crate::server::specs::table;"), [0; 0]);
         assert_eq!(lines("src/tools/mod.rs", "use crate::server::registry;"), [1]);
     }
 
     #[test]
-    fn a_folder_without_a_row_fails() {
+    fn directory_without_layer_entry_fails() {
         assert_eq!(lines("src/helpers/mod.rs", ""), [1]);
     }
 
     #[test]
-    fn a_file_that_nobody_declares_is_found() {
+    fn undeclared_file_is_found() {
         let sources = [
             Source::new("src/lib.rs", "pub mod ds;"),
             Source::new("src/ds/mod.rs", "mod table; // mod lost;"),

@@ -24,9 +24,9 @@ pub const EXCEPTIONS: &[Exception] = &[];
 
 /// The findings of one file under the given exceptions.
 pub fn check(source: &Source, exceptions: &[Exception]) -> Vec<Finding> {
-    let limit_of = |function: Option<&str>, usual: usize| {
-        let signed = exceptions.iter().find(|e| e.path == source.path && e.function == function);
-        signed.map_or(usual, |e| e.lines)
+    let limit_of = |function: Option<&str>, default: usize| {
+        let exception = exceptions.iter().find(|e| e.path == source.path && e.function == function);
+        exception.map_or(default, |e| e.lines)
     };
     let mut findings = Vec::new();
     let (lines, limit) = (source.text.lines().count(), limit_of(None, FILE_LINES));
@@ -52,13 +52,14 @@ pub fn stale(sources: &[Source], exceptions: &[Exception]) -> Vec<Finding> {
             Some(name) => functions(s).iter().any(|f| f.name == name && f.lines > FUNCTION_LINES),
         })
     };
-    let idle = exceptions.iter().filter(|e| !needed(e) || e.reason.is_empty());
-    idle.map(|e| Finding {
-        path: e.path.to_string(),
-        line: 1,
-        what: format!("the length exception for {} has no use or no reason", e.function.unwrap_or("the file")),
-    })
-    .collect()
+    let unused = exceptions.iter().filter(|e| !needed(e) || e.reason.is_empty());
+    unused
+        .map(|e| Finding {
+            path: e.path.to_string(),
+            line: 1,
+            message: format!("the length exception for {} has no use or no reason", e.function.unwrap_or("the file")),
+        })
+        .collect()
 }
 
 struct Function {
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_excuses_and_goes_stale() {
+    fn exception_raises_limit_and_is_reported_when_stale() {
         let exceptions =
             [Exception { path: "src/ds/a.rs", function: Some("long"), lines: 80, reason: "one match, one arm a row" }];
         let long = Source::new("src/ds/a.rs", &function_of(80));

@@ -6,10 +6,10 @@
 use crate::source::Finding;
 
 pub fn unexplained(cargo_toml: &str, build_md: &str) -> Vec<Finding> {
-    let (wanted, told) = (dependencies(cargo_toml), rows(build_md));
-    let finding = |path: &str, line: usize, what: String| Finding { path: path.to_string(), line, what };
-    let missing = wanted.iter().filter(|(name, _)| !told.iter().any(|(row, _)| row == name));
-    let stale = told.iter().filter(|(row, _)| !wanted.iter().any(|(name, _)| row == name));
+    let (declared, documented) = (dependencies(cargo_toml), rows(build_md));
+    let finding = |path: &str, line: usize, message: String| Finding { path: path.to_string(), line, message };
+    let missing = declared.iter().filter(|(name, _)| !documented.iter().any(|(row, _)| row == name));
+    let stale = documented.iter().filter(|(row, _)| !declared.iter().any(|(name, _)| row == name));
     let missing = missing.map(|(name, line)| finding("Cargo.toml", *line, format!("{name} has no row in BUILD.md")));
     let stale = stale.map(|(name, line)| finding("BUILD.md", *line, format!("{name} is no dependency any more")));
     missing.chain(stale).collect()
@@ -26,8 +26,8 @@ pub fn uninstalled(cargo_toml: &str, programs: &str) -> Vec<Finding> {
         } else if let (true, Some(name)) = (is_bin, line.strip_prefix("name = ")) {
             let name = name.trim_matches('"');
             if !listed.contains(&name) {
-                let what = format!("{name} has no line in packaging/programs");
-                found.push(Finding { path: "Cargo.toml".to_string(), line: number + 1, what });
+                let message = format!("{name} has no line in packaging/programs");
+                found.push(Finding { path: "Cargo.toml".to_string(), line: number + 1, message });
             }
         }
     }
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_nobody_installs_is_found() {
+    fn uninstalled_binary_is_found() {
         let cargo = "[lib]\nname = \"x\"\n[[bin]]\nname = \"a\"\n[[bin]]\nname = \"b\"\n[[bench]]\nname = \"c\"\n";
         let lines: Vec<usize> = uninstalled(cargo, "# b\na | --help | it\n").into_iter().map(|f| f.line).collect();
         assert_eq!(lines, [6]);

@@ -29,7 +29,7 @@ pub struct Source {
 pub struct Finding {
     pub path: String,
     pub line: usize,
-    pub what: String,
+    pub message: String,
 }
 
 impl Source {
@@ -37,8 +37,8 @@ impl Source {
         Source { path: path.to_string(), text: text.to_string() }
     }
 
-    pub fn finding(&self, line: usize, what: impl Into<String>) -> Finding {
-        Finding { path: self.path.clone(), line, what: what.into() }
+    pub fn finding(&self, line: usize, message: impl Into<String>) -> Finding {
+        Finding { path: self.path.clone(), line, message: message.into() }
     }
 
     /// The folder below `src/` that the file belongs to (`lib` for lib.rs itself); None outside `src/`.
@@ -72,9 +72,9 @@ impl Source {
 }
 
 /// All Rust files below `folder`, sorted, with paths relative to `root`.
-pub fn read_all(root: &Path, folder: &str) -> Vec<Source> {
+pub fn read_all(root: &Path, subdir: &str) -> Vec<Source> {
     let mut found = Vec::new();
-    let mut todo: Vec<PathBuf> = vec![root.join(folder)];
+    let mut todo: Vec<PathBuf> = vec![root.join(subdir)];
     while let Some(dir) = todo.pop() {
         for entry in std::fs::read_dir(&dir).unwrap() {
             let path = entry.unwrap().path();
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_written_out() {
+    fn use_groups_are_expanded() {
         let source = Source::new("x", "use crate::{a::B, c::{self, d as e, f::*}, g};");
         let (paths, _) = paths_at(&source.tokens(), 1);
         let all: Vec<String> = paths.iter().map(|p| p.segments.join("::")).collect();

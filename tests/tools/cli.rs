@@ -14,7 +14,7 @@ use std::thread;
 
 use redstart::base::quote::split_args;
 
-use crate::bench::redis7_binary;
+use crate::harness::redis7_binary;
 
 pub const CLI: &str = env!("CARGO_BIN_EXE_redis-cli");
 const TRANSCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tools/cli.txt");
@@ -134,12 +134,13 @@ fn each_kind_of_reply_is_printed_as_redis_cli_prints_it() {
             reply.splice(at..at + 5, other.bytes());
         }
     }
-    let (port, real) = (listen(replies).to_string(), redis7_binary("redis-cli"));
+    let (port, redis_tool) = (listen(replies).to_string(), redis7_binary("redis-cli"));
     let bless = std::env::var_os("BLESS").is_some();
     let (mut written, mut wrong) = (head, Vec::new());
     for block in &blocks {
         let ours = block.run(CLI.as_ref(), &port, &other);
-        let theirs = real.as_ref().filter(|_| !block.is_ours()).map(|real| block.run(real, &port, &other));
+        let theirs =
+            redis_tool.as_ref().filter(|_| !block.is_ours()).map(|redis_tool| block.run(redis_tool, &port, &other));
         if bless {
             let input = if block.input.is_empty() { String::new() } else { format!("<{}\n", block.input) };
             written += &format!("{}\n{input}{}\n", block.line, theirs.as_ref().unwrap_or(&ours));

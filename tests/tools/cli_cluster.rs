@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::bench::{Folder, SERVER, Said, redis7_binary};
 use crate::cli::CLI;
+use crate::harness::{ProcessOutput, SERVER, TempDir, redis7_binary};
 
 pub struct Node {
     program: PathBuf,
     port: String,
     bus: String,
     pub process: Option<Child>,
-    folder: Folder,
+    dir: TempDir,
 }
 
 impl Node {
@@ -27,20 +27,20 @@ impl Node {
         loop {
             let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
             let [port, bus] = free.each_ref().map(|listener| listener.local_addr().unwrap().port().to_string());
-            let mut node = Node { program: program.to_owned(), port, bus, process: None, folder: Folder::new() };
+            let mut node = Node { program: program.to_owned(), port, bus, process: None, dir: TempDir::new() };
             drop(free);
-            if node.comes_up() {
+            if node.try_start() {
                 return node;
             }
         }
     }
 
     fn start(&mut self) {
-        assert!(self.comes_up(), "the node at port {} has ended", self.port);
+        assert!(self.try_start(), "the node at port {} has ended", self.port);
     }
 
     /// `false`: it has ended.
-    fn comes_up(&mut self) -> bool {
+    fn try_start(&mut self) -> bool {
         // On a busy machine a node may be silent for seconds, and nearly no test is about those that fail.
         let settings =
             ["--cluster-enabled", "yes", "--cluster-node-timeout", "10000", "--appendonly", "yes", "--save", ""];
@@ -49,14 +49,14 @@ impl Node {
             .args(["--port", &self.port, "--cluster-port", &self.bus])
             .args(settings)
             .args(secrets)
-            .current_dir(self.folder.path())
+            .current_dir(self.dir.path())
             .stdout(Stdio::null())
             .spawn();
         let process = self.process.insert(process.unwrap());
         let own = format!("process_id:{}\r\n", process.id());
         let mut is_up = false;
         wait_until("a node to answer", || {
-            is_up = self.says(&["info", "server"]).contains(&own);
+            is_up = self.call(&["info", "server"]).contains(&own);
             is_up || self.process.as_mut().is_some_and(|process| process.try_wait().unwrap().is_some())
         });
         is_up
@@ -69,20 +69,20 @@ impl Node {
         }
     }
 
-    pub fn place(&self) -> String {
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    pub fn says(&self, args: &[&str]) -> String {
-        cli(&self.folder, &[&["-p", &self.port], args].concat(), "").out.trim_end().to_owned()
+    pub fn call(&self, args: &[&str]) -> String {
+        cli(&self.dir, &[&["-p", &self.port], args].concat(), "").out.trim_end().to_owned()
     }
 
     pub fn id(&self) -> String {
-        self.says(&["cluster", "myid"])
+        self.call(&["cluster", "myid"])
     }
 
-    fn is_well(&self) -> bool {
-        self.says(&["cluster", "info"]).contains("cluster_state:ok")
+    fn is_cluster_ok(&self) -> bool {
+        self.call(&["cluster", "info"]).contains("cluster_state:ok")
     }
 }
 
@@ -92,8 +92,8 @@ impl Drop for Node {
     }
 }
 
-pub fn cli(folder: &Folder, args: &[&str], input: &str) -> Said {
-    folder.run(CLI, &[&["-a", "pw", "--no-auth-warning"], args].concat(), input)
+pub fn cli(dir: &TempDir, args: &[&str], input: &str) -> ProcessOutput {
+    dir.run(CLI, &[&["-a", "pw", "--no-auth-warning"], args].concat(), input)
 }
 
 #[track_caller]
@@ -113,54 +113,57 @@ impl Nodes {
     }
 
     /// The first `count` of them as a cluster of so many replicas each.
-    fn formed(programs: &[&Path], count: usize, replicas: &str) -> Nodes {
+    fn create_cluster(programs: &[&Path], count: usize, replicas: &str) -> Nodes {
         let nodes = Nodes::start(programs);
-        let places: Vec<String> = nodes.0[..count].iter().map(Node::place).collect();
-        let places: Vec<&str> = places.iter().map(String::as_str).collect();
-        nodes.well(&[&["create"], places.as_slice(), &["--cluster-replicas", replicas, "--cluster-yes"]].concat());
-        nodes.until_well(count);
+        let addresses: Vec<String> = nodes.0[..count].iter().map(Node::address).collect();
+        let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
+        nodes.run_ok(&[&["create"], addresses.as_slice(), &["--cluster-replicas", replicas, "--cluster-yes"]].concat());
+        nodes.wait_until_ok(count);
         nodes
     }
 
-    pub fn ours(count: usize, members: usize) -> Nodes {
-        Nodes::formed(&vec![Path::new(SERVER); count], members, "0")
+    pub fn redstart(count: usize, members: usize) -> Nodes {
+        Nodes::create_cluster(&vec![Path::new(SERVER); count], members, "0")
     }
 
-    pub fn until_well(&self, count: usize) {
-        wait_until("the cluster to be up", || self.0[..count].iter().all(Node::is_well));
+    pub fn wait_until_ok(&self, count: usize) {
+        wait_until("the cluster to be up", || self.0[..count].iter().all(Node::is_cluster_ok));
     }
 
-    pub fn until_agreed(&self) {
-        let first = self.0[0].place();
+    pub fn wait_until_agreed(&self) {
+        let first = self.0[0].address();
         wait_until("all to agree", || self.run(&["check", &first], "").code == Some(0));
     }
 
-    pub fn run(&self, args: &[&str], input: &str) -> Said {
-        cli(&self.0[0].folder, &[&["--cluster"], args].concat(), input)
+    pub fn run(&self, args: &[&str], input: &str) -> ProcessOutput {
+        cli(&self.0[0].dir, &[&["--cluster"], args].concat(), input)
     }
 
     /// What it says when all is well.
     #[track_caller]
-    pub fn well(&self, args: &[&str]) -> String {
-        let said = self.run(args, "");
-        assert_eq!(said.code, Some(0), "{args:?}: {}{}", said.out, said.err);
-        said.out
+    pub fn run_ok(&self, args: &[&str]) -> String {
+        let result = self.run(args, "");
+        assert_eq!(result.code, Some(0), "{args:?}: {}{}", result.out, result.err);
+        result.out
     }
 
     /// It fails, and says these words.
     #[track_caller]
-    pub fn refuses(&self, args: &[&str], words: &str) {
-        let said = self.run(args, "");
-        assert!(said.code == Some(1) && [said.out.as_str(), &said.err].concat().contains(words), "{args:?}: {said:?}");
+    pub fn assert_fails(&self, args: &[&str], words: &str) {
+        let result = self.run(args, "");
+        assert!(
+            result.code == Some(1) && [result.out.as_str(), &result.err].concat().contains(words),
+            "{args:?}: {result:?}"
+        );
     }
 
     /// One command, wherever its key is.
-    pub fn ask(&self, args: &[&str]) -> String {
-        self.0[0].says(&[&["-c"], args].concat())
+    pub fn call(&self, args: &[&str]) -> String {
+        self.0[0].call(&[&["-c"], args].concat())
     }
 
     pub fn keys(&self) -> usize {
-        self.0.iter().map(|node| node.says(&["dbsize"]).parse::<usize>().unwrap_or(0)).sum()
+        self.0.iter().map(|node| node.call(&["dbsize"]).parse::<usize>().unwrap_or(0)).sum()
     }
 }
 
@@ -171,7 +174,7 @@ const DATA: &str = "redis.call('set', 'big', string.rep('x', 2000000)) redis.cal
 
 /// What those keys hold, briefly.
 fn summary(nodes: &Nodes) -> Vec<String> {
-    let questions: [&[&str]; 8] = [
+    let commands: [&[&str]; 8] = [
         &["strlen", "big"],
         &["get", "with space\n"],
         &["get", "key:77"],
@@ -181,110 +184,127 @@ fn summary(nodes: &Nodes) -> Vec<String> {
         &["zscore", "zset", "500"],
         &["xlen", "stream"],
     ];
-    let mut answers: Vec<String> = questions.iter().map(|question| nodes.ask(question)).collect();
-    answers.push(nodes.keys().to_string());
-    answers
+    let mut replies: Vec<String> = commands.iter().map(|command| nodes.call(command)).collect();
+    replies.push(nodes.keys().to_string());
+    replies
 }
 
 const EXPECTED: [&str; 9] = ["2000000", "1", "77", "500", "500", "9", "500", "500", "507"];
 
 /// A server that is no node, with the data; `import` reads it.
-fn outsider() -> (Node, String) {
+fn standalone_source() -> (Node, String) {
     let mut node = Node::new(Path::new(SERVER));
     node.kill();
     let process = Command::new(SERVER)
         .args(["--port", &node.port, "--save", "", "--requirepass", "secret"])
-        .current_dir(node.folder.path())
+        .current_dir(node.dir.path())
         .stdout(Stdio::null())
         .spawn();
     node.process = Some(process.unwrap());
-    let ask = |args: &[&str]| node.folder.run(CLI, &[&["-a", "secret", "-p", &node.port], args].concat(), "").out;
-    wait_until("a server to answer", || ask(&["ping"]) == "PONG\n");
-    ask(&["eval", DATA, "0"]);
-    let place = node.place();
-    (node, place)
+    let call = |args: &[&str]| node.dir.run(CLI, &[&["-a", "secret", "-p", &node.port], args].concat(), "").out;
+    wait_until("a server to answer", || call(&["ping"]) == "PONG\n");
+    call(&["eval", DATA, "0"]);
+    let address = node.address();
+    (node, address)
 }
 
 #[test]
-fn a_cluster_is_made_and_looked_at() {
+fn cluster_create_check_info_and_call() {
     let nodes = Nodes::start(&[Path::new(SERVER); 4]);
-    let places: Vec<String> = nodes.0.iter().map(Node::place).collect();
-    let create = ["create", &places[0], &places[1], &places[2]];
-    nodes.refuses(&["create", &places[0], "--cluster-replicas", "1"], "At least 2 nodes are required");
-    let said = nodes.run(&create, "no\n");
-    assert!(said.code == Some(0) && said.out.contains("Master[2] -> Slots 10923 - 16383"), "{said:?}");
-    nodes.refuses(&["check", &places[0]], "[ERR] Not all 16384 slots are covered by nodes.");
-    let said = nodes.run(&create, "yes\n");
-    assert!(said.code == Some(0) && said.out.contains("[OK] All 16384 slots covered."), "{said:?}");
+    let addresses: Vec<String> = nodes.0.iter().map(Node::address).collect();
+    let create = ["create", &addresses[0], &addresses[1], &addresses[2]];
+    nodes.assert_fails(&["create", &addresses[0], "--cluster-replicas", "1"], "At least 2 nodes are required");
+    let result = nodes.run(&create, "no\n");
+    assert!(result.code == Some(0) && result.out.contains("Master[2] -> Slots 10923 - 16383"), "{result:?}");
+    nodes.assert_fails(&["check", &addresses[0]], "[ERR] Not all 16384 slots are covered by nodes.");
+    let result = nodes.run(&create, "yes\n");
+    assert!(result.code == Some(0) && result.out.contains("[OK] All 16384 slots covered."), "{result:?}");
     // Host and port may stand apart.
-    let said = nodes.well(&["check", "127.0.0.1", &nodes.0[2].port]);
-    assert!(said.contains("[OK] All nodes agree about slots configuration."));
-    nodes.refuses(&create, "is not empty");
-    nodes.refuses(&["check", "nowhere"], "you need to pass either a valid address");
-    nodes.refuses(&["reshard"], "Wrong number of arguments");
-    nodes.until_well(3);
-    assert_eq!(nodes.ask(&["set", "foo", "bar"]), "OK");
-    assert!(nodes.well(&["info", &places[1]]).contains("[OK] 1 keys in 3 masters."));
-    assert_eq!(nodes.well(&["call", &places[1], "dbsize"]).lines().filter(|line| line.ends_with(": 1")).count(), 1);
+    let result = nodes.run_ok(&["check", "127.0.0.1", &nodes.0[2].port]);
+    assert!(result.contains("[OK] All nodes agree about slots configuration."));
+    nodes.assert_fails(&create, "is not empty");
+    nodes.assert_fails(&["check", "nowhere"], "you need to pass either a valid address");
+    nodes.assert_fails(&["reshard"], "Wrong number of arguments");
+    nodes.wait_until_ok(3);
+    assert_eq!(nodes.call(&["set", "foo", "bar"]), "OK");
+    assert!(nodes.run_ok(&["info", &addresses[1]]).contains("[OK] 1 keys in 3 masters."));
+    assert_eq!(
+        nodes.run_ok(&["call", &addresses[1], "dbsize"]).lines().filter(|line| line.ends_with(": 1")).count(),
+        1
+    );
 }
 
 #[test]
-fn d21_one_or_two_masters_are_told_what_will_fail_over() {
+fn d21_create_reports_failover_ability_of_small_clusters() {
     let nodes = Nodes::start(&[Path::new(SERVER); 4]);
-    let places: Vec<String> = nodes.0.iter().map(Node::place).collect();
-    let said = nodes.run(&["create", &places[0], &places[1]], "no\n").out;
-    assert!(said.contains("No master has a replica"), "{said}");
-    let all = ["create", &places[0], &places[1], &places[2], &places[3], "--cluster-replicas", "1", "--cluster-yes"];
-    assert!(nodes.well(&all).contains("[OK] Any one node may fail"));
-    wait_until("a verdict without faults", || nodes.run(&["doctor", &places[3]], "").code == Some(0));
-    assert!(nodes.well(&["doctor", &places[3]]).contains("[OK] cluster: a failover is possible"));
+    let addresses: Vec<String> = nodes.0.iter().map(Node::address).collect();
+    let result = nodes.run(&["create", &addresses[0], &addresses[1]], "no\n").out;
+    assert!(result.contains("No master has a replica"), "{result}");
+    let all = [
+        "create",
+        &addresses[0],
+        &addresses[1],
+        &addresses[2],
+        &addresses[3],
+        "--cluster-replicas",
+        "1",
+        "--cluster-yes",
+    ];
+    assert!(nodes.run_ok(&all).contains("[OK] Any one node may fail"));
+    wait_until("a verdict without faults", || nodes.run(&["doctor", &addresses[3]], "").code == Some(0));
+    assert!(nodes.run_ok(&["doctor", &addresses[3]]).contains("[OK] cluster: a failover is possible"));
 }
 
 #[test]
-fn slots_move_with_their_keys_and_back() {
-    moves_slots(&Nodes::ours(4, 3));
+fn reshard_and_rebalance_preserve_keys() {
+    moves_slots(&Nodes::redstart(4, 3));
 }
 
 #[test]
 fn a_mixed_cluster_moves_slots_both_ways() {
     if let Some(redis) = redis7_binary("redis-server") {
         let ours = Path::new(SERVER);
-        moves_slots(&Nodes::formed(&[ours, &redis, ours, &redis], 3, "0"));
+        moves_slots(&Nodes::create_cluster(&[ours, &redis, ours, &redis], 3, "0"));
     }
 }
 
 fn moves_slots(nodes: &Nodes) {
-    let (first, ids) = (nodes.0[0].place(), nodes.0[..3].iter().map(Node::id).collect::<Vec<_>>());
-    let (source, from) = outsider();
+    let (first, ids) = (nodes.0[0].address(), nodes.0[..3].iter().map(Node::id).collect::<Vec<_>>());
+    let (source, from) = standalone_source();
     let import = ["import", &first, "--cluster-from", &from, "--cluster-from-pass", "secret"];
-    nodes.well(&[&import[..], &["--cluster-copy"]].concat());
+    nodes.run_ok(&[&import[..], &["--cluster-copy"]].concat());
     assert_eq!(summary(nodes), EXPECTED);
     // The keys are there already, and are taken away from the source now.
-    nodes.refuses(&import, "BUSYKEY");
-    nodes.well(&[&import[..], &["--cluster-replace"]].concat());
-    assert_eq!(source.folder.run(CLI, &["-a", "secret", "-p", &source.port, "dbsize"], "").out, "0\n");
+    nodes.assert_fails(&import, "BUSYKEY");
+    nodes.run_ok(&[&import[..], &["--cluster-replace"]].concat());
+    assert_eq!(source.dir.run(CLI, &["-a", "secret", "-p", &source.port, "dbsize"], "").out, "0\n");
 
-    let said = nodes.run(&["reshard", &first], &format!("60\n{}\nall\nno\n", ids[0]));
-    assert!(said.code == Some(1) && said.out.contains("Resharding plan:\n    Moving slot "), "{said:?}");
-    let said = nodes.run(&["reshard", &first], &format!("120\n{}\n{}\n{}\ndone\nyes\n", ids[0], ids[1], ids[2]));
-    assert!(said.code == Some(0) && said.out.contains("What is the receiving node ID? "), "{said:?}");
-    assert!(nodes.well(&["info", &first]).contains(" 5581 slots"));
-    nodes.refuses(&["reshard", &first, "--cluster-to", "x", "--cluster-slots", "1"], "is not known or not a master");
+    let result = nodes.run(&["reshard", &first], &format!("60\n{}\nall\nno\n", ids[0]));
+    assert!(result.code == Some(1) && result.out.contains("Resharding plan:\n    Moving slot "), "{result:?}");
+    let result = nodes.run(&["reshard", &first], &format!("120\n{}\n{}\n{}\ndone\nyes\n", ids[0], ids[1], ids[2]));
+    assert!(result.code == Some(0) && result.out.contains("What is the receiving node ID? "), "{result:?}");
+    assert!(nodes.run_ok(&["info", &first]).contains(" 5581 slots"));
+    nodes.assert_fails(
+        &["reshard", &first, "--cluster-to", "x", "--cluster-slots", "1"],
+        "is not known or not a master",
+    );
     let own = ["reshard", &first, "--cluster-to", &ids[0], "--cluster-from", &ids[0], "--cluster-slots", "1"];
-    nodes.refuses(&own, "It is not possible to use the target node as source node.");
+    nodes.assert_fails(&own, "It is not possible to use the target node as source node.");
     assert_eq!(summary(nodes), EXPECTED);
 
-    nodes.well(&["add-node", &nodes.0[3].place(), &first]);
+    nodes.run_ok(&["add-node", &nodes.0[3].address(), &first]);
     let (new, rebalance) = (nodes.0[3].id(), ["rebalance", &first, "--cluster-threshold", "1"]);
-    let said = nodes.well(&[&rebalance[..], &["--cluster-simulate", "--verbose"]].concat());
-    assert!(said.contains("Rebalancing across 3 nodes") && said.contains(&format!("{first} balance is 120 slots\n")));
+    let result = nodes.run_ok(&[&rebalance[..], &["--cluster-simulate", "--verbose"]].concat());
+    assert!(
+        result.contains("Rebalancing across 3 nodes") && result.contains(&format!("{first} balance is 120 slots\n"))
+    );
     let weight = format!("{}=.01", &new[..9]);
-    nodes.well(&[&rebalance[..], &["--cluster-use-empty-primaries", "--cluster-weight", &weight]].concat());
-    nodes.until_agreed();
-    assert!(nodes.well(&["info", &first]).contains(" 54 slots"));
+    nodes.run_ok(&[&rebalance[..], &["--cluster-use-empty-primaries", "--cluster-weight", &weight]].concat());
+    nodes.wait_until_agreed();
+    assert!(nodes.run_ok(&["info", &first]).contains(" 54 slots"));
     assert_eq!(summary(nodes), EXPECTED);
     // Who has lost all slots follows the one that has them now, and may go.
-    nodes.well(&[
+    nodes.run_ok(&[
         "reshard",
         &first,
         "--cluster-from",
@@ -295,251 +315,251 @@ fn moves_slots(nodes: &Nodes) {
         "54",
         "--cluster-yes",
     ]);
-    nodes.until_agreed();
+    nodes.wait_until_agreed();
     assert_eq!(summary(nodes)[..8], EXPECTED[..8]);
-    nodes.well(&["del-node", &first, &new]);
-    assert_eq!(nodes.0[3].says(&["cluster", "nodes"]).lines().count(), 1);
+    nodes.run_ok(&["del-node", &first, &new]);
+    assert_eq!(nodes.0[3].call(&["cluster", "nodes"]).lines().count(), 1);
     assert_eq!(nodes.keys(), 507);
 }
 
 #[test]
-fn half_moved_slots_are_closed_and_keys_on_both_sides_settled() {
-    let nodes = Nodes::ours(3, 3);
-    let (first, ids) = (nodes.0[0].place(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
+fn fix_closes_open_slot_and_resolves_duplicate_keys() {
+    let nodes = Nodes::redstart(3, 3);
+    let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
     let (owner, other) = (&nodes.0[2], &nodes.0[0]);
     // Slot 12182 belongs to the last one.
     for key in ["foo", "{foo}1", "{foo}2", "{foo}3"] {
-        nodes.ask(&["set", key, "value"]);
+        nodes.call(&["set", key, "value"]);
     }
-    nodes.ask(&["sadd", "{foo}set", "a", "b", "c"]);
+    nodes.call(&["sadd", "{foo}set", "a", "b", "c"]);
     let open = || {
-        assert_eq!(other.says(&["cluster", "setslot", "12182", "importing", &ids[2]]), "OK");
-        assert_eq!(owner.says(&["cluster", "setslot", "12182", "migrating", &ids[0]]), "OK");
+        assert_eq!(other.call(&["cluster", "setslot", "12182", "importing", &ids[2]]), "OK");
+        assert_eq!(owner.call(&["cluster", "setslot", "12182", "migrating", &ids[0]]), "OK");
     };
     let migrate = |more: &[&str], keys: &[&str]| {
         let to = ["migrate", "127.0.0.1", &other.port, "", "0", "5000"];
-        owner.says(&[&to[..], more, &["auth", "pw", "keys"], keys].concat())
+        owner.call(&[&to[..], more, &["auth", "pw", "keys"], keys].concat())
     };
     open();
     assert_eq!(migrate(&[], &["foo", "{foo}1"]), "OK");
     // As a MIGRATE leaves it that was cut off.
     assert_eq!(migrate(&["copy"], &["{foo}2", "{foo}set"]), "OK");
-    nodes.refuses(&["check", &first], "[WARNING] The following slots are open: 12182.");
-    nodes.refuses(&["reshard", &first], "Please fix your cluster problems before resharding");
-    let said = nodes.well(&["fix", &first]);
-    assert!(said.contains(">>> Case 1: Moving slot 12182") && said.contains("*** Target key exists"), "{said}");
-    assert_eq!((other.says(&["dbsize"]), owner.says(&["dbsize"])), ("5".to_owned(), "0".to_owned()));
-    nodes.until_agreed();
+    nodes.assert_fails(&["check", &first], "[WARNING] The following slots are open: 12182.");
+    nodes.assert_fails(&["reshard", &first], "Please fix your cluster problems before resharding");
+    let result = nodes.run_ok(&["fix", &first]);
+    assert!(result.contains(">>> Case 1: Moving slot 12182") && result.contains("*** Target key exists"), "{result}");
+    assert_eq!((other.call(&["dbsize"]), owner.call(&["dbsize"])), ("5".to_owned(), "0".to_owned()));
+    nodes.wait_until_agreed();
 
     // Two values for one key: somebody has to choose.
     let (owner, other) = (other, owner);
-    assert_eq!(other.says(&["cluster", "setslot", "12182", "importing", &ids[0]]), "OK");
-    assert_eq!(owner.says(&["cluster", "setslot", "12182", "migrating", &ids[2]]), "OK");
+    assert_eq!(other.call(&["cluster", "setslot", "12182", "importing", &ids[0]]), "OK");
+    assert_eq!(owner.call(&["cluster", "setslot", "12182", "migrating", &ids[2]]), "OK");
     let to = ["migrate", "127.0.0.1", &other.port, "", "0", "5000", "copy", "auth", "pw", "keys", "foo"];
-    assert_eq!(owner.says(&to), "OK");
-    assert_eq!(owner.says(&["set", "foo", "newer"]), "OK");
-    nodes.refuses(&["fix", &first], "    - foo");
-    nodes.well(&["fix", &first, "--cluster-replace"]);
-    nodes.until_well(3);
-    assert_eq!((nodes.ask(&["get", "foo"]), nodes.keys()), ("newer".to_owned(), 5));
+    assert_eq!(owner.call(&to), "OK");
+    assert_eq!(owner.call(&["set", "foo", "newer"]), "OK");
+    nodes.assert_fails(&["fix", &first], "    - foo");
+    nodes.run_ok(&["fix", &first, "--cluster-replace"]);
+    nodes.wait_until_ok(3);
+    assert_eq!((nodes.call(&["get", "foo"]), nodes.keys()), ("newer".to_owned(), 5));
 }
 
 #[test]
-fn many_open_slots_are_closed_together() {
-    let nodes = Nodes::ours(3, 3);
-    let (first, ids) = (nodes.0[0].place(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
+fn fix_closes_many_open_slots() {
+    let nodes = Nodes::redstart(3, 3);
+    let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
     let fill = "for i = 1, 3000 do redis.pcall('set', 'key:' .. i, i) end";
-    nodes.0.iter().for_each(|node| drop(node.says(&["eval", fill, "0"])));
+    nodes.0.iter().for_each(|node| drop(node.call(&["eval", fill, "0"])));
     // A node that was busy for too long may count as failed, and the next one has taken nothing then.
-    nodes.until_agreed();
+    nodes.wait_until_agreed();
     let keys = nodes.keys();
     assert!(keys > 500);
     // As a reshard leaves them that ends early: some are open at both ends, others at one.
     let open = |node: &Node, slots: std::ops::Range<u32>, state: &str| {
         let count = slots.len();
-        let orders: String = slots.map(|slot| format!("cluster setslot {slot} {state}\n")).collect();
-        assert_eq!(cli(&node.folder, &["-p", &node.port], &orders).out, "OK\n".repeat(count));
+        let commands: String = slots.map(|slot| format!("cluster setslot {slot} {state}\n")).collect();
+        assert_eq!(cli(&node.dir, &["-p", &node.port], &commands).out, "OK\n".repeat(count));
     };
     open(&nodes.0[1], 0..150, &format!("importing {}", ids[0]));
     open(&nodes.0[0], 0..100, &format!("migrating {}", ids[1]));
     open(&nodes.0[0], 200..230, &format!("migrating {}", ids[2]));
-    let said = nodes.well(&["fix", &first]);
-    let count = |text: &str| said.lines().filter(|line| line.contains(text)).count();
+    let result = nodes.run_ok(&["fix", &first]);
+    let count = |text: &str| result.lines().filter(|line| line.contains(text)).count();
     assert_eq!(["Fixing open slot", "Case 1: ", "Case 2: ", "Case 4: "].map(count), [180, 100, 50, 30]);
-    nodes.until_agreed();
-    assert!(nodes.well(&["info", &first]).contains(" 5361 slots") && nodes.keys() == keys);
+    nodes.wait_until_agreed();
+    assert!(nodes.run_ok(&["info", &first]).contains(" 5361 slots") && nodes.keys() == keys);
 }
 
 #[test]
-fn slots_without_an_owner_get_one() {
-    let mut nodes = Nodes::ours(3, 3);
-    let first = nodes.0[0].place();
-    nodes.ask(&["set", "foo", "1"]);
+fn fix_assigns_uncovered_slots() {
+    let mut nodes = Nodes::redstart(3, 3);
+    let first = nodes.0[0].address();
+    nodes.call(&["set", "foo", "1"]);
     let forget = |slots: &[&str]| {
         for node in &nodes.0 {
-            node.says(&[&["cluster", "delslots"], slots].concat());
+            node.call(&[&["cluster", "delslots"], slots].concat());
         }
     };
     forget(&["12182", "12183", "12184"]);
     // It asks in spite of --cluster-yes.
-    nodes.refuses(&["fix", &first, "--cluster-yes"], "Fix these slots by covering with a random node?");
-    let said = nodes.run(&["fix", &first], "yes\nyes\n");
-    assert!(said.code == Some(0) && said.out.contains("have keys in just one node:\n[12182]"), "{said:?}");
-    nodes.until_well(3);
-    nodes.until_agreed();
-    assert_eq!(nodes.ask(&["get", "foo"]), "1");
+    nodes.assert_fails(&["fix", &first, "--cluster-yes"], "Fix these slots by covering with a random node?");
+    let result = nodes.run(&["fix", &first], "yes\nyes\n");
+    assert!(result.code == Some(0) && result.out.contains("have keys in just one node:\n[12182]"), "{result:?}");
+    nodes.wait_until_ok(3);
+    nodes.wait_until_agreed();
+    assert_eq!(nodes.call(&["get", "foo"]), "1");
     assert!(
-        nodes.well(&["check", &first, "--cluster-search-multiple-owners"]).contains("[OK] No multiple owners found.")
+        nodes.run_ok(&["check", &first, "--cluster-search-multiple-owners"]).contains("[OK] No multiple owners found.")
     );
 
     // The slots of a master that is away are not free.
     nodes.0[2].kill();
-    nodes.refuses(&["fix", &first], "--cluster-fix-with-unreachable-masters");
+    nodes.assert_fails(&["fix", &first], "--cluster-fix-with-unreachable-masters");
     nodes.0[2].start();
-    nodes.until_well(3);
-    nodes.well(&["check", &first]);
+    nodes.wait_until_ok(3);
+    nodes.run_ok(&["check", &first]);
 }
 
 #[test]
-fn a_node_that_dies_while_slots_move_costs_no_key() {
-    let mut nodes = Nodes::ours(3, 3);
-    let (first, ids) = (nodes.0[0].place(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
-    nodes.ask(&["set", "{06S}", "1"]);
+fn target_crash_during_reshard_loses_no_key() {
+    let mut nodes = Nodes::redstart(3, 3);
+    let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
+    nodes.call(&["set", "{06S}", "1"]);
     for node in &nodes.0 {
         let fill = "local n = 0 for i = 1, 60000 do local r = redis.pcall('set', 'key:' .. i, i) if not r.err then n = n + 1 end end return n";
-        node.says(&["eval", fill, "0"]);
+        node.call(&["eval", fill, "0"]);
     }
     // A node that was busy for so long may count as failed.
-    nodes.until_agreed();
+    nodes.wait_until_agreed();
     let count = nodes.keys();
     let mut command = Command::new(CLI);
     command.args(["-a", "pw", "--cluster", "reshard", &first, "--cluster-from", &ids[0], "--cluster-to", &ids[2]]);
     command.args(["--cluster-slots", "5000", "--cluster-yes"]).stdout(Stdio::null()).stderr(Stdio::piped());
     let reshard = command.spawn().unwrap();
-    wait_until("some keys to have come", || nodes.0[0].says(&["cluster", "countkeysinslot", "20"]) == "0");
+    wait_until("some keys to have come", || nodes.0[0].call(&["cluster", "countkeysinslot", "20"]) == "0");
     nodes.0[2].kill();
-    let said = reshard.wait_with_output().unwrap();
-    assert_eq!(said.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&said.stderr).contains("--cluster fix 127.0.0.1:"), "{said:?}");
+    let result = reshard.wait_with_output().unwrap();
+    assert_eq!(result.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&result.stderr).contains("--cluster fix 127.0.0.1:"), "{result:?}");
     nodes.0[2].start();
-    nodes.until_well(3);
-    nodes.well(&["fix", &first]);
+    nodes.wait_until_ok(3);
+    nodes.run_ok(&["fix", &first]);
     assert_eq!(nodes.keys(), count);
-    nodes.until_agreed();
+    nodes.wait_until_agreed();
 }
 
 #[test]
-fn what_many_orders_at_once_have_changed_outlives_the_process() {
-    let mut nodes = Nodes::ours(3, 3);
+fn pipelined_setslot_changes_survive_a_crash() {
+    let mut nodes = Nodes::redstart(3, 3);
     let (owner, count) = (nodes.0[2].id(), 200);
-    let orders: String =
+    let commands: String =
         (16000..16000 + count).map(|slot| format!("CLUSTER SETSLOT {slot} IMPORTING {owner}\r\n")).collect();
-    let mut stream = TcpStream::connect(nodes.0[0].place()).unwrap();
-    stream.write_all(format!("AUTH pw\r\n{orders}").as_bytes()).unwrap();
+    let mut stream = TcpStream::connect(nodes.0[0].address()).unwrap();
+    stream.write_all(format!("AUTH pw\r\n{commands}").as_bytes()).unwrap();
     let mut replies = vec![0; "+OK\r\n".len() * (count + 1)];
     stream.read_exact(&mut replies).unwrap();
     nodes.0[0].kill();
     assert_eq!(String::from_utf8(replies).unwrap(), "+OK\r\n".repeat(count + 1));
     nodes.0[0].start();
-    assert_eq!(nodes.0[0].says(&["cluster", "nodes"]).matches("-<-").count(), count);
+    assert_eq!(nodes.0[0].call(&["cluster", "nodes"]).matches("-<-").count(), count);
 }
 
 #[test]
-fn a_node_that_has_gone_comes_back_as_a_replica() {
+fn deleted_node_can_be_added_again() {
     let program = redis7_binary("redis-server").unwrap_or_else(|| SERVER.into());
-    let nodes = Nodes::formed(&[program.as_path(); 4], 3, "0");
-    let (first, last) = (nodes.0[0].place(), nodes.0[3].place());
+    let nodes = Nodes::create_cluster(&[program.as_path(); 4], 3, "0");
+    let (first, last) = (nodes.0[0].address(), nodes.0[3].address());
     let add = |more: &[&str]| {
         let begun = Instant::now();
-        nodes.well(&[&["add-node", &last, &first], more].concat());
+        nodes.run_ok(&[&["add-node", &last, &first], more].concat());
         // Nodes of 7.0.15 do not listen to talk of one that has gone for a minute.
         assert!(begun.elapsed() < Duration::from_secs(50));
     };
     for _ in 0..2 {
         add(&[]);
         // All have heard of it, and give it slots.
-        nodes.well(&["rebalance", &first, "--cluster-use-empty-masters"]);
-        nodes.until_agreed();
-        nodes.well(&["rebalance", &first, "--cluster-weight", &format!("{}=0", nodes.0[3].id())]);
-        nodes.until_agreed();
-        nodes.well(&["del-node", &first, &nodes.0[3].id()]);
+        nodes.run_ok(&["rebalance", &first, "--cluster-use-empty-masters"]);
+        nodes.wait_until_agreed();
+        nodes.run_ok(&["rebalance", &first, "--cluster-weight", &format!("{}=0", nodes.0[3].id())]);
+        nodes.wait_until_agreed();
+        nodes.run_ok(&["del-node", &first, &nodes.0[3].id()]);
     }
     add(&["--cluster-slave"]);
-    wait_until("it to follow", || nodes.0[3].says(&["role"]).starts_with("slave"));
+    wait_until("it to follow", || nodes.0[3].call(&["role"]).starts_with("slave"));
 }
 
 #[test]
-fn nodes_come_with_functions_and_go() {
-    let nodes = Nodes::ours(5, 3);
-    let (first, places) = (nodes.0[0].place(), nodes.0.iter().map(Node::place).collect::<Vec<_>>());
+fn add_node_copies_functions_and_del_node_reassigns_replicas() {
+    let nodes = Nodes::redstart(5, 3);
+    let (first, addresses) = (nodes.0[0].address(), nodes.0.iter().map(Node::address).collect::<Vec<_>>());
     let library = "#!lua name=one\nredis.register_function('f', function() return 1 end)";
-    nodes.well(&["call", &first, "function", "load", library]);
-    assert!(nodes.well(&["add-node", &places[3], &first]).contains("[OK] New node added correctly."));
-    assert!(nodes.0[3].says(&["function", "list"]).contains("one"));
-    nodes.0[4].says(&["function", "load", library]);
-    nodes.refuses(&["add-node", &places[4], &first], "New node already contains functions");
-    nodes.0[4].says(&["function", "flush"]);
+    nodes.run_ok(&["call", &first, "function", "load", library]);
+    assert!(nodes.run_ok(&["add-node", &addresses[3], &first]).contains("[OK] New node added correctly."));
+    assert!(nodes.0[3].call(&["function", "list"]).contains("one"));
+    nodes.0[4].call(&["function", "load", library]);
+    nodes.assert_fails(&["add-node", &addresses[4], &first], "New node already contains functions");
+    nodes.0[4].call(&["function", "flush"]);
     let id = nodes.0[3].id();
-    nodes.refuses(
-        &["add-node", &places[4], &first, "--cluster-replica", "--cluster-primary-id", "x"],
+    nodes.assert_fails(
+        &["add-node", &addresses[4], &first, "--cluster-replica", "--cluster-primary-id", "x"],
         "No such master ID x",
     );
-    nodes.well(&["add-node", &places[4], &first, "--cluster-slave", "--cluster-master-id", &id]);
-    wait_until("it to follow", || nodes.0[4].says(&["cluster", "nodes"]).contains(&format!("myself,slave {id}")));
-    nodes.refuses(&["del-node", &first, &nodes.0[1].id()], "is not empty! Reshard data away and try again.");
+    nodes.run_ok(&["add-node", &addresses[4], &first, "--cluster-slave", "--cluster-master-id", &id]);
+    wait_until("it to follow", || nodes.0[4].call(&["cluster", "nodes"]).contains(&format!("myself,slave {id}")));
+    nodes.assert_fails(&["del-node", &first, &nodes.0[1].id()], "is not empty! Reshard data away and try again.");
     // Its replica gets another master.
-    assert!(nodes.well(&["del-node", &first, &id]).contains(" as replica of "));
-    assert_eq!(nodes.0[3].says(&["cluster", "nodes"]).lines().count(), 1);
-    assert!(!nodes.0[4].says(&["cluster", "nodes"]).contains(&format!("slave {id}")));
+    assert!(nodes.run_ok(&["del-node", &first, &id]).contains(" as replica of "));
+    assert_eq!(nodes.0[3].call(&["cluster", "nodes"]).lines().count(), 1);
+    assert!(!nodes.0[4].call(&["cluster", "nodes"]).contains(&format!("slave {id}")));
 }
 
 #[test]
 fn del_node_removes_a_dead_node_unless_it_owns_slots() {
-    let mut nodes = Nodes::ours(4, 3);
-    let (first, owner, empty) = (nodes.0[0].place(), nodes.0[2].id(), nodes.0[3].id());
-    nodes.well(&["add-node", &nodes.0[3].place(), &first]);
+    let mut nodes = Nodes::redstart(4, 3);
+    let (first, owner, empty) = (nodes.0[0].address(), nodes.0[2].id(), nodes.0[3].id());
+    nodes.run_ok(&["add-node", &nodes.0[3].address(), &first]);
     nodes.0[3].kill();
-    assert!(nodes.well(&["del-node", &first, &empty]).contains("is unreachable and was not reset"));
-    assert!(nodes.0[..3].iter().all(|node| !node.says(&["cluster", "nodes"]).contains(&empty)));
-    nodes.refuses(&["del-node", &first, &empty], "No such node ID");
+    assert!(nodes.run_ok(&["del-node", &first, &empty]).contains("is unreachable and was not reset"));
+    assert!(nodes.0[..3].iter().all(|node| !node.call(&["cluster", "nodes"]).contains(&empty)));
+    nodes.assert_fails(&["del-node", &first, &empty], "No such node ID");
     nodes.0[2].kill();
-    nodes.refuses(&["del-node", &first, &owner], "is unreachable and still owns slots");
+    nodes.assert_fails(&["del-node", &first, &owner], "is unreachable and still owns slots");
 }
 
 #[test]
 fn a_backup_has_the_data_of_each_master() {
-    let nodes = Nodes::ours(3, 3);
-    let (first, folder) = (nodes.0[0].place(), &nodes.0[0].folder);
-    nodes.ask(&["set", "foo", "1"]);
-    folder.write("file", b"");
-    nodes.refuses(&["backup", &first, "file/backup"], "Could not create the backup directory");
-    nodes.well(&["backup", &first, "new/nested"]);
-    assert!(folder.path().join("new/nested/nodes.json").exists());
-    std::fs::create_dir(folder.path().join("kept")).unwrap();
-    assert!(nodes.well(&["backup", &first, "kept"]).contains("[OK] Backup created into: kept"));
-    let text = String::from_utf8(folder.read("kept/nodes.json")).unwrap();
+    let nodes = Nodes::redstart(3, 3);
+    let (first, dir) = (nodes.0[0].address(), &nodes.0[0].dir);
+    nodes.call(&["set", "foo", "1"]);
+    dir.write("file", b"");
+    nodes.assert_fails(&["backup", &first, "file/backup"], "Could not create the backup directory");
+    nodes.run_ok(&["backup", &first, "new/nested"]);
+    assert!(dir.path().join("new/nested/nodes.json").exists());
+    std::fs::create_dir(dir.path().join("kept")).unwrap();
+    assert!(nodes.run_ok(&["backup", &first, "kept"]).contains("[OK] Backup created into: kept"));
+    let text = String::from_utf8(dir.read("kept/nodes.json")).unwrap();
     assert!(text.contains("\"slots\": [[10923,16383]],\n    \"slots_count\": 5461,"), "{text}");
     for node in &nodes.0 {
         let name = format!("kept/redis-node-127.0.0.1-{}-{}.rdb", node.port, node.id());
-        assert!(folder.read(&name).starts_with(b"REDIS"));
+        assert!(dir.read(&name).starts_with(b"REDIS"));
     }
 }
 
 #[test]
-fn the_doctor_finds_what_is_wrong() {
-    let nodes = Nodes::ours(3, 3);
-    let first = nodes.0[0].place();
-    nodes.0[1].says(&["config", "set", "masterauth", ""]);
+fn cluster_doctor_reports_problems() {
+    let nodes = Nodes::redstart(3, 3);
+    let first = nodes.0[0].address();
+    nodes.0[1].call(&["config", "set", "masterauth", ""]);
     assert!(!nodes.run(&["doctor", &first], "").out.contains("masterauth"), "its own password serves");
-    nodes.0[1].says(&["config", "set", "masterauth", "other"]);
-    let said = nodes.run(&["doctor", &first], "");
-    assert_eq!(said.code, Some(1));
+    nodes.0[1].call(&["config", "set", "masterauth", "other"]);
+    let result = nodes.run(&["doctor", &first], "");
+    assert_eq!(result.code, Some(1));
     for fault in ["It has no replica that answers", "masterauth is not the password", "none has a replica"] {
-        assert!(said.out.contains(fault), "{fault}: {}", said.out);
+        assert!(result.out.contains(fault), "{fault}: {}", result.out);
     }
     let (id, to) = (nodes.0[0].id(), nodes.0[1].id());
     let args =
         ["reshard", &first, "--cluster-from", &id, "--cluster-to", &to, "--cluster-slots", "200", "--cluster-yes"];
-    nodes.well(&args);
+    nodes.run_ok(&args);
     assert!(nodes.run(&["doctor", &first], "").out.contains("Slots are uneven, from 5261 to 5662 a master"));
 }

@@ -6,23 +6,23 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::bench::{SERVER, redis7_binary};
 use crate::cli::CLI;
 use crate::cli_modes::Server;
+use crate::harness::{SERVER, redis7_binary};
 
 const COMMANDS: &str = include_str!("commands.txt");
 const REPLIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tools/commands.replies");
-const FORMS: [&str; 5] = ["--raw", "--no-raw", "--csv", "--json", "--quoted-json"];
+const FORMATS: [&str; 5] = ["--raw", "--no-raw", "--csv", "--json", "--quoted-json"];
 
 /// All that a program prints, but how long something took.
-fn printed(program: &Path, server: &Server, form: &str, protocol: &str) -> String {
+fn printed(program: &Path, server: &Server, format: &str, protocol: &str) -> String {
     let input: String =
         COMMANDS.lines().filter(|line| !line.starts_with('#')).map(|line| format!("{line}\n")).collect();
-    server.folder.run(CLI, &["-s", "s", "FLUSHALL"], "");
-    let said = server.folder.run(program, &["-s", "s", protocol, form], &input);
-    assert_eq!((said.code, said.err.as_str()), (Some(0), ""), "{program:?} {protocol} {form}");
+    server.dir.run(CLI, &["-s", "s", "FLUSHALL"], "");
+    let result = server.dir.run(program, &["-s", "s", protocol, format], &input);
+    assert_eq!((result.code, result.err.as_str()), (Some(0), ""), "{program:?} {protocol} {format}");
     let is_time = |line: &&str| line.starts_with('(') && line.ends_with("s)") && line.as_bytes()[1].is_ascii_digit();
-    said.out.split_inclusive('\n').filter(|line| !is_time(&line.trim_end())).collect()
+    result.out.split_inclusive('\n').filter(|line| !is_time(&line.trim_end())).collect()
 }
 
 /// The first lines that differ.
@@ -43,22 +43,22 @@ fn all_replies_are_printed_as_redis_cli_prints_them() {
     let servers: Vec<PathBuf> = [Some(SERVER.into()), redis7_binary("redis-server")].into_iter().flatten().collect();
     let programs: Vec<PathBuf> = [Some(CLI.into()), redis7_binary("redis-cli")].into_iter().flatten().collect();
     let servers: Vec<Server> =
-        servers.iter().map(|program| Server::of(program, &["--enable-debug-command", "yes"])).collect();
-    let kept = printed(&programs[0], &servers[0], "--no-raw", "-3");
+        servers.iter().map(|program| Server::with_program(program, &["--enable-debug-command", "yes"])).collect();
+    let actual = printed(&programs[0], &servers[0], "--no-raw", "-3");
     if std::env::var_os("BLESS").is_some() {
-        std::fs::write(REPLIES, &kept).unwrap();
+        std::fs::write(REPLIES, &actual).unwrap();
     }
-    let known = std::fs::read_to_string(REPLIES).unwrap();
-    assert!(kept == known, "{}", difference(&kept, &known));
-    for form in FORMS {
+    let expected = std::fs::read_to_string(REPLIES).unwrap();
+    assert!(actual == expected, "{}", difference(&actual, &expected));
+    for format in FORMATS {
         for protocol in ["-2", "-3"] {
-            let ours = printed(&programs[0], &servers[0], form, protocol);
+            let ours = printed(&programs[0], &servers[0], format, protocol);
             for (program, server) in
                 programs.iter().flat_map(|program| servers.iter().map(move |server| (program, server)))
             {
-                let other = printed(program, server, form, protocol);
-                let name = server.folder.path();
-                assert!(ours == other, "{protocol} {form}, {program:?}, {name:?}: {}", difference(&ours, &other));
+                let other = printed(program, server, format, protocol);
+                let name = server.dir.path();
+                assert!(ours == other, "{protocol} {format}, {program:?}, {name:?}: {}", difference(&ours, &other));
             }
         }
     }

@@ -6,28 +6,28 @@
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use crate::bench::{SERVER, Said, redis7_binary};
 use crate::cli::CLI;
 use crate::cli_modes::Server;
 use crate::cli_prompt::start;
+use crate::harness::{ProcessOutput, SERVER, redis7_binary};
 
 const SCRIPT: &[u8] = b"local a = KEYS[1]\nredis.call('set', a, ARGV[1])\nredis.debug('seen', a)\nreturn {1, a}\n";
 
 /// A server, and a port of it: on a socket that of 7.0.15 crashes when a session ends.
 fn listening(program: &Path) -> (Server, String) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
-    (Server::of(program, &["--port", &port]), port)
+    (Server::with_program(program, &["--port", &port]), port)
 }
 
-fn debug(program: &Path, (server, port): &(Server, String), options: &[&str], lines: &str) -> Said {
-    server.folder.write("a.lua", SCRIPT);
-    server.folder.write("bad.lua", b"return (");
-    server.folder.run(CLI, &["-s", "s", "FLUSHALL"], "");
-    server.folder.run(program, &[&["-p", port], options].concat(), lines)
+fn debug(program: &Path, (server, port): &(Server, String), options: &[&str], lines: &str) -> ProcessOutput {
+    server.dir.write("a.lua", SCRIPT);
+    server.dir.write("bad.lua", b"return (");
+    server.dir.run(CLI, &["-s", "s", "FLUSHALL"], "");
+    server.dir.run(program, &[&["-p", port], options].concat(), lines)
 }
 
 #[test]
-fn a_script_is_debugged_as_redis_cli_does_it() {
+fn ldb_output_matches_redis_cli() {
     let (redis, cli) = (redis7_binary("redis-server"), redis7_binary("redis-cli"));
     let servers: Vec<(Server, String)> =
         [Some(PathBuf::from(SERVER)), redis].iter().flatten().map(|program| listening(program)).collect();
@@ -53,39 +53,45 @@ fn a_script_is_debugged_as_redis_cli_does_it() {
 }
 
 #[test]
-fn what_cannot_be_debugged_says_so() {
+fn ldb_reports_errors_at_session_start() {
     let server = listening(SERVER.as_ref());
-    let said = debug(CLI.as_ref(), &server, &["--ldb", "--eval", "bad.lua"], "c\n");
-    assert!(said.out.contains("\nEval debugging session can't start:\n(error) ERR Error compiling script"), "{said:?}");
-    let said = debug(CLI.as_ref(), &server, &["--ldb", "--eval", "none.lua"], "");
-    assert_eq!((said.code, said.err.as_str()), (Some(1), "Can't open file 'none.lua': No such file or directory\n"));
-    let said = server.0.folder.run(CLI, &["-s", "nowhere", "--ldb", "--eval", "a.lua"], "");
-    assert!(said.code == Some(1) && said.err.starts_with("Could not connect to Redis at nowhere"), "{said:?}");
+    let result = debug(CLI.as_ref(), &server, &["--ldb", "--eval", "bad.lua"], "c\n");
+    assert!(
+        result.out.contains("\nEval debugging session can't start:\n(error) ERR Error compiling script"),
+        "{result:?}"
+    );
+    let result = debug(CLI.as_ref(), &server, &["--ldb", "--eval", "none.lua"], "");
+    assert_eq!(
+        (result.code, result.err.as_str()),
+        (Some(1), "Can't open file 'none.lua': No such file or directory\n")
+    );
+    let result = server.0.dir.run(CLI, &["-s", "nowhere", "--ldb", "--eval", "a.lua"], "");
+    assert!(result.code == Some(1) && result.err.starts_with("Could not connect to Redis at nowhere"), "{result:?}");
 }
 
 #[test]
-fn a_person_debugs_at_a_prompt() {
+fn ldb_works_at_interactive_prompt() {
     let (server, port) = listening(SERVER.as_ref());
-    server.folder.write("a.lua", SCRIPT);
-    let begin = || start(&server.folder, &["-p", &port, "--ldb", "--eval", "a.lua", "k", ",", "x y"]);
+    server.dir.write("a.lua", SCRIPT);
+    let begin = || start(&server.dir, &["-p", &port, "--ldb", "--eval", "a.lua", "k", ",", "x y"]);
     let (mut child, mut terminal) = begin();
-    terminal.until("-> 1   local a = KEYS[1]");
-    let mut say = |line: &str, shown: &[&str]| {
-        terminal.until("lua debugger> ");
+    terminal.read_until("-> 1   local a = KEYS[1]");
+    let mut enter_line = |line: &str, shown: &[&str]| {
+        terminal.read_until("lua debugger> ");
         terminal.type_in(&format!("{line}\r"));
-        shown.iter().for_each(|text| drop(terminal.until(text)));
+        shown.iter().for_each(|text| drop(terminal.read_until(text)));
     };
-    say("step", &["-> 2   redis.call('set', a, ARGV[1])"]);
-    say("print a", &["<value> \"k\""]);
-    say("break 4", &["#4   return {1, a}"]);
-    say("continue", &["<debug> line 3: \"seen\", \"k\"", "stop reason = break point", "->#4   return {1, a}"]);
-    say("abort", &["ERR script aborted", "(Lua debugging session ended -- dataset changes rolled back)"]);
-    terminal.until(&format!("127.0.0.1:{port}> "));
+    enter_line("step", &["-> 2   redis.call('set', a, ARGV[1])"]);
+    enter_line("print a", &["<value> \"k\""]);
+    enter_line("break 4", &["#4   return {1, a}"]);
+    enter_line("continue", &["<debug> line 3: \"seen\", \"k\"", "stop reason = break point", "->#4   return {1, a}"]);
+    enter_line("abort", &["ERR script aborted", "(Lua debugging session ended -- dataset changes rolled back)"]);
+    terminal.read_until(&format!("127.0.0.1:{port}> "));
     terminal.type_in("exists k\r");
-    terminal.until("(integer) 0");
+    terminal.read_until("(integer) 0");
     terminal.type_in("restart\r");
-    terminal.until("-> 1   local a = KEYS[1]");
-    terminal.until("lua debugger> ");
+    terminal.read_until("-> 1   local a = KEYS[1]");
+    terminal.read_until("lua debugger> ");
     terminal.type_in("quit\r");
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }

@@ -8,8 +8,8 @@ use crate::cli_modes::Server;
 
 /// Runs redis-cli with the file `input` as standard input. Returns the exit code and all output.
 fn run(server: &Server, args: &[&str], env: &[(&str, &str)], input: &[u8]) -> (Option<i32>, String) {
-    let dir = server.folder.path();
-    server.folder.write("input", input);
+    let dir = server.dir.path();
+    server.dir.write("input", input);
     let mut command = Command::new(CLI);
     command.args(["-s", "s"]).args(args).current_dir(dir).env("HOME", dir).envs(env.iter().copied());
     let output = command.stdin(File::open(dir.join("input")).unwrap()).output().unwrap();
@@ -31,12 +31,12 @@ fn cli_runs_the_first_command_after_a_byte_order_mark() {
     ] {
         let (code, output) = run(&server, args, env, input.as_bytes());
         assert!(code == Some(0) && !output.contains("ERR"), "{args:?}: {output}");
-        assert_eq!(server.says(&["-n", "2", "getdel", "a"]), "1\n", "{args:?} {input:?}");
+        assert_eq!(server.call(&["-n", "2", "getdel", "a"]), "1\n", "{args:?} {input:?}");
     }
     assert!(run(&server, &["--pipe"], &[], "\u{feff}".as_bytes()).1.contains("errors: 0, replies: 0"));
-    server.folder.write(".redisclirc", "\u{feff}:set nohints\r\n".as_bytes());
+    server.dir.write(".redisclirc", "\u{feff}:set nohints\r\n".as_bytes());
     assert!(run(&server, &[], &prompt, b":get hints\n").1.contains(":get hints\n0\n"));
-    server.folder.write("script.lua", b"return 'finished'");
+    server.dir.write("script.lua", b"return 'finished'");
     let (_, output) = run(&server, &["--ldb", "--eval", "script.lua"], &[], "\u{feff}continue\n".as_bytes());
     assert!(output.contains("session ended"), "{output}");
 }
@@ -47,7 +47,7 @@ fn cli_keeps_a_byte_order_mark_in_values() {
     run(&server, &["-x", "set", "a"], &[], "\u{feff}1".as_bytes());
     run(&server, &["--pipe"], &[], "*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$4\r\n\u{feff}2\r\n".as_bytes());
     run(&server, &[], &[], "SET c \u{feff}3\n".as_bytes());
-    assert_eq!(server.says(&["mget", "a", "b", "c"]), "\u{feff}1\n\u{feff}2\n\u{feff}3\n");
+    assert_eq!(server.call(&["mget", "a", "b", "c"]), "\u{feff}1\n\u{feff}2\n\u{feff}3\n");
 }
 
 #[test]

@@ -5,40 +5,40 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::bench::{CHECK_DUMP, Folder, SERVER, Said};
 use crate::cli::{CLI, Replies, listen};
+use crate::harness::{CHECK_DUMP, ProcessOutput, SERVER, TempDir};
 
 pub struct Server {
-    pub folder: Folder,
+    pub dir: TempDir,
     process: Child,
 }
 
 impl Server {
     pub fn start() -> Server {
-        Server::of(Path::new(SERVER), &["--repl-diskless-sync-delay", "0"])
+        Server::with_program(Path::new(SERVER), &["--repl-diskless-sync-delay", "0"])
     }
 
     /// One that listens at the socket `s` of its folder.
-    pub fn of(program: &Path, more: &[&str]) -> Server {
-        let folder = Folder::new();
-        let args = [&["--port", "0", "--unixsocket", "s", "--save", ""], more].concat();
+    pub fn with_program(program: &Path, extra_args: &[&str]) -> Server {
+        let dir = TempDir::new();
+        let args = [&["--port", "0", "--unixsocket", "s", "--save", ""], extra_args].concat();
         let mut process =
-            Command::new(program).args(args).current_dir(folder.path()).stdout(Stdio::piped()).spawn().unwrap();
+            Command::new(program).args(args).current_dir(dir.path()).stdout(Stdio::piped()).spawn().unwrap();
         let mut log = BufReader::new(process.stdout.take().unwrap()).lines().map_while(Result::ok);
         assert!(log.any(|line| line.contains("eady to accept connections")));
         // The log goes on, and a full pipe would stop the server.
         std::thread::spawn(move || log.count());
-        Server { folder, process }
+        Server { dir, process }
     }
 
-    fn cli(&self, args: &[&str], input: &str) -> Said {
-        self.folder.run(CLI, &[["-s", "s"].as_slice(), args].concat(), input)
+    fn cli(&self, args: &[&str], input: &str) -> ProcessOutput {
+        self.dir.run(CLI, &[["-s", "s"].as_slice(), args].concat(), input)
     }
 
-    pub fn says(&self, args: &[&str]) -> String {
-        let said = self.cli(args, "");
-        assert_eq!((said.code, said.err.as_str()), (Some(0), ""), "{args:?}");
-        said.out
+    pub fn call(&self, args: &[&str]) -> String {
+        let result = self.cli(args, "");
+        assert_eq!((result.code, result.err.as_str()), (Some(0), ""), "{args:?}");
+        result.out
     }
 }
 
@@ -50,15 +50,15 @@ impl Drop for Server {
 }
 
 #[test]
-fn keys_are_listed_and_weighed() {
+fn scan_bigkeys_memkeys_keystats_and_hotkeys_report_keys() {
     let server = Server::start();
-    server.says(&["mset", "one", "1", "two", "22", "three", "333"]);
-    server.says(&["rpush", "list", "a", "b", "c"]);
-    let mut names: Vec<String> = server.says(&["--scan", "--pattern", "t*"]).lines().map(str::to_owned).collect();
+    server.call(&["mset", "one", "1", "two", "22", "three", "333"]);
+    server.call(&["rpush", "list", "a", "b", "c"]);
+    let mut names: Vec<String> = server.call(&["--scan", "--pattern", "t*"]).lines().map(str::to_owned).collect();
     names.sort();
     assert_eq!(names, ["three", "two"]);
-    assert_eq!(server.says(&["--no-raw", "--scan", "--quoted-pattern", "\"\\x6fne\""]), "\"one\"\n");
-    let text = server.says(&["--bigkeys"]);
+    assert_eq!(server.call(&["--no-raw", "--scan", "--quoted-pattern", "\"\\x6fne\""]), "\"one\"\n");
+    let text = server.call(&["--bigkeys"]);
     for line in [
         "Sampled 4 keys in the keyspace!",
         "Total key length in bytes is 15 (avg len 3.75)",
@@ -69,86 +69,89 @@ fn keys_are_listed_and_weighed() {
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");
     }
-    assert!(server.says(&["--memkeys"]).contains("Biggest   list found '\"list\"'"));
-    let text = server.says(&["--keystats", "--top", "1", "--count", "2"]);
+    assert!(server.call(&["--memkeys"]).contains("Biggest   list found '\"list\"'"));
+    let text = server.call(&["--keystats", "--top", "1", "--count", "2"]);
     for line in
         ["100.00% keys scanned", "Keys sampled: 4", "--- Top 1 key sizes ---", "list       \"list\" has 3 items"]
     {
         assert!(text.lines().any(|found| found.trim_start_matches('\r') == line), "{line}\n{text}");
     }
     assert!(server.cli(&["--hotkeys"], "").err.contains("LFU"));
-    server.says(&["config", "set", "maxmemory-policy", "allkeys-lfu"]);
-    server.says(&["-r", "20", "get", "two"]);
-    assert!(server.says(&["--hotkeys"]).contains("hot key found with counter: "));
+    server.call(&["config", "set", "maxmemory-policy", "allkeys-lfu"]);
+    server.call(&["-r", "20", "get", "two"]);
+    assert!(server.call(&["--hotkeys"]).contains("hot key found with counter: "));
 }
 
 #[test]
-fn a_script_gets_its_keys_and_arguments() {
+fn eval_passes_keys_and_arguments() {
     let server = Server::start();
-    server.folder.write("a.lua", b"return {#KEYS, KEYS[1], ARGV[1]}");
-    assert_eq!(server.says(&["--eval", "a.lua", "k", "l", ",", "v"]), "2\nk\nv\n");
-    assert_eq!(server.says(&["--eval", "a.lua"]), "0\n");
-    let said = server.cli(&["--eval", "none.lua"], "");
-    assert_eq!((said.code, said.err.as_str()), (Some(1), "Can't open file 'none.lua': No such file or directory\n"));
+    server.dir.write("a.lua", b"return {#KEYS, KEYS[1], ARGV[1]}");
+    assert_eq!(server.call(&["--eval", "a.lua", "k", "l", ",", "v"]), "2\nk\nv\n");
+    assert_eq!(server.call(&["--eval", "a.lua"]), "0\n");
+    let result = server.cli(&["--eval", "none.lua"], "");
+    assert_eq!(
+        (result.code, result.err.as_str()),
+        (Some(1), "Can't open file 'none.lua': No such file or directory\n")
+    );
 }
 
 #[test]
-fn a_pipe_takes_requests_and_counts_replies() {
+fn pipe_mode_sends_requests_and_counts_replies() {
     let server = Server::start();
     let value = "x".repeat(100_000);
-    let said = server.cli(&["--pipe"], &format!("SET a {}\r\nINCR n\r\n", &value[..1000]).repeat(2000));
+    let result = server.cli(&["--pipe"], &format!("SET a {}\r\nINCR n\r\n", &value[..1000]).repeat(2000));
     let end = "All data transferred. Waiting for the last reply...\nLast reply received from server.\n";
-    assert_eq!((said.code, said.out), (Some(0), format!("{end}errors: 0, replies: 4000\n")));
-    assert_eq!(server.says(&["get", "n"]), "2000\n");
-    let said = server.cli(&["--pipe"], "INCR a");
-    assert_eq!((said.code, said.out), (Some(1), format!("{end}errors: 1, replies: 1\n")));
-    assert!(said.err.contains("not an integer"));
+    assert_eq!((result.code, result.out), (Some(0), format!("{end}errors: 0, replies: 4000\n")));
+    assert_eq!(server.call(&["get", "n"]), "2000\n");
+    let result = server.cli(&["--pipe"], "INCR a");
+    assert_eq!((result.code, result.out), (Some(1), format!("{end}errors: 1, replies: 1\n")));
+    assert!(result.err.contains("not an integer"));
 }
 
 #[test]
-fn a_snapshot_comes_whole_or_not_at_all() {
+fn rdb_download_replaces_file_atomically() {
     let server = Server::start();
-    server.says(&["set", "key", "value"]);
-    server.folder.write("a.rdb", b"what was here before");
-    let said = server.cli(&["--rdb", "a.rdb"], "");
-    assert!(said.code == Some(0) && said.err.contains("Transfer finished with success after "), "{}", said.err);
-    assert_eq!(server.folder.run(CHECK_DUMP, &["a.rdb"], "").code, Some(0));
-    let before = server.folder.read("a.rdb");
+    server.call(&["set", "key", "value"]);
+    server.dir.write("a.rdb", b"what was here before");
+    let result = server.cli(&["--rdb", "a.rdb"], "");
+    assert!(result.code == Some(0) && result.err.contains("Transfer finished with success after "), "{}", result.err);
+    assert_eq!(server.dir.run(CHECK_DUMP, &["a.rdb"], "").code, Some(0));
+    let before = server.dir.read("a.rdb");
     // A user who may do nothing is refused.
-    server.says(&["acl", "setuser", "nobody", "on", ">pw", "+ping"]);
-    let said = server.cli(&["--user", "nobody", "--pass", "pw", "--rdb", "a.rdb"], "");
-    assert_eq!((said.code, server.folder.read("a.rdb")), (Some(1), before));
-    assert!(server.folder.names().iter().all(|name| !name.ends_with(".part")));
+    server.call(&["acl", "setuser", "nobody", "on", ">pw", "+ping"]);
+    let result = server.cli(&["--user", "nobody", "--pass", "pw", "--rdb", "a.rdb"], "");
+    assert_eq!((result.code, server.dir.read("a.rdb")), (Some(1), before));
+    assert!(server.dir.names().iter().all(|name| !name.ends_with(".part")));
 }
 
 #[test]
-fn a_snapshot_goes_into_a_file_that_a_container_lends() {
+fn rdb_download_works_into_bind_mounted_file() {
     if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
         assert!(std::env::var_os("REDSTART_ALL_TESTS").is_none(), "this machine lacks unshare");
         return;
     }
     let server = Server::start();
-    server.folder.write("outside", b"");
-    let lend = "mkdir -p box && touch box/a.rdb && mount --bind outside box/a.rdb";
-    let closed = "mkdir -p box && touch box/a.rdb && mount --bind box box && mount -o remount,bind,ro box && \
+    server.dir.write("outside", b"");
+    let bind_mount = "mkdir -p box && touch box/a.rdb && mount --bind outside box/a.rdb";
+    let read_only_dir = "mkdir -p box && touch box/a.rdb && mount --bind box box && mount -o remount,bind,ro box && \
         mount --bind outside box/a.rdb";
-    for (key, mounts) in [("one", lend), ("two", closed)] {
-        server.says(&["set", key, "value"]);
+    for (key, mounts) in [("one", bind_mount), ("two", read_only_dir)] {
+        server.call(&["set", key, "value"]);
         let script = format!("{mounts} && exec {CLI} -s s --rdb box/a.rdb");
-        let said = server.folder.run("unshare", &["-rm", "sh", "-c", &script], "");
-        assert_eq!(said.code, Some(0), "{key}: {}", said.err);
-        assert_eq!(server.folder.run(CHECK_DUMP, &["outside"], "").code, Some(0));
-        assert!(server.folder.read("outside").windows(3).any(|part| part == key.as_bytes()));
+        let result = server.dir.run("unshare", &["-rm", "sh", "-c", &script], "");
+        assert_eq!(result.code, Some(0), "{key}: {}", result.err);
+        assert_eq!(server.dir.run(CHECK_DUMP, &["outside"], "").code, Some(0));
+        assert!(server.dir.read("outside").windows(3).any(|part| part == key.as_bytes()));
     }
-    assert_eq!(std::fs::read_dir(server.folder.path().join("box")).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(server.dir.path().join("box")).unwrap().count(), 1);
 }
 
 /// Starts redis-cli, and shows its lines while it goes on.
-fn follow(server: &Server, args: &[&str], until: &str, act: impl Fn()) {
+fn assert_streams(server: &Server, args: &[&str], until: &str, act: impl Fn()) {
     let mut child = Command::new(CLI)
         .args(["-s", "s"])
         .args(args)
-        .current_dir(server.folder.path())
+        .current_dir(server.dir.path())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -162,51 +165,53 @@ fn follow(server: &Server, args: &[&str], until: &str, act: impl Fn()) {
 }
 
 #[test]
-fn who_listens_goes_on_listening() {
+fn streaming_modes_keep_printing() {
     let server = Server::start();
-    follow(&server, &["monitor"], "\"set\" \"a\" \"1\"", || drop(server.says(&["set", "a", "1"])));
-    follow(&server, &["subscribe", "news"], "hello", || while server.says(&["publish", "news", "hello"]) == "0\n" {});
-    // The stream begins with what is written after the data set was taken.
-    follow(&server, &["--replica"], "\"set\",\"b\",\"2\"", || {
-        while !server.says(&["info", "replication"]).contains("state=online") {}
-        server.says(&["set", "b", "2"]);
+    assert_streams(&server, &["monitor"], "\"set\" \"a\" \"1\"", || drop(server.call(&["set", "a", "1"])));
+    assert_streams(&server, &["subscribe", "news"], "hello", || {
+        while server.call(&["publish", "news", "hello"]) == "0\n" {}
     });
-    follow(&server, &["--latency", "--latency-history"], " 1", || {});
-    follow(&server, &["--stat"], "requests", || {});
+    // The stream begins with what is written after the data set was taken.
+    assert_streams(&server, &["--replica"], "\"set\",\"b\",\"2\"", || {
+        while !server.call(&["info", "replication"]).contains("state=online") {}
+        server.call(&["set", "b", "2"]);
+    });
+    assert_streams(&server, &["--latency", "--latency-history"], " 1", || {});
+    assert_streams(&server, &["--stat"], "requests", || {});
 }
 
 #[test]
-fn a_server_that_comes_back_is_found_again() {
+fn cli_reconnects_after_server_restart() {
     let mut server = Server::start();
     let mut cli = Command::new(CLI)
         .args(["-s", "s"])
-        .current_dir(server.folder.path())
+        .current_dir(server.dir.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let (mut typed, mut lines) = (cli.stdin.take().unwrap(), BufReader::new(cli.stdout.take().unwrap()).lines());
-    let mut ask = |line: &str| {
+    let mut call = |line: &str| {
         writeln!(typed, "{line}").unwrap();
         lines.next().unwrap().unwrap()
     };
-    assert_eq!(ask("select 3"), "OK");
-    assert_eq!(ask("set here 1"), "OK");
+    assert_eq!(call("select 3"), "OK");
+    assert_eq!(call("set here 1"), "OK");
     let _ = server.process.kill();
     let _ = server.process.wait();
     let args = ["--port", "0", "--unixsocket", "s", "--save", ""];
     server.process =
-        Command::new(SERVER).args(args).current_dir(server.folder.path()).stdout(Stdio::null()).spawn().unwrap();
+        Command::new(SERVER).args(args).current_dir(server.dir.path()).stdout(Stdio::null()).spawn().unwrap();
     while server.cli(&["ping"], "").out != "PONG\n" {}
     // In the database of before.
-    assert_eq!(ask("set there 1"), "OK");
-    assert_eq!(server.says(&["-n", "3", "dbsize"]), "1\n");
+    assert_eq!(call("set there 1"), "OK");
+    assert_eq!(server.call(&["-n", "3", "dbsize"]), "1\n");
     drop(typed);
     assert_eq!(cli.wait().unwrap().code(), Some(0));
 }
 
 #[test]
-fn a_command_without_an_answer_is_not_sent_again() {
+fn unanswered_command_is_not_resent() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let requests = std::thread::spawn(move || {
@@ -217,24 +222,24 @@ fn a_command_without_an_answer_is_not_sent_again() {
             String::from_utf8_lossy(&bytes[..len]).into_owned()
         })
     });
-    let said = Folder::new().run(CLI, &["-p", &port], "incr paid\nping\n");
-    assert_eq!((said.out.as_str(), said.err.as_str()), ("PONG\n", "Error: Server closed the connection\n"));
+    let result = TempDir::new().run(CLI, &["-p", &port], "incr paid\nping\n");
+    assert_eq!((result.out.as_str(), result.err.as_str()), ("PONG\n", "Error: Server closed the connection\n"));
     let [first, second] = requests.join().unwrap();
     assert!(first.contains("incr") && second.contains("ping"), "{first}{second}");
 }
 
 #[test]
-fn what_is_left_of_a_transaction_does_not_run_outside_of_it() {
+fn rest_of_transaction_is_not_run_after_reconnect() {
     let server = Server::start();
     let mut cli = Command::new(CLI);
-    cli.args(["-s", "s"]).current_dir(server.folder.path());
+    cli.args(["-s", "s"]).current_dir(server.dir.path());
     let mut cli = cli.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let (mut typed, mut lines) = (cli.stdin.take().unwrap(), BufReader::new(cli.stdout.take().unwrap()).lines());
     for (line, answer) in [("multi", "OK"), ("set a 1", "QUEUED")] {
         writeln!(typed, "{line}").unwrap();
         assert_eq!(lines.next().unwrap().unwrap(), answer);
     }
-    server.says(&["client", "kill", "type", "normal"]);
+    server.call(&["client", "kill", "type", "normal"]);
     writeln!(typed, "set b 2\ndbsize").unwrap();
     assert_eq!(lines.next().unwrap().unwrap(), "0");
     drop(typed);
@@ -242,9 +247,9 @@ fn what_is_left_of_a_transaction_does_not_run_outside_of_it() {
 }
 
 /// Runs redis-cli with an output that nobody reads.
-fn unread(server: &Server, args: &[&str], input: &str) -> (Option<i32>, String) {
+fn run_with_closed_stdout(server: &Server, args: &[&str], input: &str) -> (Option<i32>, String) {
     let mut cli = Command::new(CLI);
-    cli.args(["-s", "s"]).args(args).current_dir(server.folder.path());
+    cli.args(["-s", "s"]).args(args).current_dir(server.dir.path());
     let mut cli = cli.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(cli.stdout.take());
     cli.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
@@ -253,18 +258,18 @@ fn unread(server: &Server, args: &[&str], input: &str) -> (Option<i32>, String) 
 }
 
 #[test]
-fn a_reader_that_goes_away_costs_no_command_and_is_no_crash() {
+fn closed_stdout_loses_no_command_and_does_not_crash() {
     let server = Server::start();
-    assert_eq!(unread(&server, &[], &"incr n\n\"\n0 x\n".repeat(100)), (Some(0), String::new()));
-    assert_eq!(unread(&server, &["--pipe"], "incr n"), (Some(0), String::new()));
-    assert_eq!(server.says(&["get", "n"]), "101\n");
+    assert_eq!(run_with_closed_stdout(&server, &[], &"incr n\n\"\n0 x\n".repeat(100)), (Some(0), String::new()));
+    assert_eq!(run_with_closed_stdout(&server, &["--pipe"], "incr n"), (Some(0), String::new()));
+    assert_eq!(server.call(&["get", "n"]), "101\n");
     for args in [&["--bigkeys"][..], &["--memkeys"], &["--scan"], &["get", "n"], &["monitor"]] {
-        assert_eq!(unread(&server, args, ""), (Some(1), String::new()), "{args:?}");
+        assert_eq!(run_with_closed_stdout(&server, args, ""), (Some(1), String::new()), "{args:?}");
     }
 }
 
 #[test]
-fn keys_of_unknown_types_are_weighed_too() {
+fn key_size_modes_handle_unknown_types() {
     let replies = [
         ("DBSIZE", ":1\r\n"),
         ("SCAN", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nv\r\n"),
@@ -277,7 +282,7 @@ fn keys_of_unknown_types_are_weighed_too() {
         ("--memkeys", "Biggest vectorset found '\"v\"' has 70 bytes"),
         ("--keystats", "vectorset  \"v\" is 70B"),
     ] {
-        let text = Folder::new().run(CLI, &["-p", &port, mode], "").out;
+        let text = TempDir::new().run(CLI, &["-p", &port, mode], "").out;
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");
     }
 }

@@ -7,13 +7,13 @@ use std::process::{Command, Stdio};
 use redstart::aof::checksum::{HEADER, RunningChecksum};
 use redstart::base::rng::Rng;
 
-use crate::bench::{CHECK_AOF, CHECK_DUMP, Folder, Said, command, commands, snapshot};
+use crate::harness::{CHECK_AOF, CHECK_DUMP, ProcessOutput, TempDir, command, commands, snapshot};
 
 const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
 const BASE: &str = "appendonlydir/appendonly.aof.1.base.aof";
 const INCR: &str = "appendonlydir/appendonly.aof.1.incr.aof";
 
-fn increment() -> Vec<u8> {
+fn incr_file() -> Vec<u8> {
     let mut all = commands(&[&["SELECT", "0"], &["SET", "key", "value"], &["RPUSH", "list", "a", "b", "c"]]);
     all.extend_from_slice(b"#TS:1700000000\r\n");
     all.extend(commands(&[&["MULTI"], &["HSET", "hash", "f", "v"], &["XGROUP", "CREATE", "s", "g", "0", "MKSTREAM"]]));
@@ -22,22 +22,22 @@ fn increment() -> Vec<u8> {
 }
 
 /// A data folder with an AOF.
-fn data(base: &[u8], incr: &[u8]) -> Folder {
-    let folder = Folder::new();
-    fs::create_dir(folder.path().join("appendonlydir")).unwrap();
+fn data_dir(base: &[u8], incr: &[u8]) -> TempDir {
+    let dir = TempDir::new();
+    fs::create_dir(dir.path().join("appendonlydir")).unwrap();
     let lines = "file appendonly.aof.1.base.aof seq 1 type b\nfile appendonly.aof.1.incr.aof seq 1 type i\n";
-    folder.write(MANIFEST, lines.as_bytes());
-    folder.write(BASE, base);
-    folder.write(INCR, incr);
-    folder
+    dir.write(MANIFEST, lines.as_bytes());
+    dir.write(BASE, base);
+    dir.write(INCR, incr);
+    dir
 }
 
 /// Does a server start on it? The server is ended at once.
-fn loads(folder: &Folder) -> bool {
+fn loads(dir: &TempDir) -> bool {
     let args = ["--port", "0", "--unixsocket", "s", "--appendonly", "yes", "--aof-load-truncated", "no", "--save", ""];
-    let mut server = Command::new(crate::bench::SERVER)
+    let mut server = Command::new(crate::harness::SERVER)
         .args(args)
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -50,14 +50,14 @@ fn loads(folder: &Folder) -> bool {
     ready
 }
 
-fn checked(folder: &Folder) -> Said {
-    folder.run(CHECK_AOF, &[MANIFEST], "")
+fn check_aof(dir: &TempDir) -> ProcessOutput {
+    dir.run(CHECK_AOF, &[MANIFEST], "")
 }
 
 #[test]
-fn what_the_tool_calls_good_the_server_loads_and_nothing_else() {
-    let whole = increment();
-    assert!(loads(&data(&command(&["SET", "a", "b"]), &whole)) && loads(&data(&snapshot("lists.rdb"), &whole)));
+fn check_aof_accepts_exactly_what_the_server_loads() {
+    let whole = incr_file();
+    assert!(loads(&data_dir(&command(&["SET", "a", "b"]), &whole)) && loads(&data_dir(&snapshot("lists.rdb"), &whole)));
     let mut rng = Rng::new(23);
     let (mut good, mut bad) = (0, 0);
     for round in 0..60 {
@@ -67,19 +67,19 @@ fn what_the_tool_calls_good_the_server_loads_and_nothing_else() {
             0 => bytes.truncate(at),
             _ => bytes[at] ^= 1 << rng.below(8),
         }
-        let folder = data(&snapshot("lists.rdb"), &bytes);
-        let said = checked(&folder);
-        let loaded = loads(&folder);
-        assert_eq!(said.code == Some(0), loaded, "round {round}, byte {at}: {}", said.out);
+        let dir = data_dir(&snapshot("lists.rdb"), &bytes);
+        let result = check_aof(&dir);
+        let loaded = loads(&dir);
+        assert_eq!(result.code == Some(0), loaded, "round {round}, byte {at}: {}", result.out);
         if loaded { good += 1 } else { bad += 1 }
     }
     assert!(good > 5 && bad > 5, "{good} good and {bad} bad files prove nothing");
 }
 
 #[test]
-fn a_file_that_the_server_refuses_for_its_checksums_is_mended_and_loads() {
-    let mut bytes = increment();
-    let folder = data(b"", &bytes);
+fn aof_with_checksum_mismatch_loads_after_fix() {
+    let mut bytes = incr_file();
+    let dir = data_dir(b"", &bytes);
     let mut chain = RunningChecksum::new();
     let mut records = HEADER.to_vec();
     let half = bytes.windows(4).position(|w| w == b"#TS:").unwrap();
@@ -87,18 +87,18 @@ fn a_file_that_the_server_refuses_for_its_checksums_is_mended_and_loads() {
         chain.update(group);
         records.extend_from_slice(&chain.record());
     }
-    let sums = format!("{INCR}.sum");
-    folder.write(&sums, &records);
-    assert!(checked(&folder).code == Some(0) && loads(&folder));
-    folder.write(&sums, &records);
+    let checksum_file = format!("{INCR}.sum");
+    dir.write(&checksum_file, &records);
+    assert!(check_aof(&dir).code == Some(0) && loads(&dir));
+    dir.write(&checksum_file, &records);
     let at = bytes.windows(4).position(|w| w == b"hash").unwrap();
     bytes[at] ^= 1;
-    folder.write(INCR, &bytes);
-    assert!(checked(&folder).code == Some(1) && !loads(&folder));
-    let said = folder.run(CHECK_AOF, &["--fix", MANIFEST], "y\n");
-    assert!(said.code == Some(0) && said.out.contains("Successfully truncated AOF"), "{}", said.out);
-    assert_eq!(folder.read(INCR), bytes[..half]);
-    assert!(checked(&folder).code == Some(0) && loads(&folder));
+    dir.write(INCR, &bytes);
+    assert!(check_aof(&dir).code == Some(1) && !loads(&dir));
+    let result = dir.run(CHECK_AOF, &["--fix", MANIFEST], "y\n");
+    assert!(result.code == Some(0) && result.out.contains("Successfully truncated AOF"), "{}", result.out);
+    assert_eq!(dir.read(INCR), bytes[..half]);
+    assert!(check_aof(&dir).code == Some(0) && loads(&dir));
 }
 
 #[test]
@@ -118,8 +118,8 @@ fn checkers_fail_well_formed_snapshots_that_the_server_refuses() {
         (valid, None),
     ];
     for (records, error) in cases {
-        let folder = data(&[b"REDIS0010\xfe\x00", &records[..], b"\xff", &[0; 8]].concat(), b"");
-        for result in [folder.run(CHECK_DUMP, &[BASE], ""), checked(&folder)] {
+        let dir = data_dir(&[b"REDIS0010\xfe\x00", &records[..], b"\xff", &[0; 8]].concat(), b"");
+        for result in [dir.run(CHECK_DUMP, &[BASE], ""), check_aof(&dir)] {
             assert_eq!(result.code, Some(i32::from(error.is_some())), "{result:?}");
             assert_eq!(result.out.contains("RDB looks OK"), error.is_none(), "{result:?}");
             assert!(
@@ -127,6 +127,6 @@ fn checkers_fail_well_formed_snapshots_that_the_server_refuses() {
                 "{result:?}"
             );
         }
-        assert_eq!(loads(&folder), error.is_none(), "{error:?}");
+        assert_eq!(loads(&dir), error.is_none(), "{error:?}");
     }
 }

@@ -12,21 +12,21 @@ pub const CHECK_DUMP: &str = env!("CARGO_BIN_EXE_redis-check-dump");
 pub const CHECK_AOF: &str = env!("CARGO_BIN_EXE_redis-check-aof");
 pub const SERVER: &str = env!("CARGO_BIN_EXE_redis-server");
 
-pub struct Folder(PathBuf);
+pub struct TempDir(PathBuf);
 
-impl Folder {
-    pub fn new() -> Folder {
+impl TempDir {
+    pub fn new() -> TempDir {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let name = format!("redstart-tools-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let path = std::env::temp_dir().join(name);
         fs::create_dir(&path).unwrap();
-        Folder(path)
+        TempDir(path)
     }
 
-    pub fn with(files: &[(&str, &[u8])]) -> Folder {
-        let folder = Folder::new();
-        files.iter().for_each(|(name, bytes)| folder.write(name, bytes));
-        folder
+    pub fn with(files: &[(&str, &[u8])]) -> TempDir {
+        let dir = TempDir::new();
+        files.iter().for_each(|(name, bytes)| dir.write(name, bytes));
+        dir
     }
 
     pub fn path(&self) -> &Path {
@@ -42,9 +42,9 @@ impl Folder {
     }
 
     /// What was cut off `name`, piece by piece.
-    pub fn cut_off(&self, name: &str) -> Vec<Vec<u8>> {
-        let kept = format!("{name}.cut-");
-        self.names().iter().filter(|name| name.starts_with(&kept)).map(|name| self.read(name)).collect()
+    pub fn saved_tails(&self, name: &str) -> Vec<Vec<u8>> {
+        let prefix = format!("{name}.cut-");
+        self.names().iter().filter(|name| name.starts_with(&prefix)).map(|name| self.read(name)).collect()
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -55,7 +55,7 @@ impl Folder {
     }
 
     /// Runs a program here; `answer` is its standard input.
-    pub fn run(&self, program: impl AsRef<Path>, args: &[&str], answer: &str) -> Said {
+    pub fn run(&self, program: impl AsRef<Path>, args: &[&str], input: &str) -> ProcessOutput {
         let mut child = Command::new(program.as_ref())
             .args(args)
             .current_dir(&self.0)
@@ -65,14 +65,14 @@ impl Folder {
             .spawn()
             .unwrap();
         // A program that has ended without asking does not take it.
-        let _ = child.stdin.take().unwrap().write_all(answer.as_bytes());
+        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Said { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+        ProcessOutput { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             let _ = fs::remove_dir_all(&self.0);
@@ -81,7 +81,7 @@ impl Drop for Folder {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct ProcessOutput {
     pub code: Option<i32>,
     pub out: String,
     pub err: String,

@@ -4,15 +4,15 @@
 //! of the server. *Does not know:* which cores there are: a core is whatever on the pure side has a `take_action`.
 //! *Invariant:* test code is free of both rules.
 
-use crate::layers::KERNEL_AND_SHELL;
+use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, Token, follows, paths_at, test_lines};
 
 /// Who may open a connection to another server: of the server its links, of the programs beside it one file.
-const CONNECTING: &[&str] = &["src/net/", "src/server/links.rs", "src/server/links/", "src/tools/connection.rs"];
+const MAY_CONNECT: &[&str] = &["src/net/", "src/server/links.rs", "src/server/links/", "src/tools/connection.rs"];
 
 /// `net::connect`, and what the standard library and mio have in its place.
 pub fn connections(source: &Source) -> Vec<Finding> {
-    if !source.path.starts_with("src/") || CONNECTING.iter().any(|place| source.path.starts_with(place)) {
+    if !source.path.starts_with("src/") || MAY_CONNECT.iter().any(|prefix| source.path.starts_with(prefix)) {
         return Vec::new();
     }
     let opens = |path: &[&str]| {
@@ -31,7 +31,7 @@ pub fn drivers(sources: &[Source]) -> Vec<Finding> {
         .map(|source| (source, named_paths(source)))
         .collect();
     let mut findings = Vec::new();
-    for core in sources.iter().filter(|source| source.layer().is_some_and(|l| !KERNEL_AND_SHELL.contains(&l))) {
+    for core in sources.iter().filter(|source| source.layer().is_some_and(|l| !IO_LAYERS.contains(&l))) {
         let (tokens, layer) = (core.tokens(), core.layer().unwrap_or_default());
         for (action, line) in actions(core, &tokens) {
             let names = |path: &[&str]| path.starts_with(&["crate", layer]) && path[2..].contains(&action);

@@ -15,36 +15,36 @@ use redstart::cluster::slots::Slot;
 use crate::cli_cluster::{Nodes, wait_until};
 
 /// What becomes of requests that have come.
-enum Fate {
-    Pass,
+enum ProxyAction {
+    Forward,
     /// The node hears of them when more comes.
-    Wait,
+    Hold,
     /// Each gets this reply, and the node never hears of them.
-    Answer(&'static str),
+    Reply(&'static str),
     /// The node is gone, as far as redis-cli can tell.
-    Vanish,
+    Disconnect,
 }
 
-type Judge = Arc<Mutex<dyn FnMut(&str) -> Fate + Send>>;
+type Interceptor = Arc<Mutex<dyn FnMut(&str) -> ProxyAction + Send>>;
 
 /// Where redis-cli finds a node that is judged.
-fn between(node: &str, judge: impl FnMut(&str) -> Fate + Send + 'static) -> String {
+fn start_proxy(node: &str, interceptor: impl FnMut(&str) -> ProxyAction + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let place = listener.local_addr().unwrap().to_string();
-    let (node, judge): (String, Judge) = (node.to_owned(), Arc::new(Mutex::new(judge)));
+    let address = listener.local_addr().unwrap().to_string();
+    let (node, interceptor): (String, Interceptor) = (node.to_owned(), Arc::new(Mutex::new(interceptor)));
     // It ends with the test, or with the node.
     thread::spawn(move || {
         for client in listener.incoming() {
-            if !carry(client.unwrap(), &node, &judge) {
+            if !proxy_connection(client.unwrap(), &node, &interceptor) {
                 return;
             }
         }
     });
-    place
+    address
 }
 
 /// Serves one connection to its end; `false`: there shall be no other.
-fn carry(mut client: TcpStream, node: &str, judge: &Judge) -> bool {
+fn proxy_connection(mut client: TcpStream, node: &str, interceptor: &Interceptor) -> bool {
     let mut server = TcpStream::connect(node).unwrap();
     let (mut replies, mut back) = (server.try_clone().unwrap(), client.try_clone().unwrap());
     thread::spawn(move || {
@@ -53,24 +53,26 @@ fn carry(mut client: TcpStream, node: &str, judge: &Judge) -> bool {
         let _ = back.shutdown(Shutdown::Both);
     });
     let mut buffer = vec![0; 1 << 20];
-    let (mut is_there, mut waiting) = (true, Vec::new());
-    while is_there {
+    let (mut is_alive, mut waiting) = (true, Vec::new());
+    while is_alive {
         // redis-cli asks nothing more before it has the replies, so what comes is whole.
         let Ok(len @ 1..) = client.read(&mut buffer) else { break };
         let requests = String::from_utf8_lossy(&buffer[..len]);
-        let fate = (judge.lock().unwrap())(&requests);
-        let done = match fate {
-            Fate::Pass => {
+        let action = (interceptor.lock().unwrap())(&requests);
+        let done = match action {
+            ProxyAction::Forward => {
                 waiting.extend_from_slice(&buffer[..len]);
                 server.write_all(&std::mem::take(&mut waiting))
             }
-            Fate::Wait => {
+            ProxyAction::Hold => {
                 waiting.extend_from_slice(&buffer[..len]);
                 Ok(())
             }
-            Fate::Answer(reply) => client.write_all(reply.repeat(1 + requests.matches("\r\n*").count()).as_bytes()),
-            Fate::Vanish => {
-                is_there = false;
+            ProxyAction::Reply(reply) => {
+                client.write_all(reply.repeat(1 + requests.matches("\r\n*").count()).as_bytes())
+            }
+            ProxyAction::Disconnect => {
+                is_alive = false;
                 Ok(())
             }
         };
@@ -80,7 +82,7 @@ fn carry(mut client: TcpStream, node: &str, judge: &Judge) -> bool {
     }
     let _ = server.shutdown(Shutdown::Both);
     let _ = client.shutdown(Shutdown::Both);
-    is_there
+    is_alive
 }
 
 /// Puts a key into each of the first slots; returns their names.
@@ -90,7 +92,7 @@ fn fill(nodes: &Nodes, slots: usize) -> Vec<String> {
         keys.find(|key| Slot::of(key.as_bytes()).index() == slot).unwrap()
     };
     let keys: Vec<String> = (0..slots).map(of_slot).collect();
-    keys.iter().for_each(|key| assert_eq!(nodes.ask(&["set", key, "value"]), "OK"));
+    keys.iter().for_each(|key| assert_eq!(nodes.call(&["set", key, "value"]), "OK"));
     keys
 }
 
@@ -100,49 +102,49 @@ fn reshard<'a>(first: &'a str, from: &'a str, to: &'a str) -> [&'a str; 9] {
 }
 
 #[test]
-fn a_slot_is_not_taken_from_a_source_that_refuses_the_last_look() {
-    let nodes = Nodes::ours(3, 3);
+fn reshard_keeps_slot_if_final_key_check_fails() {
+    let nodes = Nodes::redstart(3, 3);
     fill(&nodes, 1);
-    let mut looks = 0;
+    let mut key_queries = 0;
     // The first look finds nothing, so the key is still there at the last one.
-    let place = between(&nodes.0[0].place(), move |requests| {
-        looks += usize::from(requests.contains("GETKEYSINSLOT"));
-        match looks {
-            _ if !requests.contains("GETKEYSINSLOT") => Fate::Pass,
-            1 => Fate::Answer("*0\r\n"),
-            _ => Fate::Answer("-ERR not now\r\n"),
+    let address = start_proxy(&nodes.0[0].address(), move |requests| {
+        key_queries += usize::from(requests.contains("GETKEYSINSLOT"));
+        match key_queries {
+            _ if !requests.contains("GETKEYSINSLOT") => ProxyAction::Forward,
+            1 => ProxyAction::Reply("*0\r\n"),
+            _ => ProxyAction::Reply("-ERR not now\r\n"),
         }
     });
     let (from, to) = (nodes.0[0].id(), nodes.0[1].id());
-    nodes.refuses(&reshard(&place, &from, &to), "ERR not now");
+    nodes.assert_fails(&reshard(&address, &from, &to), "ERR not now");
     assert_eq!(nodes.keys(), 1);
-    nodes.well(&["fix", &nodes.0[0].place()]);
-    assert_eq!((nodes.0[1].says(&["dbsize"]), nodes.keys()), ("1".to_owned(), 1));
+    nodes.run_ok(&["fix", &nodes.0[0].address()]);
+    assert_eq!((nodes.0[1].call(&["dbsize"]), nodes.keys()), ("1".to_owned(), 1));
 }
 
 #[test]
-fn a_node_that_forgets_requests_until_more_comes_is_urged() {
-    let nodes = Nodes::ours(3, 3);
+fn reshard_unblocks_node_that_stalls_pipelined_requests() {
+    let nodes = Nodes::redstart(3, 3);
     // As Valkey 9.1 does it while it waits for its replicas.
-    let place = between(&nodes.0[0].place(), |requests| match requests.matches("SETSLOT").count() {
-        0 | 1 => Fate::Pass,
-        _ => Fate::Wait,
+    let address = start_proxy(&nodes.0[0].address(), |requests| match requests.matches("SETSLOT").count() {
+        0 | 1 => ProxyAction::Forward,
+        _ => ProxyAction::Hold,
     });
     let (from, to) = (nodes.0[0].id(), nodes.0[1].id());
-    nodes.well(&[&reshard(&place, &from, &to)[..], &["--cluster-slots", "9"]].concat());
-    nodes.until_agreed();
+    nodes.run_ok(&[&reshard(&address, &from, &to)[..], &["--cluster-slots", "9"]].concat());
+    nodes.wait_until_agreed();
 }
 
 /// Two nodes that answer as those of Valkey 9, which this machine need not have.
 #[test]
-fn servers_that_send_whole_slots_are_asked_to() {
-    let nodes = Nodes::ours(3, 3);
+fn reshard_uses_atomic_slot_migration_if_supported() {
+    let nodes = Nodes::redstart(3, 3);
     let (from, to) = (nodes.0[0].id(), nodes.0[1].id());
     let atomic = "--cluster-use-atomic-slot-migration";
     // Ours do not: the keys go as ever.
-    let said = nodes.well(&[&reshard(&nodes.0[0].place(), &from, &to)[..], &[atomic]].concat());
-    assert!(said.contains("does not know atomic slot migration"), "{said}");
-    nodes.until_agreed();
+    let result = nodes.run_ok(&[&reshard(&nodes.0[0].address(), &from, &to)[..], &[atomic]].concat());
+    assert!(result.contains("does not know atomic slot migration"), "{result}");
+    nodes.wait_until_agreed();
 
     let reply = |text: String| -> &'static str { format!("${}\r\n{text}\r\n", text.len()).leak() };
     let job = |state: &str| -> &'static str {
@@ -151,66 +153,70 @@ fn servers_that_send_whole_slots_are_asked_to() {
         format!("*1\r\n*6\r\n{words}").leak()
     };
     for (last, is_good) in [("success", true), ("failed", false)] {
-        let target = between(&nodes.0[1].place(), |requests| match requests.contains("GETSLOTMIGRATIONS") {
-            true => Fate::Answer("*0\r\n"),
-            false => Fate::Pass,
+        let target = start_proxy(&nodes.0[1].address(), |requests| match requests.contains("GETSLOTMIGRATIONS") {
+            true => ProxyAction::Reply("*0\r\n"),
+            false => ProxyAction::Forward,
         });
-        let known = reply(nodes.0[0].says(&["cluster", "nodes"]).replace(&nodes.0[1].place(), &target) + "\n");
-        let (mut states, order) =
+        let known = reply(nodes.0[0].call(&["cluster", "nodes"]).replace(&nodes.0[1].address(), &target) + "\n");
+        let (mut states, expected_args) =
             (Vec::new(), format!("SLOTSRANGE\r\n$1\r\n1\r\n$1\r\n9\r\n$4\r\nNODE\r\n$40\r\n{to}"));
         let states_after = [job(last), job("snapshotting")];
-        let source = between(&nodes.0[0].place(), move |requests| {
+        let source = start_proxy(&nodes.0[0].address(), move |requests| {
             if requests.contains("\r\nNODES\r\n") {
-                return Fate::Answer(known);
+                return ProxyAction::Reply(known);
             }
             if requests.contains("MIGRATESLOTS") {
                 states = states_after.to_vec();
-                return Fate::Answer(if requests.contains(&order) { "+OK\r\n" } else { "-ERR other slots\r\n" });
+                return ProxyAction::Reply(if requests.contains(&expected_args) {
+                    "+OK\r\n"
+                } else {
+                    "-ERR other slots\r\n"
+                });
             }
             match requests.contains("GETSLOTMIGRATIONS") {
-                true => Fate::Answer(states.pop().unwrap_or("*0\r\n")),
-                false => Fate::Pass,
+                true => ProxyAction::Reply(states.pop().unwrap_or("*0\r\n")),
+                false => ProxyAction::Forward,
             }
         });
-        let order = [&reshard(&source, &from, &to)[..], &["--cluster-slots", "9", atomic]].concat();
+        let args = [&reshard(&source, &from, &to)[..], &["--cluster-slots", "9", atomic]].concat();
         if is_good {
-            assert!(nodes.well(&order).contains("Moving slots 1-9 from"));
+            assert!(nodes.run_ok(&args).contains("Moving slots 1-9 from"));
         } else {
-            nodes.refuses(&order, "Atomic slot migration failed: failed (as told)");
+            nodes.assert_fails(&args, "Atomic slot migration failed: failed (as told)");
         }
     }
 }
 
 #[test]
-fn whatever_fails_at_whichever_step_costs_no_key_and_can_be_mended() {
+fn reshard_failure_at_any_step_loses_no_key_and_is_fixable() {
     const SLOTS: usize = 16;
-    let nodes = Nodes::ours(3, 3);
+    let nodes = Nodes::redstart(3, 3);
     fill(&nodes, SLOTS);
-    let (ids, plain) = ([0, 1].map(|at| nodes.0[at].id()), nodes.0[2].place());
+    let (ids, plain) = ([0, 1].map(|at| nodes.0[at].id()), nodes.0[2].address());
     let mut rounds = 0;
     // Who gives is judged, then who takes.
-    for (judged, fails) in [(0, true), (0, false), (1, true), (1, false)] {
+    for (faulty, fails) in [(0, true), (0, false), (1, true), (1, false)] {
         for step in 0.. {
             let seen = Arc::new(Mutex::new(0));
             let count = seen.clone();
-            let place = between(&nodes.0[judged].place(), move |requests| {
+            let address = start_proxy(&nodes.0[faulty].address(), move |requests| {
                 let mut count = count.lock().unwrap();
                 // What comes before is the examination, after which nothing moves.
                 *count += usize::from(["SLOT", "MIGRATE\r\n"].iter().any(|word| requests.contains(word)));
                 match *count == step + 1 {
-                    false => Fate::Pass,
-                    true if fails => Fate::Answer("-ERR not now\r\n"),
-                    true => Fate::Vanish,
+                    false => ProxyAction::Forward,
+                    true if fails => ProxyAction::Reply("-ERR not now\r\n"),
+                    true => ProxyAction::Disconnect,
                 }
             });
-            let said = nodes.run(&reshard(&place, &ids[0], &ids[1]), "");
+            let result = nodes.run(&reshard(&address, &ids[0], &ids[1]), "");
             if *seen.lock().unwrap() <= step {
-                assert_eq!(said.code, Some(0), "{said:?}");
+                assert_eq!(result.code, Some(0), "{result:?}");
                 break;
             }
-            nodes.well(&["fix", &plain]);
-            assert_eq!(nodes.keys(), SLOTS, "node {judged}, step {step}, fails: {fails}: {said:?}");
-            nodes.until_agreed();
+            nodes.run_ok(&["fix", &plain]);
+            assert_eq!(nodes.keys(), SLOTS, "node {faulty}, step {step}, fails: {fails}: {result:?}");
+            nodes.wait_until_agreed();
             rounds += 1;
         }
     }
@@ -218,35 +224,35 @@ fn whatever_fails_at_whichever_step_costs_no_key_and_can_be_mended() {
 }
 
 #[test]
-fn a_source_that_hangs_and_is_replaced_is_not_waited_for() {
-    let nodes = Nodes::ours(4, 3);
+fn reshard_aborts_when_hung_source_is_failed_over() {
+    let nodes = Nodes::redstart(4, 3);
     let keys = fill(&nodes, 2);
-    let (source, first) = (&nodes.0[0], nodes.0[1].place());
+    let (source, first) = (&nodes.0[0], nodes.0[1].address());
     let (from, to) = (source.id(), nodes.0[1].id());
-    nodes.well(&["add-node", &nodes.0[3].place(), &first, "--cluster-slave", "--cluster-master-id", &from]);
-    nodes.well(&["call", &first, "config", "set", "cluster-node-timeout", "1500"]);
-    wait_until("the replica to have the keys", || nodes.0[3].says(&["dbsize"]) == "2");
+    nodes.run_ok(&["add-node", &nodes.0[3].address(), &first, "--cluster-slave", "--cluster-master-id", &from]);
+    nodes.run_ok(&["call", &first, "config", "set", "cluster-node-timeout", "1500"]);
+    wait_until("the replica to have the keys", || nodes.0[3].call(&["dbsize"]) == "2");
     let process = Pid::from_raw(source.process.as_ref().unwrap().id() as i32);
     let mut moves = 0;
-    let place = between(&source.place(), move |requests| {
+    let address = start_proxy(&source.address(), move |requests| {
         moves += usize::from(requests.contains("MIGRATE\r\n"));
         // The keys of the first slot have come by then.
         if moves == 2 {
             kill(process, Signal::SIGSTOP).unwrap();
         }
-        Fate::Pass
+        ProxyAction::Forward
     });
-    let two = [&reshard(&place, &from, &to)[..], &["--cluster-slots", "2", "--cluster-timeout", "500"]].concat();
-    let said = nodes.run(&two, "");
+    let two = [&reshard(&address, &from, &to)[..], &["--cluster-slots", "2", "--cluster-timeout", "500"]].concat();
+    let result = nodes.run(&two, "");
     kill(process, Signal::SIGCONT).unwrap();
-    assert!(said.code == Some(1) && said.out.contains("does not answer, and has been replaced"), "{said:?}");
+    assert!(result.code == Some(1) && result.out.contains("does not answer, and has been replaced"), "{result:?}");
     // The replica may have taken new keys of that slot, and would drop them.
-    let known = nodes.0[1].says(&["cluster", "nodes"]);
+    let known = nodes.0[1].call(&["cluster", "nodes"]);
     let target = known.lines().find(|line| line.contains("myself")).unwrap();
     assert!(!target.split(' ').skip(8).any(|word| word == "0"), "{known}");
-    wait_until("the source to follow", || source.says(&["role"]).starts_with("slave"));
-    nodes.until_well(4);
-    nodes.well(&["fix", &first]);
-    nodes.until_agreed();
-    keys.iter().for_each(|key| assert_eq!(nodes.ask(&["get", key]), "value"));
+    wait_until("the source to follow", || source.call(&["role"]).starts_with("slave"));
+    nodes.wait_until_ok(4);
+    nodes.run_ok(&["fix", &first]);
+    nodes.wait_until_agreed();
+    keys.iter().for_each(|key| assert_eq!(nodes.call(&["get", key]), "value"));
 }

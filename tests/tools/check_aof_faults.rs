@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use crate::bench::{CHECK_AOF, Folder, SERVER, command, commands};
+use crate::harness::{CHECK_AOF, SERVER, TempDir, command, commands};
 
 const TORN: &[u8] = b"*2\r\n$3\r\nGET";
 
 #[test]
-fn a_file_that_grows_meanwhile_is_good() {
+fn file_that_grows_during_check_is_valid() {
     let set = command(&["set", "key", &"v".repeat(500)]);
-    let folder = Folder::with(&[("a.aof", &set.repeat(2000))]);
-    let mut file = OpenOptions::new().append(true).open(folder.path().join("a.aof")).unwrap();
+    let dir = TempDir::with(&[("a.aof", &set.repeat(2000))]);
+    let mut file = OpenOptions::new().append(true).open(dir.path().join("a.aof")).unwrap();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -29,46 +29,45 @@ fn a_file_that_grows_meanwhile_is_good() {
             }
         });
         for _ in 0..5 {
-            let said = folder.run(CHECK_AOF, &["a.aof"], "");
-            is_over.store(said.code != Some(0), Relaxed);
-            assert!(said.code == Some(0) && said.out.contains(", diff=0\nAOF a.aof is valid\n"), "{}", said.out);
+            let result = dir.run(CHECK_AOF, &["a.aof"], "");
+            is_over.store(result.code != Some(0), Relaxed);
+            assert!(result.code == Some(0) && result.out.contains(", diff=0\nAOF a.aof is valid\n"), "{}", result.out);
         }
         is_over.store(true, Relaxed);
     });
 }
 
 #[test]
-fn files_that_the_server_has_replaced_meanwhile_are_not_missed() {
+fn check_restarts_after_concurrent_rewrite() {
     let manifest = |n| format!("file a.{n}.base.aof seq {n} type b\nfile a.{n}.incr.aof seq {n} type i\n");
     let set = command(&["set", "k", "v"]);
-    let folder =
-        Folder::with(&[("a.manifest", manifest(1).as_bytes()), ("a.2.base.aof", &set), ("a.2.incr.aof", &set)]);
+    let dir = TempDir::with(&[("a.manifest", manifest(1).as_bytes()), ("a.2.base.aof", &set), ("a.2.incr.aof", &set)]);
     // Whoever reads it waits until it is written to.
-    let base = folder.path().join("a.1.base.aof");
+    let base = dir.path().join("a.1.base.aof");
     nix::unistd::mkfifo(&base, nix::sys::stat::Mode::S_IRWXU).unwrap();
     thread::scope(|scope| {
         scope.spawn(|| {
             let _held_up = File::create(&base).unwrap();
-            folder.write("a.manifest", manifest(2).as_bytes());
-            folder.write("base", &set);
-            std::fs::rename(folder.path().join("base"), &base).unwrap();
+            dir.write("a.manifest", manifest(2).as_bytes());
+            dir.write("base", &set);
+            std::fs::rename(dir.path().join("base"), &base).unwrap();
         });
-        let said = folder.run(CHECK_AOF, &["a.manifest"], "");
+        let result = dir.run(CHECK_AOF, &["a.manifest"], "");
         assert!(
-            said.out.contains("\nThe server has rewritten this AOF meanwhile\nStart checking Multi"),
+            result.out.contains("\nThe server has rewritten this AOF meanwhile\nStart checking Multi"),
             "{}",
-            said.out
+            result.out
         );
-        assert!(said.code == Some(0) && said.out.contains("\nINCR AOF a.2.incr.aof is valid\n"), "{}", said.out);
+        assert!(result.code == Some(0) && result.out.contains("\nINCR AOF a.2.incr.aof is valid\n"), "{}", result.out);
     });
 }
 
 #[test]
-fn nothing_is_cut_off_the_file_of_a_running_server() {
-    let folder = Folder::new();
+fn aof_of_running_server_is_not_truncated() {
+    let dir = TempDir::new();
     let mut server = Command::new(SERVER)
         .args(["--port", "0", "--unixsocket", "s", "--appendonly", "yes", "--save", ""])
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -76,30 +75,34 @@ fn nothing_is_cut_off_the_file_of_a_running_server() {
     assert!(log.any(|line| line.contains("Ready to accept connections")));
     let (manifest, incr) = ("appendonlydir/appendonly.aof.manifest", "appendonlydir/appendonly.aof.1.incr.aof");
     let bytes = [b"#TS:10\r\n", &command(&["set", "a", "b"])[..], b"#TS:20\r\n", TORN].concat();
-    folder.write(incr, &bytes);
+    dir.write(incr, &bytes);
     for args in [&["--fix", manifest][..], &["--fix", incr], &["--truncate-to-timestamp", "15", manifest]] {
-        let said = folder.run(CHECK_AOF, args, "y\n");
-        assert!(said.out.contains(&format!(" is in use, held by process {}, ", server.id())), "{args:?}: {}", said.out);
-        assert_eq!((said.code, folder.read(incr)), (Some(1), bytes.clone()));
+        let result = dir.run(CHECK_AOF, args, "y\n");
+        assert!(
+            result.out.contains(&format!(" is in use, held by process {}, ", server.id())),
+            "{args:?}: {}",
+            result.out
+        );
+        assert_eq!((result.code, dir.read(incr)), (Some(1), bytes.clone()));
     }
     server.kill().unwrap();
     server.wait().unwrap();
-    assert_eq!(folder.run(CHECK_AOF, &["--fix", manifest], "y\n").code, Some(0));
-    assert_eq!(folder.read(incr).len(), bytes.len() - TORN.len());
+    assert_eq!(dir.run(CHECK_AOF, &["--fix", manifest], "y\n").code, Some(0));
+    assert_eq!(dir.read(incr).len(), bytes.len() - TORN.len());
 }
 
 /// A folder in which no file can be made stands for a full disk, too.
 #[test]
-fn where_nothing_can_be_kept_the_file_is_mended_all_the_same() {
+fn fix_works_after_confirmation_if_tail_cannot_be_saved() {
     let whole = commands(&[&["set", "foo", "hello"], &["set", "bar", "world"]]);
     let with_times = [b"#TS:10\r\n", &whole[..], b"#TS:20\r\n", &whole].concat();
-    let folder = Folder::with(&[("a.aof", &[&whole[..], TORN].concat()), ("b.aof", &with_times)]);
-    let path = folder.path().to_owned();
+    let dir = TempDir::with(&[("a.aof", &[&whole[..], TORN].concat()), ("b.aof", &with_times)]);
+    let path = dir.path().to_owned();
     std::fs::set_permissions(&path, Permissions::from_mode(0o555)).unwrap();
     // Root is stopped by permissions only without its capabilities.
     let run = |args: &[&str], answer: &str| match nix::unistd::geteuid().is_root() {
-        true => folder.run("setpriv", &[&["--bounding-set=-all", CHECK_AOF], args].concat(), answer),
-        false => folder.run(CHECK_AOF, args, answer),
+        true => dir.run("setpriv", &[&["--bounding-set=-all", CHECK_AOF], args].concat(), answer),
+        false => dir.run(CHECK_AOF, args, answer),
     };
     let lost = "What is cut off will be lost, since it cannot be kept here: Permission denied\nContinue? [y/N]: ";
     let refused = run(&["--fix", "a.aof"], "n\n");
@@ -110,6 +113,6 @@ fn where_nothing_can_be_kept_the_file_is_mended_all_the_same() {
     let refused = run(&at, "");
     assert!(refused.code == Some(1) && refused.out.contains(lost), "{refused:?}");
     assert_eq!(run(&at, "y\n").code, Some(0));
-    assert_eq!((folder.read("a.aof"), folder.read("b.aof")), (whole.clone(), [b"#TS:10\r\n", &whole[..]].concat()));
+    assert_eq!((dir.read("a.aof"), dir.read("b.aof")), (whole.clone(), [b"#TS:10\r\n", &whole[..]].concat()));
     std::fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
 }

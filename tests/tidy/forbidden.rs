@@ -5,7 +5,7 @@
 //! *Does not know:* who may use which folder of this crate; `layers.rs` has that.
 //! *Invariants:* strings and comments never trip a rule about code. Test code is free of all but the marks.
 
-use crate::layers::KERNEL_AND_SHELL;
+use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, follows, paths_at, test_lines};
 
 /// Files (or folders, with a final `/`) that may contain unsafe code; a file's own `tests.rs` may too.
@@ -96,17 +96,17 @@ const CODECS: &[&str] = &["rdb", "aof", "resp"];
 const CELLS: &[&str] = &["Rc", "RefCell", "Arc", "Mutex", "RwLock"];
 
 /// The words of unfinished work; put together here so that a search for them finds only real ones.
-const MARKS: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
+const MARKERS: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
 const STUBS: &[&str] = &[concat!("to", "do"), concat!("un", "implemented")];
 
 /// The way to make a file that follows links, cuts what is there and lets everybody read the result.
-const CARELESS: &[(&[&str], &str)] =
+const FILE_CREATE: &[(&[&str], &str)] =
     &[(&["File", "::", "create", "("], "OpenOptions: mode 0600, create_new or append, O_NOFOLLOW")];
 
 /// Clocks, sockets, files, threads and printing on the pure side.
-pub fn pure_side(source: &Source) -> Vec<Finding> {
+pub fn io_in_pure_modules(source: &Source) -> Vec<Finding> {
     let Some(layer) = source.layer() else { return Vec::new() };
-    if KERNEL_AND_SHELL.contains(&layer) {
+    if IO_LAYERS.contains(&layer) {
         return Vec::new();
     }
     let reading = if CODECS.contains(&layer) { &[] } else { READERS };
@@ -116,7 +116,7 @@ pub fn pure_side(source: &Source) -> Vec<Finding> {
 }
 
 /// Shared ownership and locks outside the background thread's file.
-pub fn cells(source: &Source) -> Vec<Finding> {
+pub fn shared_ownership(source: &Source) -> Vec<Finding> {
     if !source.path.starts_with("src/") || listed(source, SHARING) {
         return Vec::new();
     }
@@ -126,8 +126,8 @@ pub fn cells(source: &Source) -> Vec<Finding> {
 }
 
 /// Files made without care, anywhere in the library and the programs.
-pub fn careless_files(source: &Source) -> Vec<Finding> {
-    sequences(source, CARELESS)
+pub fn file_create(source: &Source) -> Vec<Finding> {
+    sequences(source, FILE_CREATE)
 }
 
 /// The keyword and the permission, outside the listed files. Test code is not excepted.
@@ -152,7 +152,7 @@ pub fn unfinished(source: &Source) -> Vec<Finding> {
     let mut lines: Vec<usize> = (0..tokens.len()).filter(stub).map(|i| tokens[i].line).collect();
     for comment in source.comments() {
         for (offset, text) in comment.text.lines().enumerate() {
-            if text.split(|c: char| !c.is_alphanumeric()).any(|word| MARKS.contains(&word)) {
+            if text.split(|c: char| !c.is_alphanumeric()).any(|word| MARKERS.contains(&word)) {
                 lines.push(comment.line + offset);
             }
         }
@@ -224,7 +224,7 @@ mod tests {
     const NONE: [usize; 0] = [];
 
     #[test]
-    fn clocks_sockets_files_and_printing_are_found_on_the_pure_side() {
+    fn io_is_found_in_pure_modules() {
         let path = "src/keyspace/mod.rs";
         for code in [
             "let t = SystemTime::now();",
@@ -240,33 +240,36 @@ mod tests {
             "fn f() -> libc::c_int { 0 }",
             "static mut X: u8 = 0;",
         ] {
-            assert!(!lines(pure_side, path, code).is_empty(), "{code}");
-            assert_eq!(lines(pure_side, "src/sys/a.rs", code), NONE, "{code}");
+            assert!(!lines(io_in_pure_modules, path, code).is_empty(), "{code}");
+            assert_eq!(lines(io_in_pure_modules, "src/sys/a.rs", code), NONE, "{code}");
         }
     }
 
     #[test]
-    fn words_in_comments_strings_and_tests_are_free() {
+    fn comments_strings_and_tests_are_exempt() {
         let code = "// println!\nfn f() { g(\"std::fs\") }\n#[cfg(test)]\nmod tests { use std::fs; }";
-        assert_eq!(lines(pure_side, "src/keyspace/mod.rs", code), NONE);
-        assert_eq!(lines(pure_side, "src/rdb/read.rs", "use std::io::Read;"), NONE);
-        assert_eq!(lines(pure_side, "src/resp/reply.rs", "use std::io::Write; use std::time::Duration;"), NONE);
+        assert_eq!(lines(io_in_pure_modules, "src/keyspace/mod.rs", code), NONE);
+        assert_eq!(lines(io_in_pure_modules, "src/rdb/read.rs", "use std::io::Read;"), NONE);
+        assert_eq!(
+            lines(io_in_pure_modules, "src/resp/reply.rs", "use std::io::Write; use std::time::Duration;"),
+            NONE
+        );
     }
 
     #[test]
     fn shared_ownership_is_found_outside_the_background_thread() {
         assert_eq!(
-            lines(cells, "src/server/mod.rs", "use std::{rc::Rc,\n cell::RefCell};\nfn f(a: Arc<u8>) {}"),
+            lines(shared_ownership, "src/server/mod.rs", "use std::{rc::Rc,\n cell::RefCell};\nfn f(a: Arc<u8>) {}"),
             [1, 2, 3]
         );
-        assert_eq!(lines(cells, "src/sys/bio.rs", "use std::sync::Mutex;"), NONE);
-        assert_eq!(lines(cells, "src/server/mod.rs", "struct RcFile; // Rc"), NONE);
+        assert_eq!(lines(shared_ownership, "src/sys/bio.rs", "use std::sync::Mutex;"), NONE);
+        assert_eq!(lines(shared_ownership, "src/server/mod.rs", "struct RcFile; // Rc"), NONE);
     }
 
     #[test]
-    fn files_made_without_care_are_found() {
+    fn file_create_is_found() {
         let code = "fn f() {\n std::fs::File::create(p);\n options.create(true).open(p);\n}";
-        assert_eq!(lines(careless_files, "src/sys/files.rs", code), [2]);
+        assert_eq!(lines(file_create, "src/sys/files.rs", code), [2]);
     }
 
     #[test]
@@ -293,10 +296,10 @@ mod tests {
     }
 
     #[test]
-    fn stubs_and_marks_are_found_even_in_tests() {
-        let code = format!("fn f() {{ {}!() }}\n// a {}: later\n/* x\n {} */\n", STUBS[0], MARKS[0], MARKS[2]);
+    fn stubs_and_markers_are_found_even_in_tests() {
+        let code = format!("fn f() {{ {}!() }}\n// a {}: later\n/* x\n {} */\n", STUBS[0], MARKERS[0], MARKERS[2]);
         assert_eq!(lines(unfinished, "tests/server.rs", &code), [1, 2, 4]);
-        let code = format!("let {} = 1; call(\"{}\"); // {}S", STUBS[0], MARKS[1], MARKS[2]);
+        let code = format!("let {} = 1; call(\"{}\"); // {}S", STUBS[0], MARKERS[1], MARKERS[2]);
         assert_eq!(lines(unfinished, "src/base/num.rs", &code), NONE);
     }
 

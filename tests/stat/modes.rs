@@ -1,61 +1,61 @@
 //! `latency`, `doctor`, `keys` and `ondisk-size`.
 
 use crate::harness::{Server, free_port, wait_until};
-use crate::program::{run, start, well};
+use crate::program::{run, run_ok, start};
 
 #[test]
 fn latency_names_the_slow_part() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let running = start(&format!("latency 127.0.0.1:{} 0.5", server.port), &[]);
-    running.until_it_says("busy");
+    running.wait_for_output("busy");
     let mut client = server.client();
     wait_until("the slow command", || {
         client.call(&["DEBUG", "SLEEP", "0.2"]);
         running.out().contains("? command: debug took up to 2")
     });
     assert!(running.out().lines().all(|line| line.chars().count() <= 80), "{}", running.out());
-    let said = run(&format!("latency 127.0.0.1:{} 0.1 1", free_port()));
-    assert!(said.code == Some(2) && said.out.contains("! no answer: Connection refused"), "{said:?}");
+    let result = run(&format!("latency 127.0.0.1:{} 0.1 1", free_port()));
+    assert!(result.code == Some(2) && result.out.contains("! no answer: Connection refused"), "{result:?}");
 }
 
 #[test]
-fn the_machine_is_looked_at_beside_the_server() {
+fn latency_intrinsic_shows_local_stalls() {
     let server = Server::start();
-    let out = well(&format!("latency --intrinsic 127.0.0.1:{} 0.3 2", server.port));
+    let out = run_ok(&format!("latency --intrinsic 127.0.0.1:{} 0.3 2", server.port));
     let lines: Vec<&str> = out.lines().collect();
     assert!(lines[2].ends_with("busy  here slow") && lines.iter().all(|line| line.chars().count() <= 80), "{out}");
-    let here = lines[3].split_ascii_whitespace().rev().nth(1).unwrap();
-    assert!(here.ends_with("us") || here.ends_with("ms") || here.ends_with('s'), "{out}");
+    let local_stall = lines[3].split_ascii_whitespace().rev().nth(1).unwrap();
+    assert!(local_stall.ends_with("us") || local_stall.ends_with("ms") || local_stall.ends_with('s'), "{out}");
 }
 
 #[test]
-fn the_doctor_says_what_to_do() {
+fn doctor_reports_problems_with_remedies() {
     let server = Server::with_config("save \"\"\nrequirepass johnny\nloglevel debug\n");
-    let said = run(&format!("doctor 127.0.0.1:{}/johnny", server.port));
+    let result = run(&format!("doctor 127.0.0.1:{}/johnny", server.port));
     for words in ["it keeps nothing", "its password is short", "> CONFIG SET loglevel notice", "\ngood    answers"] {
-        assert!(said.out.contains(words), "no {words}: {said:?}");
+        assert!(result.out.contains(words), "no {words}: {result:?}");
     }
-    assert!(said.code == Some(0) && !said.out.contains("johnny"), "{said:?}");
+    assert!(result.code == Some(0) && !result.out.contains("johnny"), "{result:?}");
     let open = Server::with_config("save \"\"\nprotected-mode no\nbind 127.0.0.1 127.0.0.2\n");
-    let said = run(&format!("doctor 127.0.0.1:{}", open.port));
-    assert!(said.code == Some(1) && said.out.contains("\nWRONG   "), "{said:?}");
+    let result = run(&format!("doctor 127.0.0.1:{}", open.port));
+    assert!(result.code == Some(1) && result.out.contains("\nWRONG   "), "{result:?}");
     // What is true of several servers is said once.
-    let said =
+    let result =
         run(&format!("doctor 127.0.0.1:{} 127.0.0.1:{}/johnny 127.0.0.1:{}", open.port, server.port, free_port()));
-    let count = said.out.matches("it keeps nothing").count();
-    assert!(said.code == Some(2) && count == 1 && said.out.contains(" no answer\n"), "{said:?}");
+    let count = result.out.matches("it keeps nothing").count();
+    assert!(result.code == Some(2) && count == 1 && result.out.contains(" no answer\n"), "{result:?}");
 }
 
 #[test]
-fn a_replica_without_its_master_is_wrong() {
+fn check_fails_for_replica_without_master_link() {
     let (port, replica) = (free_port(), Server::start());
     replica.client().call(&["REPLICAOF", "127.0.0.1", &port.to_string()]);
-    let said = run(&format!("--check well 127.0.0.1:{} 0.1", replica.port));
-    assert!(said.code == Some(1) && said.out.contains(&format!("no link to 127.0.0.1:{port}")), "{said:?}");
+    let result = run(&format!("--check well 127.0.0.1:{} 0.1", replica.port));
+    assert!(result.code == Some(1) && result.out.contains(&format!("no link to 127.0.0.1:{port}")), "{result:?}");
 }
 
 #[test]
-fn keys_are_drawn_from_all_databases() {
+fn keys_mode_samples_all_databases() {
     let server = Server::start();
     let mut client = server.client();
     let large = "x".repeat(3_000_000);
@@ -64,12 +64,12 @@ fn keys_are_drawn_from_all_databases() {
     for number in 0..50 {
         client.call(&["HSET", &format!("hash:{number}"), "field", "value"]);
     }
-    let out = well(&format!("keys 127.0.0.1:{} samplesize 500", server.port));
+    let out = run_ok(&format!("keys 127.0.0.1:{} samplesize 500", server.port));
     // More often than there are keys.
     assert!(out.contains("51 keys, sampled 50"), "{out}");
     assert!(out.contains("hash:") && out.contains("\"a \\x1b[2Jlarge one\""), "{out}");
-    let out = well(&format!("ondisk-size host 127.0.0.1 port {} samplesize 200 logscale", server.port));
+    let out = run_ok(&format!("ondisk-size host 127.0.0.1 port {} samplesize 200 logscale", server.port));
     assert!(out.contains("values on disk") && out.contains("larger ones the size is that in memory"), "{out}");
     let empty = Server::start();
-    assert_eq!(well(&format!("keys 127.0.0.1:{}", empty.port)), format!("127.0.0.1:{}: no keys\n\n", empty.port));
+    assert_eq!(run_ok(&format!("keys 127.0.0.1:{}", empty.port)), format!("127.0.0.1:{}: no keys\n\n", empty.port));
 }
