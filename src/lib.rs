@@ -1,8 +1,8 @@
-//! Redstart: a redis-server for Linux.
+//! Redstart: a redis-server replacement for Linux.
 //!
-//! *Cores decide, the shell acts.* The pure side (`base` to `command`) has no clock, no socket, no file and no
-//! thread; the kernel side (`sys`, `net`) knows nothing of Redis; `server` joins the two. docs/architecture.md
-//! holds the map, the invariants and the order in which to read.
+//! The cores decide and the shell performs the I/O. The pure modules (`base` to `command`) use no clock, socket, file
+//! or thread. The system modules (`sys`, `net`) know nothing about Redis. `server` connects the two. See
+//! docs/architecture.md for the module map, the invariants and a reading order.
 
 pub mod acl;
 pub mod aof;

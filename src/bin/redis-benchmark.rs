@@ -1,4 +1,4 @@
-//! redis-benchmark: load for a server, and what it makes of it.
+//! redis-benchmark: generates load and measures a server's throughput and latency.
 
 use redstart::server::version::REDIS_VERSION;
 

@@ -1,4 +1,4 @@
-//! redis-check-aof: is this append only file whole, and where not?
+//! redis-check-aof: validates an append only file and reports where it is corrupt.
 
 use redstart::server::functions::check_libraries;
 use redstart::server::version::REDIS_VERSION;

@@ -1,4 +1,4 @@
-//! redis-check-dump, also installed as redis-check-rdb: is this snapshot whole?
+//! redis-check-dump, also installed as redis-check-rdb: validates an RDB file.
 
 use redstart::server::functions::check_libraries;
 use redstart::server::version::REDIS_VERSION;

@@ -1,4 +1,4 @@
-//! redis-cli: commands for a server, from the arguments, a pipe or a person.
+//! redis-cli: sends commands to a server from its arguments, a pipe or an interactive prompt.
 
 use redstart::server::version::REDIS_VERSION;
 

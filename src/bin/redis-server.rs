@@ -1,5 +1,7 @@
-//! redis-server. Everything is in the library, the global allocator included (`sys::alloc`). Started under the name
-//! of a tool it is that tool.
+//! redis-server.
+//!
+//! All the code is in the library, including the global allocator (`sys::alloc`). When invoked under the name of a
+//! tool, the binary runs that tool.
 
 use redstart::server::{functions, startup, version};
 

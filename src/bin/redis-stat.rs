@@ -1,4 +1,4 @@
-//! redis-stat: what servers do, how long they take, and what is wrong with them.
+//! redis-stat: reports the activity, latency and problems of servers.
 
 use redstart::server::version::REDIS_VERSION;
 

@@ -1,8 +1,9 @@
-//! [`Args`]: the borrowed arguments of a command, `argv[0]` included.
+//! `Args`: the borrowed arguments of a command, including `argv[0]`.
 //!
-//! *Duty:* index, iterate and convert arguments without copying them, and carry the hash of a key that was computed
-//! ahead. `Copy`, so slices of it outlive a `&mut` borrow of the call it came from.
-//! *Counterpart in C Redis:* `c->argv`, `c->argc`, `getLongLongFromObjectOrReply`.
+//! Indexes, iterates and converts arguments without copying them, and carries a precomputed key hash. `Args` is `Copy`,
+//! so its slices can outlive a `&mut` borrow of the call that it came from.
+//!
+//! Counterpart in C Redis: `c->argv`, `c->argc`, `getLongLongFromObjectOrReply`.
 
 use std::num::NonZeroU64;
 
@@ -15,7 +16,7 @@ pub struct Args<'a> {
     buf: &'a [u8],
     spans: &'a [Span],
     big_args: Option<&'a BigArgs>,
-    /// The hash of the argument behind the name, if it is a key whose memory was asked for ahead.
+    /// The hash of the first argument after the command name, if it is a key that was prefetched.
     key_hash: Option<NonZeroU64>,
 }
 
@@ -28,7 +29,7 @@ impl<'a> Args<'a> {
         Args::new(argv.bytes(), argv.spans())
     }
 
-    /// Of the command number `i` of a batch that was cut out of `buf`.
+    /// Returns the arguments of command `i` of a batch that was parsed from `buf`.
     #[inline(always)]
     pub fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
         Args { big_args: Some(&batch.big_args), ..Args::new(buf, batch.spans(batch.command(i))) }
@@ -40,11 +41,11 @@ impl<'a> Args<'a> {
         self.buf.get(start..start + span.len as usize).unwrap_or_else(|| big_arg(self.big_args, span))
     }
 
-    /// The first eight bytes of the command's name as a number, zeros behind a shorter one.
+    /// Returns the first eight bytes of the command name as a little-endian integer, padded with zeros.
     #[inline]
     pub fn name_word(self) -> u64 {
         let name = self.spans[0];
-        // What stands behind the name is read with it and masked out.
+        // Read eight bytes at once and mask out those after the name.
         match self.buf[name.at as usize..].first_chunk() {
             Some(bytes) if name.len < 8 => u64::from_le_bytes(*bytes) & ((1 << (8 * name.len)) - 1),
             Some(bytes) => u64::from_le_bytes(*bytes),
@@ -52,14 +53,14 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// The same arguments, with the hash of the one behind the name, which is a key.
+    /// Attaches the precomputed hash of the first argument after the command name, which must be a key.
     #[inline]
     pub fn with_key_hash(self, key_hash: Option<NonZeroU64>) -> Args<'a> {
         Args { key_hash, ..self }
     }
 
-    /// The hash of `key` if it came with the request: if `key` is that argument, the very same bytes and not equal
-    /// ones.
+    /// Returns the precomputed hash if `key` is the first argument itself. The comparison is by address, not by
+    /// content.
     #[inline]
     pub fn hash_of(self, key: &[u8]) -> Option<u64> {
         self.key_hash.filter(|_| std::ptr::eq(key, self.get(1))).map(NonZeroU64::get)
@@ -74,7 +75,8 @@ impl<'a> Args<'a> {
         self.spans.is_empty()
     }
 
-    /// The argument at `i`; arity has been checked, so commands index without fear up to their minimum.
+    /// Returns argument `i`. Arity is checked before a handler runs, so indexes below the command's minimum cannot
+    /// panic.
     #[inline]
     pub fn get(self, i: usize) -> &'a [u8] {
         self.at(self.spans[i])
@@ -84,7 +86,7 @@ impl<'a> Args<'a> {
         self.spans.get(i).map(|s| self.at(*s))
     }
 
-    /// All arguments from index `i` on; empty when there are fewer.
+    /// Iterates over the arguments from index `i`. Empty if there are not that many.
     pub fn from(self, i: usize) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone {
         self.spans[i.min(self.spans.len())..].iter().map(move |s| self.at(*s))
     }
@@ -93,7 +95,7 @@ impl<'a> Args<'a> {
         self.from(0)
     }
 
-    /// `argv[i]` equals `word`, whatever the case.
+    /// Returns true if argument `i` exists and equals `word`, ignoring case.
     #[inline]
     pub fn is(self, i: usize, word: &str) -> bool {
         self.opt(i).is_some_and(|a| a.eq_ignore_ascii_case(word.as_bytes()))
@@ -103,7 +105,7 @@ impl<'a> Args<'a> {
         num::parse_i64(self.get(i)).ok_or(CmdError::NotInteger)
     }
 
-    /// The bytes of all arguments, for accounting.
+    /// Returns the total length of all arguments in bytes.
     pub fn total_len(self) -> usize {
         self.iter().map(<[u8]>::len).sum()
     }
@@ -118,11 +120,12 @@ impl<'a> Args<'a> {
 #[cold]
 #[inline(never)]
 fn big_arg(big_args: Option<&BigArgs>, span: Span) -> &[u8] {
-    let (big_args, number) = big_args.zip(span.big_arg_index()).expect("an argument lies in the buffer or apart");
+    let (big_args, number) =
+        big_args.zip(span.big_arg_index()).expect("an argument is either in the buffer or a big argument");
     big_args.get(number)
 }
 
-/// Up to eight first bytes of a text as a number.
+/// Returns up to the first eight bytes of a string as a little-endian integer.
 pub fn word_of(bytes: &[u8]) -> u64 {
     bytes.iter().take(8).rev().fold(0, |word, byte| word << 8 | u64::from(*byte))
 }

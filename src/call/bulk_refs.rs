@@ -1,19 +1,21 @@
-//! [`BulkRefs`]: zero-copy replies. A reply refers to a large string value instead of holding its bytes.
+//! Zero-copy replies: a reply refers to a large string value instead of holding its bytes.
 //!
-//! *Duty:* decide which values may be referenced, and record their positions in the reply. *Does not know:* when they are
-//! written. *Invariants:* the caller that sets [`BulkRefs::is_open`] resolves the references before any key can change. A
-//! command does not fail after it has added a reference.
+//! This module decides which values may be referenced and records their positions in the reply. The server writes them.
+//!
+//! Invariants: the caller that sets `BulkRefs::enabled` resolves the references before any key can change. A command
+//! does not fail after it has added a reference.
 
 use crate::base::millis::Millis;
 use crate::call::{Call, Origin};
 
-/// From this size on, copying a string takes longer than looking its key up again.
+/// Minimum size for a zero-copy reply. From this size on, copying a string is slower than looking its key up again.
 pub const ZERO_COPY_MIN: usize = 8 * 1024;
-/// With the bytes between them, this many strings fit the 1,024 pieces of one `writev`.
+/// Maximum number of references. With the reply bytes between them, they fit in the 1,024 buffers of one `writev`.
 const REFS_MAX: usize = 500;
-/// Writing or copying this many bytes takes a few milliseconds, which the slow log does not attribute to any command.
+/// Maximum total bytes referenced. Writing or copying this much takes a few milliseconds, which the slow log does not
+/// attribute to any command.
 const REF_BYTES_MAX: usize = 8 << 20;
-/// Each reference copies its key and hashes it again.
+/// Maximum key length for a reference, because each reference copies its key and hashes it again.
 const KEY_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -26,7 +28,8 @@ pub struct BulkRefs {
     first_expiry: Option<Millis>,
 }
 
-/// A string value of the caller's database. It belongs at the offset `at`, between its header and its line end.
+/// A reference to a string value in the caller's database. Its bytes belong at offset `at` of the reply, between the
+/// bulk header and the CRLF.
 #[derive(Debug)]
 pub struct BulkRef {
     pub key: Box<[u8]>,

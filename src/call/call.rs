@@ -1,7 +1,9 @@
-//! [`Call`]: everything about one invocation and nothing about the server.
+//! `Call`: the context of one command invocation, independent of the server.
 //!
-//! A handler does three things, in this order: it *looks* (keyspace), *answers* (`call.reply`), *tells*
-//! (`call.modified`, `call.fx`). *Counterpart in C Redis:* `client *c` as command procedures use it.
+//! A handler does three things in this order: it accesses the keyspace, writes its reply (`call.reply`), and records
+//! its effects (`call.modified`, `call.fx`).
+//!
+//! Counterpart in C Redis: `client *c` as command procedures use it.
 
 use crate::base::millis::Millis;
 use crate::call::effects::{Replicate, Targets};
@@ -14,12 +16,11 @@ pub type CmdResult = Result<(), CmdError>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DbId(pub u32);
 
-/// A connection's id: never used twice while the process lives. 0 is the server itself.
+/// A client id, never reused during the life of the process. 0 denotes the server itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// A connection, as other parts of the server remember it: the slot is where to look, the id whether it is still the
-/// same one.
+/// A weak reference to a client. The slot locates it, and the id detects that the slot was reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientRef {
     pub slot: u32,
@@ -37,7 +38,7 @@ pub enum Origin {
     Script,
     /// Replayed from the append only file.
     Aof,
-    /// From our master.
+    /// Received from this server's master.
     Master,
     /// The server itself: expiry, eviction.
     Internal,
@@ -50,13 +51,13 @@ pub struct Caller {
     pub origin: Origin,
     /// CLIENT NO-TOUCH: reading does not change access times.
     pub no_touch: bool,
-    /// A script that a master or the append only file runs: its commands repeat as those would.
+    /// True inside a script that came from the master or the AOF. Its commands are treated as if they did too.
     pub replayed: bool,
 }
 
 impl Caller {
-    /// What is done repeats what was done elsewhere or before. It is not asked what it may, and a key that was there
-    /// then is there now, overdue or not: its end comes in the same stream.
+    /// Returns true if the command comes from the master or the AOF. Such a command is not checked, and it sees
+    /// logically expired keys, because their deletion arrives in the same stream.
     #[inline]
     pub fn must_obey(&self) -> bool {
         self.replayed || matches!(self.origin, Origin::Master | Origin::Aof)
@@ -64,12 +65,12 @@ impl Caller {
 }
 
 pub struct Call<'a> {
-    /// `argv[0]` included.
+    /// The arguments, including `argv[0]`.
     pub args: Args<'a>,
     pub caller: &'a Caller,
-    /// Frozen for the whole unit.
+    /// The current time, frozen for the whole execution unit.
     pub now: Millis,
-    /// The command waited and runs again, because this key holds what it waits for.
+    /// The key that became ready, if this is the rerun of a blocked command.
     pub woken_by: Option<&'a [u8]>,
     pub reply: &'a mut ReplyBuf,
     pub fx: &'a mut Effects,
@@ -86,7 +87,7 @@ impl<'a> Call<'a> {
         self.caller.db
     }
 
-    /// `key` of the selected database changed by `event`, `changes` times.
+    /// Records `changes` modifications of `key` in the selected database, with the keyspace event `event`.
     #[inline]
     pub fn modified(&mut self, key: &[u8], event: Event, changes: u64) {
         self.modified_in(self.caller.db, key, event, changes);
@@ -99,18 +100,18 @@ impl<'a> Call<'a> {
         self.fx.notify(db, event, key);
     }
 
-    /// A further event of the same change.
+    /// Records an additional keyspace event for the same change.
     pub fn notify(&mut self, key: &[u8], event: Event) {
         self.fx.notify(self.caller.db, event, key);
     }
 
-    /// Replaces the command in the stream to AOF and replicas.
+    /// Propagates `args` to the AOF and replicas instead of the original command.
     pub fn replicate_as(&mut self, args: &[&[u8]]) {
         self.fx.replicate = Replicate::Rewritten;
         self.fx.also_propagate(self.caller.db, args);
     }
 
-    /// [`Call::replicate_as`] for a command whose arguments are made one by one.
+    /// Like `Call::replicate_as`, for arguments that are built one by one.
     pub fn replicate_argv(&mut self, argv: Argv) {
         self.fx.replicate = Replicate::Rewritten;
         if self.fx.mask.ops {
@@ -118,7 +119,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The command goes to replicas as it came, although it changed nothing: PUBLISH.
+    /// Propagates the command verbatim to replicas only, although it changed nothing. Used by PUBLISH.
     pub fn propagate_to_replicas(&mut self) {
         self.fx.replicate = Replicate::Rewritten;
         if self.fx.mask.ops {
@@ -126,18 +127,19 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Whether somebody will read an operation: asked before one is composed at some cost.
+    /// Returns true if commands are being propagated. Check this before building an expensive one.
     #[inline]
     pub fn needs_propagation(&self) -> bool {
         self.fx.mask.ops
     }
 
-    /// Leaves no reply: the caller waits until the command can be served.
+    /// Blocks the caller, without a reply, until the command can be served.
     pub fn block_on(&mut self, wait: BlockOn) {
         self.fx.block = Some(Box::new(wait));
     }
 
-    /// Whether to look at this key: all of them when the command comes, the one that is ready when it runs again.
+    /// Returns true if the command may be served from `key`: any key on the first run, and only the ready key on a
+    /// rerun.
     #[inline]
     pub fn may_serve_from(&self, key: &[u8]) -> bool {
         self.woken_by.is_none_or(|ready| ready == key)

@@ -1,28 +1,30 @@
-//! [`Effects`]: what the rest of the server must be told after a command, as one value.
+//! `Effects`: everything that the server must do as a result of a command.
 //!
-//! *Duty:* collect, in the order in which they happened, the changes that AOF and replicas replay, the keys touched,
-//! the notifications, the wish to block and the values to free. `server::exec` drains it, destructured
-//! exhaustively, so that a new field is a compile error until somebody handles it.
-//! *Invariant:* nothing is recorded that [`Wants`] says nobody will read.
-//! *Counterpart in C Redis:* `alsoPropagate`, `signalModifiedKey`, `notifyKeyspaceEvent`, `server.dirty`.
+//! Collects, in order, the commands to propagate to the AOF and replicas, the modified keys, keyspace events, a request
+//! to block and the values to free. `server::exec` destructures it exhaustively, so a new field is a compile error
+//! until it is handled.
+//!
+//! Invariants: an effect is recorded only if `EffectMask` says that it has a consumer.
+//!
+//! Counterpart in C Redis: `alsoPropagate`, `signalModifiedKey`, `notifyKeyspaceEvent`, `server.dirty`.
 
 use crate::base::millis::Millis;
 use crate::base::num;
 use crate::call::{BulkRefs, DbId};
 use crate::resp::{Argv, encode};
 
-/// Who listens, asked once per unit.
+/// Which effects have a consumer and must be recorded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EffectMask {
-    /// AOF or replicas exist: record operations.
+    /// Record commands to propagate, because there is an AOF or a replica.
     pub ops: bool,
-    /// Somebody watches, tracks, or waits for keys: record touched keys.
+    /// Record modified keys, because a client is watching, tracking or blocked on keys.
     pub touched: bool,
-    /// The event classes to record: those that `notify-keyspace-events` asks for.
+    /// The keyspace event classes to record, from `notify-keyspace-events`.
     pub events: Class,
-    /// Somebody wants to know how long it takes to free overdue values.
+    /// Measure the time to free expired values, for the latency monitor.
     pub time_frees: bool,
-    /// The append only file notes where replies stand in their buffers: none may leave anything out.
+    /// Disable zero-copy replies, because the AOF records the offsets of replies in their buffers.
     pub copy_replies: bool,
 }
 
@@ -62,7 +64,7 @@ impl Event {
     }
 }
 
-/// An event that happened to a key.
+/// A keyspace event for one key, waiting to be published.
 #[derive(Debug)]
 pub struct KeyspaceEvent {
     pub event: Event,
@@ -70,18 +72,18 @@ pub struct KeyspaceEvent {
     pub key: Box<[u8]>,
 }
 
-/// What a key must hold to end a wait. A key of another type leaves those who wait where they are.
+/// The type of value that a blocked client waits for. A key of another type does not unblock it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitFor {
     List,
     Zset,
     Stream,
-    /// A stream's consumer group: waiting is over, with an error, when the key goes or changes its type.
+    /// A consumer group of a stream. The client is unblocked with an error if the key is deleted or changes type.
     Group,
 }
 
 impl WaitFor {
-    /// The type as TYPE names it.
+    /// Returns the type name as TYPE reports it.
     pub fn type_name(self) -> &'static str {
         match self {
             WaitFor::List => "list",
@@ -91,31 +93,30 @@ impl WaitFor {
     }
 }
 
-/// A key that changed, or went away.
+/// A key that was modified or deleted.
 #[derive(Debug)]
 pub struct Touched {
     pub db: DbId,
     pub key: Box<[u8]>,
-    /// Its time was over: no client did it.
+    /// True if the key expired and was not changed by a client.
     pub expired: bool,
 }
 
-/// The caller wants to wait for one of these keys.
+/// A request to block the caller on one or more keys.
 ///
-/// When a key holds what is waited for, the command runs again with [`Call::woken_by`](crate::call::Call::woken_by)
-/// set: it looks at that key and at no other, and if it blocks again it stays where it is in the queue. When the time
-/// is up the answer is a null array, whatever the command.
+/// When a key holds the expected type, the command runs again with `Call::woken_by` set and considers only that key. If
+/// it blocks again, it keeps its position in the queue. On timeout the reply is a null array for every command.
 #[derive(Debug)]
 pub struct BlockOn {
     pub wait_for: WaitFor,
     pub keys: Vec<Box<[u8]>>,
-    /// When to give up; `None`: never.
+    /// The timeout, or `None` to block forever.
     pub deadline: Option<Millis>,
-    /// When to look again although no key was touched.
+    /// When to retry the command even if no key was modified.
     pub retry_at: Option<Millis>,
-    /// The answer where nobody may wait, inside EXEC and scripts, is a null and not a null array.
+    /// Reply with a null instead of a null array where blocking is not allowed (inside EXEC and scripts).
     pub null_if_cannot_block: bool,
-    /// What runs again in place of the command as it came: XREAD with `$` made an id.
+    /// The command to rerun instead of the original, such as XREAD with `$` resolved to an id.
     pub rerun: Option<Argv>,
 }
 
@@ -134,17 +135,17 @@ impl BlockOn {
     }
 }
 
-/// How the command itself goes to AOF and replicas.
+/// How the command is propagated to the AOF and replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Replicate {
-    /// As it was received, if it changed something.
+    /// As it was received, if it changed anything.
     #[default]
     Verbatim,
-    /// By the operations it recorded.
+    /// As the commands that it recorded in `Effects::ops`.
     Rewritten,
 }
 
-/// Who replays an operation, as bits.
+/// The destinations of a propagated command, as a bit set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Targets(u8);
 
@@ -152,7 +153,7 @@ impl Targets {
     pub const AOF: Targets = Targets(1);
     pub const REPLICAS: Targets = Targets(2);
     pub const ALL: Targets = Targets(3);
-    /// All, and no script can decide otherwise.
+    /// All destinations, and a script cannot override this with `redis.set_repl`.
     const FORCED: Targets = Targets(7);
 
     #[inline]
@@ -161,7 +162,7 @@ impl Targets {
     }
 }
 
-/// Operations to replay, in order: requests, encoded one behind the other as they will be written.
+/// The commands to propagate, in order, already encoded as RESP in one buffer.
 #[derive(Debug, Default)]
 pub struct PropagationBuffer {
     bytes: Vec<u8>,
@@ -172,11 +173,11 @@ pub struct PropagationBuffer {
 struct Mark {
     db: DbId,
     to: Targets,
-    /// Where in the bytes it ends; it begins where the one before it ends.
+    /// End offset in `bytes`. The command starts where the previous one ends.
     end: usize,
 }
 
-/// One operation.
+/// One command to propagate.
 #[derive(Clone, Copy, Debug)]
 pub struct Op<'a> {
     pub db: DbId,
@@ -185,7 +186,7 @@ pub struct Op<'a> {
     pub bytes: &'a [u8],
 }
 
-/// Memory for operations beyond this is not kept from one unit to the next.
+/// A buffer larger than this is freed after an execution unit instead of being reused.
 const RETAINED_CAPACITY_MAX: usize = 64 * 1024;
 
 impl PropagationBuffer {
@@ -204,7 +205,8 @@ impl PropagationBuffer {
         self.marks.len()
     }
 
-    /// Lets only these hear of the operations from number `from` on, those apart that are everybody's.
+    /// Restricts the commands from index `from` on to the targets `to`, or drops them if it is `None`. Commands with
+    /// `Targets::FORCED` are exempt.
     pub fn restrict(&mut self, from: usize, to: Option<Targets>) {
         let Some(to) = to else { return self.drop_unforced(from) };
         let restricted = self.marks[from..].iter_mut().filter(|mark| mark.to != Targets::FORCED);
@@ -244,7 +246,7 @@ impl PropagationBuffer {
 }
 
 impl<'a> Op<'a> {
-    /// The arguments. For whoever looks at what was recorded; what is replayed is the bytes.
+    /// Decodes the arguments, for inspection only. Propagation uses the encoded bytes.
     pub fn args(self) -> Vec<&'a [u8]> {
         let mut rest = self.bytes;
         let line = |rest: &mut &'a [u8]| {
@@ -264,15 +266,16 @@ impl<'a> Op<'a> {
     }
 }
 
-/// Something to be freed by the server, mostly on another thread.
+/// A value for the server to free, usually on the background thread.
 #[derive(Debug)]
 pub struct Garbage {
     pub what: Box<dyn std::any::Any + Send>,
-    /// Keys or values in it, as INFO counts them.
+    /// Number of keys or values contained, as INFO counts them.
     pub objects: usize,
-    /// Bytes that come free with it, as far as that is known without a walk.
+    /// Bytes that dropping it frees, as far as is known without traversing it.
     pub bytes: usize,
-    /// An overdue value that is freed at the end of the unit, and measured ([`Wants::freeing`]).
+    /// True for an expired value that is freed synchronously at the end of the execution unit and timed
+    /// (`EffectMask::time_frees`).
     pub timed: bool,
 }
 
@@ -284,33 +287,33 @@ pub struct Effects {
     pub ops: PropagationBuffer,
     pub replicate: Replicate,
     pub touched: Vec<Touched>,
-    /// Of these, how many have been dealt with by client-side caching, command by command.
+    /// Number of `touched` entries for which client-side caching has already sent invalidations.
     pub invalidated: usize,
     pub events: Vec<KeyspaceEvent>,
-    /// Databases that changed places: whoever watches or waits for a key of theirs must look again.
+    /// Pairs of swapped databases, whose watched keys and blocked clients must be rechecked.
     pub swapped: Vec<(DbId, DbId)>,
-    /// In a box, as this is asked after every call: to take it out is to move it, there or not.
+    /// Boxed because it is taken after every call, which moves the whole value even when it is `None`.
     pub block: Option<Box<BlockOn>>,
-    /// Whole data sets and large values.
+    /// Databases and large values to free.
     pub garbage: Vec<Garbage>,
     pub bulk_refs: BulkRefs,
     pub counts: Counts,
 }
 
-/// Counters of INFO stats that the keyspace moves.
+/// The INFO stats counters that keyspace operations update.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub hits: u64,
     pub misses: u64,
     pub expired: u64,
-    /// Fields of hashes whose time had come.
+    /// Number of expired hash fields.
     pub expired_fields: u64,
-    /// Payloads of RESTORE that were walked to their end.
+    /// Number of RESTORE payloads that were fully validated.
     pub payloads_checked: u64,
 }
 
 impl Effects {
-    /// Nothing happened beyond counting: the common case, checked before anything is drained.
+    /// Returns true if there are no effects other than counters. This is the common case, checked before applying any.
     #[inline]
     pub fn is_quiet(&self) -> bool {
         self.ops.is_empty()
@@ -321,14 +324,15 @@ impl Effects {
             && self.block.is_none()
     }
 
-    /// Records an operation that the command brings with it (a lazy expiry's DEL).
+    /// Records an additional command to propagate along with the current one.
     pub fn also_propagate(&mut self, db: DbId, args: &[&[u8]]) {
         if self.mask.ops {
             self.ops.push(db, Targets::ALL, args.iter().copied());
         }
     }
 
-    /// Records the end of something whose time was over. Whoever has it must hear of that: what follows builds on it.
+    /// Records the deletion of an expired key or field. It is always propagated, even if a script disabled propagation,
+    /// because later commands depend on it.
     pub fn propagate_deletion(&mut self, db: DbId, args: &[&[u8]]) {
         if self.mask.ops {
             self.ops.push(db, Targets::FORCED, args.iter().copied());
@@ -342,7 +346,7 @@ impl Effects {
         }
     }
 
-    // Apart, so that a change which nobody listens to costs no call.
+    // Kept out of line, so that `notify` inlines to a cheap test when the event is disabled.
     #[inline(never)]
     fn push_event(&mut self, db: DbId, event: Event, key: &[u8]) {
         self.events.push(KeyspaceEvent { event, db, key: key.into() });
@@ -355,7 +359,7 @@ impl Effects {
         }
     }
 
-    /// As [`Effects::touch`], of a key whose time was over.
+    /// Like `Effects::touch`, for a key that expired.
     pub fn touch_expired(&mut self, db: DbId, key: &[u8]) {
         if self.mask.touched {
             self.push_touched(db, key, true);

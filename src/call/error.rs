@@ -1,7 +1,8 @@
-//! [`CmdError`]: every way a command is refused. Its wire text is in this file and nowhere else, save where a text
-//! is made of the request (`Text`).
+//! `CmdError`: the errors that a command can reply with.
 //!
-//! *Counterpart in C Redis:* `shared.*err`, `addReplyError*`.
+//! The messages of the named variants are defined only in this file. `Fixed` and `Text` carry their own.
+//!
+//! Counterpart in C Redis: `shared.*err`, `addReplyError*`.
 
 use std::borrow::Cow;
 
@@ -24,30 +25,30 @@ pub enum CmdError {
     ReadOnly,
     NoReplicas,
     MisconfRdb,
-    /// The append only file cannot be written: the system's words for why.
+    /// The AOF cannot be written. Holds the operating system's error message.
     MisconfAof(String),
     ExecAbort,
     NestedMulti,
     WrongPass,
-    /// The user lacks a right.
+    /// The user lacks an ACL permission.
     NoPermission(MissingPermission),
     Busy,
-    /// "wrong number of arguments for 'name' command"; the name as `COMMAND` shows it.
+    /// "wrong number of arguments for 'name' command", with the name as COMMAND reports it.
     Arity(Cow<'static, str>),
     /// "invalid expire time in 'name' command".
     InvalidExpire(&'static str),
-    /// A fixed text, prefix (`ERR `…) included.
+    /// A static message, including the error code (such as `ERR`).
     Fixed(&'static str),
-    /// A text made of the request, prefix included.
+    /// A message built at run time, including the error code.
     Text(Vec<u8>),
-    /// An error that a script passes on: it was counted where it came about.
+    /// An error passed on by a script. It was already counted in the error stats.
     Counted(Vec<u8>),
 }
 
-/// What a user may not do.
+/// The permission that a user lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingPermission {
-    /// Run the command of this full name.
+    /// Permission to run the command with this full name.
     Command(&'static str),
     Key,
     Channel,
@@ -58,7 +59,7 @@ impl CmdError {
         CmdError::Text(text.into())
     }
 
-    /// The reply line, without the leading `-` and the line end.
+    /// Returns the error line without the leading `-` and the trailing CRLF.
     pub fn message(&self) -> Cow<'_, [u8]> {
         let fixed: &'static str = match self {
             CmdError::Syntax => "ERR syntax error",
@@ -112,8 +113,8 @@ impl CmdError {
         Cow::Borrowed(fixed.as_bytes())
     }
 
-    /// The first word, by which INFO errorstats counts. What does not begin with a word of at most 30 bytes (scripts
-    /// may answer anything) counts as `ERR`.
+    /// Returns the error code, the first word of `message`, for INFO errorstats. A message that does not start with a
+    /// word of at most 30 bytes, which a script can produce, counts as `ERR`.
     pub fn prefix(message: &[u8]) -> &[u8] {
         match message.iter().take(31).position(|b| b" \r\n".contains(b)) {
             Some(end) => &message[..end],

@@ -1,11 +1,12 @@
-//! The vocabulary of one command invocation: what comes in ([`Args`], [`Caller`]), what goes out
-//! ([`crate::resp::ReplyBuf`], [`Effects`]), what can go wrong ([`CmdError`]).
+//! The types that describe one command invocation.
 //!
-//! *Invariant:* nothing here knows the keyspace, the server or a connection.
+//! The inputs are `Args` and `Caller`. The outputs are `crate::resp::ReplyBuf`, `Effects` and `CmdError`.
+//!
+//! Invariants: nothing here depends on the keyspace, the server or a connection.
 
 pub mod args;
 pub mod bulk_refs;
-#[expect(clippy::module_inception, reason = "the folder is named after its main type")]
+#[expect(clippy::module_inception, reason = "the module is named after its main type")]
 pub mod call;
 pub mod effects;
 pub mod error;

@@ -1,14 +1,15 @@
-//! The option grammar that commands share: expiry times, numkeys, timeouts, cursors.
+//! Parsing of options that several commands share: expire times and timeouts.
 //!
-//! *Duty:* one place for `EX/PX/EXAT/PXAT`, for the range checks of times, and for their error texts.
-//! *Counterpart in C Redis:* `parseExtendedStringArgumentsOrReply`, `getExpireMillisecondsOrReply`,
+//! This is the single place for `EX`, `PX`, `EXAT` and `PXAT`, the range checks of times and their error messages.
+//!
+//! Counterpart in C Redis: `parseExtendedStringArgumentsOrReply`, `getExpireMillisecondsOrReply`,
 //! `getTimeoutFromObjectOrReply`.
 
 use crate::base::millis::Millis;
 use crate::base::{float, num};
 use crate::call::CmdError;
 
-/// A time as commands give it: in which unit, and from when.
+/// The unit of an expire argument, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpireUnit {
     /// EX: seconds from now.
@@ -22,7 +23,7 @@ pub enum ExpireUnit {
 }
 
 impl ExpireUnit {
-    /// The unit an option word names.
+    /// Parses an option name such as `EX`.
     pub fn of(word: &[u8]) -> Option<ExpireUnit> {
         [
             ("EX", ExpireUnit::Seconds),
@@ -42,8 +43,9 @@ impl ExpireUnit {
         matches!(self, ExpireUnit::Seconds | ExpireUnit::Millis)
     }
 
-    /// The deadline that `value` means. Overflow is an error that names the command; so is a value that is not
-    /// positive, unless `any_sign` (the EXPIRE family takes points in the past).
+    /// Converts `value` to an absolute expire time. Fails with an error that names `command` on overflow, or if the
+    /// value is not positive and `any_sign` is false. The EXPIRE family sets `any_sign` because it accepts times in the
+    /// past.
     pub fn expire_at(self, value: i64, now: Millis, any_sign: bool, command: &'static str) -> Result<Millis, CmdError> {
         let bad = CmdError::InvalidExpire(command);
         if value <= 0 && !any_sign {
@@ -58,13 +60,13 @@ impl ExpireUnit {
     }
 }
 
-/// Reads an expire argument: an integer, then [`ExpireUnit::deadline`].
+/// Parses an expire argument and converts it with `ExpireUnit::expire_at`.
 pub fn expire_arg(arg: &[u8], unit: ExpireUnit, now: Millis, command: &'static str) -> Result<Millis, CmdError> {
     let value = num::parse_i64(arg).ok_or(CmdError::NotInteger)?;
     unit.expire_at(value, now, false, command)
 }
 
-/// A blocking command's timeout in (fractions of) seconds: the deadline, or `None` for "for ever".
+/// Parses a blocking command's timeout in fractional seconds. Returns the deadline, or `None` to block forever.
 pub fn timeout_seconds(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
     let bad = CmdError::Fixed("ERR timeout is not a float or out of range");
     let ms = (float::parse_f64(arg).ok_or(bad)? * 1000.0).ceil();
@@ -74,13 +76,13 @@ pub fn timeout_seconds(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdErr
     timeout(ms as i64, now)
 }
 
-/// As [`timeout_seconds`], for a timeout in whole milliseconds.
+/// Like `timeout_seconds`, for a timeout in whole milliseconds.
 pub fn timeout_millis(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
     let bad = CmdError::Fixed("ERR timeout is not an integer or out of range");
     timeout(num::parse_i64(arg).ok_or(bad)?, now)
 }
 
-/// Who says the largest number means for ever: what would lie behind the end of time lies at its end.
+/// Converts a timeout to a deadline. The addition saturates, because clients pass the maximum value to mean forever.
 fn timeout(ms: i64, now: Millis) -> Result<Option<Millis>, CmdError> {
     match ms {
         ..0 => Err(CmdError::Fixed("ERR timeout is negative")),

@@ -1,12 +1,13 @@
-//! [`Access`]: users at work: who a connection is, what it may do, and what follows when that changes.
+//! ACL enforcement: tracks each client's user, checks permissions and handles changes to users.
 //!
-//! *Duty:* find the keys and channels of a request and ask the user ([`Server::acl_check`]); log refusals; keep each
-//! client's flag `RESTRICTED` true. *Does not know:* the language of rules (`acl`), how the commands answer
-//! (`commands/acl.rs`). *Invariants:* a client whose user may do everything has no flag set for it, so the short way
-//! through `dispatch` never asks; a command that changes whether a user may do so calls [`Server::refresh_restricted_flags`]. A
-//! client without a user is the server itself and may do everything. Nobody is connected as a user who was removed:
-//! such clients become strangers and are closed. *Counterpart in C Redis:* the callers of `ACLCheckAllPerm` and
-//! `addACLLogEntry`, `ACLFreeUserAndKillClients`.
+//! `Server::acl_check` extracts the keys and channels of a request and checks them against the user's permissions.
+//! Denials go to the ACL log. The rule language is in `crate::acl` and the ACL command is in `commands/acl.rs`.
+//!
+//! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so the fast path in `dispatch`
+//! skips ACL checks. Any command that changes whether a user is unrestricted calls `Server::refresh_restricted_flags`.
+//! A client without a user is internal and unrestricted. Clients of a deleted user are deauthenticated and closed.
+//!
+//! Counterpart in C Redis: the callers of `ACLCheckAllPerm` and `addACLLogEntry`, `ACLFreeUserAndKillClients`.
 
 mod files;
 
@@ -34,13 +35,13 @@ impl AclState {
         AclState { commands, users, log: AccessLog::default() }
     }
 
-    /// What rules mean under this configuration.
+    /// Returns the context for parsing ACL rules under `config`.
     pub fn grammar(&self, config: &Config) -> RuleContext<'_> {
         let all_channels = config.acl_pubsub_default == AclPubsubDefault::Allchannels;
         RuleContext { commands: &self.commands, all_channels }
     }
 
-    /// Whoever connects is in without a word.
+    /// Returns true if new connections are authenticated as the default user without AUTH.
     pub fn allows_anonymous(&self) -> bool {
         let user = self.users.default_user();
         user.nopass && user.enabled
@@ -55,7 +56,7 @@ pub fn context_of(flags: Flags) -> Context {
     if flags.has(Flags::MULTI) { Context::Multi } else { Context::TopLevel }
 }
 
-/// The refusal of a request to run the command of this full name.
+/// Returns the NOPERM error for a denied request. `name` is the command's full name.
 pub fn no_permission(denied: Denied, name: &'static str) -> CmdError {
     CmdError::NoPermission(match denied {
         Denied::Command => MissingPermission::Command(name),
@@ -64,7 +65,7 @@ pub fn no_permission(denied: Denied, name: &'static str) -> CmdError {
     })
 }
 
-/// Where a command has names of channels.
+/// Returns the arguments of `command` that are channel names or patterns.
 fn channels<'a>(command: &str, args: Args<'a>) -> Vec<ChannelArg<'a>> {
     let (end, is_pattern) = match command {
         "publish" | "spublish" => (2, false),
@@ -76,15 +77,16 @@ fn channels<'a>(command: &str, args: Args<'a>) -> Vec<ChannelArg<'a>> {
 }
 
 impl Server {
-    /// Whether `user` may run this request, which names the command of `row`. The one place that is asked by gates,
-    /// EXEC, scripts, waits that end, and ACL DRYRUN.
+    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
+    /// scripts, unblocked commands and ACL DRYRUN all call it.
     pub fn acl_check(&self, user: Option<UserId>, command_id: CommandId, args: Args<'_>) -> Result<(), Denied> {
         let Some(user) = user else { return Ok(()) };
         let user = self.acl.users.get(user).ok_or(Denied::Command)?;
         user.check(&self.acl.commands, &self.acl_request(user, command_id, args))
     }
 
-    /// The request as rights see it. What the user need not be asked for is not looked for.
+    /// Builds the input of the permission check. Keys and channels are extracted only if the user has restrictions on
+    /// them.
     fn acl_request<'a>(&self, user: &User, command_id: CommandId, args: Args<'a>) -> Request<'a> {
         let command = self.registry.entry(command_id);
         let spec = command.spec;
@@ -100,8 +102,8 @@ impl Server {
         request
     }
 
-    /// A request that passed the gates a while ago, in the queue of a transaction, may not run any more; or it is a
-    /// SORT that would read keys which the user may not.
+    /// Rechecks permissions just before a command runs. Fails if the ACLs changed after the command was queued by
+    /// MULTI, or if the command is a SORT that would read keys the user cannot access.
     pub(super) fn recheck_permissions(
         &mut self,
         slot: usize,
@@ -127,8 +129,8 @@ impl Server {
         )))
     }
 
-    /// BY and GET make SORT read keys that no argument names, so they are for those who may read all. What else is
-    /// wrong with the request before that place is for SORT itself to say.
+    /// Returns an error if SORT uses BY or GET and the user cannot read all keys, because these options read keys that
+    /// are not among the arguments. A syntax error earlier in the request is left for SORT to report.
     pub(super) fn sort_acl_error(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> Option<CmdError> {
         let client = &self.clients[slot];
         let is_sort = || matches!(self.registry.entry(command_id).spec.name, "sort" | "sort_ro");
@@ -150,7 +152,7 @@ impl Server {
             } else if args.is(at, "store") && remaining >= 1 {
                 at += 2;
             } else if args.is(at, "by") && remaining >= 1 {
-                // A constant, as in BY nosort, is no key.
+                // A constant pattern, as in `BY nosort`, reads no keys.
                 if args.get(at + 1).contains(&b'*') {
                     return Some(CmdError::Fixed("ERR BY option of SORT denied due to insufficient ACL permissions."));
                 }
@@ -164,7 +166,7 @@ impl Server {
         None
     }
 
-    /// Logs and counts a request that the client's user may not make.
+    /// Records a denied request in the ACL log and in the stats.
     #[cold]
     pub(super) fn log_denied(&mut self, slot: usize, command_id: CommandId, args: Args<'_>, context: Context) {
         let user = self.clients[slot].user;
@@ -201,7 +203,7 @@ impl Server {
         self.acl.log.add(denial, self.clock.now(), self.config.acllog_max_len);
     }
 
-    /// From here on the connection is this user's.
+    /// Authenticates the client as user `id`.
     pub(super) fn set_client_user(&mut self, slot: usize, id: UserId) {
         let restricted = !self.acl.users.get(id).is_some_and(User::is_unrestricted);
         let client = &mut self.clients[slot];
@@ -210,7 +212,7 @@ impl Server {
         set_restricted(client, restricted);
     }
 
-    /// As when the connection began.
+    /// Resets the client to the default user and the authentication state of a new connection.
     pub(super) fn set_default_user(&mut self, slot: usize) {
         self.set_client_user(slot, UserId::DEFAULT);
         if !self.acl.allows_anonymous() {
@@ -218,7 +220,7 @@ impl Server {
         }
     }
 
-    /// Users have changed: finds out anew who is restricted.
+    /// Recomputes every client's `RESTRICTED` flag after users have changed.
     pub(super) fn refresh_restricted_flags(&mut self) {
         for client in self.clients.iter_mut() {
             let Some(id) = client.user else { continue };
@@ -226,11 +228,11 @@ impl Server {
         }
     }
 
-    /// Puts a changed user in place. Who listens to a channel that the user may no longer hear is closed.
+    /// Adds or replaces a user, and closes its clients that are subscribed to a channel it can no longer access.
     pub(super) fn put_user(&mut self, user: User, current_slot: usize) {
         let before = self.acl.users.by_name(&user.name).cloned();
         let id = self.acl.users.put(user);
-        // Nobody is connected as a new one.
+        // A new user has no clients yet.
         let Some(before) = before else { return };
         self.close_denied_subscribers(id, &before, current_slot);
         if self.acl.users.get(id).is_none_or(|now| now.is_unrestricted() != before.is_unrestricted()) {
@@ -238,7 +240,8 @@ impl Server {
         }
     }
 
-    /// A user is no longer what it was `before`: closes who listens as this user to a channel that it lost.
+    /// Closes the clients of user `id` that are subscribed to a channel the user has lost access to. `before` is the
+    /// user's previous definition.
     fn close_denied_subscribers(&mut self, id: UserId, before: &User, current_slot: usize) {
         let now = self.acl.users.get(id);
         let Some(allowed) = now.and_then(|now| User::channels_after_revocation(before, now)) else { return };
@@ -251,14 +254,14 @@ impl Server {
         gone.into_iter().for_each(|slot| self.close_for_acl_change(slot, current_slot));
     }
 
-    /// Removes users, with whoever is connected as one of them. How many there were.
+    /// Deletes users and closes their clients. Returns the number of users deleted.
     pub(super) fn remove_users<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, current_slot: usize) -> usize {
         let removed: Vec<UserId> = names.filter_map(|name| self.acl.users.remove(name)).collect();
         self.close_clients_of(|id| removed.contains(&id), current_slot);
         removed.len()
     }
 
-    /// Closes the connections of users who are gone. Until they are, they are strangers.
+    /// Closes the clients of deleted users. The clients are unauthenticated until they are freed.
     fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_slot: usize) {
         for slot in self.clients_where(|client| client.user.is_some_and(&is_gone)) {
             self.set_default_user(slot);
@@ -271,7 +274,7 @@ impl Server {
         self.clients.open().filter(|(_, client)| predicate(client)).map(|(slot, _)| slot).collect()
     }
 
-    /// Ends a connection; the one whose command runs gets its answer first.
+    /// Closes a client. The client that is running the current command receives its reply first.
     fn close_for_acl_change(&mut self, slot: usize, current_slot: usize) {
         if slot == current_slot {
             self.clients[slot].flags.set(Flags::CLOSE_AFTER_REPLY);

@@ -1,11 +1,11 @@
-//! What must happen when a directive changes.
+//! Applies configuration changes to the running server.
 //!
-//! *Duty:* which directives entail what; most entail nothing, since they are read where they are used. A change is all
-//! or nothing, in three parts: [`ATTEMPTS`] try what may be refused and leave the server as it is; then come the data
-//! files, which can only be tried for real; then, when nothing can be refused any more, [`EFFECTS`] bring the rest of
-//! the server in line. What destroys something (trims a log, replaces a password, ends a file) can only be an effect.
-//! *Does not know:* who changed what (`commands/config.rs`), nor how texts become values (`config`). *Counterpart in C
-//! Redis:* the `apply` functions of `config.c`.
+//! Most directives need no action because they are read at the point of use. A change is atomic and has three phases.
+//! First, `PREPARE_RULES` run the steps that can fail, without modifying the server. Second, the data files are locked
+//! and opened, which has no dry run. Third, once nothing can fail, `APPLY_RULES` update the rest of the server.
+//! Destructive actions (trimming a log, replacing a password, closing a file) belong in the third phase only.
+//!
+//! Counterpart in C Redis: the `apply` functions of `config.c`.
 
 mod prepare;
 
@@ -21,13 +21,13 @@ use crate::config::{Config, Directive, MaxmemoryPolicy};
 use crate::keyspace::{Db, SHARED_INTEGERS};
 use crate::sys::{crash, log as server_log, title};
 
-/// Brings a part of the server in line with the configuration in force. It has no way to refuse.
+/// A function that updates part of the server to match the current configuration. It cannot fail.
 type ApplyFn = fn(&mut Server);
 
 struct Rule<Run> {
     directives: &'static [&'static str],
     run: Run,
-    /// Not for a start, which has its own order for these.
+    /// True if the rule is skipped at startup, which performs this step in its own order.
     change_only: bool,
 }
 
@@ -40,7 +40,7 @@ const fn on_change<Run>(directives: &'static [&'static str], run: Run) -> Rule<R
 }
 
 impl<Run> Rule<Run> {
-    /// The directive that makes this rule apply: of several the one that the rule names first.
+    /// Returns the changed directive that triggers this rule. If several do, returns the first in the rule's list.
     fn trigger(&self, changed: &[&'static Directive]) -> Option<&'static Directive> {
         self.directives.iter().find_map(|name| changed.iter().find(|directive| directive.name == *name).copied())
     }
@@ -78,7 +78,7 @@ const PREPARE_RULES: &[Rule<PrepareFn>] = &[
     rule(&["locale-collate"], prepare::locale),
 ];
 
-/// The directives that decide which files this instance writes, and so which locks it must have.
+/// The directives that determine which files this instance writes, and therefore which locks it must hold.
 const FILE_LOCKS: Rule<()> = on_change(&["dir", "dbfilename", "save", "file-lock", "port", "appendonly"], ());
 const APPEND_ONLY: Rule<()> = on_change(&["appendonly"], ());
 
@@ -189,24 +189,24 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),
 ];
 
-/// Whether a value that is good in itself may still be refused, for what it entails.
+/// Returns true if applying a valid value of `directive` can still fail.
 pub fn can_fail_to_apply(directive: &'static Directive) -> bool {
     FILE_LOCKS.trigger(&[directive]).is_some() || PREPARE_RULES.iter().any(|rule| rule.trigger(&[directive]).is_some())
 }
 
-/// A smaller backlog is none.
+/// Minimum size of the replication backlog in bytes.
 const BACKLOG_MIN: u64 = 16 * 1024;
 
-/// Why a configuration could not be put into effect.
+/// The reason a configuration change could not be applied.
 pub struct ApplyError {
-    /// The directive whose change was asked for.
+    /// The directive whose change failed.
     pub directive: &'static Directive,
     pub reason: String,
 }
 
 impl Server {
-    /// Puts `wished` in force, which differs from the configuration there is in what `changed` names. Refused, it has
-    /// left the server as it was.
+    /// Switches to `new_config`, which differs from the current configuration in the `changed` directives. On error,
+    /// the server is unchanged.
     pub fn change_config(&mut self, mut new_config: Config, changed: &[&'static Directive]) -> Result<(), ApplyError> {
         let mut steps: Vec<PreparedChange> = Vec::new();
         for rule in PREPARE_RULES {
@@ -228,23 +228,24 @@ impl Server {
         Ok(())
     }
 
-    /// Brings the server in line with directives that have changed for good.
+    /// Updates the server after changes to the `changed` directives have been committed.
     pub fn apply_config_changes(&mut self, changed: &[&'static Directive]) {
         APPLY_RULES.iter().filter(|rule| rule.trigger(changed).is_some()).for_each(|rule| (rule.run)(self));
     }
 
-    /// The locks of the files that are to be written, and the append only file if it is to begin. `before` is what the
-    /// locks are for if that is refused.
+    /// Locks the files that the new configuration writes, and starts the AOF if it is being enabled. On error, the
+    /// locks of the previous configuration `before` are restored.
     fn claim_files(&mut self, before: &Config, changed: &[&'static Directive]) -> Result<(), ApplyError> {
         let Some(directive) = FILE_LOCKS.trigger(changed) else { return Ok(()) };
         let dir = aof_dir_path(&self.config);
         let is_new = !dir.exists();
         let claimed = self.lock_files_and_start_aof(before, directive, changed);
         if claimed.is_err() && is_new {
-            // Made for a lock. If it holds anything it stays, and so it does if it was never made.
+            // The directory was created only for the lock file. Removal fails harmlessly if it is not empty or was
+            // never created.
             let _ = std::fs::remove_dir(dir);
         } else if claimed.is_ok() && before.appendonly && aof_dir_path(before) != dir {
-            // It is empty only if it was made for a lock and the AOF never moved there.
+            // The old directory is empty only if it was created for a lock file and the AOF never moved there.
             let _ = std::fs::remove_dir(aof_dir_path(before));
         }
         claimed
@@ -270,7 +271,7 @@ impl Server {
         })
     }
 
-    /// At a start: carries the configuration to everything that keeps a copy of a part of it.
+    /// Applies the configuration at startup to every subsystem that caches part of it.
     pub fn apply_all_config(&mut self) {
         for rule in PREPARE_RULES.iter().filter(|rule| !rule.change_only) {
             let mut config = self.config.clone();
@@ -284,26 +285,26 @@ impl Server {
         self.stats.startup_tables = self.table_memory();
     }
 
-    /// Bytes of the databases' tables and of the indices of deadlines and slots.
+    /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
     pub fn table_memory(&self) -> usize {
         let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
         self.ks.dbs.iter().map(of).sum()
     }
 }
 
-/// Where `dir` and `appenddirname` put the append only file.
+/// Returns the AOF directory given by `dir` and `appenddirname`.
 fn aof_dir_path(config: &Config) -> PathBuf {
     Path::new(&config.dir).join(&config.appenddirname)
 }
 
-/// For a change of the role, on which the score depends.
+/// Updates the OOM score after a role change, because masters and replicas use different values.
 pub(super) fn set_oom_score(srv: &mut Server) -> Result<(), String> {
     let step = prepare::oom_score(srv, &srv.config)?;
     (step.commit)(srv);
     Ok(())
 }
 
-/// That it begins is no effect: it may be refused.
+/// Stops the AOF if it was disabled. Starting the AOF can fail, so `claim_files` handles that.
 fn stop_aof_if_disabled(srv: &mut Server) {
     if !srv.config.appendonly
         && let Err(reason) = srv.switch_aof()
@@ -340,7 +341,7 @@ fn set_keyspace_settings(srv: &mut Server) {
     settings.compress_dumps = config.rdbcompression;
     settings.lazy_server_del = config.lazyfree_lazy_server_del;
     settings.lazy_expire = config.lazyfree_lazy_expire;
-    // A shared number could not have access bits of its own, so the reference then shares none.
+    // A shared integer cannot have its own LRU/LFU bits, so Redis does not share integers under these policies.
     let own_bits = config.maxmemory > 0 && keeps_access_bits(config.maxmemory_policy);
     settings.shared_integers = if own_bits { 0 } else { SHARED_INTEGERS };
 }
@@ -369,7 +370,7 @@ fn set_access_clock(srv: &mut Server) {
     srv.ks.access.decay_minutes = srv.config.lfu_decay_time;
 }
 
-/// The next call is planned already, by the old frequency.
+/// Brings the next cron run forward if needed, because it was scheduled with the old frequency.
 fn reschedule_cron(srv: &mut Server) {
     let period_us = 1_000_000 / srv.effective_hz() as u64;
     let EventLoop { next_cron_us, .. } = &mut srv.event_loop;
@@ -380,7 +381,7 @@ fn update_disk_flag(srv: &mut Server) {
     srv.update_disk_error_flag();
 }
 
-/// `requirepass` is the one password of `default`.
+/// Makes `requirepass` the only password of the default user.
 fn set_default_password(srv: &mut Server) {
     srv.acl.users.default_user_mut().set_only_password(&srv.config.requirepass);
 }

@@ -1,11 +1,13 @@
-//! Clients that wait for keys.
+//! Clients blocked on keys (BLPOP, XREAD and similar commands).
 //!
-//! *Duty:* park a command that found nothing, run it again when one of its keys was touched and holds what it waits
-//! for, first come first served, and end the wait at its deadline. *Does not know:* what the commands do: serving one
-//! *is* running it again, with the key that is ready.
-//! *Invariants:* a blocked client stands in the queue of each of its keys once; queues are never empty; keys become
-//! ready at the end of a unit, so that what MULTI does in between is not seen.
-//! *Counterpart in C Redis:* `blocked.c`.
+//! A command that finds no data is parked until one of its keys is modified and holds the right type, or until its
+//! timeout. Clients are served in FIFO order by running the command again with the ready key, so this module needs no
+//! knowledge of individual commands.
+//!
+//! Invariants: a blocked client appears exactly once in the queue of each of its keys. Queues are never empty. Keys
+//! become ready only at the end of an execution unit, so intermediate states of a transaction are not visible.
+//!
+//! Counterpart in C Redis: `blocked.c`.
 
 mod queue;
 
@@ -25,34 +27,34 @@ use crate::base::millis::Millis;
 use crate::call::{Args, BlockOn, Caller, ClientRef, CmdError, DbId, Effects, WaitFor};
 use crate::resp::{Argv, ReplyBuf};
 
-/// What a client waits for.
+/// The state of a client that is blocked on keys.
 #[derive(Debug)]
 pub struct Blocked {
     ticket: Ticket,
     command_id: CommandId,
-    /// What runs when a key is ready.
+    /// The command to run when a key becomes ready.
     argv: Argv,
     db: DbId,
     wait_for: WaitFor,
     keys: Vec<Box<[u8]>>,
-    /// As all times in this file, by the clock that nobody sets.
+    /// The timeout. Like all times in this file, it uses the monotonic clock.
     deadline: Option<Millis>,
-    /// When to look at the keys again although none was touched.
+    /// When to retry the command even if no key was modified.
     retry_at: Option<Millis>,
 }
 
 impl Blocked {
-    /// When something is to be done about this wait.
+    /// Returns the earlier of the timeout and the retry time.
     fn due(&self) -> Option<Millis> {
         [self.deadline, self.retry_at].into_iter().flatten().min()
     }
 
-    /// Bytes of the arguments of the command that waits.
+    /// Returns the memory used by the blocked command's arguments, in bytes.
     pub fn argument_memory(&self) -> usize {
         self.argv.memory()
     }
 
-    /// The command that waits.
+    /// Returns the blocked command.
     pub fn command_id(&self) -> CommandId {
         self.command_id
     }
@@ -62,19 +64,19 @@ impl Blocked {
     }
 }
 
-/// A key somebody waits for, and where.
+/// The database and name of a key that clients are blocked on.
 pub type Key = (DbId, Box<[u8]>);
 
 #[derive(Default)]
 pub struct Blocking {
     waiting: HashMap<Key, Queue>,
     next_ticket: Ticket,
-    /// When something is to be done about a wait.
+    /// Timeouts and retry times of blocked clients, earliest first.
     deadlines: BTreeSet<(Millis, ClientRef)>,
-    /// Touched keys that somebody waits for, in the order in which they were touched.
+    /// Modified keys that have blocked clients, in order of modification.
     ready: VecDeque<Key>,
     serving: bool,
-    /// Clients that wait no more: their left-over input is run before the loop sleeps.
+    /// Unblocked clients whose pending input must be processed before the event loop sleeps.
     resumed: VecDeque<ClientRef>,
 }
 
@@ -83,17 +85,17 @@ impl Blocking {
         self.waiting.is_empty()
     }
 
-    /// Keys that somebody waits for.
+    /// Returns the number of keys that have blocked clients.
     pub fn key_count(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Who waits for a key.
+    /// Returns all clients that are blocked on a key.
     pub fn clients(&self) -> BTreeSet<ClientRef> {
         self.waiting.values().flat_map(Queue::clients).collect()
     }
 
-    /// Waits with a deadline.
+    /// Returns the number of blocked clients that have a timeout or a retry time.
     pub fn timer_count(&self) -> usize {
         self.deadlines.len()
     }
@@ -108,7 +110,7 @@ impl Blocking {
         }
     }
 
-    /// The next key to be served, if somebody still waits for it.
+    /// Pops the next ready key that still has blocked clients.
     fn next_ready(&mut self) -> Option<Key> {
         loop {
             let key = self.ready.pop_front()?;
@@ -119,7 +121,7 @@ impl Blocking {
         }
     }
 
-    /// The keys of these databases that somebody waits for.
+    /// Returns the keys in `dbs` that have blocked clients.
     pub fn blocked_keys_in(&self, dbs: &[DbId]) -> Vec<Key> {
         self.waiting.keys().filter(|(db, _)| dbs.contains(db)).cloned().collect()
     }
@@ -132,7 +134,7 @@ impl Blocking {
         !self.resumed.is_empty()
     }
 
-    /// A client waits no more, for whatever it was.
+    /// Queues an unblocked client, whatever it was blocked on, so that its pending input is processed.
     pub fn resume(&mut self, client_ref: ClientRef) {
         self.resumed.push_back(client_ref);
     }
@@ -158,7 +160,7 @@ impl Blocking {
 }
 
 impl Blocking {
-    /// Looks at the keys of a wait again at another time.
+    /// Sets or clears the retry time of a blocked client.
     fn set_retry_time(&mut self, client_ref: ClientRef, blocked: &mut Blocked, retry_at: Option<Millis>) {
         if blocked.retry_at == retry_at {
             return;
@@ -171,12 +173,12 @@ impl Blocking {
     }
 }
 
-/// Why a wait ended without an element.
+/// The reason a client was unblocked without receiving data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnblockReason {
-    /// The time was up, or CLIENT UNBLOCK said so.
+    /// The timeout elapsed, or CLIENT UNBLOCK requested a timeout reply.
     Timeout,
-    /// CLIENT UNBLOCK … ERROR.
+    /// CLIENT UNBLOCK was called with the ERROR option.
     Error,
     /// This server has become a replica.
     RoleChanged,
@@ -211,7 +213,7 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// Takes a client out of its wait. Its left-over input runs later in this turn.
+    /// Unblocks a client without replying. Its pending input is processed later in this event loop iteration.
     fn release_blocked(&mut self, client_ref: ClientRef) -> Option<Box<Blocked>> {
         let client = self.clients.find_any(client_ref)?;
         let blocked = client.blocked.take()?;
@@ -222,14 +224,14 @@ impl Server {
         Some(blocked)
     }
 
-    /// Forgets the wait of a client that goes away.
+    /// Removes the blocking state of a client that is being closed.
     pub fn drop_blocked(&mut self, slot: usize) {
         let client_ref = self.clients[slot].reference(slot);
         self.release_blocked(client_ref);
     }
 
-    /// Runs the commands of those who wait for keys that were touched. What these runs touch is served in the same
-    /// sweep.
+    /// Runs the commands of clients blocked on ready keys. Keys that those commands make ready are served in the same
+    /// pass.
     pub(super) fn serve_blocked(&mut self) {
         if self.blocking.serving || self.blocking.ready.is_empty() {
             return;
@@ -238,7 +240,7 @@ impl Server {
         while let Some(key) = self.blocking.next_ready() {
             self.expire_ready_key_if_needed(&key);
             let mut from = 0;
-            // Behind the last element there may be thousands who wait on.
+            // Stop once the key is gone: thousands of clients may still be queued after the last element is popped.
             while let Some(queue) = self.blocking.waiting.get(&key)
                 && (queue.unblocks_on_nokey() || self.type_at(&key).is_some())
                 && let Some((ticket, client_ref)) = queue.first_from(from)
@@ -250,7 +252,7 @@ impl Server {
         self.blocking.serving = false;
     }
 
-    /// A key whose time is over meanwhile is met here as by a command: it goes, and all hear of it.
+    /// Lazily expires a ready key whose TTL has elapsed in the meantime, with the usual notification and propagation.
     fn expire_ready_key_if_needed(&mut self, (db, key): &Key) {
         let now = self.clock.now();
         let entries = &self.ks.db(*db).entries;
@@ -263,14 +265,14 @@ impl Server {
         }
     }
 
-    /// What is at a key, as TYPE names it.
+    /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
     fn type_at(&self, (db, key): &Key) -> Option<&'static str> {
         let entries = &self.ks.db(*db).entries;
         let entry = entries.get(entries.hash(key), key)?;
         (!entry.is_expired(self.clock.now())).then(|| entry.type_name())
     }
 
-    /// Serves a client that waits for `key`, if the key holds what it waits for or its wait is in vain.
+    /// Serves a client blocked on `key` if the key has the expected type or the client is blocked on a consumer group.
     fn serve_blocked_client(&mut self, client_ref: ClientRef, key: &Key) {
         let key_type = self.type_at(key);
         let Some(wait_for) =
@@ -278,13 +280,13 @@ impl Server {
         else {
             return;
         };
-        // Who waits for a group waits for nothing when its stream is gone: the command finds that out by itself.
+        // XREADGROUP must fail if its stream is gone. Rerunning the command detects that.
         if key_type == Some(wait_for.type_name()) || wait_for == WaitFor::Group {
             self.rerun_blocked(client_ref, &key.1);
         }
     }
 
-    /// Runs a parked command again. If it still finds nothing, it stays parked where it is.
+    /// Reruns a blocked command. If it still finds no data, the client keeps its position in the queues.
     fn rerun_blocked(&mut self, client_ref: ClientRef, key: &[u8]) {
         let slot = client_ref.slot as usize;
         if self.unblock_if_denied(client_ref) {
@@ -312,13 +314,14 @@ impl Server {
         }
         self.restore_reply(slot, reply);
         self.flush_counts(&mut fx);
-        // It is this client that changed something, not the one whose change it has waited for.
+        // Attribute the changes to the unblocked client, not to the client whose write woke it.
         let outer = self.exec.current.replace(client_ref);
         self.drain_as(Wrap::IfMultiple, &mut fx);
         self.exec.current = outer;
     }
 
-    /// The client's user may no longer do what the client waits for: the wait ends with the refusal.
+    /// Unblocks the client with a NOPERM error if its user may no longer run the blocked command. Returns true in that
+    /// case.
     fn unblock_if_denied(&mut self, client_ref: ClientRef) -> bool {
         let slot = client_ref.slot as usize;
         let Some(client) = self.clients.get(slot).filter(|client| client.flags.has(Flags::RESTRICTED)) else {
@@ -334,7 +337,7 @@ impl Server {
         true
     }
 
-    /// Ends a client's wait for keys with a refusal of the command that waits.
+    /// Unblocks a client with `error` and counts its command as rejected.
     pub fn reject_blocked(&mut self, client_ref: ClientRef, error: &CmdError) -> Option<Box<Blocked>> {
         let blocked = self.release_blocked(client_ref)?;
         let message = error.message();
@@ -344,7 +347,7 @@ impl Server {
         Some(blocked)
     }
 
-    /// Ends waits whose time is up, and looks again for those who asked for that.
+    /// Times out blocked clients whose deadline has passed, and retries those whose retry time has come.
     pub fn handle_blocked_timeouts(&mut self, now: Millis) {
         while let Some((at, client_ref)) = self.blocking.deadlines.first().copied() {
             if at > now {
@@ -360,9 +363,9 @@ impl Server {
         }
     }
 
-    /// Runs the command of a client that waits again, for each of its keys.
+    /// Retries a blocked client's command for each of its keys.
     fn retry_blocked(&mut self, client_ref: ClientRef, now: Millis) {
-        /// While the data set stands still.
+        /// Retry interval while writes are paused.
         const PAUSED_RETRY_MS: i64 = 100;
         let later = self.pause.is_on().then(|| now.plus(PAUSED_RETRY_MS));
         let Some(blocked) = self.clients.find_any(client_ref).and_then(|client| client.blocked.as_mut()) else {
@@ -376,7 +379,7 @@ impl Server {
         }
     }
 
-    /// Ends a client's wait with the answer that belongs to it. `false`: it did not wait.
+    /// Unblocks a client with the reply that matches `why`. Returns false if the client was not blocked.
     pub fn unblock(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
         let Some(blocked) = self.release_blocked(client_ref) else { return self.end_ack_wait(client_ref, why) };
         self.reply_to_blocked(client_ref.slot as usize, |_, reply| match why {
@@ -391,7 +394,7 @@ impl Server {
         true
     }
 
-    /// Ends the wait of a client with `CLIENT CAPA redirect` with a REDIRECT error, unless it may read from a replica.
+    /// Unblocks a `CLIENT CAPA redirect` client with a REDIRECT error, unless it may read from a replica.
     pub(super) fn redirect_blocked_to_master(&mut self, client_ref: ClientRef) {
         let slot = client_ref.slot as usize;
         let Some(command_id) = self.clients[slot].blocked.as_ref().map(|blocked| blocked.command_id) else { return };
@@ -403,7 +406,7 @@ impl Server {
         self.registry.entry_mut(command_id).stats.failed += 1;
     }
 
-    /// The answer to a command that waited for anything and does no more; none for a client that wants none.
+    /// Writes the final reply of a blocked command that is not rerun, honoring CLIENT REPLY.
     pub(super) fn reply_to_blocked(&mut self, slot: usize, write: impl FnOnce(&mut Server, &mut ReplyBuf)) {
         let mut reply = self.take_reply(slot);
         let before = reply.len();

@@ -1,8 +1,11 @@
-//! The gates: reasons for which a command that exists is not run now.
+//! Pre-execution checks: the conditions under which a known command is rejected.
 //!
-//! *Duty:* [`GATES`] is the order in which they are asked, and so the documentation of that order. *Invariant:* the
-//! short way past all of them (in `dispatch`) is open only while none could refuse: no alarm is raised, and the
-//! client is in no special state. *Counterpart in C Redis:* the body of `processCommand`.
+//! `CHECKS` defines the order in which they run.
+//!
+//! Invariants: the fast path in `dispatch` skips the checks only when none of them could fail, which requires that no
+//! relevant slow-path flag is set and that the client is in no special state.
+//!
+//! Counterpart in C Redis: the body of `processCommand`.
 
 use crate::base::errors::reason;
 use crate::call::{Args, CmdError};
@@ -19,24 +22,24 @@ use crate::server::commands::{debug, module};
 use crate::server::registry::CommandId;
 use crate::server::sentinel::lease::NO_LEASE;
 
-/// What a gate looks at.
+/// The input of a pre-execution check.
 struct CheckContext<'a> {
     srv: &'a Server,
     slot: usize,
     command_id: CommandId,
     spec: &'static Spec,
-    /// Those of the row, or of the script that is to run.
+    /// The command's flags, or those of the script that it runs.
     flags: CommandFlags,
     args: Args<'a>,
 }
 
 impl CheckContext<'_> {
-    /// Whether the command has one of these flags, or with EXEC any that it would run.
+    /// Returns true if the command has any of `flags`. For EXEC, the queued commands count too.
     fn has_any(&self, flags: CommandFlags) -> bool {
         self.flags.has(flags) || self.spec.name == "exec" && self.srv.queued_flags(self.slot).has(flags)
     }
 
-    /// Whether the command has this flag, and with EXEC all that it would run.
+    /// Returns true if the command has `flag`. For EXEC, every queued command must have it too.
     fn all_have(&self, flag: CommandFlags) -> bool {
         self.flags.has(flag) && (self.spec.name != "exec" || self.srv.all_queued_have(self.slot, flag))
     }
@@ -65,7 +68,7 @@ const CHECKS: &[Check] = &[
     replica_or_monitor,
 ];
 
-/// A state of the server in which some commands are refused; each is one bit of `Exec::alarms`.
+/// A server state that disables the fast path. Each is one bit of `Exec::slow_path_flags`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowPathFlags(pub u32);
 
@@ -73,35 +76,35 @@ impl SlowPathFlags {
     pub const LOADING: SlowPathFlags = SlowPathFlags(1 << 0);
     /// `maxmemory` is set.
     pub const MEMORY: SlowPathFlags = SlowPathFlags(1 << 1);
-    /// The last snapshot failed, or the append only file cannot be written.
+    /// The last snapshot failed, or the AOF cannot be written.
     pub const DISK_ERROR: SlowPathFlags = SlowPathFlags(1 << 2);
-    /// `min-replicas-to-write` asks for replicas.
+    /// `min-replicas-to-write` is in effect.
     pub const MIN_REPLICAS: SlowPathFlags = SlowPathFlags(1 << 3);
-    /// A replica that only its master changes.
+    /// This server is a read-only replica.
     pub const READ_ONLY: SlowPathFlags = SlowPathFlags(1 << 4);
-    /// A replica without its master, which is not to show what it has.
+    /// This replica has lost its master and must not serve stale data.
     pub const STALE: SlowPathFlags = SlowPathFlags(1 << 5);
-    /// A data set is loaded aside, and the one from before is served.
+    /// A new dataset is loading into temporary databases while the old one is served.
     pub const ASYNC_LOADING: SlowPathFlags = SlowPathFlags(1 << 6);
-    /// What a unit has put off is due.
+    /// Deferred actions are waiting to run.
     pub const DEFERRED: SlowPathFlags = SlowPathFlags(1 << 7);
-    /// CLIENT PAUSE.
+    /// Clients are paused.
     pub const PAUSED: SlowPathFlags = SlowPathFlags(1 << 8);
-    /// All clients together take more than `maxmemory-clients`.
+    /// Total client memory exceeds `maxmemory-clients`.
     pub const CLIENT_MEMORY: SlowPathFlags = SlowPathFlags(1 << 10);
-    /// Tracking clients have read more keys than `tracking-table-max-keys`.
+    /// The tracking table exceeds `tracking-table-max-keys`.
     pub const TRACKING: SlowPathFlags = SlowPathFlags(1 << 9);
-    /// A script runs for long, and others are served beside it.
+    /// A script has exceeded the busy threshold, and other clients are served while it runs.
     pub const BUSY: SlowPathFlags = SlowPathFlags(1 << 11);
-    /// The final snapshot is written: whatever runs now would be lost.
+    /// The final snapshot has been written, so the effects of any further command would be lost.
     pub const EXITING: SlowPathFlags = SlowPathFlags(1 << 12);
-    /// This server is a node of a cluster.
+    /// Cluster mode is enabled.
     pub const CLUSTER: SlowPathFlags = SlowPathFlags(1 << 13);
-    /// Sentinels may have replaced this master.
+    /// This master's lease has expired, so Sentinel may have failed it over.
     pub const LEASE: SlowPathFlags = SlowPathFlags(1 << 14);
 }
 
-/// Asks all gates.
+/// Runs all pre-execution checks and returns the first error.
 pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
     let context = CheckContext {
         srv,
@@ -117,7 +120,7 @@ pub fn run_checks(srv: &Server, slot: usize, command_id: CommandId, args: Args<'
     })
 }
 
-/// As Redis said it up to 4.0.
+/// Rewords an error as Redis 4.0 and earlier did, with "slave" instead of "replica".
 fn to_legacy_wording(error: CmdError) -> CmdError {
     let is_about_replicas =
         |text: &str| ["READONLY ", "NOREPLICAS ", "MASTERDOWN "].iter().any(|s| text.starts_with(s));
@@ -129,8 +132,8 @@ fn arity(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if v.spec.arity_fits(v.args.len()) { Ok(()) } else { Err(CmdError::Arity(v.spec.name.into())) }
 }
 
-/// Most clients get past the gates, so the handlers ask this too. In a transaction only a gate can: the client must hear
-/// of it when it sends the command, and EXEC must run nothing.
+/// Enforces `enable-debug-command` and `enable-module-command`. The handlers check too, because the fast path skips
+/// this. In a transaction only this check can reject the command when it is queued, so that EXEC runs nothing.
 fn protected_command(v: &CheckContext<'_>) -> Result<(), CmdError> {
     match v.spec.name {
         "debug" => debug::allowed(v.srv, v.slot),
@@ -151,7 +154,7 @@ fn allowed_in_multi(v: &CheckContext<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Whoever runs the gates logs what is refused here: [`Server::log_denied`].
+/// Checks ACL permissions. The caller logs a denial with `Server::log_denied`.
 fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let client = &v.srv.clients[v.slot];
     if !client.flags.has(Flags::RESTRICTED) {
@@ -161,13 +164,13 @@ fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
     checked.map_err(|denied| no_permission(denied, v.spec.name))
 }
 
-/// A replica sends those away who said that they understand it, as Valkey does; others hear of READONLY further on. In a
-/// cluster MOVED says it.
+/// On a replica, redirects clients with `CLIENT CAPA redirect` to the master, as Valkey does. Other clients get
+/// READONLY from a later check, or MOVED in a cluster.
 fn master_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
     v.srv.redirect_to_master(v.slot, |flags| v.has_any(flags)).map_or(Ok(()), Err)
 }
 
-/// A node of a cluster serves its own slots.
+/// Redirects the command if this cluster node does not serve its slot.
 fn cluster_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
     v.srv.check_cluster_redirect(v.slot, v.command_id, v.args)
 }
@@ -176,7 +179,7 @@ fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !v.srv.exec.has_flag(SlowPathFlags::MEMORY) || !v.srv.evict.out_of_memory {
         return Ok(());
     }
-    // What waits for EXEC takes memory, whatever it is.
+    // Queuing any command in a transaction uses memory.
     let takes_memory = match (v.srv.clients[v.slot].flags.has(Flags::MULTI), v.spec.name) {
         (true, "exec") => v.srv.queued_flags(v.slot).has(DENYOOM),
         (true, "discard" | "quit" | "reset") => false,
@@ -189,7 +192,7 @@ fn disk_error(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if v.has_any(WRITE) || v.spec.name == "ping" { check_disk_error(v.srv) } else { Ok(()) }
 }
 
-/// Whether what is written now would be lost, because files cannot be written.
+/// Returns a MISCONF error if persistence is failing, so that a write would be lost.
 pub(super) fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
     if !srv.exec.has_flag(SlowPathFlags::DISK_ERROR) {
         return Ok(());
@@ -226,7 +229,7 @@ fn pubsub_context(v: &CheckContext<'_>) -> Result<(), CmdError> {
     )))
 }
 
-/// While a script runs for long, for those who are served beside it.
+/// Rejects other clients' commands while a slow script runs, except those flagged `ALLOW_BUSY`.
 fn busy(v: &CheckContext<'_>) -> Result<(), CmdError> {
     match v.srv.busy_with_script() {
         Some(error) if !v.flags.has(ALLOW_BUSY) => Err(error),
@@ -234,7 +237,8 @@ fn busy(v: &CheckContext<'_>) -> Result<(), CmdError> {
     }
 }
 
-/// Clients ask any node of a cluster where the others are. 7.0.15 refuses that while it loads, and they give up.
+/// Rejects commands while loading. Unlike Redis 7.0, allows the cluster topology commands, because clients may ask any
+/// node for the topology and give up on an error.
 fn loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let is_topology_query =
         || ["cluster|slots", "cluster|shards", "cluster|nodes", "cluster|info"].contains(&v.spec.name);
@@ -242,7 +246,7 @@ fn loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if refused { Err(CmdError::Loading) } else { Ok(()) }
 }
 
-/// `min-replicas-to-write`: a change that too few would hear of is refused.
+/// Rejects writes if fewer good replicas are connected than `min-replicas-to-write` requires.
 fn min_replicas(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !v.srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) || v.srv.has_enough_replicas() {
         return Ok(());
@@ -269,7 +273,7 @@ fn leased(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if v.has_any(WRITE) { Err(NO_LEASE) } else { Ok(()) }
 }
 
-/// `replica-serve-stale-data no`.
+/// Enforces `replica-serve-stale-data no`.
 fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !v.srv.exec.has_flag(SlowPathFlags::STALE) {
         return Ok(());
@@ -280,8 +284,8 @@ fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
     Err(CmdError::Fixed("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."))
 }
 
-/// A replica is told what happens and asks nothing. Who monitors only watches, too, and 7.0.15 has the same words for
-/// it.
+/// Rejects keyspace commands from replicas and monitors, which only receive a stream. Redis 7.0 uses the same error for
+/// both.
 fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let about_keys = WRITE.or(READONLY).or(MAY_REPLICATE);
     if v.srv.clients[v.slot].flags.has(Flags(Flags::MONITOR.0 | Flags::REPLICA.0)) && v.has_any(about_keys) {
@@ -304,7 +308,7 @@ impl Server {
         has_any(redirected).then(|| CmdError::text(format!("REDIRECT {}:{}", master.host, master.port)))
     }
 
-    /// The flags of all commands that a client has queued, together.
+    /// Returns the union of the flags of a client's queued commands.
     pub fn queued_flags(&self, slot: usize) -> CommandFlags {
         let queue = self.clients[slot].transaction.iter().flat_map(|t| &t.queue);
         queue.fold(CommandFlags::NONE, |all, (command_id, argv)| {
@@ -312,7 +316,7 @@ impl Server {
         })
     }
 
-    /// Whether each command that a client has queued has this flag.
+    /// Returns true if every command that a client has queued has `flag`.
     fn all_queued_have(&self, slot: usize, flag: CommandFlags) -> bool {
         let mut queue = self.clients[slot].transaction.iter().flat_map(|t| &t.queue);
         queue.all(|(command_id, argv)| self.effective_flags(*command_id, Args::of(argv)).has(flag))

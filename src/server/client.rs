@@ -1,10 +1,10 @@
-//! One connection: its session, and the replies that it is owed.
+//! Per-connection state, and the buffering and writing of replies.
 //!
-//! *Duty:* what is known of a connection; gather its replies and write them. `input` reads from it and has commands run.
-//! *Does not know:* what commands do. *Counterpart in C Redis:* `client`, `writeToClient`.
+//! The `input` submodule reads from the connection and dispatches its commands. Replies accumulate in a pooled buffer
+//! that is returned once it has been written. An input buffer is allocated only while a command is incomplete, so an
+//! idle connection owns no buffers.
 //!
-//! Replies gather in a buffer that is borrowed from a pool and goes back when it has been written. Input has a buffer only
-//! while a command is not whole. So an idle connection owns no buffer at all.
+//! Counterpart in C Redis: `client`, `writeToClient`.
 
 mod buffers;
 mod close;
@@ -41,30 +41,30 @@ use crate::server::tracking::ClientTracking;
 #[derive(Debug, Default)]
 pub struct Transaction {
     pub queue: Vec<(CommandId, Argv)>,
-    /// Bytes of all queued arguments, for CLIENT LIST.
+    /// Memory used by the queued arguments in bytes, for CLIENT LIST.
     pub memory: usize,
-    /// The same without overhead, for `client-query-buffer-limit`.
+    /// Total length of the queued arguments without overhead, for `client-query-buffer-limit`.
     pub argument_bytes: usize,
 }
 
-/// What a client said about itself.
+/// Metadata set by the client, mainly through CLIENT SETNAME and CLIENT SETINFO.
 #[derive(Debug, Default)]
 pub struct Names {
     pub name: Vec<u8>,
     pub lib_name: Vec<u8>,
     pub lib_ver: Vec<u8>,
-    /// READONLY of one that is [`Flags::REDIRECTED`]: it reads from a replica all the same.
+    /// Set by READONLY on a client with `Flags::CAPA_REDIRECT`: a replica serves its reads instead of redirecting them.
     pub readonly: bool,
 }
 
 impl Names {
-    /// Whether a text can stand in a line of CLIENT LIST, whose fields end at blanks.
+    /// Returns true if `name` can appear in CLIENT LIST output, where fields are separated by spaces.
     pub fn is_valid(name: &[u8]) -> bool {
         name.iter().all(|byte| byte.is_ascii_graphic())
     }
 }
 
-/// The two ends of a connection.
+/// The remote and local addresses of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketAddrs {
     pub peer: Option<SocketAddr>,
@@ -74,42 +74,43 @@ pub struct SocketAddrs {
 pub struct Client {
     pub id: ClientId,
     pub stream: Stream,
-    /// There once somebody has looked at all clients, who will do so again.
+    /// Cached socket addresses. Filled in when a command first lists or filters all clients, since such commands tend
+    /// to repeat.
     pub cached_addrs: Option<Box<SocketAddrs>>,
     pub token: mio::Token,
     pub flags: Flags,
     pub db: DbId,
-    /// Who is calling; none is the server itself: the stream of a master.
+    /// The ACL user. `None` for internal clients such as the master link, which are unrestricted.
     pub user: Option<UserId>,
-    /// Bytes of a command that is not whole yet.
+    /// Query buffer that holds an incomplete command.
     pub input: Vec<u8>,
     pub partial: Option<Box<Partial>>,
     pub reply: ReplyBuf,
-    /// A request of its own is being dealt with, and its replies are elsewhere: nobody reads from it, writes to it or
-    /// frees it meanwhile.
+    /// True while one of this client's requests is running and its reply buffer is checked out. The client must not be
+    /// read from, written to or freed during that time.
     pub executing: bool,
     pub transaction: Option<Box<Transaction>>,
     pub subscriptions: Option<Box<Subscriptions>>,
     pub blocked: Option<Box<Blocked>>,
     pub names: Option<Box<Names>>,
     pub tracking: Option<Box<ClientTracking>>,
-    /// What it said about itself as a replica, and what it is being sent.
+    /// Replica state: what the client announced with REPLCONF and what it is being sent.
     pub link: Option<Box<Link>>,
-    /// The command that waits for the end of a pause.
+    /// The command that is postponed until a client pause ends.
     pub postponed: Option<Box<Argv>>,
-    /// Bytes that this client was last counted with.
+    /// This client's memory usage in bytes at the last accounting.
     pub accounted_memory: usize,
-    /// The most that `input` held since it was last looked after.
+    /// Peak length of `input` since the last `clients_cron` visit.
     pub input_peak: u32,
     pub last_command: Option<CommandId>,
-    /// Bytes that came and went, and requests that were dealt with, one that waits included.
+    /// Totals of bytes received, bytes sent and requests processed (including a currently blocked one).
     pub received: u64,
     pub sent: u64,
     pub requests: u64,
-    /// Monotonic milliseconds. It is seen when it sends something, and when it takes something.
+    /// Times of creation and of the last read or write, in monotonic milliseconds.
     pub created_ms: u64,
     pub last_seen_ms: u64,
-    /// Monotonic milliseconds since when the soft output limit is exceeded; 0: it is not.
+    /// When the soft output limit was first exceeded, in monotonic milliseconds, or 0 if it is not exceeded.
     pub soft_limit_since_ms: u64,
 }
 
@@ -164,17 +165,17 @@ impl Client {
         self.reply.proto
     }
 
-    /// Bytes waiting to be written.
+    /// Returns the number of bytes waiting to be written.
     pub fn output_len(&self) -> usize {
         self.reply.len() - self.reply.sent
     }
 
-    /// Whether the end of the turn is to write to it.
+    /// Returns true if the client's output is to be written at the end of this event loop iteration.
     pub fn is_write_pending(&self) -> bool {
         self.flags.has(Flags::WRITE_PENDING) && !self.flags.has(Flags::CLOSE_ASAP)
     }
 
-    /// Where a message goes that is no reply; `None`: nothing may follow what was written.
+    /// Returns the buffer for push messages, or `None` if the client is closing and must get no more output.
     pub fn push_buffer(&mut self) -> Option<&mut ReplyBuf> {
         let closing = Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0);
         (!self.flags.has(closing)).then_some(&mut self.reply)
@@ -184,7 +185,7 @@ impl Client {
         self.names.as_ref().map_or(b"", |n| &n.name)
     }
 
-    /// The addresses of the connection.
+    /// Returns the connection's addresses, from the cache if available.
     pub fn addrs(&self) -> SocketAddrs {
         match &self.cached_addrs {
             Some(addrs) => **addrs,
@@ -192,14 +193,14 @@ impl Client {
         }
     }
 
-    /// Remembers the addresses, for which the kernel must be asked.
+    /// Caches the connection's addresses to avoid repeated system calls.
     pub fn cache_addrs(&mut self) {
         if self.cached_addrs.is_none() {
             self.cached_addrs = Some(Box::new(self.addrs()));
         }
     }
 
-    /// Writes once, up to `len` of the unsent bytes.
+    /// Writes up to `len` unsent bytes with a single write call.
     #[inline]
     fn write_replies(&mut self, len: usize) -> std::io::Result<IoStatus> {
         if let Some(unsent) = self.reply.contiguous_unsent() {
@@ -209,7 +210,7 @@ impl Client {
         self.stream.write_vectored(&slices.take(WRITE_BLOCKS_MAX).map(IoSlice::new).collect::<Vec<_>>())
     }
 
-    /// CLIENT SETNAME; an empty name is none.
+    /// Implements CLIENT SETNAME. An empty name clears the current one.
     pub fn set_name(&mut self, name: &[u8]) -> CmdResult {
         if !Names::is_valid(name) {
             return Err(CmdError::Fixed("ERR Client names cannot contain spaces, newlines or special characters."));
@@ -223,13 +224,13 @@ impl Client {
     }
 }
 
-/// Bytes of replies that one connection is written in a turn.
+/// Maximum bytes written to one connection per event loop iteration.
 const WRITE_MAX: usize = 1 << 20;
-/// Enough reply blocks for that.
+/// Maximum reply blocks per write, enough to cover `WRITE_MAX`.
 const WRITE_BLOCKS_MAX: usize = 64;
 
 impl Server {
-    /// While a client's replies are taken out: adds to them what was pushed to the client meanwhile.
+    /// Appends to the checked-out `reply` any messages that were pushed to the client since `take_reply`.
     #[inline]
     pub fn append_pending_pushes(&mut self, slot: usize, reply: &mut ReplyBuf) {
         let pushed = &mut self.clients[slot].reply;
@@ -239,12 +240,12 @@ impl Server {
         }
     }
 
-    /// Takes a client's replies out, to be written to while commands run on its behalf; an empty one stays behind.
-    /// [`Server::restore_reply`] puts it back.
+    /// Checks out a client's reply buffer so that commands can write to it, leaving an empty placeholder.
+    /// `Server::restore_reply` puts it back.
     pub fn take_reply(&mut self, slot: usize) -> ReplyBuf {
         let limit = self.reply_limit(slot);
         let client = &mut self.clients[slot];
-        debug_assert!(!client.executing, "replies are taken out once");
+        debug_assert!(!client.executing, "the reply buffer is already checked out");
         client.executing = true;
         let placeholder = ReplyBuf::new(client.reply.proto);
         let mut reply = std::mem::replace(&mut client.reply, placeholder);
@@ -264,14 +265,14 @@ impl Server {
         client.reply = reply;
         client.executing = false;
         if full {
-            // A command may have stopped in the middle of its answer.
+            // A command may have stopped partway through its reply.
             self.close_for_output_limit(slot);
         }
         self.after_output(slot);
     }
 
-    /// Something was added to a client's replies: it is written at the end of the turn, unless the client has
-    /// fallen too far behind.
+    /// Call after appending to a client's output. Schedules a write for the end of the event loop iteration and
+    /// enforces the output buffer limits.
     pub fn after_output(&mut self, slot: usize) {
         let client = &self.clients[slot];
         if client.output_len() == 0 {
@@ -286,8 +287,8 @@ impl Server {
         self.memory_changed(slot);
     }
 
-    /// Writes what a client is owed, as far as the kernel takes it and a turn has time for it: one who reads as fast as we
-    /// write would have all of a large reply in one go, and others would wait.
+    /// Writes a client's pending output, up to `WRITE_MAX` bytes. Without that cap, a fast reader of a large reply
+    /// would starve other clients.
     pub fn write_client(&mut self, slot: usize) {
         self.write_some(slot, usize::MAX, WRITE_MAX);
         let client = &self.clients[slot];
@@ -296,7 +297,7 @@ impl Server {
         }
     }
 
-    /// The same, for the replies up to `end`: what stands behind them must wait, and stays where it stands.
+    /// Writes a client's pending output only up to offset `end`. Later replies are held back and keep their offsets.
     pub fn write_client_upto(&mut self, slot: usize, end: usize) {
         self.write_some(slot, end, usize::MAX);
     }
@@ -305,7 +306,8 @@ impl Server {
         let client = &mut self.clients[slot];
         client.flags.clear(Flags::WRITE_PENDING);
         if client.executing {
-            // What is here now belongs behind what is not. It is listed again when that is back.
+            // The placeholder's contents must follow the checked-out replies. `restore_reply` schedules the write
+            // again.
             return;
         }
         self.stats.writes_processed += 1;

@@ -1,9 +1,12 @@
-//! [`Clients`]: all connections, and the queues of what must be done for them.
+//! The client table and its work queues.
 //!
-//! *Duty:* hand out slots and ids, find clients, remember who has replies to write, bytes to read, or must go.
-//! *Does not know:* what is written or read. *Invariants:* an id is never used twice; a slot named in a queue may
-//! have been freed since, so whoever drains a queue checks; clients are freed in `before_sleep` only.
-//! *Counterpart in C Redis:* `server.clients`, `clients_pending_write`, `clients_to_close`.
+//! `Clients` allocates slots and ids, looks up clients, and queues the clients that have pending writes or reads or
+//! must be closed.
+//!
+//! Invariants: ids are never reused. A queued slot may have been freed in the meantime, so code that drains a queue
+//! must check it. Clients are freed only in `before_sleep`.
+//!
+//! Counterpart in C Redis: `server.clients`, `clients_pending_write`, `clients_to_close`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Index, IndexMut};
@@ -17,17 +20,17 @@ use crate::net::Stream;
 #[derive(Default)]
 pub struct Clients {
     slots: Slab<Box<Client>>,
-    /// Of all but the stand-ins.
+    /// Maps ids to slots. Fake clients are not included.
     slot_of: BTreeMap<ClientId, u32>,
     last_id: u64,
     to_write: Vec<u32>,
     to_read: VecDeque<u32>,
     to_close: Vec<u32>,
-    /// Clients that wait: for keys, for replicas or the disk, for the end of a pause or of the server.
+    /// Number of clients blocked on keys, replicas, the disk, a pause or a shutdown.
     blocked: usize,
-    /// Bytes of all clients, as far as they have been counted; see [`Client::counted`].
+    /// Sum of `Client::accounted_memory` over all clients, in bytes.
     memory: usize,
-    /// What all together may take; 0 is no limit.
+    /// Limit on the total memory of all clients in bytes, or 0 for no limit.
     pub memory_limit: usize,
     pub cron: ClientsCron,
 }
@@ -46,7 +49,8 @@ impl Clients {
         self.slots.insert(Box::new(client))
     }
 
-    /// Somebody whose commands come from no connection, for as long as they run. Its id is that of the server itself.
+    /// Inserts a temporary fake client for commands that come from no connection. It has id 0, which denotes the server
+    /// itself.
     pub fn insert_fake_client(&mut self) -> ClientRef {
         let mut client = Client::new(ClientId(0), Stream::null(), mio::Token(usize::MAX), 0);
         client.flags.set(Flags::AUTHENTICATED);
@@ -55,7 +59,7 @@ impl Clients {
         self[slot].reference(slot)
     }
 
-    /// The slot that the next insert will take.
+    /// Returns the slot that the next insert will use.
     pub fn vacant_slot(&self) -> usize {
         self.slots.vacant_key()
     }
@@ -66,7 +70,7 @@ impl Clients {
         self.slots.remove(slot)
     }
 
-    /// Slots there are, free ones included.
+    /// Returns the number of slots, including vacant ones.
     pub fn slot_count(&self) -> usize {
         self.slots.capacity()
     }
@@ -75,7 +79,7 @@ impl Clients {
         self.memory
     }
 
-    /// A client takes so many bytes now. One that is about to be closed counts no more.
+    /// Records a client's memory usage. A closing client counts as 0.
     pub fn set_accounted_memory(&mut self, slot: usize, bytes: usize) {
         let client = &mut self.slots[slot];
         let bytes = if client.flags.has(Flags::CLOSE_ASAP) { 0 } else { bytes };
@@ -104,13 +108,13 @@ impl Clients {
         self.slots.get_mut(slot).map(|c| &mut **c)
     }
 
-    /// The client that `reference` means, if it is still there. One that is about to be freed is gone for everybody
-    /// who asks: it gets nothing, and whoever stands behind it is next.
+    /// Returns the referenced client if it still exists and is not closing. Callers skip a closing client as if it were
+    /// already gone.
     pub fn find(&mut self, reference: ClientRef) -> Option<&mut Client> {
         self.find_any(reference).filter(|c| !c.flags.has(Flags::CLOSE_ASAP))
     }
 
-    /// The same for whoever keeps something of the client's that must be put in order, whether it goes or not.
+    /// Like `find`, but also returns a closing client. Used to clean up per-client state.
     pub fn find_any(&mut self, reference: ClientRef) -> Option<&mut Client> {
         self.get_mut(reference.slot as usize).filter(|c| c.id == reference.id)
     }
@@ -123,7 +127,7 @@ impl Clients {
         self.slots.iter_mut().map(|(_, client)| &mut **client)
     }
 
-    /// Those that are not about to be freed: for everybody who asks, the others are gone already.
+    /// Iterates over the clients that are neither closing nor fake.
     pub fn open(&self) -> impl Iterator<Item = (usize, &Client)> {
         self.iter().filter(|(_, client)| !client.flags.has(Flags::CLOSE_ASAP) && client.id != ClientId(0))
     }
@@ -136,13 +140,13 @@ impl Clients {
         self.slot_of.get(&id).map(|slot| *slot as usize).filter(|slot| !self.slots[*slot].flags.has(Flags::CLOSE_ASAP))
     }
 
-    /// The client waits, for whatever it may be: nothing that it sends is dealt with until [`Clients::unpark`].
+    /// Marks a client as blocked. Its input is not processed until `Clients::unpark`.
     pub fn park(&mut self, slot: usize) {
         self.slots[slot].flags.set(Flags::BLOCKED);
         self.blocked += 1;
     }
 
-    /// How many wait.
+    /// Returns the number of blocked clients.
     pub fn parked(&self) -> usize {
         self.blocked
     }
@@ -152,7 +156,7 @@ impl Clients {
         self.blocked -= 1;
     }
 
-    /// Has replies: they are written before the loop sleeps.
+    /// Queues a client so that its replies are written before the event loop sleeps.
     #[inline]
     pub fn schedule_write(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
@@ -162,7 +166,7 @@ impl Clients {
         }
     }
 
-    /// The socket may hold more than was read.
+    /// Queues a client for another read, because its socket may have more data.
     pub fn schedule_read(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
         if !client.flags.has(Flags(Flags::READ_PENDING.0 | Flags::CLOSE_ASAP.0)) {
@@ -171,7 +175,7 @@ impl Clients {
         }
     }
 
-    /// To be freed before the loop sleeps.
+    /// Schedules a client to be freed before the event loop sleeps.
     pub fn close_asap(&mut self, slot: usize) {
         let client = &mut self.slots[slot];
         if !client.flags.has(Flags::CLOSE_ASAP) {
@@ -181,12 +185,12 @@ impl Clients {
         }
     }
 
-    /// As [`Clients::wants_write`], for one whose flag is set although no list names it.
+    /// Like `Clients::schedule_write`, for a client that has `WRITE_PENDING` set but is not in the queue.
     pub fn requeue_write(&mut self, slot: usize) {
         self.to_write.push(slot as u32);
     }
 
-    /// Clients with replies to write.
+    /// Returns the length of the write queue.
     pub fn writers(&self) -> usize {
         self.to_write.len()
     }
@@ -195,9 +199,11 @@ impl Clients {
         std::mem::take(&mut self.to_write)
     }
 
-    /// Those that are to be written to now, each once: who was served early and has more stands in the list twice, and
-    /// would get one share more with each turn. Replicas come first, so that a master that dies in between has offered them
-    /// each change that it has answered.
+    /// Takes the write queue without duplicates and with replicas first.
+    ///
+    /// A client that was written to early and has more output is queued twice, and would otherwise gain an extra share
+    /// in every iteration. Replicas come first so that a master that dies midway has already tried to send them every
+    /// write it acknowledged.
     pub fn take_writers_in_order(&mut self) -> Vec<u32> {
         let (mut writers, mut has_replica) = (self.take_writers(), false);
         writers.retain(|slot| {
@@ -214,7 +220,7 @@ impl Clients {
         writers
     }
 
-    /// Gives the emptied list back, so that its memory is used again.
+    /// Returns the drained queue so that its allocation is reused.
     pub fn return_writers(&mut self, mut list: Vec<u32>) {
         list.clear();
         if self.to_write.is_empty() {
@@ -230,12 +236,12 @@ impl Clients {
         &self.to_close
     }
 
-    /// One that cannot be freed yet is to be freed next time.
+    /// Requeues a client that cannot be freed yet.
     pub fn close_later(&mut self, slot: u32) {
         self.to_close.push(slot);
     }
 
-    /// The next client whose socket may hold more, among the first `n`.
+    /// Pops the next client from the read queue.
     pub fn next_reader(&mut self) -> Option<usize> {
         let slot = self.to_read.pop_front()? as usize;
         if let Some(client) = self.get_mut(slot) {
@@ -248,7 +254,7 @@ impl Clients {
         self.to_read.len()
     }
 
-    /// Anything left to do that must not wait for an event.
+    /// Returns true if there is queued work, so the event loop must not sleep.
     pub fn busy(&self) -> bool {
         !self.to_read.is_empty() || !self.to_write.is_empty() || !self.to_close.is_empty()
     }
@@ -283,7 +289,7 @@ mod tests {
             clients.schedule_write(slot);
         }
         clients[2].flags.set(Flags::REPLICA);
-        // Two have been written to, and the replica has more.
+        // Two clients were written to early, and the replica has more output.
         [1, 2].into_iter().for_each(|slot| clients[slot].flags.clear(Flags::WRITE_PENDING));
         clients.schedule_write(2);
         assert_eq!(clients.take_writers_in_order(), [2, 0, 3]);

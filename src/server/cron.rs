@@ -1,8 +1,11 @@
-//! The periodic work, `hz` times a second.
+//! Periodic tasks, run `hz` times per second.
 //!
-//! *Duty:* what has no event of its own: idle clients, rates, tables that fell behind, children, save points.
-//! *Invariant:* each call does a bounded amount of it. *Counterpart in C Redis:* `serverCron`, `clientsCron`,
-//! `databasesCron`.
+//! Covers work that no event triggers: idle clients, rate sampling, deferred rehashing, child processes and save
+//! points.
+//!
+//! Invariants: each call does a bounded amount of work.
+//!
+//! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
 use super::Server;
 use super::checks::SlowPathFlags;
@@ -11,10 +14,11 @@ use super::diagnostics::latency;
 use crate::sys::clock::{ns_since, ticks};
 use crate::sys::{crash, notify};
 
-/// With `dynamic-hz`, clients that one call looks at, at most, before the frequency is raised.
+/// With `dynamic-hz`, the frequency is raised when one call would have to visit more clients than this.
 const CLIENTS_PER_CALL: usize = 200;
 const HZ_MAX: u32 = 500;
-/// Buckets that one call splits or merges per database, when a table fell behind while a child lived.
+/// Buckets split or merged per database in one call, to catch up on resizing that was deferred while a child process
+/// ran.
 const REBALANCE_STEPS: usize = 256;
 
 impl Server {
@@ -60,7 +64,7 @@ impl Server {
         self.stats.peak_memory = self.stats.peak_memory.max(used);
     }
 
-    /// The watchdog waits for the next call, and for the one after it at least.
+    /// Rearms the watchdog, with a timeout of at least two cron periods.
     pub(super) fn feed_watchdog(&self) {
         let period = match self.config.watchdog_period {
             0 => 0,
@@ -69,7 +73,7 @@ impl Server {
         crash::watchdog::rearm(period);
     }
 
-    /// `hz`, raised with the number of clients when `dynamic-hz` says so.
+    /// Returns `hz`, scaled up with the number of clients if `dynamic-hz` is enabled.
     pub fn effective_hz(&self) -> u32 {
         let mut hz = self.config.hz.clamp(1, HZ_MAX);
         if self.config.dynamic_hz {
@@ -92,9 +96,11 @@ impl Server {
         stats.rates.busy_ticks.sample(self.event_loop.busy_ticks, now_us);
     }
 
-    /// `timeout`: closes clients that have neither said nor taken anything for too long. Those that wait or listen are
-    /// left alone. What came while a command took long has not been read yet, so time counts up to the last look at the
-    /// sockets only.
+    /// Closes clients that have had no reads or writes for `timeout` seconds, except blocked, subscribed and
+    /// replication clients.
+    ///
+    /// Idle time is measured up to the last complete poll of the sockets, because input that arrived during a slow
+    /// command has not been read yet.
     fn close_idle_clients(&mut self) {
         let now_ms = self.event_loop.last_poll_ms;
         let timeout_ms = self.config.timeout as u64 * 1000;

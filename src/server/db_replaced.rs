@@ -1,14 +1,13 @@
-//! Databases that have got other contents as a whole: by SWAPDB, or with a data set from a master.
+//! Notifies watching, blocked and tracking clients when a database's contents are replaced by SWAPDB or a full sync.
 //!
-//! *Duty:* tell those who watch keys in them, wait for some or keep copies. *Does not know:* how the contents came.
-//! *Counterpart in C Redis:* `scanDatabaseForReadyKeys`, `touchAllWatchedKeysInDb`.
+//! Counterpart in C Redis: `scanDatabaseForReadyKeys`, `touchAllWatchedKeysInDb`.
 
 use super::Server;
 use crate::call::DbId;
 
 impl Server {
-    /// The whole data set was replaced: each key that somebody waits for may be there now, and who watches one that is
-    /// there has not seen this one.
+    /// Handles the replacement of the whole dataset. Watched keys that exist count as modified, and every key with
+    /// blocked clients may be ready.
     pub fn signal_dataset_replaced(&mut self) {
         let dbs: Vec<DbId> = (0..self.ks.dbs.len()).map(|i| DbId(i as u32)).collect();
         for db in &dbs {
@@ -25,8 +24,8 @@ impl Server {
         self.serve_blocked();
     }
 
-    /// SWAPDB exchanged two databases: for watchers, keys in both may have changed; for waiters, keys may have come
-    /// or gone; and copies that clients keep are of other values now.
+    /// Handles SWAPDB. Watched keys in both databases may have changed, keys with blocked clients may have appeared or
+    /// vanished, and client-side caches are invalid.
     pub fn databases_swapped(&mut self, first: DbId, second: DbId) {
         self.invalidate_everything();
         self.watched_keys_replaced(first, second);

@@ -1,8 +1,11 @@
-//! Active defragmentation: when entries move out of sparse pages, and how much time that gets.
+//! Active defragmentation: schedules the moving of entries out of sparse pages.
 //!
-//! *Duty:* begins passes of [`crate::keyspace::compact`] and cuts them into slices between which clients are served.
-//! *Invariants:* nothing moves while a child shares the memory, since that would copy it. Without `activedefrag` it
-//! begins only when much is idle. *Counterpart in C Redis:* `activeDefragCycle`.
+//! Starts passes of `crate::keyspace::compact` and splits them into time slices, between which clients are served.
+//! Without `activedefrag`, a pass starts only when fragmentation is high.
+//!
+//! Invariants: nothing is moved while a child process exists, because that would trigger copy-on-write.
+//!
+//! Counterpart in C Redis: `activeDefragCycle`.
 
 use super::Server;
 use super::diagnostics::latency;
@@ -10,22 +13,22 @@ use crate::config::Config;
 use crate::keyspace::compact::CompactionThreshold;
 use crate::sys::clock::{ns_since, ticks};
 
-/// What one slice takes.
+/// Duration of one time slice, in microseconds.
 const SLICE_US: u64 = 500;
-/// Buckets between two looks at the clock.
+/// Buckets processed between two clock checks.
 const BUCKETS: usize = 16;
 
-/// From where on memory is worth moving entries for, and how much time that gets.
+/// The thresholds for starting defragmentation, and its CPU budget.
 struct DefragSettings {
-    /// Idle bytes that are not worth it.
+    /// Amount of fragmentation in bytes below which no pass starts.
     ignored_bytes: usize,
-    /// Shares of the memory in use, in hundredths, that lie idle: for the least and for the greatest effort.
+    /// Fragmentation, as a percentage of used memory, at which the minimum and the maximum effort apply.
     idle_percent: (u32, u32),
-    /// These efforts, in hundredths of one processor.
+    /// The minimum and the maximum effort, as a percentage of one CPU.
     cpu_percent: (u32, u32),
 }
 
-/// Without `activedefrag`: enough for a cache that is always full of keys of changing sizes.
+/// Settings used without `activedefrag`. They suffice for a cache that is always full of keys of varying sizes.
 const DEFAULT_SETTINGS: DefragSettings =
     DefragSettings { ignored_bytes: 4 << 20, idle_percent: (25, 100), cpu_percent: (3, 15) };
 
@@ -41,7 +44,7 @@ impl DefragSettings {
         }
     }
 
-    /// The more is idle, the more time it gets.
+    /// Returns the CPU percentage to use, interpolated linearly from the fragmentation.
     fn effort(&self, idle_percent: u32) -> u32 {
         let ((from, to), (least, greatest)) = (self.idle_percent, self.cpu_percent);
         let (above, span) = (idle_percent.saturating_sub(from), to.saturating_sub(from).max(1));
@@ -51,12 +54,12 @@ impl DefragSettings {
 
 #[derive(Debug)]
 pub struct Defrag {
-    /// The next slice, in monotonic microseconds; never while there is no pass.
+    /// When the next slice is due in monotonic microseconds, or `u64::MAX` if no pass is running.
     pub due_us: u64,
-    /// The share of a processor that the pass under way gets, in hundredths.
+    /// CPU percentage granted to the current pass.
     cpu_percent: u32,
     began_us: u64,
-    /// Time with a pass under way, those before this one.
+    /// Total duration of the completed passes.
     spent_us: u64,
 }
 
@@ -67,12 +70,12 @@ impl Default for Defrag {
 }
 
 impl Defrag {
-    /// The share of a processor that it gets now.
+    /// Returns the CPU percentage of the current pass, or 0 if none is running.
     pub fn running_percent(&self) -> u64 {
         if self.due_us == u64::MAX { 0 } else { u64::from(self.cpu_percent) }
     }
 
-    /// For how long a pass has been under way, and for how long with those before it, in microseconds.
+    /// Returns the duration of the current pass and the total duration of all passes, in microseconds.
     pub fn times(&self, now_us: u64) -> (u64, u64) {
         let current = if self.due_us == u64::MAX { 0 } else { now_us.saturating_sub(self.began_us) };
         (current, self.spent_us + current)
@@ -80,7 +83,7 @@ impl Defrag {
 }
 
 impl Server {
-    /// Ten times a second.
+    /// Starts a pass if there is enough fragmentation. Called ten times per second.
     pub(super) fn start_defrag_if_needed(&mut self) {
         let can_start = self.persistence.child.is_none() && self.persistence.loading.is_none();
         if self.defrag.due_us != u64::MAX || !can_start {
@@ -108,7 +111,7 @@ impl Server {
         (self.defrag.spent_us, self.defrag.began_us) = (0, self.clock.mono_us());
     }
 
-    /// A slice of the pass under way.
+    /// Runs one time slice of the current pass.
     pub(super) fn defrag_slice(&mut self) {
         let now_us = self.clock.mono_us();
         if self.persistence.child.is_some() {
@@ -130,7 +133,8 @@ impl Server {
         } else {
             self.defrag.spent_us = self.defrag.times(now_us).1;
             self.defrag.due_us = u64::MAX;
-            // One pass may not be enough, and nobody shall take the end of the first for that of the work.
+            // Start the next pass at once if one is needed, so that INFO does not report defragmentation as finished
+            // between passes.
             self.start_defrag_if_needed();
         }
     }

@@ -1,7 +1,9 @@
-//! From a request to its execution, its queueing or its refusal.
+//! Command dispatch: runs, queues or rejects a request.
 //!
-//! *Duty:* look the command up, pass the gates, queue inside MULTI, else run one unit. *Does not know:* what
-//! commands do. *Counterpart in C Redis:* `processCommand`.
+//! Looks up the command and applies the pre-execution checks. The command is then queued if the client is in MULTI, and
+//! otherwise run as one execution unit.
+//!
+//! Counterpart in C Redis: `processCommand`.
 
 use crate::call::{Args, CmdError, Effects};
 use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, WRITE};
@@ -16,8 +18,8 @@ use crate::server::persistence::aof::PendingAck;
 use crate::server::prefetch::Prefetched;
 use crate::server::registry::{CommandId, Unknown};
 
-/// Runs, queues or refuses one request of the client in `slot`.
-// From the batch to the handler it is all one function, so that nothing is handed on through memory.
+/// Runs, queues or rejects one request of the client in `slot`.
+// The whole path from the batch to the handler is inlined, so that arguments stay in registers.
 #[inline(always)]
 pub fn dispatch(
     srv: &mut Server,
@@ -69,7 +71,7 @@ fn reject_unknown(srv: &mut Server, slot: usize, unknown: Unknown, args: Args<'_
     apply_reply_mode(srv, slot, before, reply);
 }
 
-/// The first words of two lines of an HTTP request.
+/// Returns true if the command name is the start of an HTTP POST request line or of a Host header.
 fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
@@ -84,11 +86,11 @@ fn dispatch_slow_path(
     fx: &mut Effects,
 ) {
     if fx.bulk_refs.bytes() > 0 && srv.exec.slow_path_flags & !SlowPathFlags::READ_ONLY.0 != 0 {
-        // Keys may have to go.
+        // The slow path may evict keys that pending zero-copy replies refer to.
         srv.resolve_refs_early(slot, reply, &mut fx.bulk_refs);
     }
     if srv.exec.has_flag(SlowPathFlags::EXITING) {
-        // No answer: the connection closes with the process.
+        // No reply: the connection closes when the process exits.
         return;
     }
     begin_reply_mode(srv, slot);
@@ -103,14 +105,14 @@ fn dispatch_slow_path(
     }
     let is_replica = srv.clients[slot].flags.has(Flags::REPLICA);
     let passed = checks::run_checks(srv, slot, command_id, args);
-    // What the server told the client before the command runs comes before its reply.
+    // Push messages generated before the command runs must precede its reply.
     srv.append_pending_pushes(slot, reply);
     let before = reply.len();
     if let Err(error) = passed {
         if matches!(error, CmdError::NoPermission(_)) {
             srv.log_denied(slot, command_id, args, context_of(srv.clients[slot].flags));
         }
-        // An EXEC that is refused says so in these words whether there was a MULTI or not: clients look for them.
+        // A rejected EXEC replies EXECABORT even without a preceding MULTI, because clients look for that error.
         let is_exec = srv.registry.entry(command_id).spec.name == "exec";
         let error = match is_exec {
             true if is_redirect_error(&error) || error.message().starts_with(b"REDIRECT ") => {
@@ -131,10 +133,10 @@ fn dispatch_slow_path(
         reject(srv, slot, Some(command_id), &error, reply);
     } else {
         let caller = srv.clients[slot].caller(slot);
-        // Such a reply is taken back.
+        // These replies are discarded, so they must not hold zero-copy references.
         let reply_discarded = Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0 | Flags::REPLICA.0);
         fx.bulk_refs.enabled &= !srv.clients[slot].flags.has(reply_discarded);
-        // The gates belong to no command either.
+        // Do not charge the pre-execution checks to the command.
         srv.exec.start_timing();
         srv.run_unit(command_id, args, &caller, reply, fx);
         srv.remember_keys(slot, command_id, args);
@@ -147,7 +149,8 @@ fn dispatch_slow_path(
     apply_reply_mode(srv, slot, before, reply);
 }
 
-/// The command comes again when the pause is over, and what was said about the next command is about it then.
+/// Postpones the command until the pause ends. A pending CLIENT REPLY SKIP is kept so that it applies when the command
+/// runs.
 fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags::REPLY_SKIP) {
@@ -157,7 +160,7 @@ fn postpone(srv: &mut Server, slot: usize, args: Args<'_>) {
     srv.postpone(slot, args);
 }
 
-/// CLIENT CACHING is about the next command, or the whole of the next transaction.
+/// Clears the CLIENT CACHING flag, which lasts for one command or one whole transaction.
 fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags::TRACKING_CACHING) && !flags.has(Flags::MULTI) {
@@ -169,7 +172,7 @@ fn clear_caching_flag(srv: &mut Server, slot: usize, command_id: CommandId) {
     }
 }
 
-/// ASKING is about the next command, or the whole of the next transaction.
+/// Clears the ASKING flag, which lasts for one command or one whole transaction.
 fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId>) {
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags::ASKING) && !flags.has(Flags::MULTI) {
@@ -180,7 +183,7 @@ fn clear_asking_flag(srv: &mut Server, slot: usize, command_id: Option<CommandId
     }
 }
 
-/// CLIENT REPLY SKIP came before: it means the command that begins now.
+/// Applies a preceding CLIENT REPLY SKIP to the command that is starting.
 fn begin_reply_mode(srv: &mut Server, slot: usize) {
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags::REPLY_SKIP_NEXT) {
@@ -189,7 +192,7 @@ fn begin_reply_mode(srv: &mut Server, slot: usize) {
     }
 }
 
-/// CLIENT REPLY: drops the reply that was just written if the client does not want it.
+/// Discards the reply that was just written if CLIENT REPLY is OFF or SKIP.
 pub(super) fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, reply: &mut ReplyBuf) {
     let flags = &mut srv.clients[slot].flags;
     if flags.has(Flags(Flags::REPLY_OFF.0 | Flags::REPLY_SKIP.0)) {
@@ -197,7 +200,7 @@ pub(super) fn apply_reply_mode(srv: &mut Server, slot: usize, before: usize, rep
         let client_ref = srv.clients[slot].reference(slot);
         srv.persistence.aof.discard_pending_acks(client_ref, before);
     }
-    // Who waits has no answer yet: the one that comes is the one to skip.
+    // A blocked command has not replied yet, so SKIP must stay set for its eventual reply.
     let flags = &mut srv.clients[slot].flags;
     if !flags.has(Flags::BLOCKED) {
         flags.clear(Flags::REPLY_SKIP);
@@ -217,14 +220,14 @@ fn reject(srv: &mut Server, slot: usize, command_id: Option<CommandId>, error: &
     }
 }
 
-/// Commands that act at once although a transaction is open.
+/// Returns true if the command runs immediately inside MULTI instead of being queued.
 pub(super) fn runs_inside_multi(name: &str) -> bool {
     matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
 pub(super) fn queue(srv: &mut Server, slot: usize, command_id: CommandId, args: Args<'_>) {
     let client = &mut srv.clients[slot];
-    // What can only fail anyway is not kept.
+    // Do not store commands of a transaction that is certain to fail.
     if client.flags.has(Flags(Flags::DIRTY_EXEC.0 | Flags::DIRTY_CAS.0)) {
         return;
     }
@@ -235,7 +238,7 @@ pub(super) fn queue(srv: &mut Server, slot: usize, command_id: CommandId, args: 
     transaction.queue.push((command_id, argv));
 }
 
-/// The text of 7.0.15: the name, and the first arguments within 128 bytes.
+/// Builds the unknown-command error of Redis 7.0: the name and up to 128 bytes of arguments.
 pub(super) fn unknown_command(srv: &Server, unknown: Unknown, args: Args<'_>) -> CmdError {
     if let Unknown::Subcommand(container) = unknown {
         let mut text = b"ERR unknown subcommand '".to_vec();
@@ -266,8 +269,8 @@ fn clip(bytes: &[u8], max: usize) -> &[u8] {
 }
 
 impl Server {
-    /// Nothing but the role of a replica has raised an alarm, and the command changes nothing. What runs a script or a
-    /// function (`NO_MANDATORY_KEYS`) is for the gates to look at.
+    /// Returns true if the only slow-path flag is `READ_ONLY` and the command cannot write. Scripts and functions
+    /// (`NO_MANDATORY_KEYS`) still need the pre-execution checks.
     #[inline]
     fn replica_fast_path_ok(&self, command_id: CommandId) -> bool {
         const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
@@ -276,12 +279,13 @@ impl Server {
     }
 }
 
-/// Microseconds from one warning of HTTP to the next.
+/// Minimum interval between two warnings about HTTP requests, in microseconds.
 const HTTP_WARNING_US: u64 = 60_000_000;
 
 impl Server {
-    /// A web page can have a browser send what it likes to a server that the browser reaches. So nothing is read of what
-    /// stands behind the head of such a request. The warning is worded as filters of logs know it.
+    /// Closes a client that speaks HTTP, before the request body is processed. This blocks cross-protocol attacks, in
+    /// which a web page makes a browser send commands to the server. The warning starts with the same text as in Redis,
+    /// which log filters match.
     fn close_http_client(&mut self, slot: usize) {
         self.clients.close_asap(slot);
         let now_us = self.clock.mono_us();
@@ -297,7 +301,7 @@ impl Server {
 }
 
 impl Server {
-    /// What must be done before a command may run: what was put off, and room where there is too little.
+    /// Does the work required before a command may run: deferred actions, eviction and trimming of the tracking table.
     fn prepare_for_command(&mut self) {
         if self.exec.has_flag(SlowPathFlags::DEFERRED) {
             self.run_deferred();
@@ -305,19 +309,20 @@ impl Server {
         if self.exec.has_flag(SlowPathFlags::CLIENT_MEMORY) {
             self.evict_clients();
         }
-        // After clients have gone, so that no key goes for memory that was theirs.
+        // Evict keys after clients, so that no key is evicted for memory that client eviction frees.
         self.perform_evictions();
         if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
         }
     }
 
-    /// Whether what is answered must be on disk.
+    /// Returns true if a write must be fsynced before its reply is sent (`appendfsync always`).
     pub fn replies_need_fsync(&self) -> bool {
         self.persistence.aof.is_on() && self.config.appendfsync == AppendFsync::Always
     }
 
-    /// A reply tells of a change.
+    /// Records a reply that acknowledges a write, so that it can be held until the write is durable and this server is
+    /// known to still be the master.
     pub fn pending_ack(&mut self, pending_ack: PendingAck) {
         if self.replies_need_fsync() {
             self.persistence.aof.track_ack(pending_ack);
@@ -325,7 +330,7 @@ impl Server {
         self.record_writer(pending_ack.client);
     }
 
-    /// One request on behalf of a client: the call, and what follows from it.
+    /// Runs one client request as an execution unit: calls the handler and applies its effects.
     #[inline(always)]
     pub fn run_unit(
         &mut self,
@@ -341,7 +346,8 @@ impl Server {
             self.pending_ack(PendingAck { client: caller.client, start, end: reply.len() });
         }
         if !fx.touched.is_empty() && fx.bulk_refs.bytes() > 0 {
-            // Those who wait for these keys run next, and remove what is overdue.
+            // Clients blocked on these keys run next and may delete expired keys, so copy the zero-copy references
+            // first.
             self.copy_refs(caller.db, reply, &mut fx.bulk_refs);
         }
         self.finish_unit(command_id, args, caller, fx);

@@ -1,8 +1,11 @@
-//! The event loop: one turn, from the bottom of one sleep to the next.
+//! The event loop.
 //!
-//! *Duty:* `run` is the loop, `before_sleep` the ordered list of what must be done before the process waits.
-//! *Invariant:* replies are written, and clients freed, in `before_sleep` and nowhere else. *Counterpart in C
-//! Redis:* `aeMain`, `beforeSleep`, `acceptCommonHandler`.
+//! `run` is the loop itself. `before_sleep` lists, in order, the work that must be done before the process waits for
+//! events.
+//!
+//! Invariants: replies are written and clients are freed only in `before_sleep`.
+//!
+//! Counterpart in C Redis: `aeMain`, `beforeSleep`, `acceptCommonHandler`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,83 +20,84 @@ use crate::net::stream::is_loopback;
 use crate::net::{self, Listener, Stream};
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
 
-/// What the loop waits for. The numbers are places in the tables of their owners.
+/// The source of an event. Each number is an index into its owner's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Listener(u32),
     Client(u32),
-    /// Other nodes of the cluster connect here.
+    /// A listener for cluster bus connections.
     BusListener(u32),
-    /// A connection of `links`.
+    /// A connection managed by `links`.
     Link(u32),
-    /// A signal or the end of a child.
+    /// A signal arrived or a child process exited.
     Wake,
-    /// A child's reports.
+    /// The pipe on which a child process reports its progress.
     ChildPipe,
-    /// A data set that a child writes for replicas.
+    /// The pipe on which a child process writes the RDB for replicas.
     SyncPipe,
-    /// Bytes that another thread has written.
+    /// The AOF writer thread completed a write.
     Appended,
 }
 
 pub type Reactor = net::Reactor<Route>;
 pub type Ready = net::Ready<Route>;
 
-/// What the loop itself keeps.
+/// The state of the event loop.
 #[derive(Default)]
 pub struct EventLoop {
     pub listeners: Vec<(Listener, mio::Token)>,
-    /// Sockets of a configuration that is not in force yet. A child that is born meanwhile closes them as well.
+    /// Sockets of a configuration change that is not committed yet. A child forked in the meantime must close them too.
     pub uncommitted_sockets: Vec<std::os::fd::RawFd>,
-    /// Set to leave the loop: the process' exit code.
+    /// The process exit code. Setting it ends the loop.
     pub exit: Option<i32>,
-    /// Monotonic microseconds of the next cron call.
+    /// When cron runs next, in monotonic microseconds.
     pub next_cron_us: u64,
-    /// SIGTERM or SIGINT has asked for the end.
+    /// The SIGTERM or SIGINT that requested a shutdown.
     pub stop_signal: Option<nix::sys::signal::Signal>,
-    /// The end is waiting for replicas.
+    /// A shutdown that is waiting for replicas to catch up.
     pub pending_shutdown: Option<super::shutdown::PendingShutdown>,
-    /// DEBUG PAUSE-CRON.
+    /// Set by DEBUG PAUSE-CRON.
     pub cron_paused: bool,
-    /// Monotonic milliseconds at which all sockets had been looked at: what had come by then has been read.
+    /// Time of the last complete poll of the sockets, in monotonic milliseconds. All input that arrived before it has
+    /// been read.
     pub last_poll_ms: u64,
-    /// Monotonic milliseconds of the next look for idle clients.
+    /// When to check for idle clients next, in monotonic milliseconds.
     pub next_idle_check_ms: u64,
-    /// Turns since the start.
+    /// Number of event loop iterations.
     pub iterations: u64,
-    /// Time spent awake, and since when the loop is awake, in ticks.
+    /// Total time spent outside the poll call, in ticks.
     pub busy_ticks: u64,
-    /// The longest time between two looks at the sockets, sleep not included, in ticks.
+    /// Duration of the longest iteration, excluding sleep, in ticks.
     pub longest_ticks: u64,
     awake_since: u64,
-    /// Events that are still to be dealt with. Who serves others in the middle of one event serves these too: the
-    /// kernel tells of each only once.
+    /// Events not handled yet. Code that serves other clients in the middle of an event must drain these too, because
+    /// the kernel reports each event only once.
     ready: VecDeque<Ready>,
-    /// Held as long as the process lives.
+    /// File locks, held for the lifetime of the process.
     pub locks: Vec<crate::sys::file_lock::FileLock>,
-    /// Listeners whose queue could not be emptied for want of descriptors: tried again by cron.
+    /// True if a listener's backlog could not be drained, for example for lack of file descriptors. Cron retries.
     pub accept_again: bool,
 }
 
-/// The longest sleep, whatever the timers say.
+/// Maximum sleep time, regardless of timers.
 const SLEEP_MAX_US: u64 = 1_000_000;
-/// Events of links that are dealt with before clients get their turn.
+/// Maximum link events handled before clients are served again.
 const LINK_EVENTS_PER_ITERATION: usize = 16;
-/// Connections accepted from one listener before others get their turn.
+/// Maximum connections accepted from one listener per iteration.
 const ACCEPTS_PER_ITERATION: usize = 1000;
 
 impl EventLoop {
-    /// How long this turn has taken so far.
+    /// Returns the time spent in the current iteration so far.
     pub fn awake_ns(&self) -> u64 {
         ns_since(self.awake_since)
     }
 
-    /// These events are dealt with before all others.
+    /// Requeues events so that they are handled before all others.
     pub fn put_back(&mut self, events: Vec<Ready>) {
         events.into_iter().rev().for_each(|event| self.ready.push_front(event));
     }
 
-    /// CONFIG RESETSTAT. What the turn under way took so far is forgotten too.
+    /// Resets the loop statistics for CONFIG RESETSTAT, including the time spent in the current iteration so far.
     pub fn reset_stats(&mut self) {
         (self.iterations, self.busy_ticks, self.longest_ticks) = (0, 0, 0);
         self.awake_since = ticks();
@@ -101,14 +105,14 @@ impl EventLoop {
 }
 
 impl Server {
-    /// Runs until something sets [`EventLoop::exit`]; returns the exit code.
+    /// Runs the event loop until `EventLoop::exit` is set, and returns the exit code.
     pub fn run(&mut self) -> i32 {
         loop {
             if self.event_loop.exit.is_none() {
                 self.before_sleep();
             }
-            // Only what is owed still leaves. A PING or an overdue key would take replicas beyond the final snapshot, and
-            // they would need all data again when the server is back.
+            // Flush only the pending output. A PING or an expired key would move replicas past the final snapshot,
+            // forcing a full sync after the restart.
             if let Some(code) = self.event_loop.exit {
                 self.write_all_replies();
                 return code;
@@ -117,7 +121,7 @@ impl Server {
         }
     }
 
-    /// Waits for events, at most so long, and deals with them and with what is due.
+    /// Waits up to `timeout_us` for events, handles them, and then runs the timers that are due.
     pub(super) fn run_iteration(&mut self, timeout_us: u64) {
         self.serve_events(timeout_us);
         if self.event_loop.exit.is_none() {
@@ -125,7 +129,7 @@ impl Server {
         }
     }
 
-    /// Waits for events, at most so long, and deals with them.
+    /// Waits up to `timeout_us` for events and handles them.
     pub(super) fn serve_events(&mut self, timeout_us: u64) {
         if self.event_loop.awake_since != 0 {
             let awake = ticks().saturating_sub(self.event_loop.awake_since);
@@ -155,7 +159,7 @@ impl Server {
         }
     }
 
-    /// Waits for events, at most so long, and deals with those of links. All others stay for later.
+    /// Waits up to `at_most` for events and handles only those of links. Other events stay queued.
     pub(super) fn serve_link_events(&mut self, at_most: Duration) {
         if let Err(error) = self.net.wait(at_most, &mut self.event_loop.ready) {
             log::error!("Waiting for events failed: {}", reason(&error));
@@ -179,7 +183,7 @@ impl Server {
             Route::ChildPipe => self.on_child_report(),
             Route::SyncPipe => self.pump_sync_pipe(),
             Route::Link(_) => self.links.on_ready(&mut self.net, &event, self.clock.mono_us()),
-            // The turn's end sees what has landed.
+            // Completed AOF writes are collected at the end of the iteration.
             Route::Appended => {}
         }
     }
@@ -206,7 +210,7 @@ impl Server {
         self.handle_stop_signal();
     }
 
-    /// Tells the owners of links what has come of them.
+    /// Delivers pending link events to their owners.
     pub(super) fn serve_links(&mut self) {
         self.links.tick(&mut self.net, self.clock.mono_us());
         for _ in 0..LINK_EVENTS_PER_ITERATION {
@@ -221,7 +225,7 @@ impl Server {
         }
     }
 
-    /// How long the process may sleep: until the next timer, not at all while something is left to do.
+    /// Returns how long the process may sleep: until the next timer, or 0 if work is pending.
     fn sleep_us(&self) -> u64 {
         if self.exec.units.has_events() {
             return 0;
@@ -257,14 +261,14 @@ impl Server {
         sleep
     }
 
-    /// What must be done before the process waits, in this order.
+    /// Does the work required before the process waits for events. The order matters.
     fn before_sleep(&mut self) {
         self.run_deferred();
         self.record_first_cluster_key();
         self.flush_cluster_config();
-        // Before replies, so that what they show and what the events say belong together.
+        // Expire keys before writing replies, so that replies and keyspace events are consistent.
         self.expire_when_due();
-        // Clients whose wait has ended: the commands behind the one that waited.
+        // Run the commands that unblocked clients had pipelined after the blocking one.
         while let Some(client_ref) = self.blocking.next_resumed() {
             let slot = client_ref.slot as usize;
             if self.clients.find(client_ref).is_some_and(|c| !c.flags.has(Flags::STOPPED) && !c.input.is_empty()) {
@@ -275,13 +279,13 @@ impl Server {
         if self.tracking.prefixes.has_pending() {
             self.broadcast_invalidations();
         }
-        // What replies promise is on disk before they leave.
+        // Flush the AOF before sending the replies that acknowledge its writes.
         let replies_wait = self.flush_aof_before_sleep();
         self.serve_replicas();
         if !replies_wait && self.check_lease_before_replies() {
             self.write_replies();
         }
-        // Last: until here everybody could rely on a slot that is named somewhere.
+        // Free clients last, because the steps above assume that every referenced slot is valid.
         if self.clients.over_memory_limit() {
             self.evict_clients();
         }
@@ -291,7 +295,7 @@ impl Server {
         }
     }
 
-    /// What clients are owed goes out. Whoever calls this has seen to it that it holds what it promises.
+    /// Writes all pending replies. The caller must ensure that the writes they acknowledge are as durable as required.
     pub fn write_replies(&mut self) {
         self.flush_cluster_config();
         self.release_replies();
@@ -300,7 +304,7 @@ impl Server {
         self.clients.return_writers(writers);
     }
 
-    /// There is no further turn for what a turn has no time for.
+    /// Writes replies until no more progress is made. Used at exit, when no later iteration can send the remainder.
     fn write_all_replies(&mut self) {
         loop {
             let sent = self.stats.net_output_bytes;
@@ -337,14 +341,14 @@ impl Server {
         self.event_loop.accept_again = true;
     }
 
-    /// Tries all listeners again, after the kernel had no descriptor left or a burst was cut short.
+    /// Retries all listeners after file descriptors ran out or the per-iteration accept limit was reached.
     pub fn retry_accepts(&mut self) {
         if std::mem::take(&mut self.event_loop.accept_again) {
             (0..self.event_loop.listeners.len()).for_each(|i| self.accept_clients(i));
         }
     }
 
-    /// Lets a connection in, or tells it why not.
+    /// Accepts a connection as a client, or rejects it with an error.
     pub(super) fn admit(&mut self, mut stream: Stream) {
         if self.clients.open_count() >= self.config.maxclients as usize {
             stream.write_best_effort(b"-ERR max number of clients reached\r\n");
@@ -352,7 +356,7 @@ impl Server {
             return;
         }
         let peer = stream.peer();
-        // With TLS nobody can be told before the handshake.
+        // A TLS client cannot receive the error before the handshake, so it is checked afterwards.
         if !stream.is_tls() && !self.protected_mode_allows(&stream) {
             stream.write_best_effort(PROTECTED);
             self.stats.rejected_connections += 1;
@@ -371,13 +375,13 @@ impl Server {
         }
     }
 
-    /// Protected mode lets nobody else in while there is no password.
+    /// Returns false if protected mode rejects the connection: it is remote and the default user has no password.
     pub(super) fn protected_mode_allows(&self, stream: &Stream) -> bool {
         let open = !self.config.protected_mode || !self.acl.users.default_user().nopass;
         open || stream.is_unix() || is_loopback(stream.peer())
     }
 
-    /// Makes a connection a client.
+    /// Registers a connection with the reactor and creates its client. Returns the slot.
     pub(super) fn register_client(&mut self, mut stream: Stream) -> Option<usize> {
         let slot = self.clients.vacant_slot();
         match self.net.add(&mut stream, Route::Client(slot as u32)) {
@@ -404,7 +408,7 @@ impl Server {
         let id = self.clients.next_id();
         let user = Some(UserId::DEFAULT);
         let slot = self.clients.insert(Client { flags, user, ..Client::new(id, stream, token, now_ms) });
-        // Whoever connects mostly speaks at once, and its first bytes may be there already.
+        // New clients usually send a command immediately, so their first bytes may already be here.
         self.clients.schedule_read(slot);
         slot
     }

@@ -1,34 +1,39 @@
-//! `maxmemory`: keeping used memory below the limit.
+//! Key eviction: keeps used memory below `maxmemory`.
 //!
-//! *Duty:* before a command, and in the turns after one that could not finish in its time, evict keys until memory
-//! fits; refuse commands that need memory (through the gate) when nothing can go. *Does not know:* which key goes
-//! ([`crate::keyspace::evict`]). *Invariants:* one call takes at most the time that `maxmemory-eviction-tenacity`
-//! allows, plus 16 keys; what an eviction brings (DEL or UNLINK, the event `evicted`, watchers) is drained here.
-//! *Counterpart in C Redis:* `performEvictions`, `getMaxmemoryState`.
+//! Keys are evicted before a command runs, and in later event loop iterations if that ran out of time. If nothing can
+//! be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by `crate::keyspace::evict`.
 //!
-//! # What counts
-//! Used memory is the sum of all blocks that the allocator has handed out ([`alloc::used_memory`]: two counters, exact
-//! at any instant), less three things:
+//! Invariants: one call takes at most the time allowed by `maxmemory-eviction-tenacity`, plus 16 keys. The effects of
+//! an eviction (DEL or UNLINK, the `evicted` event, watchers) are applied here.
 //!
-//! * **Room in the databases' arenas that holds no entry** (`Keyspace::spare_bytes`). An arena takes pages of 16 KiB
-//!   and gives them back only when they are empty. Counted as pages, one eviction would free nothing and a long row of
-//!   them would free much; so too many would go. Counted as entries, each eviction frees exactly what its entry took,
-//!   and a write into a hole takes exactly what it fills. It is also how the reference counts: its allocator too keeps
-//!   holes in its pages, and `used_memory` does not see them. The price is the same as there: where sizes change, holes
-//!   of one size do not serve another, and resident memory may lie above the limit; it shows as fragmentation. So it
-//!   is with the room that removed members have left in the arena of a large collection.
-//! * **What the Lua states hold**: it is mostly garbage, which no eviction frees. INFO has it as `used_memory_vm_total`.
-//! * **What replication and the append only file hold in buffers**: they grow by the very DELs that evictions cause
-//!   ([`Server::mem_not_counted_for_evict`]).
+//! Counterpart in C Redis: `performEvictions`, `getMaxmemoryState`.
 //!
-//! Tables count in full. A table grows by segments of 64 KiB, which can put memory over the limit by so much until the
+//! # What counts as used memory
+//!
+//! Used memory is the sum of all live allocations (`alloc::used_memory`, two counters that are always exact), minus
+//! three things:
+//!
+//! * **Free space in the databases' arenas** (`Keyspace::spare_bytes`). An arena allocates 16 KiB pages and releases
+//!   them only when they are empty. If pages were counted, most evictions would free nothing and too many keys would be
+//!   evicted. Counting entries makes each eviction free exactly its entry's size, and each write into a hole add
+//!   exactly its size. Redis counts the same way, since `used_memory` excludes the holes in its allocator's pages. The
+//!   cost is also the same: a hole cannot be reused for another size, so resident memory may exceed the limit, which
+//!   shows as fragmentation. The same applies to the space that removed members leave in the arena of a large
+//!   collection.
+//! * **Memory of the Lua states.** It is mostly garbage, which eviction cannot free. INFO reports it as
+//!   `used_memory_vm_total`.
+//! * **Replication and AOF buffers.** They grow with the DELs that eviction itself generates
+//!   (`Server::mem_not_counted_for_evict`).
+//!
+//! Hash tables count in full. A table grows in 64 KiB segments, so memory can exceed the limit by that much until the
 //! next command.
 //!
-//! # The background thread
-//! What it still has to free is counted too ([`crate::sys::bio::Bio::pending_bytes`]), because it will be free without
-//! further evictions: where that is enough, no key goes. The command waits for the thread, within its time, and then
-//! runs although memory is still above the limit: a DEL frees in the background, and whoever makes room by one may use
-//! it.
+//! # Lazy freeing
+//!
+//! Memory that the background thread has yet to free (`Bio::pending_bytes`) is taken into account: if it covers the
+//! excess, no key is evicted. The command waits for the thread within its time budget and then runs even if memory is
+//! still above the limit. This lets a client that makes room with a DEL, which frees in the background, use that room
+//! right away.
 
 use std::time::Duration;
 
@@ -44,48 +49,48 @@ use crate::sys::alloc;
 use crate::sys::clock::{ns_since, ticks};
 
 const EVICTED: Event = Event::new(Class::EVICTED, "evicted");
-/// Keys between two looks at the time.
+/// Keys evicted between two checks of the time budget.
 const KEYS_PER_TIME_CHECK: usize = 16;
-/// How long to sleep while the background thread frees.
+/// Polling interval while waiting for the background thread to free memory.
 const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 #[derive(Default)]
 pub struct Evict {
     eviction: Eviction,
-    /// Memory was above the limit when time was up: the next turns go on.
+    /// True if eviction ran out of time while above the limit. It continues in the following iterations.
     pub running: bool,
-    /// Whether memory was above the limit and nothing could go, when the command that runs began.
+    /// True if memory was above the limit with nothing left to evict when the current command began.
     pub out_of_memory: bool,
-    /// Monotonic microseconds since when memory is above the limit.
+    /// When memory went above the limit, in monotonic microseconds.
     exceeded_since_us: Option<u64>,
-    /// All times before that, together.
+    /// Total duration of the earlier periods above the limit.
     exceeded_us: u64,
 }
 
 impl Evict {
-    /// Milliseconds above the limit: since the start, and lately.
+    /// Returns the milliseconds spent above the limit: in total, and in the current period.
     pub fn exceeded_ms(&self, now_us: u64) -> (u64, u64) {
         let current = self.exceeded_since_us.map_or(0, |since| now_us.saturating_sub(since));
         ((self.exceeded_us + current) / 1000, current / 1000)
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the eviction timers for CONFIG RESETSTAT.
     pub fn reset_stats(&mut self) {
         (self.exceeded_since_us, self.exceeded_us) = (None, 0);
     }
 }
 
-/// What an attempt came to.
+/// The result of an eviction cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EvictResult {
     Fits,
     /// Above the limit, but more can be freed.
     Shrinking,
-    /// Above the limit, and nothing can go.
+    /// Above the limit, and nothing can be evicted.
     OutOfMemory,
 }
 
-/// The time one attempt may take, in nanoseconds.
+/// Returns the time limit of one eviction cycle, in nanoseconds.
 fn time_limit_ns(tenacity: u32) -> u64 {
     match tenacity {
         0..=10 => 50_000 * u64::from(tenacity),
@@ -112,7 +117,7 @@ fn us_since(began: u64) -> u64 {
     ns_since(began) / 1000
 }
 
-/// The time of one attempt.
+/// The time budget of one eviction cycle.
 struct Budget {
     start: u64,
     limit_ns: u64,
@@ -125,10 +130,10 @@ impl Budget {
 }
 
 impl Server {
-    /// Bytes above the limit.
+    /// Returns the number of bytes above the limit, or `None` if memory fits.
     fn excess_memory(&self) -> Option<usize> {
         let limit = usize::try_from(self.config.maxmemory).unwrap_or(usize::MAX);
-        // Nearly always this is the answer, and it takes two loads.
+        // Fast path for the common case: it needs only two loads.
         if limit == 0 || alloc::used_memory() <= limit {
             return None;
         }
@@ -136,7 +141,8 @@ impl Server {
         used.checked_sub(limit).filter(|excess| *excess > 0)
     }
 
-    /// Nothing but the limit has raised an alarm, and memory is plainly below it: a command may take the short way.
+    /// Returns true if the only slow-path flag is `MEMORY` and usage is clearly below the limit, so a command may take
+    /// the fast path.
     #[inline]
     pub fn memory_fast_path_ok(&self) -> bool {
         self.exec.slow_path_flags == SlowPathFlags::MEMORY.0
@@ -144,15 +150,15 @@ impl Server {
             && alloc::used_memory() as u64 <= self.config.maxmemory
     }
 
-    /// Before a command: makes room if there is too little, and notes whether that was in vain.
+    /// Evicts keys before a command if needed, and records whether the server is still out of memory.
     pub fn perform_evictions(&mut self) {
-        // In the middle of a unit nothing goes: the DELs would reach others before what the unit has written.
+        // Never evict inside an execution unit: the DELs would be propagated ahead of the unit's own writes.
         if self.config.maxmemory > 0 && !self.exec.units.is_open() {
             self.evict.out_of_memory = self.evict_within_time() == EvictResult::OutOfMemory;
         }
     }
 
-    /// Part of each turn while memory is above the limit.
+    /// Continues an eviction cycle that ran out of time. Called in every event loop iteration.
     pub(super) fn continue_eviction(&mut self) {
         if self.evict.running {
             self.evict.running = self.evict_within_time() == EvictResult::Shrinking;
@@ -160,7 +166,8 @@ impl Server {
     }
 
     fn evict_within_time(&mut self) -> EvictResult {
-        // While a file is loaded, the keys that would go are among those still to come. In a pause data stands still.
+        // Do not evict while loading, when the best victims may not be loaded yet, or during a pause, when the dataset
+        // must not change.
         let left_to_master = self.replication.is_replica() && self.config.replica_ignore_maxmemory;
         let writes_paused = self.pause.is_on() || self.exec.has_flag(SlowPathFlags::LEASE);
         if self.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master {
@@ -196,8 +203,8 @@ impl Server {
             self.await_background(&budget);
             self.record_latency(latency::EVICTION_LAZYFREE, us_since(budget.start));
         }
-        // What will come free without an eviction counts as freed already. It is read first: if the thread ends between
-        // the two, memory is seen to fit.
+        // Count pending lazy frees as already freed. Read them before the memory usage, so that if the thread finishes
+        // between the two reads, memory is seen to fit.
         let pending = self.bio.pending_bytes();
         match self.excess_memory() {
             Some(rest) if rest > pending => excess = rest,
@@ -228,20 +235,21 @@ impl Server {
         memory
     }
 
-    /// Evicts the next key; the bytes that come free, be it at once or by the background thread.
+    /// Evicts one key. Returns the bytes freed, immediately or by the background thread, or `None` if there is no
+    /// candidate.
     fn evict_one(&mut self, policy: Policy, fx: &mut Effects) -> Option<isize> {
         let (samples, lazy) = (self.config.maxmemory_samples as usize, self.config.lazyfree_lazy_eviction);
         let ks = &mut self.ks;
         let (db, key) = self.evict.eviction.victim(&mut ks.dbs, policy, samples, &ks.access, &mut ks.rng)?;
         let (before, garbage) = (self.used_memory(), fx.garbage.len());
         let began = ticks();
-        let taken = self.ks.db_mut(db).remove(&key).expect("a victim is there");
+        let taken = self.ks.db_mut(db).remove(&key).expect("the eviction victim exists");
         discard(taken, lazy, fx);
         if self.config.latency_monitor_threshold > 0 {
             self.record_latency(latency::EVICTION_DEL, us_since(began));
         }
         let lazy_bytes: usize = fx.garbage[garbage..].iter().map(|g| g.bytes).sum();
-        // Measured before the effects, whose memory is not that of the keys.
+        // Measure before recording the effects, whose allocations would distort the result.
         let gain = before as isize - self.used_memory() as isize + lazy_bytes as isize;
         self.stats.evicted_keys += 1;
         fx.also_propagate(db, &[if lazy { b"UNLINK".as_slice() } else { b"DEL" }, &key]);
@@ -251,7 +259,7 @@ impl Server {
         Some(gain)
     }
 
-    /// Waits, within the budget, while the background thread frees. `true`: memory fits now.
+    /// Waits within the budget for the background thread to free memory. Returns true if memory fits afterwards.
     fn await_background(&self, budget: &Budget) -> bool {
         loop {
             if self.excess_memory().is_none() {

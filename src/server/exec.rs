@@ -1,8 +1,11 @@
-//! Execution: one call of a handler, and what follows from a unit of calls.
+//! Command execution: calls handlers and applies the effects of an execution unit.
 //!
-//! *Duty:* `call` runs a handler, times it, counts it and turns its error into a reply; `finish_unit` drains the
-//! effects: propagation, watchers, notifications, blocked clients, garbage. *Invariant:* nobody else runs a handler.
-//! *Counterpart in C Redis:* `call`, `afterCommand`, `postExecutionUnitOperations`.
+//! `call` runs a handler, times and counts it, and turns its error into a reply. `finish_unit` applies the effects:
+//! propagation, watchers, notifications, blocked clients and lazy freeing.
+//!
+//! Invariants: no other module runs a handler.
+//!
+//! Counterpart in C Redis: `call`, `afterCommand`, `postExecutionUnitOperations`.
 
 use crate::call::effects::{Counts, Replicate, Targets, Touched};
 use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
@@ -18,35 +21,36 @@ use crate::server::registry::{CommandId, Handler};
 use crate::sys::bio::Job;
 use crate::sys::clock::{ns_since, ticks};
 
-/// State of execution that outlives a call.
+/// Execution state that persists across calls.
 #[derive(Default)]
 pub struct Exec {
     pub buffers: Buffers,
-    /// Whether a unit is open, and what waits for its end.
+    /// The execution unit nesting, and the work deferred until the current unit ends.
     pub units: ExecutionUnits,
-    /// Who listens to effects; see [`Server::refresh_effect_mask`].
+    /// Which effects have a consumer. See `Server::refresh_effect_mask`.
     pub effect_mask: EffectMask,
-    /// States in which some commands are refused; 0 opens the short way through `dispatch`.
+    /// Bit set of `SlowPathFlags`. When it is 0, `dispatch` can take the fast path.
     pub slow_path_flags: u32,
     /// Changes since the last successful save.
     pub dirty: u64,
-    /// Bytes of the input that is being dealt with, the request that runs included.
+    /// Size of the input being processed in bytes, including the current request.
     pub input_len: usize,
-    /// A call that takes so many ticks or more is told to whoever watches; see [`Server::refresh_diagnostics`].
+    /// Calls that take at least this many ticks are reported to the diagnostics. See `Server::refresh_diagnostics`.
     pub slow_ticks: u64,
-    /// With so many bytes read or to be sent a call is told to whoever watches too.
+    /// Calls whose input or reply has at least this many bytes are also reported to the diagnostics.
     pub large_bytes: usize,
-    /// A reply to a change promises something: that it is on disk (`appendfsync always`), or that this is the master still.
+    /// True if a reply to a write carries a guarantee: that the write is on disk (`appendfsync always`) or that this
+    /// server is still the master.
     pub tracks_write_acks: bool,
-    /// `latency-tracking`.
+    /// Cached value of `latency-tracking`.
     pub tracks_latency: bool,
-    /// Whose unit is being drained; `None`: the server's own.
+    /// The client whose effects are being applied, or `None` for changes made by the server itself.
     pub(super) current: Option<ClientRef>,
-    /// When the previous call ended, in ticks: where the next one begins.
+    /// When the previous call ended, in ticks. Also used as the start time of the next call.
     last_ticks: u64,
 }
 
-/// What belongs to the unit that runs, while others are served in the middle of it.
+/// The state of a suspended execution unit, saved while other clients are served.
 #[must_use]
 pub struct SavedExecState {
     buffers: Buffers,
@@ -56,7 +60,8 @@ pub struct SavedExecState {
 }
 
 impl Exec {
-    /// Puts the unit that runs aside, so that others can be served. [`Exec::restore_state`] brings all of it back.
+    /// Saves the state of the running execution unit so that other clients can be served. `Exec::restore_state`
+    /// restores it.
     pub fn save_state(&mut self) -> SavedExecState {
         SavedExecState {
             buffers: std::mem::take(&mut self.buffers),
@@ -76,7 +81,7 @@ impl Exec {
         self.last_ticks = ticks();
     }
 
-    /// Where the call that runs, or the next one, begins.
+    /// Returns the start time of the current or next call, in ticks.
     pub fn last_ticks(&self) -> u64 {
         self.last_ticks
     }
@@ -91,7 +96,7 @@ impl Exec {
 }
 
 impl Server {
-    /// Runs one handler. An error becomes the reply; nothing of what the handler wrote before it remains.
+    /// Runs one handler. If it fails, the error replaces anything it had written to the reply.
     #[inline(always)]
     pub fn call(
         &mut self,
@@ -104,8 +109,8 @@ impl Server {
         self.call_or_rerun(command_id, args, caller, None, reply, fx);
     }
 
-    /// [`Server::call`], or the second run of a command that waited for the key `woken_by`: it was counted when it
-    /// came.
+    /// Like `Server::call`, but if `woken_by` is set, reruns a command that was blocked on that key. A rerun is not
+    /// counted as a new call.
     #[inline(always)]
     pub fn call_or_rerun(
         &mut self,
@@ -140,7 +145,7 @@ impl Server {
         let now = ticks();
         let spent = now.saturating_sub(began);
         self.exec.last_ticks = now;
-        // Inside EXEC or a script nobody waits.
+        // Commands never block inside EXEC or a script.
         let parked = fx.block.is_some() && caller.origin == Origin::Client;
         let entry = self.registry.entry_mut(command_id);
         entry.stats.ticks += spent;
@@ -156,11 +161,11 @@ impl Server {
             fx.ops.push(caller.db, Targets::ALL, args.iter());
         }
         if !parked && let Some(wait) = fx.block.take() {
-            // The answer is that there is nothing.
+            // The command cannot block here, so it replies with null.
             if wait.null_if_cannot_block { reply.null() } else { reply.null_array() }
         }
         self.refresh_clock_if_stale();
-        // What is read may be other requests of the batch: who hears of it looks closer.
+        // `input_len` may include other requests of the batch, so `observe` checks the actual request size.
         let reply_bytes = (reply.len() + fx.bulk_refs.bytes()).saturating_sub(start + ref_bytes);
         if spent >= self.exec.slow_ticks || self.exec.input_len.max(reply_bytes) >= self.exec.large_bytes {
             self.observe(&CompletedCall {
@@ -175,7 +180,8 @@ impl Server {
         }
     }
 
-    /// Whoever comes next in this turn must not live in the past, a master of a cluster least of all.
+    /// Refreshes the cached clock if it is stale, so that the next command in this event loop iteration sees the
+    /// current time. A cluster master needs this to notice that its lease has expired.
     #[inline(always)]
     pub(super) fn refresh_clock_if_stale(&mut self) {
         if self.clock.is_stale(self.exec.last_ticks) && !self.exec.units.is_open() {
@@ -183,16 +189,17 @@ impl Server {
         }
     }
 
-    /// A command about the connection or the configuration may have changed how much the client may be owed.
+    /// Recomputes the reply limit, which a server command may have changed through the client's state or the
+    /// configuration.
     #[inline]
     fn limit_reply(&self, caller: &Caller, reply: &mut ReplyBuf) {
-        // One that is full stays full: a command has stopped in the middle of its answer.
+        // A full buffer must stay full, because a command has already truncated its reply.
         if matches!(caller.origin, Origin::Client | Origin::Exec) && !reply.is_full() {
             reply.limit = self.reply_limit(caller.client.slot as usize).saturating_add(reply.sent);
         }
     }
 
-    /// The handler's error in place of what it wrote.
+    /// Replaces the handler's output with its error.
     #[cold]
     fn reply_error(&mut self, error: &CmdError, start: usize, reply: &mut ReplyBuf) {
         let message = error.message();
@@ -203,7 +210,7 @@ impl Server {
         }
     }
 
-    /// Runs a command of the append only file: nobody listens, nothing is counted.
+    /// Runs a command from the AOF, without updating statistics or diagnostics.
     #[inline]
     pub(super) fn replay(
         &mut self,
@@ -230,7 +237,7 @@ impl Server {
         fx.counts = Counts::default();
     }
 
-    /// Tells the rest of the server what a unit did. Everything in `fx` has been dealt with afterwards.
+    /// Applies the effects of an execution unit to the rest of the server and leaves `fx` drained.
     #[inline]
     pub fn finish_unit(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
         if fx.dirty != 0 {
@@ -256,12 +263,13 @@ impl Server {
         self.exec.current = None;
     }
 
-    /// What follows from changes that nobody made as one: expiry, eviction.
+    /// Applies the effects of changes made by the server itself, such as expiry and eviction. They are not wrapped in
+    /// MULTI/EXEC.
     pub fn drain_server_side(&mut self, fx: &mut Effects) {
         self.drain_as(Wrap::Never, fx);
     }
 
-    /// What follows from changes, whoever made them.
+    /// Applies the effects in `fx`. `wrap` selects whether the propagated commands are wrapped in MULTI/EXEC.
     pub(super) fn drain_as(&mut self, wrap: Wrap, fx: &mut Effects) {
         let Effects {
             mask: _,
@@ -278,7 +286,7 @@ impl Server {
             swapped,
         } = fx;
         self.exec.dirty += std::mem::take(dirty);
-        debug_assert!(block.is_none(), "only a client waits");
+        debug_assert!(block.is_none(), "only a client's command can block");
         self.propagate(ops, wrap);
         let (touched, events, swapped) = (std::mem::take(touched), std::mem::take(events), std::mem::take(swapped));
         for garbage in garbage.drain(..) {
@@ -308,7 +316,7 @@ impl Server {
         self.record_latency(latency::EXPIRE_DEL, ns_since(began) / 1000);
     }
 
-    /// Moves the counters that calls left in `fx` to where INFO shows them.
+    /// Moves the counters accumulated in `fx` into the server's statistics.
     pub fn flush_counts(&mut self, fx: &mut Effects) {
         let counts = std::mem::take(&mut fx.counts);
         self.stats.keyspace_hits += counts.hits;
@@ -318,8 +326,8 @@ impl Server {
         self.stats.payloads_checked += counts.payloads_checked;
     }
 
-    /// Finds out anew who listens to effects. Called whenever a watcher, a waiter, a subscriber or the event classes
-    /// of the configuration change.
+    /// Recomputes which effects have a consumer. Must be called whenever watchers, blocked clients, subscribers or the
+    /// configured event classes change.
     pub fn refresh_effect_mask(&mut self) {
         self.exec.tracks_write_acks =
             self.replies_need_fsync() || self.config.cluster_enabled || self.replication.lease.is_on();

@@ -1,14 +1,15 @@
-//! [`ExecutionUnits`]: what runs as one, and what must wait until it has.
+//! Execution units, and the work that must wait until the current one ends.
 //!
-//! A script, a function and a transaction are one unit each: the append only file and replicas get all that it did at
-//! its end. While one is open the data set is half of something, and yet others are served beside a slow script, and a
-//! transaction may hold commands of an administrator.
+//! A script, a function call or a transaction is one execution unit, whose writes reach the AOF and replicas together
+//! at its end. While one is open the dataset is in an intermediate state, yet other clients are served during a slow
+//! script, and a transaction may contain administrative commands. This module tracks whether an execution unit is open,
+//! provides `NoOpenUnit` as proof that none is, and holds deferred work. The clock is frozen during an execution unit
+//! so that no key expires midway.
 //!
-//! *Duty:* know whether a unit is open; be the proof that none is ([`NoOpenUnit`]); keep what must wait for its end; let
-//! time stand still in it, so that no key runs out halfway.
-//! *Invariants:* who forks asks for that proof; who evicts, runs what a master says or draws conclusions from the end of
-//! a child looks for it. What may be done for others while a unit is open is what [`may_run_inside`] names, and nothing
-//! else. *Counterpart in C Redis:* `isInsideYieldingLongCommand`, `server.in_exec`, `processEventsWhileBlocked`.
+//! Invariants: forking requires a `NoOpenUnit`. Eviction, applying the master's stream and handling a child's exit
+//! check the same condition. While an execution unit is open, only the events allowed by `may_run_inside` are handled.
+//!
+//! Counterpart in C Redis: `isInsideYieldingLongCommand`, `server.in_exec`, `processEventsWhileBlocked`.
 
 use super::Server;
 use super::checks::SlowPathFlags;
@@ -16,29 +17,30 @@ use crate::config::MasterAddr;
 use crate::server::event_loop::{Ready, Route};
 use crate::server::links::Owner;
 
-/// No unit is open, and nothing is being loaded: the data set is what the append only file and the stream say.
+/// Proof that no execution unit is open and nothing is loading, so the dataset matches the AOF and the replication
+/// stream.
 #[derive(Debug)]
 pub struct NoOpenUnit(());
 
-/// What a command inside a unit has asked for.
+/// An action deferred until the current execution unit ends.
 #[derive(Debug, PartialEq)]
 pub enum Deferred {
-    /// REPLICAOF, or a node of a cluster has another master.
+    /// Replicate from this master, after REPLICAOF or a cluster reconfiguration.
     ReplicateFrom(MasterAddr),
-    /// A node of a cluster has become a master.
+    /// Promote this cluster node to master.
     Promote,
-    /// Slots of the cluster have other owners.
+    /// Handle a change of slot ownership in the cluster.
     OwnersChanged,
-    /// The snapshot that FLUSHALL makes where there are save points.
+    /// Save the snapshot that FLUSHALL takes when save points are configured.
     SaveAfterFlush,
 }
 
 #[derive(Default)]
 pub struct ExecutionUnits {
-    /// Units within each other: a transaction may run a script.
+    /// Nesting depth. A transaction may run a script.
     depth: u32,
     deferred: Vec<Deferred>,
-    /// Events that came while a unit was open. The kernel tells of each only once.
+    /// Events deferred during an execution unit. They must be kept because the kernel reports each only once.
     events: Vec<Ready>,
 }
 
@@ -48,16 +50,18 @@ impl ExecutionUnits {
         self.depth > 0
     }
 
-    /// Events wait that can be dealt with now.
+    /// Returns true if deferred events are waiting to be handled.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 }
 
-/// What is harmless in the middle of a unit. Connections are taken in and read: the gates let through what neither
-/// reads nor changes data (SCRIPT KILL, SHUTDOWN NOSAVE), and all others hear BUSY. What a child reports are numbers for
-/// INFO. A signal is noted; a child that has ended is left to cron. Of a link it is noted that it is ready: who hears of
-/// that, [`may_hear`] says. All the rest brings data, or sends data off.
+/// Returns true if events from `route` are safe to handle during an execution unit.
+///
+/// Clients are accepted and read: commands that do not touch data (SCRIPT KILL, SHUTDOWN NOSAVE) pass the pre-execution
+/// checks, and the rest get BUSY. A child's reports only update INFO. Signals are only recorded, and an exited child is
+/// left to cron. Links are only marked ready, and `may_deliver` decides on delivery. Everything else transfers data and
+/// must wait.
 fn may_run_inside(route: Route) -> bool {
     match route {
         Route::Client(_) | Route::Listener(_) | Route::BusListener(_) | Route::Link(_) => true,
@@ -66,11 +70,13 @@ fn may_run_inside(route: Route) -> bool {
     }
 }
 
-/// Whether the owner of a link is told what has come of it: at any time, or only `between` units, because data change.
+/// Returns true if link events may be delivered to `owner` now. Events that change data are delivered only between
+/// execution units.
 pub(super) fn may_deliver(owner: Owner, between: bool) -> bool {
     match owner {
         Owner::Master => between,
-        // A node that keeps silent for long is held for dead. What would change data waits: see `cluster::bus`.
+        // A node that stops responding is marked as failing. Messages that would change data are deferred; see
+        // `cluster::bus`.
         Owner::Bus(_) => true,
         // A sentinel has no data.
         Owner::Watched(_) => true,
@@ -78,8 +84,8 @@ pub(super) fn may_deliver(owner: Owner, between: bool) -> bool {
 }
 
 impl Server {
-    /// A unit begins; [`Server::close_unit`] is called for it in any case.
-    /// The outermost one takes its own moment, which is that of all in it.
+    /// Opens an execution unit, which must always be closed with `Server::close_unit`. The outermost one refreshes the
+    /// clock, and nested ones share that time.
     pub(super) fn open_unit(&mut self) {
         if !self.exec.units.is_open() {
             self.clock.refresh();
@@ -87,7 +93,8 @@ impl Server {
         self.exec.units.depth += 1;
     }
 
-    /// Whoever comes next in this turn must not live in the past: the unit may have taken long.
+    /// Closes an execution unit. The outermost one refreshes the clock for the next command, because it may have run
+    /// for a long time.
     pub(super) fn close_unit(&mut self) {
         self.exec.units.depth -= 1;
         if !self.exec.units.is_open() {
@@ -95,16 +102,16 @@ impl Server {
         }
     }
 
-    /// The proof, if it can be given.
+    /// Returns a `NoOpenUnit` if no execution unit is open and nothing is loading.
     #[inline]
     pub fn between_units(&self) -> Option<NoOpenUnit> {
         (!self.exec.units.is_open() && self.persistence.loading.is_none()).then_some(NoOpenUnit(()))
     }
 
-    /// Does something as soon as the unit is closed: before the next command of anybody runs.
+    /// Defers an action until the execution unit ends. It runs before any further command.
     pub fn defer(&mut self, action: Deferred) {
         match action {
-            // The last word on the role is the one that counts.
+            // The last requested role change wins.
             Deferred::ReplicateFrom(_) | Deferred::Promote => self.cancel_deferred_role_change(),
             Deferred::SaveAfterFlush | Deferred::OwnersChanged => {
                 self.exec.units.deferred.retain(|other| *other != action)
@@ -114,7 +121,7 @@ impl Server {
         self.exec.set_flag(SlowPathFlags::DEFERRED, true);
     }
 
-    /// Whom this server would follow, or not, at the end of the unit.
+    /// Cancels any deferred role change.
     pub(super) fn cancel_deferred_role_change(&mut self) {
         self.exec.units.deferred.retain(|action| !matches!(action, Deferred::ReplicateFrom(_) | Deferred::Promote));
     }
@@ -134,7 +141,7 @@ impl Server {
         }
     }
 
-    /// Deals with an event now, or when the unit is closed.
+    /// Handles an event now, or defers it until the execution unit ends.
     pub(super) fn handle_or_defer_event(&mut self, event: Ready) {
         if self.exec.units.is_open() && !may_run_inside(event.route) {
             self.exec.units.events.push(event);
@@ -143,7 +150,7 @@ impl Server {
         }
     }
 
-    /// The events that had to wait are the next ones.
+    /// Moves the deferred events to the front of the event queue.
     pub(super) fn requeue_deferred_events(&mut self) {
         if !self.exec.units.is_open() {
             let events = std::mem::take(&mut self.exec.units.events);

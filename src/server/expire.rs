@@ -1,13 +1,13 @@
-//! Active expiry: when the loop looks for overdue keys and fields, and for how long.
+//! Active expiry: schedules the deletion of expired keys and hash fields.
 //!
-//! *Duty:* run slices of it, and say when the next one is due. *Does not know:* how deadlines are kept (`ds::wheel`).
-//! *Invariants:* a slice ends after a bounded time, whatever there is to do; what it left is done in the next turn,
-//! which comes at once. A deadline that a command has set is known to the loop after [`POLL_INTERVAL_MS`] at the latest.
-//! *Counterpart in C Redis:* `activeExpireCycle`.
+//! Expiry runs in time slices, and expire times are stored in `ds::wheel`. Polling every database for its next expire
+//! time costs about as much as a short request, so it is not done in every event loop iteration, but only when
+//! something may have changed and some time has passed.
 //!
-//! To ask all databases for their next deadline touches memory of each, which costs as much as a short request does. So
-//! it is not done in every turn while requests come one by one, but when something may have changed and some time has
-//! passed.
+//! Invariants: each slice has a bounded duration. Leftover work continues in the next iteration, which starts without
+//! sleeping. The event loop learns of a newly set expire time within `POLL_INTERVAL_MS`.
+//!
+//! Counterpart in C Redis: `activeExpireCycle`.
 
 use super::Server;
 use super::diagnostics::latency;
@@ -15,53 +15,53 @@ use crate::base::millis::Millis;
 use crate::call::Effects;
 use crate::sys::clock::{ns_since, ticks, ticks_to_ns};
 
-/// What is known of deadlines.
+/// The scheduling state of active expiry.
 #[derive(Default)]
 pub struct Expiry {
-    /// There is more to do than one slice allowed.
+    /// True if the last slice ran out of time before finishing.
     pub cut_short: bool,
-    /// Since when every slice has been cut short, in monotonic milliseconds.
+    /// When the current run of unfinished slices began, in monotonic milliseconds.
     behind_since_ms: u64,
-    /// Deadlines that count no more have left much behind.
+    /// True while stale records are being swept from the timing wheels.
     pub sweeping: bool,
-    /// The next deadline of all databases when they were last asked.
+    /// The earliest expire time of all databases at the last poll.
     next: Option<Millis>,
-    /// When that was, in monotonic milliseconds.
+    /// Time of the last poll, in monotonic milliseconds.
     polled_ms: u64,
-    /// What had been done until then.
+    /// The activity counters at the last poll.
     activity: Activity,
 }
 
-/// Commands and changes since the start, or since they were last set back. While both stay what they are no command has
-/// set a deadline.
+/// The counts of commands and of changes. If neither has changed, no command has set an expire time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Activity {
     commands: u64,
     changes: u64,
 }
 
-/// Steps between two looks at the time.
+/// Expiry steps between two clock checks.
 const STEPS: usize = 64;
-// A fixed number of keys in a turn, instead of a time, held the loop up for 4 ms.
-/// The length of a slice without a backlog, and its increase for each step of `active-expire-effort` above one.
+// Slices are limited by time: a fixed number of keys per iteration can stall the event loop for 4 ms.
+/// Duration of a slice without a backlog, and its increase for each level of `active-expire-effort` above 1.
 const SLICE_NS: u64 = 200_000;
 const EFFORT_NS: u64 = 50_000;
 /// A slice grows with the age of the backlog. At this age it may take as long as the rest of its event loop iteration.
 const BACKLOG_MS: u64 = 50;
 /// The upper limit of that growth, which matters after a slow command.
 const CATCH_UP_NS_MAX: u64 = 100_000_000;
-/// Leftovers looked at between two looks at the time; the share of a turn that a sweep adds to it, and the most.
+/// Stale records checked between two clock checks. A sweep may extend an iteration by `1 / SWEEP_SHARE` of its
+/// duration, up to `SWEEP_NS_MAX`.
 const SWEEP_STEPS: usize = 512;
 const SWEEP_SHARE: u64 = 4;
 const SWEEP_NS_MAX: u64 = 10_000_000;
-/// The databases are asked so long after something was done, in milliseconds: a slot of the wheel. Each time
-/// may take a turn of its own.
+/// Minimum time between two polls of the databases while commands run, in milliseconds. It equals one timing wheel
+/// slot. Each poll may cost an extra event loop iteration.
 const POLL_INTERVAL_MS: u64 = 16;
-/// They are asked now and then although no command has run: time may have been set back, or keys loaded.
+/// Poll interval when no command has run, in case the clock was set back or keys were loaded.
 const IDLE_POLL_INTERVAL_MS: u64 = 50;
 
 impl Server {
-    /// Takes overdue keys out, if there may be any.
+    /// Runs an expiry slice if any key may have expired.
     #[inline]
     pub(super) fn expire_when_due(&mut self) {
         let expiry = &self.expiry;
@@ -76,7 +76,7 @@ impl Server {
         }
     }
 
-    /// When the loop must be awake for the sake of deadlines, in microseconds from now.
+    /// Returns the microseconds until the event loop must wake up for active expiry.
     pub(super) fn next_expiry_us(&self) -> Option<u64> {
         let until = |at: Millis| at.since(self.clock.now()).max(0) as u64 * 1000;
         let next = self.expiry.next.map(until);
@@ -105,11 +105,11 @@ impl Server {
         self.expiry.activity = self.activity_counters();
     }
 
-    /// Goes on throwing out what the deadlines of keys that were deleted, evicted or changed have left behind. A replica
-    /// does so too: to it, a key that expires is one that is deleted.
+    /// Continues removing the stale timing wheel records of deleted, evicted or modified keys. Replicas need this too,
+    /// because expiry reaches them as a DEL.
     fn sweep_stale_expires(&mut self) {
         let start = ticks();
-        // The more was done in this turn, the more may have been left behind.
+        // A longer iteration may have left more stale records, so it gets a longer sweep.
         let limit_ns = SLICE_NS.max(self.event_loop.awake_ns() / SWEEP_SHARE).min(SWEEP_NS_MAX);
         loop {
             self.expiry.sweeping = self.ks.sweep_stale_records(SWEEP_STEPS);
@@ -119,7 +119,8 @@ impl Server {
         }
     }
 
-    /// The same, to its end: during a load nobody else does it.
+    /// Removes all stale timing wheel records without a time limit. Used during loading, when the periodic sweep does
+    /// not run.
     pub(super) fn sweep_all_stale_expires(&mut self) {
         while self.ks.sweep_stale_records(SWEEP_STEPS) {}
     }

@@ -1,9 +1,11 @@
-//! [`Functions`]: the libraries of functions, and the engine that runs them.
+//! Function libraries and the engine that runs them.
 //!
-//! *Duty:* load, replace, delete and restore libraries; call a function for its caller; say what a call of FCALL is to
-//! the gates. *Does not know:* Lua. *Invariants:* a library is there with all its functions or not at all; what could
-//! not be loaded leaves those that were there as they are. The engine is away exactly while it runs a function.
-//! *Counterpart in C Redis:* `functions.c`.
+//! Loads, replaces, deletes and restores libraries, and runs FCALL. The Lua details are in `crate::script`.
+//!
+//! Invariants: a library is loaded with all its functions or not at all, and a failed load leaves the existing
+//! libraries unchanged. The engine is taken out of `Functions` only while it runs a function.
+//!
+//! Counterpart in C Redis: `functions.c`.
 
 use super::Server;
 use super::script_host::ScriptKind;
@@ -17,16 +19,16 @@ use crate::script::{Host, KeysAndArgs, ScriptEngine, Verdict};
 use crate::server::scripting::ScriptMode;
 use crate::sys::clock::{ns_since, ticks};
 
-/// How long the code of a library may run when a client brings it.
+/// Time limit for running the top-level code of a library that a client loads.
 const LOAD_TIMEOUT_MS: u64 = 500;
 /// The same limit for a file checker. It is longer so that a busy machine does not fail a valid file.
 const CHECK_TIMEOUT_MS: u64 = 10_000;
 
-/// Whose library it is.
+/// Where a library comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Client,
-    /// Somebody has taken it in before: it comes in, however long that takes here.
+    /// The master, the AOF or an RDB file. The library was accepted before, so no load timeout applies.
     Trusted,
     /// A file checker, which must finish even if the library's code does not.
     Checker,
@@ -43,12 +45,12 @@ impl Functions {
         &self.libraries
     }
 
-    /// Bytes of the Lua state; what is known of it while it runs: nothing.
+    /// Returns the memory of the Lua state in bytes, or 0 while a function is running.
     pub fn vm_memory(&self) -> usize {
         self.engine.as_ref().map_or(0, |engine| engine.memory())
     }
 
-    /// Libraries whose name fits the pattern.
+    /// Iterates over the libraries whose names match `pattern`.
     pub fn matching<'a>(&'a self, pattern: Option<&'a [u8]>) -> impl Iterator<Item = &'a Library> {
         let fits = move |library: &&Library| {
             pattern.is_none_or(|p| glob::matches(p, library.name.as_bytes(), Case::Insensitive))
@@ -56,7 +58,7 @@ impl Functions {
         self.libraries.iter().filter(fits)
     }
 
-    /// Compiles a library and takes it in; its name. `replace`: in the place of one of the same name.
+    /// Compiles and adds a library, and returns its name. With `replace`, an existing library of that name is replaced.
     fn load(&mut self, code: &[u8], replace: bool, from: Source) -> Result<String, Vec<u8>> {
         let library = self.prepare(code, from, |libraries, name| replace || !libraries.contains(name))?;
         if let Some(function) = self.libraries.conflicting_function(&library) {
@@ -83,7 +85,7 @@ impl Functions {
         if !name_allowed(&self.libraries, &name) {
             return Err(format!("Library '{name}' already exists").into_bytes());
         }
-        let Some(engine) = &mut self.engine else { return Err(b"A function runs already".to_vec()) };
+        let Some(engine) = &mut self.engine else { return Err(b"A function is already running".to_vec()) };
         let functions = engine.load(body, &mut LoadHost { began: ticks(), from })?;
         if functions.is_empty() {
             return Err(b"No functions registered".to_vec());
@@ -91,7 +93,7 @@ impl Functions {
         Ok(Library { name, code: code.to_vec(), functions })
     }
 
-    /// Compiles all these libraries, or none.
+    /// Compiles all of the libraries, or none if one fails.
     fn prepare_all(&mut self, sources: &[Vec<u8>], from: Source) -> Result<Vec<Library>, Vec<u8>> {
         let mut new = Libraries::default();
         for code in sources {
@@ -144,7 +146,7 @@ pub fn check_libraries(sources: &[Vec<u8>]) -> Result<(), Vec<u8>> {
     sources.iter().try_for_each(|code| functions.load(code, false, Source::Checker).map(drop))
 }
 
-/// The host of a library that is being loaded, which runs no command.
+/// The script host used while a library loads. It rejects all commands.
 struct LoadHost {
     began: u64,
     from: Source,
@@ -183,20 +185,20 @@ fn to_cmd_error(text: Vec<u8>) -> CmdError {
 }
 
 impl Server {
-    /// The engine, made when the first library comes.
+    /// Creates the function engine if it does not exist yet.
     fn ensure_function_engine(&mut self, functions: &mut Functions) -> Result<(), CmdError> {
         if functions.engine.is_none() {
             let engine = FunctionEngine::new(self.new_engine()?);
-            let failed = |error| CmdError::text(format!("ERR The Lua interpreter does not start: {error}"));
+            let failed = |error| CmdError::text(format!("ERR Failed to start the Lua interpreter: {error}"));
             functions.engine = Some(Box::new(engine.map_err(failed)?));
         }
         Ok(())
     }
 
-    /// Does something to the libraries, with the engine at hand. Not while a function runs.
+    /// Calls `act` on the libraries with the engine initialized. Fails while a script or function is running.
     fn with_functions<R>(&mut self, act: impl FnOnce(&mut Functions) -> Result<R, Vec<u8>>) -> Result<R, CmdError> {
         if self.script_run.running.is_some() {
-            return Err(CmdError::Fixed("ERR A script runs already"));
+            return Err(CmdError::Fixed("ERR A script is already running"));
         }
         let mut functions = std::mem::take(&mut self.functions);
         let result =
@@ -209,12 +211,12 @@ impl Server {
         self.with_functions(|functions| functions.load(code, replace, from))
     }
 
-    /// FUNCTION RESTORE: all these libraries come in, or none does.
+    /// Implements FUNCTION RESTORE, which loads all of the libraries or none.
     pub fn restore_libraries(&mut self, sources: &[Vec<u8>], policy: Policy, from: Source) -> CmdResult {
         self.with_functions(|functions| functions.restore(sources, policy, from))
     }
 
-    /// A library of a snapshot. `into`: where libraries go that are not to be seen yet.
+    /// Loads a library from an RDB file. If `into` is given, the library goes there and is not visible to clients yet.
     pub fn load_saved_library(
         &mut self,
         code: &[u8],
@@ -230,7 +232,7 @@ impl Server {
         }
     }
 
-    /// FUNCTION DELETE: whether there was such a library.
+    /// Implements FUNCTION DELETE. Returns false if the library does not exist.
     pub fn delete_library(&mut self, name: &[u8]) -> bool {
         let name = std::str::from_utf8(name).unwrap_or_default();
         let Some(library) = self.functions.libraries.remove(name) else { return false };
@@ -238,19 +240,19 @@ impl Server {
         true
     }
 
-    /// FUNCTION FLUSH, and before another data set comes: all libraries go, and the Lua state with them.
+    /// Deletes all libraries and the Lua state. Used by FUNCTION FLUSH and before another dataset is loaded.
     pub fn flush_functions(&mut self) {
         self.functions = Functions::default();
     }
 
-    /// FCALL and FCALL_RO.
+    /// Implements FCALL and FCALL_RO.
     pub fn call_function(&mut self, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
         let Some(function) = self.functions.libraries.callable(call.arg(1)) else {
             return Err(CmdError::Fixed("ERR Function not found"));
         };
         let keys = key_count(call)?;
         if self.script_run.running.is_some() {
-            return Err(CmdError::Fixed("ERR A script runs already"));
+            return Err(CmdError::Fixed("ERR A script is already running"));
         }
         let permissions = self.script_permissions(Some(function.flags), mode, *call.caller)?;
         let Some(mut engine) = self.functions.engine.take() else {
@@ -261,13 +263,13 @@ impl Server {
         let result = self.run_script(call, ScriptKind::Function, permissions, |host, reply| {
             engine.call(function.callback, given, host, reply)
         });
-        // A data set that came meanwhile has brought its own.
+        // If a new dataset was loaded during the call, keep its engine.
         self.functions.engine.get_or_insert(engine);
         result
     }
 }
 
-/// How many of the arguments behind the number of keys are keys.
+/// Parses and validates the `numkeys` argument.
 fn key_count(call: &Call<'_>) -> Result<usize, CmdError> {
     let Ok(keys) = call.args.int(2) else { return Err(CmdError::Fixed("ERR Bad number of keys provided")) };
     if keys > call.args.len() as i64 - 3 {

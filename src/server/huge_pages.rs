@@ -1,26 +1,30 @@
-//! When memory is gathered into huge pages.
+//! Decides when to collapse memory into huge pages.
 //!
-//! *Duty:* starts a pass ([`crate::sys::huge_pages`]) when the data are many, have come to rest and have changed since the
-//! last one; keeps children and passes apart. *Does not know:* how pages are gathered.
-//! *Invariant:* an idle server does nothing here. *Counterpart in C Redis:* none.
+//! A pass (`crate::sys::huge_pages`) starts when the dataset is large, its size is stable, and it has changed since the
+//! last pass. No pass starts while a child process exists.
 //!
-//! The page tables are what a fork copies: for 256 MB 8.8 ms of standstill with pages of 4 KiB, 0.4 ms with huge ones.
-//! Tried: to leave it to the kernel and jemalloc (`thp:always`), which grew the process and gathered a fifth of it.
+//! Huge pages shorten forks, which copy the page tables: for 256 MB the stall is 8.8 ms with 4 KiB pages and 0.4 ms
+//! with huge pages. Leaving this to the kernel and jemalloc (`thp:always`) grew the process and converted only a fifth
+//! of it.
+//!
+//! Invariants: an idle server does no work here.
+//!
+//! Counterpart in C Redis: none.
 
 use super::Server;
 use crate::base::errors::reason;
 use crate::sys::huge_pages;
 
-/// With less than this a fork is short anyway.
+/// Minimum used memory for a pass. Below this, forks are fast anyway.
 const USED_MIN: usize = 16 << 20;
-/// Memory that grew or shrank by less than this in a tenth of a second is at rest.
+/// Memory usage counts as stable if it changed by less than this in 100 ms.
 const STABLE_DELTA: usize = 1 << 20;
-/// A pass is worth it when the memory changed by this share since the last one...
+/// A new pass requires used memory to have changed by at least `1 / CHANGED_SHARE` since the last one.
 const CHANGED_SHARE: usize = 64;
-/// ... and by this much.
+/// A new pass also requires a change of at least this many bytes.
 const CHANGED_MIN: usize = 4 << 20;
 
-/// What the last look and the last pass met.
+/// Memory usage at the last check and at the last pass.
 #[derive(Debug, Default)]
 pub struct HugePageState {
     used_before: usize,
@@ -30,17 +34,18 @@ pub struct HugePageState {
 }
 
 impl HugePageState {
-    /// Whether a pass should begin, as of the memory in use and the number of forks until now. Asked ten times a second.
+    /// Returns true if a pass should start, given the used memory and the total number of forks. Called ten times per
+    /// second.
     fn is_due(&mut self, used: usize, forks: u64) -> bool {
         let is_stable = used.abs_diff(std::mem::replace(&mut self.used_before, used)) < STABLE_DELTA;
-        // After a fork each page that was written to has left its huge one.
+        // After a fork, copy-on-write splits every huge page that is written to.
         let changed = used.abs_diff(self.used_at_pass) >= CHANGED_MIN.max(self.used_at_pass / CHANGED_SHARE);
         used >= USED_MIN && is_stable && (changed || forks != self.forks_at_pass)
     }
 }
 
 impl Server {
-    /// Ten times a second.
+    /// Starts a pass if one is due. Called ten times per second.
     pub(super) fn huge_pages_cron(&mut self) {
         let (used, forks) = (self.used_memory(), self.stats.total_forks);
         let can_start = self.persistence.child.is_none() && self.persistence.loading.is_none();
@@ -48,7 +53,7 @@ impl Server {
             return;
         }
         if let Some(error) = huge_pages::last_error() {
-            log::info!("Memory stays in small pages: {}", reason(&error));
+            log::info!("Cannot collapse memory into huge pages, so regular pages are used: {}", reason(&error));
             self.huge_pages.given_up = true;
         } else if !huge_pages::is_collapsing() && huge_pages::start_collapse().is_ok() {
             (self.huge_pages.used_at_pass, self.huge_pages.forks_at_pass) = (used, forks);
@@ -77,7 +82,7 @@ mod tests {
         assert!(due(90 * MB, 0) && !due(90 * MB, 0), "once");
         assert!(!due(93 * MB, 0) && !due(93 * MB, 0), "not much new");
         assert!(!due(95 * MB, 0) && due(95 * MB, 0));
-        assert!(due(95 * MB, 1) && !due(95 * MB, 1), "a fork took the pages apart");
+        assert!(due(95 * MB, 1) && !due(95 * MB, 1), "a fork splits huge pages");
         assert!(
             !due(10 << 30, 1) && due(10 << 30, 1) && !due((10 << 30) + 100 * MB, 1) && !due((10 << 30) + 100 * MB, 1)
         );

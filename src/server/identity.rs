@@ -1,7 +1,8 @@
-//! Who this process is: facts that are fixed at its start.
+//! The identity of this process: facts that are fixed at startup.
 //!
-//! *Duty:* what INFO server and the process title tell of the process itself. *Counterpart in C Redis:*
-//! `server.runid`, `server.executable`, `server.stat_starttime`.
+//! They are reported by INFO server and in the process title.
+//!
+//! Counterpart in C Redis: `server.runid`, `server.executable`, `server.stat_starttime`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ pub struct Identity {
     pub started_mono_us: u64,
     /// The command line.
     pub argv: Vec<OsString>,
-    /// How the program was called; in a child: what it is there for.
+    /// The program name from `argv[0]`. In a child process, the child's role.
     pub program: String,
     /// The absolute path of the program.
     pub executable: String,
@@ -25,12 +26,12 @@ pub struct Identity {
     pub config_file: PathBuf,
     /// The data directory at startup; CONFIG SET may choose another one.
     pub initial_dir: PathBuf,
-    /// The pid file, if this process has made one.
+    /// The pid file, if this process created one.
     pub pidfile: Option<PidFile>,
-    /// The absolute path of the Unix socket, if this process has made one.
+    /// The absolute path of the Unix socket, if this process created one.
     pub unix_socket: Option<PathBuf>,
     pub temp_names: TempNames,
-    /// While `oom-score-adj` is on: what the kernel had been told before.
+    /// The original `oom_score_adj` value, saved while `oom-score-adj` is enabled.
     pub oom_score_before: Option<i32>,
 }
 

@@ -1,11 +1,13 @@
-//! Sessions of the debugger of scripts.
+//! Sessions of the Lua debugger (LDB).
 //!
-//! *Duty:* who wants to debug, and how; the connection as the debugger's console; the child in which a session runs, so
-//! that the server goes on and nothing that the script does is there afterwards. With SYNC there is no child: the
-//! server waits for the one who debugs, and what the script does stays. *Does not know:* the debugger's commands.
-//! *Invariants:* a session ends with its connection; a child never touches the loop or the files of the server, nor any
-//! other server.
-//! *Counterpart in C Redis:* `ldbStartSession`, `ldbEndSession`, `evalGenericCommandWithDebugging`.
+//! The client's connection becomes the debugger's console. By default a session runs in a forked child, so the server
+//! keeps running and the script's changes are discarded. With SYNC it runs in the server process, which blocks, and the
+//! changes persist. The debugger's commands are in `script::debugger`.
+//!
+//! Invariants: a session ends with its connection. A child never touches the server's event loop or files, or any other
+//! server.
+//!
+//! Counterpart in C Redis: `ldbStartSession`, `ldbEndSession`, `evalGenericCommandWithDebugging`.
 
 use std::any::Any;
 use std::time::Duration;
@@ -29,7 +31,7 @@ use crate::sys::fork::{self, Pid};
 use crate::sys::log::{Level, log_raw};
 use crate::sys::signals;
 
-/// Where a session runs.
+/// Whether a debugging session runs in a forked child or in the server process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DebugMode {
     Forked,
@@ -38,10 +40,10 @@ pub enum DebugMode {
 
 #[derive(Default)]
 pub struct LdbState {
-    /// Whose next EVAL is a session.
+    /// Clients whose next EVAL starts a debugging session.
     requested: Vec<(ClientRef, DebugMode)>,
     children: Vec<Pid>,
-    /// This process is the child of a session: a copy, whose commands must not reach other servers or files.
+    /// True in the forked child of a session. Its commands must not affect other servers or any files.
     pub is_child: bool,
 }
 
@@ -51,18 +53,18 @@ impl LdbState {
     }
 }
 
-/// How long a line may take to be sent.
+/// Timeout for sending one reply to the debugging client.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a script goes on when nobody has answered its debugger, where `busy-reply-threshold` does not say.
+/// How long a script may run without input from the debugging client, if `busy-reply-threshold` is 0.
 const DEFAULT_TIMEOUT_MS: u64 = 5000;
-/// How often the console looks whether the server is to end.
+/// How often a waiting console checks whether a shutdown was requested.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The connection of who debugs, which its client lends. Reads and writes wait.
+/// The debugging client's connection, taken from its `Client` for the session. Reads and writes block.
 struct Terminal {
     stream: Stream,
     input: Vec<u8>,
-    /// When it last answered, in ticks.
+    /// When the client last sent a command, in ticks.
     last_input: u64,
     timeout_ms: u64,
 }
@@ -72,7 +74,7 @@ impl Terminal {
         Terminal { stream, input: Vec::new(), last_input: ticks(), timeout_ms }
     }
 
-    /// Takes a request out of what has come. An error: what has come is none.
+    /// Removes one complete request from the buffered input, if there is one. Fails on a protocol error.
     fn take_request(&mut self) -> Result<Option<Vec<Vec<u8>>>, request::ProtocolError> {
         let limits = Limits { max_bulk: 1 << 20, authenticated: true };
         let mut batch = Batch::default();
@@ -99,7 +101,7 @@ impl Console for Terminal {
                 Ok(_) if Duration::from_nanos(ns_since(began)) < WRITE_TIMEOUT => {
                     self.stream.wait(true, POLL_INTERVAL);
                 }
-                // Whoever is gone is missed when the next question comes.
+                // A disconnect is detected by the next read.
                 _ => return,
             }
         }
@@ -126,7 +128,7 @@ impl Console for Terminal {
 }
 
 impl Server {
-    /// SCRIPT DEBUG.
+    /// Implements SCRIPT DEBUG: sets or clears the debug mode for the client's next EVAL.
     pub fn set_debug_mode(&mut self, client_ref: ClientRef, debug_mode: Option<DebugMode>) {
         let clients = &self.clients;
         let is_there = |other: &ClientRef| clients.get(other.slot as usize).is_some_and(|client| client.id == other.id);
@@ -134,12 +136,12 @@ impl Server {
         self.ldb.requested.extend(debug_mode.map(|debug_mode| (client_ref, debug_mode)));
     }
 
-    /// Where this client's scripts are debugged, if they are.
+    /// Returns the client's debug mode, if it has requested one.
     pub fn debug_mode_of(&self, client_ref: ClientRef) -> Option<DebugMode> {
         self.ldb.requested.iter().find(|(other, _)| *other == client_ref).map(|(_, debug_mode)| *debug_mode)
     }
 
-    /// EVAL of a client who debugs. The connection ends with the session.
+    /// Runs EVAL under the debugger. The connection is closed when the session ends.
     pub fn debug_script(&mut self, call: &mut Call<'_>, debug_mode: DebugMode, mode: ScriptMode) -> CmdResult {
         let client_ref = call.caller.client;
         self.set_debug_mode(client_ref, None);
@@ -171,10 +173,10 @@ impl Server {
             let orphan = !fork::exit_with_parent(server);
             let Some(terminal) = terminal.take().filter(|_| !orphan) else { return 1 };
             self.close_sockets_in_child();
-            // The server's own child is none of this one's: FLUSHALL would end it.
+            // The server's persistence child does not belong to this process. FLUSHALL would otherwise kill it.
             self.persistence.child = None;
             self.ldb.is_child = true;
-            // Commands that are not meant for scripts save, listen and connect.
+            // Enforce `noscript` again, because such commands can save files, listen and connect.
             self.script_run.allow_noscript = false;
             log_raw(Level::Warning, "Redis forked for debugging eval");
             let start = call.reply.len();
@@ -200,13 +202,13 @@ impl Server {
         self.record_latency(latency::FORK, took_us);
         self.stats.total_forks += 1;
         self.ldb.children.push(pid);
-        // The child has the connection now.
+        // The child owns the connection from here on.
         self.clients[slot].stream.hand_off();
         self.clients.close_asap(slot);
         Ok(())
     }
 
-    /// The terminal comes back, unless the debugger did not start.
+    /// Runs the script under the debugger. Also returns the terminal, unless the debugger failed to start.
     fn run_session(
         &mut self,
         call: &mut Call<'_>,
@@ -228,7 +230,7 @@ impl Server {
         (result, console.and_then(|console| console.downcast().ok()).map(|terminal| *terminal))
     }
 
-    /// Children that have ended are let go.
+    /// Reaps debugging children that have exited.
     pub fn reap_debugging(&mut self) {
         self.ldb.children.retain(|pid| fork::wait_nohang(*pid).is_none());
     }

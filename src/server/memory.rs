@@ -1,10 +1,12 @@
-//! [`MemoryReport`]: where the process' memory is, as INFO, MEMORY STATS and MEMORY DOCTOR tell it.
+//! Memory usage statistics for INFO, MEMORY STATS and MEMORY DOCTOR.
 //!
-//! *Duty:* the figures from three sides: what was asked of the allocator, what the allocator took from the kernel, what
-//! is resident; and of what was asked for, how much is not data. The size of one entry, to the allocator's classes.
-//! *Does not know:* how figures are shown. *Invariants:* data and overhead add up to what is used; what an empty server
-//! takes is overhead.
-//! *Counterpart in C Redis:* `getMemoryOverheadData`, `objectComputeSize`, `getMemoryDoctorReport`.
+//! `MemoryReport` covers three levels: what was requested from the allocator, what the allocator obtained from the
+//! kernel, and what is resident. It also splits used memory into dataset and overhead. `entry_bytes` gives the size of
+//! one key, rounded to the allocator's size classes.
+//!
+//! Invariants: dataset and overhead add up to used memory. The memory of an empty server is overhead.
+//!
+//! Counterpart in C Redis: `getMemoryOverheadData`, `objectComputeSize`, `getMemoryDoctorReport`.
 
 use super::Server;
 use super::stats::Footprint;
@@ -17,26 +19,26 @@ use crate::sys::alloc::{self, AllocatorStats, size_class};
 pub struct MemoryReport {
     pub used: u64,
     pub peak: u64,
-    /// Before the first key.
+    /// Used memory at startup, before any key was loaded.
     pub startup: u64,
     pub clients: u64,
     pub cluster_links: u64,
-    /// The replication stream: the backlog, and what slow replicas keep.
+    /// Memory of the replication stream: the backlog and the extra data retained for slow replicas.
     pub stream: crate::repl::backlog::Memory,
     pub aof_buffer: u64,
-    /// Texts of scripts and of function libraries.
+    /// Source code of cached scripts and of function libraries.
     pub scripts: u64,
     pub functions: u64,
     pub overhead: u64,
     pub dataset: u64,
     pub keys: u64,
-    /// Databases that have keys: bytes of their table, of their index of deadlines, and of that of slots.
+    /// For each non-empty database, the bytes used by its hash table, its expiry index and its slot index.
     pub tables: Vec<(DbId, [u64; 3])>,
     pub allocator: AllocatorStats,
     pub rss: u64,
 }
 
-/// How much more one figure is than another, as a ratio and in bytes.
+/// The amount by which one value exceeds another, as a ratio and in bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Excess {
     pub ratio: f64,
@@ -49,13 +51,13 @@ impl Excess {
     }
 }
 
-/// `part / whole`, 0 when there is no whole.
+/// Returns `part / whole`, or 0 if `whole` is 0.
 pub fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
 impl MemoryReport {
-    /// What grew since the start.
+    /// Returns the growth in used memory since startup.
     pub fn grown(&self) -> u64 {
         self.used.saturating_sub(self.startup)
     }
@@ -72,17 +74,17 @@ impl MemoryReport {
         self.grown().checked_div(self.keys).unwrap_or(0)
     }
 
-    /// Pages that are not full.
+    /// Returns the overhead of partially filled allocator pages.
     pub fn allocator_fragmentation(&self) -> Excess {
         Excess::of(self.allocator.active as u64, self.allocator.allocated as u64)
     }
 
-    /// Pages kept for later.
+    /// Returns the overhead of unused pages that the allocator retains.
     pub fn allocator_rss(&self) -> Excess {
         Excess::of(self.allocator.resident as u64, self.allocator.active as u64)
     }
 
-    /// The program itself, stacks, what other libraries take.
+    /// Returns the resident memory outside the allocator: code, stacks and other libraries.
     pub fn rss_overhead(&self) -> Excess {
         Excess::of(self.rss, self.allocator.resident as u64)
     }
@@ -93,14 +95,14 @@ impl MemoryReport {
 }
 
 impl Server {
-    /// What INFO calls used memory: what was asked of the allocator, less the arenas' empty room, and less the Lua states:
-    /// what a script has left there to be collected would drive keys out.
+    /// Returns `used_memory`: all allocations, minus free arena space and the Lua states. Lua is excluded so that its
+    /// uncollected garbage does not cause evictions.
     pub fn used_memory(&self) -> usize {
         let others = self.ks.spare_bytes() + self.scripts.vm_memory() + self.functions.vm_memory();
         alloc::used_memory().saturating_sub(others)
     }
 
-    /// Of it, what does not count towards `maxmemory`: buffers of replicas and of the append only file.
+    /// Returns the part of used memory that does not count toward `maxmemory`: replica and AOF buffers.
     pub fn mem_not_counted_for_evict(&self) -> usize {
         self.persistence.aof.buffer_memory() + self.replication.backlog.memory().not_counted as usize
     }
@@ -114,7 +116,7 @@ impl Server {
             let bytes = [db.entries.table().memory_usage(), db.wheel_bytes(), db.entries.by_slot_bytes()];
             (DbId(i as u32), bytes.map(|bytes| bytes as u64))
         });
-        // What an empty server's tables take is part of its startup memory.
+        // The tables of an empty server are already part of the startup memory.
         let grown_tables = self.table_memory().saturating_sub(self.stats.startup_tables) as u64;
         let stream = self.replication.backlog.memory();
         let aof_buffer = self.persistence.aof.buffer_memory() as u64;
@@ -124,7 +126,7 @@ impl Server {
             startup + clients + cluster_links + grown_tables + stream.total + aof_buffer + scripts + functions;
         let overhead = not_data.min(used);
         let Footprint { mut allocator, rss } = self.stats.footprint(self.clock.mono_us());
-        // To the allocator an arena is one block, but its empty room is what others call fragmentation.
+        // The allocator sees an arena as one allocation. Report its free space as fragmentation instead.
         allocator.allocated = allocator.allocated.saturating_sub(self.ks.spare_bytes());
         MemoryReport {
             used,
@@ -146,11 +148,11 @@ impl Server {
     }
 }
 
-/// A key's place in the table: a handle of six bytes, with its share of the buckets' room and of their overflow (what a
-/// table of 300,000 keys measures).
+/// Hash table overhead per key: a 6-byte handle plus a share of unused bucket space and overflow nodes, as measured
+/// with 300,000 keys.
 const TABLE_OVERHEAD: usize = 10;
 
-/// Bytes that a key takes with its value and everything else about it.
+/// Returns the bytes used by a key, its value and their share of the indexes.
 pub fn entry_bytes(db: &Db, entry: EntryRef<'_>) -> usize {
     let block = match entry.block_size() {
         small @ ..=SMALL_MAX => small,
@@ -165,51 +167,53 @@ pub fn entry_bytes(db: &Db, entry: EntryRef<'_>) -> usize {
     block + own_buffer + TABLE_OVERHEAD + expiry_overhead.min(EXPIRY_OVERHEAD_MAX)
 }
 
-/// A record in the timing wheel with the room around it; few records in a fresh wheel would look larger than that.
+/// Upper bound on the timing wheel overhead per key. Without it, the few records of a nearly empty wheel would look
+/// much larger.
 const EXPIRY_OVERHEAD_MAX: usize = 16;
 
-/// Below this there is nothing to judge.
+/// Used memory below which MEMORY DOCTOR does no analysis.
 const DOCTOR_MIN_USED: u64 = 5 << 20;
-/// An excess that is not worth a line, whatever the ratio.
+/// An excess up to this many bytes is not reported, whatever the ratio.
 const TOLERATED: i64 = 10 << 20;
-/// Average memory of a client that is worth a line.
+/// Average memory per client above which MEMORY DOCTOR reports a problem.
 const LARGE_CLIENT: u64 = 200 << 10;
 
-/// MEMORY DOCTOR.
+/// Returns the MEMORY DOCTOR report.
 pub fn doctor(report: &MemoryReport, clients: u64) -> String {
     if report.used < DOCTOR_MIN_USED {
-        return "This instance holds little or nothing, so there is nothing to say about its memory.\n".to_owned();
+        return "This instance holds too little data for a meaningful memory analysis.\n".to_owned();
     }
     let exceeds = |excess: Excess, ratio: f64| excess.ratio > ratio && excess.bytes > TOLERATED;
     let findings = [
         (
             ratio(report.peak, report.used) > 1.5,
-            "Peak: more than 150 % of what is used now was used once. The allocator may hold memory from that time, \
-             and the fragmentation ratio looks worse than it is. MEMORY PURGE gives back what can be given back.",
+            "Peak: memory usage once exceeded 150% of the current usage. The allocator may still hold that \
+             memory, which inflates the fragmentation ratio. MEMORY PURGE releases as much of it as possible.",
         ),
         (
             exceeds(report.fragmentation(), 1.4),
-            "Fragmentation: the process takes over 1.4 times the memory that is used. Behind that are the causes \
-             below, or a peak in the past; a restart begins anew.",
+            "Fragmentation: the resident size of the process is more than 1.4 times the used memory. This is \
+             due to the causes listed below or to an earlier peak. A restart removes the fragmentation.",
         ),
         (
             exceeds(report.allocator_fragmentation(), 1.1),
-            "Allocator fragmentation: over a tenth of the memory in use lies between blocks, as happens when many \
-             values of other sizes were there before.",
+            "Allocator fragmentation: more than 10% of the memory in use is lost in gaps between allocations. \
+             This typically happens after many values were replaced by values of other sizes.",
         ),
         (
             exceeds(report.allocator_rss(), 1.1),
-            "Allocator: it keeps pages for later that nothing uses now. MEMORY PURGE gives them back.",
+            "Allocator: unused pages are being retained for later use. MEMORY PURGE returns them to the \
+             operating system.",
         ),
         (
             exceeds(report.rss_overhead(), 1.1),
-            "Process: much of its memory is not the allocator's. Libraries and other allocations of the system are \
-             behind that.",
+            "Process: much of the resident memory was not obtained through the allocator. It is used by \
+             libraries and other system allocations.",
         ),
         (
             report.clients / clients.max(1) > LARGE_CLIENT,
-            "Clients: on average they take over 200 kB each, in queries that are not whole or replies that are not \
-             read. CLIENT LIST shows who (qbuf, omem); client-output-buffer-limit bounds it.",
+            "Clients: they use more than 200 kB each on average, for incomplete requests or unread replies. \
+             Check qbuf and omem in CLIENT LIST, and use client-output-buffer-limit to cap the replies.",
         ),
     ];
     let found: Vec<&str> = findings.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text).collect();
@@ -273,12 +277,12 @@ mod tests {
             let entry = db.entries.get(db.entries.hash(key.as_bytes()), key.as_bytes()).unwrap();
             entry_bytes(&db, entry)
         };
-        // Head, key length, key, value length, value: 4 + 1 + 1 + 1 + 3, in the smallest block.
+        // Header, key length, key, value length and value (4 + 1 + 1 + 1 + 3 bytes) fit in the smallest block.
         assert_eq!(put("a", 3), 16 + TABLE_OVERHEAD);
         assert_eq!(put("b", 20), 32 + TABLE_OVERHEAD);
-        // Too large for the arena: 4 + 1 + 1 + 4 + 2000 in a block of the allocator.
+        // 4 + 1 + 1 + 4 + 2000 bytes is too large for the arena, so the block comes from the allocator.
         assert_eq!(put("c", 2000), 2048 + TABLE_OVERHEAD);
-        // A buffer of its own behind an entry of 4 + 1 + 1 + 24 bytes.
+        // The value has its own buffer, referenced by an entry of 4 + 1 + 1 + 24 bytes.
         assert_eq!(put("d", 10_000), 32 + 10_240 + TABLE_OVERHEAD);
     }
 }

@@ -1,10 +1,13 @@
-//! The shell: the one place where cores and kernel meet.
+//! The server shell, which connects the I/O-free cores to the operating system.
 //!
-//! *Duty:* own all state in one tree ([`Server`]), run the event loop, execute commands, and carry out what they say.
-//! *Invariants:* only `exec` runs handlers; only `event_loop::before_sleep` writes replies and frees clients;
-//! `Server` has subsystems as fields and nothing else.
-//! *Reading order:* `event_loop` (one turn), `client` (bytes to commands), `dispatch` and `gates`, `exec`, then what
-//! you came for. *Counterpart in C Redis:* `server.c`, `networking.c`.
+//! `Server` owns all state in one tree. This module runs the event loop, executes commands and applies their effects.
+//! Suggested reading order: `event_loop` (one iteration), `client` (parsing input into commands), `dispatch` and
+//! `checks`, then `exec`.
+//!
+//! Invariants: only `exec` runs command handlers. Only `event_loop::before_sleep` writes replies and frees clients.
+//! Every field of `Server` is a subsystem.
+//!
+//! Counterpart in C Redis: `server.c`, `networking.c`.
 
 pub mod acl;
 pub mod apply_config;
@@ -108,9 +111,9 @@ pub struct Server {
     pub huge_pages: huge_pages::HugePageState,
     pub diagnostics: Diagnostics,
     pub replication: Replication,
-    /// With `cluster-enabled yes`.
+    /// Cluster state. Present only with `cluster-enabled yes`.
     pub cluster: Option<Box<cluster::ClusterNode>>,
-    /// For `redis-sentinel`.
+    /// Sentinel state. Present only when running as `redis-sentinel`.
     pub sentinel: Option<Box<sentinel::SentinelNode>>,
     pub tls: tls::Tls,
 }

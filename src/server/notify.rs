@@ -1,14 +1,15 @@
-//! Messages to subscribers: PUBLISH and keyspace notifications.
+//! Delivery of pub/sub messages and keyspace notifications.
 //!
-//! *Duty:* write a message into the replies of each receiver, in its protocol. *Does not know:* who asked.
-//! *Counterpart in C Redis:* `pubsubPublishMessage`, `notifyKeyspaceEvent`.
+//! Each message is appended to every subscriber's output, in that subscriber's protocol.
+//!
+//! Counterpart in C Redis: `pubsubPublishMessage`, `notifyKeyspaceEvent`.
 
 use crate::call::{Class, ClientRef, Effects, KeyspaceEvent};
 use crate::config::NotifyFlags;
 use crate::server::Server;
 use crate::server::client::Client;
 
-/// The configuration's classes and the effects' ones.
+/// Maps the `notify-keyspace-events` flags to event classes.
 const CLASSES: [(NotifyFlags, Class); 11] = [
     (NotifyFlags::GENERIC, Class::GENERIC),
     (NotifyFlags::STRING, Class::STRING),
@@ -24,7 +25,7 @@ const CLASSES: [(NotifyFlags, Class); 11] = [
 ];
 
 impl Server {
-    /// Sends a message to all who listen; returns how many there were.
+    /// Sends a message to all subscribers of `channel` and returns their number.
     pub fn publish(&mut self, channel: &[u8], message: &[u8]) -> usize {
         if self.pubsub.is_empty() {
             return 0;
@@ -53,7 +54,7 @@ impl Server {
         count
     }
 
-    /// Sends a message to those who listen to a shard channel; returns how many there are.
+    /// Sends a message to the subscribers of a shard channel and returns their number.
     pub fn publish_to_shard(&mut self, channel: &[u8], message: &[u8]) -> usize {
         let receivers = self.pubsub.shard_receivers(channel).to_vec();
         for client_ref in &receivers {
@@ -68,7 +69,7 @@ impl Server {
         receivers.len()
     }
 
-    /// The event classes somebody could hear of.
+    /// Returns the event classes that are enabled, or none if there are no subscribers.
     pub(super) fn wanted_events(&self) -> Class {
         let flags = self.config.notify_keyspace_events;
         let anywhere = NotifyFlags::KEYSPACE.with(NotifyFlags::KEYEVENT);
@@ -79,8 +80,8 @@ impl Server {
         Class(wanted.fold(0, |bits, (_, class)| bits | class.0))
     }
 
-    /// Sends the events of a unit that is under way. For commands that say something themselves, or change who hears of
-    /// events: what came before them is heard before, by those who listened then.
+    /// Publishes the pending keyspace events of the current execution unit. Commands that publish or change
+    /// subscriptions call this first, so that earlier events arrive in order and reach the subscribers of that time.
     pub fn publish_events(&mut self, fx: &mut Effects) {
         for event in std::mem::take(&mut fx.events) {
             self.publish_keyspace_event(&event);

@@ -1,11 +1,12 @@
-//! Pauses (CLIENT PAUSE, FAILOVER, SHUTDOWN): for a while, commands wait instead of running.
+//! Client pauses, used by CLIENT PAUSE, FAILOVER and SHUTDOWN.
 //!
-//! *Duty:* say whether a command must wait, park it with its client, and run what was parked when the pause is over.
-//! While it lasts the data set stands still: nothing expires (overdue keys are hidden) and nothing is evicted.
-//! *Does not know:* why somebody wants it. *Invariants:* a parked client is `BLOCKED` and `POSTPONED` until its
-//! command is dispatched again, so what it sent behind that command waits too; `SlowPathFlags::PAUSED` is raised exactly as
-//! long as there is a pause, so nobody pays for the question otherwise.
-//! *Counterpart in C Redis:* `pauseClients`, `BLOCKED_POSTPONE`, `checkClientPauseTimeoutAndReturnIfPaused`.
+//! During a pause, affected commands are postponed and run when it ends. The dataset does not change: expired keys are
+//! hidden instead of deleted, and nothing is evicted.
+//!
+//! Invariants: a paused client is `BLOCKED` and `POSTPONED` until its command is dispatched again, so its later input
+//! waits too. `SlowPathFlags::PAUSED` is set exactly while a pause is active, so the check costs nothing otherwise.
+//!
+//! Counterpart in C Redis: `pauseClients`, `BLOCKED_POSTPONE`, `checkClientPauseTimeoutAndReturnIfPaused`.
 
 use std::collections::VecDeque;
 
@@ -17,24 +18,24 @@ use crate::base::millis::Millis;
 use crate::call::{Args, ClientRef};
 use crate::command::spec::{MAY_REPLICATE, WRITE};
 
-/// What waits; the later one includes the earlier one.
+/// Which commands a pause postpones. Each variant includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PauseScope {
-    /// What changes data, or is sent to replicas.
+    /// Commands that change data or are propagated to replicas.
     Writes,
     Everything,
 }
 
-/// Who wants the pause; each ends its own only.
+/// The reason for a pause. Each purpose is started and ended independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PausePurpose {
     /// CLIENT PAUSE.
     Command,
     Shutdown,
     Failover,
-    /// This node asks a majority of its cluster whether it still is a master.
+    /// This node is confirming with a majority of its cluster that it is still a master.
     Majority,
-    /// This master waits for its sentinels, or for replicas in their place.
+    /// This master is waiting for confirmation from its sentinels, or from replicas instead.
     Lease,
 }
 
@@ -50,11 +51,11 @@ impl PausePurpose {
 
 #[derive(Default)]
 pub struct Pause {
-    /// By [`PausePurpose`].
+    /// The scope and end time of each active pause, indexed by `PausePurpose`.
     current: [Option<(PauseScope, Millis)>; PausePurpose::ALL.len()],
-    /// Clients whose command was parked, in the order in which they came.
+    /// Clients with a postponed command, in arrival order.
     parked: VecDeque<ClientRef>,
-    /// Those of an ended pause: their commands are dispatched again before the loop sleeps.
+    /// Clients whose pause has ended. Their commands are dispatched again before the event loop sleeps.
     released: VecDeque<ClientRef>,
 }
 
@@ -67,12 +68,12 @@ impl Pause {
         self.current[purpose as usize].is_some()
     }
 
-    /// What waits now.
+    /// Returns the widest scope of the active pauses.
     fn scope(&self) -> Option<PauseScope> {
         self.current.iter().flatten().map(|(scope, _)| *scope).max()
     }
 
-    /// When the next one ends by itself.
+    /// Returns the earliest time at which an active pause ends.
     pub fn end(&self) -> Option<Millis> {
         self.current.iter().flatten().map(|(_, until)| *until).min()
     }
@@ -83,7 +84,7 @@ impl Pause {
 }
 
 impl Server {
-    /// Begins a pause. One that is on already is never made shorter or weaker by that.
+    /// Starts a pause. An existing pause for the same purpose is never shortened or narrowed.
     pub fn pause_clients(&mut self, purpose: PausePurpose, scope: PauseScope, until: Millis) {
         let current = &mut self.pause.current[purpose as usize];
         *current = match *current {
@@ -96,7 +97,7 @@ impl Server {
     pub fn unpause_clients(&mut self, purpose: PausePurpose) {
         let before = self.pause.scope();
         self.pause.current[purpose as usize] = None;
-        // What is still to wait is parked again.
+        // Release all clients. Commands that a remaining pause covers are postponed again.
         if self.pause.scope() != before {
             let parked = std::mem::take(&mut self.pause.parked);
             self.pause.released.extend(parked);
@@ -110,7 +111,8 @@ impl Server {
         self.refresh_hide_expired();
     }
 
-    /// Overdue keys are hidden and stay while the data set stands still, and on a replica until its master says DEL.
+    /// Updates whether expired keys are hidden instead of deleted. That is the case while writes are paused or
+    /// rejected, and on a replica, which waits for its master's DEL.
     pub fn refresh_hide_expired(&mut self) {
         self.ks.settings.hide_expired =
             self.pause.is_on() || self.replication.is_replica() || self.replication.lease.rejects_writes();
@@ -125,16 +127,16 @@ impl Server {
         }
     }
 
-    /// Whether the command must wait for the end of the pause.
+    /// Returns true if the command must be postponed until the pause ends.
     pub(super) fn must_postpone(&self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
         let Some(scope) = self.pause.scope() else { return false };
-        // Who monitors changes nothing, and may end the pause, as in 7.0.15.
+        // Replicas and monitors are exempt. A monitor cannot change data and may end the pause, as in Redis 7.0.
         if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
             return false;
         }
         let spec = self.registry.entry(command_id).spec;
         let changes = WRITE.or(MAY_REPLICATE);
-        // Sentinels greet each other here, and what they say next may end the pause.
+        // Sentinels exchange hello messages with PUBLISH, and their next command may end the pause.
         let is_for_lease =
             self.pause.current.iter().flatten().count() == 1 && self.pause.is_on_for(PausePurpose::Lease);
         if is_for_lease && spec.name == "publish" {
@@ -147,7 +149,7 @@ impl Server {
         }
     }
 
-    /// Parks a request until the pause is over.
+    /// Postpones a request until the pause ends.
     pub(super) fn postpone(&mut self, slot: usize, args: Args<'_>) {
         let client = &mut self.clients[slot];
         client.postponed = Some(Box::new(args.to_argv()));
@@ -157,7 +159,7 @@ impl Server {
         self.pause.parked.push_back(client_ref);
     }
 
-    /// Dispatches the commands that an ended pause has released. A new pause may park them again.
+    /// Dispatches the commands released by the end of a pause. Another pause may postpone them again.
     pub(super) fn run_released(&mut self) {
         while let Some(client_ref) = self.pause.released.pop_front() {
             let slot = client_ref.slot as usize;
@@ -175,7 +177,7 @@ impl Server {
         }
     }
 
-    /// The stream of the master stops until the pause is over; what has come of it stays where it is.
+    /// Stops processing the master's replication stream until the pause ends. Received data stays in the input buffer.
     pub(super) fn park_stream(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         client.flags.set(Flags::POSTPONED);
@@ -195,7 +197,7 @@ impl Server {
         Some(argv)
     }
 
-    /// Forgets the parked command of a client that goes away.
+    /// Discards the postponed command of a client that is being closed.
     pub fn drop_postponed(&mut self, slot: usize) {
         let stream = self.clients[slot].flags.has(Flags::POSTPONED) && self.clients[slot].postponed.is_none();
         if stream {

@@ -1,11 +1,12 @@
-//! Looking ahead in a batch of requests, so that what the processor must fetch from memory is on its way early.
+//! Command lookup and key prefetching for a batch of pipelined requests.
 //!
-//! *Duty:* find the row and the keys of each request before the first of them runs, ask for the memory of these keys,
-//! and keep what was found out on the way, so that it is not found out again. *Does not know:* who sent the requests,
-//! or whether they will run.
-//! *Invariants:* nothing that is kept grows old: a row keeps its number while the process lives, and its name from the
-//! first request on; all databases hash alike.
-//! *Counterpart in C Redis:* none; Valkey's `prefetchCommands`.
+//! Before the first request runs, this module looks up each request's command, hashes its keys and prefetches their
+//! memory. The command ids and hashes are kept so that they are not computed again.
+//!
+//! Invariants: the cached results cannot become stale. A command keeps its id for the life of the process and its name
+//! from the first request on, and all databases use the same hash function.
+//!
+//! Counterpart in C Redis: none; `prefetchCommands` in Valkey.
 
 use std::num::NonZeroU64;
 
@@ -14,17 +15,17 @@ use crate::keyspace::Entries;
 use crate::resp::Batch;
 use crate::server::registry::{CommandId, Handler, Registry, Unknown};
 
-/// What is known ahead of the requests of one batch.
+/// The prefetch results for the requests of one batch.
 #[derive(Default)]
 pub struct Prefetcher {
     found: Vec<Prefetched>,
-    /// Of the keys whose memory is asked for.
+    /// Hashes of the keys to prefetch.
     hashes: Vec<u64>,
-    /// The command that was found last: the next request mostly means it again.
+    /// The most recently resolved command. The next request usually repeats it.
     last: Option<CachedLookup>,
 }
 
-/// A row and the name under which it is found: one that has no subcommands and a name that is all in its word.
+/// A cached command lookup. Only commands without subcommands whose name fits in one `u64` are cached.
 #[derive(Clone, Copy)]
 struct CachedLookup {
     word: u64,
@@ -32,22 +33,22 @@ struct CachedLookup {
     command_id: CommandId,
 }
 
-/// What is known ahead of one request: nothing, by default.
+/// The prefetch result for one request. The default value holds no information.
 #[derive(Clone, Copy, Default)]
 pub struct Prefetched {
     command_id: Option<CommandId>,
-    /// Of the argument behind the name, a key.
+    /// Hash of the first argument after the command name, if it is a key.
     key_hash: Option<NonZeroU64>,
 }
 
-/// Keys whose memory is asked for at most: the processor does not remember many more misses.
+/// Maximum number of keys to prefetch. The CPU cannot track many more outstanding cache misses.
 const PREFETCH_MAX: usize = 64;
-/// A table with fewer keys fits the cache and gains nothing.
+/// Minimum table size for prefetching. Smaller tables fit in the CPU cache.
 const PREFETCH_MIN_KEYS: usize = 10_000;
 
 impl Prefetcher {
-    /// Looks at a batch, in place of the one before: finds the rows, and has the memory of the keys fetched. The misses
-    /// overlap, so a request that comes alone gains nothing from that.
+    /// Looks up the commands of a new batch and prefetches their keys. The gain comes from overlapping cache misses, so
+    /// a single request is not prefetched.
     #[inline]
     pub fn prepare(&mut self, registry: &Registry, entries: &Entries, buf: &[u8], batch: &Batch) {
         self.found.clear();
@@ -71,18 +72,17 @@ impl Prefetcher {
         self.prefetch(entries);
     }
 
-    /// First every key's bucket, then, when those are on their way, every entry.
-    // Nothing but prefetches in a row: one that misses the TLB, as nearly all do, holds the processor up until the page
-    // is found, and only those that it sees at once are looked for at once. With the hashing between them they took 185
-    // of the 1,490 ns of a GET among a million keys. Tried: to prefetch for the next request but one while this one runs,
-    // and for a request that comes alone; neither gains anything.
+    /// Prefetches every key's bucket first, and then every entry.
+    // Issue the prefetches back to back. Nearly all of them miss the TLB and stall the CPU, and only those in flight
+    // together have their page walks overlapped. Interleaved with hashing, they took 185 of the 1,490 ns of a GET among
+    // a million keys. Prefetching two requests ahead, or for a single request, was measured and gains nothing.
     fn prefetch(&mut self, entries: &Entries) {
         self.hashes.iter().for_each(|hash| entries.prefetch_bucket(*hash));
         self.hashes.iter().for_each(|hash| entries.prefetch_entry(*hash));
         self.hashes.clear();
     }
 
-    /// What is known of the request number `i` of the batch.
+    /// Returns the prefetch result for request `i` of the batch.
     #[inline]
     pub fn get(&self, i: usize) -> Prefetched {
         self.found.get(i).copied().unwrap_or_default()
@@ -107,7 +107,8 @@ impl Prefetcher {
         Some(command_id)
     }
 
-    /// Hashes the keys of a request, as long as there is room. Returns the hash of the argument behind the name.
+    /// Hashes a request's keys, up to `PREFETCH_MAX` per batch. Returns the hash of the first argument after the
+    /// command name, if it is a key.
     #[inline]
     fn hash_keys(
         &mut self,
@@ -122,7 +123,7 @@ impl Prefetcher {
             return None;
         }
         if first == last && self.hashes.len() < PREFETCH_MAX {
-            // One key, as nearly all have.
+            // Fast path: nearly all commands have a single key.
             let hash = entries.hash(args.opt(first as usize)?);
             self.hashes.push(hash);
             return if first == 1 { NonZeroU64::new(hash) } else { None };
@@ -144,7 +145,7 @@ impl Prefetcher {
 }
 
 impl Prefetched {
-    /// The request's row, and its arguments with what is known of them.
+    /// Returns the request's command, and its arguments with the precomputed key hash attached.
     #[inline(always)]
     pub fn command_id<'a>(self, registry: &Registry, args: Args<'a>) -> Result<(CommandId, Args<'a>), Unknown> {
         match self.command_id {
@@ -188,9 +189,9 @@ mod tests {
         };
         assert_eq!(hashed(0), Some(Some(entries.hash(b"5"))));
         assert_eq!(hashed(1), None, "an unknown command");
-        assert_eq!([2, 3, 5].map(hashed), [Some(None); 3], "no key, or not behind the name");
+        assert_eq!([2, 3, 5].map(hashed), [Some(None); 3], "no key, or the key is not the first argument");
         assert_eq!(hashed(4), Some(Some(entries.hash(b"8"))));
-        // The next batch is a single command: no hash of this one is left.
+        // The next batch is a single command, and no hash from the previous batch may remain.
         let mut text = b"GET 6\r\n".to_vec();
         let batch = parsed(&mut text);
         prefetcher.prepare(&registry, &entries, &text, &batch);

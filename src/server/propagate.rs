@@ -1,21 +1,23 @@
-//! From the operations of a unit to the append only file and to replicas.
+//! Propagation of an execution unit's commands to the AOF and to replicas.
 //!
-//! *Duty:* the only place that feeds either. Each has its own stream, in which a database is selected before the first
-//! operation that needs it, and what a unit did as one stands between MULTI and EXEC.
-//! *Does not know:* what the operations are; where the bytes go from there.
-//! *Invariant:* a unit's operations are fed before anything else that follows from it, so both streams have them in
-//! the order in which they happened. *Counterpart in C Redis:* `propagatePendingCommands`, `propagateNow`,
-//! the head of `feedAppendOnlyFile` and of `replicationFeedSlaves`.
+//! This is the only place that feeds them. Each has its own stream, in which SELECT is emitted whenever the database
+//! changes and the commands of one execution unit are wrapped in MULTI/EXEC.
+//!
+//! Invariants: an execution unit's commands are propagated before any of its other effects, so both streams have them
+//! in execution order.
+//!
+//! Counterpart in C Redis: `propagatePendingCommands`, `propagateNow`, the start of `feedAppendOnlyFile` and of
+//! `replicationFeedSlaves`.
 
 use crate::call::DbId;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::resp::encode;
 use crate::server::Server;
 
-/// Whether several operations are to happen as one where they are replayed.
+/// Whether to wrap multiple propagated commands in MULTI/EXEC so that they are replayed atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrap {
-    /// They came about one by one.
+    /// The commands are independent of each other.
     Never,
     IfMultiple,
 }
@@ -23,15 +25,15 @@ pub enum Wrap {
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// One stream of operations.
+/// The state of one propagation stream.
 #[derive(Debug, Default)]
 pub struct Feed {
-    /// The database that whoever reads the stream has selected; `None`: the reader does not know.
+    /// The database that the stream's reader has selected, or `None` if it is unknown.
     selected: Option<DbId>,
 }
 
 impl Feed {
-    /// A new reader: the next operation says which database it is about.
+    /// Forces a SELECT before the next command, for a new reader.
     pub fn restart(&mut self) {
         self.selected = None;
     }
@@ -40,17 +42,17 @@ impl Feed {
         self.selected
     }
 
-    /// Somebody else wrote the stream so far, and left its reader in this database.
+    /// Continues a stream written by another source, whose reader has `db` selected.
     pub fn resume(&mut self, db: DbId) {
         self.selected = Some(db);
     }
 
-    /// Adds what of a unit's operations is meant for this reader.
+    /// Appends to `out` the commands in `ops` whose targets include `to`.
     pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, out: &mut Vec<u8>) {
         let mut mine = ops.iter().filter(|op| op.to.has(to)).peekable();
         let Some(first) = mine.peek() else { return };
         let as_one = wrap == Wrap::IfMultiple && ops.len() > 1;
-        // Before the MULTI, so that it is no part of it.
+        // Emit SELECT before MULTI so that it is not part of the transaction.
         self.select(first.db, out);
         if as_one {
             out.extend_from_slice(MULTI);
@@ -74,14 +76,14 @@ impl Feed {
 }
 
 impl Server {
-    /// Whether anybody replays operations. Under a lease they tell which replies promise something, also if no replica has
-    /// ever been there.
+    /// Returns true if commands must be recorded for propagation. With a lease they are recorded even without replicas,
+    /// to identify the replies that acknowledge writes.
     pub(super) fn propagates(&self) -> bool {
         self.persistence.aof.is_open() || self.replication.is_propagating() || self.replication.lease.is_on()
     }
 
-    /// Hands a unit's operations on, and forgets them. What a script has done until SHUTDOWN NOSAVE ended it is half of
-    /// something, and goes with the process.
+    /// Propagates an execution unit's commands and clears them. They are dropped if the server is exiting, because a
+    /// script ended by SHUTDOWN NOSAVE has made only part of its writes.
     pub(super) fn propagate(&mut self, ops: &mut PropagationBuffer, wrap: Wrap) {
         if ops.is_empty() {
             return;
@@ -113,7 +115,7 @@ mod tests {
         ops
     }
 
-    /// The stream's commands, one line each.
+    /// Returns the commands written to the stream, one string each.
     fn fed(feed: &mut Feed, ops: &PropagationBuffer, wrap: Wrap) -> Vec<String> {
         let mut out = Vec::new();
         feed.write(ops, wrap, Targets::AOF, &mut out);

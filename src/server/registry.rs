@@ -1,8 +1,9 @@
-//! [`Registry`]: all commands as they are registered: data and server rows in one table, found by name.
+//! The command table: all data and server commands, looked up by name.
 //!
-//! *Duty:* lookup, renames, subcommands, and the statistics of each row; here specifications and handlers come together
-//! again (`specs` says why they were apart). *Does not know:* how a row is run.
-//! *Counterpart in C Redis:* `server.commands`, `lookupCommand`, `redisCommand.calls`.
+//! `Registry` handles lookup, renaming, subcommands and per-command statistics. It joins each specification with its
+//! handler; `specs` explains why they are stored separately.
+//!
+//! Counterpart in C Redis: `server.commands`, `lookupCommand`, `redisCommand.calls`.
 
 use std::cell::OnceCell;
 
@@ -18,7 +19,7 @@ use crate::server::commands::{SERVER_FAMILIES, ServerCommand, ServerHandler};
 use crate::server::specs;
 use crate::sys::clock::ticks_to_ns;
 
-/// Index of a row.
+/// Index of an entry in the command table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommandId(pub u16);
 
@@ -32,23 +33,24 @@ pub enum Handler {
 pub struct CommandEntry {
     pub spec: &'static Spec,
     pub run: Handler,
-    /// It came with a [`DataHandler`], whatever runs it here.
+    /// True if the command was registered with a `DataHandler`.
     is_data: bool,
-    /// The name under which clients call it: lower case, without the container. Changed by `set_name` only.
+    /// The name that clients use, in lower case and without the container. Only `set_name` may change it.
     pub name: Vec<u8>,
-    /// Its first bytes, see [`word_of`].
+    /// The first eight bytes of `name`. See `word_of`.
     word: u64,
     pub container: Option<CommandId>,
     pub subcommands: Vec<CommandId>,
     pub stats: CommandStats,
-    /// How long calls took, in ticks; none while no call was tracked.
+    /// Histogram of call durations in ticks. `None` until a call is tracked.
     pub durations: Option<Box<Histogram>>,
-    /// First and last argument that is a key, and the step between keys; zeros when there is none at a fixed place.
+    /// The indexes of the first and last key arguments and the step between keys. All zero if no key has a fixed
+    /// position.
     pub key_range: (i64, i64, i64),
 }
 
 impl CommandEntry {
-    /// Whether it leaves each string as it is that is not overdue, and has nothing to do with the connection.
+    /// Returns true if the command changes neither the connection's state nor any string, apart from lazy expiry.
     pub fn is_read_only(&self) -> bool {
         match self.run {
             Handler::Data(_) => !self.spec.flags.has(WRITE.or(MAY_REPLICATE)),
@@ -56,7 +58,7 @@ impl CommandEntry {
         }
     }
 
-    /// Whether an append only file may hold it.
+    /// Returns true if the command may appear in an AOF.
     pub fn belongs_in_aof(&self) -> bool {
         self.spec.belongs_in_aof(self.is_data)
     }
@@ -66,18 +68,18 @@ impl CommandEntry {
         self.word = word_of(&self.name);
     }
 
-    /// What these percentages of calls took at most, in nanoseconds.
+    /// Returns the given percentiles of the call duration, in nanoseconds.
     pub fn percentiles(&self, percents: &[f64]) -> Option<Vec<u64>> {
         Some(self.durations.as_ref()?.percentiles_in_ns(percents, ticks_to_ns))
     }
 
-    /// How long calls took, as it is reported.
+    /// Returns the histogram of call durations, converted to nanoseconds.
     pub fn latencies(&self) -> Option<Histogram> {
         Some(self.durations.as_ref()?.in_ns(ticks_to_ns))
     }
 }
 
-/// INFO commandstats of one row. Time in ticks of the time-stamp counter.
+/// The INFO commandstats counters of one command. Time is in ticks of the timestamp counter.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommandStats {
     pub calls: u64,
@@ -88,17 +90,17 @@ pub struct CommandStats {
 
 pub struct Registry {
     entries: Vec<CommandEntry>,
-    /// Of top-level commands that can be called.
+    /// Name index of the callable top-level commands.
     names: NameIndex,
-    /// How many those are.
+    /// Number of callable top-level commands.
     callable: usize,
-    /// What each row's description is as a reply, see [`Registry::described`].
+    /// Cached COMMAND INFO and COMMAND DOCS replies of each entry. See `Registry::cached_description`.
     descriptions: Vec<[InBothProtocols; 2]>,
 }
 
 type InBothProtocols = [OnceCell<Box<[u8]>>; 2];
 
-/// What COMMAND INFO tells of a row, or COMMAND DOCS.
+/// Selects the COMMAND INFO or the COMMAND DOCS description of a command.
 #[derive(Clone, Copy)]
 pub enum Description {
     Info,
@@ -108,14 +110,14 @@ pub enum Description {
 static DATA_HANDLERS: [DataHandler; specs::DATA_COUNT] = DataCommand::handlers(FAMILIES);
 static SERVER_HANDLERS: [ServerHandler; specs::SERVER_COUNT] = ServerCommand::handlers(SERVER_FAMILIES);
 
-/// Why a name leads to no row.
+/// The reason a command lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unknown {
     Command,
     Subcommand(CommandId),
 }
 
-/// All that a sentinel has to say, subcommands included. It alone has `sentinel`.
+/// The commands available in sentinel mode, with their subcommands. `sentinel` exists only in that mode.
 const SENTINEL_COMMANDS: [&str; 15] = [
     "acl",
     "auth",
@@ -183,7 +185,7 @@ impl Registry {
                 continue;
             };
             let parent = self.entries.iter().position(|r| r.spec.name == container);
-            let parent = parent.expect("a subcommand's container is a row");
+            let parent = parent.expect("every subcommand's container is registered");
             self.entries[parent].subcommands.push(CommandId(i as u16));
             self.entries[i].container = Some(CommandId(parent as u16));
         }
@@ -196,8 +198,8 @@ impl Registry {
         self.callable = self.commands().count();
     }
 
-    /// Renames a top-level command; an empty new name hides it. `false`: there is no such command, or the new name
-    /// is another one's.
+    /// Renames a top-level command, or hides it if `new` is empty. Returns false if the command does not exist or the
+    /// new name is taken.
     pub fn rename(&mut self, old: &[u8], new: &[u8]) -> bool {
         let Some(id) = self.command(old) else { return false };
         if self.command(new).is_some_and(|taken| taken != id) {
@@ -208,12 +210,12 @@ impl Registry {
         true
     }
 
-    /// The top-level command of this name.
+    /// Looks up a top-level command by name.
     pub fn command(&self, name: &[u8]) -> Option<CommandId> {
         self.find_by_word(lowercase_word(name), name)
     }
 
-    /// The top-level command of this name, which begins with `word` in lower case.
+    /// Looks up a top-level command by name. `word` holds the name's first eight bytes in lower case.
     #[inline(always)]
     fn find_by_word(&self, word: u64, name: &[u8]) -> Option<CommandId> {
         let is_match = |index: usize| {
@@ -223,7 +225,7 @@ impl Registry {
         self.names.find(word, name.len(), is_match).map(|index| CommandId(index as u16))
     }
 
-    /// The row that a request means: the command, or the container's subcommand.
+    /// Returns the command or subcommand that a request names.
     #[inline(always)]
     pub fn lookup(&self, args: Args<'_>) -> Result<CommandId, Unknown> {
         match self.find_by_word(lower_case(args.name_word()), args.get(0)) {
@@ -233,7 +235,7 @@ impl Registry {
         }
     }
 
-    /// Whether the name alone says which row is meant.
+    /// Returns true if the name alone identifies the command, which is neither a container nor a subcommand.
     pub fn is_plain(&self, id: CommandId) -> bool {
         self.entry(id).container.is_none() && self.entry(id).subcommands.is_empty()
     }
@@ -251,7 +253,7 @@ impl Registry {
         ids.iter().copied().find(|id| self.entry(*id).name.eq_ignore_ascii_case(name))
     }
 
-    /// The row of a name as ACL and COMMAND INFO spell it: `get`, `config|set`.
+    /// Looks up a command by its full name as used by ACL and COMMAND INFO, such as `get` or `config|set`.
     pub fn by_full_name(&self, name: &[u8]) -> Option<CommandId> {
         match name.iter().position(|&b| b == b'|') {
             None => self.command(name),
@@ -273,18 +275,18 @@ impl Registry {
         self.entries.iter().enumerate().map(|(i, entry)| (CommandId(i as u16), entry))
     }
 
-    /// Top-level commands that can be called.
+    /// Iterates over the callable top-level commands.
     pub fn commands(&self) -> impl Iterator<Item = (CommandId, &CommandEntry)> {
         self.entries().filter(|(_, entry)| entry.container.is_none() && !entry.name.is_empty())
     }
 
-    /// How many [`Registry::commands`] there are.
+    /// Returns the number of callable top-level commands.
     pub fn count(&self) -> usize {
         self.callable
     }
 
-    /// A description of a row as `write` has written it for the first who asked in this protocol: nothing that it tells
-    /// changes, and some clients ask for all rows with each connection.
+    /// Returns a command's encoded description, calling `write` on first use for each protocol. It is cached because it
+    /// never changes and some clients request all commands on every connection.
     pub fn cached_description(
         &self,
         id: CommandId,

@@ -1,12 +1,14 @@
-//! [`Session`]: the server as the host of one run of a script.
+//! `ScriptHost`: the server's implementation of `script::Host` for one script run.
 //!
-//! *Duty:* run the commands of a script on behalf of its caller, through gates of its own; serve others while a script
-//! takes long. *Does not know:* the engine, which language it speaks.
-//! *Invariants:* all that a script does gathers in the effects of the command that runs it, so it is one unit. A SELECT
-//! holds until the script ends. Once a script has written nothing but its own errors stops it, as what it did cannot be
-//! undone. While others are served, time stands still for the script, no client is freed, and the caller's own
-//! connection is left alone.
-//! *Counterpart in C Redis:* `scriptCall`, `scriptPrepareForRun`, `scriptInterrupt`, `processEventsWhileBlocked`.
+//! Runs the script's commands on behalf of its caller, with script-specific pre-execution checks, and serves other
+//! clients while a script is slow.
+//!
+//! Invariants: all effects of a script accumulate in those of the command that runs it, so it is one execution unit. A
+//! SELECT lasts until the script ends. After its first write a script can be stopped only by its own errors, because
+//! writes cannot be undone. While other clients are served, the script's clock stays frozen, no client is freed and the
+//! caller's connection is not touched.
+//!
+//! Counterpart in C Redis: `scriptCall`, `scriptPrepareForRun`, `scriptInterrupt`, `processEventsWhileBlocked`.
 
 use super::Server;
 use super::checks::{self, SlowPathFlags};
@@ -24,41 +26,41 @@ use crate::resp::{Argv, ReplyBuf};
 use crate::script::{Host, ScriptPermissions, Verdict, refusal};
 use crate::sys::clock::{ns_since, ticks};
 
-/// What the server knows of scripts while none, or one, runs.
+/// The server's script execution state.
 #[derive(Default)]
 pub struct ScriptRunState {
-    /// DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call what is not meant for them.
+    /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call commands flagged `NOSCRIPT`.
     pub allow_noscript: bool,
     pub running: Option<RunningScript>,
-    /// Somebody looks on and stops the script where he likes.
+    /// True while the script runs under the debugger, which may stop it at any point.
     pub debugged: bool,
-    /// The keys that the script was given, if its client tracks what it reads.
+    /// The script's declared keys, kept only if its client has tracking enabled.
     pub declared_keys: Vec<Vec<u8>>,
-    /// On a node of a cluster: the slot of the keys that the script was given or has used; and that of the transaction
-    /// that it is part of.
+    /// In cluster mode, the hash slot of the script's declared or accessed keys, and the slot of the enclosing
+    /// transaction.
     pub slot: Option<Slot>,
     pub outer_slot: Option<Slot>,
 }
 
-/// So long TIME says the same in a script.
+/// How long TIME stays frozen in a script, in milliseconds.
 const FROZEN_TIME_MS: u64 = 100;
 
-/// The script that runs, as others see it.
+/// The state of the running script that is visible to other commands.
 pub struct RunningScript {
     pub kind: ScriptKind,
-    /// The digest of a script, the name of a function; not before it is slow.
+    /// The script's SHA-1 or the function's name. Set only once the script is slow.
     pub name: String,
-    /// The command that runs it; not before it is slow.
+    /// The command that started the script. Set only once the script is slow.
     pub command: Argv,
-    /// When it began, in ticks.
+    /// Start time, in ticks.
     began: u64,
-    /// It takes so long that others are served beside it.
+    /// True once the script has exceeded `busy-reply-threshold`, so that other clients are served while it runs.
     slow: bool,
-    /// A command that writes has been called.
+    /// True once the script has called a write command.
     written: bool,
-    /// Comes from a master or the append only file, where what was written is no question.
+    /// True if the script comes from the master or the AOF, so it must run to completion.
     must_obey: bool,
-    /// Somebody has asked for its end.
+    /// True if SCRIPT KILL or FUNCTION KILL was requested.
     killed: bool,
 }
 
@@ -68,7 +70,7 @@ impl RunningScript {
         RunningScript { kind, name, command, began, slow: false, written: false, must_obey, killed: false }
     }
 
-    /// How long it has been running.
+    /// Returns the elapsed time in milliseconds.
     pub fn elapsed_ms(&self) -> u64 {
         ns_since(self.began) / 1_000_000
     }
@@ -76,14 +78,14 @@ impl RunningScript {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptKind {
-    /// EVAL and its kin.
+    /// EVAL and its variants.
     Script,
     /// FCALL.
     Function,
 }
 
 impl ScriptKind {
-    /// The refusal of all others while a slow one runs.
+    /// Returns the BUSY error that other clients get while a slow script of this kind runs.
     pub fn busy_error(self) -> CmdError {
         match self {
             ScriptKind::Script => CmdError::Busy,
@@ -94,34 +96,34 @@ impl ScriptKind {
     }
 }
 
-/// One run of a script.
+/// The host for one script run.
 struct ScriptHost<'a> {
     srv: &'a mut Server,
-    /// The command that runs the script.
+    /// The command that started the script.
     command: Args<'a>,
     caller: Caller,
     fx: &'a mut Effects,
     permissions: ScriptPermissions,
     must_obey: bool,
-    /// A command that writes has been called.
+    /// True once the script has called a write command.
     written: bool,
-    /// Who hears of what is written; `None`: nobody.
+    /// Where the script's writes are propagated (`redis.set_repl`). `None` means nowhere.
     repl_targets: Option<Targets>,
-    /// From when on a command that has run is a reason to look whether others wait, in ticks.
+    /// The time in ticks after which the next command checks whether the script is slow.
     next_check: u64,
 }
 
-/// Ticks between two looks from commands: about a millisecond, whatever a tick is.
+/// Ticks between two slow-script checks triggered by commands: roughly one millisecond.
 const CHECK_INTERVAL_TICKS: u64 = 1 << 21;
 
 type Check = fn(&ScriptHost<'_>, Flags) -> Result<(), CmdError>;
 
-/// Asked in this order, after the name, the number of arguments, and the rights of the caller's user.
+/// Checks applied in this order to each command of a script, after the lookup, arity and ACL checks.
 const CHECKS: &[Check] = &[stale, may_write, replica, leased, disk_error, min_replicas, memory];
 
 impl Server {
-    /// Lends the server to a script of `caller`, which `command` runs, while `run` runs. What the script did is in `fx`, as
-    /// one unit.
+    /// Calls `run` with a host through which the script started by `command` runs commands on behalf of `caller`. The
+    /// script's effects are collected in `fx` as one execution unit.
     pub fn host_script<R>(
         &mut self,
         (kind, command): (ScriptKind, Args<'_>),
@@ -133,7 +135,7 @@ impl Server {
         let must_obey = caller.must_obey();
         let running = self.script_run.running.insert(RunningScript::new(kind, must_obey));
         let next_check = running.began.saturating_add(CHECK_INTERVAL_TICKS);
-        // The append only file is no connection, and a command may need the state of one.
+        // The AOF has no connection, but a command may need client state.
         let fake_client = (caller.origin == Origin::Aof).then(|| self.clients.insert_fake_client());
         let client = fake_client.unwrap_or(caller.client);
         let caller = Caller { client, origin: Origin::Script, replayed: must_obey, ..caller };
@@ -151,7 +153,7 @@ impl Server {
             next_check,
         };
         let result = run(&mut host);
-        // The script is replayed by what it did.
+        // Propagate the script's effects, not the script itself.
         host.fx.replicate = Replicate::Rewritten;
         self.close_unit();
         self.script_run.running = None;
@@ -163,7 +165,7 @@ impl Server {
         result
     }
 
-    /// SCRIPT KILL, FUNCTION KILL: the script that runs ends at its next look at the time.
+    /// Implements SCRIPT KILL and FUNCTION KILL. The script stops at its next periodic check.
     pub fn kill_script(&mut self, kind: ScriptKind) -> Result<(), CmdError> {
         let Some(running) = &mut self.script_run.running else {
             return Err(CmdError::Fixed("NOTBUSY No scripts in execution right now."));
@@ -187,20 +189,21 @@ impl Server {
         Ok(())
     }
 
-    /// A transaction and a script have one moment. But a script that goes on may be waiting for time to pass.
+    /// Returns true if TIME must report the frozen clock. It is frozen in an execution unit, except in a long-running
+    /// script, which may be waiting for time to pass.
     pub fn is_time_frozen(&self) -> bool {
         let is_slow = self.script_run.running.as_ref().is_some_and(|running| running.elapsed_ms() >= FROZEN_TIME_MS);
         self.exec.units.is_open() && !is_slow
     }
 
-    /// Whether a script runs for so long that others are served beside it, and how they are refused then.
+    /// Returns the BUSY error if other clients are currently being served during a slow script.
     pub fn busy_with_script(&self) -> Option<CmdError> {
         let running = self.script_run.running.as_ref().filter(|_| self.exec.has_flag(SlowPathFlags::BUSY))?;
         Some(running.kind.busy_error())
     }
 }
 
-/// `redis.log`.
+/// Implements `redis.log`.
 pub fn script_log(level: u8, words: Args<'_>) {
     let text = || words.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ");
     match level {
@@ -224,7 +227,7 @@ impl Host for ScriptHost<'_> {
                 }
             }
         }
-        // When the command ended has been measured already, so a quick script pays nothing for this.
+        // The command's end time is already measured, so this check costs a fast script nothing.
         if self.srv.exec.last_ticks() < self.next_check { Verdict::Continue } else { self.on_tick() }
     }
 
@@ -259,7 +262,7 @@ impl Host for ScriptHost<'_> {
 }
 
 impl ScriptHost<'_> {
-    /// Serves others if the script has been running for long. Whether it goes on.
+    /// Serves other clients if the script has exceeded `busy-reply-threshold`. Returns whether the script continues.
     fn check_slow_script(&mut self) -> Verdict {
         if self.srv.script_run.debugged {
             return Verdict::Continue;
@@ -283,7 +286,7 @@ impl ScriptHost<'_> {
         if killed || self.srv.event_loop.exit.is_some() { Verdict::Stop } else { Verdict::Continue }
     }
 
-    /// Others may ask for the script now.
+    /// Logs the slow script and records its name and command for FUNCTION STATS.
     fn report_slow_script(&mut self, kind: ScriptKind, ms: u64) {
         let name = self.srv.name_of_script(kind, self.command);
         let command = if kind == ScriptKind::Script { "SCRIPT KILL" } else { "FUNCTION KILL" };
@@ -296,7 +299,7 @@ impl ScriptHost<'_> {
         }
     }
 
-    /// The row of a command that may run; else why not, and the row if there is one.
+    /// Looks up and checks a command called by the script. On failure, returns the error and the command if it exists.
     fn check_command(&mut self, args: Args<'_>) -> Result<CommandId, (Option<CommandId>, CmdError)> {
         let unknown = CmdError::Fixed(refusal::UNKNOWN);
         let command_id = match self.srv.registry.lookup(args) {
@@ -321,14 +324,14 @@ impl ScriptHost<'_> {
         Ok(command_id)
     }
 
-    /// Who runs the script, if it is a client whose user may not do everything.
+    /// Returns the calling client if its user has ACL restrictions.
     fn restricted(&self) -> Option<&Client> {
         let client_ref = self.caller.client;
         let client = self.srv.clients.get(client_ref.slot as usize).filter(|client| client.id == client_ref.id);
         client.filter(|client| client.flags.has(ClientFlags::RESTRICTED))
     }
 
-    /// A script has the rights of whoever runs it.
+    /// Checks a command against the ACL permissions of the script's caller.
     fn permitted(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let Some(client) = self.restricted() else { return Ok(()) };
         let (user, slot) = (client.user, self.caller.client.slot as usize);
@@ -348,7 +351,8 @@ impl ScriptHost<'_> {
         }))
     }
 
-    /// On a node of a cluster a script has what its client has there, and does not leave its slot unless it says so.
+    /// In cluster mode, applies the caller's slot checks to a command, and keeps the script within one slot unless it
+    /// has `allow-cross-slot-keys`.
     fn check_cluster(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), &'static str> {
         if self.srv.cluster.is_none() || self.must_obey {
             return Ok(());
@@ -363,7 +367,7 @@ impl ScriptHost<'_> {
             }
             _ => "ERR Script attempted to access a non local key in a cluster node",
         })?;
-        // It may have run for long since its client was let in.
+        // The script may have run for a long time since its caller passed the checks.
         if !self.written
             && self.srv.registry.entry(command_id).spec.flags.has(WRITE)
             && !self.srv.holds_cluster_lease_now()
@@ -379,7 +383,7 @@ impl ScriptHost<'_> {
     }
 
     fn run(&mut self, command_id: CommandId, args: Args<'_>, reply: &mut ReplyBuf) {
-        // The script's own work is counted with the command that runs it.
+        // The script's own run time is charged to the command that started it.
         self.srv.exec.start_timing();
         let began = self.srv.exec.last_ticks();
         let client_ref = self.caller.client;
@@ -387,7 +391,7 @@ impl ScriptHost<'_> {
         let selected =
             self.srv.clients.find_any(client_ref).map(|client| std::mem::replace(&mut client.db, self.caller.db));
         self.srv.call(command_id, args, &self.caller, reply, self.fx);
-        // What was selected stays with the script.
+        // A SELECT applies only to the script, so restore the client's database.
         if let (Some(selected), Some(client)) = (selected, self.srv.clients.find_any(client_ref)) {
             self.caller.db = std::mem::replace(&mut client.db, selected);
             self.srv.flush_invalidations(self.fx, client_ref);
@@ -407,7 +411,7 @@ fn noscript(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// A script that may see stale data may call only what may, too.
+/// On a stale replica, a script may call only commands flagged `STALE`.
 fn stale(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     if host.srv.exec.has_flag(SlowPathFlags::STALE) && !flags.has(STALE) {
         return Err(CmdError::Fixed("ERR Can not execute the command on a stale replica"));
@@ -423,7 +427,8 @@ fn may_write(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
 }
 
 impl ScriptHost<'_> {
-    /// A command changes data, and may still be refused: once a script has written, nothing of that kind stops it.
+    /// Returns true if the command is a write that may still be rejected. After a script's first write, later ones are
+    /// not rejected.
     fn may_refuse_write(&self, flags: Flags) -> bool {
         flags.has(WRITE) && !self.written && !self.must_obey
     }
@@ -458,17 +463,17 @@ fn memory(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
 }
 
 impl Server {
-    /// What has come from others is answered, mostly with BUSY.
+    /// Serves other clients during a slow script. Most commands get a BUSY error.
     fn serve_while_script_busy(&mut self) {
         let saved = self.exec.save_state();
         let frozen = self.clock.freeze();
         self.exec.set_flag(SlowPathFlags::BUSY, true);
         self.serve_events(0);
-        // Nodes of a cluster that hear nothing hold this one for dead.
+        // Keep the cluster bus alive, or other nodes would mark this one as failing.
         self.serve_links();
         self.tick_cluster();
         self.flush_aof(true);
-        // Who hears of a write hears that replicas have it, as far as that is known.
+        // Send the replication stream first, so that replicas are sent a write before it is acknowledged.
         self.schedule_replica_writes();
         self.write_to_replicas();
         self.hold_writers_during_script();

@@ -1,10 +1,13 @@
-//! [`Scripts`]: the engine of EVAL and the scripts it knows; what must hold before a script runs.
+//! The EVAL engine, its script cache, and the checks before a script runs.
 //!
-//! *Duty:* make the engine when the first script comes; run a script for its caller; say what a call of EVAL is to the
-//! gates, as that depends on what the script says about itself. *Does not know:* Lua.
-//! *Invariants:* the engine is out of [`Scripts`] exactly while it runs, so nobody runs it twice at once; which error a
-//! script ends with, it is counted once.
-//! *Counterpart in C Redis:* `scriptPrepareForRun`, `evalGetCommandFlags`, `evalGenericCommand`.
+//! The engine is created when the first script arrives. This module also computes the effective command flags of a
+//! script call for the pre-execution checks, since they depend on the script's shebang flags. The Lua details are in
+//! `crate::script`.
+//!
+//! Invariants: the engine is taken out of `Scripts` while it runs, so it cannot be reentered. An error that ends a
+//! script is counted exactly once.
+//!
+//! Counterpart in C Redis: `scriptPrepareForRun`, `evalGetCommandFlags`, `evalGenericCommand`.
 
 use super::Server;
 use super::checks::{self, SlowPathFlags};
@@ -29,45 +32,45 @@ impl Scripts {
         &self.cache
     }
 
-    /// The digest of a text that comes with EVAL.
+    /// Returns the SHA-1 digest of a script passed to EVAL.
     pub fn digest_of(&mut self, source: &[u8]) -> Digest {
         self.cache.digest_of(source)
     }
 
-    /// The next script is run under this debugger, which is taken.
+    /// Takes the debugger out of `debugger` and attaches it for the next script.
     pub fn attach(&self, debugger: &mut Option<Debugger>) -> CmdResult {
         let (Some(engine), Some(debugger)) = (&self.engine, debugger.take()) else { return Ok(()) };
-        engine.debug(debugger).map_err(|error| CmdError::text(format!("ERR The debugger does not start: {error}")))
+        engine.debug(debugger).map_err(|error| CmdError::text(format!("ERR Failed to start the debugger: {error}")))
     }
 
     pub fn detach(&self) -> Option<Debugger> {
         self.engine.as_ref().and_then(|engine| engine.end_debugging())
     }
 
-    /// Bytes of the Lua state.
+    /// Returns the memory used by the Lua state, in bytes.
     pub fn vm_memory(&self) -> usize {
         self.engine.as_ref().map_or(0, |engine| engine.memory())
     }
 }
 
-/// How a script is called.
+/// Whether a script is called in read-write or read-only mode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ScriptMode {
-    /// EVAL, EVALSHA.
+    /// EVAL, EVALSHA and FCALL.
     ReadWrite,
-    /// EVAL_RO, EVALSHA_RO.
+    /// EVAL_RO, EVALSHA_RO and FCALL_RO.
     ReadOnly,
 }
 
 impl Server {
-    /// A new Lua state, with what scripts find in it.
+    /// Creates a Lua state with the scripting API installed.
     pub fn new_engine(&mut self) -> Result<ScriptEngine, CmdError> {
         let seed = self.ks.rng.next_u64() as u32;
         ScriptEngine::new((REDIS_VERSION, version_number()), seed, self.config.lua_enable_deprecated_api)
-            .map_err(|error| CmdError::text(format!("ERR The Lua interpreter does not start: {error}")))
+            .map_err(|error| CmdError::text(format!("ERR Failed to start the Lua interpreter: {error}")))
     }
 
-    /// Compiles a script, if it is not known yet.
+    /// Compiles a script and caches it, unless it is already cached.
     pub fn load_script(&mut self, digest: Digest, source: &[u8], retention: Retention) -> CmdResult {
         if self.scripts.cache.get(&digest).is_some() {
             if retention == Retention::Permanent {
@@ -75,9 +78,9 @@ impl Server {
             }
             return Ok(());
         }
-        // The engine is away while it runs, and a second one would not know its scripts.
+        // The engine is taken out while it runs, and a second engine would not have its scripts.
         if self.script_run.running.is_some() {
-            return Err(CmdError::Fixed("ERR A script runs already"));
+            return Err(CmdError::Fixed("ERR A script is already running"));
         }
         if self.scripts.engine.is_none() {
             self.scripts.engine = Some(Box::new(self.new_engine()?));
@@ -89,15 +92,15 @@ impl Server {
         Ok(())
     }
 
-    /// SCRIPT FLUSH: all scripts, and the Lua state with all that they left in it.
+    /// Implements SCRIPT FLUSH: drops all cached scripts and the Lua state.
     pub fn flush_scripts(&mut self) {
         self.scripts = Scripts::default();
     }
 
-    /// Runs a script that is known, for the caller of EVAL.
+    /// Runs a cached script on behalf of the caller of EVAL.
     pub fn eval(&mut self, call: &mut Call<'_>, digest: &Digest, keys: usize, mode: ScriptMode) -> CmdResult {
         if self.script_run.running.is_some() {
-            return Err(CmdError::Fixed("ERR A script runs already"));
+            return Err(CmdError::Fixed("ERR A script is already running"));
         }
         let unknown = CmdError::Fixed("NOSCRIPT No matching script. Please use EVAL.");
         let Some(script) = self.scripts.cache.get_and_touch(digest).copied() else { return Err(unknown) };
@@ -112,7 +115,7 @@ impl Server {
         result
     }
 
-    /// Runs what an engine runs, on behalf of a caller, and turns its end into the end of the command.
+    /// Runs a script or function on behalf of a caller, and converts its outcome into the command's result.
     pub fn run_script(
         &mut self,
         call: &mut Call<'_>,
@@ -124,7 +127,7 @@ impl Server {
         let start = reply.len();
         match self.host_script((kind, *args), **caller, fx, permissions, |host| run(host, reply)) {
             Ok(()) => match reply.error_since(start) {
-                // An error is an answer like others, but the command counts as one that failed.
+                // A script may return an error as its reply. The command then counts as failed.
                 Some(line) => Err(CmdError::Counted(line)),
                 None => Ok(()),
             },
@@ -136,11 +139,11 @@ impl Server {
         }
     }
 
-    /// The name of what this command runs: the digest of a script, that of a function as it was registered.
+    /// Returns the name of the script that `command` runs: the SHA-1 of a script or the registered name of a function.
     pub fn name_of_script(&self, kind: ScriptKind, command: Args<'_>) -> String {
         let given = command.opt(1).unwrap_or_default();
         match (kind, parse_digest(given)) {
-            // No text of a script looks like a digest: it would be no Lua.
+            // A script body cannot be mistaken for a digest, because a digest is not valid Lua.
             (ScriptKind::Script, known) => format_digest(&known.unwrap_or_else(|| digest(given))),
             (ScriptKind::Function, _) => match self.functions.libraries().function(given) {
                 Some(function) => function.name.clone(),
@@ -149,7 +152,7 @@ impl Server {
         }
     }
 
-    /// What a script may do; or why it may not run at all.
+    /// Returns the permissions of a script, or an error if it may not run at all.
     pub fn script_permissions(
         &self,
         flags: Option<ScriptFlags>,
@@ -159,7 +162,7 @@ impl Server {
         let stale = self.exec.has_flag(SlowPathFlags::STALE);
         let read_only = mode == ScriptMode::ReadOnly;
         let Some(flags) = flags else {
-            // It says nothing about itself: each of its commands is looked at.
+            // A script without shebang flags has each of its commands checked individually.
             if stale {
                 let text = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
                 return Err(CmdError::Fixed(text));
@@ -218,7 +221,8 @@ impl Server {
         }
     }
 
-    /// The flags of a command as the gates see them: those of a script that says something about itself are its own.
+    /// Returns a command's effective flags for the pre-execution checks. For a script or function with declared flags,
+    /// they are derived from those.
     pub fn effective_flags(&self, command_id: CommandId, args: Args<'_>) -> Flags {
         let spec = self.registry.entry(command_id).spec;
         let script = match spec.name {
@@ -242,13 +246,13 @@ impl Server {
     }
 }
 
-/// The flags of a command that runs a script which says this about itself.
+/// Combines the flags of a command with the flags declared by the script that it runs.
 pub fn apply_script_flags(command_flags: Flags, script: ScriptFlags) -> Flags {
     let mut flags = command_flags.without(STALE | DENYOOM | WRITE | MAY_REPLICATE);
     if !script.no_writes {
         flags = flags | WRITE;
     }
-    // A script that does not write takes no memory for long.
+    // A script that does not write cannot grow the dataset.
     if !script.allow_oom && !script.no_writes {
         flags = flags | DENYOOM;
     }

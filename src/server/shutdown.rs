@@ -1,11 +1,15 @@
-//! The end: SHUTDOWN, SIGTERM, SIGINT.
+//! Shutdown by SHUTDOWN, SIGTERM or SIGINT.
 //!
-//! *Duty:* let replicas catch up, for `shutdown-timeout` at most and with writes paused; end a child, save if save
-//! points ask for it (or the caller does), remove pidfile and socket, and leave the loop. A save that fails keeps the
-//! server up, unless it was told to go at any price; changes that a full disk keeps out of the append only file do not.
-//! A signal asks; the timers of the same turn act; SHUTDOWN ABORT calls it off until then, and while replicas are waited
-//! for. *Does not know:* who lags. *Invariant:* who asked by SHUTDOWN is `BLOCKED` while replicas are waited for, and
-//! hears only of a failure. *Counterpart in C Redis:* `prepareForShutdown`, `finishShutdown`, `abortShutdown`.
+//! The server first waits up to `shutdown-timeout`, with writes paused, for replicas to catch up. It then kills any
+//! child, saves if save points or the caller require it, removes the pid file and Unix socket, and exits the event
+//! loop. A failed save keeps the server running unless the shutdown is forced; a failed final AOF write does not.
+//!
+//! A signal only requests the shutdown, and the timers of the same event loop iteration perform it. SHUTDOWN ABORT
+//! cancels it until then and during the wait for replicas.
+//!
+//! Invariants: a client that sent SHUTDOWN is `BLOCKED` during the wait for replicas and gets a reply only on failure.
+//!
+//! Counterpart in C Redis: `prepareForShutdown`, `finishShutdown`, `abortShutdown`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,10 +26,10 @@ use crate::config::ShutdownFlags;
 use crate::sys::{crash, fork, notify, process, signals};
 use nix::sys::signal::Signal;
 
-/// Whether the data set is saved on the way out.
+/// Whether the dataset is saved at shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShutdownSave {
-    /// If there are save points.
+    /// Save if save points are configured.
     ByConfig,
     Yes,
     No,
@@ -34,26 +38,26 @@ pub enum ShutdownSave {
 #[derive(Clone, Copy, Debug)]
 pub struct ShutdownOptions {
     pub saving: ShutdownSave,
-    /// Go although saving failed.
+    /// Exit even if saving fails.
     pub force: bool,
     /// Do not wait for replicas.
     pub now: bool,
 }
 
-/// A shutdown that waits for replicas.
+/// A shutdown that is waiting for replicas to catch up.
 pub struct PendingShutdown {
     options: ShutdownOptions,
     deadline: Millis,
-    /// Clients that asked for it.
+    /// Clients that sent SHUTDOWN.
     requesters: Vec<ClientRef>,
-    /// So did a signal, whose sender hears of no refusal.
+    /// True if a signal also requested the shutdown. Its sender cannot receive an error.
     by_signal: bool,
 }
 
 const FAILED: &[u8] = b"ERR Errors trying to SHUTDOWN. Check logs.";
 
 impl Server {
-    /// Ends the server, or begins to wait for replicas. `Err`: the server stays, for the reason given.
+    /// Shuts the server down, or starts waiting for replicas. On error, the server keeps running.
     pub fn shutdown(&mut self, mut options: ShutdownOptions, requester: Option<ClientRef>) -> Result<(), String> {
         if self.sentinel.is_some() {
             options.saving = ShutdownSave::No;
@@ -62,7 +66,7 @@ impl Server {
             signals::set_stopping(true);
             log::warn!("User requested shutdown...");
             let wait_secs = i64::from(self.config.shutdown_timeout);
-            // Beside a script that does not end nothing looks at the wait.
+            // Do not wait during a slow script, because the timers that end the wait do not run then.
             if options.now || wait_secs == 0 || self.exec.has_flag(SlowPathFlags::BUSY) || self.replicas_caught_up() {
                 return self.finish_shutdown(options, requester.is_some());
             }
@@ -84,7 +88,7 @@ impl Server {
         Ok(())
     }
 
-    /// How long the end waits for replicas still, in milliseconds; None while there is none to come.
+    /// Returns the milliseconds left to wait for replicas, or `None` if no shutdown is pending.
     pub fn shutdown_in_ms(&self) -> Option<i64> {
         self.event_loop.pending_shutdown.as_ref().map(|pending| pending.deadline.since(self.clock.steady()))
     }
@@ -93,11 +97,12 @@ impl Server {
         self.replication.replicas.all_acked(self.replication.backlog.offset())
     }
 
-    /// Part of cron, and asked when a replica has told how far it is: ends the wait for replicas.
+    /// Finishes a pending shutdown once the replicas have caught up or the timeout has elapsed. Called from cron and on
+    /// each replica ACK.
     pub(super) fn continue_shutdown(&mut self) {
         let Some(pending) = &self.event_loop.pending_shutdown else { return };
         if self.event_loop.exit.is_some() || (pending.deadline > self.clock.steady() && !self.replicas_caught_up()) {
-            // This wait has an end of its own.
+            // This wait has its own timeout, so ask the service manager for more time.
             notify::extend_timeout();
             return;
         }
@@ -107,7 +112,7 @@ impl Server {
         }
     }
 
-    /// The server stays after all.
+    /// Cancels the pending shutdown, fails the waiting SHUTDOWN commands and ends the pause.
     fn cancel_pending_shutdown(&mut self) {
         let Some(pending) = self.event_loop.pending_shutdown.take() else { return };
         for client_ref in pending.requesters {
@@ -121,7 +126,7 @@ impl Server {
         self.unpause_clients(PausePurpose::Shutdown);
     }
 
-    /// Forgets that a client that goes away asked.
+    /// Removes a closing client from the clients waiting on SHUTDOWN.
     pub fn drop_shutdown_requester(&mut self, slot: usize) {
         let client_ref = self.clients[slot].reference(slot);
         let Some(pending) = &mut self.event_loop.pending_shutdown else { return };
@@ -131,16 +136,16 @@ impl Server {
         }
     }
 
-    /// The append only file has been switched on, or must move to a new `dir`, and the next start would find no base: nothing
-    /// else has what it was to keep, so it is written now. `Err`: it cannot be.
+    /// Writes the AOF base file now if the next start would not find one, because the AOF was just enabled or must move
+    /// to a new `dir`. The data would otherwise be lost.
     fn write_initial_aof_if_needed(&mut self) -> Result<(), String> {
         let has_base = self.persistence.aof.state() != State::WaitRewrite && !self.aof_must_move();
         if has_base || self.persistence.loading.is_some() {
             return Ok(());
         }
         if self.exec.has_flag(SlowPathFlags::BUSY) {
-            // What is in memory is no state that anybody asked for.
-            log::warn!("A script is running: there will be no initial AOF.");
+            // The running script may have left the dataset in an intermediate state.
+            log::warn!("Not writing the initial AOF because a script is still running.");
             return Ok(());
         }
         log::info!("Writing initial AOF before exiting.");
@@ -148,10 +153,11 @@ impl Server {
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
-    /// What must be there before the process ends could not be written.
+    /// Handles a failure to write the data at shutdown. Returns the error, so that the server keeps running, unless the
+    /// shutdown is forced.
     fn fail_shutdown_unless_forced(&self, error: String, options: ShutdownOptions) -> Result<(), String> {
         if options.force {
-            log::warn!("Exiting all the same, as asked.");
+            log::warn!("Exiting anyway, as requested.");
             return Ok(());
         }
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
@@ -160,8 +166,8 @@ impl Server {
         Err(error)
     }
 
-    /// A client who asks for the end while the first append only file is being written is told to wait, as 7.0.15 has it.
-    /// Who sends a signal is not there to read that.
+    /// Rejects a client's SHUTDOWN while the initial AOF is being written, as Redis 7.0 does. Signals are exempt
+    /// because their sender cannot see the error.
     fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
         let aof = &self.persistence.aof;
         let ends = options.force || options.saving == ShutdownSave::No;
@@ -172,7 +178,7 @@ impl Server {
         self.fail_shutdown_unless_forced("the append only file is being written for the first time".to_owned(), options)
     }
 
-    /// Saves what must be saved and sets the loop's exit code. `Err`: the server stays, for the reason given.
+    /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
         let replication = &self.replication;
         replication
@@ -183,7 +189,7 @@ impl Server {
         if by_client {
             self.reject_during_initial_aof(options)?;
         }
-        // Before the final save, which may outlast the master's lease.
+        // Do this before the final save, which may outlast the master's lease.
         self.shut_down_cluster();
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!("There is a child rewriting the AOF. Killing it!");
@@ -200,7 +206,7 @@ impl Server {
             ShutdownSave::Yes => true,
             ShutdownSave::No => false,
         };
-        // In the middle of loading, what is in memory is less than what the file holds.
+        // Do not save while loading, because memory holds only part of the file's data.
         let save = save && self.persistence.loading.is_none();
         let mut saved = save;
         if save {
@@ -213,14 +219,14 @@ impl Server {
             }
         }
         if let Err(error) = self.finish_aof() {
-            // Whoever made these changes was told so, and waiting would bring them no nearer to the disk.
-            log::warn!("{error}. Exiting all the same.");
+            // The clients that made these writes were already notified, and waiting would not get them to disk.
+            log::warn!("{error}. Exiting anyway.");
             saved = false;
         }
         self.stop_sentinel();
         self.serve_replicas();
         self.write_replies();
-        // Who finds its connection closed shall not find somebody who listens.
+        // Close the listeners first, so that a client that sees its connection close cannot reconnect.
         self.stop_listening();
         if saved {
             self.record_equal_snapshot();
@@ -232,8 +238,8 @@ impl Server {
         Ok(())
     }
 
-    /// DEBUG RESTART and CRASH-AND-RECOVER: the program starts again in this process, with the command line that it
-    /// had. Returns only to say why it cannot.
+    /// Re-executes the server in this process with its original command line, for DEBUG RESTART and CRASH-AND-RECOVER.
+    /// Returns only on failure, with the reason.
     pub fn restart_process(&mut self, gracefully: bool, delay: Duration) -> String {
         let program = Path::new(&self.identity.executable).to_owned();
         if !process::may_execute(&program) {
@@ -252,19 +258,19 @@ impl Server {
                 return format!("error preparing for shutdown: {reason}");
             }
         } else {
-            // Nobody would wait for it.
+            // The restarted process would never reap the child.
             self.kill_child();
         }
-        // The timer would outlive its handler.
+        // Disarm the watchdog, because its timer would outlive its signal handler.
         crash::watchdog::rearm(0);
         std::thread::sleep(delay);
         let error = process::exec_program(&program, &self.identity.argv);
-        // After a shutdown there is no way back.
-        log::warn!("Starting {} again failed: {}", program.display(), reason(&error));
+        // The server has already shut down and cannot resume.
+        log::warn!("Failed to restart {}: {}", program.display(), reason(&error));
         crate::sys::fork::exit_now(1)
     }
 
-    /// What signals have asked for since the last turn.
+    /// Handles the signals received since the last event loop iteration.
     pub fn on_signals(&mut self) {
         let pending = signals::take_pending();
         if pending.child {
@@ -279,7 +285,7 @@ impl Server {
         }
     }
 
-    /// Part of each turn: does what a signal has asked for.
+    /// Performs a shutdown requested by a signal. Called in every event loop iteration.
     pub(super) fn handle_stop_signal(&mut self) {
         let waits = self.event_loop.cron_paused || self.event_loop.exit.is_some();
         let Some(signal) = self.event_loop.stop_signal.take_if(|_| !waits) else { return };
@@ -296,7 +302,7 @@ impl Server {
 }
 
 impl Server {
-    /// SHUTDOWN ABORT. `false`: nobody has asked for a shutdown.
+    /// Implements SHUTDOWN ABORT. Returns false if no shutdown was pending.
     pub fn abort_shutdown(&mut self) -> bool {
         let was_pending = self.event_loop.stop_signal.take().is_some() | self.event_loop.pending_shutdown.is_some();
         if was_pending {

@@ -1,22 +1,23 @@
 //! The specifications of all commands, without their handlers.
 //!
-//! *Duty:* what the registry joins with the handlers at start, and what the programs beside the server know of commands.
-//! *Does not know:* any handler: the tables are taken out of the rows while compiling, so who reads them is not linked
-//! with the server, and a command cannot be in one table only. *Counterpart in C Redis:* `commands.c`, which is made of
-//! `commands/*.json`.
+//! The registry joins them with the handlers at startup, and the command-line tools use them on their own. The tables
+//! are extracted from the command definitions at compile time, so a tool that reads them does not link the server, and
+//! specs and handlers cannot get out of sync.
+//!
+//! Counterpart in C Redis: `commands.c`, which is generated from `commands/*.json`.
 
 use crate::command::FAMILIES;
 use crate::command::spec::{DataCommand, Spec, Table};
 use crate::server::commands::{SERVER_FAMILIES, ServerCommand};
 
-/// How many data commands there are, and how many of the server.
+/// The numbers of data commands and of server commands.
 pub const DATA_COUNT: usize = DataCommand::count(FAMILIES);
 pub const SERVER_COUNT: usize = ServerCommand::count(SERVER_FAMILIES);
 
 pub static DATA: [Spec; DATA_COUNT] = DataCommand::specs(FAMILIES);
 pub static SERVER: [Spec; SERVER_COUNT] = ServerCommand::specs(SERVER_FAMILIES);
 
-/// All of them, found by name.
+/// Returns a table of all specifications, indexed by name.
 pub fn table() -> Table {
     Table::new(&DATA, &SERVER)
 }
@@ -40,10 +41,16 @@ mod tests {
         for (id, command) in registry.entries() {
             let mut words = command.spec.name.split('|').map(str::to_ascii_uppercase);
             let (name, first) = (words.next().expect("a name"), words.next());
-            let entry = table.lookup(name.as_bytes(), first.as_ref().map(String::as_bytes)).expect("it is there");
+            let entry = table
+                .lookup(name.as_bytes(), first.as_ref().map(String::as_bytes))
+                .expect("the command is in the table");
             assert!(std::ptr::eq(entry.spec, command.spec), "{}", command.spec.name);
             assert_eq!(entry.is_data, matches!(command.run, Handler::Data(_)), "{}", command.spec.name);
-            assert_eq!(registry.by_full_name(command.spec.name.as_bytes()), Some(id), "a name stands in two rows");
+            assert_eq!(
+                registry.by_full_name(command.spec.name.as_bytes()),
+                Some(id),
+                "two commands have the same name"
+            );
         }
     }
 
@@ -60,7 +67,7 @@ mod tests {
         assert_eq!(lookup_error("config", None), None);
     }
 
-    /// Words that the shortest request with these arguments has.
+    /// Returns the minimum number of words that these arguments require.
     fn min_words(arguments: &[Argument]) -> usize {
         let one = |a: &Argument| {
             let token = (a.token.is_some() && a.kind != ArgumentType::PureToken) as usize;
@@ -80,12 +87,12 @@ mod tests {
         arguments.iter().any(|a| a.optional || a.multiple || varies(&a.arguments))
     }
 
-    /// Whether one of them, or a part of one, is placed by this key specification.
+    /// Returns true if one of the arguments, or a nested one, refers to this key spec.
     fn uses_key_spec(arguments: &[Argument], key_spec: usize) -> bool {
         arguments.iter().any(|a| a.key_spec == Some(key_spec) || uses_key_spec(&a.arguments, key_spec))
     }
 
-    /// The reference's documentation has an argument too many or too few for these, and so has ours.
+    /// Commands whose documented syntax does not match their arity, in Redis and therefore here too.
     const AS_DOCUMENTED: [&str; 10] = [
         "pfmerge",
         "client|kill",

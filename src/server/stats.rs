@@ -1,7 +1,8 @@
-//! Counters that INFO shows.
+//! The counters reported by INFO.
 //!
-//! *Duty:* plain numbers, one place. *Does not know:* how they are shown (`info/`).
-//! *Counterpart in C Redis:* the `stat_*` fields of `struct redisServer`.
+//! They are formatted in `info/`.
+//!
+//! Counterpart in C Redis: the `stat_*` fields of `struct redisServer`.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use crate::call::CmdError;
 use crate::sys::alloc::{AllocatorStats, allocator_stats};
 use crate::sys::process::rss_bytes;
 
-/// What the process takes, by others' account.
+/// The process's memory usage as reported by the allocator and the kernel.
 #[derive(Clone, Copy, Debug)]
 pub struct Footprint {
     pub allocator: AllocatorStats,
@@ -18,11 +19,11 @@ pub struct Footprint {
     pub rss: u64,
 }
 
-/// Both count for their answer, so they are asked no more often than this.
+/// How long a `Footprint` is cached, in microseconds. Both sources are expensive to query.
 const FOOTPRINT_US: u64 = 100_000;
 
 impl Stats {
-    /// What the process takes, now or a moment ago.
+    /// Returns the memory footprint, from the cache if it is recent.
     pub fn footprint(&self, now_us: u64) -> Footprint {
         match self.footprint.get() {
             Some((at, footprint)) if now_us.saturating_sub(at) < FOOTPRINT_US => footprint,
@@ -34,7 +35,7 @@ impl Stats {
         }
     }
 
-    /// Memory has been given back: both are asked anew.
+    /// Invalidates the cached footprint, after memory was returned to the kernel.
     pub fn invalidate_footprint(&mut self) {
         self.footprint.set(None);
     }
@@ -42,16 +43,16 @@ impl Stats {
 
 #[derive(Default, Debug)]
 pub struct Stats {
-    /// When the allocator and the kernel were asked last, on the monotonic clock, and what they said.
+    /// The cached footprint and the monotonic time at which it was taken.
     footprint: Cell<Option<(u64, Footprint)>>,
     pub commands_processed: u64,
     pub connections_received: u64,
     pub rejected_connections: u64,
-    /// When the log may be told of HTTP again, on the monotonic clock.
+    /// The earliest monotonic time for the next warning about HTTP requests.
     pub next_http_warning_us: u64,
     pub net_input_bytes: u64,
     pub net_output_bytes: u64,
-    /// Of the data sets and of the stream, from the master.
+    /// Bytes received from the master, including full syncs.
     pub net_repl_input_bytes: u64,
     pub expired_keys: u64,
     pub expired_fields: u64,
@@ -59,7 +60,7 @@ pub struct Stats {
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
     pub evicted_keys: u64,
-    /// Objects that the background thread had freed at the last CONFIG RESETSTAT.
+    /// The background thread's count of freed objects at the last CONFIG RESETSTAT.
     pub lazyfreed_before: u64,
     pub total_forks: u64,
     pub error_replies: u64,
@@ -71,36 +72,37 @@ pub struct Stats {
     pub reads_processed: u64,
     pub writes_processed: u64,
     pub peak_memory: usize,
-    /// Used memory before the first key, and what of it the databases' tables took.
+    /// Used memory before any key was loaded, and the part of it used by the databases' tables.
     pub startup_memory: usize,
     pub startup_tables: usize,
-    /// Slices of active expiry that ended with work left over.
+    /// Number of active expiry slices that ran out of time.
     pub expire_slices_cut: u64,
     pub expire_ticks: u64,
-    /// Time that two rows count: that of EXEC and that of the commands which it ran.
+    /// Time that is counted twice in the command stats: for EXEC or a script, and for the commands that it ran.
     pub nested_ticks: u64,
     pub sync_full: u64,
     pub sync_partial_ok: u64,
     pub sync_partial_err: u64,
-    /// Of the data sets and of the stream, to replicas.
+    /// Bytes sent to replicas, including full syncs.
     pub net_repl_output_bytes: u64,
-    /// AUTH and HELLO with a wrong password.
+    /// Number of failed AUTH and HELLO attempts.
     pub auth_failures: u64,
-    /// Requests refused because the user lacks the right to a command, a key, a channel.
+    /// Numbers of requests that ACLs denied because of a command, a key or a channel.
     pub denied_commands: u64,
     pub denied_keys: u64,
     pub denied_channels: u64,
-    /// Errors by their first word.
+    /// Error reply counts by error code, the first word of the message.
     pub errors: BTreeMap<Vec<u8>, u64>,
-    /// How many of these words are not the server's own.
+    /// Number of codes in `errors` that are not built in.
     custom_error_codes: usize,
     pub rates: Rates,
 }
 
-/// Different first words of scripts counted at most, so that errors made of client input cannot fill memory.
+/// Maximum number of distinct custom error codes tracked, so that script errors built from client input cannot exhaust
+/// memory.
 const CUSTOM_ERROR_CODES_MAX: usize = 128;
 
-/// The first words of the server's own errors, which are counted whatever scripts answer.
+/// The server's own error codes, which are always tracked regardless of that limit.
 const BUILTIN_ERROR_CODES: &[&str] = &[
     "ASK",
     "BUSY",
@@ -147,7 +149,7 @@ impl Stats {
         }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the counters for CONFIG RESETSTAT.
     pub fn reset(&mut self) {
         *self = Stats {
             peak_memory: self.peak_memory,
@@ -172,10 +174,10 @@ pub struct Rates {
     pub output_bytes: Rate,
     pub repl_input_bytes: Rate,
     pub repl_output_bytes: Rate,
-    /// Turns of the loop, and the time they took in ticks, sleep not included.
+    /// Event loop iterations, and their duration in ticks excluding sleep.
     pub iterations: Rate,
     pub busy_ticks: Rate,
-    /// Monotonic microseconds.
+    /// When the next sample is due, in monotonic microseconds.
     pub next_sample_us: u64,
 }
 
@@ -190,7 +192,7 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Notes a counter's value at a point in monotonic time.
+    /// Records the value of a counter at monotonic time `now_us`.
     pub fn sample(&mut self, value: u64, now_us: u64) {
         let elapsed = now_us.saturating_sub(self.last_us);
         if self.last_us > 0 && elapsed > 0 {

@@ -1,12 +1,14 @@
-//! Client-side caching: the options of each client, and the invalidation messages.
+//! Client-side caching: per-client tracking options and invalidation messages.
 //!
-//! *Duty:* note what tracking clients read, tell them what changed, in the way each asked for: a push in RESP3, a
-//! message of `__redis__:invalidate` to the connection that a RESP2 client redirects to.
-//! *Does not know:* the tables (`tracking`). *Invariants:* a tracking client carries `Flags::TRACKING`, which is one of
-//! `Flags::GATED`: what it reads is noted on the gated way through `dispatch`, so nobody else pays. What a command
-//! invalidates for its own client follows its reply; what is invalidated before it runs (eviction, a table that is too
-//! large) comes before the reply. BCAST messages are gathered and leave at the bottom of the turn.
-//! *Counterpart in C Redis:* `trackingRememberKeys`, `trackingInvalidateKey`, `sendTrackingMessage`.
+//! Records the keys that tracking clients read and notifies them of changes, with a push in RESP3 or a
+//! `__redis__:invalidate` message to the redirect target in RESP2. The tables are in `crate::tracking`.
+//!
+//! Invariants: a tracking client has `Flags::TRACKING`, which is part of `Flags::SLOW_PATH`, so reads are recorded only
+//! on the slow path of `dispatch` and other clients pay nothing. Invalidations that a command causes for its own client
+//! follow its reply; those caused before it runs (by eviction or table trimming) precede the reply. BCAST messages are
+//! batched and sent at the end of the event loop iteration.
+//!
+//! Counterpart in C Redis: `trackingRememberKeys`, `trackingInvalidateKey`, `sendTrackingMessage`.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -22,19 +24,20 @@ use crate::resp::{Proto, ReplyBuf};
 use crate::sys::bio::Job;
 use crate::tracking::{Broadcast, TrackerId};
 
-/// What a client that tracks, or has tracked, keeps beside its flags.
+/// The tracking state of a client that has or had tracking enabled, in addition to its flags.
 #[derive(Debug, Default)]
 pub struct ClientTracking {
-    /// Who gets the messages instead.
+    /// The client that receives the invalidation messages instead of this one.
     pub redirect: Option<ClientRef>,
     pub prefixes: BTreeSet<Box<[u8]>>,
-    /// Where it stands in the table of keys, once it has read one.
+    /// The client's id in the tracking table, assigned when it first reads a key.
     tracker: Option<TrackerId>,
 }
 
 impl ClientTracking {
-    /// A prefix of the client that begins with `prefix`, or the other way round. As no two of a client's own do, save the
-    /// empty one that BCAST alone stands for, only the neighbours can.
+    /// Returns one of the client's prefixes that starts with `prefix` or that `prefix` starts with. Only the sorted
+    /// neighbors need checking, because a client's prefixes do not overlap, except for the empty one that plain BCAST
+    /// uses.
     pub fn overlapping(&self, prefix: &[u8]) -> Option<&[u8]> {
         if self.prefixes.contains(b"".as_slice()) {
             return Some(b"");
@@ -45,18 +48,18 @@ impl ClientTracking {
         shorter.or(after.filter(|other| other.starts_with(prefix))).map(|other| &**other)
     }
 
-    /// Bytes of the prefixes, here and in the table.
+    /// Returns the approximate memory used by this state and its prefixes, including their table entries.
     pub fn memory(&self) -> usize {
         size_of::<ClientTracking>() + self.prefixes.len() * PREFIX_BYTES
     }
 
-    /// The id that CLIENT GETREDIR tells.
+    /// Returns the id that CLIENT GETREDIR reports.
     pub fn redirect_id(&self) -> u64 {
         self.redirect.map_or(0, |to| to.id.0)
     }
 }
 
-/// All flags that belong to tracking.
+/// The tracking option flags.
 const OPTIONS: Flags = Flags(
     Flags::TRACKING_BROKEN.0
         | Flags::TRACKING_BCAST.0
@@ -64,17 +67,17 @@ const OPTIONS: Flags = Flags(
         | Flags::TRACKING_OPTOUT.0
         | Flags::TRACKING_NOLOOP.0,
 );
-/// What a prefix of some length takes, roughly: counting must not depend on how many there are.
+/// Estimated bytes per prefix. A constant keeps the accounting O(1).
 const PREFIX_BYTES: usize = 64;
-/// What a remembered key takes, roughly.
+/// Estimated bytes per tracked key.
 const KEY_BYTES: usize = 96;
-/// Keys given up in one go while the table is too large; more each time that was not enough.
+/// Keys evicted per pass while the tracking table is too large. Multiplied after each pass that was not enough.
 const TRIM_STEPS: u32 = 100;
-/// Keys that a client which goes away is taken out of, in one turn.
+/// Tracked keys from which disconnected clients are removed per event loop iteration.
 const CLEANUP_STEPS: usize = 500;
 
 impl Server {
-    /// CLIENT TRACKING ON, its options checked.
+    /// Implements CLIENT TRACKING ON. The caller has validated the options.
     pub fn enable_tracking(&mut self, slot: usize, options: Flags, redirect: Option<ClientRef>, prefixes: &[&[u8]]) {
         let client = &mut self.clients[slot];
         if !client.flags.has(Flags::TRACKING) {
@@ -95,7 +98,8 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// CLIENT TRACKING OFF. What the client has read stays in the table: it counts again if tracking comes back.
+    /// Implements CLIENT TRACKING OFF. The keys that the client has read stay in the table and apply again if tracking
+    /// is re-enabled.
     pub fn disable_tracking(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         let client_ref = client.reference(slot);
@@ -111,7 +115,7 @@ impl Server {
         }
     }
 
-    /// Takes a client that goes away out of all tables.
+    /// Removes a closing client from the tracking tables.
     pub fn drop_tracking(&mut self, slot: usize) {
         if self.clients[slot].tracking.is_none() {
             return;
@@ -124,7 +128,7 @@ impl Server {
         }
     }
 
-    /// A slice of the work that clients which went away have left in the table of keys. `true`: there is more.
+    /// Does one step of removing disconnected clients from the tracking table. Returns true if more work remains.
     pub(super) fn purge_closed_trackers(&mut self) -> bool {
         let more = self.tracking.keys.purge_unregistered(CLEANUP_STEPS);
         if !more {
@@ -133,7 +137,8 @@ impl Server {
         more
     }
 
-    /// A tracking client has run a command: notes the keys if it read them. Of scripts, the commands in them count.
+    /// Records the keys of a read-only command for a tracking client. For scripts, the commands that they call are
+    /// recorded instead.
     pub fn remember_keys(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
         let spec = self.registry.entry(command_id).spec;
         let script = matches!(spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro");
@@ -142,8 +147,8 @@ impl Server {
         }
     }
 
-    /// A command in a script of this client has read something. Its keys count, as since 7.2, and all that the script
-    /// was given, as in 7.0.15: a client may keep the answer under either.
+    /// Records the keys of a read-only command called by a script. Both the command's keys (as in Redis 7.2) and the
+    /// script's declared keys (as in Redis 7.0) are tracked, because a client may cache the result under either.
     pub fn remember_keys_of_script(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) {
         let reads = self.registry.entry(command_id).spec.flags.has(READONLY);
         if reads && self.clients[slot].flags.has(Flags::TRACKING) {
@@ -172,7 +177,7 @@ impl Server {
         self.refresh_tracking_flag();
     }
 
-    /// The keys that a script is given, as long as it may have to remember them.
+    /// Records the hash slot of a script's declared keys, and the keys themselves if the client has tracking enabled.
     pub fn declare_keys<'a>(&mut self, client_ref: ClientRef, keys: impl Iterator<Item = &'a [u8]> + Clone) {
         self.script_run.slot =
             self.cluster.as_ref().and_then(|_| keys.clone().next().map(Slot::of)).or(self.script_run.outer_slot);
@@ -180,7 +185,7 @@ impl Server {
         self.script_run.declared_keys = if tracks { keys.map(<[u8]>::to_vec).collect() } else { Vec::new() };
     }
 
-    /// Keys changed, by `by` or by the server itself.
+    /// Invalidates modified keys. `by` is the client that modified them, or `None` for the server itself.
     pub(super) fn invalidate(&mut self, touched: &[Touched], by: Option<ClientRef>) {
         if !self.tracking.is_active() {
             return;
@@ -194,7 +199,7 @@ impl Server {
         }
     }
 
-    /// Tells those who have read a key. A client that changed it itself and wants no echo is spared.
+    /// Sends an invalidation to the clients that have read `key`, except to the modifying client if it uses NOLOOP.
     fn invalidate_key(&mut self, key: &[u8], by: Option<ClientRef>) {
         let readers = self.tracking.keys.invalidate(key);
         if readers.is_empty() {
@@ -213,7 +218,7 @@ impl Server {
         }
     }
 
-    /// Within a unit: what the last command changed is dealt with before the next one reads.
+    /// Invalidates the keys modified so far in an execution unit, before its next command reads any.
     pub(super) fn flush_invalidations(&mut self, fx: &mut Effects, by: ClientRef) {
         if self.tracking.is_active() {
             self.invalidate(&fx.touched[fx.invalidated..], Some(by));
@@ -221,13 +226,13 @@ impl Server {
         }
     }
 
-    /// A database was emptied: what anybody has read is void.
+    /// Invalidates all keys for all tracking clients, for example after a flush.
     pub fn invalidate_everything(&mut self) {
         if self.tracking.clients > 0 {
             let all = self.clients.iter().filter(|(_, c)| c.flags.has(Flags::TRACKING));
             let all: Vec<(ClientRef, Proto)> = all.map(|(slot, c)| (c.reference(slot), c.proto())).collect();
             for (client_ref, proto) in all {
-                // The form is that of who tracks, even if somebody else gets it.
+                // The null is encoded in the tracking client's protocol, even if the message is redirected.
                 let mut payload = ReplyBuf::new(proto);
                 payload.null();
                 self.send_invalidation(client_ref, payload.bytes());
@@ -242,7 +247,7 @@ impl Server {
         self.refresh_tracking_flag();
     }
 
-    /// Sends the changed keys that have gathered for BCAST clients.
+    /// Sends the batched invalidations to BCAST clients.
     pub(super) fn broadcast_invalidations(&mut self) {
         for Broadcast { clients, keys } in self.tracking.prefixes.take_pending() {
             let everything = keys_message(keys.keys());
@@ -261,7 +266,7 @@ impl Server {
         }
     }
 
-    /// Writes a message to a tracking client, or to whom it redirects.
+    /// Writes an invalidation message to a tracking client or to its redirect target.
     fn send_invalidation(&mut self, client_ref: ClientRef, payload: &[u8]) {
         let Some(client) = self.clients.find(client_ref) else { return };
         let redirect = client.tracking.as_ref().and_then(|caching| caching.redirect);
@@ -285,7 +290,7 @@ impl Server {
                 out.bulk(b"message");
                 out.bulk(b"__redis__:invalidate");
             }
-            // RESP2 has no place for it.
+            // RESP2 cannot carry the message without a subscription.
             Proto::Resp2 => return,
         }
         out.raw(payload);
@@ -302,8 +307,8 @@ impl Server {
         self.after_output(client_ref.slot as usize);
     }
 
-    /// Raised while the table of keys is larger than `tracking-table-max-keys`: then keys are given up before each
-    /// command.
+    /// Sets `SlowPathFlags::TRACKING` while the table exceeds `tracking-table-max-keys`, so that it is trimmed before
+    /// each command.
     pub(super) fn refresh_tracking_flag(&mut self) {
         let limit = self.config.tracking_table_max_keys;
         let too_large = limit > 0 && self.tracking.keys.len() as u64 > limit;
@@ -313,7 +318,8 @@ impl Server {
         }
     }
 
-    /// Gives keys up, as if they had changed, until the table has the size it may have or the effort is spent.
+    /// Evicts keys from the tracking table, invalidating them as if they had changed, until it fits or the step budget
+    /// is spent.
     pub(super) fn trim_tracking(&mut self) {
         for _ in 0..TRIM_STEPS * (self.tracking.too_large + 1) {
             let Some(key) = self.tracking.keys.eviction_candidate() else { break };

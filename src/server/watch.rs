@@ -1,8 +1,10 @@
-//! WATCH: who wants to know that a key changed before EXEC.
+//! WATCH: tracks the clients whose EXEC must fail if a key changes.
 //!
-//! *Duty:* the table from keys to clients, and each client's own list. *Does not know:* transactions.
-//! *Invariant:* a client is in the table exactly for the keys in its own list. *Counterpart in C Redis:* the
-//! WATCH half of `multi.c`.
+//! Holds a table from keys to clients and a list of keys per client.
+//!
+//! Invariants: a client is in the table for exactly the keys in its own list.
+//!
+//! Counterpart in C Redis: the WATCH half of `multi.c`.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,10 +14,10 @@ use crate::base::millis::Millis;
 use crate::call::{ClientRef, DbId};
 
 type Key = (DbId, Box<[u8]>);
-/// Who watches a key, and whether it was overdue already when the watch began.
+/// The clients that watch a key, each with a flag that is true if the key was already expired at WATCH time.
 type Watchers = BTreeMap<ClientRef, bool>;
 
-/// Each step takes as long for the last of many keys as for the first, and for a key that many watch.
+/// The watched keys. Operations stay cheap even with many keys per client or many clients per key.
 #[derive(Default)]
 pub struct Watch {
     keys: BTreeMap<DbId, HashMap<Box<[u8]>, Watchers>>,
@@ -31,22 +33,22 @@ impl Watch {
         self.clients.len()
     }
 
-    /// Keys that somebody watches, each counted once.
+    /// Returns the number of distinct watched keys.
     pub fn key_count(&self) -> usize {
         self.keys.values().map(HashMap::len).sum()
     }
 
-    /// Keys that one client watches.
+    /// Returns the number of keys that a client watches.
     pub fn keys_of(&self, client: ClientRef) -> usize {
         self.clients.get(&client).map_or(0, Vec::len)
     }
 
-    /// The keys of one database that somebody watches.
+    /// Iterates over the watched keys of one database.
     pub fn keys_in(&self, db: DbId) -> impl Iterator<Item = &[u8]> {
         self.keys.get(&db).into_iter().flatten().map(|(key, _)| &**key)
     }
 
-    /// Bytes that a client's watched keys take, without their names.
+    /// Returns the memory used by a client's watched keys in bytes, excluding the key names.
     pub fn memory_of(&self, client: ClientRef) -> usize {
         let shared = size_of::<(Box<[u8]>, Watchers)>() + size_of::<(ClientRef, bool)>();
         self.clients.get(&client).map_or(0, |keys| keys.capacity() * size_of::<Key>() + keys.len() * shared)
@@ -54,7 +56,7 @@ impl Watch {
 
     fn add(&mut self, client: ClientRef, db: DbId, key: &[u8], expired: bool) {
         let watchers = self.keys.entry(db).or_default().entry(key.into()).or_default();
-        // Watched twice, it is as it was found the first time.
+        // If a key is watched twice, the state from the first WATCH applies.
         if watchers.contains_key(&client) {
             return;
         }
@@ -107,7 +109,7 @@ impl Server {
         entries.get(entries.hash(key), key).is_some_and(|e| e.is_expired(now))
     }
 
-    /// A watched key ran out after the watch began, and nobody has taken it out yet.
+    /// Returns true if one of the client's watched keys expired after WATCH and has not been deleted yet.
     pub fn watched_key_expired(&self, slot: usize) -> bool {
         let client_ref = self.clients[slot].reference(slot);
         let own = self.watch.clients.get(&client_ref).map(Vec::as_slice).unwrap_or_default();
@@ -116,10 +118,10 @@ impl Server {
         own.iter().any(|(db, key)| self.is_key_expired(*db, key, self.clock.now()) && !was_expired(*db, key))
     }
 
-    /// A key changed: whoever watches it cannot EXEC any more.
+    /// Marks the clients that watch a modified key, so that their EXEC fails.
     pub fn touch_watchers(&mut self, db: DbId, key: &[u8]) {
         let Some(watchers) = self.watch.watchers(db, key) else { return };
-        // A key that was gone for its deadline when the watch began and is deleted now has not changed.
+        // Deleting a key that was already expired at WATCH time does not count as a change.
         let is_there = self.key_exists(db, key);
         for (client_ref, _) in watchers.iter().filter(|(_, was_expired)| is_there || !**was_expired) {
             if let Some(client) = self.clients.find(*client_ref) {
@@ -128,8 +130,8 @@ impl Server {
         }
     }
 
-    /// Database `db` got other contents; what it had before is now in `before`. A watched key has changed unless it
-    /// was absent (or overdue from the start of the watch) and still is, absent or overdue.
+    /// Handles a swap that replaced the contents of `db`, whose old contents are now in `before`. A watched key counts
+    /// as changed unless it was absent (or expired at WATCH time) and is still absent or expired.
     pub(super) fn watched_keys_replaced(&mut self, db: DbId, before: DbId) {
         let keys: Vec<Box<[u8]>> = self.watch.keys_in(db).map(Box::from).collect();
         for key in keys {

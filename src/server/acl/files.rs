@@ -1,9 +1,11 @@
-//! Users in files: `user` lines, `aclfile`.
+//! Loading and saving ACL users: `user` directives and `aclfile`.
 //!
-//! *Duty:* the users of a start; ACL LOAD and SAVE; the `user` lines of CONFIG REWRITE. *Does not know:* what rules
-//! mean. *Invariants:* a file is believed as a whole or not at all; it is replaced as a whole or not at all. Users
-//! stand in the configuration or in a file of their own, never in both. *Counterpart in C Redis:*
-//! `ACLLoadUsersAtStartup`, `ACLLoadFromFile`, `ACLSaveToFile`, `rewriteConfigUserOption`.
+//! Covers loading at startup, ACL LOAD, ACL SAVE and the `user` lines written by CONFIG REWRITE.
+//!
+//! Invariants: an ACL file is loaded and replaced atomically. Users are defined either in the configuration or in an
+//! ACL file, never in both.
+//!
+//! Counterpart in C Redis: `ACLLoadUsersAtStartup`, `ACLLoadFromFile`, `ACLSaveToFile`, `rewriteConfigUserOption`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +19,7 @@ use crate::call::CmdError;
 use crate::server::Server;
 use crate::sys::files::rewrite_file;
 
-/// The permissions of a new file: there are hashes of passwords in it.
+/// Mode of a new ACL file. Owner-only, because the file contains password hashes.
 const NEW_FILE_MODE: u32 = 0o600;
 
 const ERR_USERS_AND_ACLFILE: &str = "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is \
@@ -29,7 +31,7 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        configuration file set) in order to store users in the Redis configuration.";
 
 impl Server {
-    /// At a start, before anybody can connect.
+    /// Loads the users at startup, before any client can connect.
     pub fn load_users(&mut self) -> Result<(), String> {
         if !self.config.aclfile.is_empty() && !self.config.user.is_empty() {
             return Err(ERR_USERS_AND_ACLFILE.to_owned());
@@ -58,7 +60,7 @@ impl Server {
         let shown = name.escape_ascii();
         let rules = merge_selectors(&words[1..])
             .map_err(|_| format!("Unmatched parenthesis in the selectors of the user named '{shown}'"))?;
-        // What a start has made of `default` counts for nothing if there is a line about it.
+        // A `user default` line discards the default user's initial settings.
         let mut user = User::new(name, grammar);
         if name == DEFAULT {
             user.apply(grammar, b"reset").map_err(|error| error.message().to_owned())?;
@@ -80,7 +82,8 @@ impl Server {
         Ok(())
     }
 
-    /// 7.0.15 warns of rules that allow a command with one first argument.
+    /// Logs a deprecation warning, as Redis 7.0 does, for rules that allow a command only with a specific first
+    /// argument.
     pub fn warn_of_first_args(&self, rule: &[u8]) {
         for offender in self.acl.commands.first_arg_rules(rule) {
             log::warn!(
@@ -91,7 +94,8 @@ impl Server {
         }
     }
 
-    /// Puts the users of the file in place of all there are, which are returned; or says what is wrong with it.
+    /// Replaces all users with those in the ACL file. Returns the previous users, or the error message if the file is
+    /// invalid.
     fn read_users(&mut self) -> Result<BTreeMap<UserId, User>, Vec<u8>> {
         let name = self.config.aclfile.clone();
         let text = std::fs::read(&name)
@@ -103,8 +107,8 @@ impl Server {
         Ok(self.acl.users.replace(users, fresh))
     }
 
-    /// ACL LOAD. As after ACL SETUSER and DELUSER, only those are closed whose user is gone or who listen to what it may
-    /// no longer hear.
+    /// Implements ACL LOAD. As with ACL SETUSER and DELUSER, a client is closed only if its user was deleted or it is
+    /// subscribed to a channel that the user can no longer access.
     pub fn load_acl_file(&mut self, current_slot: usize) -> Result<(), CmdError> {
         if self.config.aclfile.is_empty() {
             return Err(CmdError::Fixed(NO_FILE));
@@ -119,7 +123,7 @@ impl Server {
         Ok(())
     }
 
-    /// ACL SAVE.
+    /// Implements ACL SAVE.
     pub fn save_acl_file(&self) -> Result<(), CmdError> {
         if self.config.aclfile.is_empty() {
             return Err(CmdError::Fixed(NO_FILE));
@@ -135,7 +139,7 @@ impl Server {
         })
     }
 
-    /// The lines that a rewritten configuration has about users: all of them, or none if they have a file of their own.
+    /// Returns the `user` lines for CONFIG REWRITE: one per user, or none if an ACL file is configured.
     pub fn user_lines(&self) -> Vec<Vec<u8>> {
         if !self.config.aclfile.is_empty() {
             return Vec::new();

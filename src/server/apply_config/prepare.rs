@@ -1,9 +1,13 @@
-//! The parts of a new configuration that may be refused: by the kernel, by another process, by this release.
+//! The prepare phase of a configuration change: the steps that can fail.
 //!
-//! *Duty:* try each of them, and say why it cannot be. *Does not know:* which directives ask for it (`ATTEMPTS`).
-//! *Invariant:* an attempt sees the server and cannot change it. What it gets (sockets, an open folder, another score)
-//! is in the [`Step`] that puts it to use, and goes back if that is dropped instead. So a refusal has nothing to undo.
-//! *Counterpart in C Redis:* those `apply` functions of `config.c` that return 0.
+//! Each function acquires what a new setting needs, or reports why the kernel, another process or this build prevents
+//! it. `PREPARE_RULES` maps directives to these functions.
+//!
+//! Invariants: a prepare function can read the server but not modify it. Whatever it acquires (sockets, an open
+//! directory, a new OOM score) is held by the returned `PreparedChange` and is released if that is dropped uncommitted,
+//! so a failure needs no rollback.
+//!
+//! Counterpart in C Redis: the `apply` functions of `config.c` that can return 0.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -18,11 +22,11 @@ use crate::server::tls::Tls;
 use crate::server::{Server, startup};
 use crate::sys::{alloc, collate, fork, process};
 
-/// Puts to use what an attempt has got.
+/// A change that has been prepared and is ready to commit.
 pub struct PreparedChange {
-    /// Nothing can be refused any more when it is taken, so it has no answer.
+    /// Commits the change. Cannot fail.
     pub commit: Box<dyn FnOnce(&mut Server)>,
-    /// Sockets that it holds until then, which no child may keep.
+    /// Sockets held until the commit. A forked child must close them.
     pub sockets: Vec<RawFd>,
 }
 
@@ -32,16 +36,16 @@ impl PreparedChange {
     }
 }
 
-/// `wished` is the configuration that will be in force if nothing is refused; the attempt may bring its own directive
-/// into the form in which it is kept.
+/// A function that prepares one change. `new_config` takes effect if every step succeeds; the function may normalize
+/// its own directive there.
 pub type PrepareFn = fn(&Server, wished: &mut Config) -> Result<PreparedChange, String>;
 
-/// For what was only looked at.
+/// Returns an empty change, for checks that acquire nothing.
 fn nothing_to_do() -> PreparedChange {
     PreparedChange::new(|_| ())
 }
 
-/// Takes back what was done to the process, unless the change is kept.
+/// A guard that undoes a change to the process on drop, unless `keep` is called.
 struct UndoGuard<F: FnMut()>(Option<F>);
 
 impl<F: FnMut()> UndoGuard<F> {
@@ -58,8 +62,8 @@ impl<F: FnMut()> Drop for UndoGuard<F> {
     }
 }
 
-/// The limit of open files is only ever raised. If something else is refused it stays: more files may be opened than
-/// anybody wants to.
+/// Raises the open file limit to fit `maxclients`. The limit is never lowered, not even if a later step fails, because
+/// a higher limit is harmless.
 pub fn file_limit(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let files = new_config.maxclients as u64 + startup::RESERVED_FDS;
     let limit = process::adjust_nofile_limit(files).map_err(|e| e.to_string())?;
@@ -72,13 +76,13 @@ pub fn file_limit(_: &Server, new_config: &mut Config) -> Result<PreparedChange,
     ))
 }
 
-/// The folder is opened now and entered later, which needs no more than that it is open.
+/// Opens the new working directory, so that the commit only has to call `fchdir`.
 pub fn working_dir(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     if new_config.dir.is_empty() {
-        // As chdir says; joined with a dot it would be where we are.
+        // Fail as `chdir` does. Joined with ".", an empty path would resolve to the current directory.
         return Err(reason(&io::Error::from_raw_os_error(libc::ENOENT)));
     }
-    // To find the dot in a folder takes the permission that entering it takes.
+    // Resolving "." in a directory requires the same permission as entering it.
     let path = Path::new(&new_config.dir).join(".");
     let open = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&path);
     let dir: File = open.map_err(|error| reason(&error))?;
@@ -86,13 +90,14 @@ pub fn working_dir(_: &Server, new_config: &mut Config) -> Result<PreparedChange
     new_config.dir = absolute.to_string_lossy().into_owned();
     Ok(PreparedChange::new(move |srv| {
         if let Err(error) = nix::unistd::fchdir(&dir) {
-            log::error!("Entering {} failed: {}", srv.config.dir, reason(&error.into()));
+            log::error!("Failed to change the working directory to {}: {}", srv.config.dir, reason(&error.into()));
         }
         srv.aof_dir_changed();
     }))
 }
 
-/// The environment may name a locale that is not installed, which is no mistake of who leaves the choice to it.
+/// Validates `locale-collate`. An empty value selects the environment's locale and is accepted even if that locale is
+/// not installed.
 pub fn locale(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let name = new_config.locale_collate.clone();
     if !name.is_empty() && !collate::is_known(&name) {
@@ -103,7 +108,7 @@ pub fn locale(_: &Server, new_config: &mut Config) -> Result<PreparedChange, Str
     }))
 }
 
-/// Each line of the log opens the file anew, so opening it once more changes nothing.
+/// Checks that the log file can be opened. This has no side effect, because the logger reopens the file for every line.
 pub fn log_file(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     if !new_config.logfile.is_empty() {
         let open = OpenOptions::new().append(true).create(true).mode(0o644).open(&new_config.logfile);
@@ -116,7 +121,7 @@ pub fn log_file(_: &Server, new_config: &mut Config) -> Result<PreparedChange, S
     }))
 }
 
-/// Certificates, keys and what else TLS needs. Connections that there are go on as they began.
+/// Loads the TLS certificates, keys and settings. Existing connections keep their old settings.
 pub fn certificates(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let tls = Tls::read(new_config).map_err(|reason| {
         log::warn!("Failed to configure TLS: {reason}");
@@ -126,8 +131,8 @@ pub fn certificates(_: &Server, new_config: &mut Config) -> Result<PreparedChang
     Ok(PreparedChange::new(move |srv| srv.tls = tls))
 }
 
-/// Sockets for `bind`, `port` and `tls-port`, beside those that there are. On the same port these make room for as long as the
-/// attempt lasts.
+/// Opens new sockets for `bind`, `port` and `tls-port` while keeping the existing ones. Existing listeners on the same
+/// port are suspended until the change is committed or dropped.
 pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let old = || srv.event_loop.listeners.iter().map(|(listener, _)| listener);
     let conflicting = old().filter(|listener| {
@@ -145,7 +150,7 @@ pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, 
         "Unable to listen on this port. Check server logs.".to_owned()
     })?;
     let sockets = suspended.descriptors().chain(fresh.iter().map(Listener::fd)).collect();
-    // In this order a refusal elsewhere closes the new sockets before the old ones come back.
+    // Drop order matters: if another step fails, the new sockets must close before the old ones resume listening.
     let held = (fresh, suspended);
     let commit = move |srv: &mut Server| {
         let (fresh, suspended) = held;
@@ -155,8 +160,8 @@ pub fn sockets(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, 
     Ok(PreparedChange { commit: Box::new(commit), sockets })
 }
 
-/// Puts `fresh` in the place of all TCP listeners. Each listener is registered anew, as its index may be another; that
-/// also brings back an event that had been reported under the old one.
+/// Replaces all TCP listeners with `fresh`. Every listener is re-registered because its index may change.
+/// Re-registering also reports again any event that was pending under the old index.
 fn install_tcp(srv: &mut Server, fresh: Vec<Listener>) {
     let mut kept = fresh;
     for (mut listener, token) in std::mem::take(&mut srv.event_loop.listeners) {
@@ -172,12 +177,12 @@ fn install_tcp(srv: &mut Server, fresh: Vec<Listener>) {
     }
 }
 
-/// Which of `oom-score-adj-values` is for what.
+/// Indexes into `oom-score-adj-values`.
 const OOM_MASTER: usize = 0;
 const OOM_REPLICA: usize = 1;
 pub const OOM_CHILD: usize = 2;
 
-/// By the directives and by the role.
+/// Sets the process's `oom_score_adj` according to the configuration and the replication role.
 pub fn oom_score(srv: &Server, new_config: &Config) -> Result<PreparedChange, String> {
     let is_on = new_config.oom_score_adj != OomScoreAdj::No;
     let was = srv.identity.oom_score_before;
@@ -212,17 +217,17 @@ fn score_of(config: &Config, before: i32, class: usize) -> i32 {
 }
 
 impl Server {
-    /// What the kernel is to be told of a process of ours, while `oom-score-adj` is on.
+    /// Returns the `oom_score_adj` value for a process of the given class, for use while `oom-score-adj` is enabled.
     pub fn oom_score(&self, class: usize) -> i32 {
         score_of(&self.config, self.identity.oom_score_before.unwrap_or(0), class)
     }
 }
 
-/// A thread of the allocator's own gives pages back, or none.
+/// Starts or stops the allocator's background thread, which returns unused pages to the kernel.
 pub fn allocator_thread(srv: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     let before = srv.config.jemalloc_bg_thread;
     if !alloc::set_background_purge(new_config.jemalloc_bg_thread) {
-        return Err("The allocator refuses".to_owned());
+        return Err("The allocator rejected the background thread setting".to_owned());
     }
     let undo = UndoGuard(Some(move || {
         alloc::set_background_purge(before);

@@ -1,21 +1,22 @@
-//! [`Queue`]: who waits for one key, in the order in which they came.
+//! The FIFO queue of clients blocked on one key.
 //!
-//! *Duty:* find and drop a waiter without a look at the others: a list of jobs may have thousands. *Does not know:* the key.
-//! *Invariant:* tickets ascend.
+//! A waiter is found by binary search on its ticket, because a job queue may have thousands of waiters.
+//!
+//! Invariants: tickets are in ascending order.
 
 use std::collections::VecDeque;
 
 use crate::call::{ClientRef, WaitFor};
 
-/// The number of a wait: a later one has a higher one.
+/// The sequence number of a blocking operation. Later operations have higher numbers.
 pub type Ticket = u64;
 
 #[derive(Default)]
 pub struct Queue {
     waiters: VecDeque<(Ticket, ClientRef)>,
-    /// Waits that end when the key goes.
+    /// Number of XREADGROUP waiters, which must be unblocked when the key is deleted.
     for_groups: usize,
-    /// The key is among those that are to be served.
+    /// True if the key is already in the list of ready keys.
     pub is_ready: bool,
 }
 
@@ -24,7 +25,7 @@ impl Queue {
         self.waiters.is_empty()
     }
 
-    /// Whether it concerns somebody that the key is not there.
+    /// Returns true if any waiter must be unblocked when the key does not exist.
     pub fn unblocks_on_nokey(&self) -> bool {
         self.for_groups > 0
     }
@@ -33,7 +34,7 @@ impl Queue {
         self.waiters.iter().map(|(_, client_ref)| *client_ref)
     }
 
-    /// `false`: this wait is here already, as it names the key twice.
+    /// Appends a waiter. Returns false if it is already queued because its command names the key twice.
     pub fn join(&mut self, ticket: Ticket, client_ref: ClientRef, wait_for: WaitFor) -> bool {
         let is_new = self.waiters.back().is_none_or(|(last, _)| *last != ticket);
         if is_new {
@@ -50,7 +51,7 @@ impl Queue {
         }
     }
 
-    /// The first wait with this ticket or a higher one.
+    /// Returns the first waiter whose ticket is at least `ticket`.
     pub fn first_from(&self, ticket: Ticket) -> Option<(Ticket, ClientRef)> {
         self.waiters.get(self.waiters.partition_point(|(own, _)| *own < ticket)).copied()
     }

@@ -1,29 +1,30 @@
-//! [`Buffers`]: what all connections read to, parse with and answer from.
+//! Buffers shared by all connections.
 //!
-//! *Duty:* the read buffer, the [`BatchScratch`], a pool of reply buffers. *Does not know:* connections. *Invariant:* what a
-//! function takes out it gives back.
+//! Holds the read buffer, the `BatchScratch` and a pool of reply buffers.
+//!
+//! Invariants: a function that takes a buffer out puts it back.
 
 use crate::call::Effects;
 use crate::resp::{Batch, ReplyBuf};
 use crate::server::prefetch::Prefetcher;
 
-/// Bytes read from one connection in one go, before others get their turn.
+/// Maximum bytes read from one connection before other clients are served.
 pub(super) const READ_SIZE: usize = 64 * 1024;
 /// Reply buffers larger than this are not kept for reuse.
 const POOLED_REPLY_MAX: usize = 32 * 1024;
 const POOLED_REPLIES: usize = 128;
 
-/// Buffers that pass from connection to connection.
+/// Buffers that are reused across connections.
 pub struct Buffers {
     pub(super) read: Vec<u8>,
-    /// Boxed, so that it is taken and given back by its address; `None` while it is out.
+    /// Boxed so that taking and returning it moves only a pointer. `None` while in use.
     pub(in crate::server) scratch: Option<Box<BatchScratch>>,
     pub(super) replies: Vec<Vec<u8>>,
-    /// DEBUG REPLYBUFFER RESIZING 0: none goes to the pool.
+    /// Set by `DEBUG REPLYBUFFER RESIZING 0`: clients keep their reply buffers instead of returning them to the pool.
     pub pooling_disabled: bool,
 }
 
-/// What requests are worked on with, whoever sent them.
+/// Scratch space for processing a batch of requests, shared by all clients.
 #[derive(Default)]
 pub struct BatchScratch {
     pub batch: Batch,

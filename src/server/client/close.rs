@@ -1,24 +1,26 @@
-//! The end of a connection.
+//! Closing and freeing clients.
 //!
-//! *Duty:* take a connection out of everything that knows it, at once, and free its slot at the end of the turn.
-//! *Does not know:* who has to go, and why. *Invariants:* a connection that was ended takes part in nothing from then on
-//! (it waits for no key, hears no message); one whose request is being dealt with stays until it has been.
-//! *Counterpart in C Redis:* `freeClient`, `freeClientAsync`, `freeClientsInAsyncFreeQueue`.
+//! Closing detaches a client from all subsystems immediately. Its slot is freed at the end of the event loop iteration.
+//!
+//! Invariants: a closed client is not blocked on any key and receives no messages. A client is not freed while one of
+//! its requests is running.
+//!
+//! Counterpart in C Redis: `freeClient`, `freeClientAsync`, `freeClientsInAsyncFreeQueue`.
 
 use super::Flags;
 use crate::net::Stream;
 use crate::server::Server;
 
 impl Server {
-    /// Ends a connection other than the one whose command runs. Its peer hears of it before whoever asked for it does,
-    /// so that what is asked there next shows it.
+    /// Closes a client other than the current one. The socket is shut down immediately, so the peer sees the disconnect
+    /// before the current client gets its reply.
     pub fn kill_client(&mut self, slot: usize) {
         self.clients[slot].stream.shutdown();
         self.unlink_client(slot);
         self.clients.close_asap(slot);
     }
 
-    /// Takes a connection out of everything that knows it.
+    /// Removes a client from every subsystem that refers to it.
     pub fn unlink_client(&mut self, slot: usize) {
         self.drop_blocked(slot);
         self.drop_postponed(slot);
@@ -32,7 +34,7 @@ impl Server {
         self.unwatch(slot);
     }
 
-    /// Frees the clients whose time has come. One whose request is being dealt with stays until it has been.
+    /// Frees the clients that are scheduled for closing, except those with a request in progress.
     pub fn free_closing(&mut self) {
         for slot in self.clients.take_closing() {
             match self.clients[slot as usize].executing {
@@ -42,8 +44,8 @@ impl Server {
         }
     }
 
-    /// While a unit is open no client is freed. But a descriptor that nobody uses may be the last one that the next
-    /// connection, which is to end a slow script, could have had.
+    /// Closes the sockets of closing clients without freeing the clients, which is not allowed during an execution
+    /// unit. This releases file descriptors that a new connection may need in order to kill a slow script.
     pub(in crate::server) fn disconnect_closing(&mut self) {
         for at in 0..self.clients.closing().len() {
             let slot = self.clients.closing()[at] as usize;
@@ -51,7 +53,7 @@ impl Server {
         }
     }
 
-    /// Closes the connection of a client that stays for a while without one.
+    /// Closes a client's socket but keeps the client allocated.
     fn disconnect(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         if !client.executing && !client.stream.is_null() {
@@ -60,7 +62,7 @@ impl Server {
         }
     }
 
-    /// Takes a connection out of everything that knows it, and closes it.
+    /// Unlinks a client from all subsystems, closes its socket and frees its slot.
     fn free_client(&mut self, slot: usize) {
         self.unlink_client(slot);
         self.disconnect(slot);

@@ -1,38 +1,41 @@
-//! What is done for each client about once a second.
+//! Periodic per-client maintenance, about once per second for each client.
 //!
-//! *Duty:* give back input buffers that became too large, read what the kernel has gathered of a slow sender, count
-//! memory, note the largest buffers for INFO, and find output that has been over its soft limit for too long with nothing
-//! new to add to it.
-//! *Does not know:* idle clients (`cron.rs` closes them). *Invariant:* one call looks after a share of the clients that
-//! depends on `hz`, and after five at least. *Counterpart in C Redis:* `clientsCron`.
+//! Shrinks oversized input buffers, reads data that the kernel has accumulated from slow senders, updates memory
+//! accounting, records buffer peaks for INFO, and enforces the soft output limit on clients that get no new output.
+//! Idle clients are closed by `server/cron.rs`.
+//!
+//! Invariants: each call visits a share of the clients that depends on `hz`, and at least five.
+//!
+//! Counterpart in C Redis: `clientsCron`.
 
 use super::input::KEPT_INPUT_MIN;
 use super::{Client, Flags};
 use crate::server::Server;
 
-/// Seconds that "recent" means in INFO's `client_recent_max_*`.
+/// Length of the window for INFO's `client_recent_max_*` fields, in seconds.
 const RECENT_SECONDS: usize = 8;
-/// Clients that one call looks after at least.
+/// Minimum number of clients visited per call.
 const MIN_CLIENTS_PER_CALL: usize = 5;
-/// Silence after which a client keeps no room for input, in ms.
+/// Idle time in milliseconds after which a client's spare input capacity is freed.
 const IDLE_MS: u64 = 2000;
-/// Who is to be closed behind its last replies and takes none of them for so long is closed without, in ms.
+/// How long a `CLOSE_AFTER_REPLY` client may go without reading its replies before it is closed anyway, in
+/// milliseconds.
 const LINGER_MS: u64 = 30_000;
-/// Room that is not worth giving back.
+/// Spare capacity up to this size is not worth freeing.
 const SPARE_CAPACITY_MIN: usize = 4096;
-/// What a client that is not idle keeps.
+/// Input capacity that an active client keeps.
 const ACTIVE_CAPACITY: usize = 16 * 1024;
 
 #[derive(Default)]
 pub struct ClientsCron {
     cursor: usize,
-    /// The largest input and output of each of the last seconds.
+    /// Peak input and output buffer sizes for each of the last few seconds.
     peaks: [(usize, usize); RECENT_SECONDS],
     pub next_warning_ms: u64,
 }
 
 impl ClientsCron {
-    /// The largest input buffer and the largest output of late.
+    /// Returns the largest input and output buffer sizes seen in the last `RECENT_SECONDS`.
     pub fn recent_peaks(&self) -> (usize, usize) {
         self.peaks.iter().fold((0, 0), |(i, o), peak| (i.max(peak.0), o.max(peak.1)))
     }
@@ -49,7 +52,7 @@ impl Server {
             let Some(slot) = self.next_client_for_cron() else { return };
             let client = &mut self.clients[slot];
             if client.flags.has(Flags::CLOSE_AFTER_REPLY) && now_ms.saturating_sub(client.last_seen_ms) > LINGER_MS {
-                log::debug!("Client takes no more of its last replies: {}", self.describe(slot));
+                log::debug!("Closing client that is not reading its final replies: {}", self.describe(slot));
                 self.kill_client(slot);
                 continue;
             }
@@ -79,7 +82,7 @@ impl Server {
 }
 
 impl Client {
-    /// Gives back room for input that was not needed of late.
+    /// Frees input capacity that was not needed recently.
     fn shrink_input(&mut self, now_ms: u64) {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         let peak = (self.input_peak as usize).max(len);
@@ -87,7 +90,7 @@ impl Client {
         if capacity - len <= SPARE_CAPACITY_MIN {
             return;
         }
-        // Room for a large argument that is on its way.
+        // Keep capacity that is reserved for a big argument still being received.
         let is_awaited = self.partial.as_ref().is_some_and(|partial| partial.required_len() >= capacity);
         if now_ms.saturating_sub(self.last_seen_ms) > IDLE_MS {
             self.input.shrink_to(len);

@@ -1,41 +1,41 @@
-//! [`Flags`]: what is known of a connection in one bit each.
+//! Client state flags.
 
-/// A connection's state, as bits.
+/// Bit flags that describe a client's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(pub u64);
 
 impl Flags {
     pub const AUTHENTICATED: Flags = Flags(1 << 0);
-    /// Its user may not do everything: each command is checked.
+    /// The client's user has ACL restrictions, so every command is checked.
     pub const RESTRICTED: Flags = Flags(1 << 1);
-    /// Stands for the master of this replica: what it says is done, and never answered.
+    /// The link to this replica's master. Its commands are always executed and get no reply.
     pub const MASTER: Flags = Flags(1 << 2);
-    /// Follows this server: it is owed a data set, then the stream, and nothing else.
+    /// A replica of this server. It is sent only the snapshot and then the replication stream.
     pub const REPLICA: Flags = Flags(1 << 3);
-    /// Sees every call of the others (MONITOR).
+    /// Receives every command that other clients run (MONITOR).
     pub const MONITOR: Flags = Flags(1 << 4);
 
-    /// It waits, for whatever it may be: nothing that it sends is dealt with.
+    /// The client is blocked for any reason, and its input is not processed.
     pub const BLOCKED: Flags = Flags(1 << 5);
-    /// Its command waits for the end of a pause; `BLOCKED` is set too.
+    /// The client's command is postponed until a pause ends. `BLOCKED` is also set.
     pub const POSTPONED: Flags = Flags(1 << 6);
-    /// To be freed in this turn's `before_sleep`.
+    /// To be freed by `before_sleep` in this event loop iteration.
     pub const CLOSE_ASAP: Flags = Flags(1 << 7);
     /// To be freed when its replies have been written.
     pub const CLOSE_AFTER_REPLY: Flags = Flags(1 << 8);
 
-    /// Listed among those with replies to write.
+    /// The client is in the queue of pending writes.
     pub const WRITE_PENDING: Flags = Flags(1 << 9);
-    /// The kernel had no room; readiness will tell.
+    /// The socket's send buffer is full. Writing resumes on the next writable event.
     pub const WRITE_BLOCKED: Flags = Flags(1 << 10);
-    /// Listed among those whose socket may hold more.
+    /// The client is in the queue of pending reads, because its socket may have more data.
     pub const READ_PENDING: Flags = Flags(1 << 11);
 
     /// Inside MULTI.
     pub const MULTI: Flags = Flags(1 << 12);
     /// Watches at least one key.
     pub const WATCHING: Flags = Flags(1 << 13);
-    /// A watched key was touched.
+    /// A watched key was modified.
     pub const DIRTY_CAS: Flags = Flags(1 << 14);
     /// A command could not be queued.
     pub const DIRTY_EXEC: Flags = Flags(1 << 15);
@@ -44,16 +44,16 @@ impl Flags {
     pub const REPLY_OFF: Flags = Flags(1 << 16);
     /// CLIENT REPLY SKIP was just called: the next command gets no reply.
     pub const REPLY_SKIP_NEXT: Flags = Flags(1 << 17);
-    /// The command that runs gets no reply.
+    /// The current command gets no reply.
     pub const REPLY_SKIP: Flags = Flags(1 << 18);
 
     /// Has at least one subscription.
     pub const SUBSCRIBED: Flags = Flags(1 << 19);
-    /// Understands being sent from a replica to its master (CLIENT CAPA redirect).
+    /// The client accepts REDIRECT errors that point from a replica to its master (CLIENT CAPA redirect).
     pub const CAPA_REDIRECT: Flags = Flags(1 << 20);
-    /// ASKING was just called: the next command may be about a slot that comes here.
+    /// ASKING was just called: the next command may access a slot that is being imported.
     pub const ASKING: Flags = Flags(1 << 21);
-    /// READONLY: it takes what a replica has.
+    /// READONLY was called: the client accepts reads from a replica.
     pub const READONLY: Flags = Flags(1 << 22);
 
     /// CLIENT TRACKING ON, and its options.
@@ -62,16 +62,16 @@ impl Flags {
     pub const TRACKING_OPTIN: Flags = Flags(1 << 25);
     pub const TRACKING_OPTOUT: Flags = Flags(1 << 26);
     pub const TRACKING_NOLOOP: Flags = Flags(1 << 27);
-    /// CLIENT CACHING was just called: it is about the next command.
+    /// CLIENT CACHING was just called and applies to the next command.
     pub const TRACKING_CACHING: Flags = Flags(1 << 28);
-    /// The connection that was to get the messages is gone.
+    /// The REDIRECT target for invalidation messages has disconnected.
     pub const TRACKING_BROKEN: Flags = Flags(1 << 29);
 
     pub const NO_TOUCH: Flags = Flags(1 << 30);
     pub const NO_EVICT: Flags = Flags(1 << 31);
     pub const UNIX_SOCKET: Flags = Flags(1 << 32);
 
-    /// Any of these sends a command through all gates.
+    /// Flags that disable the fast path, so that each command goes through all pre-execution checks.
     pub const SLOW_PATH: Flags = Flags(
         Flags::MULTI.0
             | Flags::SUBSCRIBED.0
@@ -85,7 +85,7 @@ impl Flags {
             | Flags::CAPA_REDIRECT.0
             | Flags::ASKING.0,
     );
-    /// Any of these ends the processing of a pipeline.
+    /// Flags that stop the processing of a pipeline.
     pub const STOPPED: Flags = Flags(Flags::BLOCKED.0 | Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0);
 
     #[inline]

@@ -1,11 +1,10 @@
-//! The way of a connection's bytes to commands.
+//! Reading client input and turning it into commands.
 //!
-//! *Duty:* read what has arrived, have it parsed and dispatched, keep what is left over, see the end. *Does not know:*
-//! how replies leave. *Counterpart in C Redis:* `readQueryFromClient`, `processInputBuffer`.
+//! Input is parsed in place in the shared read buffer. Only a trailing incomplete command is moved to the client's own
+//! buffer; if short, it is copied back in front of the next read. A big argument is read directly into the client's
+//! buffer and gets that buffer to itself (`BigArgs`). This module also handles EOF and read errors.
 //!
-//! Bytes are parsed where the kernel put them, in the buffer that all connections share. Only the rest of a command that
-//! is not whole yet moves to a buffer of the connection's own, and back in front of the next bytes if it is short; a large
-//! bulk is read straight into that, and has it for itself ([`Apart`]).
+//! Counterpart in C Redis: `readQueryFromClient`, `processInputBuffer`.
 
 use super::buffers::READ_SIZE;
 use super::{BatchScratch, Client, Flags};
@@ -21,37 +20,39 @@ use crate::server::dispatch;
 use crate::server::event_loop::Ready;
 use crate::server::prefetch::{Prefetched, Prefetcher};
 
-/// Bytes read first from a connection that has its own buffer for large commands: they must be copied there.
+/// Size of the first read for a client that has a buffer for big commands. Kept small because these bytes must be
+/// copied into that buffer.
 const BIG_HEAD_READ: usize = 2 * 1024;
-/// A bulk of this length is read straight into the connection's own buffer, to its last byte: were its end to come with
-/// the next commands, that buffer would have to grow for them.
+/// Minimum length of a bulk string that is read directly into the client's own buffer. The read stops at its last byte,
+/// so that the buffer does not have to grow for the following commands.
 const BIG_BULK: usize = 32 * 1024;
-/// Bytes of such a bulk that one event reads: so many keep others waiting for half a millisecond. With a limit to the
-/// memory of clients all that has come is read, so that it is counted before the next command of anybody runs.
+/// Maximum bytes of a big argument read per event; this delays other clients by about 0.5 ms. With `maxmemory-clients`
+/// the larger limit applies, so that everything that has arrived is accounted for before the next command runs.
 const BIG_READ: usize = 1 << 20;
 const BIG_READ_WITH_LIMIT: usize = 4 << 20;
-/// Commands with such bulks are read one behind the other until so many bytes have come, and are answered together: a
-/// turn and a write for each would be much of what they cost.
+/// Consecutive commands with big arguments are read up to this many bytes and answered together. One event loop
+/// iteration and one write per command would be a large part of their cost.
 const BIG_BATCH_INPUT_MAX: u64 = 384 * 1024;
-/// But no more replies than this wait for that: they would count against a limit that the client keeps.
+/// Maximum bytes of replies held back during such a batch, so that batching does not push a client over its output
+/// limit.
 const BIG_BATCH_OUTPUT_MAX: usize = 1024;
-/// Who has sent so much of an argument is believed that the rest will come.
+/// Once the input buffer reaches this size, the argument's declared length is trusted and allocated in full.
 const PREALLOC_THRESHOLD: usize = 1 << 20;
-/// A connection's own buffer up to this size is kept for the next large command, until the connection is looked after.
+/// A client's input buffer up to this size is kept for the next big command, until `clients_cron` shrinks it.
 const KEPT_INPUT_MAX: usize = 1 << 20;
 pub(super) const KEPT_INPUT_MIN: usize = 32 * 1024;
 
 impl Client {
-    /// Makes room for `more` bytes of input: as much as there is already, or what the argument that is being read wants.
-    /// That counts for `maxmemory`, used or not.
+    /// Reserves space for `more` bytes of input, by doubling the buffer or sizing it for the argument being read.
+    /// Unused capacity counts toward `maxmemory`.
     fn reserve_input(&mut self, more: usize) {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         let needed = len + more;
         if needed > capacity {
             let doubled = needed.max(2 * capacity);
-            // Each time the bytes may be copied, which holds others: so a large argument gets all its room at once, and
-            // from its beginning if the client has sent such a one of late. One of many does not, or each would copy all
-            // before it.
+            // Each reallocation may copy the buffer and stall other clients, so a big argument gets its full size in
+            // one step, right from the start if the client recently sent a similar one. This does not apply to one of
+            // many arguments, since each would copy all the earlier ones.
             let partial = self.partial.as_ref().filter(|partial| partial.bulk_len() >= partial.required_len() / 2);
             let wanted = partial.map_or(0, |partial| partial.capacity_hint());
             let is_near = capacity >= PREALLOC_THRESHOLD || wanted / 2 <= doubled.max(self.input_peak as usize);
@@ -60,28 +61,31 @@ impl Client {
         }
     }
 
-    /// Bytes that must come before a half command gets on.
+    /// Returns the number of bytes still needed before parsing of the incomplete command can continue.
     fn bytes_needed(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.required_len().saturating_sub(self.input.len()))
     }
 
-    /// The most that the next read to the shared buffer should bring.
+    /// Returns the maximum size of the next read into the shared buffer.
     #[inline]
     fn next_read_limit(&self) -> usize {
         let (len, capacity) = (self.input.len(), self.input.capacity());
         match len {
-            // A large bulk is read up to its end, and leaves nothing over; a long row of smaller commands does.
+            // A big argument is read exactly to its end and leaves no leftover input, unlike a long pipeline of small
+            // commands.
             0 if capacity >= KEPT_INPUT_MIN => BIG_HEAD_READ,
-            // Options follow, or a key and the next large bulk.
+            // A big argument is followed by options, or by a key and the next big argument.
             1.. if self.partial.as_ref().is_some_and(|partial| partial.ends_with_big_arg()) => BIG_HEAD_READ,
-            // A master's stream stays in one buffer. Options behind a large bulk have room there; commands have none.
+            // The replication stream stays in one buffer, which has spare room for options after a big argument but not
+            // for more commands.
             BIG_BULK.. if (1..=TRAILING_CAPACITY).contains(&(capacity - len)) => capacity - len,
             _ => usize::MAX,
         }
     }
 
-    /// How many bytes that were left over go in front of those that are read next: all if they are few, else none. Who
-    /// sends a row of commands leaves half of one each time, and all that comes would be copied behind that.
+    /// Returns how many leftover bytes to copy in front of the next read: all of them if they are few, otherwise none.
+    /// A pipelining client leaves a partial command after each read, and without this all new input would be copied
+    /// after it.
     #[inline]
     fn leftover_to_prepend(&self, room: usize) -> usize {
         let is_short = (1..=room / 4).contains(&self.input.len())
@@ -93,13 +97,13 @@ impl Client {
     /// Keeps the buffer of a finished command's big argument, because the next one is likely to be as long.
     #[cold]
     fn reuse_buffer(&mut self, big_args: BigArgs) {
-        // The caller holds the buffer of the request, and moves the rest of it here.
+        // The caller holds the request's buffer and moves the remaining input here.
         debug_assert!(self.input.is_empty());
         self.input = big_args.into_first().filter(|spare| spare.capacity() <= KEPT_INPUT_MAX).unwrap_or_default();
         self.input.clear();
     }
 
-    /// Adds bytes that cannot be dealt with yet.
+    /// Buffers input that cannot be processed yet.
     fn keep_input(&mut self, bytes: &[u8]) {
         self.reserve_input(bytes.len());
         copy::append(&mut self.input, bytes);
@@ -108,7 +112,7 @@ impl Client {
 }
 
 impl Server {
-    /// A connection's socket is ready.
+    /// Handles a readiness event on a client's socket.
     pub fn client_ready(&mut self, slot: usize, ready: Ready) {
         let Some(client) = self.clients.get_mut(slot) else {
             return;
@@ -120,14 +124,15 @@ impl Server {
         if ready.drain {
             self.clients[slot].stream.drain();
         }
-        // What is left of our part of a handshake is written by reading.
+        // Pending TLS handshake output is flushed by the read path.
         let resume_handshake = ready.writable && self.clients[slot].stream.is_handshaking();
         if ready.readable || ready.drain || resume_handshake {
             self.read_client(slot);
         }
     }
 
-    /// Reads and runs what is whole. A connection that may have more is put at the end of the queue.
+    /// Reads from a client and runs its complete commands. A client that may have more input goes to the back of the
+    /// read queue.
     pub fn read_client(&mut self, slot: usize) {
         let Some(before) = self.clients.get(slot).map(|client| client.received) else {
             return;
@@ -140,13 +145,14 @@ impl Server {
         }
     }
 
-    /// `true`: a large bulk was read, and it is for the caller to come back for more.
+    /// Performs one read. Returns true if it read part of a big argument and the caller should read again.
     fn read_once(&mut self, slot: usize) -> bool {
         let client = &self.clients[slot];
         if client.flags.has(Flags(Flags::CLOSE_ASAP.0 | Flags::CLOSE_AFTER_REPLY.0)) {
             return false;
         }
-        // What it sends comes after what it has asked for. And a master waits when too much lies here that cannot run yet.
+        // Defer the read while an earlier request of this client is running, or if this is the master link and too much
+        // of its input is waiting for an execution unit to end.
         let is_full =
             client.flags.has(Flags::MASTER) && client.input.len() as u64 > self.config.client_query_buffer_limit;
         if client.executing || is_full && self.between_units().is_none() {
@@ -164,7 +170,7 @@ impl Server {
         let mut got = client.stream.read(&mut buffer[leftover..room]);
         self.stats.reads_processed += 1;
         if in_handshake && !self.clients[slot].stream.is_handshaking() && !self.on_tls_handshake_complete(slot) {
-            // What it said does not count.
+            // The client was rejected after the TLS handshake, so discard what it sent.
             got = Ok(IoStatus::WouldBlock);
         }
         let client = &mut self.clients[slot];
@@ -179,18 +185,19 @@ impl Server {
                 }
                 self.consume(slot, &mut buffer[..leftover + n]);
                 if n == BIG_HEAD_READ && self.clients[slot].input.is_empty() {
-                    // A row of small commands that happens to end with the read: the buffer for large ones can go.
+                    // The read ended exactly at a boundary between small commands, so free the buffer kept for big
+                    // ones.
                     self.clients[slot].input = Vec::new();
                 }
-                // A short read may have opened a closed TCP window: the rest of a large bulk is there at once. But a
-                // mere promise of one reserves nothing.
+                // A short read may have reopened the TCP window, making the rest of a big argument available
+                // immediately. A declared length alone does not reserve memory.
                 if (more || n >= BIG_BULK) && self.wants_big_read(slot) {
                     read_more = self.read_big_arg(slot);
                 } else if more {
                     self.clients.schedule_read(slot);
                 }
             }
-            // A handshake that has to wait for its turn.
+            // The TLS handshake was deferred to a later iteration.
             Ok(IoStatus::WouldBlock) if client.stream.may_have_more() => self.clients.schedule_read(slot),
             Ok(IoStatus::WouldBlock) => {}
             Ok(IoStatus::Closed) => self.handle_eof(slot),
@@ -200,8 +207,8 @@ impl Server {
         read_more
     }
 
-    /// What a master has said before its connection ended is run first: nobody else may have it. While a unit is open that
-    /// must wait, and so must the end, which is read once more.
+    /// Runs the master's buffered commands before its disconnect is handled, because no other node may have them.
+    /// Returns true if an execution unit is running; the commands and the disconnect are then deferred to a later read.
     fn drain_master_input(&mut self, slot: usize) -> bool {
         let client = &self.clients[slot];
         if !client.flags.has(Flags::MASTER) || client.input.is_empty() || client.flags.has(Flags::STOPPED) {
@@ -215,8 +222,8 @@ impl Server {
         false
     }
 
-    /// The peer has closed its half. It waits for nothing more and gets no message; what it asked for before is
-    /// answered, as somebody may be listening still.
+    /// Handles EOF. The client stops blocking and receives no more messages, but pending replies are still sent because
+    /// the peer may have closed only its write side.
     fn handle_eof(&mut self, slot: usize) {
         if self.drain_master_input(slot) {
             return;
@@ -245,7 +252,7 @@ impl Server {
         self.clients.close_asap(slot);
     }
 
-    /// Takes bytes that have arrived: joins them to those that were left over, if any, and runs what is whole.
+    /// Appends newly read bytes to any leftover input and runs the complete commands.
     fn consume(&mut self, slot: usize, fresh: &mut [u8]) {
         let now_ms = self.clock.mono_us() / 1000;
         let client = &mut self.clients[slot];
@@ -268,15 +275,16 @@ impl Server {
         self.check_input_limit(slot);
     }
 
-    /// Some of a large bulk is missing, and nothing stands in the way of reading on.
+    /// Returns true if part of a big argument is still missing and the client may continue reading.
     fn wants_big_read(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
         let is_large = client.partial.as_ref().is_some_and(|partial| partial.bulk_len() >= BIG_BULK);
         is_large && client.bytes_needed() > 0 && !client.flags.has(Flags::STOPPED)
     }
 
-    /// Reads of the rest of a large bulk what is there, or as much as a turn has time for, into the connection's own
-    /// buffer. That grows with what arrives, or has arrived of late, and not with a mere promise. `true`: there may be more.
+    /// Reads the available part of a big argument into the client's own buffer, up to the per-event limit. The buffer
+    /// grows with the data received now or recently, not with the declared length. Returns true if more data may be
+    /// available.
     fn read_big_arg(&mut self, slot: usize) -> bool {
         self.isolate_big_arg(slot);
         let received = self.clients[slot].received;
@@ -308,7 +316,7 @@ impl Server {
             client.last_seen_ms = self.clock.mono_us() / 1000;
         }
         let is_open = matches!(ended, Ok(IoStatus::Bytes(_) | IoStatus::WouldBlock));
-        // The stream of a master is also read in other ways, while it may not run.
+        // The master link is also read by other code paths while its commands cannot run.
         let may_gather = has_sent && is_open && !has_memory_limit && !client.flags.has(Flags::MASTER);
         client.stream.expect_bytes(if may_gather { missing } else { 0 });
         if missing == 0 {
@@ -323,7 +331,8 @@ impl Server {
         matches!(ended, Ok(IoStatus::Bytes(_)))
     }
 
-    /// A large bulk gets the buffer for itself, but for that of a master: its stream is passed on as it came.
+    /// Moves a big argument to the start of the input buffer so that it has the buffer to itself. The master link is
+    /// exempt because its stream is forwarded verbatim.
     fn isolate_big_arg(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         if let Some(partial) = &mut client.partial
@@ -333,9 +342,10 @@ impl Server {
         }
     }
 
-    /// Runs what is whole among the bytes that a connection had left over.
+    /// Runs the complete commands in a client's buffered input.
     pub fn process_input(&mut self, slot: usize) {
-        // Counted while it is here: if that is too much, the command does not run.
+        // Account for the input before taking it out, so that a client over the memory limit is evicted before its
+        // command runs.
         self.memory_changed(slot);
         let client = &mut self.clients[slot];
         let mut input = std::mem::take(&mut client.input);
@@ -348,7 +358,7 @@ impl Server {
         }
         let consumed = self.process(slot, &mut input);
         let client = &mut self.clients[slot];
-        // `reuse_buffer` has left it a buffer for its next big argument.
+        // `reuse_buffer` gave the client a buffer for its next big argument.
         if client.input.capacity() > 0 {
             return client.keep_input(&input[consumed..]);
         }
@@ -359,7 +369,7 @@ impl Server {
         }
     }
 
-    /// Dispatches a command that had been parked whole, and then what the client has sent behind it.
+    /// Dispatches a postponed command, then any input that the client sent after it.
     pub(in crate::server) fn run_parked(&mut self, slot: usize, argv: &Argv) {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let mut reply = self.take_reply(slot);
@@ -374,11 +384,12 @@ impl Server {
         }
     }
 
-    /// Parses and dispatches commands until the bytes run out or the client may not go on. Returns how many bytes
-    /// have been dealt with.
+    /// Parses and dispatches commands until the input runs out or the client stops. Returns the number of bytes
+    /// consumed.
     fn process(&mut self, slot: usize, buf: &mut [u8]) -> usize {
         if self.clients[slot].flags.has(Flags::MASTER) {
-            // It is read all the time: a master gives up a replica that takes nothing. It runs when no unit is open.
+            // The master link is always read, because a master drops a replica that stops reading. Its commands run
+            // only between execution units.
             if self.between_units().is_none() {
                 let client_ref = self.clients[slot].reference(slot);
                 self.blocking.resume(client_ref);
@@ -398,7 +409,7 @@ impl Server {
             prefetcher.prepare(&self.registry, &self.ks.db(self.clients[slot].db).entries, buf, batch);
             at = progress.consumed;
             if let Some(end) = self.run_batch(slot, buf, batch, prefetcher, &mut reply, fx) {
-                // What was parsed ahead is parsed again when the client may go on.
+                // Commands parsed ahead are parsed again when the client resumes.
                 partial = None;
                 at = end;
                 break;
@@ -416,7 +427,8 @@ impl Server {
         if fx.bulk_refs.bytes() > 0 {
             self.resolve_refs(slot, &mut reply, &mut fx.bulk_refs);
         }
-        // A command that runs by itself, as one that was parked does, has nobody who would send what it lends.
+        // Disable zero-copy replies: a command run outside this loop, such as a postponed one, has no caller that would
+        // resolve them.
         fx.bulk_refs.enabled = false;
         self.flush_counts(fx);
         self.exec.buffers.scratch = Some(scratch);
@@ -425,7 +437,8 @@ impl Server {
         at
     }
 
-    /// Runs a batch. `Some(end)`: the client may not go on; bytes from `end` on have not been dealt with.
+    /// Runs a batch of commands. Returns `Some(end)` if the client stopped early, where `end` is the offset of the
+    /// first unprocessed byte.
     fn run_batch(
         &mut self,
         slot: usize,
@@ -437,7 +450,7 @@ impl Server {
     ) -> Option<usize> {
         let (mut requests, mut stopped_at) = (0, None);
         fx.bulk_refs.enabled = self.clients[slot].supports_zero_copy();
-        // Reading ahead belongs to no command.
+        // Do not charge the prefetch time to the first command.
         self.exec.start_timing();
         for i in 0..batch.len() {
             let args = Args::in_batch(buf, batch, i);
@@ -449,7 +462,7 @@ impl Server {
             if !batch.big_args.is_empty() {
                 self.clients[slot].reuse_buffer(std::mem::take(&mut batch.big_args));
             }
-            // What the command pushed to its own client follows its reply.
+            // Messages that the command pushed to its own client follow its reply.
             self.append_pending_pushes(slot, reply);
             let client = &self.clients[slot];
             if client.flags.has(Flags::STOPPED) || reply.is_full() {

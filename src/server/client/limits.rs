@@ -1,24 +1,27 @@
-//! How much a client may make the server hold for it.
+//! Per-client limits on request size and buffers.
 //!
-//! *Duty:* what a request may ask for, `client-query-buffer-limit`, `client-output-buffer-limit`. *Does not know:* the
-//! sum over all clients (`memory.rs`). *Invariants:* the limits are read from the configuration whenever they are
-//! asked, so a change counts at once; a client over its limit is closed at the bottom of the turn and is told nothing
-//! more. The first 16 KiB of waiting output count for no limit, as the reference keeps so much in a fixed buffer.
-//! *Counterpart in C Redis:* `checkClientOutputBufferLimits`, `closeClientOnOutputBufferLimitReached`.
+//! Enforces the protocol limits, `client-query-buffer-limit` and `client-output-buffer-limit`. The limit over all
+//! clients is in `memory.rs`.
+//!
+//! Invariants: limits are read from the configuration on every check, so changes apply immediately. A client over its
+//! limit gets no more output and is closed at the end of the event loop iteration. The first 16 KiB of pending output
+//! are exempt, because Redis keeps that much in a fixed buffer.
+//!
+//! Counterpart in C Redis: `checkClientOutputBufferLimits`, `closeClientOnOutputBufferLimitReached`.
 
 use super::{Client, Flags};
 use crate::config::ClientClass;
 use crate::resp::Limits;
 use crate::server::Server;
 
-/// Output that counts for no limit.
+/// Bytes of pending output that are exempt from the limits.
 pub const FIXED_OUTPUT: usize = 16 * 1024;
-/// The rest counts in blocks, as the reference allocates it: the bytes of a reply in one, and what the block takes.
+/// Further output is counted in blocks, as Redis allocates it. These are a block's payload size and its allocated size.
 const BLOCK: usize = 20_464;
 const BLOCK_MEMORY: usize = 20_504;
 
 impl Client {
-    /// By which limits its output is judged.
+    /// Returns the class that selects this client's output buffer limits.
     pub fn class(&self) -> ClientClass {
         if self.flags.has(Flags::REPLICA) {
             ClientClass::Replica
@@ -29,19 +32,19 @@ impl Client {
         }
     }
 
-    /// Blocks of waiting output that count for limits.
+    /// Returns the number of blocks of pending output that count toward the limits.
     pub fn output_blocks(&self) -> usize {
         self.output_len().saturating_sub(FIXED_OUTPUT).div_ceil(BLOCK)
     }
 
-    /// Waiting output as limits count it.
+    /// Returns the size of the pending output in bytes, as counted for the limits.
     pub fn output_memory(&self) -> usize {
         self.output_blocks() * BLOCK_MEMORY
     }
 }
 
 impl Server {
-    /// May it ask for more than a login?
+    /// Returns true if the client is authenticated or no authentication is required.
     #[inline]
     pub(in crate::server) fn is_authenticated(&self, slot: usize) -> bool {
         self.clients[slot].flags.has(Flags::AUTHENTICATED) || self.acl.allows_anonymous()
@@ -64,7 +67,7 @@ impl Server {
     fn enforce_input_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
         let exempt = Flags(Flags::CLOSE_ASAP.0 | Flags::MASTER.0);
-        // Arguments that are whole are input no more: each may be as large as it likes within its own limit.
+        // Fully parsed arguments do not count as query buffer. Each is limited only by `proto-max-bulk-len`.
         let parsed = client.partial.as_ref().map_or(0, |partial| partial.parsed_len());
         let unparsed = client.input.len().saturating_sub(parsed) as u64;
         let to_queue =
@@ -78,8 +81,8 @@ impl Server {
         }
     }
 
-    /// Bytes of unsent replies at which no further command of a pipeline runs, and a command that makes many stops.
-    /// What is missing then is never missed: the connection is closed ([`Server::close_for_output_limit`]).
+    /// Returns the amount of unsent output at which a pipeline stops and a command abandons its reply. The truncated
+    /// output is never sent, because `Server::close_for_output_limit` closes the client.
     pub(in crate::server) fn reply_limit(&self, slot: usize) -> usize {
         let client = &self.clients[slot];
         let hard = self.config.client_output_buffer_limit[client.class().index()].hard;
@@ -95,7 +98,8 @@ impl Server {
         own.min(shared)
     }
 
-    /// Closes a client that is owed more than it may be. What counts for no limit needs no look at them.
+    /// Closes a client whose pending output exceeds its limits. The check is skipped while the output fits in
+    /// `FIXED_OUTPUT`.
     #[inline(always)]
     pub(in crate::server) fn check_output_limit(&mut self, slot: usize) {
         let client = &self.clients[slot];
@@ -107,7 +111,7 @@ impl Server {
 
     fn enforce_output_limit(&mut self, slot: usize) {
         let kept = self.replica_output_memory(slot);
-        // Before its login nobody has a use for that many replies.
+        // An unauthenticated client has no legitimate reason to accumulate this much output.
         let unauthenticated_over = self.clients[slot].output_blocks() > 0 && !self.is_authenticated(slot);
         let client = &mut self.clients[slot];
         let mut limit = self.config.client_output_buffer_limit[client.class().index()];
@@ -132,7 +136,7 @@ impl Server {
         }
     }
 
-    /// A client is owed more than it may be. Nothing more of it is sent: it may end anywhere.
+    /// Closes a client that exceeded its output limit. No more output is sent, because it may be truncated anywhere.
     #[cold]
     pub(super) fn close_for_output_limit(&mut self, slot: usize) {
         if !self.clients[slot].flags.has(Flags::CLOSE_ASAP) {

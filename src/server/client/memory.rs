@@ -1,11 +1,13 @@
-//! What clients take of memory, and which of them must go when that is too much.
+//! Client memory accounting and client eviction.
 //!
-//! *Duty:* the parts of one client's memory, the sum over all, and eviction by `maxmemory-clients`: the largest first,
-//! until the sum is below the limit; those under CLIENT NO-EVICT are spared but count. *Does not know:* the data set's
-//! memory (`maxmemory`). *Invariants:* the sum is that of `Client::counted` over all clients that are not about to be
-//! closed. Without a limit a client is counted when it is looked after, about once a second; with one, whenever it took
-//! or gave bytes. Who is too much goes before the next command of anybody runs. *Counterpart in C Redis:*
-//! `getClientMemoryUsage`, `updateClientMemUsageAndBucket`, `evictClients`.
+//! When the total exceeds `maxmemory-clients`, the largest clients are evicted until it is below the limit. Clients
+//! with CLIENT NO-EVICT count toward the total but are never evicted.
+//!
+//! Invariants: the total is the sum of `Client::accounted_memory` over all clients that are not closing. Without a
+//! limit, a client is accounted about once per second by `clients_cron`; with a limit, whenever its buffers change.
+//! Eviction happens before any further command runs.
+//!
+//! Counterpart in C Redis: `getClientMemoryUsage`, `updateClientMemUsageAndBucket`, `evictClients`.
 
 use std::collections::BinaryHeap;
 use std::mem::{size_of, size_of_val};
@@ -14,17 +16,17 @@ use super::{Client, Flags};
 use crate::server::Server;
 use crate::server::checks::SlowPathFlags;
 
-/// Bytes that a connection takes in one way or another.
+/// Breakdown of a client's memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Memory {
-    /// Input that has arrived and is not cut into arguments yet, and the room behind it.
+    /// Unparsed input, and the spare capacity of the input buffer.
     pub input: usize,
     pub input_free: usize,
-    /// Arguments of the command that is being read, runs, or waits.
+    /// Arguments of the command that is being read, running or blocked.
     pub argv: usize,
     /// Arguments of the commands that MULTI queued.
     pub queued: usize,
-    /// The reply buffer, and what of it was used since it was empty last.
+    /// Capacity of the reply buffer, and the part used since it was last empty.
     pub reply: usize,
     pub reply_used: usize,
     pub unsent: usize,
@@ -63,7 +65,7 @@ impl Memory {
     }
 }
 
-/// The least limit there is: with less nobody could tell the server to have more.
+/// Minimum value of the limit. With less, no client could stay connected long enough to raise it.
 const LIMIT_MIN: usize = 128 * 1024;
 
 impl Server {
@@ -76,7 +78,7 @@ impl Server {
         memory
     }
 
-    /// A client took or gave bytes.
+    /// Updates a client's memory accounting after its buffers changed, if `maxmemory-clients` is set.
     #[inline]
     pub fn memory_changed(&mut self, slot: usize) {
         if self.clients.memory_limit != 0 {
@@ -85,7 +87,7 @@ impl Server {
     }
 
     pub fn update_client_memory(&mut self, slot: usize) {
-        // What a replica keeps is the stream, which is counted elsewhere.
+        // A replica's output is the replication stream, which is accounted separately.
         let is_replica = self.clients[slot].flags.has(Flags::REPLICA);
         let bytes = if is_replica { 0 } else { self.client_memory(slot).total() };
         self.clients.set_accounted_memory(slot, bytes);
@@ -94,11 +96,12 @@ impl Server {
         }
     }
 
-    /// Brings the limit in line with the configuration; all clients are counted anew for it.
+    /// Applies `maxmemory-clients` and recomputes the usage of every client.
     pub fn set_client_memory_limit(&mut self) {
         let limit = match self.config.maxmemory_clients {
             0 => 0,
-            // A share of no limit is no limit, but one that may come.
+            // A percentage of an unset `maxmemory` is unlimited, but keep accounting because `maxmemory` may be set
+            // later.
             ..0 if self.config.maxmemory == 0 => usize::MAX,
             _ => (self.config.maxmemory_clients_bytes() as usize).max(LIMIT_MIN),
         };
@@ -109,7 +112,7 @@ impl Server {
         }
     }
 
-    /// Ends clients until all together take less than the limit.
+    /// Evicts the largest clients until their total memory is below the limit.
     pub fn evict_clients(&mut self) {
         self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, false);
         let candidates = self.clients.iter().filter(|(_, c)| {
@@ -124,15 +127,16 @@ impl Server {
             log::info!("Evicting client: {}", self.describe(slot));
             self.stats.evicted_clients += 1;
             self.kill_client(slot);
-            // It goes with the end of the turn. Its memory goes now, or the next command would have keys evicted for
-            // it.
+            // The client is freed at the end of the iteration. Release its buffers now, or the next command would evict
+            // keys to make room for them.
             let client = &mut self.clients[slot];
             (client.input, client.partial) = (Vec::new(), None);
             client.reply.swap_buffer(Vec::new());
         }
     }
 
-    /// Once a second at most: the state may last, and every turn finds it.
+    /// Logs that no evictable client is left. Limited to once per second, because the condition can persist across
+    /// iterations.
     fn warn_no_evictable_clients(&mut self) {
         let now_ms = self.clock.mono_us() / 1000;
         if now_ms >= self.clients.cron.next_warning_ms {

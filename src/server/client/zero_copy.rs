@@ -1,9 +1,12 @@
-//! Writing zero-copy replies ([`BulkRefs`]).
+//! Writing zero-copy replies (`BulkRefs`).
 //!
-//! *Duty:* write the referenced strings from the keyspace, in one `writev` with the replies around them. Copying one first
-//! costs a fifth of its GET. *Does not know:* which commands add references. *Invariants:* only read-only commands of the
-//! same client run between a reference and its write. A string is copied after all if its reply must wait, or as far as the
-//! socket does not accept it. *Counterpart in Valkey:* `_addBulkStrRefToBufferOrList`.
+//! Referenced strings are written straight from the keyspace, in one `writev` with the surrounding replies. Copying a
+//! string first would add about a fifth of the cost of its GET.
+//!
+//! Invariants: only read-only commands of the same client run between the creation of a reference and its write. A
+//! string is copied after all if its reply must be held back, and so is any part that the socket does not accept.
+//!
+//! Counterpart in Valkey: `_addBulkStrRefToBufferOrList`.
 
 use std::io::IoSlice;
 
@@ -15,11 +18,11 @@ use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::prefetch::Prefetched;
 
-/// Fewer bytes are copied if more replies follow, which would need a write of their own.
+/// If more replies follow, references smaller than this in total are copied, which is cheaper than an extra write.
 const EARLY_WRITE_MIN: usize = 256 * 1024;
 
 impl Client {
-    /// Whether strings may be lent to its replies.
+    /// Returns true if the client can receive zero-copy replies.
     #[inline]
     pub(super) fn supports_zero_copy(&self) -> bool {
         !self.flags.has(Flags::WRITE_BLOCKED) && self.stream.is_plain()
@@ -47,7 +50,7 @@ impl Server {
         }
     }
 
-    /// Ends the loans although more replies follow.
+    /// Resolves the references in the middle of a batch, by writing or copying them.
     #[cold]
     pub(in crate::server) fn resolve_refs_early(&mut self, slot: usize, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         if refs.bytes() < EARLY_WRITE_MIN {
@@ -55,19 +58,19 @@ impl Server {
         }
         self.write_refs(slot, reply, refs);
         if !reply.is_empty() {
-            // The next write would be in vain.
+            // The socket did not accept everything, so another write would be wasted.
             refs.enabled = false;
         }
     }
 
-    /// Ends the loans without a write.
+    /// Resolves the references by copying the strings into the reply buffer.
     #[cold]
     pub(in crate::server) fn copy_refs(&mut self, db: DbId, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         copy_unsent(reply, &lookup_refs(&self.ks.db(db).entries, &refs.take()), 0);
         self.refresh_time_after_refs();
     }
 
-    /// Ends the loans behind the last request that was read.
+    /// Resolves the references after the last request that was read.
     #[cold]
     pub(super) fn resolve_refs(&mut self, slot: usize, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         self.write_refs(slot, reply, refs);
@@ -76,7 +79,8 @@ impl Server {
         }
     }
 
-    /// Writes the replies so far, as far as they may leave and the kernel takes them. The buffer has all the rest.
+    /// Writes the replies so far if they may be sent now. Anything not written is left in, or copied into, the reply
+    /// buffer.
     fn write_refs(&mut self, slot: usize, reply: &mut ReplyBuf, refs: &mut BulkRefs) {
         let can_send = self.can_reply_immediately();
         let client = &mut self.clients[slot];
@@ -84,7 +88,7 @@ impl Server {
         let mut written = 0;
         if can_send {
             self.stats.writes_processed += 1;
-            // Whoever writes the rest meets the error, too.
+            // Errors are ignored here because the regular write path hits them again.
             if let Ok(IoStatus::Bytes(count)) = client.stream.write_vectored(&io_slices(reply, &strings)) {
                 written = count;
             }
@@ -98,13 +102,15 @@ impl Server {
         self.refresh_time_after_refs();
     }
 
-    /// The next command is not charged for the loans, and does not live in the past.
+    /// Restarts command timing and refreshes the cached clock, so that the next command is not charged for the write
+    /// and sees the current time.
     fn refresh_time_after_refs(&mut self) {
         self.exec.start_timing();
         self.refresh_clock_if_stale();
     }
 
-    /// Whether replies may leave before the end of the turn: that has nothing to do for the disk or for replicas.
+    /// Returns true if replies may be sent before the end of the event loop iteration, that is, if they need not wait
+    /// for the AOF, replicas or a lease.
     fn can_reply_immediately(&self) -> bool {
         self.persistence.aof.is_idle()
             && !self.has_pending_replica_writes()
@@ -113,13 +119,13 @@ impl Server {
     }
 }
 
-/// A string, and where in the reply it belongs.
+/// A referenced string and its offset in the reply buffer.
 type ResolvedRef<'a> = (usize, &'a [u8]);
 
 fn lookup_refs<'a>(entries: &'a Entries, refs: &[BulkRef]) -> Vec<ResolvedRef<'a>> {
     let string = |bulk_ref: &BulkRef| match find(entries, bulk_ref).map(EntryRef::view) {
         Some(View::Str(string)) if string.len() == bulk_ref.len => (bulk_ref.at, string),
-        _ => unreachable!("a string has changed while it was lent"),
+        _ => unreachable!("a string changed while a zero-copy reply referenced it"),
     };
     refs.iter().map(string).collect()
 }
@@ -128,7 +134,8 @@ fn find<'a>(entries: &'a Entries, bulk_ref: &BulkRef) -> Option<EntryRef<'a>> {
     entries.get(entries.hash(&bulk_ref.key), &bulk_ref.key)
 }
 
-/// What has not left of `reply`, with the strings in their places. Of what follows them no more than a turn has time for.
+/// Returns the unsent part of `reply` with the strings spliced in. At most `WRITE_MAX` bytes after the last string are
+/// included.
 fn io_slices<'a>(reply: &'a ReplyBuf, strings: &[ResolvedRef<'a>]) -> Vec<IoSlice<'a>> {
     let (mut pieces, mut from) = (Vec::with_capacity(2 * strings.len() + 1), reply.sent);
     for &(at, string) in strings {
@@ -139,7 +146,7 @@ fn io_slices<'a>(reply: &'a ReplyBuf, strings: &[ResolvedRef<'a>]) -> Vec<IoSlic
     pieces
 }
 
-/// Puts into `reply` what is left of the strings, after `gone` bytes of its [`pieces`] have left.
+/// Copies the unsent parts of the strings into `reply`, after `written` bytes of its `io_slices` have been sent.
 fn copy_unsent(reply: &mut ReplyBuf, strings: &[ResolvedRef<'_>], mut written: usize) {
     let (mut left, mut sent) = (Vec::new(), reply.sent);
     for &(at, string) in strings {

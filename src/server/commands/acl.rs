@@ -1,7 +1,8 @@
-//! ACL: users shown, changed, kept in files; [`log`] has the log of refusals.
+//! The ACL command: inspecting, changing, loading and saving users.
 //!
-//! *Duty:* the rows, and the answers. *Does not know:* what a rule means (`acl`), what follows from a change
-//! (`access`). *Counterpart in C Redis:* `aclCommand`.
+//! ACL LOG is in the `log` submodule. Rules are parsed in `crate::acl` and enforced in `server::acl`.
+//!
+//! Counterpart in C Redis: `aclCommand`.
 
 mod log;
 
@@ -25,9 +26,9 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
-/// For everybody.
+/// Base spec of the subcommands that are not administrative.
 const USER_SPEC: Spec = Spec { flags: NOSCRIPT.or(LOADING).or(STALE), since: "6.0.0", ..Spec::BASE };
-/// For those who manage users.
+/// Base spec of the subcommands that manage users.
 const ADMIN_SPEC: Spec = Spec { flags: ADMIN.or(USER_SPEC.flags), ..USER_SPEC };
 const ON_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
@@ -38,7 +39,7 @@ pub const ACL: ServerCommand = command(
         arity: -2,
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about users and their rights.",
+        summary: "A container for access control list commands.",
         ..USER_SPEC
     },
 );
@@ -49,7 +50,7 @@ pub const CAT: ServerCommand = command(
         name: "acl|cat",
         arity: -2,
         complexity: "O(1) since the categories and commands are a fixed set.",
-        summary: "Lists the categories of commands, or the commands of one.",
+        summary: "Lists the ACL categories, or the commands in a category.",
         syntax: "[categoryname]",
         ..USER_SPEC
     },
@@ -81,7 +82,7 @@ pub const DELUSER: ServerCommand = command(
         name: "acl|deluser",
         arity: -3,
         complexity: "O(1) amortized time considering the typical user.",
-        summary: "Removes users, and closes their connections.",
+        summary: "Deletes users and closes their connections.",
         syntax: "username [username ...]",
         tips: ON_ALL_NODES,
         ..ADMIN_SPEC
@@ -104,7 +105,7 @@ pub const DRYRUN: ServerCommand = command(
         arity: -4,
         since: "7.0.0",
         complexity: "O(1).",
-        summary: "Tells whether a user may run a command, without running it.",
+        summary: "Checks whether a user may run a command, without running it.",
         syntax: "username command [(arg) [(arg) ...]]",
         ..ADMIN_SPEC
     },
@@ -114,7 +115,7 @@ fn dryrun(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let name = call.arg(2);
     let no_user = || CmdError::text([b"ERR User '", name, b"' not found"].concat());
     let user = srv.acl.users.find(name).ok_or_else(no_user)?;
-    // The command begins at the fourth word; the rest is not copied but for this rare request.
+    // The command to check starts at the fourth argument. Copying it is acceptable because DRYRUN is rare.
     let argv = call.args.from(3).fold(Argv::new(), |mut argv, word| {
         argv.push(word);
         argv
@@ -146,7 +147,7 @@ pub const GENPASS: ServerCommand = command(
         name: "acl|genpass",
         arity: -2,
         complexity: "O(1)",
-        summary: "Makes a password that nobody can guess.",
+        summary: "Generates a secure random password.",
         syntax: "[bits]",
         ..USER_SPEC
     },
@@ -167,8 +168,9 @@ fn genpass(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         ));
     }
     let mut bytes = vec![0; (bits as usize).div_ceil(8)];
-    random::fill(&mut bytes)
-        .map_err(|error| CmdError::text(format!("ERR The kernel gives no random bytes: {}", reason(&error))))?;
+    random::fill(&mut bytes).map_err(|error| {
+        CmdError::text(format!("ERR Failed to get random bytes from the kernel: {}", reason(&error)))
+    })?;
     let digit = |at: usize| b"0123456789abcdef"[usize::from(bytes[at / 2] >> (at % 2 * 4) & 15)];
     let digits: Vec<u8> = (0..(bits as usize).div_ceil(4)).map(digit).collect();
     call.reply.bulk(&digits);
@@ -181,9 +183,12 @@ pub const GETUSER: ServerCommand = command(
         name: "acl|getuser",
         arity: 3,
         complexity: "O(N). Where N is the number of password, command and pattern rules that the user has.",
-        summary: "Shows a user.",
+        summary: "Returns the ACL rules of a user.",
         syntax: "username",
-        history: &[("6.2.0", "Shows channels."), ("7.0.0", "Shows selectors, and rights as rules.")],
+        history: &[
+            ("6.2.0", "Added channel patterns."),
+            ("7.0.0", "Added selectors. Permissions are returned in rule syntax."),
+        ],
         ..ADMIN_SPEC
     },
 );
@@ -232,7 +237,7 @@ pub const LIST: ServerCommand = command(
         name: "acl|list",
         arity: 2,
         complexity: "O(N). Where N is the number of configured users.",
-        summary: "Shows all users as the lines that would make them.",
+        summary: "Lists all users in ACL file format.",
         ..ADMIN_SPEC
     },
 );
@@ -254,7 +259,7 @@ pub const LOAD: ServerCommand = command(
         name: "acl|load",
         arity: 2,
         complexity: "O(N). Where N is the number of configured users.",
-        summary: "Reads the file of users again: all of it or, if there is an error, nothing.",
+        summary: "Reloads the ACL file. If the file has an error, no user is changed.",
         ..ADMIN_SPEC
     },
 );
@@ -271,7 +276,7 @@ pub const SAVE: ServerCommand = command(
         name: "acl|save",
         arity: 2,
         complexity: "O(N). Where N is the number of configured users.",
-        summary: "Writes all users to the file of users.",
+        summary: "Saves all users to the ACL file.",
         tips: ON_ALL_NODES,
         ..ADMIN_SPEC
     },
@@ -289,10 +294,13 @@ pub const SETUSER: ServerCommand = command(
         name: "acl|setuser",
         arity: -3,
         complexity: "O(N). Where N is the number of rules provided.",
-        summary: "Makes or changes a user: by all rules that are given or, if one is refused, not at all.",
+        summary: "Creates or modifies a user. If any rule is invalid, none is applied.",
         syntax: "username [(rule) [(rule) ...]]",
         tips: ON_ALL_NODES,
-        history: &[("6.2.0", "Rules about channels."), ("7.0.0", "Selectors, and rights to read or to write keys.")],
+        history: &[
+            ("6.2.0", "Added channel patterns."),
+            ("7.0.0", "Added selectors and read or write permissions for keys."),
+        ],
         ..ADMIN_SPEC
     },
 );
@@ -341,7 +349,7 @@ pub const WHOAMI: ServerCommand = command(
         name: "acl|whoami",
         arity: 2,
         complexity: "O(1)",
-        summary: "Tells the name of the user of this connection.",
+        summary: "Returns the username of the current connection.",
         ..USER_SPEC
     },
 );
@@ -362,29 +370,29 @@ fn show_help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "CAT [<category>]",
-            "    Lists the categories of commands, or the commands of one.",
+            "    List the ACL categories, or the commands in <category>.",
             "DELUSER <username> [<username> ...]",
-            "    Removes users, and closes their connections.",
+            "    Delete users and close their connections.",
             "DRYRUN <username> <command> [<arg> ...]",
-            "    Tells whether a user may run a command, without running it.",
+            "    Check whether a user may run a command, without running it.",
             "GETUSER <username>",
-            "    Shows a user.",
+            "    Return the ACL rules of a user.",
             "GENPASS [<bits>]",
-            "    Makes a password that nobody can guess, of 256 bits unless told otherwise.",
+            "    Generate a secure random password (default: 256 bits).",
             "LIST",
-            "    Shows all users as the lines that would make them.",
+            "    List all users in ACL file format.",
             "LOAD",
-            "    Reads the file of users again: all of it or, if there is an error, nothing.",
+            "    Reload the ACL file. If the file has an error, no user is changed.",
             "LOG [<count> | RESET]",
-            "    Shows what was refused lately, or forgets it.",
+            "    Show recently denied commands and failed logins, or clear the log.",
             "SAVE",
-            "    Writes all users to the file of users.",
+            "    Save all users to the ACL file.",
             "SETUSER <username> <rule> [<rule> ...]",
-            "    Makes or changes a user.",
+            "    Create or modify a user.",
             "USERS",
-            "    Lists the names of all users.",
+            "    List the names of all users.",
             "WHOAMI",
-            "    Tells the name of the user of this connection.",
+            "    Return the username of the current connection.",
         ],
     );
     Ok(())

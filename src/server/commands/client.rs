@@ -1,8 +1,9 @@
-//! CLIENT: what is known of connections, and what can be done to them.
+//! The CLIENT command: inspecting and managing connections.
 //!
-//! *Duty:* the rows and the small subcommands; [`list`] shows connections, [`kill`] ends them ([`filter`] says which),
-//! [`pause`] lets them wait, [`tracking`] is about keys that they keep copies of. *Does not know:* what follows from a
-//! flag that it sets. *Counterpart in C Redis:* `clientCommand`.
+//! This file holds the command definitions and the small subcommands. LIST, KILL, PAUSE and TRACKING have their own
+//! submodules, and `filter` selects the clients for LIST and KILL.
+//!
+//! Counterpart in C Redis: `clientCommand`.
 
 mod filter;
 mod kill;
@@ -44,9 +45,9 @@ pub const COMMANDS: &[ServerCommand] = &[
     pause::UNPAUSE,
 ];
 
-/// About the own connection: for everybody.
+/// Base spec of the subcommands that affect only the calling connection.
 const USER_SPEC: Spec = Spec { flags: NOSCRIPT.or(LOADING).or(STALE), complexity: "O(1)", ..Spec::BASE };
-/// For those who may look at others, or touch them.
+/// Base spec of the administrative subcommands, which inspect or affect other connections.
 const ADMIN_SPEC: Spec = Spec { flags: ADMIN.or(USER_SPEC.flags), ..USER_SPEC };
 
 const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
@@ -69,7 +70,7 @@ pub const CLIENT: ServerCommand = Command::new(
         arity: -2,
         since: "2.4.0",
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about connections.",
+        summary: "A container for commands that manage client connections.",
         ..Spec::BASE
     }),
 );
@@ -79,7 +80,7 @@ pub const ID: ServerCommand = command(
         call.reply.int(call.caller.client.id.0 as i64);
         Ok(())
     },
-    Spec { name: "client|id", arity: 2, since: "5.0.0", summary: "Tells the connection's id.", ..USER_SPEC },
+    Spec { name: "client|id", arity: 2, since: "5.0.0", summary: "Returns the id of the connection.", ..USER_SPEC },
 );
 
 pub const GETNAME: ServerCommand = command(
@@ -90,7 +91,13 @@ pub const GETNAME: ServerCommand = command(
         }
         Ok(())
     },
-    Spec { name: "client|getname", arity: 2, since: "2.6.9", summary: "Tells the connection's name.", ..USER_SPEC },
+    Spec {
+        name: "client|getname",
+        arity: 2,
+        since: "2.6.9",
+        summary: "Returns the name of the connection.",
+        ..USER_SPEC
+    },
 );
 
 pub const SETNAME: ServerCommand = command(
@@ -103,7 +110,7 @@ pub const SETNAME: ServerCommand = command(
         name: "client|setname",
         arity: 3,
         since: "2.6.9",
-        summary: "Names the connection.",
+        summary: "Sets the name of the connection.",
         syntax: "connection-name",
         ..USER_SPEC
     },
@@ -115,7 +122,7 @@ pub const SETINFO: ServerCommand = command(
         name: "client|setinfo",
         arity: 4,
         since: "7.2.0",
-        summary: "Tells the server which library speaks.",
+        summary: "Sets the client library name or version of the connection.",
         syntax: "<LIB-NAME libname|LIB-VER libver>",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..USER_SPEC
@@ -144,7 +151,7 @@ fn setinfo(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 pub const CAPA: ServerCommand = command(
     |srv, call| {
-        // What is not known here is what a later server understands.
+        // Ignore unknown capabilities, which may be meant for a newer server.
         if (2..call.args.len()).any(|i| call.args.is(i, "redirect")) {
             caller(srv, call).flags.set(ClientFlags::CAPA_REDIRECT);
         }
@@ -155,7 +162,7 @@ pub const CAPA: ServerCommand = command(
         name: "client|capa",
         arity: -3,
         since: "8.0.0",
-        summary: "Tells the server which answers the client understands: `redirect`, which a replica sends to its master.",
+        summary: "Declares client capabilities. With `redirect`, a replica redirects the client to its master.",
         syntax: "capability [capability ...]",
         ..USER_SPEC
     },
@@ -167,7 +174,7 @@ pub const REPLY: ServerCommand = command(
         name: "client|reply",
         arity: 3,
         since: "3.2.0",
-        summary: "Says whether the connection wants replies.",
+        summary: "Turns replies on or off for the connection, or skips the next reply.",
         syntax: "<ON|OFF|SKIP>",
         ..USER_SPEC
     },
@@ -194,7 +201,7 @@ pub const NO_EVICT: ServerCommand = command(
         name: "client|no-evict",
         arity: 3,
         since: "7.0.0",
-        summary: "Keeps the connection when memory for clients runs out.",
+        summary: "Sets whether the connection is exempt from client eviction.",
         syntax: "<ON|OFF>:enabled",
         ..ADMIN_SPEC
     },
@@ -206,7 +213,7 @@ pub const NO_TOUCH: ServerCommand = command(
         name: "client|no-touch",
         arity: 3,
         since: "7.2.0",
-        summary: "Says whether the connection's reading counts as use of keys.",
+        summary: "Sets whether the connection's commands update the LRU/LFU data of keys.",
         syntax: "<ON|OFF>:enabled",
         ..USER_SPEC
     },
@@ -232,7 +239,7 @@ pub const UNBLOCK: ServerCommand = command(
         arity: -3,
         since: "5.0.0",
         complexity: "O(log N) where N is the number of client connections",
-        summary: "Ends the wait of a blocked connection.",
+        summary: "Unblocks a client that is blocked by a command.",
         syntax: "client-id [<TIMEOUT|ERROR>]",
         ..ADMIN_SPEC
     },
@@ -253,7 +260,7 @@ fn unblock(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// What a connection is for, as `TYPE` names it.
+/// A client type, as named by the `TYPE` filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientType {
     Normal,
@@ -290,7 +297,7 @@ impl ClientType {
     }
 }
 
-/// A client id among options, with the text that refuses one.
+/// Parses an integer option such as a client id. Returns `error` if the argument is not an integer.
 fn parse_int(arg: &[u8], error: &'static str) -> Result<i64, CmdError> {
     num::parse_i64(arg).ok_or(CmdError::Fixed(error))
 }
@@ -302,56 +309,56 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "CACHING (YES|NO)",
-            "    Says of the next command whether its keys are tracked, under OPTIN and OPTOUT.",
+            "    Set whether the next command's keys are tracked in OPTIN or OPTOUT mode.",
             "CAPA <capability> [...]",
-            "    Tells which answers the client understands. `redirect`: a replica sends it to its",
-            "    master, unless it has said READONLY and reads.",
+            "    Declare client capabilities. With `redirect`, a replica redirects the client to its",
+            "    master, except for reads after READONLY.",
             "GETREDIR",
-            "    Tells who gets the messages about changed keys: an id, 0 for this connection.",
+            "    Return the id of the client that receives invalidation messages (0: this one).",
             "GETNAME",
-            "    Tells the connection's name.",
+            "    Return the name of this connection.",
             "ID",
-            "    Tells the connection's id.",
+            "    Return the id of this connection.",
             "INFO",
-            "    Shows this connection, as LIST shows all.",
+            "    Return information about this connection, in the format of LIST.",
             "KILL <ip:port>",
-            "    Ends the connection that comes from there.",
+            "    Close the connection from <ip:port>.",
             "KILL <option> <value> [<option> <value> [...]]",
-            "    Ends the connections that meet all options:",
-            "    * ID <client-id>: the one with this id.",
-            "    * ADDR (<ip:port>|<unixsocket>:0): those that come from there.",
-            "    * LADDR (<ip:port>|<unixsocket>:0): those that came to this address of ours.",
-            "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB): those that are for this.",
-            "    * USER <username>: those of this user.",
-            "    * MAXAGE <seconds>: those that are at least so old.",
-            "    * IDLE <seconds>: those that said nothing for so long.",
-            "    * NAME, LIB-NAME, LIB-VER, FLAGS, DB, IP <value>: those of which LIST shows this.",
-            "    * NOT-<option> <value>: those that do not meet the option.",
-            "    * SKIPME (YES|NO): spare the one that asks (default: yes).",
+            "    Close the connections that match all filters:",
+            "    * ID <client-id>: has this id.",
+            "    * ADDR (<ip:port>|<unixsocket>:0): has this remote address.",
+            "    * LADDR (<ip:port>|<unixsocket>:0): has this local address.",
+            "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB): is of this type.",
+            "    * USER <username>: is authenticated as this user.",
+            "    * MAXAGE <seconds>: is at least this old.",
+            "    * IDLE <seconds>: has been idle for at least this long.",
+            "    * NAME, LIB-NAME, LIB-VER, FLAGS, DB, IP <value>: has this value in LIST.",
+            "    * NOT-<option> <value>: does not match the filter.",
+            "    * SKIPME (YES|NO): skip the calling connection (default: yes).",
             "LIST [<option> <value> [...]]",
-            "    Shows connections, one in a line; with options as of KILL, those that meet them.",
-            "    ID takes several ids, and spares nobody.",
+            "    List connections, one per line. Accepts the same filters as KILL.",
+            "    ID accepts several ids. The calling connection is included by default.",
             "NO-EVICT (ON|OFF)",
-            "    Keeps this connection when memory for clients runs out.",
+            "    Set whether this connection is exempt from client eviction.",
             "NO-TOUCH (ON|OFF)",
-            "    Says whether reading leaves the access times of keys alone.",
+            "    When ON, this connection's commands do not update the LRU/LFU data of keys.",
             "PAUSE <timeout> [WRITE|ALL]",
-            "    Lets commands wait for so many milliseconds, all or those that write.",
+            "    Suspend all commands, or only writes, for <timeout> milliseconds.",
             "REPLY (ON|OFF|SKIP)",
-            "    Says whether this connection wants replies; SKIP means the next one.",
+            "    Turn replies on or off for this connection, or skip the next reply.",
             "SETINFO (LIB-NAME <name>|LIB-VER <version>)",
-            "    Tells the server which library speaks.",
+            "    Set the client library name or version of this connection.",
             "SETNAME <name>",
-            "    Names this connection.",
+            "    Set the name of this connection.",
             "TRACKING (ON|OFF) [REDIRECT <client-id>] [BCAST] [PREFIX <prefix> [...]]",
             "         [OPTIN] [OPTOUT] [NOLOOP]",
-            "    Switches messages about keys that this connection has read and that changed.",
+            "    Enable or disable invalidation messages for client-side caching.",
             "TRACKINGINFO",
-            "    Tells which of these messages this connection gets.",
+            "    Return the tracking settings of this connection.",
             "UNBLOCK <client-id> [TIMEOUT|ERROR]",
-            "    Ends the wait of a blocked connection.",
+            "    Unblock a client that is blocked by a command.",
             "UNPAUSE",
-            "    Ends a pause.",
+            "    End a pause started by CLIENT PAUSE.",
         ],
     );
     Ok(())

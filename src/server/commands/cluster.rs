@@ -1,9 +1,11 @@
-//! CLUSTER, READONLY, READWRITE and ASKING: what a client says to a node of a cluster.
+//! Command table entries for CLUSTER, READONLY, READWRITE and ASKING.
 //!
-//! *Duty:* the rows; what stands behind them is in `server/cluster/commands.rs`. Outside a cluster, whom a replica sends
-//! to its master (CLIENT CAPA) may say that it will read here. *Does not know:* slots and nodes. *Invariant:* the rows are the reference's, so
-//! rules of users may name these commands. *Counterpart in C Redis:* `clusterCommand`, `readonlyCommand`,
-//! `readwriteCommand`, `askingCommand`.
+//! The handlers are in `server/cluster/commands.rs`. Outside cluster mode, a client with CLIENT CAPA redirect can use
+//! READONLY to read from a replica instead of being redirected.
+//!
+//! Invariants: the entries match those of Redis, so ACL rules can name these commands.
+//!
+//! Counterpart in C Redis: `clusterCommand`, `readonlyCommand`, `readwriteCommand`, `askingCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdResult};
@@ -70,7 +72,12 @@ fn set_readonly(srv: &mut Server, call: &mut Call<'_>, readonly: bool) -> CmdRes
 
 pub const ASKING: ServerCommand = command(
     node::asking,
-    Spec { name: "asking", flags: FAST, summary: "Follows an -ASK of another node.", ..Spec::BASE },
+    Spec {
+        name: "asking",
+        flags: FAST,
+        summary: "Signals that the next command follows an -ASK redirect.",
+        ..Spec::BASE
+    },
 );
 
 pub const READONLY_MODE: ServerCommand = command(
@@ -78,17 +85,22 @@ pub const READONLY_MODE: ServerCommand = command(
     Spec {
         name: "readonly",
         flags: LOADING.or(STALE).or(FAST),
-        summary: "Lets this connection read from a replica in a cluster, or from one that would send it to the master.",
+        summary: "Allows the connection to read from a replica instead of being redirected to the master.",
         ..Spec::BASE
     },
 );
 
 pub const READWRITE_MODE: ServerCommand = command(
     |srv, call| set_readonly(srv, call, false),
-    Spec { name: "readwrite", flags: LOADING.or(STALE).or(FAST), summary: "Ends what READONLY began.", ..Spec::BASE },
+    Spec {
+        name: "readwrite",
+        flags: LOADING.or(STALE).or(FAST),
+        summary: "Cancels READONLY for the connection.",
+        ..Spec::BASE
+    },
 );
 
-/// What the rows of CLUSTER have in common, by what they do: look at this node, look at another one, change something.
+/// Base specs of the CLUSTER subcommands: public queries, administrative queries, and changes.
 const QUERY_SPEC: Spec = Spec { flags: STALE, since: "3.0.0", group: Group::Cluster, ..Spec::BASE };
 const ADMIN_QUERY_SPEC: Spec = Spec { flags: STALE.or(ADMIN), ..QUERY_SPEC };
 const CHANGE_SPEC: Spec = Spec { flags: STALE.or(ADMIN).or(NO_ASYNC_LOADING), ..QUERY_SPEC };
@@ -105,7 +117,7 @@ pub const CLUSTER: ServerCommand = Command::new(
         arity: -2,
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about the cluster.",
+        summary: "A container for cluster commands.",
         ..QUERY_SPEC
     },
 );
@@ -114,7 +126,7 @@ pub const ADDSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|addslots",
     arity: -3,
     complexity: "O(N) where N is the total number of hash slot arguments",
-    summary: "Gives slots to this node.",
+    summary: "Assigns hash slots to this node.",
     syntax: "slot [slot ...]",
     ..CHANGE_SPEC
 });
@@ -123,7 +135,7 @@ pub const ADDSLOTSRANGE: ServerCommand = subcommand(Spec {
     name: "cluster|addslotsrange",
     arity: -4,
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
-    summary: "Gives ranges of slots to this node.",
+    summary: "Assigns ranges of hash slots to this node.",
     syntax: "start-slot end-slot [start-slot end-slot ...]",
     since: "7.0.0",
     ..CHANGE_SPEC
@@ -133,7 +145,7 @@ pub const BUMPEPOCH: ServerCommand = subcommand(Spec {
     name: "cluster|bumpepoch",
     arity: 2,
     complexity: "O(1)",
-    summary: "Raises the node's configuration epoch.",
+    summary: "Advances the node's configuration epoch.",
     tips: NONDETERMINISTIC,
     ..CHANGE_SPEC
 });
@@ -142,7 +154,7 @@ pub const COUNT_FAILURE_REPORTS: ServerCommand = subcommand(Spec {
     name: "cluster|count-failure-reports",
     arity: 3,
     complexity: "O(N) where N is the number of failure reports",
-    summary: "Tells how many nodes report that this one fails.",
+    summary: "Returns the number of active failure reports for a node.",
     syntax: "node-id",
     tips: NONDETERMINISTIC,
     ..ADMIN_QUERY_SPEC
@@ -152,7 +164,7 @@ pub const COUNTKEYSINSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|countkeysinslot",
     arity: 3,
     complexity: "O(1)",
-    summary: "Tells how many keys are in a slot.",
+    summary: "Returns the number of keys in a hash slot.",
     syntax: "slot",
     ..QUERY_SPEC
 });
@@ -161,7 +173,7 @@ pub const DELSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|delslots",
     arity: -3,
     complexity: "O(N) where N is the total number of hash slot arguments",
-    summary: "Takes slots from this node.",
+    summary: "Marks hash slots as unassigned on this node.",
     syntax: "slot [slot ...]",
     ..CHANGE_SPEC
 });
@@ -170,7 +182,7 @@ pub const DELSLOTSRANGE: ServerCommand = subcommand(Spec {
     name: "cluster|delslotsrange",
     arity: -4,
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
-    summary: "Takes ranges of slots from this node.",
+    summary: "Marks ranges of hash slots as unassigned on this node.",
     syntax: "start-slot end-slot [start-slot end-slot ...]",
     since: "7.0.0",
     ..CHANGE_SPEC
@@ -180,7 +192,7 @@ pub const CLUSTER_FAILOVER: ServerCommand = subcommand(Spec {
     name: "cluster|failover",
     arity: -2,
     complexity: "O(1)",
-    summary: "Makes this replica the master.",
+    summary: "Starts a manual failover that promotes this replica.",
     syntax: "[<FORCE|TAKEOVER>]:options",
     ..CHANGE_SPEC
 });
@@ -189,7 +201,7 @@ pub const FLUSHSLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|flushslots",
     arity: 2,
     complexity: "O(1)",
-    summary: "Takes all slots from this node.",
+    summary: "Removes all of this node's hash slot assignments.",
     ..CHANGE_SPEC
 });
 
@@ -197,7 +209,7 @@ pub const FORGET: ServerCommand = subcommand(Spec {
     name: "cluster|forget",
     arity: 3,
     complexity: "O(1)",
-    summary: "Removes a node from the list of nodes.",
+    summary: "Removes a node from the node table.",
     syntax: "node-id",
     ..CHANGE_SPEC
 });
@@ -206,7 +218,7 @@ pub const GETKEYSINSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|getkeysinslot",
     arity: 4,
     complexity: "O(log(N)) where N is the number of requested keys",
-    summary: "Names keys of a slot.",
+    summary: "Returns the names of keys in a hash slot.",
     syntax: "slot count",
     tips: NONDETERMINISTIC,
     ..QUERY_SPEC
@@ -219,7 +231,7 @@ pub const CLUSTER_INFO: ServerCommand = subcommand(Spec {
     name: "cluster|info",
     arity: 2,
     complexity: "O(1)",
-    summary: "Tells how the cluster is.",
+    summary: "Returns information about the state of the cluster.",
     tips: NONDETERMINISTIC,
     ..QUERY_SPEC
 });
@@ -228,7 +240,7 @@ pub const KEYSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|keyslot",
     arity: 3,
     complexity: "O(N) where N is the number of bytes in the key",
-    summary: "Tells the slot of a key.",
+    summary: "Returns the hash slot of a key.",
     syntax: "key",
     ..QUERY_SPEC
 });
@@ -237,7 +249,7 @@ pub const LINKS: ServerCommand = subcommand(Spec {
     name: "cluster|links",
     arity: 2,
     complexity: "O(N) where N is the total number of Cluster nodes",
-    summary: "Lists the connections between this node and others.",
+    summary: "Lists the cluster bus links between this node and its peers.",
     tips: NONDETERMINISTIC,
     since: "7.0.0",
     ..QUERY_SPEC
@@ -247,7 +259,7 @@ pub const MEET: ServerCommand = subcommand(Spec {
     name: "cluster|meet",
     arity: -4,
     complexity: "O(1)",
-    summary: "Makes this node and another one know each other.",
+    summary: "Starts a handshake with another node to join it to the cluster.",
     syntax: "ip port [cluster_bus_port:integer@4.0.0]",
     history: &[("4.0.0", "Added the optional `cluster_bus_port` argument.")],
     ..CHANGE_SPEC
@@ -257,7 +269,7 @@ pub const MYID: ServerCommand = subcommand(Spec {
     name: "cluster|myid",
     arity: 2,
     complexity: "O(1)",
-    summary: "Tells the node's id.",
+    summary: "Returns the id of this node.",
     ..QUERY_SPEC
 });
 
@@ -265,7 +277,7 @@ pub const MYSHARDID: ServerCommand = subcommand(Spec {
     name: "cluster|myshardid",
     arity: 2,
     complexity: "O(1)",
-    summary: "Tells the id of the node's shard.",
+    summary: "Returns the shard id of this node.",
     tips: NONDETERMINISTIC,
     since: "7.2.0",
     ..QUERY_SPEC
@@ -275,7 +287,7 @@ pub const NODES: ServerCommand = subcommand(Spec {
     name: "cluster|nodes",
     arity: 2,
     complexity: "O(N) where N is the total number of Cluster nodes",
-    summary: "Lists the nodes as this one sees them.",
+    summary: "Returns this node's view of the cluster configuration.",
     tips: NONDETERMINISTIC,
     ..QUERY_SPEC
 });
@@ -295,7 +307,7 @@ pub const REPLICATE: ServerCommand = subcommand(Spec {
     name: "cluster|replicate",
     arity: 3,
     complexity: "O(1)",
-    summary: "Makes this node a replica.",
+    summary: "Makes this node a replica of the given master.",
     syntax: "node-id",
     ..CHANGE_SPEC
 });
@@ -305,7 +317,7 @@ pub const CLUSTER_RESET: ServerCommand = subcommand(Spec {
     arity: -2,
     flags: STALE.or(ADMIN).or(NOSCRIPT),
     complexity: "O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.",
-    summary: "Makes this a new node.",
+    summary: "Resets the node's cluster state.",
     syntax: "[<HARD|SOFT>]",
     ..QUERY_SPEC
 });
@@ -314,7 +326,7 @@ pub const SAVECONFIG: ServerCommand = subcommand(Spec {
     name: "cluster|saveconfig",
     arity: 2,
     complexity: "O(1)",
-    summary: "Writes the node's file.",
+    summary: "Saves the cluster configuration file.",
     ..CHANGE_SPEC
 });
 
@@ -331,7 +343,7 @@ pub const SETSLOT: ServerCommand = subcommand(Spec {
     name: "cluster|setslot",
     arity: -4,
     complexity: "O(1)",
-    summary: "Gives a slot to a node, or says where it moves.",
+    summary: "Assigns a hash slot to a node, or sets its migration state.",
     syntax: "slot <IMPORTING node-id|MIGRATING node-id|NODE node-id|STABLE>:subcommand",
     ..CHANGE_SPEC
 });
@@ -361,7 +373,7 @@ pub const SLOT_STATS: ServerCommand = subcommand(Spec {
     name: "cluster|slot-stats",
     arity: -4,
     complexity: "O(N log N) where N is the number of slots of this node, O(N) for a range",
-    summary: "Tells how full this node's slots are, and what they cost.",
+    summary: "Returns the key count and resource usage of this node's hash slots.",
     syntax: "<SLOTSRANGE start-slot end-slot|ORDERBY metric [LIMIT limit] [<ASC|DESC>]>",
     tips: &["nondeterministic_output", "request_policy:all_shards"],
     flags: STALE.or(LOADING),
@@ -373,14 +385,14 @@ pub const SLOTS: ServerCommand = subcommand(Spec {
     name: "cluster|slots",
     arity: 2,
     complexity: "O(N) where N is the total number of Cluster nodes",
-    summary: "Lists the slots with their nodes.",
+    summary: "Returns the mapping of hash slots to nodes.",
     tips: NONDETERMINISTIC,
     deprecated: Some(("7.0.0", "`CLUSTER SHARDS`")),
     history: &[("4.0.0", "Added node IDs."), ("7.0.0", "Added additional networking metadata field.")],
     ..QUERY_SPEC
 });
 
-// A standalone server runs the next three too, when they come from its master or its append only file.
+// A standalone server also runs the next three commands when they come from its master or its AOF.
 
 pub const FLUSHSLOT: ServerCommand = Command::new(
     atomic_migration::flush_slot,
@@ -426,12 +438,12 @@ pub const TRIMSLOTS: ServerCommand = Command::new(
     },
 );
 
-/// Ours.
+/// A Redstart extension.
 pub const VOTERS: ServerCommand = subcommand(Spec {
     name: "cluster|voters",
     arity: -2,
     complexity: "O(N) where N is the number of voters",
-    summary: "Lists the nodes that decide who is a master, or says who shall.",
+    summary: "Lists or changes the voters, the nodes that vote in failovers.",
     syntax: "[node-id [node-id ...] [FORCE]]",
     ..CHANGE_SPEC
 });

@@ -1,7 +1,8 @@
-//! COMMAND, COMMAND COUNT, INFO, DOCS, GETKEYS, GETKEYSANDFLAGS, LIST, HELP.
+//! COMMAND and its subcommands COUNT, INFO, DOCS, GETKEYS, GETKEYSANDFLAGS, LIST and HELP.
 //!
-//! *Duty:* the rows, and which commands a request means. *Does not know:* how a row is shown (`describe`).
-//! *Counterpart in C Redis:* `commandCommand` and its kin in `server.c`, `getKeysSubcommandImpl`.
+//! This file selects the requested commands. The `describe` submodule formats them.
+//!
+//! Counterpart in C Redis: `commandCommand` and related functions in `server.c`, `getKeysSubcommandImpl`.
 
 mod describe;
 
@@ -36,7 +37,7 @@ pub const COMMAND: ServerCommand = command(
         arity: -1,
         since: "2.8.13",
         complexity: "O(N) where N is the total number of Redis commands",
-        summary: "Describes all commands.",
+        summary: "Returns details about all commands.",
         tips: UNORDERED,
         ..Spec::BASE
     },
@@ -57,7 +58,7 @@ pub const COMMAND_COUNT: ServerCommand = command(
         arity: 2,
         since: "2.8.13",
         complexity: "O(1)",
-        summary: "Counts the commands.",
+        summary: "Returns the number of commands.",
         ..Spec::BASE
     },
 );
@@ -74,10 +75,10 @@ pub const COMMAND_INFO: ServerCommand = command(
         arity: -2,
         since: "2.8.13",
         complexity: "O(N) where N is the number of commands to look up",
-        summary: "Describes commands as clients need to know them: the named ones, or all.",
+        summary: "Returns the arity, flags and key specs of the given commands, or of all commands.",
         syntax: "[command-name [command-name ...]]",
         tips: UNORDERED,
-        history: &[("7.0.0", "Without a name it describes all.")],
+        history: &[("7.0.0", "With no command name, returns all commands.")],
         ..Spec::BASE
     },
 );
@@ -103,7 +104,7 @@ pub const COMMAND_DOCS: ServerCommand = command(
         arity: -2,
         since: "7.0.0",
         complexity: "O(N) where N is the number of commands to look up",
-        summary: "Describes commands as people need to know them: the named ones, or all.",
+        summary: "Returns the documentation of the given commands, or of all commands.",
         syntax: "[command-name [command-name ...]]",
         tips: UNORDERED,
         ..Spec::BASE
@@ -132,14 +133,15 @@ pub const COMMAND_LIST: ServerCommand = command(
         arity: -2,
         since: "7.0.0",
         complexity: "O(N) where N is the total number of Redis commands",
-        summary: "Lists the names of all commands and subcommands, or of some.",
+        summary: "Lists command and subcommand names, optionally filtered.",
         syntax: "[FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>:filterby]",
         tips: UNORDERED,
         ..Spec::BASE
     },
 );
 
-/// A sentinel lists what one of 7.0.15 does, since there are programs that count it. These are there all the same.
+/// Commands that a sentinel omits from COMMAND LIST, because some programs expect the same count as in Redis 7.0.15.
+/// They can still be called.
 const BEYOND_7_0: [&str; 8] = [
     "client|capa",
     "client|no-touch",
@@ -151,10 +153,10 @@ const BEYOND_7_0: [&str; 8] = [
     "sentinel|primary",
 ];
 
-/// What COMMAND LIST leaves over.
+/// The FILTERBY option of COMMAND LIST.
 enum Filter<'a> {
     None,
-    /// There are no modules, so nothing is of one.
+    /// Matches nothing, because modules are not supported.
     Module,
     Category(Option<Categories>),
     Pattern(&'a [u8]),
@@ -171,7 +173,7 @@ impl Filter<'_> {
     }
 }
 
-/// A later filter takes the place of an earlier one, but only the last two words can be one.
+/// Parses the optional `FILTERBY` clause. At most one filter is accepted.
 fn filter(args: Args<'_>) -> Result<Filter<'_>, CmdError> {
     if args.len() == 2 {
         return Ok(Filter::None);
@@ -218,7 +220,7 @@ pub const COMMAND_GETKEYS: ServerCommand = command(
         arity: -4,
         since: "2.8.13",
         complexity: "O(N) where N is the number of arguments to the command",
-        summary: "Finds the keys in a command.",
+        summary: "Extracts the key names from a command.",
         ..Spec::BASE
     },
 );
@@ -236,7 +238,7 @@ pub const COMMAND_GETKEYSANDFLAGS: ServerCommand = command(
         arity: -4,
         since: "7.0.0",
         complexity: "O(N) where N is the number of arguments to the command",
-        summary: "Finds the keys in a command, and tells what it does with each.",
+        summary: "Extracts the key names and their access flags from a command.",
         ..Spec::BASE
     },
 );
@@ -244,7 +246,7 @@ pub const COMMAND_GETKEYSANDFLAGS: ServerCommand = command(
 type ShowKey = fn(&mut crate::resp::ReplyBuf, &[u8], KeyFlags);
 
 fn keys(registry: &Registry, call: &mut Call<'_>, show: ShowKey) -> CmdResult {
-    // The command begins at the third word; the rest is not copied but for this rare request.
+    // The command to inspect starts at the third argument. Copying it is acceptable because this request is rare.
     let argv = call.args.from(2).fold(crate::resp::Argv::new(), |mut argv, word| {
         argv.push(word);
         argv
@@ -288,19 +290,19 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "(no subcommand)",
-            "    Describes all commands.",
+            "    Return details about all commands.",
             "COUNT",
-            "    Counts the commands.",
+            "    Return the number of commands.",
             "LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]",
-            "    Lists the names of all commands and subcommands, or of some.",
+            "    List command and subcommand names, optionally filtered.",
             "INFO [<command-name> ...]",
-            "    Describes commands as clients need to know them: the named ones, or all.",
+            "    Return the arity, flags and key specs of the given commands (default: all).",
             "DOCS [<command-name> ...]",
-            "    Describes commands as people need to know them: the named ones, or all.",
+            "    Return the documentation of the given commands (default: all).",
             "GETKEYS <full-command>",
-            "    Finds the keys in a command.",
+            "    Extract the key names from a command.",
             "GETKEYSANDFLAGS <full-command>",
-            "    Finds the keys in a command, and tells what it does with each.",
+            "    Extract the key names and their access flags from a command.",
         ],
     );
     Ok(())

@@ -1,7 +1,8 @@
-//! COMMANDLOG GET, LEN, RESET, HELP: the slow log and its like, by kind.
+//! COMMANDLOG GET, LEN, RESET and HELP: the logs of slow commands, large requests and large replies.
 //!
-//! *Duty:* the rows, and which log is meant. *Does not know:* how a log is shown (`slowlog`), what gets into it
-//! (`observation`). *Counterpart in C Redis:* none; `commandlogCommand` of Valkey.
+//! Entries are recorded in `diagnostics` and formatted by `slowlog`.
+//!
+//! Counterpart in C Redis: none; `commandlogCommand` in Valkey.
 
 use super::slowlog::{parse_count, write_entries};
 use super::{ServerCommand, ServerHandler};
@@ -17,7 +18,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
-/// What the rows have in common.
+/// Base spec of the COMMANDLOG subcommands.
 const BASE_SPEC: Spec = Spec {
     flags: ADMIN.or(LOADING).or(STALE),
     since: "8.1.0",
@@ -33,7 +34,7 @@ const COMMANDLOG: ServerCommand = command(
         arity: -2,
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about calls that cost much.",
+        summary: "A container for commands that inspect the logs of slow and large commands.",
         ..BASE_SPEC
     },
 );
@@ -47,7 +48,7 @@ const GET: ServerCommand = command(
     Spec {
         name: "commandlog|get",
         arity: 4,
-        summary: "Shows calls that took long, or were large, the newest first.",
+        summary: "Returns the entries of a command log, newest first.",
         syntax: "count <SLOW|LARGE-REQUEST|LARGE-REPLY>",
         tips: &["nondeterministic_output", "request_policy:all_nodes"],
         ..BASE_SPEC
@@ -63,7 +64,7 @@ const LEN: ServerCommand = command(
         name: "commandlog|len",
         arity: 3,
         complexity: "O(1)",
-        summary: "Counts the calls that are kept.",
+        summary: "Returns the number of entries in a command log.",
         syntax: KIND,
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:agg_sum"],
         ..BASE_SPEC
@@ -79,7 +80,7 @@ const RESET: ServerCommand = command(
     Spec {
         name: "commandlog|reset",
         arity: 3,
-        summary: "Forgets the calls that are kept.",
+        summary: "Clears a command log.",
         syntax: KIND,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..BASE_SPEC
@@ -114,13 +115,13 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "GET <count> <type>",
-            "    Shows the newest <count> entries (all if it is -1), each with its number, Unix",
+            "    Return the newest <count> entries (-1 for all). Each has an id, the Unix",
             "    time, duration in microseconds or size in bytes, arguments, and the client's",
             "    address and name. Types are SLOW, LARGE-REQUEST and LARGE-REPLY.",
             "LEN <type>",
-            "    Counts the entries.",
+            "    Return the number of entries.",
             "RESET <type>",
-            "    Forgets all entries.",
+            "    Clear the log.",
         ],
     );
     Ok(())

@@ -1,8 +1,8 @@
-//! CONFIG GET, SET, REWRITE, RESETSTAT, HELP.
+//! CONFIG GET, SET, REWRITE, RESETSTAT and HELP.
 //!
-//! *Duty:* hand requests to `config`, and have what changed put into effect.
-//! *Does not know:* the directives, nor their effects (`apply_config`). *Counterpart in C Redis:* the commands of
-//! `config.c`.
+//! Directives are parsed by `crate::config`, and changes are applied by `apply_config`.
+//!
+//! Counterpart in C Redis: the commands of `config.c`.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
@@ -35,7 +35,7 @@ pub const CONFIG: ServerCommand = server_command(
         arity: -2,
         since: "2.0.0",
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about the configuration.",
+        summary: "A container for configuration commands.",
         ..Spec::BASE
     },
 );
@@ -48,7 +48,7 @@ pub const CONFIG_GET: ServerCommand = server_command(
         flags: ADMIN_FLAGS,
         since: "2.0.0",
         complexity: "O(N) when N is the number of configuration parameters provided",
-        summary: "Shows the values of parameters.",
+        summary: "Returns the values of configuration parameters.",
         syntax: "(parameter) [(parameter) ...]",
         history: &[("7.0.0", "Several patterns may be given at once.")],
         ..Spec::BASE
@@ -74,7 +74,7 @@ pub const CONFIG_SET: ServerCommand = server_command(
         flags: ADMIN_FLAGS,
         since: "2.0.0",
         complexity: "O(N) when N is the number of configuration parameters provided",
-        summary: "Gives parameters new values: all of them or, if one is refused, none.",
+        summary: "Sets configuration parameters atomically: if one is rejected, none is changed.",
         syntax: "parameter value [parameter value ...]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         history: &[("7.0.0", "Several parameters may be set at once.")],
@@ -103,7 +103,10 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     } else if let (Some(new_config), changed) = set_many(&srv.config, &pairs, context).map_err(to_error)? {
         srv.change_config(new_config, &changed).map_err(|refused| {
             let name = refused.directive.name;
-            log::warn!("The new value of {name} can't be put into effect ({}). The old ones are.", refused.reason);
+            log::warn!(
+                "Failed to apply the new value of {name} ({}). The previous configuration remains in effect.",
+                refused.reason
+            );
             to_error(command::apply_failed(refused.directive, &refused.reason))
         })?;
     }
@@ -124,7 +127,7 @@ pub const CONFIG_REWRITE: ServerCommand = server_command(
         flags: ADMIN_FLAGS,
         since: "2.8.0",
         complexity: "O(1)",
-        summary: "Writes the parameters in force to the configuration file.",
+        summary: "Writes the current configuration to the configuration file.",
         ..Spec::BASE
     },
 );
@@ -143,7 +146,7 @@ pub const CONFIG_RESETSTAT: ServerCommand = server_command(
         flags: ADMIN_FLAGS,
         since: "2.0.0",
         complexity: "O(1)",
-        summary: "Sets the counters that INFO shows to zero.",
+        summary: "Resets the statistics reported by INFO.",
         ..Spec::BASE
     },
 );
@@ -168,24 +171,24 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "GET <pattern> [<pattern> ...]",
-            "    Shows the parameters that match a pattern (as of file names), with their values.",
+            "    Return the parameters that match a glob-style pattern, with their values.",
             "SET <directive> <value> [<directive> <value> ...]",
-            "    Gives parameters new values, until the next start.",
+            "    Set parameters. The values last until the next restart.",
             "REWRITE",
-            "    Writes the parameters in force to the configuration file.",
+            "    Write the current configuration to the configuration file.",
             "RESETSTAT",
-            "    Sets the counters that INFO shows to zero.",
+            "    Reset the statistics reported by INFO.",
         ],
     );
     Ok(())
 }
 
-/// The permissions of a configuration file that a rewrite makes; one that is there keeps its own.
+/// Mode of a configuration file that CONFIG REWRITE creates. An existing file keeps its mode.
 const NEW_FILE_MODE: u32 = 0o644;
 
 impl Server {
-    /// Brings the configuration file in line with what is in force. `all`: parameters at their defaults are written
-    /// as well.
+    /// Rewrites the configuration file to match the current configuration. If `all` is true, parameters at their
+    /// default values are written too.
     pub fn rewrite_config(&mut self, all: bool) -> CmdResult {
         let path = self.identity.config_file.as_path();
         if path.as_os_str().is_empty() {
@@ -201,7 +204,7 @@ impl Server {
         Ok(())
     }
 
-    /// The text that a configuration file is to have, in the place of an old one.
+    /// Returns the new contents of the configuration file, given its `old` contents.
     pub fn rewritten_config(&self, old: &[u8], all: bool) -> Vec<u8> {
         match &self.sentinel {
             Some(node) => rewrite::rewrite_sentinel(old, &self.config, &self.user_lines(), &node.core.config_lines()),
@@ -209,7 +212,7 @@ impl Server {
         }
     }
 
-    /// Puts a new configuration file in the place of the old one.
+    /// Replaces the configuration file at `path` with its rewritten contents.
     pub fn replace_config(&self, path: &Path, all: bool) -> io::Result<()> {
         match std::fs::read(path) {
             Ok(old) => {
@@ -223,7 +226,7 @@ impl Server {
         }
     }
 
-    /// Whether a client is on this machine.
+    /// Returns true if the client is connected over a Unix socket or the loopback interface.
     pub fn is_local(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
         client.flags.has(ClientFlags::UNIX_SOCKET) || is_loopback(client.stream.peer())

@@ -1,9 +1,12 @@
-//! PING, ECHO, HELLO, AUTH, SELECT, QUIT, RESET: what a connection says about itself.
+//! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, QUIT and RESET.
 //!
-//! *Duty:* the session's protocol, identity and database; [`Server::authenticate`] is the one place where a password is
-//! asked for. *Invariant:* a change of protocol reaches the reply that is being written and the client's own buffer,
-//! which stands in empty while its replies are taken out. *Counterpart in C Redis:* `helloCommand`, `resetCommand`,
-//! `authCommand`, `selectCommand`.
+//! These set a connection's protocol, user and database. `Server::authenticate` is the only place that checks a
+//! client's password.
+//!
+//! Invariants: a protocol change applies both to the checked-out reply buffer and to the placeholder left in the
+//! client.
+//!
+//! Counterpart in C Redis: `helloCommand`, `resetCommand`, `authCommand`, `selectCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::acl::users::DEFAULT;
@@ -21,7 +24,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { acl: Categories::CONNECTION, group: Group::Connection, complexity: "O(1)", ..spec })
 }
 
-/// Commands by which a stranger may begin.
+/// Flags of the commands that an unauthenticated client may run.
 const PRE_AUTH: Flags = NOSCRIPT.or(LOADING).or(STALE).or(FAST).or(NO_AUTH).or(ALLOW_BUSY);
 
 pub const PING: ServerCommand = command(
@@ -30,7 +33,7 @@ pub const PING: ServerCommand = command(
         name: "ping",
         arity: -1,
         flags: FAST,
-        summary: "Answers PONG, or the message.",
+        summary: "Returns PONG, or the given message.",
         syntax: "[message]",
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Spec::BASE
@@ -44,7 +47,7 @@ fn ping(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let message = call.args.opt(1);
     let is_subscribed = srv.clients[call.caller.client.slot as usize].flags.has(ClientFlags::SUBSCRIBED);
     if is_subscribed && call.reply.proto == Proto::Resp2 {
-        // Who listens in RESP2 takes everything for a message: the answer has the form of one.
+        // A subscribed RESP2 client parses everything as a pub/sub message, so reply in that format.
         call.reply.array(2);
         call.reply.bulk(b"pong");
         call.reply.bulk(message.unwrap_or_default());
@@ -63,7 +66,7 @@ pub const ECHO: ServerCommand = command(
         name: "echo",
         arity: 2,
         flags: LOADING.or(STALE).or(FAST),
-        summary: "Answers the message.",
+        summary: "Returns the given message.",
         syntax: "message",
         ..Spec::BASE
     },
@@ -81,7 +84,7 @@ pub const AUTH: ServerCommand = command(
         arity: -2,
         flags: PRE_AUTH,
         complexity: "O(N) where N is the length of the password",
-        summary: "Shows who is calling.",
+        summary: "Authenticates the connection.",
         syntax: "[username]@6.0.0 password",
         history: &[("6.0.0", "Added ACL style (username and password).")],
         ..Spec::BASE
@@ -103,7 +106,8 @@ fn auth(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 impl Server {
-    /// Lets a client in as `user` if the password is right. 7.0.15 logs a refusal under the name that was given.
+    /// Authenticates the client as `user` if the password is correct. As in Redis 7.0, a failure is logged under the
+    /// username that was given.
     pub fn authenticate(&mut self, call: &Call<'_>, user: &[u8], password: &[u8]) -> CmdResult {
         let slot = call.caller.client.slot as usize;
         let Some(id) = self.acl.users.authenticate(user, password) else {
@@ -122,9 +126,9 @@ pub const HELLO: ServerCommand = command(
         arity: -1,
         flags: PRE_AUTH,
         since: "6.0.0",
-        summary: "Chooses the protocol, and tells who answers.",
+        summary: "Selects the protocol version and returns information about the server.",
         syntax: "[protover [AUTH username password] [SETNAME clientname]]:arguments",
-        history: &[("6.2.0", "Without arguments it tells who answers and changes nothing.")],
+        history: &[("6.2.0", "Without arguments, returns the server information and changes nothing.")],
         ..Spec::BASE
     },
 );
@@ -139,7 +143,7 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         None => None,
         Some(version) => Some(protocol(version)?),
     };
-    // All is read before anything is done: who is refused has neither logged in nor got a name.
+    // Parse all options before applying any, so that a rejected HELLO neither authenticates nor names the client.
     let (mut login, mut name) = (None, None);
     let mut at = 2;
     while let Some(option) = call.args.opt(at) {
@@ -150,7 +154,7 @@ fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         } else if call.args.is(at, "SETNAME") && rest >= 1 {
             let given = call.arg(at + 1);
             if !Names::is_valid(given) {
-                // The refusal is that of CLIENT SETNAME, which changes nothing then.
+                // `set_name` returns the CLIENT SETNAME error without changing anything.
                 return srv.clients[slot].set_name(given);
             }
             name = Some(given);
@@ -183,7 +187,7 @@ fn protocol(version: &[u8]) -> Result<Proto, CmdError> {
     }
 }
 
-/// From here on, to this client, in this protocol.
+/// Switches the client to `proto`, starting with the current reply.
 fn set_protocol(srv: &mut Server, call: &mut Call<'_>, proto: Proto) {
     call.reply.proto = proto;
     srv.clients[call.caller.client.slot as usize].reply.proto = proto;
@@ -222,7 +226,7 @@ pub const SELECT: ServerCommand = command(
         name: "select",
         arity: 2,
         flags: LOADING.or(STALE).or(FAST),
-        summary: "Chooses the database.",
+        summary: "Selects the database for the connection.",
         syntax: "index",
         ..Spec::BASE
     },
@@ -257,7 +261,7 @@ pub const RESET: ServerCommand = command(
         arity: 1,
         flags: PRE_AUTH,
         since: "6.2.0",
-        summary: "Makes the connection as it was when it began.",
+        summary: "Resets the connection to its initial state.",
         ..Spec::BASE
     },
 );
@@ -271,7 +275,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     set_protocol(srv, call, Proto::Resp2);
     let client = &mut srv.clients[slot];
     client.db = DbId(0);
-    // The library behind the connection is still the same one: only the name goes.
+    // Clear only the name. The client library has not changed, so its name and version stay.
     client.set_name(b"")?;
     if let Some(names) = &mut client.names {
         names.readonly = false;

@@ -1,10 +1,13 @@
-//! DEBUG: what tests and bug hunters ask for, and nobody else should.
+//! The DEBUG command, for tests and troubleshooting.
 //!
-//! *Duty:* the table of what there is ([`SUBCOMMANDS`]), and the short ones; [`look`] and [`digest`] have those that
-//! look at data, [`knobs`] those that turn something, [`harm`] those that try the process.
-//! *Does not know:* subcommands of parts that are not built; they are refused as unknown.
-//! *Invariant:* nothing is done for a client that `enable-debug-command` keeps out. DEBUG is one command and not a
-//! container, as in 7.0: its subcommands have no rows. *Counterpart in C Redis:* `debugCommand`.
+//! This file holds the `SUBCOMMANDS` table and the short handlers. `inspect` and `digest` examine data, `knobs` changes
+//! internal settings, and `faults` crashes, restarts or stresses the process. Subcommands for unimplemented features
+//! are rejected as unknown.
+//!
+//! Invariants: nothing runs for a client that `enable-debug-command` excludes. As in Redis 7.0, DEBUG is a single
+//! command, and its subcommands have no command table entries.
+//!
+//! Counterpart in C Redis: `debugCommand`.
 
 mod digest;
 mod faults;
@@ -37,17 +40,17 @@ pub const DEBUG: ServerCommand = Command::new(
         flags: ADMIN.or(NOSCRIPT).or(LOADING).or(STALE),
         group: Group::Server,
         complexity: "Depends on subcommand.",
-        summary: "Looks into the server, or harms it, for tests.",
+        summary: "Inspects internals or injects faults, for testing.",
         ..Spec::BASE
     },
 );
 
 struct Subcommand {
     name: &'static str,
-    /// How many arguments there may be, DEBUG and the name included.
+    /// Allowed number of arguments, including DEBUG and the subcommand name.
     arguments: RangeInclusive<usize>,
     run: ServerHandler,
-    /// Usage, and what it does.
+    /// The usage and description lines for DEBUG HELP.
     help: &'static [&'static str],
 }
 
@@ -64,171 +67,171 @@ const fn sub(
 const SUBCOMMANDS: &[Subcommand] = &[
     sub("ASSERT", 2..=2, knobs::assert, &[
         "ASSERT",
-        "    Ends the server as a failed assertion does.",
+        "    Crash the server with a failed assertion.",
     ]),
     sub("CHANGE-REPL-ID", 2..=2, knobs::change_replid, &[
         "CHANGE-REPL-ID",
-        "    Gives the data set another replication id, so that no replica can go on with it.",
+        "    Change the replication id, so that replicas cannot partially resync.",
     ]),
     sub("CLIENT-EVICTION", 2..=2, faults::client_eviction, &[
         "CLIENT-EVICTION",
-        "    Shows how many clients of each size there are, and what they take.",
+        "    Show the number of clients and their memory in each size bucket.",
     ]),
     sub("CLUSTERLINK", 5..=5, kill_link, &[
         "CLUSTERLINK KILL <TO|FROM|ALL> <node-id>",
-        "    Ends the connections to another node of the cluster, those that it has opened, or all.",
+        "    Close the outbound, inbound or all cluster bus links of a node.",
     ]),
     sub("CONFIG-REWRITE-FORCE-ALL", 2..=2, rewrite_all, &[
         "CONFIG-REWRITE-FORCE-ALL",
-        "    As CONFIG REWRITE, parameters at their defaults included.",
+        "    Like CONFIG REWRITE, but also write parameters that have their default value.",
     ]),
     sub("CRASH-AND-RECOVER", 2..=usize::MAX, faults::crash_and_recover, &[
         "CRASH-AND-RECOVER [<milliseconds>]",
-        "    Drops everything and starts the program again, after so long.",
+        "    Restart the server without saving, after an optional delay.",
     ]),
     sub("DIGEST", 2..=2, digest::digest, &[
         "DIGEST",
-        "    Shows a number that is the same for two servers that hold the same data.",
+        "    Return a digest of the dataset. Servers with equal data have equal digests.",
     ]),
     sub("DIGEST-VALUE", 2..=usize::MAX, digest::digest_value, &[
         "DIGEST-VALUE <key> [<key> ...]",
-        "    Shows such a number for the value of each key.",
+        "    Return a digest of the value of each key.",
     ]),
     sub("DROP-CLUSTER-PACKET-FILTER", 3..=3, drop_messages, &[
         "DROP-CLUSTER-PACKET-FILTER <packet-type>",
-        "    Loses messages of this kind that other nodes send; -1 for none.",
+        "    Drop incoming cluster bus packets of this type. -1 disables the filter.",
     ]),
     sub("ERROR", 3..=3, error, &[
         "ERROR <string>",
-        "    Answers with this error.",
+        "    Reply with <string> as an error.",
     ]),
     sub("HTSTATS", 3..=3, inspect::htstats, &[
         "HTSTATS <dbid>",
-        "    Shows how full the tables of a database are.",
+        "    Return hash table statistics for a database.",
     ]),
     sub("HTSTATS-KEY", 3..=3, inspect::htstats_key, &[
         "HTSTATS-KEY <key>",
-        "    Shows how full the table of a value is.",
+        "    Return hash table statistics for the value of <key>.",
     ]),
     sub("LEAK", 3..=3, faults::leak, &[
         "LEAK <string>",
-        "    Copies a string and forgets where the copy is.",
+        "    Leak a copy of <string>.",
     ]),
     sub("LISTPACK", 3..=3, inspect::listpack, &[
         "LISTPACK <key>",
-        "    Prints the elements of a packed hash or sorted set.",
+        "    Print the elements of a listpack-encoded hash or sorted set to stdout.",
     ]),
     sub("LOG", 3..=3, log, &[
         "LOG <message>",
-        "    Writes a line to the log.",
+        "    Write <message> to the log.",
     ]),
     sub("MALLCTL", 3..=4, knobs::mallctl, &[
         "MALLCTL <key> [<val>]",
-        "    Shows or sets a number of the allocator.",
+        "    Get or set an integer allocator setting.",
     ]),
     sub("MALLCTL-STR", 3..=4, knobs::mallctl_str, &[
         "MALLCTL-STR <key> [VOID]",
-        "    Shows a text of the allocator, or carries an order out.",
+        "    Get a string allocator setting, or with VOID run an allocator action.",
     ]),
     sub("OBJECT", 3..=3, inspect::object, &[
         "OBJECT <key>",
-        "    Shows where and how the value of <key> is kept.",
+        "    Show the address, encoding and other internals of the value of <key>.",
     ]),
     sub("OOM", 2..=usize::MAX, faults::out_of_memory, &[
         "OOM",
-        "    Ends the server as a want of memory does.",
+        "    Crash the server with an out-of-memory error.",
     ]),
     sub("PANIC", 2..=usize::MAX, panic, &[
         "PANIC",
-        "    Ends the server as a failed assertion does.",
+        "    Crash the server with a panic.",
     ]),
     sub("PAUSE-CRON", 3..=3, knobs::pause_cron, &[
         "PAUSE-CRON <0|1>",
-        "    With 1, nothing is done that is done now and then.",
+        "    With 1, suspend the periodic tasks of the server.",
     ]),
     sub("POPULATE", 3..=5, populate, &[
         "POPULATE <count> [<prefix>] [<size>]",
-        "    Makes <count> strings named <prefix>:<number>, of <size> bytes. Replicas",
-        "    are not told.",
+        "    Create <count> strings named <prefix>:<number>, of <size> bytes. They are",
+        "    not propagated to replicas.",
     ]),
     sub("PROTOCOL", 3..=3, protocol, &[
         "PROTOCOL <type>",
-        "    Answers with a value of this type of the protocol: string, integer,",
+        "    Reply with a sample value of the given RESP type: string, integer,",
         "    double, bignum, null, array, set, map, attrib, push, verbatim, true, false.",
     ]),
     sub("QUICKLIST", 3..=4, inspect::quicklist, &[
         "QUICKLIST <key> [<0|1>]",
-        "    Prints the nodes of a list, with 1 their elements as well.",
+        "    Print the nodes of a list to stdout. With 1, also print their elements.",
     ]),
     sub("QUICKLIST-PACKED-THRESHOLD", 3..=3, set_packed_threshold, &[
         "QUICKLIST-PACKED-THRESHOLD <size>",
-        "    List elements of so many bytes have a node of their own, in lists that",
-        "    become long from now on. 0 is the default of 1gb.",
+        "    Store list elements of at least <size> bytes in plain nodes, in lists that",
+        "    are converted to quicklists from now on. 0 restores the default of 1gb.",
     ]),
     sub("AOF-FLUSH-SLEEP", 3..=3, knobs::aof_flush_sleep, &[
         "AOF-FLUSH-SLEEP <microseconds>",
-        "    The server sleeps so long before each write to the append only file.",
+        "    Sleep for this long before each write to the AOF.",
     ]),
     sub("LOADAOF", 2..=2, load_aof, &[
         "LOADAOF",
-        "    Writes what is left to the append only file, empties the server and loads it.",
+        "    Flush pending writes to the AOF, empty the dataset and reload it from the AOF.",
     ]),
     sub("RELOAD", 2..=usize::MAX, reload, &[
         "RELOAD [option ...]",
-        "    Saves the data, empties the server and loads what was saved. NOSAVE and",
-        "    NOFLUSH leave a step out; keys of the file replace those that are there",
-        "    (which MERGE asks for as well).",
+        "    Save the RDB, empty the dataset and reload it. NOSAVE and NOFLUSH each",
+        "    skip one step. Keys from the file replace existing keys",
+        "    (with or without MERGE).",
     ]),
     sub("REPLICATE", 3..=usize::MAX, knobs::replicate, &[
         "REPLICATE <command> [<argument> ...]",
-        "    Sends a command to replicas that was not run here, so that data may differ.",
+        "    Send a command to replicas without running it, so that their data may diverge.",
     ]),
     sub("REPLYBUFFER", 4..=4, knobs::reply_buffer, &[
         "REPLYBUFFER PEAK-RESET-TIME <NEVER|RESET|milliseconds>",
-        "    Is checked and changes nothing: buffers return to a pool when they are written.",
+        "    Validated but ignored: reply buffers return to a pool once they are written.",
         "REPLYBUFFER RESIZING <0|1>",
-        "    With 0, connections keep their reply buffers.",
+        "    With 0, connections keep their reply buffers instead of pooling them.",
     ]),
     sub("RESTART", 2..=usize::MAX, faults::restart, &[
         "RESTART [<milliseconds>]",
-        "    Saves what is to be saved, rewrites the configuration file and starts the",
-        "    program again, after so long.",
+        "    Save the data if configured, rewrite the configuration file and restart",
+        "    the server, after an optional delay.",
     ]),
     sub("SDSLEN", 3..=3, inspect::string_lengths, &[
         "SDSLEN <key>",
-        "    Shows how much room a string and its key have.",
+        "    Show the length and allocation size of a key and its string value.",
     ]),
     sub("SEGFAULT", 2..=usize::MAX, segfault, &[
         "SEGFAULT",
-        "    Ends the server as a bad access to memory does.",
+        "    Crash the server with a segmentation fault.",
     ]),
     sub("SET-ACTIVE-EXPIRE", 3..=3, set_active_expire, &[
         "SET-ACTIVE-EXPIRE <0|1>",
-        "    With 0, keys expire only when somebody looks at them.",
+        "    With 0, disable active expiry: keys expire only when they are accessed.",
     ]),
     sub("SET-DISABLE-DENY-SCRIPTS", 3..=3, faults::allow_noscript, &[
         "SET-DISABLE-DENY-SCRIPTS <0|1>",
-        "    With 1, scripts may call commands that are not meant for them.",
+        "    With 1, allow scripts to call commands that are flagged noscript.",
     ]),
     sub("SET-SKIP-CHECKSUM-VALIDATION", 3..=3, knobs::skip_checksums, &[
         "SET-SKIP-CHECKSUM-VALIDATION <0|1>",
-        "    With 1, wrong checksums of files and payloads do not matter.",
+        "    With 1, skip checksum validation of RDB files and RESTORE payloads.",
     ]),
     sub("SLEEP", 3..=3, sleep, &[
         "SLEEP <seconds>",
-        "    Stops the server for so long.",
+        "    Block the server for <seconds>.",
     ]),
     sub("STRUCTSIZE", 2..=2, knobs::sizes, &[
         "STRUCTSIZE",
-        "    Shows how large some structures are.",
+        "    Return the sizes of some internal structures.",
     ]),
     sub("STRINGMATCH-LEN", 4..=4, match_pattern, &[
         "STRINGMATCH-LEN <pattern> <string>",
-        "    Tells whether a pattern matches.",
+        "    Return 1 if <pattern> matches <string>, otherwise 0.",
     ]),
     sub("STRINGMATCH-TEST", 2..=2, faults::stringmatch_test, &[
         "STRINGMATCH-TEST",
-        "    Matches random patterns against random strings.",
+        "    Fuzz the glob matcher with random patterns and strings.",
     ]),
 ];
 
@@ -236,7 +239,7 @@ const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-co
                        it from a local connection, otherwise you need to set this option in the configuration file, \
                        and then restart the server.";
 
-/// `enable-debug-command`.
+/// Returns an error unless `enable-debug-command` allows this client to run DEBUG.
 pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
     if srv.config.enable_debug_command.allows(|| srv.is_local(slot)) {
         Ok(())
@@ -245,7 +248,7 @@ pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
     }
 }
 
-/// It bears the name that it has in Redis, because stack traces are searched for it.
+/// Runs DEBUG. The function has the same name as in Redis because stack traces are searched for that name.
 #[allow(non_snake_case)]
 fn debugCommand(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     allowed(srv, call.caller.client.slot as usize)?;
@@ -278,7 +281,7 @@ fn panic(srv: &mut Server, _: &mut Call<'_>) -> CmdResult {
 
 fn segfault(_: &mut Server, _: &mut Call<'_>) -> CmdResult {
     crash::fault();
-    Err(CmdError::Fixed("ERR the fault was survived"))
+    Err(CmdError::Fixed("ERR the server survived the segmentation fault"))
 }
 
 fn rewrite_all(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -335,7 +338,8 @@ fn sleep(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if let Ok(time) = Duration::try_from_secs_f64(seconds) {
         std::thread::sleep(time);
     }
-    // Who comes next in this turn must not live in the past. Within a unit time stands still.
+    // Refresh the clock so that the next command in this event loop iteration sees the current time. Inside an
+    // execution unit the clock stays frozen.
     if !srv.exec.units.is_open() {
         srv.clock.refresh();
         srv.ks.access.tick(srv.clock.steady());
@@ -350,7 +354,7 @@ fn match_pattern(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Room made at once for POPULATE, at most; beyond it tables grow as ever.
+/// Maximum number of entries that POPULATE reserves up front. Beyond that, the table grows as usual.
 const POPULATE_RESERVE_MAX: usize = 1 << 26;
 
 fn populate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -422,7 +426,7 @@ fn protocol(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
                 reply.bulk(b"key:123");
                 reply.int(90);
             }
-            // An attribute belongs to a reply: here it is.
+            // An attribute must be followed by the reply that it describes.
             reply.bulk(b"Some real reply following the attribute");
         }
         b"push" if reply.proto == Proto::Resp2 => {
@@ -432,7 +436,7 @@ fn protocol(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             reply.push(2);
             reply.bulk(b"server-cpu-usage");
             reply.int(42);
-            // A push answers nothing, so an answer follows.
+            // A push message is not a reply, so a real reply must follow.
             reply.bulk(b"Some real reply following the push reply");
         }
         b"true" | b"false" => reply.boolean(name == b"true"),

@@ -1,7 +1,8 @@
-//! EVAL, EVALSHA, EVAL_RO, EVALSHA_RO.
+//! EVAL, EVALSHA, EVAL_RO and EVALSHA_RO.
 //!
-//! *Duty:* take the number of keys, find or compile the script, run it. *Does not know:* how a script runs
-//! (`server/scripting.rs`). *Counterpart in C Redis:* `evalGenericCommand` of `eval.c`.
+//! The handlers parse `numkeys`, look up or compile the script, and run it through `server/scripting.rs`.
+//!
+//! Counterpart in C Redis: `evalGenericCommand` in `eval.c`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
@@ -41,7 +42,7 @@ pub const EVALSHA: ServerCommand = command(
         flags: COMMON_FLAGS.or(MAY_REPLICATE),
         keys: &[KeySpec::numkeys(2, CHANGED)],
         since: "2.6.0",
-        summary: "Runs a Lua script that the server knows, by its SHA-1.",
+        summary: "Runs a cached Lua script by its SHA-1 digest.",
         syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
         ..Spec::BASE
     },
@@ -54,7 +55,7 @@ pub const EVAL_RO: ServerCommand = command(
         flags: COMMON_FLAGS.or(READONLY),
         keys: &[KeySpec::numkeys(2, READ)],
         since: "7.0.0",
-        summary: "Runs a Lua script that may not write.",
+        summary: "Runs a read-only Lua script.",
         syntax: "script numkeys [key [key ...]] [arg [arg ...]]",
         ..Spec::BASE
     },
@@ -67,13 +68,13 @@ pub const EVALSHA_RO: ServerCommand = command(
         flags: COMMON_FLAGS.or(READONLY),
         keys: &[KeySpec::numkeys(2, READ)],
         since: "7.0.0",
-        summary: "Runs a Lua script that the server knows and that may not write, by its SHA-1.",
+        summary: "Runs a cached read-only Lua script by its SHA-1 digest.",
         syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
         ..Spec::BASE
     },
 );
 
-/// How many of the arguments behind the number of keys are keys.
+/// Parses and validates the `numkeys` argument.
 pub fn key_count(call: &Call<'_>) -> Result<usize, CmdError> {
     let keys = call.args.int(2)?;
     if keys > call.args.len() as i64 - 3 {
@@ -89,7 +90,8 @@ fn eval(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
     }
     let keys = key_count(call)?;
     let digest = srv.scripts.digest_of(call.arg(1));
-    // Redis before 7 writes EVAL once to its file and to replicas, and EVALSHA from then on.
+    // Never evict a script that came from the master or the AOF: Redis before 7.0 propagates EVAL once and EVALSHA
+    // afterwards.
     let retention = if call.caller.must_obey() { Retention::Permanent } else { Retention::Evictable };
     srv.load_script(digest, call.arg(1), retention)?;
     srv.eval(call, &digest, keys, mode)

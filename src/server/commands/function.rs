@@ -1,8 +1,11 @@
 //! FUNCTION, FCALL and FCALL_RO.
 //!
-//! *Duty:* glue between the commands and `server/functions.rs`; the shape of FUNCTION LIST and STATS.
-//! *Does not know:* how functions run. *Invariants:* what changes the libraries goes to the append only file and to
-//! replicas in a form that Redis 7.0 executes. *Counterpart in C Redis:* `functionLoadCommand` and its kin of `functions.c`.
+//! The handlers call into `server/functions.rs` and format the replies of FUNCTION LIST and STATS.
+//!
+//! Invariants: commands that change the libraries are propagated to the AOF and to replicas in a format that Redis 7.0
+//! can execute.
+//!
+//! Counterpart in C Redis: `functionLoadCommand` and related functions in `functions.c`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Args, Call, CmdError, CmdResult};
@@ -39,7 +42,7 @@ pub const FCALL: ServerCommand = command(
         name: "fcall",
         flags: COMMON_FLAGS,
         keys: &[KeySpec::numkeys(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
-        summary: "Calls a function of a library.",
+        summary: "Calls a function.",
         ..CALL
     },
 );
@@ -50,7 +53,7 @@ pub const FCALL_RO: ServerCommand = command(
         name: "fcall_ro",
         flags: COMMON_FLAGS.or(READONLY),
         keys: &[KeySpec::numkeys(2, KeyFlags::RO.or(KeyFlags::ACCESS))],
-        summary: "Calls a function of a library that does not write.",
+        summary: "Calls a read-only function.",
         ..CALL
     },
 );
@@ -68,12 +71,12 @@ pub const FUNCTION: ServerCommand = Command::new(
         group: Group::Scripting,
         since: "7.0.0",
         complexity: "Depends on subcommand.",
-        summary: "Libraries of functions.",
+        summary: "A container for commands that manage function libraries.",
         ..Spec::BASE
     },
 );
 
-/// The libraries have changed: counted, and told as it was asked for.
+/// Counts a change to the libraries and propagates the command verbatim.
 fn propagate_change(call: &mut Call<'_>) {
     call.fx.dirty += 1;
     call.replicate_argv(call.args.to_argv());
@@ -93,7 +96,7 @@ pub const LOAD: ServerCommand = command(
     },
 );
 
-/// Whose library this call brings.
+/// Returns whether the library comes from a client or from the master or the AOF.
 fn source_of(call: &Call<'_>) -> Source {
     if call.caller.must_obey() { Source::Trusted } else { Source::Client }
 }
@@ -121,7 +124,7 @@ pub const DELETE: ServerCommand = command(
         arity: 3,
         flags: WRITE.or(NOSCRIPT),
         complexity: "O(1)",
-        summary: "Deletes a library with its functions.",
+        summary: "Deletes a library and its functions.",
         syntax: "library-name",
         tips: ALL_SHARDS,
         ..Spec::BASE
@@ -151,7 +154,7 @@ pub const FLUSH: ServerCommand = command(
     },
 );
 
-/// A Lua state cannot go to another thread, so ASYNC does what SYNC does.
+/// Implements FUNCTION FLUSH. ASYNC behaves like SYNC, because a Lua state cannot be moved to another thread.
 fn flush(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() > 3 {
         return Err(crate::command::help::unknown_or_misused(call));
@@ -172,7 +175,7 @@ pub const LIST: ServerCommand = command(
         arity: -2,
         flags: NOSCRIPT,
         complexity: "O(N) where N is the number of functions",
-        summary: "The libraries and their functions.",
+        summary: "Lists the libraries and their functions.",
         syntax: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
         tips: &["nondeterministic_output_order"],
         ..Spec::BASE
@@ -235,7 +238,7 @@ pub const STATS: ServerCommand = command(
         arity: 2,
         flags: NOSCRIPT.or(ALLOW_BUSY),
         complexity: "O(1)",
-        summary: "The function that runs, and how many there are.",
+        summary: "Returns the running function and the number of libraries and functions.",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         ..Spec::BASE
     },
@@ -281,7 +284,7 @@ pub const KILL: ServerCommand = command(
         arity: 2,
         flags: NOSCRIPT.or(ALLOW_BUSY),
         complexity: "O(1)",
-        summary: "Ends the function that runs.",
+        summary: "Stops the running function.",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         ..Spec::BASE
     },
@@ -300,7 +303,7 @@ pub const DUMP: ServerCommand = command(
         arity: 2,
         flags: NOSCRIPT,
         complexity: "O(N) where N is the number of functions",
-        summary: "All libraries as one payload.",
+        summary: "Serializes all libraries into one payload.",
         ..Spec::BASE
     },
 );
@@ -318,7 +321,7 @@ pub const RESTORE: ServerCommand = command(
         arity: -3,
         flags: WRITE.or(DENYOOM).or(NOSCRIPT),
         complexity: "O(N) where N is the number of functions on the payload",
-        summary: "Loads all libraries of a payload.",
+        summary: "Restores the libraries from a FUNCTION DUMP payload.",
         syntax: "serialized-value [<FLUSH|APPEND|REPLACE>:policy]",
         tips: ALL_SHARDS,
         ..Spec::BASE
@@ -363,24 +366,24 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "LOAD [REPLACE] <FUNCTION CODE>",
-            "    Loads a library, in the place of one of the same name if REPLACE says so.",
+            "    Load a library. With REPLACE, overwrite an existing library of the same name.",
             "DELETE <LIBRARY NAME>",
-            "    Deletes a library with its functions.",
+            "    Delete a library and its functions.",
             "LIST [LIBRARYNAME PATTERN] [WITHCODE]",
-            "    The libraries, or those whose name fits the pattern: name, engine, functions, and the code if WITHCODE",
-            "    says so.",
+            "    List the name, engine and functions of all libraries, or of those that match PATTERN.",
+            "    WITHCODE also returns the source code.",
             "STATS",
-            "    The function that runs, its command, and for how long it has been running; and how many libraries and",
-            "    functions there are.",
+            "    Return the name, command and duration of the running function, and the number of",
+            "    libraries and functions.",
             "KILL",
-            "    Ends the function that runs, if it has not written yet.",
+            "    Stop the running function, if it has not written anything yet.",
             "FLUSH [ASYNC|SYNC]",
-            "    Deletes all libraries.",
+            "    Delete all libraries.",
             "DUMP",
-            "    All libraries as one payload, for FUNCTION RESTORE.",
+            "    Serialize all libraries into one payload for FUNCTION RESTORE.",
             "RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]",
-            "    Loads all libraries of a payload, or none. FLUSH: instead of those that are there. APPEND, the default:",
-            "    beside them, none may be there already. REPLACE: in the place of those of the same names.",
+            "    Atomically restore the libraries in a payload. FLUSH deletes the existing libraries first.",
+            "    On a name conflict, APPEND (the default) fails and REPLACE overwrites the existing library.",
         ],
     );
     Ok(())

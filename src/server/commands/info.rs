@@ -1,7 +1,8 @@
-//! INFO.
+//! The INFO command.
 //!
-//! *Duty:* the row, and the way of the text into a reply. *Does not know:* what is told (`info/`).
-//! *Counterpart in C Redis:* `infoCommand`.
+//! The sections are generated in `server/info/`.
+//!
+//! Counterpart in C Redis: `infoCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdResult};
@@ -19,16 +20,16 @@ pub const INFO: ServerCommand = Command::new(
         acl: Categories::DANGEROUS,
         group: Group::Server,
         complexity: "O(1)",
-        summary: "Tells about the server: its state, its counters, its memory.",
+        summary: "Returns server information and statistics.",
         syntax: "[section [section ...]]",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-        history: &[("7.0.0", "Several sections may be asked for at once.")],
+        history: &[("7.0.0", "Multiple sections can be requested at once.")],
         ..Spec::BASE
     },
 );
 
 fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // The peak is looked for now and then only; what is shown as used must not exceed it.
+    // The peak is only sampled periodically. Update it so that the reported usage never exceeds it.
     srv.stats.peak_memory = srv.stats.peak_memory.max(srv.used_memory());
     let text = info::generate(srv, call.args.from(1));
     call.reply.verbatim("txt", &text);

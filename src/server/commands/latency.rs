@@ -1,7 +1,8 @@
-//! LATENCY LATEST, HISTORY, RESET, GRAPH, DOCTOR, HISTOGRAM, HELP.
+//! LATENCY LATEST, HISTORY, RESET, GRAPH, DOCTOR, HISTOGRAM and HELP.
 //!
-//! *Duty:* the rows, and samples and histograms as replies. *Does not know:* how they came about (`observation`,
-//! `exec`). *Counterpart in C Redis:* `latencyCommand`.
+//! The handlers format the samples and histograms that `diagnostics` and `exec` record.
+//!
+//! Counterpart in C Redis: `latencyCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
@@ -28,7 +29,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
-/// What the rows have in common.
+/// Base spec of the LATENCY subcommands.
 const BASE_SPEC: Spec = Spec {
     flags: ADMIN.or(NOSCRIPT).or(LOADING).or(STALE),
     since: "2.8.13",
@@ -44,7 +45,7 @@ pub const LATENCY: ServerCommand = command(
         arity: -2,
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about what holds the server up.",
+        summary: "A container for latency monitoring commands.",
         tips: &[],
         ..BASE_SPEC
     },
@@ -56,14 +57,14 @@ fn now_s() -> i64 {
 
 pub const LATENCY_LATEST: ServerCommand = command(
     latest,
-    Spec { name: "latency|latest", arity: 2, summary: "Shows the latest sample of each kind of event.", ..BASE_SPEC },
+    Spec { name: "latency|latest", arity: 2, summary: "Returns the latest latency sample of each event.", ..BASE_SPEC },
 );
 
 fn latest(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let events = srv.diagnostics.latency.iter();
     call.reply.array(events.len());
     for (event, series) in events {
-        let last = series.last().expect("a series begins with a sample");
+        let last = series.last().expect("a series has at least one sample");
         call.reply.array(4);
         call.reply.bulk(event.as_bytes());
         call.reply.int(last.unix_s);
@@ -78,7 +79,7 @@ pub const LATENCY_HISTORY: ServerCommand = command(
     Spec {
         name: "latency|history",
         arity: 3,
-        summary: "Shows the samples of a kind of event, oldest first.",
+        summary: "Returns the latency samples of an event, oldest first.",
         syntax: "event",
         ..BASE_SPEC
     },
@@ -103,7 +104,7 @@ pub const LATENCY_GRAPH: ServerCommand = command(
     Spec {
         name: "latency|graph",
         arity: 3,
-        summary: "Draws the samples of a kind of event.",
+        summary: "Returns an ASCII graph of an event's latency samples.",
         syntax: "event",
         ..BASE_SPEC
     },
@@ -126,7 +127,7 @@ pub const LATENCY_DOCTOR: ServerCommand = command(
     Spec {
         name: "latency|doctor",
         arity: 2,
-        summary: "Reports in words what held the server up and what may help.",
+        summary: "Returns a human-readable latency report with advice.",
         ..BASE_SPEC
     },
 );
@@ -140,7 +141,7 @@ pub const LATENCY_RESET: ServerCommand = command(
     Spec {
         name: "latency|reset",
         arity: -2,
-        summary: "Forgets the samples of some kinds of events, or of all.",
+        summary: "Clears the latency samples of the given events, or of all events.",
         syntax: "[event [event ...]]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..BASE_SPEC
@@ -154,7 +155,7 @@ pub const LATENCY_HISTOGRAM: ServerCommand = command(
         arity: -2,
         since: "7.0.0",
         complexity: "O(N) where N is the number of commands with latency information being retrieved.",
-        summary: "Shows how long calls of commands took: the named ones, or all.",
+        summary: "Returns the latency histograms of the given commands, or of all commands.",
         syntax: "[command [command ...]]",
         ..BASE_SPEC
     },
@@ -189,7 +190,7 @@ fn histogram(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// A command and its subcommands.
+/// Iterates over a command and its subcommands.
 fn with_subcommands<'a>(registry: &'a Registry, entry: &'a CommandEntry) -> impl Iterator<Item = &'a CommandEntry> {
     std::iter::once(entry).chain(entry.subcommands.iter().map(|id| registry.entry(*id)))
 }
@@ -211,17 +212,17 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "DOCTOR",
-            "    Reports in words what held the server up and what may help.",
+            "    Return a human-readable latency report with advice.",
             "GRAPH <event>",
-            "    Draws the samples of a kind of event.",
+            "    Return an ASCII graph of the latency samples of <event>.",
             "HISTORY <event>",
-            "    Shows the samples of a kind of event with their times.",
+            "    Return the latency samples of <event> with their timestamps.",
             "LATEST",
-            "    Shows the latest sample of each kind of event.",
+            "    Return the latest latency sample of each event.",
             "RESET [<event> ...]",
-            "    Forgets the samples of these kinds of events, or of all.",
+            "    Clear the samples of the given events (default: all).",
             "HISTOGRAM [<command> ...]",
-            "    Shows how long calls of these commands took, or of all that were called.",
+            "    Return the latency histograms of the given commands (default: all that were called).",
         ],
     );
     Ok(())

@@ -1,8 +1,9 @@
-//! LOLWUT: a picture, another one each time, and the version.
+//! LOLWUT: prints a random picture and the version.
 //!
-//! *Duty:* a reply that people and clients can tell the version from: its last line, as in 7.0.15. The picture is our
-//! own: slashes thrown at random, which the eye joins to a maze (the one line that home computers drew in 1982).
-//! *Counterpart in C Redis:* `lolwut.c`.
+//! The last line holds the version, as in Redis 7.0.15, because some clients parse it. The picture is specific to
+//! Redstart: random slashes that form a maze, like the 1982 home computer one-liner.
+//!
+//! Counterpart in C Redis: `lolwut.c`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::base::num;
@@ -22,7 +23,7 @@ pub const LOLWUT: ServerCommand = Command::new(
         flags: READONLY.or(FAST),
         group: Group::Server,
         since: "5.0.0",
-        summary: "Draws a picture and tells the version.",
+        summary: "Displays a generated picture and the server version.",
         syntax: "[VERSION version]",
         ..Spec::BASE
     },
@@ -31,7 +32,7 @@ pub const LOLWUT: ServerCommand = Command::new(
 const COLUMNS: (i64, i64) = (64, 1000);
 const ROWS: (i64, i64) = (12, 200);
 
-/// Behind the version there may be the number of columns and of rows.
+/// Implements LOLWUT. The optional arguments after the version are the numbers of columns and rows.
 fn lolwut(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let with_version = call.args.len() >= 3 && call.args.is(1, "version");
     if with_version {

@@ -1,7 +1,8 @@
-//! MEMORY USAGE, STATS, DOCTOR, PURGE, MALLOC-STATS, HELP.
+//! MEMORY USAGE, STATS, DOCTOR, PURGE, MALLOC-STATS and HELP.
 //!
-//! *Duty:* the rows, and figures as replies. *Does not know:* where the figures come from (`server::memory`).
-//! *Counterpart in C Redis:* `memoryCommand`.
+//! The handlers format the statistics that `server::memory` computes.
+//!
+//! Counterpart in C Redis: `memoryCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
@@ -27,7 +28,7 @@ pub const MEMORY: ServerCommand = command(
         name: "memory",
         arity: -2,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about memory.",
+        summary: "A container for memory diagnostics commands.",
         ..Spec::BASE
     },
 );
@@ -40,13 +41,13 @@ pub const MEMORY_USAGE: ServerCommand = command(
         flags: READONLY,
         keys: &[KeySpec::one(2, KeyFlags::RO)],
         complexity: "O(N) where N is the number of samples.",
-        summary: "Shows how many bytes a key takes, with its value.",
+        summary: "Returns the memory used by a key and its value, in bytes.",
         syntax: "key [SAMPLES count]",
         ..Spec::BASE
     },
 );
 
-/// The size of a value is known without sampling it, so the number of samples is checked and not used.
+/// Implements MEMORY USAGE. SAMPLES is validated but ignored, because a value's size is known without sampling.
 fn usage(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let mut at = 3;
     while at < call.args.len() {
@@ -55,7 +56,7 @@ fn usage(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
         at += 2;
     }
-    // Looking is not a use of the key, and it does not matter whether it is overdue.
+    // This lookup does not count as an access and also finds logically expired keys.
     let (db, key) = (srv.ks.db(call.db()), call.arg(2));
     match db.entries.get(db.entries.hash(key), key) {
         Some(entry) => call.reply.len_of(entry_bytes(db, entry)),
@@ -70,13 +71,13 @@ pub const MEMORY_STATS: ServerCommand = command(
         name: "memory|stats",
         arity: 2,
         complexity: "O(1)",
-        summary: "Shows where the memory is.",
+        summary: "Returns a breakdown of the server's memory usage.",
         tips: PER_SHARD_TIPS,
         ..Spec::BASE
     },
 );
 
-/// Lines before and behind those of the databases.
+/// Number of fields in the MEMORY STATS reply, excluding the per-database ones.
 const FIXED_FIELDS: usize = 27;
 
 fn stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
@@ -168,7 +169,7 @@ pub const MEMORY_DOCTOR: ServerCommand = command(
         name: "memory|doctor",
         arity: 2,
         complexity: "O(1)",
-        summary: "Reports in words what is remarkable about the memory.",
+        summary: "Returns a human-readable report on memory problems.",
         tips: PER_SHARD_TIPS,
         ..Spec::BASE
     },
@@ -183,7 +184,7 @@ pub const MEMORY_MALLOC_STATS: ServerCommand = command(
         name: "memory|malloc-stats",
         arity: 2,
         complexity: "Depends on how much memory is allocated, could be slow",
-        summary: "Shows the allocator's own report.",
+        summary: "Returns the allocator's internal statistics.",
         tips: PER_SHARD_TIPS,
         ..Spec::BASE
     },
@@ -202,7 +203,7 @@ pub const MEMORY_PURGE: ServerCommand = command(
         name: "memory|purge",
         arity: 2,
         complexity: "Depends on how much memory is allocated, could be slow",
-        summary: "Gives memory that nothing uses back to the system.",
+        summary: "Asks the allocator to return unused memory to the operating system.",
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Spec::BASE
     },
@@ -215,16 +216,16 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "DOCTOR",
-            "    Reports in words what is remarkable about the memory.",
+            "    Return a human-readable report on memory problems.",
             "MALLOC-STATS",
-            "    Shows the allocator's own report.",
+            "    Return the allocator's internal statistics.",
             "PURGE",
-            "    Gives memory that nothing uses back to the system.",
+            "    Ask the allocator to return unused memory to the operating system.",
             "STATS",
-            "    Shows where the memory is.",
+            "    Return a breakdown of the server's memory usage.",
             "USAGE <key> [SAMPLES <count>]",
-            "    Shows how many bytes <key> takes, with its value. The whole value is counted,",
-            "    whatever <count> is.",
+            "    Return the memory used by <key> and its value, in bytes. The whole value is",
+            "    always counted, so <count> is ignored.",
         ],
     );
     Ok(())

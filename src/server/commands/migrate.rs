@@ -1,11 +1,13 @@
-//! MIGRATE: moving keys to another server, atomically for whoever asks either of them.
+//! MIGRATE: atomically moves keys to another server.
 //!
-//! *Duty:* send the keys as RESTORE over a connection that is kept for a while, and delete what the other side has
-//! confirmed. *Does not know:* the format of a value (`rdb`). *Invariants:* the loop stands still meanwhile, for the
-//! given time at most with each step, and only the bus of a cluster is served; a key is deleted only after its own confirmation; what travels to replicas is a
-//! DEL of just those keys. A request is sent again, once, over a new connection, only if nothing of it was answered. A
-//! payload that the other side could not read goes there once more in the form of Valkey, if there is one.
-//! *Counterpart in C Redis:* `migrateCommand`, `migrateGetSocket`.
+//! Keys are sent as RESTORE commands over a cached connection and are deleted once the target confirms them.
+//!
+//! Invariants: the event loop blocks during the transfer, for at most the given timeout per step, and serves only the
+//! cluster bus. A key is deleted only after its own confirmation, and replicas receive a DEL of exactly those keys. A
+//! request is retried once on a new connection, and only if no key was answered. A payload that the target cannot read
+//! is sent again in Valkey's format, if the value has one.
+//!
+//! Counterpart in C Redis: `migrateCommand`, `migrateGetSocket`.
 
 use std::collections::HashMap;
 use std::io::{self, BufReader, ErrorKind, Write};
@@ -43,7 +45,7 @@ pub const MIGRATE: ServerCommand = Command::new(
         acl: Categories::KEYSPACE.or(Categories::DANGEROUS),
         group: Group::Generic,
         since: "2.6.0",
-        complexity: "A DUMP and a DEL here and a RESTORE there for each key, and O(N) to send N bytes.",
+        complexity: "A DUMP and a DEL on the source and a RESTORE on the target for each key, plus O(N) to transfer N bytes.",
         summary: "Moves keys to another server.",
         syntax: "host port <key|empty-string> destination-db timeout:integer [COPY] [REPLACE] \
                  [<AUTH password|AUTH2 username password>] [KEYS key ...]",
@@ -58,32 +60,32 @@ pub const MIGRATE: ServerCommand = Command::new(
     },
 );
 
-/// Connections kept, and for how long without use.
+/// Maximum number of cached connections, and their idle timeout in microseconds.
 const CACHED_CONNECTIONS_MAX: usize = 64;
 const IDLE_TIMEOUT_US: u64 = 10_000_000;
-/// Where the timeout makes no sense.
+/// Timeout used when the given one is zero or negative.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
-/// Behind a payload of so many bytes the bus of a cluster has a turn.
+/// The cluster bus is served after serializing a payload of at least this many bytes.
 const LARGE_PAYLOAD: usize = 1 << 20;
-/// A reply to RESTORE is one line; nobody needs more of it.
+/// Maximum size of a reply from the target. RESTORE replies with a single line.
 const REPLY_MAX: usize = 16 * 1024;
 
 /// A connection to another server.
 struct Peer {
     stream: BlockingConnection,
-    /// The database selected there, if that is known.
+    /// The database selected on the target, if known.
     db: Option<i64>,
     used_us: u64,
 }
 
-/// Connections to other servers, by host and port.
+/// Cached connections to MIGRATE targets, by host and port.
 #[derive(Default)]
 pub struct Migrations {
     peers: HashMap<(Vec<u8>, Vec<u8>), Peer>,
 }
 
 impl Migrations {
-    /// How many connections are kept.
+    /// Returns the number of cached connections.
     pub fn len(&self) -> usize {
         self.peers.len()
     }
@@ -92,7 +94,7 @@ impl Migrations {
         self.peers.is_empty()
     }
 
-    /// Part of cron: closes what was not used lately.
+    /// Closes idle connections. Called from cron.
     pub fn close_idle(&mut self, now_us: u64) {
         self.peers.retain(|_, peer| now_us.saturating_sub(peer.used_us) <= IDLE_TIMEOUT_US);
     }
@@ -118,7 +120,7 @@ fn connect(
     Ok(Peer { stream, db: None, used_us: 0 })
 }
 
-/// One answer: the text of an error, or none.
+/// Reads one reply. Returns its message if it is an error, otherwise `None`.
 fn read_error_reply(stream: &mut BufReader<BlockingIo<'_>>) -> io::Result<Option<Vec<u8>>> {
     let reply = reader::read(stream, REPLY_MAX)?;
     match reader::next(&reply) {
@@ -127,14 +129,14 @@ fn read_error_reply(stream: &mut BufReader<BlockingIo<'_>>) -> io::Result<Option
     }
 }
 
-/// What was asked for.
+/// The parsed arguments of MIGRATE.
 struct MigrateArgs<'a> {
     target: (Vec<u8>, Vec<u8>),
     db: i64,
     timeout: Duration,
     copy: bool,
     replace: bool,
-    /// AUTH with its arguments, if there are any.
+    /// The AUTH command to send, or empty if no credentials were given.
     auth: Vec<&'a [u8]>,
     keys: Vec<&'a [u8]>,
 }
@@ -174,18 +176,19 @@ impl<'a> MigrateArgs<'a> {
     }
 }
 
-/// How far an attempt got.
+/// The outcome of one transfer attempt.
 #[derive(Default)]
 struct Attempt {
-    /// The error that AUTH or SELECT was answered with: then no key was stored where it should be.
+    /// The error reply to AUTH or SELECT, if any. In that case no key was stored in the intended database.
     setup_error: Option<Vec<u8>>,
-    /// The same for each key answered for. Without one the other side has it now.
+    /// The reply for each key answered so far: an error message, or `None` if the target stored the key.
     replies: Vec<Option<Vec<u8>>>,
     failed: Option<Failure>,
 }
 
 impl Attempt {
-    /// The first error that the other side answered with. An answer to AUTH or SELECT alone says nothing of the keys.
+    /// Returns the target's first error reply. An AUTH or SELECT error is ignored if the connection then failed before
+    /// any key was answered.
     fn first_error(&self) -> Option<&Vec<u8>> {
         let setup_error = self.setup_error.as_ref().filter(|_| self.failed.is_none() || !self.replies.is_empty());
         setup_error.or_else(|| self.replies.iter().flatten().next())
@@ -211,7 +214,7 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let options = MigrateArgs::parse(call.args)?;
     if srv.ldb.is_child {
         return Err(CmdError::Fixed(
-            "ERR MIGRATE would really move keys, and this session changes only a copy of them",
+            "ERR MIGRATE is not allowed in a forked debugging session, because it would really move the keys",
         ));
     }
     let (found, restores) =
@@ -225,7 +228,7 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let attempt = loop {
         let kept = srv.migrations.peers.remove(&options.target);
         let tls = srv.tls.connector.clone().filter(|_| srv.config.tls_cluster);
-        // A node of a cluster that is silent is held for dead.
+        // Keep serving the cluster bus while blocked, or other nodes would mark this one as failing.
         let mut while_waiting = || srv.serve_bus(Duration::ZERO);
         let peer = kept.map_or_else(|| connect(&options.target, tls.as_ref(), options.timeout, &mut while_waiting), Ok);
         let mut peer = peer.map_err(|_| CmdError::Fixed("IOERR error or timeout connecting to the client"))?;
@@ -235,7 +238,7 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             srv.migrations.keep(options.target.clone(), peer, srv.clock.mono_us());
             break attempt;
         };
-        // A connection that was kept may have been closed by the other side: then nothing has happened.
+        // The target may have closed a cached connection. Nothing has happened then, so retry once.
         if attempt.replies.is_empty() && may_retry && !failure.is_timeout() {
             may_retry = false;
             continue;
@@ -259,7 +262,8 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
 }
 
-/// A RESTORE for each key that is there and has a payload of this kind, and which they are.
+/// Encodes a RESTORE command for each key that exists and that `dump` can serialize. Returns the indexes of those keys
+/// and the encoded commands.
 fn encode_restores(
     srv: &mut Server,
     options: &MigrateArgs<'_>,
@@ -291,10 +295,10 @@ fn encode_restores(
     (found, out)
 }
 
-/// What those answer who do not know the version of a payload.
+/// The error returned by a target that does not support the payload's RDB version.
 const BAD_PAYLOAD_ERROR: &[u8] = b"ERR DUMP payload version or checksum are wrong";
 
-/// Sends once more what the other side could not read, if there is a form for a Valkey.
+/// Resends in Valkey's format the keys whose payload the target could not read.
 fn retry_in_valkey_format(
     srv: &mut Server,
     peer: &mut Peer,
@@ -320,7 +324,7 @@ fn retry_in_valkey_format(
     (attempt.setup_error, attempt.failed) = (second.setup_error, second.failed);
 }
 
-/// Sends everything and reads the answers.
+/// Sends AUTH and SELECT if needed, then the RESTORE commands, and reads the replies.
 fn exchange(
     peer: &mut Peer,
     options: &MigrateArgs<'_>,
@@ -360,7 +364,7 @@ fn exchange(
     attempt
 }
 
-/// Deletes keys that are elsewhere now.
+/// Deletes the migrated keys and propagates their deletion.
 fn delete_migrated(srv: &mut Server, keys: &[&[u8]], call: &mut Call<'_>) {
     if keys.is_empty() {
         return;

@@ -1,7 +1,8 @@
-//! Server commands: those that need more than the keyspace. Glue: take arguments, call one method of one subsystem,
-//! write the answer.
+//! Commands that need server state beyond the keyspace.
 //!
-//! *Counterpart in C Redis:* the command procedures of `networking.c`, `config.c`, `multi.c`, `pubsub.c`, `server.c`.
+//! The handlers are thin: they parse the arguments, call a subsystem and write the reply.
+//!
+//! Counterpart in C Redis: the command procedures of `networking.c`, `config.c`, `multi.c`, `pubsub.c`, `server.c`.
 
 pub mod acl;
 pub mod client;
@@ -38,7 +39,7 @@ use crate::server::Server;
 pub type ServerHandler = fn(&mut Server, &mut Call<'_>) -> CmdResult;
 pub type ServerCommand = Command<ServerHandler>;
 
-/// All server commands, family by family.
+/// All server commands, grouped by family.
 pub const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     acl::COMMANDS,
     client::COMMANDS,

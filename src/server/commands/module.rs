@@ -1,8 +1,9 @@
-//! MODULE.
+//! The MODULE command. Modules are not supported, so the list is empty and loading fails.
 //!
-//! *Duty:* the rows, and the answers of a server that has no modules and cannot load any. *Invariants:* the rows are
-//! the reference's, so that rules of users and `enable-module-command` mean what they mean there. *Counterpart in C
-//! Redis:* `moduleCommand`.
+//! Invariants: the command table entries match those of Redis, so ACL rules and `enable-module-command` have the same
+//! meaning.
+//!
+//! Counterpart in C Redis: `moduleCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
@@ -20,7 +21,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
-/// What the rows that change something have in common.
+/// Base spec of the subcommands that load or unload modules.
 const CHANGE_SPEC: Spec =
     Spec { flags: ADMIN.or(NOSCRIPT).or(NO_ASYNC_LOADING), since: "4.0.0", complexity: "O(1)", ..Spec::BASE };
 
@@ -31,7 +32,7 @@ pub const MODULE: ServerCommand = command(
         arity: -2,
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about modules.",
+        summary: "A container for module commands.",
         ..CHANGE_SPEC
     },
 );
@@ -46,7 +47,7 @@ pub const LIST: ServerCommand = command(
         arity: 2,
         flags: ADMIN.or(NOSCRIPT),
         complexity: "O(N) where N is the number of loaded modules.",
-        summary: "Lists the modules that are loaded.",
+        summary: "Lists the loaded modules.",
         tips: &["nondeterministic_output_order"],
         ..CHANGE_SPEC
     },
@@ -63,7 +64,7 @@ pub const LOADEX: ServerCommand = command(
         name: "module|loadex",
         arity: -3,
         since: "7.0.0",
-        summary: "Loads a module and gives it its parameters.",
+        summary: "Loads a module with configuration parameters.",
         syntax: "path [CONFIG name value [CONFIG name value ...]]:configs [ARGS arg [arg ...]]",
         ..CHANGE_SPEC
     },
@@ -82,7 +83,7 @@ pub const UNLOAD: ServerCommand = command(
     Spec { name: "module|unload", arity: 3, summary: "Unloads a module.", syntax: "name", ..CHANGE_SPEC },
 );
 
-/// `enable-module-command`.
+/// Returns an error unless `enable-module-command` allows this client to load and unload modules.
 pub fn allowed(srv: &Server, slot: usize) -> CmdResult {
     if srv.config.enable_module_command.allows(|| srv.is_local(slot)) {
         Ok(())
@@ -97,13 +98,13 @@ pub const HELP: ServerCommand = command(
             call,
             &[
                 "LIST",
-                "    Shows the modules that are loaded.",
+                "    List the loaded modules.",
                 "LOAD <path> [<arg> ...]",
-                "    Loads a module from a file and gives it the arguments.",
+                "    Load a module from <path>, passing it the optional arguments.",
                 "LOADEX <path> [[CONFIG NAME VALUE] [CONFIG NAME VALUE]] [ARGS ...]",
-                "    The same, with values for the module's parameters.",
+                "    Like LOAD, with values for the module's configuration parameters.",
                 "UNLOAD <name>",
-                "    Removes a module.",
+                "    Unload a module.",
             ],
         );
         Ok(())

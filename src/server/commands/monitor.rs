@@ -1,7 +1,8 @@
-//! MONITOR.
+//! The MONITOR command.
 //!
-//! *Duty:* the row, and the change of state. *Does not know:* what is shown, and when (`observation/monitor.rs`).
-//! *Counterpart in C Redis:* `monitorCommand`.
+//! Commands are sent to monitors by `diagnostics/monitor.rs`.
+//!
+//! Counterpart in C Redis: `monitorCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult, Origin};
@@ -19,7 +20,7 @@ pub const MONITOR: ServerCommand = Command::new(
         flags: ADMIN.or(NOSCRIPT).or(LOADING).or(STALE),
         group: Group::Server,
         complexity: "",
-        summary: "Shows every command that the server runs, while it runs them.",
+        summary: "Streams every command that the server runs.",
         ..Spec::BASE
     },
 );
@@ -29,7 +30,8 @@ fn monitor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     let client_ref = call.caller.client;
-    // Asked for again it answers nothing, as in 7.0.15: the connection speaks of others by now. So does a replica's.
+    // As in Redis 7.0, MONITOR from a monitor or a replica gets no reply, because that connection already carries a
+    // stream of commands.
     let streaming = ClientFlags(ClientFlags::MONITOR.0 | ClientFlags::REPLICA.0);
     if !srv.clients[client_ref.slot as usize].flags.has(streaming) {
         srv.start_monitor(client_ref);

@@ -1,7 +1,8 @@
-//! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF.
+//! SAVE, BGSAVE, LASTSAVE and BGREWRITEAOF.
 //!
-//! *Duty:* who may ask for a snapshot or a rewrite when, and what is answered. *Counterpart in C Redis:* `saveCommand`,
-//! `bgsaveCommand`, `lastsaveCommand`, `bgrewriteaofCommand`.
+//! The handlers decide whether a snapshot or rewrite starts now, is scheduled or is rejected.
+//!
+//! Counterpart in C Redis: `saveCommand`, `bgsaveCommand`, `lastsaveCommand`, `bgrewriteaofCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult, Origin};
@@ -24,7 +25,7 @@ pub const SAVE: ServerCommand = command(
         flags: NO_ASYNC_LOADING.or(ADMIN).or(NOSCRIPT).or(NO_MULTI),
         since: "1.0.0",
         complexity: "O(N) where N is the total number of keys in all databases",
-        summary: "Writes a snapshot of all databases to disk, and answers when it is there.",
+        summary: "Synchronously saves an RDB snapshot of all databases.",
         ..Spec::BASE
     },
 );
@@ -47,7 +48,7 @@ pub const BGSAVE: ServerCommand = command(
         flags: NO_ASYNC_LOADING.or(ADMIN).or(NOSCRIPT),
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Has a child process write a snapshot of all databases to disk.",
+        summary: "Saves an RDB snapshot of all databases in the background.",
         syntax: "[<SCHEDULE@3.2.2|CANCEL@8.1.0>]",
         history: &[("3.2.2", "Added the `SCHEDULE` option."), ("8.1.0", "Added the `CANCEL` option, as in Valkey.")],
         ..Spec::BASE
@@ -81,7 +82,7 @@ fn bgsave(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// BGSAVE CANCEL: ends the child that saves, or calls a scheduled save off.
+/// Implements BGSAVE CANCEL: kills the child that is saving, or cancels a scheduled save.
 fn cancel(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.persistence.rdb_bgsave_in_progress() {
         srv.stop_save_child();
@@ -102,7 +103,7 @@ pub const BGREWRITEAOF: ServerCommand = command(
         flags: NO_ASYNC_LOADING.or(ADMIN).or(NOSCRIPT),
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Has a child process write the append only file anew, as short as the data set allows.",
+        summary: "Rewrites the append only file in the background to compact it.",
         ..Spec::BASE
     },
 );
@@ -135,7 +136,7 @@ pub const LASTSAVE: ServerCommand = command(
         acl: Categories::ADMIN.or(Categories::DANGEROUS),
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "The Unix time of the last successful save.",
+        summary: "Returns the Unix time of the last successful save.",
         tips: &["nondeterministic_output"],
         ..Spec::BASE
     },

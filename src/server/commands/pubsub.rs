@@ -1,7 +1,9 @@
-//! SUBSCRIBE, UNSUBSCRIBE, PSUBSCRIBE, PUNSUBSCRIBE, PUBLISH, and the same of shard channels; [`ask`] has PUBSUB.
+//! SUBSCRIBE, UNSUBSCRIBE, PSUBSCRIBE, PUNSUBSCRIBE, PUBLISH and their shard channel variants.
 //!
-//! *Duty:* keep a client's own list, the table and the flag in step, and write the confirmations, one for each name.
-//! *Counterpart in C Redis:* `pubsub.c`.
+//! The handlers keep the client's subscriptions, the global table and the `SUBSCRIBED` flag consistent, and write one
+//! confirmation per channel or pattern. PUBSUB is in the `introspection` submodule.
+//!
+//! Counterpart in C Redis: `pubsub.c`.
 
 mod introspection;
 
@@ -47,7 +49,7 @@ pub const SUBSCRIBE: ServerCommand = command(
         name: "subscribe",
         arity: -2,
         complexity: "O(N) where N is the number of channels to subscribe to.",
-        summary: "Listens to channels.",
+        summary: "Subscribes to channels.",
         syntax: "channel [channel ...]",
         ..SUBSCRIBE_SPEC
     },
@@ -59,7 +61,7 @@ pub const PSUBSCRIBE: ServerCommand = command(
         name: "psubscribe",
         arity: -2,
         complexity: "O(N) where N is the number of patterns to subscribe to.",
-        summary: "Listens to all channels whose names match patterns.",
+        summary: "Subscribes to all channels that match the given patterns.",
         syntax: "(pattern) [(pattern) ...]",
         ..SUBSCRIBE_SPEC
     },
@@ -71,7 +73,7 @@ pub const UNSUBSCRIBE: ServerCommand = command(
         name: "unsubscribe",
         arity: -1,
         complexity: "O(N) where N is the number of channels to unsubscribe.",
-        summary: "Stops listening to channels: the named ones, or all.",
+        summary: "Unsubscribes from the given channels, or from all channels.",
         syntax: "[channel [channel ...]]",
         ..SUBSCRIBE_SPEC
     },
@@ -83,13 +85,13 @@ pub const PUNSUBSCRIBE: ServerCommand = command(
         name: "punsubscribe",
         arity: -1,
         complexity: "O(N) where N is the number of patterns to unsubscribe.",
-        summary: "Stops listening by patterns: the named ones, or all.",
+        summary: "Unsubscribes from the given patterns, or from all patterns.",
         syntax: "[pattern [pattern ...]]",
         ..SUBSCRIBE_SPEC
     },
 );
 
-/// Shard channels stand where keys stand, so that a client library finds their slot.
+/// Base spec for shard channels. They are declared in a key spec so that client libraries can compute their slot.
 const SHARD_SUBSCRIBE_SPEC: Spec =
     Spec { keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)], since: "7.0.0", ..SUBSCRIBE_SPEC };
 
@@ -99,7 +101,7 @@ pub const SSUBSCRIBE: ServerCommand = command(
         name: "ssubscribe",
         arity: -2,
         complexity: "O(N) where N is the number of shard channels to subscribe to.",
-        summary: "Listens to shard channels.",
+        summary: "Subscribes to shard channels.",
         syntax: "shardchannel [shardchannel ...]",
         ..SHARD_SUBSCRIBE_SPEC
     },
@@ -111,7 +113,7 @@ pub const SUNSUBSCRIBE: ServerCommand = command(
         name: "sunsubscribe",
         arity: -1,
         complexity: "O(N) where N is the number of clients already subscribed to a shard channel.",
-        summary: "Stops listening to shard channels: the named ones, or all.",
+        summary: "Unsubscribes from the given shard channels, or from all shard channels.",
         syntax: "[shardchannel [shardchannel ...]]",
         ..SHARD_SUBSCRIBE_SPEC
     },
@@ -127,8 +129,8 @@ fn confirm(reply: &mut ReplyBuf, word: &[u8], name: Option<&[u8]>, left: usize) 
     reply.int(left as i64);
 }
 
-/// Where confirmations are written. They are pushes, which CLIENT REPLY OFF does not silence: then they go past the
-/// reply, straight to what the client is sent.
+/// Returns the buffer for confirmations. They are push messages, which CLIENT REPLY must not suppress, so with OFF or
+/// SKIP they bypass the command's reply and go directly to the client's output.
 fn confirmations<'a>(srv: &'a mut Server, call: &'a mut Call<'_>, slot: usize) -> &'a mut ReplyBuf {
     let silenced = ClientFlags(ClientFlags::REPLY_OFF.0 | ClientFlags::REPLY_SKIP.0);
     if srv.clients[slot].flags.has(silenced) { &mut srv.clients[slot].reply } else { call.reply }
@@ -144,8 +146,8 @@ fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
 
 fn subscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     let slot = call.caller.client.slot as usize;
-    // A script expects one reply for each command. EXEC does too, but clients have long relied on it there, save for
-    // shard channels, which are younger.
+    // A script expects exactly one reply per command. So does EXEC, but clients have long relied on subscribing inside
+    // a transaction, so only the newer shard variant is rejected there.
     let is_top_level = call.caller.origin == Origin::Client;
     if !is_top_level && (kind == Kind::Shard || call.caller.origin == Origin::Script) {
         return Err(CmdError::text(format!(
@@ -189,7 +191,7 @@ fn unsubscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
 }
 
 impl Server {
-    /// Ends all subscriptions of a client that goes away or starts anew.
+    /// Removes all subscriptions of a client that is being closed or reset.
     pub fn drop_subscriptions(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         let Some(subscriptions) = client.subscriptions.take() else { return };
@@ -208,7 +210,7 @@ pub const PUBLISH: ServerCommand = command(
         flags: PUBSUB_FLAG.or(LOADING).or(STALE).or(FAST).or(MAY_REPLICATE),
         since: "2.0.0",
         complexity: "O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).",
-        summary: "Sends a message to all who listen to a channel.",
+        summary: "Publishes a message to a channel.",
         syntax: "channel message",
         ..Spec::BASE
     },
@@ -226,7 +228,7 @@ fn publish(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Tells those whose subscribers are elsewhere: the other nodes of a cluster, else the replicas.
+/// Forwards a published message to the other cluster nodes or, outside a cluster, to the replicas.
 fn propagate_publish(srv: &mut Server, call: &mut Call<'_>, is_sharded: bool) {
     if srv.cluster.is_some() {
         srv.publish_to_cluster(is_sharded, call.arg(1), call.arg(2));
@@ -250,7 +252,7 @@ pub const SPUBLISH: ServerCommand = command(
         keys: &[KeySpec::one(1, KeyFlags::NOT_KEY)],
         since: "7.0.0",
         complexity: "O(N) where N is the number of clients subscribed to the receiving shard channel.",
-        summary: "Sends a message to all who listen to a shard channel.",
+        summary: "Publishes a message to a shard channel.",
         syntax: "shardchannel message",
         ..Spec::BASE
     },

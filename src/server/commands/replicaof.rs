@@ -1,7 +1,6 @@
-//! REPLICAOF and SLAVEOF.
+//! REPLICAOF and SLAVEOF: make this server a replica, or promote it to master.
 //!
-//! *Duty:* make this server the replica of another one, or a master again. *Does not know:* what follows from that.
-//! *Counterpart in C Redis:* `replicaofCommand`.
+//! Counterpart in C Redis: `replicaofCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
@@ -28,7 +27,7 @@ pub const REPLICAOF: ServerCommand = Command::new(
     Spec {
         name: "replicaof",
         since: "5.0.0",
-        summary: "Makes this server the replica of another one, or a master.",
+        summary: "Makes this server a replica of another server, or promotes it to master.",
         ..BASE_SPEC
     },
 );
@@ -38,7 +37,7 @@ pub const SLAVEOF: ServerCommand = Command::new(
     Spec {
         name: "slaveof",
         since: "1.0.0",
-        summary: "Makes this server the replica of another one, or a master.",
+        summary: "Makes this server a replica of another server, or promotes it to master.",
         deprecated: Some(("5.0.0", "`REPLICAOF`")),
         ..BASE_SPEC
     },
@@ -82,8 +81,10 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// `false`: that master is followed already. Inside a transaction the role changes at its end: what comes before
-/// belongs to the stream of the old one. The configuration says so at once, as CONFIG REWRITE may be next.
+/// Starts replicating from `master`. Returns false if this server already replicates from it.
+///
+/// Inside a transaction the role change is deferred to the end, because the earlier commands belong to the old
+/// replication stream. The configuration is updated immediately, in case CONFIG REWRITE follows.
 fn set_master(srv: &mut Server, master: MasterAddr) -> bool {
     if srv.between_units().is_some() {
         return srv.follow_master(master);

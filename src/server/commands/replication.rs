@@ -1,7 +1,8 @@
-//! ROLE; SYNC, PSYNC and REPLCONF, by which replicas speak to their master; WAIT, WAITAOF, FAILOVER.
+//! Replication commands: ROLE, SYNC, PSYNC, REPLCONF, WAIT, WAITAOF and FAILOVER.
 //!
-//! *Duty:* the rows, and glue. *Does not know:* how any of it is done (`server::replication`).
-//! *Counterpart in C Redis:* `roleCommand`, `syncCommand`, `replconfCommand`, `waitCommand`, `failoverCommand`.
+//! The handlers delegate to `server::replication`.
+//!
+//! Counterpart in C Redis: `roleCommand`, `syncCommand`, `replconfCommand`, `waitCommand`, `failoverCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
@@ -27,7 +28,7 @@ pub const ROLE: ServerCommand = command(
         group: Group::Server,
         since: "2.8.12",
         complexity: "O(1)",
-        summary: "Tells whether this is a master, a replica or a sentinel, and how far it is.",
+        summary: "Returns the server's role (master, replica or sentinel) and its replication state.",
         ..Spec::BASE
     },
 );
@@ -58,7 +59,7 @@ pub const SYNC: ServerCommand = command(
         flags: ADMIN.or(NOSCRIPT).or(NO_ASYNC_LOADING).or(NO_MULTI),
         group: Group::Server,
         since: "1.0.0",
-        summary: "Asks for the data set and then for every change, without a way to go on after a break.",
+        summary: "Internal: starts replication with a full sync, without support for partial resync.",
         ..Spec::BASE
     },
 );
@@ -71,7 +72,7 @@ pub const PSYNC: ServerCommand = command(
         flags: ADMIN.or(NOSCRIPT).or(NO_ASYNC_LOADING).or(NO_MULTI),
         group: Group::Server,
         since: "2.8.0",
-        summary: "Asks for every change behind a point in a history, or for the data set first.",
+        summary: "Internal: resumes replication from an offset, or starts a full sync.",
         syntax: "replicationid offset",
         ..Spec::BASE
     },
@@ -86,7 +87,7 @@ pub const REPLCONF: ServerCommand = command(
         group: Group::Server,
         since: "3.0.0",
         complexity: "O(1)",
-        summary: "By this replicas tell a master about themselves, and both ask for offsets.",
+        summary: "Internal: configures a replication link and exchanges offsets.",
         ..Spec::BASE
     },
 );
@@ -99,7 +100,7 @@ fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     match link.options.apply(&args).map_err(|text| CmdError::text(format!("ERR {text}")))? {
         Replconf::Ok => call.reply.ok(),
         Replconf::Ack(Some(acked)) if client.flags.has(ClientFlags::REPLICA) => srv.replica_acked(slot, acked),
-        // A master asks by the stream; whoever else asks is not told.
+        // A master's GETACK is handled in the replication stream. Other senders get no reply.
         Replconf::Ack(_) | Replconf::GetAck => {}
     }
     Ok(())
@@ -114,7 +115,7 @@ pub const WAIT: ServerCommand = command(
         group: Group::Generic,
         since: "3.0.0",
         complexity: "O(1)",
-        summary: "Waits until so many replicas have the connection's last change, and tells how many do.",
+        summary: "Waits until the given number of replicas have acknowledged the connection's writes.",
         syntax: "numreplicas timeout:integer",
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
         ..Spec::BASE
@@ -131,7 +132,7 @@ pub const WAITAOF: ServerCommand = command(
         group: Group::Generic,
         since: "7.2.0",
         complexity: "O(1)",
-        summary: "Waits until the connection's last change is on the disk, here or at so many replicas.",
+        summary: "Waits until the connection's writes are fsynced to the AOF locally or on replicas.",
         syntax: "numlocal numreplicas timeout:integer",
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
         ..Spec::BASE
@@ -147,7 +148,7 @@ pub const FAILOVER: ServerCommand = command(
         group: Group::Server,
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Hands the role of the master over to a replica, without losing a change.",
+        summary: "Hands the master role over to a replica without losing writes.",
         syntax: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
         ..Spec::BASE
     },

@@ -1,7 +1,8 @@
-//! SCRIPT: the scripts that the server knows, and the one that runs.
+//! The SCRIPT command: manages the script cache and the running script.
 //!
-//! *Duty:* glue between the command and `server/scripting.rs`. *Does not know:* Lua.
-//! *Counterpart in C Redis:* `scriptCommand` of `eval.c`.
+//! The handlers delegate to `server/scripting.rs`.
+//!
+//! Counterpart in C Redis: `scriptCommand` in `eval.c`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult, Origin};
@@ -25,7 +26,7 @@ pub const SCRIPT: ServerCommand = Command::new(
         group: Group::Scripting,
         since: "2.6.0",
         complexity: "Depends on subcommand.",
-        summary: "The scripts that the server knows.",
+        summary: "A container for commands that manage Lua scripts.",
         ..Spec::BASE
     },
 );
@@ -38,7 +39,7 @@ pub const LOAD: ServerCommand = command(
         flags: NOSCRIPT.or(STALE),
         since: "2.6.0",
         complexity: "O(N) with N being the length in bytes of the script body.",
-        summary: "Compiles a script and keeps it, without running it.",
+        summary: "Compiles a script and adds it to the script cache without running it.",
         syntax: "script",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..Spec::BASE
@@ -60,7 +61,7 @@ pub const EXISTS: ServerCommand = command(
         flags: NOSCRIPT,
         since: "2.6.0",
         complexity: "O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).",
-        summary: "Tells which of these scripts the server knows.",
+        summary: "Checks which of the given scripts are in the script cache.",
         syntax: "sha1 [sha1 ...]",
         tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
         ..Spec::BASE
@@ -84,7 +85,7 @@ pub const FLUSH: ServerCommand = command(
         flags: NOSCRIPT,
         since: "2.6.0",
         complexity: "O(N) with N being the number of scripts in cache",
-        summary: "Forgets all scripts, and all that they left behind.",
+        summary: "Empties the script cache and resets the Lua state.",
         syntax: "[<ASYNC|SYNC>:async@6.2.0]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         history: &[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
@@ -92,7 +93,7 @@ pub const FLUSH: ServerCommand = command(
     },
 );
 
-/// A Lua state cannot go to another thread, so ASYNC does what SYNC does.
+/// Implements SCRIPT FLUSH. ASYNC behaves like SYNC, because a Lua state cannot be moved to another thread.
 fn flush(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let mode_is_known = call.args.len() == 2 || call.args.is(2, "async") || call.args.is(2, "sync");
     if call.args.len() > 3 || !mode_is_known {
@@ -111,7 +112,7 @@ pub const KILL: ServerCommand = command(
         flags: NOSCRIPT.or(ALLOW_BUSY),
         since: "2.6.0",
         complexity: "O(1)",
-        summary: "Ends the script that runs.",
+        summary: "Stops the running script.",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         ..Spec::BASE
     },
@@ -131,14 +132,14 @@ pub const DEBUG: ServerCommand = command(
         flags: NOSCRIPT,
         since: "3.2.0",
         complexity: "O(1)",
-        summary: "Says how the next EVAL is debugged.",
+        summary: "Sets the debug mode for the next EVAL.",
         syntax: "<YES|SYNC|NO>",
         ..Spec::BASE
     },
 );
 
 fn debug(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // What a pipeline has still to answer would come in the middle of the session.
+    // Pending replies of a pipeline would be mixed into the debugging session.
     if call.caller.origin != Origin::Client {
         return Err(CmdError::Fixed("ERR SCRIPT DEBUG must be called outside a pipeline"));
     }
@@ -160,16 +161,16 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "DEBUG (YES|SYNC|NO)",
-            "    Makes the next EVAL of this connection a session of the debugger: in a copy of the server (YES), or in the",
-            "    server itself, which waits meanwhile (SYNC).",
+            "    Run this connection's next EVAL in the Lua debugger, either in a forked process (YES)",
+            "    or in the server itself, blocking it (SYNC).",
             "EXISTS <sha1> [<sha1> ...]",
-            "    Tells which of these scripts the server knows.",
+            "    Check which of the given scripts are in the script cache.",
             "FLUSH [ASYNC|SYNC]",
-            "    Forgets all scripts, and all that they left behind.",
+            "    Empty the script cache and reset the Lua state.",
             "KILL",
-            "    Ends the script that runs, if it has not written yet.",
+            "    Stop the running script, if it has not written anything yet.",
             "LOAD <script>",
-            "    Compiles a script and keeps it, without running it.",
+            "    Compile a script and add it to the script cache without running it.",
         ],
     );
     Ok(())

@@ -1,8 +1,9 @@
-//! SENTINEL: what a client says to a sentinel.
+//! Command table entries for SENTINEL.
 //!
-//! *Duty:* the rows; what stands behind them is in `server/sentinel/commands.rs`. *Does not know:* masters. *Invariant:*
-//! only a server that was started as a sentinel has these commands, and Redis lacks only DOCTOR and Valkey's spellings.
-//! *Counterpart in C Redis:* `sentinelCommand`.
+//! The handlers are in `server/sentinel/commands.rs`. These commands exist only in sentinel mode. Redis has all of them
+//! except DOCTOR and the Valkey aliases.
+//!
+//! Counterpart in C Redis: `sentinelCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::command::help;
@@ -39,7 +40,7 @@ pub const COMMANDS: &[ServerCommand] = &[
     SLAVES,
 ];
 
-/// What the rows have in common; most are about one master.
+/// Base spec of the SENTINEL subcommands, most of which take a master name.
 const PER_MASTER_SPEC: Spec =
     Spec { arity: 3, flags: ADMIN, group: Group::Sentinel, since: "2.8.4", syntax: "master-name:string", ..Spec::BASE };
 const GLOBAL_SPEC: Spec = Spec { arity: 2, syntax: "", ..PER_MASTER_SPEC };
@@ -54,7 +55,7 @@ pub const SENTINEL: ServerCommand = sentinel_command(
         name: "sentinel",
         arity: -2,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about the masters that a sentinel watches.",
+        summary: "A container for Sentinel commands.",
         ..GLOBAL_SPEC
     },
 );
@@ -63,7 +64,7 @@ pub const CKQUORUM: ServerCommand = sentinel_command(
     node::check_quorum,
     Spec {
         name: "sentinel|ckquorum",
-        summary: "Tells whether enough sentinels are there to agree on a failure and to elect a leader.",
+        summary: "Checks whether enough sentinels are reachable for the quorum and for a leader election.",
         ..PER_MASTER_SPEC
     },
 );
@@ -75,7 +76,7 @@ pub const CONFIG: ServerCommand = sentinel_command(
         arity: -3,
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Shows or changes what holds for the sentinel as such.",
+        summary: "Gets or sets the sentinel's global configuration.",
         syntax: "<SET parameter value [parameter value ...]|GET parameter [parameter ...]>:set_or_get",
         ..GLOBAL_SPEC
     },
@@ -88,7 +89,7 @@ pub const DEBUG: ServerCommand = sentinel_command(
         arity: -2,
         since: "7.0.0",
         complexity: "O(N) where N is the number of configurable parameters",
-        summary: "Shows or changes the periods after which a sentinel acts, in milliseconds.",
+        summary: "Gets or sets the sentinel's internal timing parameters, in milliseconds.",
         syntax: "[parameter value [parameter value ...]]",
         ..GLOBAL_SPEC
     },
@@ -99,7 +100,7 @@ pub const DOCTOR: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|doctor",
         complexity: "O(N) where N is the number of instances",
-        summary: "Tells whether a failover would succeed now, and if not, why.",
+        summary: "Reports whether a failover would succeed now, and if not, why.",
         ..PER_MASTER_SPEC
     },
 );
@@ -110,7 +111,7 @@ pub const FAILOVER: ServerCommand = sentinel_command(
         name: "sentinel|failover",
         arity: -3,
         syntax: "master-name:string [COORDINATED]",
-        summary: "Puts a replica in the place of a master that is there, without asking other sentinels.",
+        summary: "Forces a failover of a master without the agreement of other sentinels.",
         ..PER_MASTER_SPEC
     },
 );
@@ -120,7 +121,7 @@ pub const FLUSHCONFIG: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|flushconfig",
         complexity: "O(1)",
-        summary: "Writes the configuration file, with all that the sentinel knows.",
+        summary: "Writes the sentinel's current state to its configuration file.",
         ..GLOBAL_SPEC
     },
 );
@@ -130,7 +131,7 @@ pub const GET_MASTER_ADDR_BY_NAME: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|get-master-addr-by-name",
         complexity: "O(1)",
-        summary: "Tells clients where the master is.",
+        summary: "Returns the address of a master.",
         ..PER_MASTER_SPEC
     },
 );
@@ -147,7 +148,7 @@ pub const INFO_CACHE: ServerCommand = sentinel_command(
         arity: -3,
         since: "3.2.0",
         complexity: "O(N) where N is the number of instances",
-        summary: "Shows the last INFO of masters and their replicas.",
+        summary: "Returns the cached INFO output of masters and their replicas.",
         syntax: "nodename [nodename ...]",
         ..GLOBAL_SPEC
     },
@@ -159,7 +160,7 @@ pub const IS_MASTER_DOWN_BY_ADDR: ServerCommand = sentinel_command(
         name: "sentinel|is-master-down-by-addr",
         arity: 6,
         complexity: "O(1)",
-        summary: "By this sentinels ask each other about a master, and for a vote.",
+        summary: "Internal: asks a sentinel whether a master is down, and optionally for its vote.",
         syntax: "ip port:integer current-epoch:integer runid",
         ..GLOBAL_SPEC
     },
@@ -167,7 +168,7 @@ pub const IS_MASTER_DOWN_BY_ADDR: ServerCommand = sentinel_command(
 
 pub const MASTER: ServerCommand = sentinel_command(
     node::master,
-    Spec { name: "sentinel|master", complexity: "O(1)", summary: "Shows the state of a master.", ..PER_MASTER_SPEC },
+    Spec { name: "sentinel|master", complexity: "O(1)", summary: "Returns the state of a master.", ..PER_MASTER_SPEC },
 );
 
 pub const MASTERS: ServerCommand = sentinel_command(
@@ -175,7 +176,7 @@ pub const MASTERS: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|masters",
         complexity: "O(N) where N is the number of masters",
-        summary: "Shows the state of all masters.",
+        summary: "Returns the state of all monitored masters.",
         ..GLOBAL_SPEC
     },
 );
@@ -186,7 +187,7 @@ pub const MONITOR: ServerCommand = sentinel_command(
         name: "sentinel|monitor",
         arity: 6,
         complexity: "O(1)",
-        summary: "Watches one more master.",
+        summary: "Starts monitoring a master.",
         syntax: "name ip port:integer quorum:integer",
         ..GLOBAL_SPEC
     },
@@ -198,19 +199,19 @@ pub const MYID: ServerCommand = sentinel_command(
         name: "sentinel|myid",
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Shows the name by which other sentinels know this one.",
+        summary: "Returns the id of this sentinel.",
         ..GLOBAL_SPEC
     },
 );
 
 pub const PENDING_SCRIPTS: ServerCommand = sentinel_command(
     node::pending_scripts,
-    Spec { name: "sentinel|pending-scripts", summary: "Shows the scripts that run or wait.", ..GLOBAL_SPEC },
+    Spec { name: "sentinel|pending-scripts", summary: "Lists the running and queued scripts.", ..GLOBAL_SPEC },
 );
 
 pub const REMOVE: ServerCommand = sentinel_command(
     node::remove,
-    Spec { name: "sentinel|remove", complexity: "O(1)", summary: "Watches a master no longer.", ..PER_MASTER_SPEC },
+    Spec { name: "sentinel|remove", complexity: "O(1)", summary: "Stops monitoring a master.", ..PER_MASTER_SPEC },
 );
 
 pub const REPLICAS: ServerCommand = sentinel_command(
@@ -219,7 +220,7 @@ pub const REPLICAS: ServerCommand = sentinel_command(
         name: "sentinel|replicas",
         since: "5.0.0",
         complexity: "O(N) where N is the number of replicas",
-        summary: "Shows the state of the replicas of a master.",
+        summary: "Returns the state of a master's replicas.",
         ..PER_MASTER_SPEC
     },
 );
@@ -229,7 +230,7 @@ pub const RESET: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|reset",
         complexity: "O(N) where N is the number of monitored masters",
-        summary: "Forgets replicas and other sentinels of the masters whose names match, and finds them again.",
+        summary: "Resets the matching masters, so that their replicas and sentinels are rediscovered.",
         syntax: "pattern",
         ..PER_MASTER_SPEC
     },
@@ -240,7 +241,7 @@ pub const SENTINELS: ServerCommand = sentinel_command(
     Spec {
         name: "sentinel|sentinels",
         complexity: "O(N) where N is the number of Sentinels",
-        summary: "Shows the other sentinels that watch a master.",
+        summary: "Returns the other sentinels that monitor a master.",
         ..PER_MASTER_SPEC
     },
 );
@@ -251,7 +252,7 @@ pub const SET: ServerCommand = sentinel_command(
         name: "sentinel|set",
         arity: -5,
         complexity: "O(1)",
-        summary: "Changes how a master is watched.",
+        summary: "Changes the monitoring settings of a master.",
         syntax: "master-name:string option value [option value ...]",
         ..PER_MASTER_SPEC
     },
@@ -263,7 +264,7 @@ pub const SIMULATE_FAILURE: ServerCommand = sentinel_command(
         name: "sentinel|simulate-failure",
         arity: -3,
         since: "3.2.0",
-        summary: "Has the sentinel end at a moment of a failover, to see what the others do.",
+        summary: "Makes the sentinel crash at a given point of a failover, for testing.",
         syntax: "<CRASH-AFTER-ELECTION|CRASH-AFTER-PROMOTION|HELP>:mode ...",
         ..GLOBAL_SPEC
     },
@@ -275,7 +276,7 @@ pub const SLAVES: ServerCommand = sentinel_command(
         name: "sentinel|slaves",
         since: "2.8.0",
         complexity: "O(N) where N is the number of slaves",
-        summary: "An older name of SENTINEL REPLICAS.",
+        summary: "A deprecated alias of SENTINEL REPLICAS.",
         deprecated: Some(("5.0.0", "`SENTINEL REPLICAS`")),
         ..PER_MASTER_SPEC
     },

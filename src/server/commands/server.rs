@@ -1,9 +1,11 @@
-//! FLUSHDB, FLUSHALL, TIME.
+//! FLUSHDB, FLUSHALL and TIME.
 //!
-//! *Duty:* emptying databases, with all that hangs on it: watchers, the snapshot that is being written, replication.
-//! *Invariant:* however large a database is, emptying it takes the loop no longer than exchanging it for an empty one.
-//! SYNC differs from ASYNC in that what is little is free when the reply goes out. *Counterpart in C Redis:*
-//! `flushallCommand`, `emptyData`.
+//! A flush also affects watched keys, a snapshot in progress and replication.
+//!
+//! Invariants: regardless of a database's size, a flush blocks the event loop no longer than swapping in an empty
+//! database. SYNC differs from ASYNC only in that small databases are freed before the reply is sent.
+//!
+//! Counterpart in C Redis: `flushallCommand`, `emptyData`.
 
 use std::ops::Range;
 
@@ -46,7 +48,7 @@ fn flushdb(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(srv, call)?;
     let db = call.db().0 as usize;
     call.fx.dirty += srv.empty_databases(db..db + 1, lazy, call.fx);
-    // Told to replicas even when there was nothing to remove here.
+    // Propagate even if the database was already empty here.
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();
     Ok(())
@@ -65,7 +67,7 @@ pub const FLUSHALL: ServerCommand = command(
 fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(srv, call)?;
     let all = 0..srv.ks.dbs.len();
-    // Counted at once and not at the end of the unit: what follows may save, which begins the count anew.
+    // Update the dirty counter now, not at the end of the execution unit, because `on_flushall` may save and reset it.
     srv.exec.dirty += srv.empty_databases(all, lazy, call.fx);
     srv.on_flushall();
     call.replicate_argv(call.args.to_argv());
@@ -73,7 +75,8 @@ fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Whether the background thread frees what was there, by the option or, without one, by `lazyfree-lazy-user-flush`.
+/// Returns true if the data is to be freed in the background, according to ASYNC or SYNC or else
+/// `lazyfree-lazy-user-flush`.
 fn is_lazy(srv: &Server, call: &Call<'_>) -> Result<bool, CmdError> {
     match call.args.len() {
         1 => Ok(srv.config.lazyfree_lazy_user_flush),
@@ -84,7 +87,7 @@ fn is_lazy(srv: &Server, call: &Call<'_>) -> Result<bool, CmdError> {
 }
 
 impl Server {
-    /// Empties databases and tells watchers, waiters and trackers. Returns the number of keys removed.
+    /// Empties databases and notifies watching, blocked and tracking clients. Returns the number of keys removed.
     pub fn empty_databases(&mut self, which: Range<usize>, lazy: bool, fx: &mut Effects) -> u64 {
         let mut gone: Vec<(DbId, Box<[u8]>)> = Vec::new();
         for db in which.clone().map(|i| DbId(i as u32)) {
@@ -99,7 +102,7 @@ impl Server {
             fx.touch(db, &key);
         }
         let removed = self.ks.flush(which, lazy, fx);
-        // Afterwards, because a key that was overdue already and is gone now has not changed.
+        // Signal watchers after the flush, because removing a key that was already expired does not count as a change.
         for (db, key) in gone {
             self.touch_watchers(db, &key);
         }
@@ -116,14 +119,15 @@ pub const TIME: ServerCommand = command(
         flags: LOADING.or(STALE).or(FAST),
         since: "2.6.0",
         complexity: "O(1)",
-        summary: "Tells the server's time: seconds since 1970, and microseconds.",
+        summary: "Returns the server time as Unix seconds and microseconds.",
         tips: &["nondeterministic_output"],
         ..Spec::BASE
     },
 );
 
 fn time(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    // Read now: who asks twice in a pipeline may measure with it.
+    // Read the real clock unless it is frozen, because a client may measure elapsed time with two calls in one
+    // pipeline.
     let now = if srv.is_time_frozen() { srv.clock.now_us() } else { wall_us() };
     call.reply.array(2);
     call.reply.bulk_int(now.div_euclid(1_000_000));

@@ -1,7 +1,9 @@
-//! SHUTDOWN.
+//! The SHUTDOWN command.
 //!
-//! *Duty:* the words of the command; what happens is `server::shutdown`'s. There is no reply: the connection closes.
-//! *Counterpart in C Redis:* `shutdownCommand`.
+//! This file parses the options, and `server::shutdown` does the work. On success there is no reply: the connection
+//! closes.
+//!
+//! Counterpart in C Redis: `shutdownCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Call, CmdError, CmdResult};
@@ -20,7 +22,7 @@ pub const SHUTDOWN: ServerCommand = Command::new(
         group: Group::Server,
         since: "1.0.0",
         complexity: "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
-        summary: "Saves the data set, if that is asked for or configured, and ends the server.",
+        summary: "Saves the dataset if requested or configured, then shuts the server down.",
         syntax: "[<NOSAVE|SAVE>] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0",
         history: &[("7.0.0", "Added the `NOW`, `FORCE` and `ABORT` modifiers.")],
         ..Spec::BASE
@@ -50,7 +52,7 @@ fn shutdown(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call.reply.ok();
         return Ok(());
     }
-    // A script that runs may have done half of what it is to do.
+    // A running script may have made only part of its writes, so only NOSAVE is allowed.
     if let Some(error) = srv.busy_with_script().filter(|_| how.saving != ShutdownSave::No) {
         return Err(error);
     }

@@ -1,7 +1,8 @@
-//! SLOWLOG GET, LEN, RESET, HELP.
+//! SLOWLOG GET, LEN, RESET and HELP.
 //!
-//! *Duty:* the rows, and the log as a reply. *Does not know:* what gets into the log (`observation`).
-//! *Counterpart in C Redis:* `slowlogCommand`.
+//! Entries are recorded in `diagnostics`.
+//!
+//! Counterpart in C Redis: `slowlogCommand`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::base::num;
@@ -14,14 +15,14 @@ use crate::server::diagnostics::slowlog::{Entry, SlowLog};
 
 pub const COMMANDS: &[ServerCommand] = &[SLOWLOG, SLOWLOG_GET, SLOWLOG_HELP, SLOWLOG_LEN, SLOWLOG_RESET];
 
-/// Entries shown when no number is asked for.
+/// Number of entries returned when no count is given.
 const DEFAULT_COUNT: usize = 10;
 
 const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })
 }
 
-/// What the rows have in common.
+/// Base spec of the SLOWLOG subcommands.
 const BASE_SPEC: Spec = Spec { flags: ADMIN.or(LOADING).or(STALE), since: "2.2.12", ..Spec::BASE };
 
 pub const SLOWLOG: ServerCommand = command(
@@ -31,7 +32,7 @@ pub const SLOWLOG: ServerCommand = command(
         arity: -2,
         flags: Flags::NONE,
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about calls that took long.",
+        summary: "A container for commands that inspect the slow log.",
         ..BASE_SPEC
     },
 );
@@ -42,10 +43,10 @@ pub const SLOWLOG_GET: ServerCommand = command(
         name: "slowlog|get",
         arity: -2,
         complexity: "O(N) where N is the number of entries returned",
-        summary: "Shows calls that took long, the newest first.",
+        summary: "Returns slow log entries, newest first.",
         syntax: "[count]",
         tips: &["nondeterministic_output", "request_policy:all_nodes"],
-        history: &[("4.0.0", "Shows the client's address and name as well.")],
+        history: &[("4.0.0", "Added the client's address and name.")],
         ..BASE_SPEC
     },
 );
@@ -61,7 +62,7 @@ fn get(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// -1 stands for all.
+/// Parses an entry count, where -1 means all entries.
 pub(super) fn parse_count(count: &[u8], log: &SlowLog) -> Result<usize, CmdError> {
     match num::parse_i64(count) {
         Some(-1) => Ok(log.len()),
@@ -70,7 +71,7 @@ pub(super) fn parse_count(count: &[u8], log: &SlowLog) -> Result<usize, CmdError
     }
 }
 
-/// The newest entries: number, Unix time, cost, arguments, address, name.
+/// Writes the newest `count` entries, each with its id, Unix time, cost, arguments, client address and client name.
 pub(super) fn write_entries(log: &SlowLog, count: usize, reply: &mut ReplyBuf) {
     reply.array(count.min(log.len()));
     for Entry { id, call } in log.iter().take(count) {
@@ -94,7 +95,7 @@ pub const SLOWLOG_LEN: ServerCommand = command(
         name: "slowlog|len",
         arity: 2,
         complexity: "O(1)",
-        summary: "Counts the calls that are kept.",
+        summary: "Returns the number of slow log entries.",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:agg_sum"],
         ..BASE_SPEC
     },
@@ -110,7 +111,7 @@ pub const SLOWLOG_RESET: ServerCommand = command(
         name: "slowlog|reset",
         arity: 2,
         complexity: "O(N) where N is the number of entries in the slowlog",
-        summary: "Forgets the calls that are kept.",
+        summary: "Clears the slow log.",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..BASE_SPEC
     },
@@ -134,13 +135,13 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "GET [<count>]",
-            "    Shows the newest <count> entries (10 if it is left out, all if it is -1), each",
-            "    with its number, Unix time, duration in microseconds, arguments, and the",
+            "    Return the newest <count> entries (default: 10, -1 for all). Each has",
+            "    an id, the Unix time, the duration in microseconds, the arguments, and the",
             "    client's address and name.",
             "LEN",
-            "    Counts the entries.",
+            "    Return the number of entries.",
             "RESET",
-            "    Forgets all entries.",
+            "    Clear the slow log.",
         ],
     );
     Ok(())

@@ -1,7 +1,9 @@
-//! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! *Duty:* the state of a transaction lives in its client; EXEC runs the queue as one unit, with one reply and one
-//! set of effects. *Counterpart in C Redis:* `multi.c`.
+//! A transaction's state is stored in its client. EXEC runs the queue as one execution unit, with one reply and one set
+//! of effects.
+//!
+//! Counterpart in C Redis: `multi.c`.
 
 use super::{ServerCommand, ServerHandler};
 use crate::call::effects::Replicate;
@@ -49,7 +51,7 @@ pub const DISCARD: ServerCommand = command(
         flags: COMMON_FLAGS,
         since: "2.0.0",
         complexity: "O(N), when N is the number of queued commands",
-        summary: "Ends a transaction without running it.",
+        summary: "Discards a transaction without running it.",
         ..Spec::BASE
     },
 );
@@ -73,7 +75,7 @@ pub const WATCH: ServerCommand = command(
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
         since: "2.2.0",
         complexity: "O(1) for every key.",
-        summary: "Makes the next transaction depend on keys staying as they are.",
+        summary: "Watches keys, so that the next transaction aborts if they change.",
         syntax: "key [key ...]",
         ..Spec::BASE
     },
@@ -84,7 +86,7 @@ fn watch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.clients[slot].flags.has(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR WATCH inside MULTI is not allowed"));
     }
-    // Once a watched key has changed there is nothing more to find out.
+    // Once a watched key has changed, EXEC fails regardless of further keys.
     if !srv.clients[slot].flags.has(ClientFlags::DIRTY_CAS) {
         call.args.from(1).for_each(|key| srv.watch_key(slot, key));
     }
@@ -100,7 +102,7 @@ pub const UNWATCH: ServerCommand = command(
         flags: COMMON_FLAGS,
         since: "2.2.0",
         complexity: "O(1)",
-        summary: "Forgets the keys that this connection watches.",
+        summary: "Stops watching all keys.",
         ..Spec::BASE
     },
 );
@@ -132,7 +134,7 @@ fn exec(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !flags.has(ClientFlags::MULTI) {
         return Err(CmdError::Fixed("ERR EXEC without MULTI"));
     }
-    // The look at the watched keys belongs to the transaction: they are then what its commands find.
+    // Check the watched keys inside the execution unit, so that the check and the queued commands see the same state.
     srv.open_unit();
     let result = exec_queue(srv, call, flags);
     srv.close_unit();
@@ -171,14 +173,14 @@ fn exec_queue(srv: &mut Server, call: &mut Call<'_>, flags: ClientFlags) -> CmdR
         srv.remember_keys(slot, command_id, Args::of(&argv));
     }
     srv.script_run.outer_slot = None;
-    // The transaction is replayed by what its commands did.
+    // Propagate the effects of the queued commands, not EXEC itself.
     call.fx.replicate = Replicate::Rewritten;
     srv.stats.nested_ticks += srv.exec.last_ticks().saturating_sub(began);
     Ok(())
 }
 
 impl Server {
-    /// Ends a client's transaction, forgetting what was queued and watched.
+    /// Ends a client's transaction, dropping its queued commands and watched keys.
     pub fn discard_transaction(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         client.transaction = None;
@@ -186,7 +188,7 @@ impl Server {
         self.unwatch(slot);
     }
 
-    /// A transaction is refused before EXEC can run it (EXEC itself did not pass a gate).
+    /// Discards the transaction because EXEC itself failed a pre-execution check. Returns the EXECABORT error.
     pub fn abort_transaction(&mut self, slot: usize, why: &CmdError) -> CmdError {
         self.discard_transaction(slot);
         let mut text = b"EXECABORT Transaction discarded because of: ".to_vec();

@@ -1,13 +1,14 @@
-//! What a crash report tells of the server.
+//! The server state included in a crash report.
 //!
-//! *Duty:* who was served when it happened, INFO, and all clients, in this order: what is read first is the least that may
-//! be damaged. *Does not know:* when a report is made, or how it is written (`sys::crash`).
-//! *Counterpart in C Redis:* `logServerInfo`, `logCurrentClient`.
+//! The sections are the current client, INFO and the client list, ordered so that the state least likely to be corrupt
+//! is read first. `sys::crash` writes the report.
+//!
+//! Counterpart in C Redis: `logServerInfo`, `logCurrentClient`.
 
 use crate::server::{Server, info};
 use crate::sys::crash;
 
-/// From now on reports tell of this server, which stays where it is.
+/// Registers the crash report sections for `srv`, which must not move afterwards.
 pub fn register_crash_sections(srv: &Server) {
     crash::register_section("CURRENT CLIENT INFO", srv, |srv| clients(srv, |slot| srv.clients[slot].executing));
     crash::register_section("INFO OUTPUT", srv, |srv| {
@@ -16,7 +17,7 @@ pub fn register_crash_sections(srv: &Server) {
     crash::register_section("CLIENT LIST OUTPUT", srv, |srv| clients(srv, |_| true));
 }
 
-/// A line for each client of a choice, as CLIENT LIST has them.
+/// Returns a CLIENT LIST line for each client whose slot passes `filter`.
 fn clients(srv: &Server, filter: impl Fn(usize) -> bool) -> String {
     let chosen = srv.clients.iter().map(|(slot, _)| slot).filter(|slot| filter(*slot));
     chosen.map(|slot| srv.describe(slot) + "\n").collect()

@@ -1,15 +1,17 @@
-//! [`Latency`]: for each kind of event that held the server up, when it did and for how long.
+//! The latency monitor's time series.
 //!
-//! *Duty:* the samples: one for each second in which something took too long, the last 160 of each kind.
-//! *Does not know:* what is too long ([`super::Server::record_latency`] does), nor how it is shown.
-//! *Invariant:* two samples of a kind never have the same second: the longer one stays.
-//! *Counterpart in C Redis:* `latencyAddSample`, `struct latencyTimeSeries`.
+//! Keeps the last 160 samples of each event, one for each second in which the event exceeded the threshold.
+//! `Server::record_latency` applies the threshold.
+//!
+//! Invariants: an event has at most one sample per second, the longest one.
+//!
+//! Counterpart in C Redis: `latencyAddSample`, `struct latencyTimeSeries`.
 
 use std::collections::VecDeque;
 
 pub const COMMAND: &str = "command";
 pub const FAST_COMMAND: &str = "fast-command";
-/// A command that was served after it had waited.
+/// The rerun of a blocked command.
 pub const COMMAND_UNBLOCKING: &str = "command-unblocking";
 pub const FORK: &str = "fork";
 pub const AOF_WRITE: &str = "aof-write";
@@ -17,24 +19,24 @@ pub const AOF_WRITE_ALONE: &str = "aof-write-alone";
 pub const AOF_WRITE_ACTIVE_CHILD: &str = "aof-write-active-child";
 pub const AOF_WRITE_PENDING_FSYNC: &str = "aof-write-pending-fsync";
 pub const AOF_FSYNC_ALWAYS: &str = "aof-fsync-always";
-/// A look at how large a file is.
+/// Querying the size of an AOF file.
 pub const AOF_FSTAT: &str = "aof-fstat";
 pub const AOF_RENAME: &str = "aof-rename";
 /// One slice of active expiry.
 pub const EXPIRE_CYCLE: &str = "expire-cycle";
-/// The freeing of one overdue value.
+/// Freeing one expired value.
 pub const EXPIRE_DEL: &str = "expire-del";
-/// The periodic work, while a data set is loaded.
+/// Cron running while a dataset is loading.
 pub const WHILE_BLOCKED_CRON: &str = "while-blocked-cron";
-/// One slice of a pass that moves entries.
+/// One slice of active defragmentation.
 pub const ACTIVE_DEFRAG_CYCLE: &str = "active-defrag-cycle";
-/// One attempt to make room, one key of it, and waiting for the background thread in it.
+/// A whole eviction cycle, the deletion of one key in it, and its wait for lazy freeing.
 pub const EVICTION_CYCLE: &str = "eviction-cycle";
 pub const EVICTION_DEL: &str = "eviction-del";
 pub const EVICTION_LAZYFREE: &str = "eviction-lazyfree";
 pub const RDB_UNLINK_TEMP_FILE: &str = "rdb-unlink-temp-file";
 
-/// Samples kept of one kind.
+/// Number of samples kept per event.
 const SAMPLES: usize = 160;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,17 +45,17 @@ pub struct Sample {
     pub ms: u64,
 }
 
-/// Oldest first.
+/// The samples of one event, oldest first.
 #[derive(Debug, Default)]
 pub struct Series {
     samples: VecDeque<Sample>,
-    /// The longest there ever was.
+    /// The all-time maximum.
     pub max_ms: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct Latency {
-    /// In the order in which they first happened. There are some twenty kinds.
+    /// Events in order of first occurrence. There are only about twenty.
     events: Vec<(&'static str, Series)>,
 }
 
@@ -66,7 +68,7 @@ impl Latency {
         self.events[at].1.add(Sample { unix_s, ms });
     }
 
-    /// The name is compared as it is written.
+    /// Returns the series of `event`. The name is case-sensitive.
     pub fn get(&self, event: &[u8]) -> Option<(&'static str, &Series)> {
         self.iter().find(|(name, _)| name.as_bytes() == event)
     }
@@ -79,7 +81,7 @@ impl Latency {
         self.events.is_empty()
     }
 
-    /// Forgets the kinds that `which` names, all without one, in any case. Returns how many.
+    /// Clears the events named in `which` (ignoring case), or all events if it is empty. Returns the number cleared.
     pub fn reset<'a>(&mut self, which: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> usize {
         let before = self.events.len();
         let named = |name: &str| which.clone().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
@@ -126,16 +128,16 @@ impl Series {
     }
 }
 
-/// What the samples of a kind come to.
+/// Summary statistics of one event's samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeriesStats {
     pub count: u64,
     pub average_ms: u64,
-    /// Mean distance from the average.
+    /// Mean absolute deviation from the average.
     pub deviation_ms: u64,
     pub min_ms: u64,
     pub max_ms: u64,
-    /// From the oldest sample until now.
+    /// Seconds from the oldest sample until now.
     pub span_s: u64,
 }
 

@@ -1,12 +1,14 @@
-//! [`Diagnostics`]: what the server remembers of calls that took long, and who watches it at work.
+//! Per-call diagnostics: the slow log, the command logs, the latency monitor and MONITOR.
 //!
-//! *Duty:* decide after a call whether anybody wants to hear of it (slow log, latency events, MONITOR), and tell them.
-//! *Does not know:* what commands do; how the answers look (`commands/slowlog.rs`, `commands/latency.rs`).
-//! *Invariant:* `exec::call` compares the time that a call took with one number, `Exec::slow_ticks`, the bytes at hand with
-//! another, `Exec::large_bytes`, and comes here only if there was more. Each number is the least of all that is asked for:
-//! zero while somebody monitors or costs are put down to slots, the greatest there is while nobody asks for anything.
-//! Whatever changes what is asked for calls [`Server::refresh_diagnostics`].
-//! *Counterpart in C Redis:* the end of `call`, `slowlog.c`, `latency.c`, `replicationFeedMonitors`.
+//! After a call, this module decides which of them must record it. Their commands are in `commands/slowlog.rs` and
+//! `commands/latency.rs`.
+//!
+//! Invariants: `exec::call` comes here only if the call's duration reaches `Exec::slow_ticks` or its size reaches
+//! `Exec::large_bytes`. Each threshold is the minimum over all consumers: zero while a monitor is attached or slot
+//! statistics are enabled, and the maximum value when nothing is enabled. Code that changes a consumer's settings must
+//! call `Server::refresh_diagnostics`.
+//!
+//! Counterpart in C Redis: the end of `call`, `slowlog.c`, `latency.c`, `replicationFeedMonitors`.
 
 mod crash_info;
 pub mod latency;
@@ -35,13 +37,13 @@ pub struct Diagnostics {
     pub large_requests: SlowLog,
     pub large_replies: SlowLog,
     pub latency: Latency,
-    /// Clients in MONITOR, in the order in which they came.
+    /// Clients in MONITOR mode, in the order in which they attached.
     pub monitors: Vec<ClientRef>,
-    /// `Exec::slow_ticks` of all but the slots, which pay for each call.
+    /// Like `Exec::slow_ticks`, but ignoring slot statistics, which record every call.
     slow_ticks: u64,
 }
 
-/// The logs of calls that cost much.
+/// The kinds of command log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogKind {
     Slow,
@@ -50,7 +52,7 @@ pub enum LogKind {
 }
 
 impl LogKind {
-    /// From which cost on a call is kept (-1: none is), and how many are.
+    /// Returns the log's threshold (-1 if it is disabled) and its maximum length.
     fn limits(self, config: &Config) -> (i64, u64) {
         match self {
             LogKind::Slow => (config.slowlog_log_slower_than, config.slowlog_max_len),
@@ -70,23 +72,23 @@ impl Diagnostics {
     }
 }
 
-/// A call that is over, as those hear of it who watch.
+/// A completed call, as reported to the diagnostics.
 pub struct CompletedCall<'a> {
     pub command_id: CommandId,
     pub args: Args<'a>,
     pub caller: Caller,
-    /// How long it took, in ticks.
+    /// Duration of the call, in ticks.
     pub ticks: u64,
-    /// Bytes of its reply.
+    /// Size of the reply in bytes.
     pub reply_bytes: usize,
-    /// Not the second run of a command that waited.
+    /// False if this is the rerun of a blocked command.
     pub first_run: bool,
-    /// It found nothing and its client waits: how long it takes is known when the wait is over.
+    /// True if the command blocked. Its duration is not known until it is unblocked.
     pub parked: bool,
 }
 
 impl Server {
-    /// Finds out anew from which time on a call is worth telling of.
+    /// Recomputes the thresholds above which a call is reported to the diagnostics.
     pub fn refresh_diagnostics(&mut self) {
         let (slower_than_us, threshold_ms) =
             (self.config.slowlog_log_slower_than, self.config.latency_monitor_threshold);
@@ -99,7 +101,7 @@ impl Server {
         }
         self.diagnostics.slow_ticks = match least_us {
             u64::MAX => u64::MAX,
-            // A little less: the rate of the tick counter is refined as time goes on.
+            // Use a slightly lower threshold, because the tick rate is recalibrated over time.
             us => ns_to_ticks(us.saturating_mul(999)),
         };
         let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled;
@@ -107,7 +109,7 @@ impl Server {
         self.exec.tracks_latency = self.config.latency_tracking;
         let least_bytes = |log: LogKind| usize::try_from(log.limits(&self.config).0).unwrap_or(usize::MAX);
         self.exec.large_bytes = least_bytes(LogKind::LargeRequest).min(least_bytes(LogKind::LargeReply));
-        // While a log is off, what is in it stays, as in 7.0.15.
+        // A disabled log keeps its entries, as in Redis 7.0.
         for log in [LogKind::Slow, LogKind::LargeRequest, LogKind::LargeReply] {
             let (least, max_len) = log.limits(&self.config);
             if least >= 0 {
@@ -116,7 +118,7 @@ impl Server {
         }
     }
 
-    /// A call took long enough for somebody to hear of it.
+    /// Records a call that reached a threshold in the slot statistics, latency monitor, command logs and monitors.
     #[cold]
     pub(super) fn observe(&mut self, call: &CompletedCall<'_>) {
         self.charge_slot(call);
@@ -146,7 +148,7 @@ impl Server {
         }
     }
 
-    /// Remembers a call that cost as much as its log asks for, or more.
+    /// Adds a call to `log` if its cost reaches the log's threshold.
     fn log_if_over_threshold(&mut self, log: LogKind, call: &CompletedCall<'_>, cost: u64) {
         let (least, max_len) = log.limits(&self.config);
         if !u64::try_from(least).is_ok_and(|least| cost >= least) {
@@ -167,7 +169,7 @@ impl Server {
         self.diagnostics.log(log).push(entry, max_len);
     }
 
-    /// Something took so long: a sample, if that is as long as `latency-monitor-threshold` or longer.
+    /// Records a latency sample for `event` if `us` reaches `latency-monitor-threshold`.
     pub fn record_latency(&mut self, event: &'static str, us: u64) {
         let threshold = self.config.latency_monitor_threshold;
         if threshold > 0 && us / 1000 >= threshold {
@@ -175,7 +177,7 @@ impl Server {
         }
     }
 
-    /// A connection's peer as it is written where clients are told apart: `127.0.0.1:6000`, `/path/of/socket:0`.
+    /// Returns a client's peer address for display, such as `127.0.0.1:6000` or `/path/of/socket:0`.
     pub fn peer_name(&mut self, slot: usize) -> String {
         self.clients[slot].cache_addrs();
         client::peer(self, &self.clients[slot])

@@ -1,8 +1,9 @@
-//! MONITOR: every call, as a line, to those who want to see all.
+//! MONITOR: sends every call to the monitoring clients as one line.
 //!
-//! *Duty:* the line, and into whose replies it goes. *Invariant:* a call is shown when it has run (so the commands of
-//! a transaction come before its EXEC), save what only an administrator may call; nothing is shown while loading.
-//! *Counterpart in C Redis:* `replicationFeedMonitors`, `monitorCommand`.
+//! Invariants: a call is shown after it has run, so the commands of a transaction appear before its EXEC.
+//! Administrative commands are not shown, and nothing is shown while loading.
+//!
+//! Counterpart in C Redis: `replicationFeedMonitors`, `monitorCommand`.
 
 use std::io::Write;
 
@@ -16,14 +17,14 @@ use crate::server::client::Flags;
 use crate::sys::clock::wall_us;
 
 impl Server {
-    /// From here on this client hears of every call.
+    /// Puts a client into MONITOR mode.
     pub fn start_monitor(&mut self, client_ref: ClientRef) {
         self.clients[client_ref.slot as usize].flags.set(Flags::MONITOR);
         self.diagnostics.monitors.push(client_ref);
         self.refresh_diagnostics();
     }
 
-    /// RESET, or the client goes away.
+    /// Takes a client out of MONITOR mode, on RESET or disconnect.
     pub fn stop_monitor(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         if !client.flags.has(Flags::MONITOR) {
@@ -42,7 +43,7 @@ impl Server {
         }
     }
 
-    /// A command that runs a script is shown before what the script does.
+    /// Shows a script command to the monitors before it runs, so that it precedes the script's own commands.
     pub fn show_script_to_monitors(&mut self, call: &Call<'_>) {
         if !self.diagnostics.monitors.is_empty() {
             self.show_to_monitors("", call.args, *call.caller);
@@ -65,9 +66,10 @@ impl Server {
     fn monitor_line(&mut self, command: &str, args: Args<'_>, caller: Caller) -> Vec<u8> {
         let now = wall_us();
         let mut line = Vec::with_capacity(64 + args.total_len());
-        write!(line, "+{}.{:06} ", now.div_euclid(1_000_000), now.rem_euclid(1_000_000)).expect("a Vec takes all");
+        write!(line, "+{}.{:06} ", now.div_euclid(1_000_000), now.rem_euclid(1_000_000))
+            .expect("writing to a Vec cannot fail");
         let slot = caller.client.slot as usize;
-        // SELECT is shown with the database that it chose.
+        // SELECT is shown with the newly selected database.
         let db = self.clients.find(caller.client).map_or(caller.db, |client| client.db).0;
         let written = match caller.origin {
             Origin::Script => write!(line, "[{} lua]", caller.db.0),
@@ -75,7 +77,7 @@ impl Server {
             _ if self.clients[slot].stream.is_unix() => write!(line, "[{db} unix:{}]", self.config.unixsocket),
             _ => write!(line, "[{db} {}]", self.peer_name(slot)),
         };
-        written.expect("a Vec takes all");
+        written.expect("writing to a Vec cannot fail");
         for arg in redact::redacted_args(command, args) {
             line.push(b' ');
             repr(&mut line, arg);

@@ -1,17 +1,19 @@
-//! Arguments that must not be shown: passwords, wherever the slow log or MONITOR would repeat them.
+//! Redacts secrets from the arguments shown in the slow log and by MONITOR.
 //!
-//! *Duty:* which arguments of a call are secret, by command: passwords, and the names and rules of users. *Invariant:*
-//! a request that is malformed hides more than it has to, not less. *Counterpart in C Redis:* the callers of
-//! `redactClientCommandArgument`.
+//! Secrets are passwords and the names and rules of ACL users.
+//!
+//! Invariants: for a malformed request, too much is redacted rather than too little.
+//!
+//! Counterpart in C Redis: the callers of `redactClientCommandArgument`.
 
 use crate::call::Args;
 use crate::config;
 
 const REDACTED: &[u8] = b"(redacted)";
-/// Where the options of MIGRATE begin.
+/// Index of the first option of MIGRATE.
 const MIGRATE_OPTIONS: usize = 6;
 
-/// The arguments, with what is secret replaced.
+/// Returns the arguments with secrets replaced by `(redacted)`.
 pub fn redacted_args<'a>(command: &str, args: Args<'a>) -> Vec<&'a [u8]> {
     let mut shown: Vec<&[u8]> = args.iter().collect();
     for at in secrets(command, args) {
@@ -26,14 +28,14 @@ fn secrets(command: &str, args: Args<'_>) -> Vec<usize> {
         "auth" => (1..len).collect(),
         "hello" => hello(args),
         "acl|setuser" | "acl|getuser" | "acl|deluser" => (2..len).collect(),
-        // Wherever the word stands: a request that lacks an argument has the secret in another place.
+        // Check every position, because a missing argument shifts the secret.
         "config|set" => (3..len).filter(|at| config::is_secret(args.get(*at - 1))).collect(),
         "migrate" => migrate(args),
         _ => Vec::new(),
     }
 }
 
-/// Of every AUTH there is, though only the last one counts.
+/// Returns the positions of the credentials of every AUTH option, although only the last one takes effect.
 fn hello(args: Args<'_>) -> Vec<usize> {
     let (mut at, mut found) = (2, Vec::new());
     while at < args.len() {

@@ -1,18 +1,19 @@
-//! LATENCY GRAPH and LATENCY DOCTOR: samples for people.
+//! LATENCY GRAPH and LATENCY DOCTOR: human-readable latency reports.
 //!
-//! *Duty:* a graph of characters in the shape that 7.0.15 draws; a report of what was seen and what may be done about
-//! it, in our own words and for this server: advice that could not help here is not given.
-//! *Counterpart in C Redis:* `latencyCommandGenSparkeline`, `sparkline.c`, `createLatencyReport`.
+//! The graph has the same layout as in Redis 7.0. The doctor's text is specific to Redstart and omits advice that does
+//! not apply to it.
+//!
+//! Counterpart in C Redis: `latencyCommandGenSparkeline`, `sparkline.c`, `createLatencyReport`.
 
 use std::fmt::Write;
 
 use super::latency::{self, Latency, Series};
 use crate::config::Config;
 
-/// Samples beside each other, before the graph goes on below.
+/// Samples per line before the graph wraps.
 const COLUMNS: usize = 80;
 const ROWS: u64 = 4;
-/// How full a row is, bottom to top; a full one is a bar.
+/// Characters for a partly filled cell, from low to high. A full cell is drawn as `BAR`.
 const LEVELS: [char; 3] = ['_', 'o', '#'];
 const BAR: char = '|';
 
@@ -50,7 +51,7 @@ fn bars(heights: &[u64], out: &mut String) {
     }
 }
 
-/// Each label stands upright under its bar.
+/// Writes each label vertically under its bar.
 fn legend(labels: &[String], out: &mut String) {
     out.extend(labels.iter().map(|_| ' '));
     out.push('\n');
@@ -69,7 +70,7 @@ fn age(seconds: i64) -> String {
     }
 }
 
-/// What may be done about a kind of event: the kinds, whether it applies to this configuration, the text.
+/// A piece of advice, with the events and configurations to which it applies.
 struct Advice {
     events: &'static [&'static str],
     applies: fn(&Config) -> bool,
@@ -85,59 +86,60 @@ const ADVICE: &[Advice] = &[
         applies: |config| config.slowlog_log_slower_than < 0,
         ..advice(
             &[latency::COMMAND],
-            "The slow log is off, so nothing tells which commands these were. Turn it on with CONFIG SET \
-             slowlog-log-slower-than and the threshold in microseconds.",
+            "The slow log is disabled, so the slow commands cannot be identified. Enable it with CONFIG SET \
+             slowlog-log-slower-than <microseconds>.",
         )
     },
     Advice {
         applies: |config| config.slowlog_log_slower_than / 1000 > config.latency_monitor_threshold as i64,
         ..advice(
             &[latency::COMMAND],
-            "Some of these commands are too fast for the slow log as it is set: lower slowlog-log-slower-than to the \
+            "Some of these commands are below the slow log threshold: lower slowlog-log-slower-than to match \
              latency-monitor-threshold.",
         )
     },
-    advice(&[latency::COMMAND], "SLOWLOG GET shows which commands took long, with their arguments and clients."),
+    advice(&[latency::COMMAND], "Use SLOWLOG GET to see the slow commands, with their arguments and clients."),
     advice(
         &[latency::COMMAND],
-        "Commands that walk large collections or all keys (KEYS, SORT, SMEMBERS, LRANGE 0 -1 and the like) take time \
-         in proportion to what they walk: ask for less at a time, or use the SCAN family.",
+        "Commands that iterate over large collections or all keys (such as KEYS, SORT, SMEMBERS and LRANGE 0 \
+         -1) take time proportional to the data size. Request less data per call, or use the SCAN family.",
     ),
     advice(
         &[latency::FAST_COMMAND],
-        "Commands that do next to nothing took long, so the process did not get the processor. See what else runs on \
-         this machine, or on the host if it is virtual; `redis-cli --intrinsic-latency 100` measures how long a \
-         process is kept waiting here.",
+        "Very cheap commands were slow, which means that the process was waiting for a CPU. Check what else \
+         runs on this machine, or on its host if it is a virtual machine. `redis-cli --intrinsic-latency 100` \
+         measures the scheduling delay.",
     ),
     advice(
         &[latency::FORK],
-        "A fork copies the page table, which takes time in proportion to the memory in use, and longer on some kinds \
-         of virtual machines. Fewer snapshots (see `save`) or smaller instances help.",
+        "A fork copies the page tables, which takes time proportional to the memory in use and is slower on \
+         some virtual machines. Take fewer snapshots (see `save`) or use smaller instances.",
     ),
     advice(
         &[latency::RDB_UNLINK_TEMP_FILE, "aof-fstat", "aof-rename", "aof-write", "aof-write-pending-fsync"],
-        "The disk is busy or far away. Keep the data files on a local disk that other programs do not use much.",
+        "The disk is busy or remote. Keep the data files on a local disk that other programs do not use heavily.",
     ),
     Advice {
         applies: |config| !config.no_appendfsync_on_rewrite,
         ..advice(
             &["aof-write-active-child"],
-            "The append only file is flushed while a child writes another file. If some seconds of writes may be lost \
-             in a crash, no-appendfsync-on-rewrite avoids that.",
+            "The AOF is fsynced while a child process writes another file. If losing a few seconds of writes \
+             in a crash is acceptable, enable no-appendfsync-on-rewrite.",
         )
     },
     advice(
         &["aof-fsync-always"],
-        "Every write waits for the disk because of `appendfsync always`. `everysec` does not.",
+        "With `appendfsync always`, every write waits for the disk. `everysec` avoids that wait.",
     ),
     advice(
         &["eviction-cycle", "eviction-del"],
-        "Keys had to be evicted in great numbers. That follows a lowered maxmemory, or large values that arrive at \
-         once; some room below the limit helps.",
+        "Many keys had to be evicted at once. This happens after maxmemory is lowered or when large values \
+         arrive in a burst. Keep some headroom below the limit.",
     ),
 ];
 
-/// The report. `huge_pages`: bytes of the process that lie in transparent huge pages.
+/// Returns the LATENCY DOCTOR report. `huge_pages` returns the bytes of this process that are in transparent huge
+/// pages.
 pub fn doctor(latency: &Latency, config: &Config, huge_pages: fn() -> u64, now_s: i64) -> String {
     if latency.is_empty() && config.latency_monitor_threshold == 0 {
         return "Latency monitoring is off, so there is nothing to report. CONFIG SET latency-monitor-threshold \
@@ -151,16 +153,16 @@ pub fn doctor(latency: &Latency, config: &Config, huge_pages: fn() -> u64, now_s
         .collect();
     if huge_pages() > 0 {
         advice.push(
-            "Memory of this process lies in transparent huge pages. They make forks and the copying of pages that \
-             follows slow. Turn them off (echo never > /sys/kernel/mm/transparent_hugepage/enabled) and start the \
-             server anew.",
+            "This process uses transparent huge pages, which slow down forks and the copy-on-write that \
+             follows. Disable them (echo never > /sys/kernel/mm/transparent_hugepage/enabled) and restart the \
+             server.",
         );
     }
     let mut out = String::new();
     if latency.is_empty() {
-        out.push_str("Nothing took as long as the threshold since the monitoring began.\n");
+        out.push_str("Nothing took longer than the latency threshold since monitoring began.\n");
     } else {
-        out.push_str("These events took as long as the threshold or longer:\n\n");
+        out.push_str("These events reached or exceeded the latency threshold:\n\n");
     }
     for (number, (event, series)) in latency.iter().enumerate() {
         let stats = series.stats(now_s);
@@ -175,11 +177,11 @@ pub fn doctor(latency: &Latency, config: &Config, huge_pages: fn() -> u64, now_s
             stats.deviation_ms,
             series.max_ms
         )
-        .expect("a String takes all");
+        .expect("writing to a String cannot fail");
     }
     if !advice.is_empty() {
-        out.push_str("\nWhat may help:\n\n");
-        advice.iter().for_each(|text| writeln!(out, "- {text}").expect("a String takes all"));
+        out.push_str("\nSuggestions:\n\n");
+        advice.iter().for_each(|text| writeln!(out, "- {text}").expect("writing to a String cannot fail"));
     }
     out
 }
@@ -196,7 +198,7 @@ mod tests {
         latency
     }
 
-    /// As 7.0.15 drew it for the same samples.
+    /// The expected output is what Redis 7.0.15 draws for the same samples.
     #[test]
     fn latency_graph_has_a_bar_and_an_age_per_sample() {
         let latency = command();

@@ -1,22 +1,25 @@
-//! [`SlowLog`]: calls that cost much in the recent past, newest first.
+//! `SlowLog`: a bounded log of recent slow or large calls, newest first.
 //!
-//! *Duty:* keep so many entries as it is told, each of bounded size. *Does not know:* when a call costs much; what must not be shown (`redact`).
-//! *Invariant:* an id is never used twice, not even after SLOWLOG RESET. *Counterpart in C Redis:* `slowlog.c`.
+//! The size of each entry is bounded too. The caller applies the threshold and redacts secrets.
+//!
+//! Invariants: ids are never reused, not even after SLOWLOG RESET.
+//!
+//! Counterpart in C Redis: `slowlog.c`.
 
 use std::collections::VecDeque;
 
-/// Arguments kept of one call, the note on how many were left out included.
+/// Maximum arguments kept per call, including the marker that counts the omitted ones.
 const ARGS_MAX: usize = 32;
-/// Bytes kept of one argument.
+/// Maximum bytes kept per argument.
 const ARG_LEN_MAX: usize = 128;
 
-/// A call that cost much.
+/// A logged call.
 #[derive(Debug)]
 pub struct Call {
     pub unix_s: i64,
-    /// Microseconds, or bytes: whatever the log is about.
+    /// Duration in microseconds or size in bytes, depending on the log.
     pub cost: u64,
-    /// As [`shortened`] gives them.
+    /// The arguments, truncated by `truncate_args`.
     pub args: Vec<Vec<u8>>,
     pub peer: String,
     pub name: Vec<u8>,
@@ -35,7 +38,7 @@ pub struct SlowLog {
 }
 
 impl SlowLog {
-    /// Adds a call; the oldest ones go when there are more than `max_len`.
+    /// Adds a call and drops the oldest entries beyond `max_len`.
     pub fn push(&mut self, call: Call, max_len: u64) {
         self.entries.push_front(Entry { id: self.next_id, call });
         self.next_id += 1;
@@ -58,13 +61,13 @@ impl SlowLog {
         self.entries.is_empty()
     }
 
-    /// Newest first.
+    /// Iterates over the entries, newest first.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
     }
 }
 
-/// Copies of the arguments without what is too much, and with a note at the place of how much that was.
+/// Copies the arguments, truncating their number and length. A marker states how much was omitted.
 pub fn truncate_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
     let mut short: Vec<Vec<u8>> = args[..kept].iter().map(|arg| truncate_arg(arg)).collect();

@@ -1,7 +1,8 @@
 //! INFO commandstats, errorstats and latencystats.
 //!
-//! *Duty:* one line for each command that was called or refused, and for each kind of error that was replied.
-//! *Counterpart in C Redis:* `genRedisInfoStringCommandStats`.
+//! There is one line per command that was called or rejected, and one per error code that was returned.
+//!
+//! Counterpart in C Redis: `genRedisInfoStringCommandStats`.
 
 use std::fmt::Write;
 
@@ -33,7 +34,7 @@ pub fn errors(srv: &Server, out: &mut InfoWriter) {
     }
 }
 
-/// How long most calls of each command took.
+/// Writes the latency percentiles of each command.
 pub fn latencies(srv: &Server, out: &mut InfoWriter) {
     if !srv.config.latency_tracking {
         return;
@@ -46,14 +47,14 @@ pub fn latencies(srv: &Server, out: &mut InfoWriter) {
         shown.clear();
         for (name, ns) in names.iter().zip(found) {
             let comma = if shown.is_empty() { "" } else { "," };
-            // Into a text nothing fails.
+            // Writing to a `String` cannot fail.
             let _ = write!(shown, "{comma}p{name}={}.{:03}", ns / 1000, ns % 1000);
         }
         out.line(format_args!("latency_percentiles_usec_{}", command.spec.name), &shown);
     }
 }
 
-/// Six digits behind the point, but none that says nothing.
+/// Formats a percentile with up to six decimals and no trailing zeros.
 fn format_percentile(percent: f64) -> String {
     let text = format!("{percent:.6}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

@@ -1,7 +1,8 @@
 //! INFO memory.
 //!
-//! *Duty:* the names under which the figures are known. *Does not know:* where they come from (`server::memory`).
-//! *Counterpart in C Redis:* the memory section of `genRedisInfoString`.
+//! The values are computed in `server::memory`.
+//!
+//! Counterpart in C Redis: the memory section of `genRedisInfoString`.
 
 use super::InfoWriter;
 use crate::config::Choice;
@@ -47,7 +48,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     ]);
 }
 
-/// Lua and what it runs.
+/// Writes the memory fields of the Lua states, scripts and functions.
 fn scripts(srv: &Server, out: &mut InfoWriter) {
     let (vm, scripts_memory) = (srv.scripts.vm_memory() as u64, srv.scripts.cache().memory() as u64);
     let (functions_vm, functions) = (srv.functions.vm_memory() as u64, srv.functions.libraries());

@@ -1,11 +1,12 @@
-//! INFO: what the server tells of itself, section by section.
+//! Generates the INFO report, section by section.
 //!
-//! *Duty:* [`SECTIONS`] is the order and the choice of the sections; a file for each of the long ones. Whatever
-//! counter is shown is kept by its owner; here it only gets its name.
-//! *Does not know:* how a request is answered (`commands/info.rs`).
-//! *Invariants:* a section with no line still shows its head; lines end in `\r\n`; a blank line parts sections. A
-//! zero stands only where zero is the truth: of what this release does not have, there is none.
-//! *Counterpart in C Redis:* `genRedisInfoString`.
+//! `SECTIONS` defines the sections and their order. The long ones have their own files. Counters are kept by their
+//! subsystems and are only named and formatted here.
+//!
+//! Invariants: an empty section still has its header. Lines end in `\r\n`, and a blank line separates sections. A field
+//! is zero only if that is accurate, as it is for features that this release lacks.
+//!
+//! Counterpart in C Redis: `genRedisInfoString`.
 
 mod commandstats;
 mod memory;
@@ -23,12 +24,12 @@ pub use writer::InfoWriter;
 use super::Server;
 
 struct Section {
-    /// As clients ask for it.
+    /// The name that clients pass to INFO.
     name: &'static str,
-    /// Another name for it.
+    /// An alternative name.
     alias: &'static str,
     title: &'static str,
-    /// Part of what INFO without arguments shows.
+    /// True if INFO without arguments includes this section.
     default: bool,
     write: fn(&Server, &mut InfoWriter),
 }
@@ -53,7 +54,7 @@ const SECTIONS: [Section; 13] = [
     section("keyspace", "Keyspace", stats::keyspace),
 ];
 
-/// All that a sentinel has, and all of it whenever nothing else is asked for.
+/// The sections of a sentinel. All are included by default.
 const SENTINEL_SECTIONS: [Section; 5] = [
     section("server", "Server", process::server),
     section("clients", "Clients", process::clients),
@@ -62,8 +63,8 @@ const SENTINEL_SECTIONS: [Section; 5] = [
     section("sentinel", "Sentinel", sentinel::write),
 ];
 
-/// The sections that `asked` names, in the order of the table; those of `default` when nothing is asked for. What
-/// there is not shows nothing.
+/// Returns the requested sections in table order, or the default sections if none is requested. Unknown names are
+/// ignored.
 pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
     let names = |word: &str| requested.clone().any(|a| a.eq_ignore_ascii_case(word.as_bytes()));
     let all = names("all") || names("everything");
@@ -76,7 +77,7 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
             (section.write)(srv, &mut out);
         }
     }
-    // Where nobody speaks TLS there is nothing to tell.
+    // Omit the section if no certificate is configured.
     if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {
         out.section("TLS");
         tls::write(srv, &mut out);

@@ -1,17 +1,19 @@
 //! INFO persistence.
 //!
-//! *Duty:* [`PersistenceStatus`] is all that the section, CONFIG SET and the gates' alarm need to know of snapshots.
-//! *Does not know:* how snapshots are made. *Counterpart in C Redis:* the same section of `genRedisInfoString`.
+//! `PersistenceStatus` collects everything that this section, CONFIG SET and the disk error check need to know about
+//! snapshots.
+//!
+//! Counterpart in C Redis: the same section of `genRedisInfoString`.
 
 use super::InfoWriter;
 use crate::server::Server;
 use crate::sys::bio::JobKind;
 
-/// What is known of loading, snapshots and the append only file.
+/// The status of loading and of RDB snapshots.
 #[derive(Clone, Debug, Default)]
 pub struct PersistenceStatus {
     pub loading: Option<Loading>,
-    /// Copy-on-write bytes of the child that runs, now and at most, and how old that report is, in seconds.
+    /// Current and peak copy-on-write bytes of the running child, and the age of that report in seconds.
     pub cow_size: u64,
     pub cow_peak: u64,
     pub cow_age_s: u64,
@@ -21,7 +23,7 @@ pub struct PersistenceStatus {
     /// Unix seconds.
     pub last_save_s: i64,
     pub last_bgsave_ok: bool,
-    /// Seconds; `None`: there was none, or there is none.
+    /// Durations in seconds. `None` if there was no previous save, or no save is running.
     pub last_bgsave_time_s: Option<i64>,
     pub current_bgsave_time_s: Option<i64>,
     pub saves: u64,
@@ -31,7 +33,7 @@ pub struct PersistenceStatus {
     pub latest_fork_us: u64,
 }
 
-/// A load that is going on.
+/// The progress of a load.
 #[derive(Clone, Debug, Default)]
 pub struct Loading {
     /// Unix seconds.
@@ -124,7 +126,7 @@ fn append_only_file(srv: &Server, out: &mut InfoWriter) {
     out.line("aof_last_cow_size", aof.rewrites.last_cow_bytes);
 }
 
-/// What there is to say of the append only file while there is one.
+/// Writes the fields that are present only while the AOF is enabled.
 fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
     let aof = &srv.persistence.aof;
     if !aof.is_on() {
@@ -144,7 +146,7 @@ fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
 fn progress(loading: &Loading, now_s: i64, out: &mut InfoWriter) {
     let (done, total) = (loading.loaded_bytes, loading.total_bytes);
     let elapsed = (now_s - loading.started_s).max(0) as u64;
-    // Before the first byte nothing can be foretold; the reference says 1 second then.
+    // No estimate is possible before the first byte is loaded. Redis reports 1 second in that case.
     let eta = (elapsed * total.saturating_sub(done)).checked_div(done).unwrap_or(1);
     out.line("loading_start_time", loading.started_s);
     out.line("loading_total_bytes", total);

@@ -1,6 +1,6 @@
-//! INFO server, clients and cpu: the process and who talks to it.
+//! INFO server, clients and cpu.
 //!
-//! *Does not know:* how sockets work. *Counterpart in C Redis:* the same sections of `genRedisInfoString`.
+//! Counterpart in C Redis: the same sections of `genRedisInfoString`.
 
 use super::InfoWriter;
 use super::writer::InfoValue;
@@ -11,13 +11,13 @@ use crate::server::version::{REDIS_VERSION, REDSTART_VERSION};
 use crate::sys::process::{CpuScope, CpuTime, cpu_time};
 use crate::sys::{kernel, notify};
 
-/// Of the release the whole of which is `REDSTART_VERSION`, whatever the working copy's state: set by who builds.
+/// The Git commit of the release, taken from `REDSTART_GIT_SHA1` at build time and not from the working copy.
 const GIT_SHA1: &str = match option_env!("REDSTART_GIT_SHA1") {
     Some(sha1) => sha1,
     None => "00000000",
 };
 
-/// The clock of idle times has 24 bits.
+/// The LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
 pub fn server(srv: &Server, out: &mut InfoWriter) {
@@ -38,7 +38,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
         ("monotonic_clock", &srv.clock.description()),
         ("multiplexing_api", &"epoll"),
         ("atomicvar_api", &"c11-builtin"),
-        // What a build by another compiler shows.
+        // The value that Redis reports when it is not built with GCC.
         ("gcc_version", &"0.0.0"),
         ("process_id", &std::process::id()),
         ("process_supervised", &supervised(srv.config.supervised)),
@@ -64,7 +64,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
     listeners(srv, out);
 }
 
-/// One line for each kind of listener, as 7.2 has them.
+/// Writes one line per listener type, as Redis 7.2 does.
 fn listeners(srv: &Server, out: &mut InfoWriter) {
     let config = &srv.config;
     let mut count = 0;

@@ -1,7 +1,9 @@
 //! INFO replication and cluster.
 //!
-//! *Duty:* the lines of a master and its replicas; those about a server's own master are `replica`'s.
-//! *Counterpart in C Redis:* the same sections of `genRedisInfoString`.
+//! This file writes the master-side fields. The fields about this server's own master are written by
+//! `replication::replica`.
+//!
+//! Counterpart in C Redis: the same sections of `genRedisInfoString`.
 
 use super::InfoWriter;
 use crate::server::Server;

@@ -1,7 +1,8 @@
 //! INFO sentinel.
 //!
-//! *Duty:* the lines from which monitoring, and some clients, take the masters. *Counterpart in C Redis:*
-//! `sentinelInfoCommand`.
+//! Monitoring tools and some clients discover the masters from these lines.
+//!
+//! Counterpart in C Redis: `sentinelInfoCommand`.
 
 use super::InfoWriter;
 use crate::server::Server;

@@ -1,7 +1,8 @@
 //! INFO stats and keyspace.
 //!
-//! *Duty:* counters since the start or the last CONFIG RESETSTAT; the databases' sizes.
-//! *Counterpart in C Redis:* the same sections of `genRedisInfoString`.
+//! Reports the counters since startup or the last CONFIG RESETSTAT, and the size of each database.
+//!
+//! Counterpart in C Redis: the same sections of `genRedisInfoString`.
 
 use super::InfoWriter;
 use super::persistence::persistence_status;
@@ -65,9 +66,9 @@ fn keys(srv: &Server, out: &mut InfoWriter) {
     let lag = with_keys.map(|db| db.expire_lag(now)).max().unwrap_or(0);
     out.line("expired_subkeys", stats.expired_fields);
     out.line("expired_keys", stats.expired_keys);
-    // The same as `expired_subkeys`, by Valkey's name.
+    // Valkey's name for `expired_subkeys`.
     out.line("expired_fields", stats.expired_fields);
-    // The index of deadlines is exact: no key is overdue without its being known.
+    // The expiry index is exact, so there is no sampled estimate of stale keys.
     out.hundredths("expired_stale_perc", 0.0);
     out.line("expired_time_cap_reached_count", stats.expire_slices_cut);
     out.line("expire_cycle_cpu_milliseconds", clock::ticks_to_ns(stats.expire_ticks) / 1_000_000);
@@ -87,7 +88,7 @@ fn keys(srv: &Server, out: &mut InfoWriter) {
 fn errors_and_event_loop(srv: &Server, out: &mut InfoWriter) {
     let stats = &srv.stats;
     let us = |ticks: u64| clock::ticks_to_ns(ticks) / 1000;
-    // A container's row counts nothing; each call is in the row that ran.
+    // Container commands have no stats of their own, so no call is counted twice.
     let in_commands: u64 = srv.registry.entries().map(|(_, command)| command.stats.ticks).sum();
     let in_commands = in_commands.saturating_sub(stats.nested_ticks);
     let iterations_per_second = stats.rates.iterations.per_second();
@@ -121,7 +122,8 @@ pub fn keyspace(srv: &Server, out: &mut InfoWriter) {
     let now = srv.clock.now();
     for (id, db) in srv.ks.dbs.iter().enumerate().filter(|(_, db)| !db.is_empty()) {
         let (keys, expires, ttl, hashes) = (db.len(), db.volatile(), db.average_ttl(now), db.expiring_hashes());
-        // There are exporters that know the first three only, and drop the whole line for a fourth.
+        // Omit `subexpiry` when it is zero: some exporters know only the first three fields and drop a line that has a
+        // fourth.
         let hashes = if hashes > 0 { format!(",subexpiry={hashes}") } else { String::new() };
         out.line(format_args!("db{id}"), format_args!("keys={keys},expires={expires},avg_ttl={ttl}{hashes}"));
     }

@@ -1,4 +1,4 @@
-//! The section of INFO about certificates, under the names that Valkey 9.1 gave its fields.
+//! INFO tls: certificate details, with the field names of Valkey 9.1.
 
 use super::InfoWriter;
 use crate::server::Server;

@@ -1,15 +1,16 @@
-//! [`Text`]: the lines of INFO as they are written.
+//! A writer for the INFO text format.
 //!
-//! *Duty:* heads, `name:value` lines, and the number formats that monitoring tools parse.
-//! *Does not know:* what the values mean. *Counterpart in C Redis:* `sdscatfmt` in `genRedisInfoString`,
-//! `bytesToHuman`.
+//! Writes section headers, `name:value` lines and the number formats that monitoring tools parse.
+//!
+//! Counterpart in C Redis: `sdscatfmt` in `genRedisInfoString`, `bytesToHuman`.
 
 use std::fmt::Arguments;
 use std::io::Write;
 
 use crate::base::{num, units};
 
-/// What can stand in a line. Numbers and texts do without `std::fmt`, which takes longer than all else in INFO.
+/// A value that can appear in an INFO line. Integers and strings bypass `std::fmt`, which would dominate the cost of
+/// INFO.
 pub trait InfoValue {
     fn show(&self, out: &mut Vec<u8>);
 }
@@ -56,14 +57,14 @@ pub struct InfoWriter {
 }
 
 impl Default for InfoWriter {
-    /// With some room at once. More would show in the memory that INFO tells of.
+    /// Preallocates a small buffer. A larger one would inflate the memory usage that INFO reports.
     fn default() -> InfoWriter {
         InfoWriter { out: Vec::with_capacity(2048) }
     }
 }
 
 impl InfoWriter {
-    /// Opens a section.
+    /// Starts a section.
     pub fn section(&mut self, title: &str) {
         if !self.out.is_empty() {
             self.out.extend_from_slice(b"\r\n");
@@ -80,35 +81,35 @@ impl InfoWriter {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A line whose name ends with bytes that came from outside. What has a meaning in INFO becomes `_`.
+    /// Writes a line whose name ends with untrusted bytes. Characters that are special in INFO are replaced with `_`.
     pub fn sanitized_line(&mut self, prefix: &str, name: &[u8], value: impl InfoValue) {
         self.out.extend_from_slice(prefix.as_bytes());
         self.out.extend(name.iter().map(|byte| if b"#:\r\n".contains(byte) { b'_' } else { *byte }));
         self.line("", value);
     }
 
-    /// Several lines at once.
+    /// Writes several lines.
     pub fn lines(&mut self, lines: &[(&str, &dyn InfoValue)]) {
         lines.iter().for_each(|(name, value)| self.line(name, value));
     }
 
-    /// Many counters.
+    /// Writes several integer fields.
     pub fn numbers(&mut self, lines: &[(&str, u64)]) {
         lines.iter().for_each(|(name, value)| self.line(*name, *value));
     }
 
-    /// A truth value, as 0 or 1.
+    /// Writes a boolean as 0 or 1.
     pub fn flag(&mut self, name: &str, value: bool) {
         self.line(name, u64::from(value));
     }
 
-    /// A number of bytes, and the same again for people under `name_human`.
+    /// Writes a byte count, followed by its human-readable version as `<name>_human`.
     pub fn bytes(&mut self, name: &str, bytes: u64) {
         self.line(name, bytes);
         self.human(name, bytes);
     }
 
-    /// A number of bytes for people, under `name_human`.
+    /// Writes a human-readable byte count as `<name>_human`.
     pub fn human(&mut self, name: &str, bytes: u64) {
         self.out.extend_from_slice(name.as_bytes());
         self.out.extend_from_slice(b"_human:");
@@ -117,7 +118,7 @@ impl InfoWriter {
     }
 
     pub fn hundredths(&mut self, name: &str, value: f64) {
-        // Most rates are nothing most of the time.
+        // Fast path: most rates are usually zero.
         if value == 0.0 { self.line(name, "0.00") } else { self.line(name, format_args!("{value:.2}")) }
     }
 

@@ -1,4 +1,4 @@
-//! A script is a list of requests here; the server is a whole one, without listening sockets.
+//! Tests of `ScriptHost`. A script is simulated by a list of requests, run on a full server without listening sockets.
 
 use std::io::{Read, Write};
 
@@ -15,7 +15,7 @@ use crate::server::propagate::{Feed, Wrap};
 use crate::server::startup;
 use crate::sys::clock::Clock;
 
-/// A server, and the far ends of two connections: slot 0 calls the scripts.
+/// Returns a server and the peer ends of two connections. The client in slot 0 runs the scripts.
 fn server() -> (Box<Server>, [UnixStream; 2]) {
     let mut srv = startup::build(&[], Config::default(), None, Clock::new(), Mode::Server).unwrap();
     let far = [0, 1].map(|_| {
@@ -26,12 +26,12 @@ fn server() -> (Box<Server>, [UnixStream; 2]) {
     (srv, far)
 }
 
-/// What runs the scripts here: a command without a word.
+/// Returns a placeholder for the command that starts the script, with no arguments.
 fn eval() -> (ScriptKind, Args<'static>) {
     (ScriptKind::Script, Args::new(b"", &[]))
 }
 
-/// Runs the requests as one script; their replies, and the effects of the whole.
+/// Runs the requests as one script. Returns their replies and the combined effects.
 fn run(srv: &mut Server, permissions: ScriptPermissions, script: &[&str]) -> (Vec<String>, Effects) {
     let mut fx = Effects::default();
     let caller = srv.clients[0].caller(0);
@@ -164,7 +164,7 @@ fn slow_script_serves_other_clients() {
     let received = String::from_utf8_lossy(&received[..n]);
     assert!(received.starts_with("-BUSY Redis is busy running a script."), "{received}");
     assert!(received.ends_with("\r\n-ERR DISCARD without MULTI\r\n"), "{received}");
-    // The caller's next command has waited.
+    // The caller's pipelined command has not run yet.
     assert!(far[0].read(&mut [0; 16]).is_err());
     srv.restore_reply(0, reply);
     srv.serve_events(0);
@@ -232,7 +232,7 @@ fn expire_del_latency_is_recorded_only_with_the_latency_monitor_on() {
     assert_eq!(freed(1), (1, Some(true)));
 }
 
-/// What the append only file gets of these effects, a command a line.
+/// Returns the commands in `fx` that are propagated to the AOF, one string each.
 fn aof_commands(fx: &Effects) -> Vec<String> {
     let mine = fx.ops.iter().filter(|op| op.to.has(Targets::AOF));
     let line = |args: Vec<&[u8]>| String::from_utf8(args.join(&b' ')).unwrap();

@@ -1,7 +1,8 @@
 //! ACL LOG.
 //!
-//! *Duty:* the log of refusals as a reply, with the fields of 7.2. *Does not know:* what gets into it (`access`).
-//! *Counterpart in C Redis:* the LOG branch of `aclCommand`.
+//! Formats the log of denied requests, with the fields of Redis 7.2. Entries are added in `server::acl`.
+//!
+//! Counterpart in C Redis: the LOG branch of `aclCommand`.
 
 use super::{ADMIN_SPEC, command};
 use crate::acl::log::Entry;
@@ -13,7 +14,7 @@ use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::commands::ServerCommand;
 
-/// Entries shown when no number is asked for.
+/// Number of entries returned when no count is given.
 const DEFAULT_COUNT: i64 = 10;
 
 pub const LOG: ServerCommand = command(
@@ -22,9 +23,9 @@ pub const LOG: ServerCommand = command(
         name: "acl|log",
         arity: -2,
         complexity: "O(N) with N being the number of entries shown.",
-        summary: "Shows what was refused lately, the newest first, or forgets it.",
+        summary: "Lists recently denied commands and failed logins, newest first, or clears the log.",
         syntax: "[<(count)|RESET>:operation]",
-        history: &[("7.2.0", "Shows the id of an entry, when it was made, and when it was last changed.")],
+        history: &[("7.2.0", "Added the entry id and the creation and last update timestamps.")],
         ..ADMIN_SPEC
     },
 );

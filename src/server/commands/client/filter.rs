@@ -1,8 +1,9 @@
-//! The filters that CLIENT LIST and CLIENT KILL share.
+//! The filters shared by CLIENT LIST and CLIENT KILL.
 //!
-//! *Duty:* read them, and say whether a connection meets them all. A filter may be negated (`NOT-ADDR`), and stand
-//! several times. *Does not know:* what happens to those that are meant. *Counterpart in C Redis:* the filters of
-//! `clientCommand`; those beyond 7.4's are Valkey's `parseClientFiltersOrReply`.
+//! A client is selected if it matches all filters. A filter can be negated (`NOT-ADDR`) and can appear more than once.
+//!
+//! Counterpart in C Redis: the filters of `clientCommand`. Filters that Redis 7.4 lacks come from Valkey's
+//! `parseClientFiltersOrReply`.
 
 use std::mem::discriminant;
 
@@ -16,38 +17,38 @@ use crate::server::client::{Client, Flags as ClientFlags};
 enum Condition<'a> {
     Ids(Vec<u64>),
     Kind(ClientType),
-    /// With the port that it ends in, which spares most connections the text of their address.
+    /// The address and its parsed port. Comparing the port first avoids formatting most clients' addresses.
     Addr(&'a [u8], Option<u64>),
     Laddr(&'a [u8]),
     Ip(&'a [u8]),
     User(UserId),
-    /// Seconds.
+    /// Minimum age in seconds.
     MinAge(u64),
     MinIdle(u64),
     Name(&'a [u8]),
     LibName(&'a [u8]),
     LibVer(&'a [u8]),
     Flags(&'a [u8]),
-    /// Letters; `r` is the only one there is.
+    /// Capability letters. Only `r` (redirect) exists.
     Capa(&'a [u8]),
     Db(u32),
 }
 
-/// What must be true of a connection.
+/// The conditions that a client must meet to be selected.
 pub(super) struct Filter<'a> {
     conditions: Vec<(Condition<'a>, bool)>,
-    /// The one that asks is not meant.
+    /// True if the calling client is excluded.
     skip_caller: bool,
 }
 
-/// The words of filters, those that may be negated first.
+/// Filter keywords. The first `NEGATABLE` of them accept a `NOT-` prefix.
 const KEYWORDS: [&str; 15] = [
     "ID", "TYPE", "ADDR", "LADDR", "IP", "USER", "NAME", "LIB-NAME", "LIB-VER", "FLAGS", "DB", "CAPA", "IDLE",
     "MAXAGE", "SKIPME",
 ];
 const NEGATABLE: usize = 12;
 
-/// The filter that the argument at `i` names, and whether it is negated.
+/// Returns the filter keyword at argument `i` and whether it is negated.
 pub(super) fn word(args: Args<'_>, i: usize) -> Option<(&'static str, bool)> {
     let text = args.opt(i)?;
     if let Some(word) = KEYWORDS.iter().find(|word| args.is(i, word)) {
@@ -63,7 +64,7 @@ impl<'a> Filter<'a> {
         Filter { conditions: vec![(Condition::addr(addr), true)], skip_caller: false }
     }
 
-    /// Reads filters to the end of `args`.
+    /// Parses the filters from argument `from` to the end of `args`.
     pub fn parse(srv: &Server, args: Args<'a>, from: usize, skip_caller: bool) -> Result<Filter<'a>, CmdError> {
         let mut filter = Filter { conditions: Vec::new(), skip_caller };
         let mut at = from;
@@ -85,7 +86,7 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
-    /// Of a filter that stands there twice the last one counts; ids add up.
+    /// Adds a condition. A repeated filter replaces the earlier one, except that ids accumulate.
     fn add(&mut self, test: Condition<'a>, wanted: bool) {
         let same = |(known, known_wanted): &&mut (Condition<'a>, bool)| {
             *known_wanted == wanted && discriminant(known) == discriminant(&test)
@@ -97,7 +98,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// The slots of the connections that are meant, when the one in `own` asks; ascending.
+    /// Returns the slots of the matching clients in ascending order. `caller_slot` is the calling client.
     pub fn matching_slots(&self, srv: &mut Server, caller_slot: usize) -> Vec<usize> {
         if self.conditions.iter().any(|(test, _)| matches!(test, Condition::Addr(..) | Condition::Laddr(_))) {
             srv.clients.iter_mut().for_each(Client::cache_addrs);
@@ -119,7 +120,7 @@ impl<'a> Filter<'a> {
 }
 
 impl<'a> Condition<'a> {
-    /// The test that `word` asks for with what stands at `at`, and where the next word stands.
+    /// Parses the value of filter `word` at argument `at`. Returns the condition and the index of the next keyword.
     fn parse(srv: &Server, word: &str, args: Args<'a>, at: usize) -> Result<(Condition<'a>, usize), CmdError> {
         let value = args.get(at);
         let test = match word {
@@ -157,7 +158,7 @@ impl<'a> Condition<'a> {
         Condition::Addr(text, text.rsplit(|byte| *byte == b':').next().and_then(num::parse_u64))
     }
 
-    /// One id or more, as far as there are numbers.
+    /// Parses one or more ids, stopping at the first argument that is not a number.
     fn ids(args: Args<'a>, at: usize) -> Result<(Condition<'a>, usize), CmdError> {
         let end = (at + 1..args.len()).find(|i| num::parse_i64(args.get(*i)).is_none()).unwrap_or(args.len());
         let ids = (at..end).map(|i| positive(args.get(i), "ERR client-id should be greater than 0"));

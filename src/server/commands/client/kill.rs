@@ -1,7 +1,8 @@
 //! CLIENT KILL.
 //!
-//! *Duty:* end the connections that are meant; the one that asks still gets its answer.
-//! *Counterpart in C Redis:* the KILL branch of `clientCommand`.
+//! Closes the matching clients. If the caller matches, it receives its reply first.
+//!
+//! Counterpart in C Redis: the KILL branch of `clientCommand`.
 
 use super::filter::Filter;
 use super::{ADMIN_SPEC, command};
@@ -18,7 +19,7 @@ pub const KILL: ServerCommand = command(
         arity: -3,
         since: "2.4.0",
         complexity: "O(N) where N is the number of client connections",
-        summary: "Ends connections.",
+        summary: "Closes client connections.",
         syntax: "<ip:port|<[ID client-id ...]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]|[NAME name]|[IDLE idle]|[FLAGS flags]|[LIB-NAME lib-name]|[LIB-VER lib-ver]|[DB db]|[CAPA capa]|[IP ip]|[NOT-TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[NOT-ID not-client-id ...]|[NOT-USER not-username]|[NOT-ADDR ip:port]|[NOT-LADDR ip:port]|[NOT-NAME not-name]|[NOT-FLAGS not-flags]|[NOT-LIB-NAME not-lib-name]|[NOT-LIB-VER not-lib-ver]|[NOT-DB not-db]|[NOT-CAPA not-capa]|[NOT-IP not-ip]> [<[ID client-id ...]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]|[NAME name]|[IDLE idle]|[FLAGS flags]|[LIB-NAME lib-name]|[LIB-VER lib-ver]|[DB db]|[CAPA capa]|[IP ip]|[NOT-TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[NOT-ID not-client-id ...]|[NOT-USER not-username]|[NOT-ADDR ip:port]|[NOT-LADDR ip:port]|[NOT-NAME not-name]|[NOT-FLAGS not-flags]|[NOT-LIB-NAME not-lib-name]|[NOT-LIB-VER not-lib-ver]|[NOT-DB not-db]|[NOT-CAPA not-capa]|[NOT-IP not-ip]> ...]>",
         history: &[
             ("2.8.12", "Added new filter format."),
@@ -29,7 +30,8 @@ pub const KILL: ServerCommand = command(
             ("7.4.0", "`MAXAGE` option."),
             (
                 "8.1.0",
-                "Options of Valkey: several ids, `NAME`, `IDLE`, `FLAGS`, `DB`, `CAPA`, `IP`, `LIB-NAME`, `LIB-VER`, `NOT-...`.",
+                "Added the Valkey filters: multiple ids, `NAME`, `IDLE`, `FLAGS`, `DB`, `CAPA`, `IP`, \
+                 `LIB-NAME`, `LIB-VER`, `NOT-...`.",
             ),
         ],
         ..ADMIN_SPEC

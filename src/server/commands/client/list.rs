@@ -1,10 +1,10 @@
-//! CLIENT LIST and CLIENT INFO: a connection as a line of text.
+//! CLIENT LIST and CLIENT INFO: formats a client as one line of text.
 //!
-//! *Duty:* the fields of 7.2 in its order and behind them those that Redis 8 added, so that what reads lines of
-//! 7.0.15 from their beginning still can; with values that are true here: replies gather in one buffer, of which the
-//! first 16 KiB are shown as `obl` and more than that as `oll` blocks of `omem` bytes, because that is how the
-//! reference keeps it, and what limits and those who watch for slow readers go by. *Counterpart in C Redis:*
-//! `catClientInfoString`, `getClientMemoryUsage`.
+//! The fields of Redis 7.2 come first, in their order, followed by those added in Redis 8, so parsers written for Redis
+//! 7.0 keep working. Output is kept in a single buffer here but is reported the way Redis stores it, which is what
+//! limits and monitoring tools rely on: the first 16 KiB as `obl`, and the rest as `oll` blocks totaling `omem` bytes.
+//!
+//! Counterpart in C Redis: `catClientInfoString`, `getClientMemoryUsage`.
 
 use std::net::SocketAddr;
 
@@ -26,7 +26,7 @@ pub const LIST: ServerCommand = command(
         arity: -2,
         since: "2.4.0",
         complexity: "O(N) where N is the number of client connections",
-        summary: "Shows connections.",
+        summary: "Lists client connections.",
         syntax: "[ID client-id ...] [TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [USER username] [ADDR ip:port] [LADDR ip:port] [SKIPME <YES|NO>] [MAXAGE maxage] [NAME name] [IDLE idle] [FLAGS flags] [LIB-NAME lib-name] [LIB-VER lib-ver] [DB db] [CAPA capa] [IP ip] [NOT-TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [NOT-ID not-client-id ...] [NOT-USER not-username] [NOT-ADDR ip:port] [NOT-LADDR ip:port] [NOT-NAME not-name] [NOT-FLAGS not-flags] [NOT-LIB-NAME not-lib-name] [NOT-LIB-VER not-lib-ver] [NOT-DB not-db] [NOT-CAPA not-capa] [NOT-IP not-ip]",
         tips: &["nondeterministic_output"],
         history: &[
@@ -34,7 +34,7 @@ pub const LIST: ServerCommand = command(
             ("5.0.0", "Added optional `TYPE` filter."),
             ("6.0.0", "Added `user` field."),
             ("6.2.0", "Added `argv-mem`, `tot-mem`, `laddr` and `redir` fields and the optional `ID` filter."),
-            ("8.1.0", "Options of Valkey: the filters of `CLIENT KILL`, and more of them."),
+            ("8.1.0", "Added the Valkey filters, which are the same as for `CLIENT KILL`."),
         ],
         ..ADMIN_SPEC
     },
@@ -53,7 +53,7 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         let filter = Filter::parse(srv, call.args, 2, false)?;
         let matched = filter.matching_slots(srv, call.caller.client.slot as usize);
         shown.extend(matched.into_iter().map(|slot| (srv.clients[slot].id, slot)));
-        // Slots are used again; ids tell who came first.
+        // Slots are reused, so sort by id to list clients in connection order.
         shown.sort();
     }
     shown.iter().for_each(|(_, slot)| srv.clients[*slot].cache_addrs());
@@ -63,7 +63,7 @@ fn list(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// What most lines take at most.
+/// Capacity reserved per line, enough for most lines.
 const LINE_CAPACITY: usize = 512;
 
 pub const INFO: ServerCommand = command(
@@ -72,7 +72,7 @@ pub const INFO: ServerCommand = command(
         name: "client|info",
         arity: 2,
         since: "6.2.0",
-        summary: "Shows the connection.",
+        summary: "Returns information about the current connection.",
         tips: &["nondeterministic_output"],
         ..USER_SPEC
     },
@@ -91,12 +91,12 @@ pub(super) fn seconds_since(srv: &Server, then_ms: u64) -> u64 {
     (srv.clock.mono_us() / 1000).saturating_sub(then_ms) / 1000
 }
 
-/// Where a connection comes from.
+/// Returns the client's remote address as CLIENT LIST shows it.
 pub fn peer(srv: &Server, client: &Client) -> String {
     address(srv, client, client.addrs().peer)
 }
 
-/// The address of ours that it came to.
+/// Returns the client's local address as CLIENT LIST shows it.
 pub(super) fn local(srv: &Server, client: &Client) -> String {
     address(srv, client, client.addrs().local)
 }
@@ -133,7 +133,8 @@ pub(super) fn flag_letters(client: &Client) -> String {
     if text.is_empty() { "N".to_owned() } else { text }
 }
 
-/// While a client's command runs, its input and its replies are elsewhere.
+/// Returns a client's memory usage. For the calling client, whose input and reply buffers are checked out, those values
+/// come from `call`.
 fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
     let memory = srv.client_memory(slot);
     if slot != call.caller.client.slot as usize {
@@ -148,13 +149,14 @@ fn memory(srv: &Server, slot: usize, call: &Call<'_>) -> Memory {
     }
 }
 
-/// The client of a request that is refused.
+/// Returns the CLIENT INFO line of a client whose request was denied, for the ACL log. `argv` is the size of its
+/// arguments.
 pub fn denied_client_info(srv: &Server, slot: usize, argv: usize) -> String {
     info_string(srv, slot, Memory { input: srv.exec.input_len, argv, ..srv.client_memory(slot) })
 }
 
 impl Server {
-    /// A client in a log line.
+    /// Returns the CLIENT INFO line of a client, for log messages.
     pub fn describe(&self, slot: usize) -> String {
         info_string(self, slot, self.client_memory(slot))
     }
@@ -166,8 +168,8 @@ fn info_string(srv: &Server, slot: usize, memory: Memory) -> String {
     String::from_utf8_lossy(text.trim_ascii_end()).into_owned()
 }
 
-/// Fields of a line, one after the other. Exporters ask for all connections often, and by formatted arguments a line
-/// takes 1.6 times as long.
+/// A writer for the `name=value` fields of a line. It avoids `format!`, which is 1.6 times slower, because metrics
+/// exporters list all clients frequently.
 struct Fields<'t>(&'t mut Vec<u8>);
 
 impl Fields<'_> {

@@ -1,7 +1,8 @@
-//! CLIENT PAUSE, CLIENT UNPAUSE.
+//! CLIENT PAUSE and CLIENT UNPAUSE.
 //!
-//! *Duty:* the rows and the arguments. *Does not know:* what a pause is (`server/pause.rs`).
-//! *Counterpart in C Redis:* the PAUSE branch of `clientCommand`.
+//! This file parses the arguments. The pause itself is implemented in `server/pause.rs`.
+//!
+//! Counterpart in C Redis: the PAUSE branch of `clientCommand`.
 
 use super::{ADMIN_SPEC, command};
 use crate::base::millis::Millis;
@@ -19,7 +20,7 @@ pub const PAUSE: ServerCommand = command(
         name: "client|pause",
         arity: -3,
         since: "2.9.50",
-        summary: "Lets commands wait for some time, all or those that write.",
+        summary: "Suspends all commands, or only writes, for a given time.",
         syntax: "timeout:integer [<WRITE|ALL>:mode@6.2.0]",
         history: &[("6.2.0", "`CLIENT PAUSE WRITE` mode added along with the `mode` option.")],
         ..ADMIN_SPEC
@@ -34,9 +35,9 @@ fn pause(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         4 => return Err(CmdError::Fixed("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         _ => return Err(unknown_or_misused(call)),
     };
-    // 0 is a pause that is over at once.
+    // A timeout of 0 ends the pause immediately.
     let until = timeout_millis(call.arg(2), srv.clock.steady())?.unwrap_or_default();
-    // A client may wait for ever itself, but not have all others do so.
+    // A client may block itself forever, but may not pause all other clients forever.
     if until == Millis(i64::MAX) {
         return Err(CmdError::Fixed("ERR timeout is out of range"));
     }
@@ -56,7 +57,7 @@ pub const UNPAUSE: ServerCommand = command(
         arity: 2,
         since: "6.2.0",
         complexity: "O(N) Where N is the number of paused clients",
-        summary: "Ends a pause: what waited runs.",
+        summary: "Ends a pause and resumes the postponed commands.",
         ..ADMIN_SPEC
     },
 );

@@ -1,7 +1,8 @@
-//! CLIENT TRACKING, CACHING, GETREDIR, TRACKINGINFO.
+//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 //!
-//! *Duty:* the rows, and which options go together. *Does not know:* what is noted and sent (`server/track.rs`).
-//! *Counterpart in C Redis:* the branches of `clientCommand` with these names, `checkPrefixCollisionsOrReply`.
+//! This file parses and validates the options. Key tracking and invalidation are in `server/tracking.rs`.
+//!
+//! Counterpart in C Redis: the branches of `clientCommand` with these names, `checkPrefixCollisionsOrReply`.
 
 use super::{USER_SPEC, caller, command};
 use crate::call::{Args, Call, ClientId, ClientRef, CmdError, CmdResult};
@@ -17,13 +18,13 @@ pub const TRACKING: ServerCommand = command(
         arity: -3,
         since: "6.0.0",
         complexity: "O(1). Some options may introduce additional complexity.",
-        summary: "Switches messages about keys that the connection has read and that changed since.",
+        summary: "Enables or disables invalidation messages for client-side caching.",
         syntax: "<ON|OFF>:status [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
         ..USER_SPEC
     },
 );
 
-/// What the words behind ON or OFF ask for.
+/// The parsed options of CLIENT TRACKING.
 struct TrackingArgs<'a> {
     options: ClientFlags,
     redirect: Option<ClientRef>,
@@ -81,7 +82,7 @@ fn redirect(srv: &Server, id: i64) -> Result<Option<ClientRef>, CmdError> {
     }
 }
 
-/// Whether the options go together, and with what the client has asked for before.
+/// Checks that the options are compatible with each other and with the client's current tracking mode.
 fn check(client: &Client, parsed: &TrackingArgs<'_>) -> CmdResult {
     let (old, new) = (client.flags, parsed.options);
     let bcast = new.has(ClientFlags::TRACKING_BCAST);
@@ -106,9 +107,9 @@ fn check(client: &Client, parsed: &TrackingArgs<'_>) -> CmdResult {
     Err(CmdError::Fixed(error))
 }
 
-/// No prefix of a client may begin another one: it would be told twice.
+/// Rejects overlapping prefixes, which would cause duplicate invalidation messages.
 fn check_prefixes(client: &Client, prefixes: &[&[u8]]) -> CmdResult {
-    // In order, what begins with another one stands right behind it, or behind more of the kind.
+    // After sorting, any overlap shows up between two adjacent prefixes.
     let mut sorted = prefixes.to_vec();
     sorted.sort_unstable();
     let some_overlap = sorted.windows(2).any(|pair| pair[1].starts_with(pair[0]));
@@ -134,7 +135,7 @@ pub const CACHING: ServerCommand = command(
         name: "client|caching",
         arity: 3,
         since: "6.0.0",
-        summary: "Says whether the keys of the next command are tracked.",
+        summary: "Sets whether the keys of the next command are tracked.",
         syntax: "<YES|NO>:mode",
         ..USER_SPEC
     },
@@ -173,12 +174,12 @@ pub const GETREDIR: ServerCommand = command(
         name: "client|getredir",
         arity: 2,
         since: "6.0.0",
-        summary: "Tells the id of the connection that gets the messages about changed keys.",
+        summary: "Returns the id of the client that receives the connection's invalidation messages.",
         ..USER_SPEC
     },
 );
 
-/// The id of who gets a client's messages: 0 is itself, -1 nobody.
+/// Returns the id of the client that receives `client`'s invalidation messages: 0 for itself, or -1 if tracking is off.
 pub(super) fn redirect_of(client: &Client) -> i64 {
     match &client.tracking {
         Some(caching) if client.flags.has(ClientFlags::TRACKING) => caching.redirect_id() as i64,
@@ -192,7 +193,7 @@ pub const TRACKINGINFO: ServerCommand = command(
         name: "client|trackinginfo",
         arity: 2,
         since: "6.2.0",
-        summary: "Tells which messages about changed keys the connection gets.",
+        summary: "Returns the client-side caching settings of the connection.",
         ..USER_SPEC
     },
 );

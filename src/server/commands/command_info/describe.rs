@@ -1,7 +1,6 @@
-//! A row as COMMAND INFO and COMMAND DOCS show it.
+//! Formats a command table entry for COMMAND INFO and COMMAND DOCS, in RESP2 or RESP3.
 //!
-//! *Duty:* the two shapes, in each protocol's types. *Does not know:* which rows were asked for.
-//! *Counterpart in C Redis:* `addReplyCommandInfo`, `addReplyCommandDocs`.
+//! Counterpart in C Redis: `addReplyCommandInfo`, `addReplyCommandDocs`.
 
 use crate::command::spec::syntax::{self, Argument, ArgumentType};
 use crate::command::spec::*;
@@ -12,7 +11,7 @@ pub fn info(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
     out.raw(registry.cached_description(id, Description::Info, out.proto, |reply| write_info(registry, id, reply)));
 }
 
-/// Ten fields, in this order.
+/// Writes the ten positional fields of a COMMAND INFO entry.
 fn write_info(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
     let command = registry.entry(id);
     let spec = command.spec;
@@ -83,7 +82,7 @@ enum Value {
     Word(&'static str),
 }
 
-/// `{type: kind, spec: {fields}}`
+/// Writes the map `{type: kind, spec: {fields}}`.
 fn typed(kind: &str, fields: &[(&str, Value)], out: &mut ReplyBuf) {
     out.map(2);
     pair("type", kind, out);
@@ -107,7 +106,7 @@ fn pair(name: &str, value: &str, out: &mut ReplyBuf) {
     word(value, out);
 }
 
-/// Commands that are not for users: other servers and tests call them.
+/// Internal commands, called by other servers and by tests. They get the `syscmd` doc flag.
 const SYSTEM: [&str; 5] = ["debug", "pfdebug", "pfselftest", "replconf", "restore-asking"];
 
 pub fn docs(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
@@ -118,7 +117,7 @@ pub fn docs(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
     );
 }
 
-/// A map of what is known; fields without a value are left out.
+/// Writes a command's documentation as a map, omitting empty fields.
 fn write_docs(registry: &Registry, command: &CommandEntry, out: &mut ReplyBuf) {
     let spec = command.spec;
     let mark = out.defer();

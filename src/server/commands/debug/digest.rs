@@ -1,9 +1,11 @@
-//! DEBUG DIGEST, DIGEST-VALUE: whether two data sets are the same.
+//! DEBUG DIGEST and DIGEST-VALUE: checksums for comparing datasets.
 //!
-//! *Duty:* a number made of all that data are. Like the rest of DEBUG it is no use of a key.
-//! *Invariant:* equal data gives equal digests, whatever the order in which keys and members lie or were written, the
-//! encodings, and the server: 7.0.15 gives the same. Deadlines of fields, which it does not know, are left out.
-//! *Counterpart in C Redis:* `computeDatasetDigest`.
+//! Computing a digest does not count as a key access.
+//!
+//! Invariants: equal data gives equal digests, regardless of the order of keys and members and of their encodings. The
+//! digests match those of Redis 7.0.15, so hash field TTLs, which that version lacks, are excluded.
+//!
+//! Counterpart in C Redis: `computeDatasetDigest`.
 
 use sha1::{Digest as _, Sha1};
 
@@ -18,23 +20,23 @@ use crate::value::{Stream, ValueRef, View};
 
 use super::inspect::find;
 
-/// 160 bits about data.
+/// A 160-bit digest built from SHA-1 hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Digest([u8; 20]);
 
 impl Digest {
-    /// Adds something whose place does not matter.
+    /// Mixes in `bytes` so that the order of calls does not matter.
     fn add(&mut self, bytes: &[u8]) {
         self.0.iter_mut().zip(Sha1::digest(bytes)).for_each(|(own, other)| *own ^= other);
     }
 
-    /// Adds something behind what was added before.
+    /// Mixes in `bytes` so that the order of calls matters.
     fn append(&mut self, bytes: &[u8]) {
         self.add(bytes);
         self.0 = Sha1::digest(self.0).into();
     }
 
-    /// The next piece of something in order.
+    /// Appends one element of an ordered sequence.
     fn element(&mut self, element: Elem<'_>) {
         self.append(element.to_bytes(&mut DigitBuf::default()));
     }
@@ -44,7 +46,7 @@ impl Digest {
     }
 }
 
-/// Adds type and content of a value, and whether its key expires, but not when.
+/// Mixes in a value's type and content, and whether its key has a TTL. The expire time itself is excluded.
 fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
     let kind: u32 = match entry.view() {
         View::Int(_) | View::Str(_) => 0,
@@ -90,7 +92,7 @@ fn add_stream(digest: &mut Digest, stream: &Stream) {
     }
 }
 
-/// Adds a whole database, if there is anything in it.
+/// Mixes in a whole database. An empty database leaves the digest unchanged.
 fn add_db<'a>(all: &mut Digest, db: DbId, entries: impl Iterator<Item = EntryRef<'a>>) {
     let mut entries = entries.peekable();
     if entries.peek().is_some() {
@@ -139,7 +141,7 @@ mod tests {
             let value = match value {
                 NewValue::Int(i) => NewValue::Int(*i),
                 NewValue::Bytes(b) => NewValue::Bytes(b),
-                _ => unreachable!("plain strings here"),
+                _ => unreachable!("this helper supports only strings"),
             };
             db.put(key.as_bytes(), value, *expire, 0, Millis(0));
         }

@@ -1,8 +1,9 @@
-//! DEBUG CLIENT-EVICTION, CRASH-AND-RECOVER, LEAK, OOM, RESTART, SET-DISABLE-DENY-SCRIPTS, STRINGMATCH-TEST: what ends,
-//! tries or weakens the process.
+//! DEBUG subcommands that crash, restart or stress the server, or disable its safeguards.
 //!
-//! *Does not know:* data; how a restart is done (`shutdown.rs`). *Counterpart in C Redis:* the same branches of
-//! `debugCommand`.
+//! Implements CLIENT-EVICTION, CRASH-AND-RECOVER, LEAK, OOM, RESTART, SET-DISABLE-DENY-SCRIPTS and STRINGMATCH-TEST.
+//! The restart itself is in `shutdown.rs`.
+//!
+//! Counterpart in C Redis: the same branches of `debugCommand`.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub(super) fn crash_and_recover(srv: &mut Server, call: &mut Call<'_>) -> CmdRes
 fn restart_after_delay(srv: &mut Server, call: &Call<'_>, gracefully: bool) -> CmdResult {
     let delay = if call.args.len() > 2 { call.args.int(2)?.max(0) } else { 0 };
     let argv = srv.identity.argv.clone();
-    // After CONFIG SET dir, the original arguments would lead away from the data.
+    // After `CONFIG SET dir`, the original arguments would point to the wrong data directory.
     if let Some(dir) = std::env::current_dir().ok().filter(|dir| *dir != srv.identity.initial_dir) {
         let end = argv.len() - usize::from(argv.len() > 2 && argv[argv.len() - 1] == "-");
         srv.identity.argv.splice(end..end, ["--dir".into(), dir.into()]);
@@ -39,7 +40,7 @@ pub(super) fn leak(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Asks for half of all the memory that could be addressed: the server ends as it does when there is none left.
+/// Requests half of the address space, so that the server aborts as it does when it runs out of memory.
 pub(super) fn out_of_memory(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(isize::MAX as usize)));
     call.reply.ok();
@@ -54,7 +55,7 @@ pub(super) fn allow_noscript(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
 
 const MATCHES: usize = 1_000_000;
 
-/// Random patterns against random texts: it is enough that all of them end.
+/// Matches random patterns against random strings. The test passes if every match terminates.
 pub(super) fn stringmatch_test(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (mut pattern, mut text) = ([0u8; 32], [0u8; 32]);
     for _ in 0..MATCHES {
@@ -67,11 +68,13 @@ pub(super) fn stringmatch_test(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
     Ok(())
 }
 
-/// The classes of clients by their memory, as 7.0.15 shows them: below 32 KiB, then powers of two.
+/// Log2 of the upper bound of the first client memory bucket. As in Redis 7.0, it ends at 32 KiB and each further
+/// bucket doubles.
 const SMALLEST_LOG: u32 = 15;
 const BUCKETS: usize = 19;
 
-/// Here clients are not kept in classes: eviction takes the largest first. The table shows how they would lie.
+/// Implements DEBUG CLIENT-EVICTION. The buckets are computed only for this report, because eviction simply picks the
+/// largest client.
 pub(super) fn client_eviction(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.clients.memory_limit == 0 {
         return Err(CmdError::Fixed("ERR maxmemory-clients is disabled."));

@@ -1,7 +1,8 @@
-//! DEBUG OBJECT, SDSLEN, HTSTATS, HTSTATS-KEY, LISTPACK, QUICKLIST: looking at data without being noticed.
+//! DEBUG subcommands that inspect data: OBJECT, SDSLEN, HTSTATS, HTSTATS-KEY, LISTPACK and QUICKLIST.
 //!
-//! *Duty:* none of these counts as a use of a key, and none minds that a key is overdue. *Does not know:* what the data
-//! mean; `digest` goes into them. *Counterpart in C Redis:* the same branches of `debugCommand`.
+//! None of them counts as a key access, and all of them see logically expired keys.
+//!
+//! Counterpart in C Redis: the same branches of `debugCommand`.
 
 use std::convert::Infallible;
 use std::fmt::Write;
@@ -26,13 +27,14 @@ pub(super) fn find<'s>(srv: &'s Server, call: &Call<'_>, key: &[u8]) -> Option<E
     entries.get(entries.hash(key), key)
 }
 
-/// What a payload has around the value: type, version, checksum.
+/// Bytes that a DUMP payload adds around the value: type, version and checksum.
 const PAYLOAD_FRAME: usize = 1 + 2 + 8;
 
 pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let value = entry.view();
-    // As OBJECT REFCOUNT says: nothing is shared, and the reference never counts those who share a small integer.
+    // Matches OBJECT REFCOUNT. Values are never shared here, but Redis reports the maximum refcount for its shared
+    // small integers.
     let shared = matches!(value, View::Int(i) if (0..srv.ks.settings.shared_integers).contains(&i));
     let line = format!(
         "Value at:{:#x} refcount:{} encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}{}",
@@ -63,7 +65,7 @@ fn list_stats(list: ListRef<'_>, limits: &Limits) -> String {
     )
 }
 
-/// DEBUG QUICKLIST: the nodes of a list, on standard output.
+/// Implements DEBUG QUICKLIST, which prints the nodes of a list to stdout.
 pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let View::Object(ValueRef::List(list)) = entry.view() else {
@@ -72,12 +74,12 @@ pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let full = call.args.opt(3).is_some_and(|arg| num::parse_i64(arg).is_some_and(|n| n != 0));
     let mut text = format!("{{count : {}}}\n{{nodes: {}}}\n", list.len(), list.node_count());
     let shape = list.node_limits(&srv.ks.settings.limits);
-    writeln!(text, "{{fill: {}}}\n{{compress: {}}}", shape.fill, shape.depth).expect("a String takes all");
+    writeln!(text, "{{fill: {}}}\n{{compress: {}}}", shape.fill, shape.depth).expect("writing to a String cannot fail");
     let mut number = 0;
     let Ok(()) = list.each_node(|run| {
         let kind = if run.is_plain { "PLAIN" } else { "PACKED" };
         writeln!(text, "{{quicklist node({number})\n {{container: {kind}, count: {}}}}}", run.count)
-            .expect("a String takes all");
+            .expect("writing to a String cannot fail");
         number += 1;
         if full {
             dump_elements(&mut text, run.iter());
@@ -89,7 +91,7 @@ pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// DEBUG LISTPACK: the elements of a collection in its packed form, on standard output.
+/// Implements DEBUG LISTPACK, which prints the elements of a listpack-encoded collection to stdout.
 pub(super) fn listpack(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let mut listpack = Listpack::new();
@@ -109,11 +111,11 @@ pub(super) fn listpack(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 fn dump_elements<'a>(text: &mut String, elements: impl Iterator<Item = Elem<'a>>) {
     for (i, elem) in elements.enumerate() {
         let what = if elem.as_int().is_some() { "int" } else { "str" };
-        writeln!(text, "{{{i}}} [{what}] {}", elem.to_vec().escape_ascii()).expect("a String takes all");
+        writeln!(text, "{{{i}}} [{what}] {}", elem.to_vec().escape_ascii()).expect("writing to a String cannot fail");
     }
 }
 
-/// Writes to standard output. That it is closed or full is nobody's concern here.
+/// Writes to stdout, ignoring errors such as a closed or full stream.
 fn print_out(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
@@ -125,7 +127,7 @@ pub(super) fn string_lengths(srv: &mut Server, call: &mut Call<'_>) -> CmdResult
     let View::Str(value) = entry.view() else {
         return Err(CmdError::Fixed("ERR Not an sds encoded string."));
     };
-    // What has a buffer of its own may have room in it; what lies in the entry shares its block with the key.
+    // A value in its own buffer may have spare capacity. An inline value shares its allocation with the key.
     let spare = entry.external_len().saturating_sub(value.len());
     call.reply.status(&format!(
         "key_sds_len:{}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{}, val_sds_avail:{spare}, val_zmalloc: {}",
@@ -144,13 +146,14 @@ pub(super) fn htstats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     write_table_stats(&db.entries.table().stats(), &mut text);
     text.push_str("[Expires HT]\n");
     writeln!(text, " number of elements: {}\n wheel bytes: {}", db.volatile(), db.wheel_bytes())
-        .expect("a String takes all");
+        .expect("writing to a String cannot fail");
     call.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
 fn write_table_stats(stats: &TableStats, text: &mut String) {
-    let mut line = |name: &str, value: usize| writeln!(text, " {name}: {value}").expect("a String takes all");
+    let mut line =
+        |name: &str, value: usize| writeln!(text, " {name}: {value}").expect("writing to a String cannot fail");
     line("table size", stats.buckets);
     line("number of elements", stats.len);
     line("table bytes", stats.memory_bytes);
@@ -160,7 +163,7 @@ fn write_table_stats(stats: &TableStats, text: &mut String) {
     text.push_str(" Chain length distribution:\n");
     for (length, count) in stats.chains.iter().enumerate().filter(|(_, count)| **count > 0) {
         let share = 100.0 * *count as f64 / stats.buckets as f64;
-        writeln!(text, "   {length}: {count} ({share:.2}%)").expect("a String takes all");
+        writeln!(text, "   {length}: {count} ({share:.2}%)").expect("writing to a String cannot fail");
     }
 }
 

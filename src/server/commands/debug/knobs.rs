@@ -1,8 +1,9 @@
-//! DEBUG ASSERT, CHANGE-REPL-ID, MALLCTL, MALLCTL-STR, PAUSE-CRON, REPLICATE, REPLYBUFFER,
-//! SET-SKIP-CHECKSUM-VALIDATION, STRUCTSIZE: the server's own machinery.
+//! DEBUG subcommands that inspect or adjust server internals other than the data.
 //!
-//! *Does not know:* data; `look` does. *Counterpart in C Redis:* the same branches of `debugCommand`, `mallctl_int`,
-//! `mallctl_string`.
+//! Implements ASSERT, CHANGE-REPL-ID, MALLCTL, MALLCTL-STR, PAUSE-CRON, REPLICATE, REPLYBUFFER,
+//! SET-SKIP-CHECKSUM-VALIDATION and STRUCTSIZE.
+//!
+//! Counterpart in C Redis: the same branches of `debugCommand`, `mallctl_int`, `mallctl_string`.
 
 use std::ffi::CString;
 
@@ -75,7 +76,7 @@ fn control_name(name: &[u8]) -> Result<CString, CmdError> {
     CString::new(name).map_err(|_| CmdError::Fixed("ERR No such file or directory"))
 }
 
-/// The kernel's words for why the allocator refused.
+/// Converts an errno from the allocator into an error reply.
 fn mallctl_error(errno: i32) -> CmdError {
     CmdError::text(format!("ERR {}", reason(&std::io::Error::from_raw_os_error(errno))))
 }
@@ -94,12 +95,14 @@ pub(super) fn mallctl(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
 pub(super) fn mallctl_str(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let name = control_name(call.arg(2))?;
     match call.args.opt(3) {
-        // A control that is an order and not a value.
+        // VOID invokes a control that performs an action and has no value.
         Some(word) if word.eq_ignore_ascii_case(b"VOID") => {
             alloc::control_action(&name).map_err(mallctl_error)?;
             call.reply.ok();
         }
-        Some(_) => return Err(CmdError::Fixed("ERR Only VOID can be given to a control of texts")),
+        Some(_) => {
+            return Err(CmdError::Fixed("ERR MALLCTL-STR cannot set values; the only supported argument is VOID"));
+        }
         None => match alloc::control_string(&name).map_err(mallctl_error)? {
             Some(text) => call.reply.bulk(text.as_bytes()),
             None => call.reply.null(),
@@ -108,8 +111,8 @@ pub(super) fn mallctl_str(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Reply buffers go back to a pool as soon as they are written, so there is no peak that could be forgotten: the time
-/// is checked and means nothing. Without resizing a connection keeps its buffer.
+/// Implements DEBUG REPLYBUFFER. PEAK-RESET-TIME is validated but ignored, because buffers return to a pool once
+/// written and no peak is tracked. With `RESIZING 0`, each connection keeps its buffer.
 pub(super) fn reply_buffer(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.is(2, "RESIZING") {
         srv.exec.buffers.pooling_disabled = num::parse_i64(call.arg(3)) == Some(0);

@@ -1,7 +1,6 @@
-//! PUBSUB: which channels there are, and how many listen.
+//! The PUBSUB command: lists active channels and counts subscribers.
 //!
-//! *Duty:* the rows and the answers. *Does not know:* how one subscribes.
-//! *Counterpart in C Redis:* `pubsubCommand`, `channelList`.
+//! Counterpart in C Redis: `pubsubCommand`, `channelList`.
 
 use super::command;
 use crate::call::{Call, CmdError, CmdResult};
@@ -18,7 +17,7 @@ pub const PUBSUB: ServerCommand = command(
         arity: -2,
         since: "2.8.0",
         complexity: "Depends on subcommand.",
-        summary: "A container for commands about channels and their listeners.",
+        summary: "A container for pub/sub introspection commands.",
         ..Spec::BASE
     },
 );
@@ -38,7 +37,7 @@ pub const CHANNELS: ServerCommand = command(
         flags: QUERY_FLAGS,
         since: "2.8.0",
         complexity: "O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)",
-        summary: "Lists the channels that somebody listens to.",
+        summary: "Lists the channels that have subscribers.",
         syntax: "[pattern]",
         ..Spec::BASE
     },
@@ -52,7 +51,7 @@ pub const SHARDCHANNELS: ServerCommand = command(
         flags: QUERY_FLAGS,
         since: "7.0.0",
         complexity: "O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels).",
-        summary: "Lists the shard channels that somebody listens to.",
+        summary: "Lists the shard channels that have subscribers.",
         syntax: "[pattern]",
         ..Spec::BASE
     },
@@ -80,7 +79,7 @@ pub const NUMSUB: ServerCommand = command(
         flags: QUERY_FLAGS,
         since: "2.8.0",
         complexity: "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
-        summary: "Tells how many listen to each of some channels.",
+        summary: "Returns the number of subscribers of each given channel.",
         syntax: "[channel [channel ...]]",
         ..Spec::BASE
     },
@@ -94,7 +93,7 @@ pub const SHARDNUMSUB: ServerCommand = command(
         flags: QUERY_FLAGS,
         since: "7.0.0",
         complexity: "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
-        summary: "Tells how many listen to each of some shard channels.",
+        summary: "Returns the number of subscribers of each given shard channel.",
         syntax: "[shardchannel [shardchannel ...]]",
         ..Spec::BASE
     },
@@ -117,7 +116,7 @@ pub const NUMPAT: ServerCommand = command(
         flags: QUERY_FLAGS,
         since: "2.8.0",
         complexity: "O(1)",
-        summary: "Tells how many patterns are listened to.",
+        summary: "Returns the number of patterns that have subscribers.",
         ..Spec::BASE
     },
 );
@@ -135,15 +134,15 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "CHANNELS [<pattern>]",
-            "    Lists the channels that somebody listens to, all or those that match.",
+            "    List the channels that have subscribers, optionally filtered by <pattern>.",
             "NUMPAT",
-            "    Tells how many patterns are listened to.",
+            "    Return the number of patterns that have subscribers.",
             "NUMSUB [<channel> ...]",
-            "    Tells how many listen to each channel, patterns left aside.",
+            "    Return the number of subscribers of each channel, not counting patterns.",
             "SHARDCHANNELS [<pattern>]",
-            "    Lists the shard channels that somebody listens to, all or those that match.",
+            "    List the shard channels that have subscribers, optionally filtered by <pattern>.",
             "SHARDNUMSUB [<shardchannel> ...]",
-            "    Tells how many listen to each shard channel.",
+            "    Return the number of subscribers of each shard channel.",
         ],
     );
     Ok(())
