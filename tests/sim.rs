@@ -1,7 +1,7 @@
-//! Worlds of cluster cores, and of sentinel cores, on virtual time: formation, failover, partitions, restarts, for a seed.
+//! Deterministic simulations of cluster and sentinel cores in virtual time.
 //!
-//! *Duty:* one test binary for what no single core can show. *Does not know:* sockets and processes; `tests/server/` has
-//! those.
+//! They cover formation, failover, partitions and restarts, and are reproducible from a seed. Tests with real sockets
+//! and processes are in `tests/server/`.
 
 #[path = "sim/cases.rs"]
 mod cases;

@@ -1,17 +1,19 @@
 //! Node addresses: how this node learns its own and those of its peers, and which one a client is given.
 //!
-//! A node is identified by its id, never by its address. *Counterpart in C Redis:* `nodeUpdateAddressIfNeeded`,
-//! `clusterUpdateMyselfIp`.
+//! A node is identified by its id, never by its address.
+//!
+//! Counterpart in C Redis: `nodeUpdateAddressIfNeeded`, `clusterUpdateMyselfIp`.
 
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Address, Flags, Host, Link, Node, Peer};
 use super::wire::Message;
 
-/// How long a node's recorded address may take to answer when the node seems to have moved.
+/// How long to wait for a reply from a node's recorded address when the node appears to have moved.
 const PROBE_MS: i64 = 1_000;
 
-/// What `cluster-announce-client-*` tells clients instead of the address that the other nodes use. Empty or 0: not set.
+/// The address that `cluster-announce-client-*` advertises to clients instead of the one that other nodes use. Empty or
+/// 0 means not set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientAddress {
     pub ipv4: Host,
@@ -28,7 +30,7 @@ pub struct ClientTransport {
 }
 
 impl Cluster {
-    /// Returns the address of a node as a client is to see it.
+    /// Returns the address of a node to report to this client.
     pub fn client_address(&self, node: &Node, client: ClientTransport) -> (Host, u16) {
         let announced = &node.client_address;
         let host = if client.is_ipv6 { announced.ipv6 } else { announced.ipv4 };
@@ -43,8 +45,8 @@ impl Cluster {
         if is_primary { address.port } else { address.secondary_port }
     }
 
-    /// Removes the TLS port from a message on a plain bus if a receiver may be of revision 1, which takes every secondary
-    /// port for a plain one. `sender` is the node at the other end of an incoming link.
+    /// Removes the TLS port from a message on a non-TLS bus if a receiver may run protocol revision 1, which treats
+    /// every secondary port as a non-TLS port. `sender` is the node at the other end of an incoming link.
     pub(super) fn hide_tls_port(&self, message: &mut Message, to: &To, sender: Option<Peer>) {
         let understands = |peer: &Peer| {
             self.nodes.get(*peer).is_some_and(|node| node.data_received.is_some() && !node.is_revision_1())
@@ -65,7 +67,8 @@ impl Cluster {
         }
     }
 
-    /// CLUSTER MEET with a host name. The driver resolves the name and reports the result to [`Cluster::on_resolved`].
+    /// Handles CLUSTER MEET with a host name. The driver resolves the name and reports the result to
+    /// `Cluster::on_resolved`.
     pub fn meet_by_name(&mut self, facts: &Facts, name: &[u8], address: Address) {
         self.add_handshake_node(facts, address, name.to_vec(), None);
         self.save_later();
@@ -86,14 +89,15 @@ impl Cluster {
         self.connect(facts, peer);
     }
 
-    /// A connection to this node has been established at `host`. A node that was met by name keeps that address.
+    /// Records that the connection to `peer` was established at `host`. A node that was met by host name keeps that
+    /// address.
     pub fn on_resolved(&mut self, peer: Peer, host: Host) {
         if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.is_in_handshake() && node.is_by_name) {
             (node.address.host, node.is_by_name) = (host, false);
         }
     }
 
-    /// Adopts the local address of a connection that another node has opened.
+    /// Learns this node's own IP address from the local end of an incoming connection.
     pub(super) fn learn_own_host(&mut self, local: Host) {
         let own = self.nodes.me().address.host;
         let is_worse = is_loopback(local) && !own.is_empty() && !is_loopback(own);
@@ -108,8 +112,8 @@ impl Cluster {
         }
     }
 
-    /// A known node has connected from `remote`. While the node at the recorded address answers, a different address is not
-    /// adopted from here: the sender may be a clone with a copy of its nodes.conf.
+    /// Handles a known node that has connected from `remote`. A different address is not adopted while the recorded
+    /// address still responds, because the sender may be a clone with a copy of that node's nodes.conf.
     pub(super) fn learn_inbound_address(&mut self, facts: &Facts, sender: Peer, remote: Host, message: &Message) {
         let (node, address) = (&mut self.nodes[sender], announced_address(remote, message));
         if address == node.address {
@@ -139,7 +143,8 @@ impl Cluster {
         }
     }
 
-    /// The node at the recorded address has replied, so what it announces is authentic.
+    /// Adopts the address that a node announces in a reply. The reply came from the node's recorded address, so it is
+    /// authentic.
     pub(super) fn learn_announced_address(&mut self, facts: &Facts, peer: Peer, message: &Message) {
         let node = &self.nodes[peer];
         let address = announced_address(node.address.host, message);
@@ -167,7 +172,8 @@ impl Cluster {
         self.save_later();
     }
 
-    /// Another node answers at this node's address. It counts as failed after the node timeout unless it shows up elsewhere.
+    /// Clears a node's address because a different node responds there. The node is considered failed after the node
+    /// timeout, unless it reappears at another address.
     pub(super) fn mark_no_address(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer];
         node.flags.set(Flags::NO_ADDRESS, true);

@@ -1,8 +1,12 @@
-//! What an administrator orders: CLUSTER MEET, FORGET, ADDSLOTS, SETSLOT, REPLICATE, RESET and their kin.
+//! Admin commands: CLUSTER MEET, FORGET, ADDSLOTS, SETSLOT, REPLICATE, RESET and related subcommands.
 //!
-//! *Duty:* check an order against what is known, then carry it out. *Does not know:* commands and their arguments, keys:
-//! whether a slot has some is told. *Invariant:* a refused order has changed nothing. *Counterpart in C Redis:* the second
-//! half of `clusterCommand`, `clusterReset`, `clusterBumpConfigEpochWithoutConsensus`.
+//! Each command is validated against the cluster state and then applied. The caller parses the arguments and reports
+//! whether a slot has keys.
+//!
+//! Invariant: a rejected command changes nothing.
+//!
+//! Counterpart in C Redis: the second half of `clusterCommand`, `clusterReset`,
+//! `clusterBumpConfigEpochWithoutConsensus`.
 
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
@@ -12,10 +16,10 @@ use super::voters::Voters;
 use super::wire::Body;
 use crate::base::ids::RunId;
 
-/// How long a forgotten node cannot come back by hearsay.
+/// How long a forgotten node cannot be added again through gossip.
 const FORGOTTEN_MS: i64 = 60_000;
 
-/// CLUSTER SETSLOT.
+/// The action of CLUSTER SETSLOT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetSlotAction {
     Migrating(NodeId),
@@ -27,7 +31,7 @@ pub enum SetSlotAction {
 impl Cluster {
     pub fn meet(&mut self, facts: &Facts, address: Address) {
         self.start_handshake(facts, address, None);
-        // Whoever answers has to be remembered: a disk that refuses shows now.
+        // The new node will have to be persisted. Saving now reports a disk error to the caller.
         self.save_later();
     }
 
@@ -40,7 +44,7 @@ impl Cluster {
 
     pub fn forget(&mut self, facts: &Facts, id: NodeId) -> Result<(), String> {
         let Some(peer) = self.nodes.find(id) else {
-            // Another node may have passed it on.
+            // The node may already have been forgotten through gossip.
             let is_done = self.nodes.is_forgotten(id, facts.now);
             return if is_done { Ok(()) } else { Err(format!("Unknown node {id}")) };
         };
@@ -52,7 +56,7 @@ impl Cluster {
         }
         self.nodes.forget(id, facts.now.plus(FORGOTTEN_MS));
         self.drop_node(peer);
-        // At once, before somebody who still knows it brings it back elsewhere.
+        // Propagate the blacklist entry now, before a node that still knows the forgotten node gossips it to others.
         for other in self.linked_peers(Node::supports_7_2_extensions) {
             self.ping(facts, other);
         }
@@ -61,7 +65,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives slots that are nobody's to this node.
+    /// Assigns unassigned slots to this node.
     pub fn add_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
         if let Some(busy) = slots.iter().find(|slot| self.owners.of(*slot).is_some()) {
             return Err(format!("Slot {busy} is already busy"));
@@ -76,7 +80,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Forgets who owns these slots.
+    /// Marks these slots as unassigned.
     pub fn delete_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
         if let Some(free) = slots.iter().find(|slot| self.owners.of(*slot).is_none()) {
             return Err(format!("Slot {free} is already unassigned"));
@@ -151,8 +155,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// An order that a master of Valkey has carried out, or is about to: its replicas hear of each, so that one that
-    /// takes over goes on with the move.
+    /// Applies a CLUSTER SETSLOT from the replication stream. A Valkey master propagates each one, possibly before it
+    /// applies the command itself, so that a promoted replica can continue the migration.
     pub fn apply_replicated_setslot(&mut self, facts: &Facts, slot: Slot, action: SetSlotAction) {
         let other = match action {
             SetSlotAction::Migrating(id) | SetSlotAction::Importing(id) | SetSlotAction::Node(id) => {
@@ -170,14 +174,14 @@ impl Cluster {
                     self.owners.assign(&mut self.nodes, slot, other);
                 }
             }
-            // A node that is not known here yet: gossip will tell of it.
+            // The node is not known yet; gossip will introduce it.
             (_, None) => {}
         }
         self.owners_changed(facts);
     }
 
-    /// The owner of these slots has been told that they belong to this node. If this node is importing them it finishes the
-    /// migration, because otherwise both nodes would redirect clients to each other.
+    /// Handles the owner's notice that these slots have been assigned to this node. If this node is importing them it
+    /// finishes the migration, because otherwise both nodes would redirect clients to each other.
     pub(super) fn on_handoff(&mut self, facts: &Facts, from: Peer, slots: &SlotSet) {
         for slot in slots.iter() {
             if self.nodes.me().is_master() && self.owners.importing.get(&slot) == Some(&from) {
@@ -197,11 +201,12 @@ impl Cluster {
         }
         self.owners.assign(&mut self.nodes, slot, Some(to));
         if is_new {
-            // The claim has to be newer than that of the node that had the slot.
+            // The new claim needs a higher config epoch than that of the previous owner.
             if let Some(epoch) = self.bump_epoch() {
                 self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
             }
-            // A killed node must not forget what it has told. The epoch alone is worth waiting for the disk.
+            // Write the file before broadcasting, so that the claim survives if the process is killed. Only a new epoch
+            // is worth an fsync.
             self.push_action(Action::SaveConfig { sync: false });
             self.broadcast_pong(facts, |_| true);
             if self.nodes.me().slots == 1 {
@@ -223,7 +228,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the newest epoch of all for this node, without asking. `None`: it has it.
+    /// Gives this node the highest config epoch, without consensus. Returns `None` if it already has the highest.
     pub fn bump_epoch(&mut self) -> Option<u64> {
         let newest = self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0).max(self.current_epoch);
         let own = self.nodes.me().config_epoch;
@@ -264,12 +269,12 @@ impl Cluster {
         // A replica that has missed a failover is pointed to the new master of its own shard.
         let is_same_shard = me.master.is_some() && me.shard.is_some() && me.shard == self.nodes[master].shard;
         self.become_replica_of(facts, master, is_same_shard);
-        // All want to know, and would be told in pings, of which there are few.
+        // Broadcast the new role, because periodic pings would spread it slowly.
         self.broadcast_pong(facts, |_| true);
         Ok(())
     }
 
-    /// Forgets everybody and all slots; with `hard` also who this node was.
+    /// Forgets all other nodes and all slots. With `hard`, also resets this node's id and epochs.
     pub fn reset(&mut self, facts: &Facts, hard: bool) {
         let was_replica = self.nodes.me().master.is_some();
         if was_replica {

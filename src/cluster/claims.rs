@@ -1,9 +1,13 @@
-//! Who owns which slot: the table, and what other nodes claim.
+//! The slot ownership table, and the handling of other nodes' slot claims.
 //!
-//! *Duty:* the newer claim wins; whoever holds an older one is told; two masters with the same epoch get two.
-//! *Does not know:* how a node comes to a claim. *Invariants:* a slot has one owner or none, and owners are masters; a
-//! claim counts with the config epoch of its master. *Counterpart in C Redis:* `clusterUpdateSlotsConfigWith`,
-//! `clusterSetNodeAsMaster`, `clusterHandleConfigEpochCollision`.
+//! The claim with the higher config epoch wins, and a node with a stale claim is sent an UPDATE. If two masters have
+//! the same config epoch, one of them takes a new epoch.
+//!
+//! Invariants: a slot has at most one owner, and every owner is a master. A claim is ranked by the config epoch of the
+//! claiming master.
+//!
+//! Counterpart in C Redis: `clusterUpdateSlotsConfigWith`, `clusterSetNodeAsMaster`,
+//! `clusterHandleConfigEpochCollision`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,26 +18,27 @@ use super::slots::{SLOTS, Slot, SlotSet};
 use super::wire::{Body, Message};
 
 const UNASSIGNED: u32 = u32::MAX;
-/// For this long after a promotion, messages from before it may still arrive on the other link.
+/// For this long after a promotion, messages sent before the promotion may still arrive on the node's other link.
 const REORDER_MS: i64 = 1_000;
 
-/// The table of slots.
+/// The table that maps each slot to its owner.
 pub struct Owners {
     owners: Box<[u32; SLOTS]>,
-    /// Those of this node once more: each request asks, and the whole table does not stay in the cache.
+    /// This node's slots as a bitmap. Every request checks ownership, and the full table is too large to stay in the
+    /// CPU cache.
     own: SlotSet,
-    /// Slots that have another owner than the one before them.
+    /// Slots whose owner differs from the owner of the preceding slot.
     borders: SlotSet,
     unowned: usize,
-    /// Their owners claim them no longer, and whoever got them has not been heard yet. Until then clients go on asking the
-    /// old owner, who knows better.
+    /// Slots that their owner no longer claims and for which no new claim has arrived. Clients are still redirected to
+    /// the old owner, which knows the new one.
     released: SlotSet,
-    /// Rises with each change.
+    /// Incremented on every change.
     version: u64,
-    /// Slots of this node that are on their way to another, and those that come here.
+    /// Slots being migrated to another node, and (`importing`) slots being imported from another node.
     pub migrating: BTreeMap<Slot, Peer>,
     pub importing: BTreeMap<Slot, Peer>,
-    /// The slots of the master that was asked for last, at that version.
+    /// The cache of `cached_slots_of`: the master last queried, the table version, and that master's slots.
     cache: Option<(Peer, u64, SlotSet)>,
 }
 
@@ -81,7 +86,7 @@ impl Owners {
         slots
     }
 
-    /// The slots that have an owner, in ascending ranges: first, last and owner of each.
+    /// Returns the assigned slots as ascending ranges: first slot, last slot and owner.
     pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
         self.borders.split_ranges().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
     }
@@ -97,7 +102,7 @@ impl Owners {
         }
     }
 
-    /// The same, remembered: each message needs it.
+    /// Like `slots_of`, but caches the result, because every outgoing message needs it.
     pub fn cached_slots_of(&mut self, peer: Peer) -> SlotSet {
         match &self.cache {
             _ if peer == MYSELF => self.own.clone(),
@@ -110,7 +115,7 @@ impl Owners {
         }
     }
 
-    /// Gives a slot to a node, or to nobody. Who had it?
+    /// Assigns a slot to a node, or unassigns it. Returns the previous owner.
     pub fn assign(&mut self, nodes: &mut Nodes, slot: Slot, to: Option<Peer>) -> Option<Peer> {
         let before = self.of(slot);
         if before == to {
@@ -130,7 +135,7 @@ impl Owners {
                 None => self.unowned = self.unowned.wrapping_add_signed(change as isize),
             }
         }
-        // Where masters have replicas, a new one gets one too.
+        // In a cluster that has replicas, a new master becomes a target for replica migration.
         if let Some(peer) = to.filter(|peer| nodes[*peer].slots == 1)
             && nodes.iter().any(|(_, node)| node.master.is_some())
         {
@@ -139,12 +144,12 @@ impl Owners {
         before
     }
 
-    /// Slots were marked as moving or are not any more, or an owner has a new epoch: claims have to be looked at again.
+    /// Forces claims to be re-evaluated. Call this when a slot's migration state or an owner's config epoch changes.
     pub fn bump_version(&mut self) {
         self.version += 1;
     }
 
-    /// What an owner claims of the slots that it has here.
+    /// Marks as released the slots that the table assigns to `owner` but that are missing from its claim.
     fn update_released(&mut self, owner: Peer, claim: &SlotSet) {
         for slot in self.slots_of(owner).iter() {
             let is_released = !claim.has(slot);
@@ -159,7 +164,7 @@ impl Owners {
         }
     }
 
-    /// A node goes. Its slots are nobody's.
+    /// Unassigns the slots of a node that is being removed, and cancels migrations to and from it.
     pub fn remove_node(&mut self, peer: Peer) {
         for slot in self.slots_of(peer).iter() {
             self.write_owner(slot, None);
@@ -180,13 +185,14 @@ impl Cluster {
         is_recent && node.owns_slots() && message.master.is_some() && message.config_epoch < node.config_epoch
     }
 
-    /// What a node says of its role.
+    /// Updates the sender's role from its message header.
     pub(super) fn learn_role(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         let Some(master) = message.master else { return self.set_master_role(sender) };
-        // Nobody counts who has not answered yet.
+        // Ignore a master that has not completed its handshake.
         let is_known = |master: &Peer| *master != sender && !self.nodes[*master].is_in_handshake();
         let master = self.nodes.find(master).filter(is_known);
-        // The header has the claim of the new master, whose own message may come later. The slots stay covered that way.
+        // The header carries the new master's claim, and that master's own message may arrive later. Applying the claim
+        // now keeps the slots covered.
         let node = &self.nodes[sender];
         if let Some(master) = master.filter(|_| node.owns_slots() && message.config_epoch > node.config_epoch) {
             self.on_update(facts, self.nodes[master].id, message.config_epoch, &message.slots);
@@ -197,7 +203,7 @@ impl Cluster {
             node.flags.set(Flags::REPLICA, true);
             let text = format!("Node {} is a replica now.", node.display_name());
             self.log(Level::Debug, text);
-            // Who has them now will say so in a moment; the state is judged with the next look at the time.
+            // The new owner will claim these slots shortly. The cluster state is not re-evaluated until the next tick.
             self.unassign_slots_of(sender);
             self.save_later();
         }
@@ -213,7 +219,7 @@ impl Cluster {
             return;
         }
         node.promoted_at = Some(self.stall_detector.last_tick);
-        // These votes were about its previous term as a master.
+        // These votes concerned the node's previous term as a master.
         (node.voted_at, node.failover_vote) = (None, None);
         node.flags.set(Flags::REPLICA, false);
         node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), true);
@@ -227,7 +233,7 @@ impl Cluster {
         }
     }
 
-    /// What a node says of the slots of its shard.
+    /// Processes the slots that the sender claims for its shard.
     pub(super) fn learn_claims(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) {
         let is_master = self.nodes[sender].is_master();
         let (epoch, claim) = (message.config_epoch, message.slots.fingerprint() ^ message.config_epoch.rotate_left(32));
@@ -240,8 +246,8 @@ impl Cluster {
             }
         }
         let me = self.nodes.me();
-        // Of two masters with the same epoch, the one with the smaller id takes a new one. If that one has no lease it may
-        // not, so the other does.
+        // Of two masters with the same config epoch, the one with the smaller id takes a new epoch. A master without a
+        // lease must not do so, and then the other master does.
         let lacks_lease = self.has_voter_config()
             && !message.slots.is_empty()
             && message.lease_header.is_some_and(|stamp| !stamp.is_leased);
@@ -260,7 +266,7 @@ impl Cluster {
 
     pub(super) fn on_update(&mut self, facts: &Facts, id: NodeId, epoch: u64, slots: &SlotSet) {
         let Some(peer) = self.nodes.find(id).filter(|peer| !self.nodes[*peer].is_in_handshake()) else { return };
-        // That it has this epoch may be known from a message that said nothing of slots.
+        // An equal epoch is accepted, because it may have been learned from a message that did not update the slots.
         if peer == MYSELF || self.nodes[peer].config_epoch > epoch {
             return;
         }
@@ -270,7 +276,8 @@ impl Cluster {
         self.apply_claim(facts, peer, epoch, slots);
     }
 
-    /// A master claims slots: it gets those that are nobody's or were released, or whose owner has an older epoch.
+    /// Gives a master each slot that it claims if the slot is unassigned, released, or owned by a node with a lower
+    /// config epoch.
     fn apply_claim(&mut self, facts: &Facts, claimant: Peer, epoch: u64, claim: &SlotSet) {
         if epoch == self.nodes[claimant].config_epoch {
             self.owners.update_released(claimant, claim);
@@ -280,8 +287,8 @@ impl Cluster {
         let mut changed_owners = BTreeSet::new();
         for slot in claim.iter() {
             let owner = self.owners.of(slot);
-            // A slot that comes here by hand is this node's as soon as the administrator says so. But who has taken over
-            // all that its owner had has taken over this one too.
+            // The owner of a slot being imported changes only through CLUSTER SETSLOT. The exception is a claimant that
+            // has taken over all slots of the source node.
             let is_importing = shard != claimant
                 && self.owners.importing.contains_key(&slot)
                 && !owner.is_some_and(|owner| self.owners.slots_of(owner).iter().all(|slot| claim.has(slot)));
@@ -304,13 +311,14 @@ impl Cluster {
         if !changed {
             return;
         }
-        // Who has taken over a whole shard goes on with its moves.
+        // A node that has taken over a whole shard also takes over its open slot migrations.
         changed_owners.retain(|owner| self.nodes[*owner].slots == 0);
         let moves = self.owners.migrating.values_mut().chain(self.owners.importing.values_mut());
         moves.filter(|other| changed_owners.contains(other)).for_each(|other| *other = claimant);
         self.save_later();
         self.push_action(Action::OwnersChanged);
-        // The last slot of this shard has gone, so this node follows who has it: its successor, or where it may help.
+        // If this shard has lost its last slot, replicate the claimant. The claimant is either the shard's new master,
+        // or a target of replica migration.
         let is_successor = taken_over == claim.len() || self.settings.allow_migration;
         if taken_over > 0 && self.nodes[shard].slots == 0 && is_successor {
             let text = format!(
@@ -325,8 +333,11 @@ impl Cluster {
         self.update_state(facts);
     }
 
-    /// Whoever claims what belongs to another with a newer epoch is told so, on the connection on which he speaks: this
-    /// node may not have one to him yet. `true`: he was.
+    /// Sends an UPDATE if the sender claims a slot whose owner has a higher config epoch. Returns true if an UPDATE was
+    /// sent.
+    ///
+    /// The UPDATE uses the link on which the claim arrived, because this node may not have an outgoing link to the
+    /// sender yet.
     fn correct_stale_claim(&mut self, facts: &Facts, via: Via, sender: Peer, message: &Message) -> bool {
         let is_newer = |owner: &Peer| *owner != sender && self.nodes[*owner].config_epoch > message.config_epoch;
         let mut held = message.slots.iter().filter(|slot| !self.owners.released.has(*slot));
@@ -341,18 +352,19 @@ impl Cluster {
         true
     }
 
-    /// A replica of a replica goes to the master of both.
+    /// If this node's master is itself a replica, replicates that replica's master instead.
     pub(super) fn fix_replica_chain(&mut self, facts: &Facts) {
         let master = self.nodes.me().master.and_then(|master| self.nodes[master].master);
         if let Some(master) = master.filter(|master| *master != MYSELF && self.nodes[*master].is_master()) {
             self.log(Level::Notice, "I'm a replica of a replica. Reconfiguring myself to follow the master of both.");
-            // A successor in the same shard goes on from the same data.
+            // A new master in the same shard continues the same dataset.
             let (own, theirs) = (self.nodes.me().shard, self.nodes[master].shard);
             self.become_replica_of(facts, master, own.is_some() && own == theirs);
         }
     }
 
-    /// Becomes a replica of a master. `is_kept`: its data set is that of this node, or goes on from it.
+    /// Makes this node a replica of `master`. `is_same_dataset` is true if the master's dataset is, or continues, this
+    /// node's dataset.
     pub(super) fn become_replica_of(&mut self, facts: &Facts, master: Peer, is_same_dataset: bool) {
         if self.nodes.me().master != Some(master) {
             self.data.is_foreign |= !is_same_dataset;
@@ -374,7 +386,8 @@ impl Cluster {
         self.reset_manual_failover(facts);
         self.save_later();
         self.update_state(facts);
-        // Messages for subscribers go to the replicas that a master knows.
+        // Announce the new role to the shard, because a node forwards shard messages only to the replicas that it
+        // knows.
         self.broadcast_pong(facts, |node| node.id == id || node.master == Some(master));
     }
 }

@@ -1,8 +1,10 @@
-//! nodes.conf, and the lines of CLUSTER NODES, which look alike.
+//! Formatting and parsing of nodes.conf, and formatting of CLUSTER NODES, which uses the same node lines.
 //!
-//! *Duty:* what a node knows as text, and back; each error with its line. *Does not know:* files.
-//! *Invariant:* 7.0.15 reads what is written here, and what it writes is read. *Counterpart in C Redis:*
-//! `clusterLoadConfig`, `clusterGenNodeDescription`.
+//! Parse errors carry a line number. The caller performs the file I/O.
+//!
+//! Invariant: the format is compatible with Redis 7.0 in both directions.
+//!
+//! Counterpart in C Redis: `clusterLoadConfig`, `clusterGenNodeDescription`.
 //!
 //! ```text
 //! ID HOST:PORT@BUSPORT[,HOSTNAME] FLAGS MASTER PING-SENT PONG-RECEIVED CONFIG-EPOCH LINK SLOTS...
@@ -31,10 +33,10 @@ const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::NO_FAILOVER, "nofailover"),
 ];
 
-/// What is wrong with a file.
+/// An error in nodes.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseError {
-    /// Counted from 1; 0 is the file as a whole.
+    /// The 1-based line number, or 0 if the error concerns the whole file.
     pub line: usize,
     pub message: String,
 }
@@ -49,14 +51,15 @@ impl std::fmt::Display for ParseError {
 }
 
 impl Cluster {
-    /// The words for a node's flags.
+    /// Returns a node's flags as a comma-separated list.
     pub fn flags_text(node: &Node) -> String {
         let words: Vec<&str> =
             FLAG_NAMES.iter().filter(|(flag, _)| node.flags.has(*flag)).map(|(_, word)| *word).collect();
         if words.is_empty() { "noflags".to_owned() } else { words.join(",") }
     }
 
-    /// Returns a line of CLUSTER NODES for this client, or a line of nodes.conf if there is none, without the line end.
+    /// Returns a node's line of CLUSTER NODES for `client`, or its line of nodes.conf if `client` is `None`. The line
+    /// has no terminator.
     pub fn describe(&self, facts: &Facts, peer: Peer, slots: &SlotSet, client: Option<ClientTransport>) -> String {
         let node = &self.nodes()[peer];
         let (host, port) =
@@ -66,7 +69,7 @@ impl Cluster {
             let _ = write!(text, ",{}", String::from_utf8_lossy(&node.hostname));
         }
         let master = node.master.map_or_else(|| "-".to_owned(), |master| self.nodes()[master].id.to_string());
-        // As people count the time.
+        // Convert monotonic time to Unix time.
         let wall = |at: Option<Millis>| at.map_or(0, |at| facts.wall.plus(at.since(facts.now)).0);
         let epoch = node.master.map_or(node.config_epoch, |master| self.nodes()[master].config_epoch);
         let link = if peer == MYSELF || matches!(node.link, Link::Up { .. }) { "connected" } else { "disconnected" };
@@ -75,7 +78,7 @@ impl Cluster {
         if !slots.is_empty() {
             let _ = write!(text, " {slots}");
         }
-        // A replica's copy of the open slots lags behind, and tools would take it for an unfinished migration.
+        // A replica's copy of the open slots lags behind, and tools would mistake it for an unfinished migration.
         if peer == MYSELF && (node.is_master() || client.is_none()) {
             for (moves, arrow) in [(&self.owners().migrating, "->-"), (&self.owners().importing, "-<-")] {
                 for (slot, other) in moves {
@@ -86,7 +89,7 @@ impl Cluster {
         text
     }
 
-    /// All slots, by who owns them.
+    /// Returns all assigned slots, grouped by owner.
     pub fn slots_by_owner(&self) -> std::collections::BTreeMap<Peer, SlotSet> {
         let mut by_owner: std::collections::BTreeMap<Peer, SlotSet> = Default::default();
         for (first, last, owner) in self.owners().ranges() {
@@ -95,7 +98,7 @@ impl Cluster {
         by_owner
     }
 
-    /// All nodes, a line each; without those that have no name yet, if it is for the file.
+    /// Returns one line per node. For nodes.conf (`client` is `None`), nodes in handshake are omitted.
     pub fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
         let (slots, none) = (self.slots_by_owner(), SlotSet::default());
         let shown = self.nodes().iter().filter(|(_, node)| !(client.is_none() && node.is_in_handshake()));
@@ -103,7 +106,7 @@ impl Cluster {
         shown.map(|(peer, _)| line(peer)).collect()
     }
 
-    /// The whole of nodes.conf.
+    /// Returns the contents of nodes.conf.
     pub fn config_text(&self, facts: &Facts) -> String {
         let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
         let keys = if self.data.had_keys { " hadKeys 1" } else { "" };
@@ -116,7 +119,7 @@ impl Cluster {
         self.nodes_text(facts, None) + &vars
     }
 
-    /// The node that this file is about.
+    /// Restores the cluster state from the contents of nodes.conf.
     pub fn load(text: &[u8], settings: Settings, seed: u64, now: Millis) -> Result<Cluster, ParseError> {
         let lines: Vec<&[u8]> = text.split(|b| *b == b'\n').collect();
         let mut nodes = Vec::new();
@@ -131,7 +134,7 @@ impl Cluster {
             }
         }
         let file_error = |message: &str| ParseError { line: 0, message: message.to_owned() };
-        let vars = epochs.ok_or_else(|| file_error("the line 'vars' at its end is missing: it is cut off"))?;
+        let vars = epochs.ok_or_else(|| file_error("the final 'vars' line is missing: the file is truncated"))?;
         let own = nodes.iter().position(|(_, node)| node.flags.has(Flags::MYSELF));
         let own = nodes.remove(own.ok_or_else(|| file_error("no line is marked 'myself'"))?);
         let mut cluster = Cluster::new(own.1.id, settings, seed, now);
@@ -145,7 +148,7 @@ impl Cluster {
         }
         let me = cluster.nodes.me_mut();
         me.shard = vars.shard.or(me.shard);
-        // The own line comes last: who has edited it may have given this node a slot that another one has.
+        // Process this node's line last, because a manual edit may have given this node a slot that another node owns.
         let mut duplicates = SlotSet::default();
         for (line, node) in all.iter().skip(1).chain(&all[..1]) {
             cluster
@@ -153,8 +156,10 @@ impl Cluster {
                 .map_err(|message| ParseError { line: *line, message })?;
         }
         if !duplicates.is_empty() {
-            let text =
-                format!("The file gives two nodes the same slots: {duplicates}. Those of another node stay there.");
+            let text = format!(
+                "The cluster config file assigns these slots to two nodes: {duplicates}. Another node's \
+                 assignment takes precedence over this node's."
+            );
             cluster.log(Level::Warning, text);
         }
         Ok(cluster)
@@ -163,7 +168,7 @@ impl Cluster {
     fn load_node(&mut self, line: &Line<'_>, now: Millis) -> Result<(), String> {
         let is_own = line.flags.has(Flags::MYSELF);
         if !is_own && self.nodes().find(line.id).is_some() {
-            return Err(format!("the node {} was there already", line.id));
+            return Err(format!("duplicate node {}", line.id));
         }
         let mut node = Node::new(line.id, line.flags, line.address, now);
         node.hostname = line.hostname.to_vec();
@@ -179,21 +184,23 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node without a line of its own had not answered yet when the file was written. Others will tell where it is.
+    /// Looks up a node, and creates it without an address if it has no line. Such a node was still in handshake when
+    /// the file was written; gossip will supply its address.
     fn find_or_insert_node(&mut self, id: NodeId, now: Millis) -> Peer {
         let unknown = || Node::new(id, Flags::MASTER.or(Flags::NO_ADDRESS), Address::default(), now);
         self.nodes.find(id).unwrap_or_else(|| self.nodes.insert(unknown()))
     }
 
-    /// Whom it follows, and what belongs to it.
+    /// Applies a line's master, slots and open migrations. Slots that already have another owner are added to
+    /// `duplicates`.
     fn load_master_and_slots(&mut self, line: &Line<'_>, now: Millis, duplicates: &mut SlotSet) -> Result<(), String> {
-        let peer = self.nodes().find(line.id).expect("it was entered");
+        let peer = self.nodes().find(line.id).expect("all nodes were inserted in the first pass");
         if let Some(master) = line.master {
             let master = self.find_or_insert_node(master, now);
             self.nodes.set_master(peer, Some(master));
         }
         for word in &line.slots {
-            let wrong = || format!("'{}' is no slot, range or move of one", word.escape_ascii());
+            let wrong = || format!("'{}' is not a valid slot, slot range or migration", word.escape_ascii());
             if let Some(inside) = word.strip_prefix(b"[").and_then(|rest| rest.strip_suffix(b"]")) {
                 let (slot, other) = parse_migration(inside).ok_or_else(wrong)?;
                 let is_migrating = inside.windows(3).any(|arrow| arrow == b"->-");
@@ -229,24 +236,24 @@ struct Line<'a> {
 impl<'a> Line<'a> {
     fn parse(words: &[&'a [u8]]) -> Result<Line<'a>, String> {
         let [id, address, flags, master, _ping, _pong, epoch, _link, slots @ ..] = words else {
-            return Err(format!("it has {} words, and a node takes eight at least", words.len()));
+            return Err(format!("found {} fields, but a node needs at least 8", words.len()));
         };
-        let wrong = |word: &[u8], what: &str| format!("'{}' is no {what}", word.escape_ascii());
+        let wrong = |word: &[u8], what: &str| format!("'{}' is not a valid {what}", word.escape_ascii());
         let mut parts = address.split(|b| *b == b',');
         let host_and_ports = parts.next().unwrap_or_default();
-        // 7.2 adds pairs behind the name.
+        // Redis 7.2 appends `key=value` pairs after the host name.
         let hostname = parts.next().filter(|name| !name.contains(&b'=')).unwrap_or_default();
         let shard = address.split(|b| *b == b',').find_map(|pair| RunId::parse(pair.strip_prefix(b"shard-id=")?));
         Ok(Line {
-            id: RunId::parse(id).ok_or_else(|| wrong(id, "name of a node"))?,
+            id: RunId::parse(id).ok_or_else(|| wrong(id, "node id"))?,
             address: parse_address(host_and_ports)
-                .ok_or_else(|| wrong(host_and_ports, "address of the form HOST:PORT@BUSPORT"))?,
+                .ok_or_else(|| wrong(host_and_ports, "address (expected HOST:PORT@BUSPORT)"))?,
             hostname,
             shard,
-            flags: parse_flags(flags).map_err(|word| wrong(word, "flag of a node"))?,
+            flags: parse_flags(flags).map_err(|word| wrong(word, "node flag"))?,
             master: match *master {
                 b"-" => None,
-                id => Some(RunId::parse(id).ok_or_else(|| wrong(id, "name of a master"))?),
+                id => Some(RunId::parse(id).ok_or_else(|| wrong(id, "master id"))?),
             },
             config_epoch: num::parse_u64(epoch).ok_or_else(|| wrong(epoch, "epoch"))?,
             slots: slots.to_vec(),
@@ -260,7 +267,7 @@ fn parse_address(text: &[u8]) -> Option<Address> {
     let number = |text: &[u8]| num::parse_u64(text).and_then(|number| u16::try_from(number).ok());
     let (port, bus_port) = match ports.iter().position(|b| *b == b'@') {
         Some(at) => (number(&ports[..at])?, number(&ports[at + 1..])?),
-        // Before 4.0 the bus was always at the same distance.
+        // Before Redis 4.0 the bus port was always at a fixed offset.
         None => number(ports).and_then(|port| Some((port, port.checked_add(super::BUS_PORT_OFFSET)?)))?,
     };
     Some(Address { host, port, secondary_port: 0, bus_port })
@@ -286,14 +293,14 @@ fn parse_range(text: &[u8]) -> Option<(Slot, Slot)> {
     (first <= last).then_some((first, last))
 }
 
-/// `93->-ID` or `93-<-ID`.
+/// Parses `93->-ID` or `93-<-ID`.
 fn parse_migration(text: &[u8]) -> Option<(Slot, NodeId)> {
     let at = text.iter().position(|b| *b == b'-')?;
     let (slot, rest) = text.split_at(at);
     Some((parse_slot(slot)?, RunId::parse(rest.get(3..)?)?))
 }
 
-/// The last line. Other servers pass over names there that they do not know.
+/// The final `vars` line. Redis and Valkey skip variables that they do not know.
 #[derive(Default)]
 struct Vars {
     current_epoch: u64,
@@ -308,8 +315,8 @@ struct Vars {
 fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
     let mut vars = Vars::default();
     for pair in words.chunks(2) {
-        let [name, value] = pair else { return Err("a value of 'vars' is missing".to_owned()) };
-        let number = num::parse_u64(value).ok_or_else(|| format!("'{}' is no epoch", value.escape_ascii()));
+        let [name, value] = pair else { return Err("a variable in 'vars' has no value".to_owned()) };
+        let number = num::parse_u64(value).ok_or_else(|| format!("'{}' is not a valid epoch", value.escape_ascii()));
         match *name {
             b"currentEpoch" => vars.current_epoch = number?,
             b"lastVoteEpoch" => vars.last_vote_epoch = number?,

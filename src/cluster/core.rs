@@ -1,8 +1,9 @@
-//! [`Cluster`]: one node's view of the cluster, and what follows from what it hears.
+//! `Cluster`: one node's view of the cluster, and the dispatch of its inputs.
 //!
-//! *Duty:* take each input to the mechanisms that it concerns, and keep what they share: the nodes, the slots, the
-//! epochs, the queue of actions. *Does not know:* how any mechanism decides. *Invariants:* as in the folder's header.
-//! *Counterpart in C Redis:* `clusterState`, `clusterProcessPacket`, `clusterCron`.
+//! This module routes each input to the modules that handle it, and holds their shared state: the nodes, the slots, the
+//! epochs and the action queue. The parent module lists the invariants.
+//!
+//! Counterpart in C Redis: `clusterState`, `clusterProcessPacket`, `clusterCron`.
 
 use std::collections::VecDeque;
 
@@ -25,26 +26,26 @@ use crate::base::rng::Rng;
 /// How long a MEET is repeated to a node that answers but does not connect back.
 const MEET_RETRY_MS: i64 = 60_000;
 
-/// What the core cannot know by itself, at this instant.
+/// The current time and server state, which the driver passes to the core with every input.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
-    /// Of a clock that nobody sets.
+    /// Monotonic time.
     pub now: Millis,
-    /// What people call the time.
+    /// Wall-clock time.
     pub wall: Millis,
-    /// Up to where this node has the stream of its shard.
+    /// This node's replication offset.
     pub offset: u64,
-    /// For a replica: the time since it last received data from its master. `None`: it has not synchronized since it
+    /// For a replica, the time since it last received data from its master. `None` if it has not synchronized since it
     /// started or became a replica.
     pub data_age: Option<i64>,
-    /// The data set is not there yet.
+    /// The dataset is being loaded.
     pub is_loading: bool,
-    /// For a replica: it has its master's data, and the stream runs.
+    /// For a replica: the initial sync is complete and the replication link is up.
     pub is_in_sync: bool,
     pub has_keys: bool,
 }
 
-/// The directives that concern the core; the driver changes them in place.
+/// The configuration that the core uses. The driver updates it in place.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// `cluster-node-timeout`, in ms.
@@ -67,35 +68,35 @@ pub struct Settings {
     pub human_name: Vec<u8>,
 }
 
-/// To whom a message goes.
+/// The destination of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum To {
-    /// On the connection that this node has opened to each.
+    /// The outgoing link to each of these nodes.
     Peers(Vec<Peer>),
-    /// On the connection that somebody has opened to this node.
+    /// The incoming link with this id.
     Incoming(u64),
 }
 
-/// How a message came.
+/// The link on which a message arrived.
 #[derive(Clone, Copy, Debug)]
 pub enum Via {
-    /// On the connection that this node has opened.
+    /// The outgoing link to this node.
     Outgoing(Peer),
-    /// On one that was opened to this node: its number, the other end, and this one.
+    /// An incoming link, with its id and its remote and local addresses.
     Incoming { link: u64, remote: Host, local: Host },
 }
 
-/// What the driver must do, in this order.
+/// An action for the driver. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Open a connection to this node; answer with [`Cluster::on_link`].
+    /// Open a connection to this node, and report the result to `Cluster::on_link`.
     Connect(Peer, Address),
-    /// The same, to where the name of this node leads.
+    /// Like `Connect`, but resolve the node's host name instead of using its address.
     ConnectByName(Peer),
-    /// Close it, without an answer.
+    /// Close the connection to this node, without calling `Cluster::on_link`.
     Disconnect(Peer),
     Send(To, Box<Message>),
-    /// Write nodes.conf, and do not go on before it is on disk if `sync`.
+    /// Write nodes.conf. If `sync` is set, fsync it before executing further actions.
     SaveConfig {
         sync: bool,
     },
@@ -103,16 +104,16 @@ pub enum Action {
     ReplicateFrom(Address),
     /// Become a master.
     Promote,
-    /// For a manual failover.
+    /// Pause client writes for a manual failover.
     PauseWrites {
         until: Millis,
     },
     ResumeWrites,
-    /// These slots belong to others now: their keys go.
+    /// Delete the keys of these slots, which other nodes now own.
     DropKeys(SlotSet),
-    /// Who owns which slot has changed: clients that wait for keys may have to go elsewhere.
+    /// Slot ownership has changed, so blocked clients may have to be redirected.
     OwnersChanged,
-    /// A message for subscribers.
+    /// Deliver a Pub/Sub message to local subscribers.
     Deliver {
         is_sharded: bool,
         channel: Vec<u8>,
@@ -144,15 +145,15 @@ pub struct Cluster {
     pub(super) stall_detector: StallDetector,
     pub(super) no_vote_until: Option<Millis>,
     pub(super) voters: Voters,
-    /// The first connection of a known node since then has told where this node is.
+    /// This node has learned its non-loopback IP address from an incoming connection since it started.
     pub(super) knows_own_host: bool,
     actions: VecDeque<Action>,
-    /// Something has changed that the file does not have yet.
+    /// There are changes that have not been written to nodes.conf.
     unsaved: bool,
 }
 
 impl Cluster {
-    /// A node that knows nobody.
+    /// Creates a node that knows no other nodes.
     pub fn new(id: NodeId, settings: Settings, seed: u64, now: Millis) -> Cluster {
         let mut me = Node::new(id, Flags::MYSELF.or(Flags::MASTER), settings.address, now);
         me.shard = Some(NodeId::random(&mut Rng::new(seed ^ 1)));
@@ -178,7 +179,7 @@ impl Cluster {
         }
     }
 
-    /// What is to be done next. Whoever asks does it before he asks again.
+    /// Returns the next action. The caller must execute it before calling again.
     pub fn take_action(&mut self) -> Option<Action> {
         if self.actions.is_empty() && std::mem::take(&mut self.unsaved) {
             return Some(Action::SaveConfig { sync: false });
@@ -194,12 +195,12 @@ impl Cluster {
         self.push_action(Action::Log(level, text.into()));
     }
 
-    /// The file may wait until everything else is done.
+    /// Schedules a write of nodes.conf for when the action queue is empty.
     pub(super) fn save_later(&mut self) {
         self.unsaved = true;
     }
 
-    /// What is said from now on depends on the file.
+    /// Queues a write and fsync of nodes.conf, because the messages that follow depend on it.
     pub(super) fn save_now(&mut self) {
         self.unsaved = false;
         self.push_action(Action::SaveConfig { sync: true });
@@ -221,12 +222,12 @@ impl Cluster {
         self.last_vote_epoch
     }
 
-    /// This node, or the master that it follows.
+    /// Returns this node's master, or this node if it is a master.
     pub fn shard_master(&self) -> Peer {
         self.nodes.me().master.unwrap_or(MYSELF)
     }
 
-    /// A message came. It was read from its bytes, and nothing else is known of it.
+    /// Handles a bus message that has been parsed but not otherwise validated.
     pub fn on_message(&mut self, facts: &Facts, via: Via, message: &Message) {
         let known = self.nodes.find(message.sender).filter(|peer| !self.nodes[*peer].is_in_handshake());
         if let Some(sender) = known.filter(|sender| *sender != MYSELF) {
@@ -249,14 +250,15 @@ impl Cluster {
                 self.learn_role(facts, sender, message);
                 self.learn_claims(facts, via, sender, message);
             }
-            // A broadcast has no extensions that depend on the receiver.
+            // A broadcast PONG lacks the extensions that depend on the receiver.
             if !matches!((via, &message.body), (Via::Incoming { .. }, Body::Pong(_))) {
                 self.nodes[sender].client_address = payload.client_address;
             }
             self.process_ping_extensions(facts, sender, payload);
             self.learn_gossip(facts, sender, payload);
         }
-        // Who has been replaced hears that first: with the answer alone it might go on writing.
+        // Reply last, so that a replaced master receives the UPDATE first. With only the PONG it might keep accepting
+        // writes.
         if let (Via::Incoming { link, .. }, Body::Ping(_) | Body::Meet(_)) = (via, &message.body) {
             let header =
                 self.handle_lease_request(facts, known.filter(|peer| self.nodes.get(*peer).is_some()), message);
@@ -264,7 +266,7 @@ impl Cluster {
         }
     }
 
-    /// The sender, if what he says of himself and of others counts.
+    /// Returns the sender if its header and gossip can be trusted.
     fn identify(&mut self, facts: &Facts, via: Via, known: Option<Peer>, message: &Message) -> Option<Peer> {
         match via {
             Via::Outgoing(peer) => self.on_reply(facts, peer, known, message),
@@ -279,7 +281,7 @@ impl Cluster {
         }
     }
 
-    /// What each message says of its sender.
+    /// Updates the sender's state from the header fields that every message has.
     fn update_sender(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         if message.current_epoch > self.current_epoch {
             self.current_epoch = message.current_epoch;
@@ -291,7 +293,8 @@ impl Cluster {
         node.offset = message.offset;
         node.flags.set(Flags::NO_FAILOVER, message.flags.has(Flags::NO_FAILOVER));
         node.is_valkey = message.flags.has(Flags::VALKEY);
-        // The header of a replica has its master's epoch. It must not count for the slots that the sender has just lost.
+        // A replica's header carries its master's config epoch, which must not apply to the slots that the sender has
+        // just lost.
         let is_demoted = node.owns_slots() && message.master.is_some();
         if message.config_epoch > node.config_epoch && !is_demoted {
             node.config_epoch = message.config_epoch;
@@ -304,7 +307,7 @@ impl Cluster {
         self.on_lease_header(facts, sender, message);
     }
 
-    /// All messages but pings and pongs: only known nodes have something to say.
+    /// Handles every message other than PING, PONG and MEET. Messages from unknown nodes are ignored.
     fn on_control_message(&mut self, facts: &Facts, sender: Option<Peer>, message: &Message) {
         let Some(sender) = sender.filter(|sender| *sender != MYSELF) else { return };
         match &message.body {
@@ -325,12 +328,12 @@ impl Cluster {
         }
     }
 
-    /// What came on the connection to `peer`. The sender, if what he says of himself counts.
+    /// Handles a message on the outgoing link to `peer`. Returns the sender if its header can be trusted.
     fn on_reply(&mut self, facts: &Facts, peer: Peer, known: Option<Peer>, message: &Message) -> Option<Peer> {
         let node = self.nodes.get(peer)?;
         if node.is_in_handshake() {
             if let Some(known) = known {
-                // It is somebody known at a new address, or this node itself.
+                // The handshake reached a known node at a new address, or this node itself.
                 let host = node.address.host;
                 self.drop_node(peer);
                 if known != MYSELF {
@@ -340,11 +343,16 @@ impl Cluster {
             }
             if node.has_expected_id && node.id != message.sender {
                 let shown = format!("{}:{}", node.address.host, node.address.bus_port);
-                self.log(Level::Debug, format!("The node at {shown} is not the one that others know there."));
+                self.log(
+                    Level::Debug,
+                    format!(
+                        "Handshake with {shown} aborted: the node there does not have the id that gossip reported."
+                    ),
+                );
                 self.drop_node(peer);
                 return None;
             }
-            // Hearsay does not bring back who was forgotten. MEET does.
+            // Only MEET can bring back a forgotten node; gossip cannot.
             if node.has_expected_id && self.nodes.is_forgotten(message.sender, facts.now) {
                 self.drop_node(peer);
                 return None;
@@ -352,14 +360,17 @@ impl Cluster {
             self.complete_handshake(facts, peer, message);
         } else if node.id != message.sender {
             if node.is_by_name {
-                // What its name leads to may be out of date, or ahead of it.
+                // The DNS record may be stale, or may have changed before the node moved.
                 self.nodes[peer].link = Link::Down;
                 self.push_action(Action::Disconnect(peer));
                 return None;
             }
-            // Its address belongs to another node now.
+            // The address now belongs to a different node.
             let shown = node.display_name();
-            self.log(Level::Notice, format!("Another node answers at the address of {shown}."));
+            self.log(
+                Level::Notice,
+                format!("A different node responds at the address of node {shown}. Clearing that address."),
+            );
             self.mark_no_address(peer);
             return None;
         }
@@ -373,7 +384,7 @@ impl Cluster {
         Some(peer)
     }
 
-    /// A handshake has come to its end: the node has a name and counts.
+    /// Completes a handshake: the node gets its real id and becomes a cluster member.
     fn complete_handshake(&mut self, facts: &Facts, peer: Peer, message: &Message) {
         self.nodes.rename(peer, message.sender);
         let node = &mut self.nodes[peer];
@@ -384,7 +395,7 @@ impl Cluster {
         node.lease_header = message.lease_header;
         node.config_epoch = message.config_epoch;
         let text = format!(
-            "{} at {}:{} is a node of this cluster now.",
+            "Node {} at {}:{} has joined the cluster.",
             node.display_name(),
             node.address.host,
             node.address.port
@@ -402,7 +413,7 @@ impl Cluster {
         }
     }
 
-    /// Time has passed. To be called ten times a second.
+    /// Runs the periodic tasks. Must be called ten times per second.
     pub fn tick(&mut self, facts: &Facts) {
         self.record_tick(facts.now);
         self.announce(facts);
@@ -427,7 +438,7 @@ impl Cluster {
         self.update_state(facts);
     }
 
-    /// The server is about to exit cleanly.
+    /// Prepares for a clean shutdown.
     pub fn shut_down(&mut self, facts: &Facts) {
         self.record_final_data_state(facts);
         self.resign(facts);

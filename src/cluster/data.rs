@@ -1,6 +1,6 @@
-//! What this node has of its shard's data, and the pings that it leaves unanswered while it loads them.
+//! The state of this node's dataset, and the replies to pings that are deferred while the dataset loads.
 //!
-//! *Counterpart in C Redis:* `verifyClusterConfigWithData`.
+//! Counterpart in C Redis: `verifyClusterConfigWithData`.
 
 use std::collections::BTreeMap;
 
@@ -10,35 +10,39 @@ use super::nodes::MYSELF;
 use super::slots::SlotSet;
 use crate::base::millis::Millis;
 
-/// The minimum time without votes after a start from a damaged nodes.conf.
+/// The minimum time for which a node does not vote after starting from a damaged nodes.conf.
 const NO_VOTE_MIN_MS: i64 = 5_000;
-/// A queue that is empty now and then is no change worth a line in the file.
+/// How long the dataset must stay empty before nodes.conf records that. This avoids rewrites for a queue that drains
+/// now and then.
 const EMPTY_MS: i64 = 10_000;
 
 #[derive(Debug, Default)]
 pub struct DataState {
-    /// The data of this replica are those of another shard.
+    /// This replica's data belongs to another shard.
     pub is_foreign: bool,
-    /// This node had keys when its file was written; since when it has none.
+    /// This node had keys when nodes.conf was last written.
     pub had_keys: bool,
     empty_since: Option<Millis>,
-    /// Whether the peers were last told that this replica is eligible for election.
+    /// The election eligibility that this replica last announced to its peers.
     announced_eligible: bool,
-    /// The data set was loaded at the start.
+    /// The initial load of the dataset has finished.
     has_loaded: bool,
-    /// Whether this node kept silent at the last look, and who has asked since it does.
+    /// The bus was suspended at the last check. `unanswered` holds the incoming links, and their senders, that await a
+    /// PONG.
     pub was_bus_suspended: bool,
     unanswered: BTreeMap<u64, Option<NodeId>>,
 }
 
 impl Cluster {
-    /// Its file says that there are keys.
+    /// Returns true if nodes.conf records that this node has keys.
     pub fn had_keys(&self) -> bool {
         self.data.had_keys
     }
 
-    /// Up to where this node has the stream of its shard, as others are told; 0: it has nothing of use. What a replica has
-    /// from its own file, or is about to have at its start, may be of no known place there, but it is more than nothing.
+    /// Returns the replication offset that this node advertises, or 0 if it has no usable data.
+    ///
+    /// A replica that has loaded its own files, or is loading them at startup, may not know its offset. It advertises
+    /// at least 1, to rank above an empty replica.
     pub fn advertised_offset(&self, facts: &Facts) -> u64 {
         let is_replica = self.nodes.me().master.is_some();
         let is_initial_load = facts.is_loading && !self.data.has_loaded;
@@ -46,7 +50,7 @@ impl Cluster {
         if has_nothing { 0 } else { facts.offset.max(u64::from(is_replica && (facts.has_keys || is_initial_load))) }
     }
 
-    /// What this node has of its shard's data.
+    /// Updates the recorded state of the dataset, and broadcasts a change in election eligibility.
     pub fn update_data_state(&mut self, facts: &Facts) {
         if facts.is_in_sync && std::mem::take(&mut self.data.is_foreign) {
             self.save_later();
@@ -67,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// At a clean shutdown nodes.conf records exactly whether there are keys.
+    /// Records exactly whether there are keys, without the `EMPTY_MS` delay. Called at a clean shutdown.
     pub(super) fn record_final_data_state(&mut self, facts: &Facts) {
         if self.data.had_keys && !facts.has_keys && !facts.is_loading && !self.has_restarted_empty() {
             self.data.had_keys = false;
@@ -75,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// What was asked and what would have been asked while this node kept silent.
+    /// Once the bus is no longer suspended, sends the deferred PONGs and pings all peers.
     pub(super) fn resume_bus(&mut self, facts: &Facts) {
         let is_suspended = self.is_bus_suspended(facts);
         if std::mem::replace(&mut self.data.was_bus_suspended, is_suspended) && !is_suspended {
@@ -90,13 +94,14 @@ impl Cluster {
         }
     }
 
-    /// Somebody waits for an answer that this node will give as soon as it speaks.
+    /// Defers the PONG on this link until the bus is no longer suspended.
     pub(super) fn defer_pong(&mut self, link: u64, sender: Option<NodeId>) {
         self.data.was_bus_suspended = true;
         self.data.unanswered.insert(link, sender);
     }
 
-    /// The dataset has been loaded at startup, or there was none.
+    /// Handles the end of the initial load. Also called if there was nothing to load. `filled` holds the slots that
+    /// have keys.
     pub fn loaded(&mut self, facts: &Facts, filled: &SlotSet) {
         self.data.has_loaded = true;
         self.claim_slots_with_keys(filled);
@@ -107,8 +112,9 @@ impl Cluster {
         }
     }
 
-    /// Keys of slots that nobody owns make them this master's. Those of another's slots are for the administrator to move
-    /// or to drop, and `redis-cli --cluster check` finds them by the mark.
+    /// Makes this master claim the unassigned slots for which it has keys. Slots with keys that belong to another node
+    /// are marked as importing, so that `redis-cli --cluster check` reports them and an administrator can move or
+    /// delete the keys.
     pub fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
         if !self.nodes.me().is_master() {
             return;
@@ -144,7 +150,8 @@ impl Cluster {
         }
     }
 
-    /// The file did not tell how this node voted last. Until every election of that time is over it casts no vote.
+    /// Suspends voting until any election from before the restart has ended. Called when the last vote could not be
+    /// read from nodes.conf.
     pub fn suspend_voting(&mut self, now: Millis) {
         self.no_vote_until = Some(now.plus(NO_VOTE_MIN_MS.max(4 * self.settings.node_timeout)));
     }

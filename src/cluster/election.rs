@@ -1,11 +1,14 @@
-//! Elections: a replica asks for the slots of its master that has failed, and masters vote.
+//! Failover elections under the masters' rule (the quorum of Redis): a replica of a failed master requests votes from
+//! the masters.
 //!
-//! *Duty:* when this node stands, when it votes, what it does with a majority. *Does not know:* how a failure is found.
-//! *Invariants:* one vote in an epoch, on disk before it leaves; a request is repeated with the same epoch until a majority
-//! has answered, because who has not heard of the failure yet does not vote yet. Whoever votes for a successor answers the
-//! old master no more, and whom it has answered it does not replace for a timeout: as two majorities have a node in common,
-//! a master and its successor never write at the same time. *Counterpart in C Redis:*
-//! `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`, `clusterFailoverReplaceYourMaster`.
+//! A request is repeated with the same epoch, because a master that has not yet learned of the failure does not vote.
+//!
+//! Invariants: a master votes at most once per epoch, and persists the vote before sending it. A master that has voted
+//! for a replica stops answering the old master's pings, and does not vote within a node timeout of its last answer.
+//! Since any two majorities intersect, a master and its successor never accept writes at the same time.
+//!
+//! Counterpart in C Redis: `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`,
+//! `clusterFailoverReplaceYourMaster`.
 
 use std::collections::BTreeSet;
 
@@ -14,36 +17,37 @@ use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, Message};
 use crate::base::millis::Millis;
 
-/// Between the news of a failure and the first request: the news must reach the masters, and better replicas begin
-/// earlier.
+/// The delay between learning of a failure and the first vote request. It lets the FAIL message reach the masters, and
+/// lets better-ranked replicas start first.
 const DELAY_MS: i64 = 50;
 const DELAY_RANDOM_MS: u64 = 100;
 const DELAY_PER_RANK_MS: i64 = 300;
-/// Between two requests with the same epoch.
+/// The interval between vote requests with the same epoch.
 const REPEAT_MS: i64 = 100;
-/// Without a majority the next epoch follows after so long.
+/// How long a candidate without a majority waits before it moves to a new epoch.
 const EPOCH_MS: i64 = 500;
-/// An election without a majority ends after this, or after two node timeouts.
+/// The minimum election timeout. An election times out after this or after two node timeouts, whichever is longer.
 const ELECTION_TIMEOUT_MIN_MS: i64 = 2_000;
 
 /// A manual failover is refused for this long after a vote for another replica of the same master, which may be winning.
 pub(super) const FORCED_VOTE_GAP_MS: i64 = 500;
 
-/// This node's candidature.
+/// The state of this node as a candidate.
 #[derive(Debug, Default)]
 pub struct Election {
-    /// When the first request leaves, or left.
+    /// When the first vote request is, or was, sent.
     starts_at: Option<Millis>,
-    /// How many siblings had more of the data.
+    /// The number of sibling replicas that have more data.
     rank: usize,
-    /// The epoch of the request, that of the first one, and since when it is asked with.
+    /// The epoch of the current request. `first_epoch` is that of the first request, and `epoch_at` is when the current
+    /// epoch began.
     epoch: u64,
     first_epoch: u64,
     epoch_at: Option<Millis>,
-    /// The last request; `None`: there was none.
+    /// When the last vote request was sent, if any.
     requested_at: Option<Millis>,
     votes: BTreeSet<Peer>,
-    /// Why this node does not stand, as it was told last.
+    /// The most recently logged reason why this node cannot start an election.
     logged_blocker: Option<&'static str>,
 }
 
@@ -53,7 +57,8 @@ impl Cluster {
         self.election = Election::default();
     }
 
-    /// So long votes count, and who has given one does not answer the old master.
+    /// Returns the election timeout: how long votes are valid, and how long a master that has voted ignores the old
+    /// master's pings.
     pub(super) fn election_ms(&self) -> i64 {
         ELECTION_TIMEOUT_MIN_MS.max(2 * self.settings.node_timeout)
     }
@@ -76,7 +81,7 @@ impl Cluster {
             Some(begins) if facts.now.since(begins) <= self.election_ms() => {}
             _ => return self.schedule_election(facts, master, is_manual),
         }
-        // Siblings that have more of the data go first, also those that say so only now.
+        // Siblings with more data go first, even if they have only just announced their offset.
         let rank = if is_manual || self.election.requested_at.is_some() { 0 } else { self.rank(facts, master) };
         if rank > self.election.rank {
             let delay = (rank - self.election.rank) as i64 * DELAY_PER_RANK_MS;
@@ -91,7 +96,7 @@ impl Cluster {
         }
     }
 
-    /// What keeps this replica from standing, though its master has failed.
+    /// Returns the reason why this replica may not start an election, if any.
     pub(super) fn election_blocker(&self, facts: &Facts, is_manual: bool) -> Option<&'static str> {
         if is_manual {
             return None;
@@ -103,14 +108,14 @@ impl Cluster {
             return Some("This replica is loading its data.");
         }
         let (factor, timeout) = (self.settings.validity_factor, self.settings.node_timeout);
-        // With factor 0 Redis promotes any replica. It has no failover where a voter set is needed, so there an empty
-        // replica is not promoted.
+        // With a validity factor of 0, Redis promotes any replica. Redis has no failover in the topologies that need a
+        // voter configuration, so in those an empty replica is not promoted.
         let is_any_age_accepted =
             factor == 0 && if facts.has_keys { !self.data.is_foreign } else { !self.has_voter_config() };
         let age = match facts.data_age {
             Some(age) if !self.data.is_foreign => age,
             _ if is_any_age_accepted => 0,
-            // The age of its files says nothing about the writes that the master has accepted since.
+            // The age of the replica's files does not show how many writes the master has accepted since.
             _ => return Some("This replica has not synchronized with its master since it started or changed masters."),
         };
         // The time that it takes to detect the failure does not count.
@@ -134,7 +139,7 @@ impl Cluster {
         let text =
             format!("Start of election delayed for {delay} milliseconds (rank #{rank}, offset {}).", facts.offset);
         self.log(Level::Notice, text);
-        // The siblings learn how much of the data is here, and rank themselves by that.
+        // Send this node's offset to the siblings, which use it to compute their rank.
         self.broadcast_pong(facts, move |node| node.master == Some(master));
         if is_manual {
             self.request_votes(facts, true);
@@ -153,7 +158,8 @@ impl Cluster {
     }
 
     fn request_votes(&mut self, facts: &Facts, is_manual: bool) {
-        // In one epoch each master votes once, and another shard may have been quicker. The votes that are there stay.
+        // Each master votes once per epoch, and another shard may have used this epoch first. Votes already received
+        // remain valid in the new epoch.
         if self.election.epoch_at.is_none_or(|at| facts.now.since(at) >= EPOCH_MS) {
             self.current_epoch += 1;
             if self.election.epoch_at.is_none() {
@@ -174,7 +180,7 @@ impl Cluster {
 
     pub(super) fn on_vote(&mut self, facts: &Facts, by: Peer, message: &Message) {
         let is_requested = self.election.requested_at.is_some() && message.current_epoch >= self.election.first_epoch;
-        // A vote that has lain about for long is no vote: its master may be back.
+        // Ignore a vote that arrives after the election timeout, because the old master may have recovered.
         let is_open = self.election.starts_at.is_some_and(|at| facts.now.since(at) <= self.election_ms());
         if !is_requested || !is_open || self.manual_failover.has_timed_out(facts.now) || !self.nodes[by].owns_slots() {
             return;
@@ -187,7 +193,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the place of the master.
+    /// Promotes this replica and takes over its master's slots.
     pub(super) fn take_over(&mut self, facts: &Facts, epoch: u64) {
         let Some(master) = self.nodes.me().master else { return };
         self.set_master_role(MYSELF);
@@ -207,7 +213,7 @@ impl Cluster {
         self.broadcast_pong(facts, |_| true);
     }
 
-    /// A replica asks for the slots of its master.
+    /// Handles a replica's vote request under the masters' rule.
     pub(super) fn on_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
         if !self.nodes.me().owns_slots() || self.is_bus_suspended(facts) || self.is_awaiting_voter_config() {
             return;
@@ -234,17 +240,17 @@ impl Cluster {
 
     fn vote_refusal(&self, facts: &Facts, candidate: Peer, message: &Message) -> Option<&'static str> {
         if message.current_epoch < self.current_epoch {
-            return Some("its epoch is not the current one");
+            return Some("its epoch is stale");
         }
         if !message.is_forced && self.no_vote_until.is_some_and(|until| facts.now < until) {
-            return Some("this node does not know how it voted last");
+            return Some("this node has lost the record of its last vote");
         }
-        // What it has answered, and whom it has given up, is in no file.
+        // The times of this node's last PONGs and votes are not persisted, so wait for them to expire after a restart.
         if !message.is_forced && facts.now.since(self.stall_detector.started) <= self.settings.node_timeout {
             return Some("this node has just started");
         }
         if !message.is_forced && self.config_changed_recently(facts) {
-            return Some("a list of voters has decided until a moment ago");
+            return Some("a voter set was in force until recently");
         }
         if self.last_vote_epoch == self.current_epoch {
             return Some("already voted for this epoch");
@@ -260,14 +266,14 @@ impl Cluster {
             && self.nodes[master].answered_at.is_some_and(is_fresh)
             && !self.has_mixed_election(master)
         {
-            return Some("its master had an answer from this node a moment ago, and may still write");
+            return Some("this node recently answered its master, which may still accept writes");
         }
         let limit = if message.is_forced { FORCED_VOTE_GAP_MS } else { 2 * self.settings.node_timeout };
         if self.nodes[master].voted_at.is_some_and(|at| facts.now.since(at) < limit) {
-            return Some("already voted for a successor of this master a moment ago");
+            return Some("recently voted for another failover of this master");
         }
         let is_newer = |owner: Peer| self.nodes[owner].config_epoch > message.config_epoch;
         let is_stale = message.slots.iter().any(|slot| self.owners.of(slot).is_some_and(is_newer));
-        is_stale.then_some("a slot that it claims has a newer owner")
+        is_stale.then_some("a slot that it claims has an owner with a higher config epoch")
     }
 }

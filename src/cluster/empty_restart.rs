@@ -1,7 +1,8 @@
-//! A master that restarts without its data hands its slots to a replica that still has them.
+//! Failover of a master that restarts without its data to a replica that still has the data.
 //!
-//! Redis lets the replicas copy the empty dataset. Here the master refuses clients and synchronization for a bounded time,
-//! and asks its best replica for a forced failover. It keeps voting meanwhile, so several masters can do this at once.
+//! Redis lets the replicas copy the empty dataset. Here the master refuses clients and synchronization for a bounded
+//! time, and asks its best replica for a forced failover. It keeps voting meanwhile, so several masters can do this at
+//! once.
 
 use super::core::{Cluster, Facts, Level, To};
 use super::nodes::{Flags, MYSELF, Node, Peer};
@@ -10,11 +11,12 @@ use crate::base::millis::Millis;
 
 /// How long the master waits for a replica with data. A Redis master refuses writes for as long after its start.
 const DISCOVERY_MS: i64 = 2_000;
-/// How long it waits for the remaining replicas, which may have more data, before it chooses one.
+/// How long the master waits for the remaining replicas, which may have more data, before it chooses one.
 const CHOICE_MS: i64 = 500;
 /// How long the chosen replica may take for its election.
 const ELECTION_MS: i64 = 3_000;
-/// How long a request to take over is valid. The master repeats it, and outwaits the last one before it accepts writes.
+/// How long a request to take over is valid. The master repeats the request, and waits for the last one to expire
+/// before it accepts writes.
 pub(super) const REQUEST_MS: i64 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -31,12 +33,14 @@ impl Cluster {
     }
 
     pub(super) fn begin_empty_restart(&mut self, facts: &Facts) {
-        let text = "This master had keys and has restarted without any. A replica that has them is asked to take over.";
+        let text = "This master had keys but restarted with an empty dataset. Asking a replica that has the data to take \
+                    over.";
         self.log(Level::Warning, text);
         self.empty_restart = Some(EmptyRestart { since: facts.now, successor: None });
     }
 
-    /// Returns true if the chosen replica is of revision 1. It takes over only if this master stops answering on the bus.
+    /// Returns true if the chosen replica runs protocol revision 1, and therefore takes over only if this master stops
+    /// responding on the bus.
     pub(super) fn must_appear_failed(&self) -> bool {
         let successor = self.empty_restart.and_then(|restart| self.nodes.get(restart.successor?));
         successor.is_some_and(|node| !node.is_revision_2())
@@ -77,8 +81,11 @@ impl Cluster {
     }
 }
 
-/// `can_fail_over`: the other voters have a quorum without this master. A Redis or Valkey replica is left to behave as it
-/// does with a master of its own kind, because this node cannot tell whether it would stand for election.
+/// Returns true if this replica has data and can be asked to take over. `can_fail_over` is true if the other voters
+/// have a quorum without this master.
+///
+/// Redis and Valkey replicas are never chosen, because this node cannot know whether they would start an election. They
+/// behave as they would with a Redis master.
 fn can_take_over(replica: &Node, can_fail_over: bool) -> bool {
     let has_keys =
         |stamp: LeaseHeader| if stamp.is_revision_2 { stamp.has_keys } else { can_fail_over && replica.offset > 0 };

@@ -1,10 +1,13 @@
-//! Silence: who does not answer, who has failed, and whether the cluster can be used.
+//! Failure detection and the cluster state.
 //!
-//! *Duty:* PFAIL by one's own eyes, FAIL by a majority, back again, and the state that clients are told.
-//! *Does not know:* who takes over. *Invariants:* this node takes writes only while, within `cluster-node-timeout`, it has
-//! sent a ping to a majority of the masters with slots that they have answered, itself counted; so after a start, a pause
-//! or a cut it asks first. *Counterpart in C Redis:* `markNodeAsFailingIfNeeded`, `clearNodeFailureIfNeeded`,
-//! `clusterUpdateState`.
+//! This node marks a peer as PFAIL when a ping times out, and as FAIL when a majority reports the same. This module
+//! also clears those flags and computes the cluster state that clients see.
+//!
+//! Invariant: this node accepts writes only while a majority of the masters with slots, including itself, has answered
+//! a ping sent within the last `cluster-node-timeout`. After a restart, a stall or a partition it must therefore
+//! contact them first.
+//!
+//! Counterpart in C Redis: `markNodeAsFailingIfNeeded`, `clearNodeFailureIfNeeded`, `clusterUpdateState`.
 
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
@@ -12,42 +15,44 @@ use super::nodes::{Flags, Link, MYSELF, Node, Peer};
 use super::wire::Body;
 use crate::base::millis::Millis;
 
-/// How long a master that a majority has not answered of late asks it before it gives up. Its writes wait for that.
+/// How long a master with an expired lease waits for a majority to reply before it gives up. Writes are paused
+/// meanwhile.
 const REVALIDATION_MS: i64 = 1_000;
-/// From one look at the time to the next: something has kept this node busy.
+/// A longer gap between two ticks means that this node has stalled.
 const STALL_MS: i64 = 300;
-/// How long masters wait for news of a successor: after a start, and after having been alone.
+/// How long a master waits to learn whether it was replaced: after a start, and (`REJOIN_DELAY_MS`) after being in a
+/// minority partition.
 const STARTUP_DELAY_MS: i64 = 2_000;
 const REJOIN_DELAY_MS: std::ops::RangeInclusive<i64> = 500..=5_000;
 
-/// Reports and judgements hold for so many times `cluster-node-timeout`.
+/// Failure reports and FAIL flags are valid for this multiple of `cluster-node-timeout`.
 const FAIL_VALIDITY_MULT: i64 = 2;
 
-/// Whether the cluster can be used, as this node sees it.
+/// The cluster state as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub is_ok: bool,
     pub reason: DownReason,
-    /// Until when this node may write, if nobody answers any more.
+    /// When this node's lease ends unless it is renewed.
     pub writable_until: Option<Millis>,
 }
 
-/// Why it cannot.
+/// The reason why the cluster is down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DownReason {
     #[default]
     Starting,
-    /// This node has lost its data, and its replicas have them.
+    /// This node has lost its data, but its replicas still have it.
     RestartedEmpty,
-    /// Slots that nobody owns.
+    /// The number of unassigned slots.
     Uncovered(usize),
-    /// Slots whose owner has failed.
+    /// The number of slots whose owner has failed.
     Failed(usize),
-    /// Who decides stands in a list that only others have.
+    /// Other nodes have a voter configuration that this node has not received yet.
     AwaitingVoterConfig,
-    /// So many masters of so many answer.
+    /// No quorum is reachable. Holds the number of reachable masters and the number of all masters.
     Minority(usize, usize),
-    /// All is well again, but somebody may still have to tell that this master was replaced.
+    /// The cluster looks healthy again, but this master may not have learned yet that it was replaced.
     Rejoining,
     None,
 }
@@ -56,35 +61,37 @@ impl std::fmt::Display for DownReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             DownReason::Starting => {
-                f.write_str("it has just started and has not heard of a majority of the masters yet")
+                f.write_str("this node has just started and has not reached a majority of the masters yet")
             }
             DownReason::RestartedEmpty => {
                 f.write_str("this master has restarted without its data and waits for a replica to take over")
             }
-            DownReason::Uncovered(1) => f.write_str("1 slot belongs to nobody"),
-            DownReason::Uncovered(slots) => write!(f, "{slots} slots belong to nobody"),
+            DownReason::Uncovered(1) => f.write_str("1 slot is unassigned"),
+            DownReason::Uncovered(slots) => write!(f, "{slots} slots are unassigned"),
             DownReason::Failed(slots) => write!(f, "the master of {slots} slots has failed"),
-            DownReason::AwaitingVoterConfig => f.write_str("others have a list of voters, and this node waits for it"),
+            DownReason::AwaitingVoterConfig => {
+                f.write_str("this node is waiting to receive the voter set from other nodes")
+            }
             DownReason::Minority(some, all) if some == all => f.write_str(
-                "no quorum of the voters confirms this node; start the voters that are down, or \
+                "no quorum of the voters has granted this node a lease; start the voters that are down, or \
                  remove them with CLUSTER FORGET",
             ),
             DownReason::Minority(some, all) => write!(f, "only {some} of {all} masters can be reached"),
-            DownReason::Rejoining => f.write_str("it has just come back, and others may have replaced it"),
+            DownReason::Rejoining => f.write_str("this node has just rejoined the cluster and may have been replaced"),
             DownReason::None => f.write_str("nothing is missing"),
         }
     }
 }
 
-/// When this node looked at the time, and was alone.
+/// Tracks when this node started, last ticked, last stalled and was last in a minority.
 #[derive(Debug)]
 pub struct StallDetector {
     pub started: Millis,
     pub last_tick: Millis,
-    /// The first look after a long time without any, and how long that was.
+    /// The time of the first tick after the last stall. `stall_ms` is the length of that stall.
     pub resumed_at: Millis,
     stall_ms: i64,
-    /// When this master last reached no majority.
+    /// When this master last failed to reach a majority.
     minority_at: Option<Millis>,
 }
 
@@ -95,7 +102,7 @@ impl StallDetector {
 }
 
 impl Cluster {
-    /// This node looks at the time.
+    /// Records a tick, and detects whether this node has stalled since the previous one.
     pub(super) fn record_tick(&mut self, now: Millis) {
         let resumed_at = self.awake_since(now);
         if resumed_at != self.stall_detector.resumed_at {
@@ -108,7 +115,7 @@ impl Cluster {
         &self.state
     }
 
-    /// A ping was answered.
+    /// Handles a PONG from `peer`.
     pub(super) fn on_pong(&mut self, facts: &Facts, peer: Peer) {
         let node = &mut self.nodes[peer];
         node.pong_received = Some(facts.now);
@@ -126,8 +133,10 @@ impl Cluster {
         }
     }
 
-    /// This node has voted for a successor, and has not heard what came of it: he is to say that he is a master, or, after
-    /// his election, that he is a replica still. Whoever is on this side of a cut with the old master cannot know.
+    /// Returns true if this node has voted to replace `node` and has not learned the outcome yet.
+    ///
+    /// The outcome is known once the candidate announces itself as a master, or sends any message after the election
+    /// timeout. A voter on the old master's side of a partition receives neither.
     fn has_unresolved_vote(&self, node: &Node) -> bool {
         let Some((at, candidate)) = node.failover_vote else { return false };
         let is_late = |received_at: Millis| received_at.since(at) > self.election_ms();
@@ -136,12 +145,12 @@ impl Cluster {
         !self.nodes.get(candidate).is_none_or(is_known)
     }
 
-    /// Until when a majority that has answered lets this node write.
+    /// Recomputes the end of this node's lease from the replies of a majority.
     pub(super) fn renew_lease(&mut self, facts: &Facts) {
         if self.has_voter_config() || self.is_awaiting_voter_config() {
             return self.renew_lease_from_grants(facts);
         }
-        // Who may have been replaced, by this node's own vote, does not speak for a majority any more.
+        // A master that this node's own vote may have replaced no longer counts towards the majority.
         let reached = |(peer, node): (Peer, &Node)| match peer {
             MYSELF => Some(facts.now),
             _ if node.is_displaced() => Some(facts.now),
@@ -155,10 +164,10 @@ impl Cluster {
         self.state.writable_until = newest.map(|at| at.plus(self.settings.node_timeout)).max(ended);
     }
 
-    /// Who has not answered for `cluster-node-timeout` is silent for this node.
+    /// Marks as PFAIL the nodes that have not responded for `cluster-node-timeout`.
     pub(super) fn check_node_timeouts(&mut self, facts: &Facts) {
         let limit = self.settings.node_timeout;
-        // Whoever was away himself has not asked of late, and may have answers that he has not read.
+        // After a stall, this node has not sent pings recently and may have unread replies.
         if self.stall_detector.stall_ms > limit / 2 && facts.now.since(self.stall_detector.resumed_at) < REVALIDATION_MS
         {
             return;
@@ -174,14 +183,14 @@ impl Cluster {
             self.save_later();
             self.mark_failed_if_quorum(facts, *peer);
         }
-        // The others wait for this word, so it does not wait for the next round.
+        // Broadcast the failure report now, because the other voters need it to reach a quorum.
         if !timed_out.is_empty() && self.is_voting_member(MYSELF) {
             let config = self.voters.config.clone();
             self.broadcast_pong(facts, |node| node.is_master() || config.has(node.id));
         }
     }
 
-    /// A master says that a node answers it, or does not.
+    /// Records a voter's or master's gossip on whether the node `about` is failing.
     pub(super) fn update_failure_report(&mut self, facts: &Facts, by: Peer, about: Peer, is_failing: bool) {
         if !(self.nodes[by].is_master() || self.is_voting_member(by)) || by == about {
             return;
@@ -194,13 +203,13 @@ impl Cluster {
         }
     }
 
-    /// Masters that do not reach a node.
+    /// Returns the number of unexpired failure reports for a node.
     pub fn count_failure_reports(&self, node: &Node, now: Millis) -> usize {
         let limit = FAIL_VALIDITY_MULT * self.settings.node_timeout;
         node.reports.iter().filter(|(_, at)| now.since(*at) <= limit).count()
     }
 
-    /// A node that is silent for this one has failed if a majority says so.
+    /// Changes a node from PFAIL to FAIL if a majority reports it as failing.
     fn mark_failed_if_quorum(&mut self, facts: &Facts, peer: Peer) {
         let node = &self.nodes[peer];
         if !node.flags.has(Flags::PFAIL) || node.has_failed() {
@@ -244,8 +253,9 @@ impl Cluster {
         self.set_failed(facts, peer);
     }
 
-    /// Returns true if Redis or Valkey nodes take part in the election for this master. They replace a failed master even if
-    /// it has returned, and keep its FAIL flag for that. Redstart nodes let it continue.
+    /// Returns true if Redis or Valkey nodes take part in the election for this master. Such nodes replace a failed
+    /// master even if it has recovered, and keep its FAIL flag for that purpose. Redstart nodes let a recovered master
+    /// continue.
     pub(super) fn has_mixed_election(&self, master: Peer) -> bool {
         let takes_part = |node: &Node| node.owns_slots() || node.master == Some(master);
         self.nodes.iter().any(|(peer, node)| {
@@ -253,7 +263,7 @@ impl Cluster {
         })
     }
 
-    /// A failed node answers.
+    /// Clears the FAIL flag of a node that responds again, unless its failover may still go ahead.
     fn clear_failure_if_needed(&mut self, facts: &Facts, peer: Peer) {
         let node = &self.nodes[peer];
         let is_old =
@@ -267,7 +277,7 @@ impl Cluster {
         self.save_later();
     }
 
-    /// Looks at everything that decides whether the cluster can be used.
+    /// Recomputes the cluster state, and logs a change.
     pub(super) fn update_state(&mut self, facts: &Facts) {
         self.renew_lease(facts);
         let why = match self.down_reason(facts) {
@@ -286,8 +296,8 @@ impl Cluster {
                 && !self.has_voter_config()
                 && self.nodes.slot_owners().count() < 3
             {
-                let text = "With fewer than three masters no replica takes over by itself. CLUSTER FAILOVER TAKEOVER on a \
-                            replica makes it the master";
+                let text = "With fewer than three masters there is no automatic failover. Run CLUSTER FAILOVER TAKEOVER \
+                    on a replica to promote it";
                 self.log(Level::Warning, text.to_owned());
             }
             self.push_action(Action::OwnersChanged);
@@ -299,7 +309,7 @@ impl Cluster {
         if self.has_restarted_empty() {
             return DownReason::RestartedEmpty;
         }
-        // A node that is serving goes on until its lease ends. The new voters wait that long before they vote.
+        // A node that is serving continues until its lease ends. The new voters wait that long before they vote.
         if self.is_awaiting_voter_config() && !self.state.is_ok {
             return DownReason::AwaitingVoterConfig;
         }
@@ -328,7 +338,7 @@ impl Cluster {
                 .any(|(peer, node)| *peer != MYSELF && node.acked_ping_sent.is_none() && !node.is_failing());
             return if is_new { DownReason::Starting } else { DownReason::Minority(reached, voters.len()) };
         }
-        // During a manual failover writes wait, although the lease has been released.
+        // During a manual failover the lease is released, but writes are paused instead of rejected.
         let needs_lease = self.nodes.me().owns_slots() && !self.manual_failover.is_paused();
         if needs_lease && self.revalidation_deadline(facts.now).is_none_or(|ends| facts.now >= ends) {
             return DownReason::Minority(reached, voters.len());
@@ -336,8 +346,10 @@ impl Cluster {
         DownReason::None
     }
 
-    /// Nodes of our kind tell a master that was replaced before they answer it. Others do so when their own connection to
-    /// it is there, so it waits as it would among them.
+    /// Returns true while this master must wait to learn whether it was replaced.
+    ///
+    /// Redstart nodes send a replaced master an UPDATE before they answer its ping. Redis and Valkey nodes send it only
+    /// once their own link is up, so with such peers this master waits as long as a Redis master would.
     fn may_be_replaced(&self, facts: &Facts) -> bool {
         let is_other =
             |(peer, node): (Peer, &Node)| peer != MYSELF && node.data_received.is_some() && !node.supports_extensions();
@@ -348,35 +360,38 @@ impl Cluster {
                 || self.stall_detector.minority_at.is_some_and(|at| facts.now.since(at) < rejoins))
     }
 
-    /// Since when this node has looked at the time as often as it should.
+    /// Returns the time since which this node has been running without a stall.
     pub(super) fn awake_since(&self, now: Millis) -> Millis {
         if now.since(self.stall_detector.last_tick) > STALL_MS { now } else { self.stall_detector.resumed_at }
     }
 
-    /// Who could not ask has that much time from the moment on when he can.
+    /// Returns when revalidation of an expired lease times out. After a stall, the timeout starts when this node
+    /// resumes.
     fn revalidation_deadline(&self, now: Millis) -> Option<Millis> {
         Some(self.state.writable_until?.max(self.awake_since(now)).plus(REVALIDATION_MS))
     }
 
-    /// Whether a majority has answered of late, so that nobody has taken this master's place.
+    /// Returns true if this master holds a lease: a majority has replied recently, so no other node can have replaced
+    /// it.
     pub fn may_write(&self, now: Millis) -> bool {
         self.state.writable_until.is_some_and(|until| now < until)
     }
 
-    /// Until when writes wait for the majority: it has not been asked for long, because this node was kept busy.
+    /// If the lease has expired, for example during a stall, returns the time until which writes wait for a majority to
+    /// renew it.
     pub fn revalidating_until(&self, now: Millis) -> Option<Millis> {
         let ends = self.revalidation_deadline(now)?;
         (self.state.is_ok && self.nodes.me().owns_slots() && !self.may_write(now) && now < ends).then_some(ends)
     }
 
-    /// Returns true while this master sends nothing on the bus, so that a replica takes over: while it loads its data, as a
-    /// Redis master does, and for [`Cluster::must_appear_failed`].
+    /// Returns true while this master sends nothing on the bus, so that a replica takes over. This is the case while it
+    /// loads its data, as with a Redis master, and while `must_appear_failed` is true.
     pub(super) fn is_bus_suspended(&self, facts: &Facts) -> bool {
         self.must_appear_failed()
             || facts.is_loading && self.nodes.me().is_master() && self.nodes.replicas_of(MYSELF).next().is_some()
     }
 
-    /// For people: whether a link to this node is there.
+    /// Returns true if the outgoing link to this node is up.
     pub fn is_linked(node: &Node) -> bool {
         matches!(node.link, Link::Up { .. })
     }

@@ -1,10 +1,13 @@
-//! Links and pings: who is asked when, what is told of others, what is learnt from it.
+//! Bus links, ping scheduling and gossip.
 //!
-//! *Duty:* a connection to each node, a ping to each in time, the gossip in both directions.
-//! *Does not know:* what silence means (`failure`), whose slots are whose (`claims`).
-//! *Invariants:* a node that only gossip knows has to answer under the name that gossip gave, and is greeted with a ping:
-//! its address may belong to another cluster by now. *Counterpart in C Redis:* `clusterSendPing`,
-//! `clusterProcessGossipSection`, `clusterProcessPingExtensions`, the first half of `clusterCron`.
+//! This module keeps a link to every node, pings each node in time, and builds and processes gossip sections. `failure`
+//! handles timeouts, and `claims` handles slot ownership.
+//!
+//! Invariant: a node known only from gossip is sent PING, not MEET, and must reply with the gossiped id, because its
+//! address may now belong to another cluster.
+//!
+//! Counterpart in C Redis: `clusterSendPing`, `clusterProcessGossipSection`, `clusterProcessPingExtensions`, the first
+//! half of `clusterCron`.
 
 use super::addresses::ClientAddress;
 use super::core::{Action, Cluster, Facts, Level, To};
@@ -13,37 +16,38 @@ use super::slots::Slot;
 use super::wire::{Body, Gossip, LeaseHeader, Message, PingPayload, SlotMigration};
 use crate::base::millis::Millis;
 
-/// Between two pings to some node that has not been asked for long.
+/// The interval between pings to a randomly sampled node.
 const RANDOM_PING_MS: i64 = 1_000;
-/// From how many nodes that one is chosen.
+/// The number of nodes to sample. The least recently pinged one is chosen.
 const SAMPLE: usize = 5;
-/// Of how many nodes a ping tells at least, where there are so many.
+/// The minimum number of gossip entries in a ping, if there are that many nodes.
 const GOSSIP_MIN: usize = 3;
-/// A clock of others may go ahead by so much.
+/// How far another node's clock may be ahead.
 const MAX_CLOCK_SKEW_MS: i64 = 500;
-/// The least time that a handshake may take.
+/// The minimum handshake timeout.
 const HANDSHAKE_MIN_MS: i64 = 1_000;
 /// A replica pings its master often and reports a late reply. The voters then ping the master at once, so the node timeout
 /// starts to run soon after the master has frozen.
 const MASTER_PING_MS: i64 = 350;
 const LATE_REPLY_MS: i64 = 150;
-/// The longest interval between pings to the members of a voter set, which is changed when one of them stops responding.
+/// The longest interval between pings to the members of the voter configuration, which is changed when a member stops
+/// responding.
 const VOTER_PING_MS: i64 = 500;
 
 pub fn is_hostname(name: &[u8]) -> bool {
     name.len() < 256 && name.iter().all(|b| b.is_ascii_alphanumeric() || b"-.".contains(b))
 }
 
-/// What is done in turns.
+/// The state of periodic pinging.
 #[derive(Default)]
 pub struct PingState {
     last_random_ping: Option<Millis>,
-    /// The send time of the unanswered ping to the master that has been reported.
+    /// The send time of the late ping to the master that was last reported to the voters.
     reported_ping: Option<Millis>,
 }
 
 impl Cluster {
-    /// A message of this node.
+    /// Builds a message with this node's header.
     pub(super) fn message(&mut self, facts: &Facts, body: Body) -> Box<Message> {
         let master = self.shard_master();
         let slots = self.owners.cached_slots_of(master);
@@ -82,14 +86,14 @@ impl Cluster {
         let payload = self.build_ping_payload(facts, Some(peer));
         let node = &mut self.nodes[peer];
         let is_meet = node.flags.has(Flags::MEET) || node.meet_until.is_some_and(|until| facts.now < until);
-        // The oldest that is not answered counts.
+        // Keep the time of the oldest unanswered ping.
         node.ping_sent.get_or_insert(facts.now);
         node.pinged = Some(facts.now);
         let body = if is_meet { Body::Meet(payload) } else { Body::Ping(payload) };
         self.send(facts, To::Peers(vec![peer]), body);
     }
 
-    /// The replicas know what this node does before anybody else does.
+    /// Pings this node's Redstart replicas, so that they learn of a change before other nodes do.
     pub(super) fn ping_replicas(&mut self, facts: &Facts) {
         for peer in self.linked_peers(|node| node.supports_extensions() && node.master == Some(MYSELF)) {
             self.ping(facts, peer);
@@ -102,7 +106,8 @@ impl Cluster {
         }
         let (timeout_ms, has_voter_config) = (self.election_ms(), self.has_voter_config());
         if let Some(sender) = sender.and_then(|peer| self.nodes.get_mut(peer)) {
-            // Its successor may have all votes by now. With this answer it would write on beside him.
+            // The candidate that this node voted for may have won by now. A PONG would let the old master accept writes
+            // concurrently with it.
             if !has_voter_config
                 && sender.owns_slots()
                 && sender.failover_vote.is_some_and(|(at, _)| facts.now.since(at) <= timeout_ms)
@@ -118,7 +123,7 @@ impl Cluster {
         self.push_action(Action::Send(To::Incoming(link), message));
     }
 
-    /// Tells everybody, or one's own shard only, how things stand now.
+    /// Sends an unsolicited PONG with this node's current state to the connected peers that match `filter`.
     pub(super) fn broadcast_pong(&mut self, facts: &Facts, filter: impl Fn(&Node) -> bool) {
         let payload = self.build_ping_payload(facts, None);
         let peers = self.linked_peers(filter);
@@ -132,7 +137,7 @@ impl Cluster {
         self.nodes.iter().filter(|(_, node)| reached(node) && filter(node)).map(|(peer, _)| peer).collect()
     }
 
-    /// Some nodes by chance, and all that do not answer.
+    /// Builds the body of a PING, PONG or MEET. The gossip covers a random sample of nodes and all failing nodes.
     fn build_ping_payload(&mut self, facts: &Facts, to: Option<Peer>) -> PingPayload {
         let wanted = (self.nodes.len() / 10).max(GOSSIP_MIN);
         let is_included = |peer: Peer, node: &Node| {
@@ -150,7 +155,7 @@ impl Cluster {
             others.swap(at, other);
         }
         let selected = others.into_iter().take(count).chain(failing);
-        // On the wire are seconds of the clock on the wall.
+        // The wire format uses Unix time in seconds.
         let seconds = |time: Option<Millis>| time.map_or(0, |at| facts.wall.plus(at.since(facts.now)).secs() as u32);
         let gossip = selected.map(|peer| {
             let node = &self.nodes[peer];
@@ -160,7 +165,7 @@ impl Cluster {
         let gossip = gossip.collect();
         let me = self.nodes.me();
         let named = |name: &Vec<u8>| (!name.is_empty()).then(|| name.clone());
-        // 7.0.15 writes a line to its log for each thing that it does not know.
+        // Redis 7.0 logs a line for every unknown extension.
         let supports_7_2 = to.is_some_and(|to| self.nodes[to].supports_7_2_extensions());
         let reads_client_address =
             to.is_some_and(|to| self.nodes[to].supports_extensions() || self.nodes[to].is_valkey);
@@ -175,7 +180,8 @@ impl Cluster {
         }
     }
 
-    /// A slot on the move belongs to the shard: whoever takes over from this node has to go on with it.
+    /// Returns the open slot migrations if `to` is a Redstart replica of this node. The replica must continue them
+    /// after a failover.
     fn migrations_for(&self, to: Peer) -> Option<Vec<SlotMigration>> {
         let replica = &self.nodes[to];
         if !replica.supports_extensions() || replica.master != Some(MYSELF) {
@@ -193,7 +199,7 @@ impl Cluster {
         Some(migrating.chain(importing).collect())
     }
 
-    /// The master tells which of its slots are on the move.
+    /// Replaces this replica's open slot migrations with those that its master has sent.
     fn learn_migrations(&mut self, moves: &[SlotMigration]) {
         let known = moves.iter().filter_map(|migration| Some((migration, self.nodes.find(migration.other)?)));
         let (outgoing, incoming): (Vec<_>, Vec<_>) = known.partition(|(migration, _)| migration.is_migrating);
@@ -205,8 +211,8 @@ impl Cluster {
         }
     }
 
-    /// Where a node was, or, if it does not answer there, where its name leads now and then: all nodes of a cluster may
-    /// have new addresses after a restart.
+    /// Connects to a node's recorded address. If the node is failing, its host name is also tried periodically, because
+    /// all nodes may have new addresses after a restart.
     pub(super) fn connect(&mut self, facts: &Facts, peer: Peer) {
         let timeout = self.settings.node_timeout;
         let node = &mut self.nodes[peer];
@@ -227,12 +233,12 @@ impl Cluster {
         self.connect(facts, peer);
     }
 
-    /// The fate of a connection that was asked for.
+    /// Handles the result of a connection attempt, or the loss of an outgoing link.
     pub fn on_link(&mut self, facts: &Facts, peer: Peer, is_up: bool) {
         let Some(node) = self.nodes.get_mut(peer) else { return };
         if is_up {
             node.link = Link::Up { since: facts.now };
-            // Whoever was not heard since keeps that time: a new connection is no answer.
+            // A new connection does not count as a reply, so an earlier `ping_sent` is kept.
             self.ping(facts, peer);
         } else {
             node.link = Link::Down;
@@ -259,8 +265,8 @@ impl Cluster {
                 let is_old = |at: Millis| facts.now.since(at) > timeout_ms;
                 facts.now.since(since) > self.settings.node_timeout
                     && node.ping_sent.is_some_and(is_old)
-                    // Whoever decides may have had his reasons not to answer, and is asked again. On a new connection,
-                    // so that the answer belongs to the question.
+                    // A master may have withheld its PONG on purpose, so ping it again. Use a new connection, so that
+                    // the PONG cannot belong to an older ping.
                     && (node.owns_slots() || node.data_received.is_none_or(is_old))
             };
             match node.link {
@@ -274,7 +280,7 @@ impl Cluster {
         }
     }
 
-    /// Asks one node now and then that has not been asked for long, and in time each one.
+    /// Pings one randomly sampled node per second, and every node whose ping is due.
     pub(super) fn send_periodic_pings(&mut self, facts: &Facts) {
         let age = |node: &Node| node.pinged.map_or(i64::MAX, |at| facts.now.since(at));
         let is_free = |node: &Node| matches!(node.link, Link::Up { .. }) && node.ping_sent.is_none();
@@ -286,12 +292,12 @@ impl Cluster {
                 self.ping(facts, peer);
             }
         }
-        // This node may write only while a majority of those who decide has answered itself. Of others it is enough that
-        // somebody has heard them.
+        // The lease needs direct replies from a majority of the voters. For other nodes, a recent PONG time from gossip
+        // is enough.
         let limit = self.settings.node_timeout / if self.has_voter_config() { 4 } else { 2 };
         let voter_limit = if self.is_lease_short(facts) { 0 } else { VOTER_PING_MS };
         let pong_age = |node: &Node| node.pong_received.map_or(i64::MAX, |at| facts.now.since(at));
-        // Whom a replica follows it has to say itself.
+        // Gossip does not carry a replica's master, so ping a replica whose master is unknown.
         let is_unclear = |node: &Node| !node.is_master() && node.master.is_none();
         let (config, own_master) = (&self.voters.config, self.nodes.me().master.map(|master| self.nodes[master].id));
         let is_due = |node: &Node| {
@@ -309,7 +315,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the send time of an overdue ping to this replica's master.
+    /// Returns the send time of the ping to this replica's master if the reply is late.
     fn late_master_ping(&self, facts: &Facts) -> Option<Millis> {
         let master = &self.nodes[self.nodes.me().master?];
         master.ping_sent.filter(|at| facts.now.since(*at) > LATE_REPLY_MS + master.round_trip)
@@ -333,7 +339,7 @@ impl Cluster {
             if is_met {
                 let name = String::from_utf8_lossy(&self.nodes[peer].hostname);
                 let host = if name.is_empty() { address.host.as_str() } else { &name };
-                let text = format!("No answer to MEET from the bus port of {host}:{}.", address.bus_port);
+                let text = format!("CLUSTER MEET timed out: no reply from the bus port {host}:{}.", address.bus_port);
                 self.log(Level::Warning, text);
             }
             self.drop_node(peer);
@@ -342,7 +348,7 @@ impl Cluster {
 
     pub(super) fn process_ping_extensions(&mut self, facts: &Facts, sender: Peer, payload: &PingPayload) {
         let node = &mut self.nodes[sender];
-        // It goes into a line of nodes.conf.
+        // Validate the host name, because it is written to nodes.conf.
         let hostname = payload.hostname.clone().filter(|name| is_hostname(name));
         let human_name = payload.human_name.clone();
         let names = (hostname.unwrap_or_default(), human_name.unwrap_or_default());
@@ -352,7 +358,7 @@ impl Cluster {
             node.shard = shard;
             self.save_later();
         }
-        // A replica is of its master's shard.
+        // A replica inherits its master's shard id.
         if self.nodes.me().master == Some(sender) {
             let me = self.nodes.me_mut();
             me.shard = shard.or(me.shard);
@@ -367,7 +373,7 @@ impl Cluster {
                 self.nodes.find(*id).filter(|peer| !stays(*peer) && !self.nodes.has_applied_forget(*id, until));
             if let Some(peer) = target {
                 let (gone, by) = (self.nodes[peer].display_name(), self.nodes[sender].display_name());
-                self.log(Level::Notice, format!("Node {gone} is forgotten, as node {by} tells."));
+                self.log(Level::Notice, format!("Forgetting node {gone}, as requested by node {by}."));
                 self.nodes.forget(*id, until);
                 self.drop_node(peer);
                 self.on_forgotten(facts, *id);
@@ -402,7 +408,7 @@ impl Cluster {
             }
             let is_lost = node.is_failing() && node.ping_sent.is_some() || node.flags.has(Flags::NO_ADDRESS);
             if is_lost && is_reported_healthy && entry.address != node.address && !entry.address.host.is_empty() {
-                // It does not answer here, and another node has it elsewhere.
+                // The node does not respond at its recorded address, and the sender reaches it at a different one.
                 self.set_address(facts, peer, entry.address);
             }
         }

@@ -1,9 +1,10 @@
-//! CLUSTER FAILOVER: a replica takes over from a master that lives, without loss.
+//! CLUSTER FAILOVER: a replica takes over from a running master without losing writes.
 //!
-//! *Duty:* the replica asks its master to stop writing, waits until it has everything, and stands for election; the master
-//! stops for a while. *Does not know:* elections. *Invariant:* an attempt ends after five seconds, and a master that has
-//! stopped writes again at the latest after ten. *Counterpart in C Redis:* `clusterHandleManualFailover`,
-//! `resetManualFailover`.
+//! The replica asks its master to pause writes, waits until it has caught up, and starts an election.
+//!
+//! Invariant: an attempt times out after five seconds, and a paused master resumes writes after at most ten.
+//!
+//! Counterpart in C Redis: `clusterHandleManualFailover`, `resetManualFailover`.
 //!
 //! ```text
 //! replica  ManualFailover ──>          waits for offset N ─> VoteRequest (forced) ─> takes over
@@ -18,14 +19,14 @@ use crate::base::millis::Millis;
 
 const TIMEOUT_MS: i64 = 5_000;
 
-/// How a replica takes over.
+/// The option of CLUSTER FAILOVER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailoverMode {
-    /// With the master's help.
+    /// No option: coordinate with the master.
     Default,
-    /// FORCE: without it, for a master that does not answer.
+    /// FORCE: hold an election without coordinating with the master, which may be unreachable.
     Force,
-    /// TAKEOVER: without asking anybody.
+    /// TAKEOVER: take over without an election.
     Takeover,
 }
 
@@ -33,11 +34,11 @@ pub enum FailoverMode {
 pub enum ManualFailover {
     #[default]
     None,
-    /// This replica waits for the offset at which its master has stopped, and then until it is there.
+    /// This replica waits to receive the offset at which its master paused, and then to reach that offset.
     CatchingUp { ends: Millis, offset: Option<u64> },
-    /// It may stand for election.
+    /// This replica may start its election.
     Ready { ends: Millis },
-    /// This master has stopped for that replica.
+    /// This master has paused writes for the replica `to`.
     Paused { ends: Millis, to: Peer },
 }
 
@@ -46,7 +47,7 @@ impl ManualFailover {
         matches!(self, ManualFailover::Ready { .. })
     }
 
-    /// It was ordered, and took too long.
+    /// Returns true if this replica was ready for its election but the manual failover has timed out.
     pub fn has_timed_out(&self, now: Millis) -> bool {
         matches!(self, ManualFailover::Ready { ends } if now >= *ends)
     }
@@ -55,7 +56,7 @@ impl ManualFailover {
         matches!(self, ManualFailover::Paused { .. })
     }
 
-    /// The replica that hears at each tick how far the stream goes.
+    /// Returns the replica that is taking over. The master pings it at every tick with the current offset.
     pub fn target_replica(&self) -> Option<Peer> {
         if let ManualFailover::Paused { to, .. } = self { Some(*to) } else { None }
     }
@@ -129,7 +130,7 @@ impl Cluster {
         self.manual_failover = ManualFailover::Paused { ends: facts.now.plus(TIMEOUT_MS), to: from };
         self.push_action(Action::PauseWrites { until: facts.now.plus(2 * TIMEOUT_MS) });
         self.release_lease(facts);
-        // Whoever has let this node write takes that back before he votes.
+        // Announce the released lease, so that the voters revoke their grants before they vote.
         if self.has_voter_config() {
             for peer in self.linked_peers(|node| self.voters.config.has(node.id)) {
                 self.ping(facts, peer);
@@ -137,10 +138,10 @@ impl Cluster {
         }
         let text = format!("Manual failover requested by replica {}.", self.nodes[from].display_name());
         self.log(Level::Notice, text);
-        // What was written until now is in the offset that the driver tells at the next tick.
+        // The offset is sent at the next tick, when it includes all writes accepted so far.
     }
 
-    /// The master has stopped at this offset.
+    /// Records the offset at which this replica's master has paused writes.
     pub(super) fn record_paused_offset(&mut self, sender: Peer, message: &Message) {
         if let ManualFailover::CatchingUp { ends, offset: None } = self.manual_failover
             && message.is_paused
@@ -163,7 +164,8 @@ impl Cluster {
                 self.log(Level::Warning, "Manual failover timed out.");
                 self.reset_manual_failover(facts);
             }
-            // The offset of other data says nothing: this replica may have been given to its master a moment ago.
+            // The offset is meaningful only once this replica is in sync: it may have been assigned to this master a
+            // moment ago.
             ManualFailover::CatchingUp { ends, offset: Some(offset) } if facts.is_in_sync && facts.offset >= offset => {
                 self.log(Level::Notice, "All master replication stream processed, manual failover can start.");
                 self.manual_failover = ManualFailover::Ready { ends };

@@ -1,10 +1,13 @@
-//! The cluster: what a node knows, decides and says, as 7.0.15 speaks it on the bus.
+//! The cluster state machine, compatible with the cluster bus of Redis 7.0.
 //!
-//! *Duty:* [`Cluster`] takes messages, the fate of links, the time and an administrator's orders, and leaves behind
-//! [`Action`]s. [`wire`] has the bytes, [`config_file`] nodes.conf. *Does not know:* sockets, files, clocks, keys.
-//! *Invariants:* actions are carried out in their order, so what must be on disk before others hear of it is. Only a node
-//! that was met, or that a known node vouches for and that has answered under its name, changes anything here.
-//! *Counterpart in C Redis:* `cluster.c`.
+//! `Cluster` takes bus messages, link events, the time and admin commands as input, and queues `Action`s. The driver
+//! performs all I/O and owns the clocks and keys. `wire` encodes bus messages, and `config_file` encodes nodes.conf.
+//!
+//! Invariants: actions are executed in order, so state is persisted before any message that depends on it is sent. A
+//! node can change this node's state only if it was introduced with MEET, or was gossiped by a known node and then
+//! replied with the gossiped id.
+//!
+//! Counterpart in C Redis: `cluster.c`.
 
 pub mod addresses;
 pub mod admin;
@@ -25,10 +28,10 @@ pub mod slots;
 pub mod voters;
 pub mod wire;
 
-/// From the port for clients to that of the bus, unless told otherwise.
+/// The default offset from the client port to the bus port.
 pub const BUS_PORT_OFFSET: u16 = 10_000;
 
-/// The name of a node.
+/// The unique id of a node.
 pub type NodeId = crate::base::ids::RunId;
 
 pub use addresses::{ClientAddress, ClientTransport};

@@ -1,9 +1,11 @@
-//! [`Nodes`]: what this node knows of itself and of the others.
+//! The node table: what this node knows about itself and its peers.
 //!
-//! *Duty:* find nodes by name and by [`Peer`], remember who follows whom and who is forgotten.
-//! *Does not know:* slots beyond how many a node has; what is sent to whom. *Invariants:* a [`Peer`] is never used twice,
-//! and the first one is this node; a replica's master is a node of the table. *Counterpart in C Redis:* `clusterNode`,
-//! `server.cluster->nodes`, `nodes_black_list`.
+//! `Nodes` looks up nodes by id or by `Peer` handle, and tracks each replica's master and the blacklist of forgotten
+//! nodes.
+//!
+//! Invariants: a `Peer` is never reused, and the first one is this node. A replica's master is always in the table.
+//!
+//! Counterpart in C Redis: `clusterNode`, `server.cluster->nodes`, `nodes_black_list`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,30 +16,31 @@ use super::voters::Grant;
 use super::wire::LeaseHeader;
 use crate::base::millis::Millis;
 
-/// Nodes tell each other of one FORGET late and in whole seconds: two times that differ by less belong to the same one.
+/// Blacklist entries are gossiped with a delay and in whole seconds. Two expiry times that differ by less than this
+/// belong to the same CLUSTER FORGET.
 const SAME_FORGET_MS: i64 = 5_000;
 
-/// What a node is, as the bus and nodes.conf say it.
+/// A node's flags, as they appear on the bus and in nodes.conf.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u16);
 
-/// As they stand in messages.
+/// The bit values are those of the wire format.
 impl Flags {
     pub const NONE: Flags = Flags(0);
     pub const MASTER: Flags = Flags(1);
     pub const REPLICA: Flags = Flags(2);
-    /// It does not answer this node.
+    /// Possible failure: the node does not respond to this node.
     pub const PFAIL: Flags = Flags(4);
-    /// It does not answer a majority.
+    /// A majority agrees that the node has failed.
     pub const FAIL: Flags = Flags(8);
     pub const MYSELF: Flags = Flags(16);
-    /// Its name is not known yet.
+    /// The handshake is in progress, so the node's id is not confirmed yet.
     pub const HANDSHAKE: Flags = Flags(32);
-    /// Nobody knows where it is.
+    /// The node's address is unknown.
     pub const NO_ADDRESS: Flags = Flags(64);
-    /// It is to be greeted with MEET.
+    /// The node must be sent MEET instead of PING.
     pub const MEET: Flags = Flags(128);
-    /// It had replicas, so replicas of others may come to its help.
+    /// The master is a valid target for replica migration, because it has had replicas.
     pub const MIGRATE_TO: Flags = Flags(256);
     pub const NO_FAILOVER: Flags = Flags(512);
     /// Valkey sets this in its headers (support for light headers). Redis does not.
@@ -59,7 +62,7 @@ impl Flags {
         self.0 & any.0 != 0
     }
 
-    /// Whether it is a master or a replica.
+    /// Returns only the `MASTER` and `REPLICA` bits.
     pub fn role(self) -> Flags {
         Flags(self.0 & (Flags::MASTER.0 | Flags::REPLICA.0))
     }
@@ -69,7 +72,7 @@ impl Flags {
     }
 }
 
-/// An address in words, as nodes tell it: mostly an IP address. Empty: not known.
+/// A host in the text form that nodes exchange, usually an IP address. Empty if unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Host {
     length: u8,
@@ -85,7 +88,7 @@ impl Default for Host {
 impl Host {
     pub const MAX: usize = 45;
 
-    /// `None`: it is too long, or no word of a line.
+    /// Returns `None` if the host is too long or has a character that is not allowed in a field of nodes.conf.
     pub fn parse(text: &[u8]) -> Option<Host> {
         let fits = text.len() <= Host::MAX && text.iter().all(|b| b.is_ascii_graphic() && !b",@ ".contains(b));
         fits.then(|| {
@@ -100,7 +103,7 @@ impl Host {
     }
 
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(self.as_bytes()).expect("it is ASCII")
+        std::str::from_utf8(self.as_bytes()).expect("a host is validated as ASCII")
     }
 
     pub fn is_empty(&self) -> bool {
@@ -123,31 +126,32 @@ impl fmt::Display for Host {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Address {
     pub host: Host,
-    /// The client port with the transport of the bus: the TLS port if `tls-cluster` is set, otherwise the plain port.
+    /// The client port that uses the same transport as the bus: the TLS port if `tls-cluster` is set, otherwise the
+    /// plain port.
     pub port: u16,
     /// The client port with the other transport, or 0.
     pub secondary_port: u16,
     pub bus_port: u16,
 }
 
-/// A node of the table, whatever its name is by now.
+/// A handle to a node in the table. It stays valid when the node's id changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer(pub u32);
 
 pub const MYSELF: Peer = Peer(0);
 
-/// Our connection to a node.
+/// The state of the outgoing link to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
     Down,
-    /// The driver was asked for it.
+    /// The driver has been asked to connect.
     Connecting,
     Up {
         since: Millis,
     },
 }
 
-/// One node. A time of `None` is one that never was.
+/// The state of one node. A timestamp of `None` means never.
 #[derive(Clone, Debug)]
 pub struct Node {
     pub id: NodeId,
@@ -158,60 +162,62 @@ pub struct Node {
     pub human_name: Vec<u8>,
     pub shard: Option<NodeId>,
     pub config_epoch: u64,
-    /// How many slots it owns.
+    /// The number of slots that the node owns.
     pub slots: u32,
     pub master: Option<Peer>,
     pub link: Link,
-    /// The connection leads to where its name leads, and not to its address.
+    /// The link was opened to the node's host name instead of its recorded address.
     pub is_by_name: bool,
-    /// When that was tried last.
+    /// When the host name was last tried.
     pub looked_up_at: Option<Millis>,
     pub created: Millis,
-    /// The oldest ping that it has not answered.
+    /// The send time of the oldest unanswered ping.
     pub ping_sent: Option<Millis>,
     pub pong_received: Option<Millis>,
-    /// The newest ping.
+    /// The send time of the latest ping.
     pub pinged: Option<Millis>,
-    /// When the newest ping was sent that it has answered.
+    /// The send time of the latest ping that the node has answered.
     pub acked_ping_sent: Option<Millis>,
-    /// Any message from it.
+    /// When any message was last received from the node.
     pub data_received: Option<Millis>,
     pub failed_at: Option<Millis>,
-    /// When this node last voted for a successor of it.
+    /// When this node last voted to replace the node.
     pub voted_at: Option<Millis>,
-    /// When this node last answered it: it may write for a timeout from then on.
+    /// When this node last sent the node a PONG. The node may accept writes for one node timeout after that.
     pub answered_at: Option<Millis>,
-    /// This node has voted for a successor who takes over because it is silent: when, and for whom.
+    /// The time and the candidate of this node's vote in an automatic failover of the node.
     pub failover_vote: Option<(Millis, Peer)>,
     pub offset: u64,
-    /// Since when it is a master with slots and without a replica that works.
+    /// Since when the node has been a master with slots but no working replica.
     pub orphaned_at: Option<Millis>,
-    /// Who says that it does not answer, and when he said so last.
+    /// Failure reports about the node: the reporter and the time of its latest report.
     pub reports: Vec<(Peer, Millis)>,
-    /// The last slots that it claimed, and the state of the table of slots when all was said about that.
+    /// The fingerprint of the node's last fully processed claim, and the slot table version at that time. The same
+    /// claim is skipped until the table changes.
     pub processed_claim: Option<(u64, u64)>,
-    /// In a handshake: others have told the name that it must have.
+    /// During a handshake: the node's id came from gossip, and the reply must match it.
     pub has_expected_id: bool,
-    /// What it has said last of those who decide. `None`: it is not Redstart.
+    /// The lease header of the node's last message. `None` if the node is not Redstart.
     pub lease_header: Option<LeaseHeader>,
-    /// With a list of voters: what this node has let it do, and the newest question to it that it has let this node write
-    /// for.
+    /// With a voter configuration: the last lease that this node granted to the node. `grant_received` is the send time
+    /// of the latest lease request that the node has granted to this node.
     pub grant_given: Option<Grant>,
     pub grant_received: Option<Millis>,
-    /// Its last reply refused this node a lease because it has voted in a newer epoch.
+    /// The node's last reply refused this node a lease, because the node has voted in a newer epoch.
     pub needs_new_epoch: bool,
-    /// The token in its last ping. A node that pings this node knows it.
+    /// The incarnation in the node's last ping. Receiving a ping proves that the node knows this node.
     pub ping_incarnation: Option<u32>,
-    /// It has answered a MEET but has not connected back. Until this time pings to it are sent as MEET.
+    /// The node has answered a MEET but has not connected back. Until this time, pings to it are sent as MEET.
     pub meet_until: Option<Millis>,
-    /// When this node saw it change from replica to master.
+    /// When this node saw the node change from replica to master.
     pub promoted_at: Option<Millis>,
     pub is_valkey: bool,
-    /// nodes.conf had it as `noaddr`.
+    /// The node was flagged `noaddr` in nodes.conf.
     pub had_no_address: bool,
-    /// How long its last reply took, in ms.
+    /// The round-trip time of the last ping, in ms.
     pub round_trip: i64,
-    /// A different address from which it has connected, and when. It is adopted unless the recorded one still answers.
+    /// A different address from which the node has connected, and when. It is adopted unless the recorded address still
+    /// responds.
     pub pending_address: Option<(Address, Millis)>,
 }
 
@@ -264,7 +270,7 @@ impl Node {
         self.flags.has(Flags::MASTER)
     }
 
-    /// A master that takes part in decisions.
+    /// Returns true for a master with at least one slot. These nodes vote under the masters' rule.
     pub fn owns_slots(&self) -> bool {
         self.is_master() && self.slots > 0
     }
@@ -277,24 +283,25 @@ impl Node {
         self.flags.has(Flags::FAIL.or(Flags::PFAIL))
     }
 
-    /// It does not answer where it was, and has a name that may lead to where it is.
+    /// Returns true if the node is unreachable at its recorded address but has a host name to try.
     pub fn is_unreachable_with_hostname(&self) -> bool {
         (self.is_failing() || self.flags.has(Flags::NO_ADDRESS)) && !self.hostname.is_empty()
     }
 
-    /// The name is tried in turn with the address.
+    /// Returns true if the next connection attempt should use the host name. Attempts alternate between the host name
+    /// and the address.
     pub fn is_lookup_due(&self, now: Millis, node_timeout: i64) -> bool {
         self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
-    /// Returns true if another node has taken this node's address. Redis keeps serving the other slots then, so such a
-    /// master is replaced if possible but never stops the cluster. An address that is wrong from the start does not count:
-    /// all nodes may have restarted with new ones.
+    /// Returns true if another node has taken this node's address. Redis keeps serving the other slots in that case, so
+    /// such a master is replaced if possible but never takes the cluster down. An address that was wrong from the start
+    /// does not count, because all nodes may have restarted with new addresses.
     pub fn is_displaced(&self) -> bool {
         self.flags.has(Flags::NO_ADDRESS) && (self.acked_ping_sent.is_some() || self.had_no_address)
     }
 
-    /// It knows what 7.2 has added to pings.
+    /// Returns true if the node supports the ping extensions added in Redis 7.2.
     pub fn supports_7_2_extensions(&self) -> bool {
         self.supports_extensions() || self.shard.is_some()
     }
@@ -303,7 +310,7 @@ impl Node {
         self.flags.has(Flags::HANDSHAKE)
     }
 
-    /// It knows what only Redstart says.
+    /// Returns true for a Redstart node, which supports Redstart's extensions of the bus protocol.
     pub fn supports_extensions(&self) -> bool {
         self.lease_header.is_some()
     }
@@ -313,12 +320,12 @@ impl Node {
         self.supports_extensions() && !self.is_revision_2()
     }
 
-    /// Returns true for a Redstart node with [`Stamp::is_revision_2`].
+    /// Returns true for a Redstart node that sets `LeaseHeader::is_revision_2`.
     pub fn is_revision_2(&self) -> bool {
         self.lease_header.is_some_and(|header| header.is_revision_2)
     }
 
-    /// Its name, and how people call it.
+    /// Returns the node's id, followed by its human-readable name if it has one.
     pub fn display_name(&self) -> String {
         match self.human_name.is_empty() {
             true => self.id.to_string(),
@@ -327,13 +334,14 @@ impl Node {
     }
 }
 
-/// Most of what a node does goes through all of them, or looks one up: so they lie side by side, in the order of `peers`.
+/// The node table. Most operations scan all nodes or look up one, so the nodes are stored contiguously, in the order of
+/// `peers`.
 pub struct Nodes {
     peers: Vec<Peer>,
     nodes: Vec<Node>,
     by_id: BTreeMap<NodeId, Peer>,
     next: u32,
-    /// Nodes that were forgotten, and until when nobody may bring them back.
+    /// The blacklist: forgotten nodes, and the time until which gossip cannot add them again.
     forgotten: BTreeMap<NodeId, Millis>,
 }
 
@@ -355,7 +363,7 @@ impl Nodes {
     }
 
     fn index_of(&self, peer: Peer) -> Option<usize> {
-        // As long as few were removed it is near.
+        // Fast path: unless many nodes were removed, the index is at or just below the handle's value.
         let end = self.peers.len().min(peer.0 as usize + 1);
         let near = end.saturating_sub(8);
         match self.peers[near..end].iter().rposition(|other| *other == peer) {
@@ -380,8 +388,8 @@ impl Nodes {
         Some(node)
     }
 
-    /// A node follows another master, or none. Who had replicas and has lost them gets one of others, but not who had them
-    /// taken away.
+    /// Sets or clears a node's master. A master whose replicas fail stays a target for replica migration, but a master
+    /// whose last replica is reassigned does not.
     pub fn set_master(&mut self, peer: Peer, master: Option<Peer>) {
         let before = std::mem::replace(&mut self[peer].master, master);
         if let Some(master) = master {
@@ -401,7 +409,7 @@ impl Nodes {
         }
     }
 
-    /// A node has told its name.
+    /// Changes a node's id, for example when its handshake completes.
     pub fn rename(&mut self, peer: Peer, id: NodeId) {
         let Some(node) = self.get_mut(peer) else { return };
         let before = std::mem::replace(&mut node.id, id);
@@ -409,7 +417,7 @@ impl Nodes {
         self.by_id.insert(id, peer);
     }
 
-    /// Two that shake hands may turn out to be one.
+    /// Removes the id from the index only if it still maps to `peer`, because two handshakes may reach the same node.
     fn unindex(&mut self, id: NodeId, peer: Peer) {
         if self.by_id.get(&id) == Some(&peer) {
             self.by_id.remove(&id);
@@ -452,17 +460,17 @@ impl Nodes {
         self.peers.iter().copied().zip(&mut self.nodes)
     }
 
-    /// Those that follow `master`.
+    /// Returns the replicas of `master`.
     pub fn replicas_of(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
         self.iter().filter(move |(_, node)| node.master == Some(master))
     }
 
-    /// The masters that decide, those that do not answer included.
+    /// Returns the masters with slots, including failing ones.
     pub fn slot_owners(&self) -> impl Iterator<Item = (Peer, &Node)> {
         self.iter().filter(|(_, node)| node.owns_slots())
     }
 
-    /// How many of them a decision takes.
+    /// Returns the size of a majority of the masters with slots.
     pub fn quorum(&self) -> usize {
         self.slot_owners().count() / 2 + 1
     }
@@ -471,7 +479,7 @@ impl Nodes {
         self.forgotten.insert(id, until);
     }
 
-    /// Whether this name may not come back yet.
+    /// Returns true if this id is still blacklisted.
     pub fn is_forgotten(&mut self, id: NodeId, now: Millis) -> bool {
         self.forgotten.retain(|_, until| now.since(*until) < SAME_FORGET_MS);
         self.forgotten.get(&id).is_some_and(|until| *until > now)
@@ -482,12 +490,13 @@ impl Nodes {
         self.forgotten.contains_key(&id)
     }
 
-    /// Whether this node has heard of that FORGET before. If it knows the other all the same, that was met again since.
+    /// Returns true if this node has already applied that CLUSTER FORGET. If the forgotten node is in the table anyway,
+    /// it has been met again since.
     pub fn has_applied_forget(&self, id: NodeId, until: Millis) -> bool {
         self.forgotten.get(&id).is_some_and(|known| until.since(*known) < SAME_FORGET_MS)
     }
 
-    /// Who is to stay away, and for how many seconds more.
+    /// Returns the blacklisted ids, each with its remaining time in seconds.
     pub fn forgotten(&self, now: Millis) -> Vec<(NodeId, u64)> {
         let left = |until: &Millis| u64::try_from(until.since(now) / 1000).ok().filter(|seconds| *seconds > 0);
         let gone = self.forgotten.iter().filter(|(id, _)| self.find(**id).is_none());

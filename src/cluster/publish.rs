@@ -1,13 +1,14 @@
-//! Messages for subscribers, who may listen at any node.
+//! Propagation of Pub/Sub messages to other nodes.
 //!
-//! *Duty:* say who is told: everybody, or the shard alone. *Does not know:* who listens. *Counterpart in C Redis:*
-//! `clusterPropagatePublish`.
+//! PUBLISH goes to all nodes, and SPUBLISH only to the nodes of this shard.
+//!
+//! Counterpart in C Redis: `clusterPropagatePublish`.
 
 use super::core::{Cluster, Facts, To};
 use super::wire::Body;
 
 impl Cluster {
-    /// PUBLISH, and SPUBLISH with `is_sharded`, for the subscribers of other nodes.
+    /// Forwards a PUBLISH, or an SPUBLISH if `is_sharded`, to the other nodes.
     pub fn publish(&mut self, facts: &Facts, is_sharded: bool, channel: &[u8], message: &[u8]) {
         let shard = self.shard_master();
         let mut peers = self.linked_peers(|_| true);

@@ -1,14 +1,14 @@
 //! Which nodes respond, whether they form a quorum, and whether a failover would succeed now.
 //!
-//! The failure detector in `failure` waits a full node timeout, because its verdict starts an election. The tests here
-//! react sooner: they serve decisions that are safe even if a slow node is taken for a dead one.
+//! The failure detector in `failure` waits a full node timeout, because its verdict starts an election. The checks here
+//! react sooner. They are used for decisions that are safe even if a slow node is mistaken for a dead one.
 
 use super::core::{Cluster, Facts};
 use super::nodes::{Flags, MYSELF, Node, Peer};
 
-/// A node does not respond if a ping has been unanswered for this long, or for the node timeout if that is shorter.
+/// A node is unresponsive if a ping has been unanswered for this long, or for the node timeout if that is shorter.
 const PING_LIMIT_MS: i64 = 2_000;
-/// The same while there is no connection to the node.
+/// Replaces `PING_LIMIT_MS` while there is no connection to the node.
 const RECONNECT_LIMIT_MS: i64 = 200;
 
 /// Why a master would not be replaced if it failed now.
@@ -24,11 +24,11 @@ pub enum FailoverBlocker {
 }
 
 impl Cluster {
-    /// Returns true if the node has answered since this node started and no ping to it is overdue.
+    /// Returns true if the node has replied since this node started and no ping to it is late.
     pub fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
         let limit = if Cluster::is_linked(node) { self.ping_limit() } else { RECONNECT_LIMIT_MS };
-        // After a stall of this node the answer may be waiting to be read.
+        // After this node has stalled, the reply may be waiting unread.
         let awake_since = self.awake_since(facts.now);
         let is_on_time = node.ping_sent.is_none_or(|at| facts.now.since(at.max(awake_since)) <= limit);
         peer == MYSELF || node.acked_ping_sent.is_some() && is_on_time && !node.flags.has(Flags::PFAIL)
@@ -54,7 +54,8 @@ impl Cluster {
         self.is_majority(may_vote) || self.masters_override_voters() && self.is_master_majority(may_answer)
     }
 
-    /// Returns true if a manual failover needs voters of revision 1, which refuse it after a change of the voter set.
+    /// Returns true if a manual failover needs voters of protocol revision 1, which refuse it just after a change of
+    /// the voter configuration.
     pub(super) fn older_voters_must_wait(&self, facts: &Facts) -> bool {
         let votes_now = |peer: Peer| !self.nodes[peer].is_revision_1();
         self.has_voter_config() && self.config_changed_recently(facts) && !self.is_majority(votes_now)

@@ -1,7 +1,8 @@
-//! Replica migration: a master that has lost its last replica gets one of a master that has several.
+//! Replica migration: a master with no working replica receives one from a master that has several.
 //!
-//! *Duty:* find the master in need and the replica that goes, so that exactly one does. *Does not know:* elections.
-//! *Counterpart in C Redis:* `clusterHandleSlaveMigration`.
+//! Every replica runs the same selection, so that exactly one of them moves.
+//!
+//! Counterpart in C Redis: `clusterHandleSlaveMigration`.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +10,12 @@ use super::core::{Cluster, Facts, Level};
 use super::nodes::{Flags, Node, Peer};
 use crate::base::millis::Millis;
 
-/// A replica may come back, and a failover needs its time.
+/// How long a master must be orphaned before a replica migrates to it. Its replica may recover, or a failover may be in
+/// progress.
 const MIGRATION_DELAY_MS: i64 = 5_000;
 
 impl Cluster {
-    /// Replicas of a master that answer.
+    /// Returns the replicas of a master that have not failed.
     fn working_replicas(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
         self.nodes.replicas_of(master).filter(|(_, node)| !node.has_failed())
     }
@@ -41,7 +43,7 @@ impl Cluster {
         if !has_spare_replica || !self.settings.allow_migration || !self.state.is_ok {
             return;
         }
-        // Of all that could go it is the one with the smallest name.
+        // Of all replicas that could migrate, the one with the smallest id does.
         let donors = masters.iter().filter(|(_, replicas)| *replicas == most);
         let first = donors.flat_map(|(peer, _)| self.working_replicas(*peer)).map(|(_, node)| node.id).min();
         let waits = |at: Option<Millis>| at.is_some_and(|at| facts.now.since(at) > MIGRATION_DELAY_MS);

@@ -1,7 +1,10 @@
-//! Slots: the 16,384 parts into which a cluster cuts its keys, and sets of them.
+//! Hash slots and sets of slots.
 //!
-//! *Duty:* the slot of a key, sets as the bus and nodes.conf have them. *Does not know:* who owns a slot.
-//! *Invariant:* a [`Slot`] is below [`SLOTS`]. *Counterpart in C Redis:* `keyHashSlot`, `bitmapTestBit`.
+//! Maps keys to the 16,384 slots, and provides slot sets in the formats of the bus and of nodes.conf.
+//!
+//! Invariant: a `Slot` is less than `SLOTS`.
+//!
+//! Counterpart in C Redis: `keyHashSlot`, `bitmapTestBit`.
 
 use std::fmt;
 
@@ -17,7 +20,8 @@ impl Slot {
         (number < SLOTS as u64).then_some(Slot(number as u16))
     }
 
-    /// The slot of a key: of what stands between its first `{` and the next `}`, if that is something.
+    /// Returns the slot of a key. If there is a non-empty hash tag between the first `{` and the next `}`, only the tag
+    /// is hashed.
     #[inline]
     pub fn of(key: &[u8]) -> Slot {
         let tag = key.iter().position(|b| *b == b'{').and_then(|open| {
@@ -36,7 +40,8 @@ impl Slot {
         (0..SLOTS as u16).map(Slot)
     }
 
-    /// Both included. Without counting up to the first one, which many ranges would pay for in a build for tests.
+    /// Returns the slots from `first` to `last` inclusive. Does not skip through `all()`, which would be slow in
+    /// unoptimized builds.
     pub fn range(first: Slot, last: Slot) -> impl Iterator<Item = Slot> {
         (first.0..=last.0).map(Slot)
     }
@@ -54,10 +59,11 @@ impl fmt::Debug for Slot {
     }
 }
 
-/// Bytes that are taken into the sum at once: one by one, each has to wait for the one before.
+/// The number of bytes that the CRC processes per step (slicing-by-8). Byte-wise processing would make each lookup wait
+/// for the previous one.
 const BLOCK: usize = 8;
 
-/// What a byte adds to the sum, by how many bytes follow it in its block.
+/// A byte's contribution to the CRC, indexed by the number of bytes that follow it in its block.
 static CRC_TABLES: [[u16; 256]; BLOCK] = {
     let mut tables = [[0; 256]; BLOCK];
     let mut byte = 0;
@@ -90,7 +96,7 @@ fn crc(bytes: &[u8]) -> u16 {
     })
 }
 
-/// A set of slots, a bit each, in the order of the bus: slot 0 is the lowest bit of the first byte.
+/// A bitmap of slots in the bus format: slot 0 is the lowest bit of the first byte.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet(Box<[u8; SlotSet::BYTES]>);
 
@@ -125,7 +131,7 @@ impl SlotSet {
         self.words().all(|word| word == 0)
     }
 
-    /// Whether some slot is in both.
+    /// Returns true if the two sets have a slot in common.
     pub fn intersects(&self, other: &SlotSet) -> bool {
         self.0.iter().zip(other.0.iter()).any(|(a, b)| a & b != 0)
     }
@@ -134,7 +140,7 @@ impl SlotSet {
         self.0.iter_mut().zip(other.0.iter()).for_each(|(a, b)| *a &= !b);
     }
 
-    /// Slots and ranges, as they are shown.
+    /// Parses slots and ranges in the format of CLUSTER NODES.
     pub fn parse(words: &[&[u8]]) -> Option<SlotSet> {
         let slot = |text: &[u8]| num::parse_u64(text).and_then(Slot::new);
         let mut set = SlotSet::default();
@@ -147,7 +153,7 @@ impl SlotSet {
         Some(set)
     }
 
-    /// Both included.
+    /// Inserts the slots from `first` to `last` inclusive.
     pub fn insert_range(&mut self, first: Slot, last: Slot) {
         let (from, to) = (first.index().div_ceil(8), (last.index() + 1) / 8);
         if from >= to {
@@ -165,9 +171,9 @@ impl SlotSet {
         set_bit_positions(self.words()).map(Slot)
     }
 
-    /// The slots in ranges: first and last of each.
+    /// Returns the slots as inclusive ranges.
     pub fn ranges(&self) -> Vec<(Slot, Slot)> {
-        // A 1 where a range begins, and behind where it ends.
+        // Set a bit at the start of each range and just past its end.
         let changes = self
             .words()
             .chain([0])
@@ -176,19 +182,19 @@ impl SlotSet {
         positions.as_chunks().0.iter().map(|[first, end]| (Slot(*first), Slot(end - 1))).collect()
     }
 
-    /// All slots in pieces, of which each but the first begins at a slot of this set: first and last of each.
+    /// Splits the whole slot space into inclusive ranges, starting a new range at each slot in this set.
     pub fn split_ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
         let ends = set_bit_positions(self.words()).filter(|position| *position > 0).chain([SLOTS as u16]);
         ends.scan(0, |first, end| Some((Slot(std::mem::replace(first, end)), Slot(end - 1))))
     }
 
-    /// A number that differs, as good as always, where the sets do.
+    /// Returns a 64-bit hash of the set. Collisions are very unlikely.
     pub fn fingerprint(&self) -> u64 {
         self.words().fold(0, |hash: u64, word| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 }
 
-/// The numbers of the bits that are set.
+/// Returns the positions of the set bits.
 fn set_bit_positions(words: impl Iterator<Item = u64>) -> impl Iterator<Item = u16> {
     words.enumerate().filter(|(_, word)| *word != 0).flat_map(|(number, word)| {
         let rests = std::iter::successors(Some(word), |rest| Some(rest & (rest - 1)).filter(|rest| *rest != 0));
@@ -210,7 +216,7 @@ impl FromIterator<Slot> for SlotSet {
     }
 }
 
-/// Ranges, as `CLUSTER NODES` has them.
+/// Formats the set as ranges, as in `CLUSTER NODES`.
 impl fmt::Display for SlotSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (first, last)) in self.ranges().into_iter().enumerate() {
@@ -233,7 +239,7 @@ mod tests {
 
     #[test]
     fn key_slots_match_redis() {
-        // CLUSTER KEYSLOT of 7.0.15.
+        // The expected values come from CLUSTER KEYSLOT on Redis 7.0.15.
         let keys =
             [("foo", 12_182), ("", 0), ("123456789", 12_739), ("{}foo", 9_500), ("foo{", 7_673), ("{{bar}}x", 4_015)];
         for (key, slot) in keys {

@@ -1,10 +1,14 @@
-//! Voters: a list of nodes who decide, so that a cluster of one or two masters can replace one that is lost.
+//! The voter configuration: an explicit set of voting nodes that lets a cluster of one or two masters fail over.
 //!
-//! *Duty:* the state ([`Voters`]) and which rule is in force: the quorum of a voter set, or without one that of the masters
-//! with slots. `lease` decides which master may write, `vote` which replica takes over, `wanted` which set fits, `change` how
-//! it comes into force, `fallback` what happens without a quorum, and `file` what is on disk.
-//! *Does not know:* slots beyond sets of them. *Invariants:* a voter persists each decision before it replies; a change of
-//! the set needs a majority of the old and of the new one, except in `fallback`. *Counterpart in C Redis:* none.
+//! This module holds the state (`Voters`) and selects the quorum: a majority of the voter configuration or, without
+//! one, a majority of the masters with slots (the masters' rule). `lease` decides which master may write, `vote` elects
+//! replicas, `selection` chooses the voters, `change` commits a new configuration, `fallback` handles the loss of the
+//! quorum, and `file` defines the persistent state.
+//!
+//! Invariants: a voter persists each decision before it replies. A change of the configuration needs majorities of both
+//! the old and the new voters (joint consensus), except in `fallback`.
+//!
+//! Counterpart in C Redis: none.
 
 mod change;
 mod config;
@@ -30,7 +34,7 @@ pub use selection::NoConfigReason;
 
 #[derive(Debug, Default)]
 pub struct Voters {
-    /// Made with the file.
+    /// A random number that is generated when the voter state file is created.
     pub incarnation: u32,
     pub config: VoterConfig,
     voted: Vec<SlotVote>,
@@ -38,34 +42,34 @@ pub struct Voters {
     is_unconfirmed_takeover: bool,
     takeover_at: Option<Millis>,
     stored_at: Option<Millis>,
-    /// What this node was granted until then counts no more.
+    /// Grants for lease requests sent up to this time are void.
     released_at: Option<Millis>,
-    /// The newest list that others have.
+    /// The highest configuration version seen in other nodes' messages.
     newest_seen: ConfigVersion,
     candidate: vote::Candidate,
     change: Option<change::Change>,
-    /// To change the list, since it was last changed.
+    /// The number of attempts to change the configuration since the last committed change.
     attempts: u32,
-    /// Since when the list does not fit.
+    /// Since when the configuration has not matched the topology.
     outdated_since: Option<Millis>,
-    /// For tests.
+    /// The safety rule that a test has disabled.
     disabled_rule: Option<Rule>,
 }
 
-/// A vote about slots.
+/// A vote that was cast for a set of slots.
 #[derive(Clone, Debug)]
 struct SlotVote {
     epoch: u64,
     slots: SlotSet,
-    /// Since the last start.
+    /// The time and the candidate of the vote, if this node has cast it since its last start.
     last: Option<(Millis, NodeId)>,
 }
 
-/// What this node has allowed a master.
+/// A lease that this node has granted to a master.
 #[derive(Clone, Debug)]
 pub struct Grant {
     at: Millis,
-    /// The master's own time of the question.
+    /// The send time of the lease request, on the master's clock.
     request_time: u64,
     slots: SlotSet,
 }
@@ -77,7 +81,7 @@ impl Voters {
 }
 
 impl Cluster {
-    /// Whether a list decides.
+    /// Returns true if a voter configuration is in force.
     pub fn has_voter_config(&self) -> bool {
         self.voters.config.is_active()
     }
@@ -86,7 +90,7 @@ impl Cluster {
         &self.voters.config
     }
 
-    /// Whether this node takes part in decisions.
+    /// Returns true if `peer` is a voter: a member of the voter configuration or, without one, a master with slots.
     pub fn is_voting_member(&self, peer: Peer) -> bool {
         if !self.has_voter_config() {
             return self.nodes[peer].owns_slots();
@@ -94,13 +98,14 @@ impl Cluster {
         self.voters.config.has(self.nodes[peer].id)
     }
 
-    /// The same, and it has not lost what it must remember for that.
+    /// Like `is_voting_member`, but also requires the node's incarnation to match, which shows that it has not lost its
+    /// voter state.
     pub fn is_valid_voter(&self, peer: Peer) -> bool {
         self.is_voting_member(peer)
             && (!self.has_voter_config() || self.voters.config.all().any(|voter| self.peer_of(voter) == Some(peer)))
     }
 
-    /// Whether those nodes are a majority of those who decide.
+    /// Returns true if the nodes that satisfy `holds` form a quorum.
     pub(super) fn is_majority(&self, holds: impl Fn(Peer) -> bool) -> bool {
         if !self.has_voter_config() {
             return self.is_master_majority(holds);
@@ -108,20 +113,22 @@ impl Cluster {
         self.voters.config.has_quorum(|voter| self.nodes.find(voter.node).is_some_and(&holds))
     }
 
-    /// So long after an answer its receiver has stopped writing, even if the clocks of both run one in a hundred wrong.
+    /// Returns the time after which a granted lease has certainly expired, even if both nodes' clocks drift by 1%.
     fn grant_expiry_ms(&self) -> i64 {
         let reserve =
             if self.rule_disabled(Rule::VoteWaitsLongerThanLease) { 0 } else { self.settings.node_timeout / 32 + 1 };
         self.settings.node_timeout + reserve
     }
 
-    /// Others have a list and this node has none: until it is here this node neither renews its lease nor votes. With an
-    /// older list it is of use to those who have an older one too.
+    /// Returns true if other nodes have a voter configuration and this node has none. Until it arrives, this node
+    /// neither renews its lease nor votes. A node with an outdated configuration still serves peers that have the same
+    /// one.
     pub fn is_awaiting_voter_config(&self) -> bool {
         !self.has_voter_config() && self.voters.newest_seen > self.voters.config.version
     }
 
-    /// The epoch of the list, for a node that finds this in nodes.conf and has lost the list itself.
+    /// Returns the epoch of the voter configuration. It is stored in nodes.conf, so that a node notices when it has
+    /// lost the configuration itself.
     pub(super) fn voter_config_epoch(&self) -> Option<u64> {
         let config = &self.voters.config;
         if config.is_active() {
@@ -131,12 +138,13 @@ impl Cluster {
         }
     }
 
-    /// There is a list of at least this epoch. Until it is here this node neither writes nor votes.
+    /// Records that a voter configuration of at least this epoch exists. Until it arrives, this node neither accepts
+    /// writes nor votes.
     pub(super) fn expect_voter_config(&mut self, epoch: u64) {
         self.voters.newest_seen = ConfigVersion { epoch, is_committed: false };
     }
 
-    /// What each message of this node says of it.
+    /// Builds the lease header that this node attaches to every message.
     pub(super) fn build_lease_header(&self, facts: &Facts) -> LeaseHeader {
         LeaseHeader {
             config_version: self.voters.config.version,
@@ -153,7 +161,7 @@ impl Cluster {
         }
     }
 
-    /// What each message says of its sender.
+    /// Processes the lease header of a message, and sends this node's configuration to a sender that has an older one.
     pub(super) fn on_lease_header(&mut self, facts: &Facts, sender: Peer, message: &Message) {
         let Some(header) = message.lease_header else { return };
         if matches!(message.body, Body::Ping(_) | Body::Meet(_)) {
@@ -189,7 +197,7 @@ impl Cluster {
         }
     }
 
-    /// The newest epoch in which this node has voted about one of these slots.
+    /// Returns the highest epoch in which this node has voted on any of these slots.
     fn last_vote_epoch_for(&self, slots: &SlotSet) -> u64 {
         let voted = self.voters.voted.iter().filter(|voted| voted.slots.intersects(slots));
         voted.map(|voted| voted.epoch).max().unwrap_or(0)
@@ -206,7 +214,7 @@ impl Cluster {
         self.voters.voted.push(SlotVote { epoch, slots: slots.clone(), last });
     }
 
-    /// Time has passed.
+    /// Runs the periodic voter tasks: fallback, elections and configuration changes.
     pub(super) fn tick_voters(&mut self, facts: &Facts) {
         self.check_fallback(facts);
         if self.has_voter_config() {
@@ -215,12 +223,13 @@ impl Cluster {
         self.tick_voter_config(facts);
     }
 
-    /// Returns false for a master without a lease. It may have been replaced, and a new epoch would take its slots back.
+    /// Returns false for a master without a lease. That master may have been replaced, and a new epoch would take its
+    /// slots back.
     pub(super) fn may_take_epoch(&self, facts: &Facts) -> bool {
         !self.has_voter_config() || !self.nodes.me().owns_slots() || self.may_write(facts.now)
     }
 
-    /// Of this node, with its token.
+    /// Returns this node's `VoterId` if it is a member of the configuration with its current incarnation.
     fn own_voter_id(&self) -> Option<VoterId> {
         let own = VoterId { node: self.nodes.me().id, incarnation: self.voters.incarnation };
         let is_own =

@@ -1,9 +1,12 @@
-//! The messages of the cluster bus, version 1: bytes to messages and back.
+//! Encoding and decoding of cluster bus messages, protocol version 1.
 //!
-//! *Duty:* framing ([`length`]), [`Message::parse`], [`Message::to_bytes`]. *Does not know:* what a message does.
-//! *Invariants:* every length and count is checked before it is used; a message that does not add up to its own length is
-//! refused whole. What is not known (extensions, flags) is passed over. Numbers are big-endian, texts are filled up with
-//! zeros. *Counterpart in C Redis:* `clusterMsg`, `clusterBuildMessageHdr`, `clusterIsValidPacket`.
+//! `length` does the framing; `Message::parse` and `Message::to_bytes` convert whole messages. Numbers are big-endian,
+//! and strings are padded with zeros.
+//!
+//! Invariants: every length and count is checked before it is used. A message whose parts do not add up to its declared
+//! length is rejected. Unknown extensions and flags are ignored.
+//!
+//! Counterpart in C Redis: `clusterMsg`, `clusterBuildMessageHdr`, `clusterIsValidPacket`.
 //!
 //! ```text
 //!    0 "RCmb"   4 length u32   8 version u16   10 port u16   12 type u16   14 count u16
@@ -11,7 +14,7 @@
 //!   40 sender [40]            80 slots [2048]             2128 master [40]
 //! 2168 address [46]         2214 extensions u16           2216 reserved [30]
 //! 2246 secondary port u16   2248 bus port u16             2250 node's flags u16
-//! 2252 state u8             2253 flags [3]                2256 what belongs to the type
+//! 2252 state u8             2253 flags [3]                2256 type-specific body
 //! ```
 
 use core::net::{Ipv4Addr, Ipv6Addr};
@@ -29,19 +32,21 @@ pub mod voters;
 
 pub use voters::ReconfigMsg;
 
-/// Length of a message without anything behind its header, and the least of all.
+/// The length of the header, which is also the minimum length of a message.
 pub const HEADER: usize = 2256;
-/// Bytes that [`length`] needs.
+/// The number of bytes that `length` needs.
 pub const PREFIX: usize = 8;
 const VERSION: u16 = 1;
 const SIGNATURE: &[u8; 4] = b"RCmb";
 const GOSSIP: usize = 104;
 const EXTENSION: usize = 8;
-/// Of the flags of a message: extensions may follow the gossip. Nodes since 7.2 send theirs only to who has set it.
+/// Message flag: extensions may follow the gossip. Since Redis 7.2, nodes send extensions only to peers that set this
+/// flag.
 const HAS_EXTENSIONS: u8 = 4;
-/// Bytes of the header that others leave zero and do not read.
+/// The number of reserved header bytes, which Redis and Valkey set to zero and ignore.
 const RESERVED: usize = 30;
-/// The slots of a ping say who speaks; who decides stands here: two letters, marks, three numbers, their sum.
+/// Marks a `LeaseHeader` in the reserved bytes. It is followed by a flags byte, the configuration epoch, the request
+/// time, the incarnation and a CRC-16.
 const LEASE_MAGIC: &[u8; 2] = b"RS";
 const COMMITTED: u8 = 1;
 const GRANTED: u8 = 2;
@@ -51,60 +56,63 @@ const REVISION_2: u8 = 16;
 const ELIGIBLE: u8 = 32;
 const HAS_KEYS: u8 = 64;
 const NEEDS_NEW_EPOCH: u8 = 128;
-/// Valkey's extensions for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so they are never sent to it.
+/// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
+/// to Redis.
 const CLIENT_IPV4: u16 = 4;
 const CLIENT_IPV6: u16 = 5;
 const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
-/// The extension with slots on the move; others would log that they do not know it.
+/// Redstart's extension type for open slot migrations. It is not sent to Redis or Valkey, which would log it as
+/// unknown.
 const MIGRATIONS: u16 = 0x5253;
 const MIGRATION_BYTES: usize = 3 + RunId::LEN;
 const PAUSED: u8 = 1;
 const FORCED: u8 = 2;
 
-/// A message, with what each one says of its sender.
+/// A bus message: the header fields that describe the sender, and the body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Message {
     pub sender: NodeId,
     pub current_epoch: u64,
-    /// Of the master, if the sender is a replica.
+    /// The sender's config epoch, or its master's if the sender is a replica.
     pub config_epoch: u64,
     pub offset: u64,
-    /// Of the master, if the sender is a replica.
+    /// The sender's slots, or its master's if the sender is a replica.
     pub slots: SlotSet,
-    /// Whom the sender follows.
+    /// The sender's master, if the sender is a replica.
     pub master: Option<NodeId>,
-    /// The host is empty where the receiver shall take what it sees.
+    /// The sender's address. If the host is empty, the receiver uses the connection's remote address.
     pub address: Address,
     pub flags: Flags,
-    /// The sender holds the cluster for usable.
+    /// The cluster state is `ok` in the sender's view.
     pub is_ok: bool,
-    /// The sender has stopped writing for a manual failover.
+    /// The sender has paused writes for a manual failover.
     pub is_paused: bool,
-    /// A vote is asked for although the master lives.
+    /// In a vote request: vote even though the master has not failed.
     pub is_forced: bool,
-    /// The sender knows what only Redstart says.
+    /// Present if the sender is a Redstart node.
     pub lease_header: Option<LeaseHeader>,
     pub body: Body,
 }
 
-/// What nodes of Redstart say of those who decide.
+/// Redstart's header extension with the lease and voter fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseHeader {
-    /// The number of the sender's list of voters.
+    /// The version of the sender's voter configuration.
     pub config_version: ConfigVersion,
-    /// When the question was asked, by the clock of who asks; an answer returns it.
+    /// The send time of the request, on the requester's clock. A reply echoes it.
     pub request_time: u64,
-    /// Made with the sender's file: who has lost that has lost his seat.
+    /// The sender's incarnation, which changes when the sender loses its voter state file.
     pub incarnation: u32,
-    /// The sender lets whom he answers write for a while.
+    /// In a reply: the sender grants the receiver a lease.
     pub is_granted: bool,
-    /// The sender has stopped writing, and takes back what he was granted.
+    /// The sender has stopped accepting writes and releases its lease.
     pub is_released: bool,
-    /// The sender may write.
+    /// The sender holds a lease.
     pub is_leased: bool,
-    /// The sender sets the fields below, falls back to the masters' rule, takes over from a master that restarted empty, and
-    /// accepts a slot that its owner hands over. Nodes of revision 1 leave these bits zero and ignore them.
+    /// The sender runs protocol revision 2: it sets the fields below, falls back to the masters' rule, takes over from
+    /// a master that restarted empty, and accepts a slot that its owner hands over. Nodes of revision 1 (Redstart
+    /// 0.1.0) leave these bits zero and ignore them.
     pub is_revision_2: bool,
     /// The sender is a replica that would stand for election if its master failed.
     pub is_eligible: bool,
@@ -169,9 +177,9 @@ fn pack_flags(bits: &[(bool, u8)]) -> u8 {
 pub enum Body {
     Ping(PingPayload),
     Pong(PingPayload),
-    /// A ping that asks to become acquainted.
+    /// A ping that asks the receiver to add the sender to its cluster.
     Meet(PingPayload),
-    /// This node has failed: a majority says so.
+    /// A majority agrees that the named node has failed.
     Fail(NodeId),
     Publish {
         is_sharded: bool,
@@ -180,22 +188,24 @@ pub enum Body {
     },
     VoteRequest,
     Vote,
-    /// Who owns slots in truth, for a node that claims them. Sent to the named node itself, it hands these slots over.
+    /// Corrects a stale claim by naming the actual owner of the slots. If sent to the named node itself, it hands these
+    /// slots over.
     Update {
         node: NodeId,
         config_epoch: u64,
         slots: SlotSet,
     },
-    /// A replica asks its master to stop writing, so that it can take over without loss. Sent by a master that has
-    /// restarted empty, it asks the replica to take over.
+    /// From a replica: asks the master to pause writes, so that the replica can take over without data loss. From a
+    /// master that has restarted empty: asks the replica to take over.
     ManualFailover,
-    /// About those who decide, between nodes of Redstart. To others it is a message of a module that they do not have.
+    /// A voter reconfiguration message between Redstart nodes. Redis and Valkey see it as a message for an unknown
+    /// module.
     Voters(ReconfigMsg),
-    /// Of a module, which we do not have.
+    /// A module message, which Redstart ignores.
     Module,
 }
 
-/// What pings and pongs tell of others, and of the sender beyond the header.
+/// The body of PING, PONG and MEET: the gossip section and the extensions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PingPayload {
     pub gossip: Vec<Gossip>,
@@ -203,13 +213,13 @@ pub struct PingPayload {
     pub human_name: Option<Vec<u8>>,
     pub shard: Option<NodeId>,
     pub client_address: ClientAddress,
-    /// Nodes to forget, and for how many seconds.
+    /// Blacklisted nodes, each with its remaining time in seconds.
     pub forgotten: Vec<(NodeId, u64)>,
-    /// Between nodes of Redstart, from a master to its replicas: slots on the move. `None`: nothing is said of them.
+    /// The open slot migrations, sent by a Redstart master to its Redstart replicas. `None` if the extension is absent.
     pub migrations: Option<Vec<SlotMigration>>,
 }
 
-/// A slot that goes to a node, or comes from it.
+/// A slot that is being migrated to, or imported from, the node `other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotMigration {
     pub slot: Slot,
@@ -217,7 +227,7 @@ pub struct SlotMigration {
     pub other: NodeId,
 }
 
-/// What a node knows of another one. Times are Unix seconds.
+/// A gossip entry: the sender's view of another node. Times are Unix seconds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Gossip {
     pub node: NodeId,
@@ -227,31 +237,33 @@ pub struct Gossip {
     pub flags: Flags,
 }
 
-/// Why bytes are no message.
+/// An error in decoding a bus message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireError {
     NoSignature,
     UnknownVersion(u16),
     UnknownType(u16),
-    /// Its parts do not add up to its length.
+    /// The parts of the message do not add up to its declared length.
     Length,
-    /// A name that is not forty hexadecimal digits, or a text that is none.
+    /// A node id is not 40 hexadecimal digits, or a host or slot is invalid.
     Name,
 }
 
 impl fmt::Display for WireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WireError::NoSignature => f.write_str("it does not begin as a message of the cluster bus"),
-            WireError::UnknownVersion(version) => write!(f, "its protocol version is {version} and not {VERSION}"),
-            WireError::UnknownType(kind) => write!(f, "its type {kind} is unknown"),
-            WireError::Length => f.write_str("its parts do not add up to its length"),
-            WireError::Name => f.write_str("it has no valid name or address where one must be"),
+            WireError::NoSignature => f.write_str("missing cluster bus signature"),
+            WireError::UnknownVersion(version) => {
+                write!(f, "unsupported protocol version {version} (expected {VERSION})")
+            }
+            WireError::UnknownType(kind) => write!(f, "unknown message type {kind}"),
+            WireError::Length => f.write_str("the contents do not match the declared length"),
+            WireError::Name => f.write_str("invalid node id or address"),
         }
     }
 }
 
-/// How long the message is that begins with these bytes, of which [`PREFIX`] are needed; `None`: there are fewer.
+/// Returns the length of the message that starts with these bytes, or `None` if there are fewer than `PREFIX` bytes.
 pub fn length(bytes: &[u8]) -> Result<Option<usize>, WireError> {
     let Some((prefix, _)) = bytes.split_first_chunk::<PREFIX>() else { return Ok(None) };
     if !prefix.starts_with(SIGNATURE) {
@@ -278,7 +290,7 @@ impl Body {
         }
     }
 
-    /// As `CLUSTER INFO` names it in its counters.
+    /// Returns the message type, as counted in `CLUSTER INFO`.
     pub fn kind(&self) -> Kind {
         Kind(self.number())
     }
@@ -291,7 +303,7 @@ impl Body {
     }
 }
 
-/// The kind of a message: a number below [`Kind::COUNT`].
+/// A message type: a number below `Kind::COUNT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind(u16);
 
@@ -319,7 +331,7 @@ impl Kind {
     }
 }
 
-/// Takes fields off the front.
+/// A cursor that reads fields from the front of a byte slice.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -360,13 +372,13 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A text up to its first zero.
+/// Returns the bytes before the first zero.
 fn until_nul(bytes: &[u8]) -> &[u8] {
     bytes.split(|b| *b == 0).next().unwrap_or_default()
 }
 
 impl Message {
-    /// Reads one message, from its first byte to its last.
+    /// Parses `bytes`, which must hold exactly one message.
     pub fn parse(bytes: &[u8]) -> Result<Message, WireError> {
         if length(bytes)? != Some(bytes.len()) {
             return Err(WireError::Length);
@@ -380,7 +392,7 @@ impl Message {
         let (current_epoch, config_epoch, offset) = (fields.u64()?, fields.u64()?, fields.u64()?);
         let (sender, slots) = (fields.node()?, fields.slots()?);
         let master = until_nul(fields.array::<{ RunId::LEN }>()?);
-        // Most servers write zeros for nobody, some of them digits.
+        // For "no master", most servers send zero bytes and some send `0` digits.
         let master = if master.is_empty() { None } else { Some(RunId::parse(master).ok_or(WireError::Name)?) };
         let (host, extensions) = (fields.host()?, fields.u16()?);
         let lease_header = LeaseHeader::parse(fields.take(RESERVED)?);
@@ -507,7 +519,7 @@ impl PingPayload {
 
     fn put(&self, out: &mut Vec<u8>) {
         self.gossip.iter().for_each(|gossip| gossip.put(out));
-        // Names end with a zero.
+        // Names are NUL-terminated.
         for (kind, name) in [(0, &self.hostname), (1, &self.human_name)] {
             if let Some(name) = name {
                 put_extension(out, kind, &[name, b"\0"]);
@@ -610,7 +622,7 @@ fn put_padded(out: &mut Vec<u8>, text: &[u8], width: usize) {
     out.resize(out.len() + width - text.len(), 0);
 }
 
-/// An extension is as long as it says, in steps of eight bytes.
+/// Appends an extension, padded to a multiple of eight bytes. Its length field includes the padding.
 fn put_extension(out: &mut Vec<u8>, kind: u16, parts: &[&[u8]]) {
     let length = EXTENSION + parts.iter().map(|part| part.len()).sum::<usize>();
     let (end, padded) = (out.len() + length, length.next_multiple_of(8));

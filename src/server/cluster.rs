@@ -1,8 +1,11 @@
-//! A node of a cluster: the driver of the core in `cluster`.
+//! The driver of the cluster core, which connects the state machine in `cluster` to the server.
 //!
-//! *Duty:* the state ([`ClusterNode`]) and its beginning. `bus` carries messages and does what the core wants, `file`
-//! keeps nodes.conf. *Does not know:* who fails, who votes, who owns what: that is decided in `cluster`.
-//! *Invariant:* a server has it exactly with `cluster-enabled yes`. *Counterpart in C Redis:* `clusterInit`.
+//! This module holds the state (`ClusterNode`) and handles startup, ticks and write leases. `bus` carries messages and
+//! executes the core's actions, and `file` maintains nodes.conf.
+//!
+//! Invariant: a server has a `ClusterNode` if and only if `cluster-enabled` is set.
+//!
+//! Counterpart in C Redis: `clusterInit`.
 
 pub mod atomic_migration;
 mod bus;
@@ -42,37 +45,39 @@ use crate::sys::clock::monotonic_ns;
 
 pub struct ClusterNode {
     pub core: Cluster,
-    /// The connections that this node has opened, and those that were opened to it.
+    /// The outgoing bus links by peer, and (`incoming`) the incoming links by id.
     outgoing: BTreeMap<Peer, LinkId>,
     incoming: BTreeMap<u64, Incoming>,
     accepted: u64,
     listeners: Vec<(Listener, mio::Token)>,
-    /// Where they listen, whatever has become of `port` since.
+    /// The port that the listeners are bound to. It is unaffected by later changes of `port`.
     bus_port: u16,
     file: file::ConfigFile,
-    /// Messages by kind.
+    /// Message counts by type.
     pub sent: [u64; Kind::COUNT],
     pub received: [u64; Kind::COUNT],
-    /// Links that were closed because too much waited on them.
+    /// The number of links closed for exceeding `cluster-link-sendbuf-limit`.
     pub over_limit: u64,
     next_tick_us: u64,
-    /// nodes.conf could not be brought to disk, and the core is asked nothing until it is there.
+    /// A required write of nodes.conf has failed. The core receives no messages or ticks until a write succeeds.
     waits_for_disk: bool,
-    /// Something has changed that nodes.conf does not have yet; messages wait until it does.
+    /// nodes.conf has pending changes. Outgoing messages wait in `held_back` until it is written.
     is_config_dirty: bool,
     held_back: Vec<(To, Box<Message>)>,
-    /// Why the last write of nodes.conf failed.
+    /// The error of the last write of nodes.conf, if it failed.
     save_error: Option<String>,
-    /// Whose orders this turn has answered.
+    /// Clients whose admin commands were executed in this event loop iteration, and whose replies depend on the pending
+    /// write of nodes.conf.
     admin_clients: Vec<ClientRef>,
     dropping: Option<keys::Dropping>,
-    /// With `cluster-slot-stats-enabled`.
+    /// Per-slot statistics, if `cluster-slot-stats-enabled` is set.
     costs: Option<slot_stats::Costs>,
-    /// For tests: messages of this kind are lost.
+    /// For tests: incoming messages of this type are dropped.
     dropped_kind: Option<usize>,
     /// The dataset is loaded from an existing AOF, so it is complete even if it is empty.
     loads_aof: bool,
-    /// Whose replies tell of changes, and until when a majority had let this node make them.
+    /// Clients with unsent replies to writes. `writes_leased_until` is the end of the lease under which those writes
+    /// ran.
     writers: Vec<ClientRef>,
     writes_leased_until: Option<Millis>,
 }
@@ -81,13 +86,13 @@ pub struct ClusterNode {
 struct Incoming {
     link: LinkId,
     since: Millis,
-    /// Who speaks on it, since he has said so.
+    /// The id of the remote node, known from its first message.
     node: Option<NodeId>,
     remote: Host,
     local: Host,
 }
 
-/// A connection as CLUSTER LINKS tells it.
+/// A link as CLUSTER LINKS reports it.
 struct DescribedLink {
     direction: &'static str,
     node: NodeId,
@@ -95,12 +100,12 @@ struct DescribedLink {
     unsent: usize,
 }
 
-/// Between two looks of the core at the time.
+/// The interval between ticks of the core.
 const TICK_US: u64 = 100_000;
-/// While replies wait for a majority.
+/// The tick interval while replies wait for the lease to be renewed.
 const REVALIDATION_TICK_US: u64 = 10_000;
 
-/// What the core is told of the directives.
+/// Builds the core's settings from the server configuration.
 pub fn settings(config: &Config) -> Settings {
     let announced = |own: u16, usual: u16| if own == 0 { usual } else { own };
     let base = base_port(config);
@@ -140,12 +145,13 @@ pub fn settings(config: &Config) -> Settings {
     }
 }
 
-/// The port by which nodes know each other.
+/// Returns the client port that identifies this node to its peers: the TLS port if `tls-cluster` is set, otherwise the
+/// plain port.
 fn base_port(config: &Config) -> u16 {
     if config.tls_cluster { config.tls_port } else { config.port }
 }
 
-/// Where this node listens for others.
+/// Returns the port on which this node listens for other nodes.
 pub(super) fn bus_port(config: &Config) -> Result<u16, String> {
     let port = match config.cluster_port {
         0 => base_port(config).checked_add(crate::cluster::BUS_PORT_OFFSET),
@@ -159,7 +165,7 @@ pub(super) fn bus_port(config: &Config) -> Result<u16, String> {
 }
 
 impl Server {
-    /// What kind of server this is, as INFO and HELLO say it.
+    /// Returns the server mode, as reported by INFO and HELLO.
     pub fn mode(&self) -> &'static str {
         match () {
             () if self.sentinel.is_some() => "sentinel",
@@ -168,7 +174,7 @@ impl Server {
         }
     }
 
-    /// What would keep this node from joining its cluster, as far as looking tells.
+    /// Checks the bus port and nodes.conf for errors that would prevent startup, without changing anything.
     pub fn check_cluster_config(&self) -> Result<(), String> {
         if !self.config.cluster_enabled {
             return Ok(());
@@ -177,7 +183,7 @@ impl Server {
         file::ConfigFile::check(&self.data_dir(), &self.config)
     }
 
-    /// At a start: reads nodes.conf, or makes it, and listens for other nodes.
+    /// Loads or creates nodes.conf and starts listening on the bus port. Called at startup.
     pub fn join_cluster(&mut self) -> Result<(), String> {
         if !self.config.cluster_enabled {
             return Ok(());
@@ -188,7 +194,9 @@ impl Server {
         let mut listeners = Vec::new();
         for mut listener in startup::open_tcp(&Config { port: bus_port, tls_port: 0, ..self.config.clone() })? {
             let token = bus::register_listener(&mut self.net, &mut listener, listeners.len());
-            let token = token.map_err(|error| format!("Can't watch the cluster bus: {}", reason(&error)))?;
+            let token = token.map_err(|error| {
+                format!("Can't register the cluster bus listener with the event loop: {}", reason(&error))
+            })?;
             listeners.push((listener, token));
         }
         self.cluster = Some(Box::new(ClusterNode {
@@ -220,7 +228,7 @@ impl Server {
         self.exec.set_flag(SlowPathFlags::CLUSTER, true);
         self.ks.settings.cluster = true;
         self.run_cluster_actions();
-        // Whom it follows, nodes.conf knows.
+        // In cluster mode the master's address comes from nodes.conf.
         if let Some(node) = &self.cluster
             && let Some(master) = node.core.nodes().me().master.map(|master| node.core.nodes()[master].address)
             && !master.host.is_empty()
@@ -230,7 +238,7 @@ impl Server {
         Ok(())
     }
 
-    /// The data set is loaded, or there is none.
+    /// Notifies the core that the initial load has finished. Also called if there was nothing to load.
     pub fn cluster_loaded(&mut self) -> Result<(), String> {
         let mut facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
@@ -245,7 +253,7 @@ impl Server {
         Ok(())
     }
 
-    /// Before anybody hears of the first key, nodes.conf says that there are some.
+    /// Records in nodes.conf that this node has keys, before the first write is acknowledged or replicated.
     #[inline]
     pub(super) fn record_first_cluster_key(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| !node.core.had_keys()) && !self.ks.dbs[0].is_empty() {
@@ -253,7 +261,8 @@ impl Server {
         }
     }
 
-    /// What was just written or copied may decide who can take over, even if the master is gone before the next tick.
+    /// Reports the state of the dataset to the core at once. A recent write or sync may decide which replica can take
+    /// over, and the master may fail before the next tick.
     pub(super) fn update_cluster_data_state(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
@@ -262,12 +271,12 @@ impl Server {
         }
     }
 
-    /// Why nobody may copy the data set of this node.
+    /// Returns true if replicas must not sync from this node, because it has restarted without its data.
     pub fn cluster_refuses_sync(&self) -> bool {
         self.cluster.as_ref().is_some_and(|node| node.core.has_restarted_empty())
     }
 
-    /// Part of a clean shutdown.
+    /// Notifies the core of a clean shutdown, and writes nodes.conf if needed.
     pub(super) fn shut_down_cluster(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
@@ -277,7 +286,7 @@ impl Server {
         }
     }
 
-    /// Milliseconds that nobody sets back.
+    /// Returns the monotonic time in milliseconds.
     pub(super) fn mono_ms(&self) -> Millis {
         Millis((self.clock.mono_us() / 1000) as i64)
     }
@@ -295,7 +304,7 @@ impl Server {
         }
     }
 
-    /// What the directives say of this node is told at once, and not with the next look at the time.
+    /// Ticks the core at once, so that changed announce directives reach the peers without waiting for the next tick.
     pub(super) fn announce_to_cluster(&mut self) {
         if let Some(node) = &mut self.cluster {
             node.next_tick_us = 0;
@@ -303,7 +312,7 @@ impl Server {
         }
     }
 
-    /// Part of each turn.
+    /// Deletes keys of lost slots, and ticks the core when a tick is due. Called in every event loop iteration.
     pub(super) fn tick_cluster(&mut self) {
         let Some(node) = &self.cluster else { return };
         let (now_us, due_us) = (self.clock.mono_us(), node.next_tick_us);
@@ -333,7 +342,8 @@ impl Server {
         self.finish_revalidation();
     }
 
-    /// While something kept this node busy for long, a majority may have replaced it. Writes wait until one has answered.
+    /// Pauses writes until a majority renews the lease, if the lease has expired. After a stall, the other nodes may
+    /// have replaced this master.
     pub(super) fn revalidate_leadership(&mut self) {
         let now = self.mono_ms();
         let Some(node) = &mut self.cluster else { return };
@@ -344,7 +354,7 @@ impl Server {
         }
     }
 
-    /// A turn begins, and what it does depends on what a majority has allowed until now.
+    /// Records the end of the lease under which this event loop iteration runs its writes.
     #[inline]
     pub(super) fn capture_lease_deadline(&mut self) {
         if self.replication.lease.is_on() {
@@ -359,8 +369,10 @@ impl Server {
         }
     }
 
-    /// Whether what was done as a master may be told. If that has taken longer than a majority had allowed, replies wait
-    /// until it answers again; if it does not, or this node was replaced, their connections end without them.
+    /// Returns true if pending replies may be sent.
+    ///
+    /// If the lease expired while writes were running, the replies wait until a majority renews it. If it is not
+    /// renewed, or this master was replaced, the writers' connections are closed without a reply.
     #[inline]
     pub(super) fn check_lease_before_replies(&mut self) -> bool {
         let Some(node) = &mut self.cluster else {
@@ -369,8 +381,9 @@ impl Server {
         };
         let Some(until) = node.writes_leased_until else { return true };
         if !node.writers.is_empty() {
-            // The process may be stopped at any point. If that is before the look at the clock, the time is over; if it is
-            // after it, replicas have what clients will hear of.
+            // Write to the replicas before reading the clock, because the process may be stopped at any point. A stop
+            // before the clock read shows up as an expired lease. After it, the replicas already have the writes that
+            // will be acknowledged.
             self.write_to_replicas();
         }
         let Some(node) = &mut self.cluster else { return true };
@@ -399,14 +412,14 @@ impl Server {
             }
         }
         log::warn!(
-            "This master was busy for so long that others may have replaced it. Connections that it would tell of changes \
-             are closed: {}.",
+            "This master was blocked long enough for a failover to have happened. Closed {} client \
+             connections with unacknowledged writes; those writes may be lost.",
             writers.len()
         );
         true
     }
 
-    /// This client will hear of a change.
+    /// Records that this client has a pending reply to a write.
     pub(super) fn record_writer(&mut self, client: ClientRef) {
         if self.replication.lease.is_on() {
             self.record_leased_writer(client);
@@ -428,22 +441,23 @@ impl Server {
 }
 
 impl ClusterNode {
-    /// When the core looks at the time again, or there is more to do at once.
+    /// Returns the time of the next tick, or 0 if key deletion can continue at once.
     pub fn due_us(&self) -> u64 {
         if self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue) { 0 } else { self.next_tick_us }
     }
 
-    /// Whether replies may leave in the middle of a turn: none tells of a change that a majority or the disk must back.
+    /// Returns true if replies may be sent in the middle of an event loop iteration, because none depends on the lease
+    /// or on a write of nodes.conf.
     pub(super) fn holds_no_reply(&self) -> bool {
         self.writers.is_empty() && self.admin_clients.is_empty() && !self.is_config_dirty
     }
 
-    /// The sockets on which it listens, for a child that must not keep them.
+    /// Returns the listening sockets, which a forked child must close.
     pub(super) fn descriptors(&self) -> impl Iterator<Item = std::os::fd::RawFd> {
         self.listeners.iter().map(|(listener, _)| listener.fd())
     }
 
-    /// Both directions, of nodes whose names are known.
+    /// Returns the outgoing and incoming links of nodes whose ids are known.
     fn described_links(&self, links: &super::links::Links) -> Vec<DescribedLink> {
         let to = self.core.nodes().iter().filter_map(|(peer, node)| {
             let (link, Link::Up { since }) = (self.outgoing.get(&peer)?, node.link) else { return None };

@@ -1,11 +1,13 @@
-//! [`Links`]: the connections that this server opens.
+//! `Links`: non-blocking connections between this server and other servers.
 //!
-//! *Duty:* look a name up, connect to one address after the other, read, write, close, keep the time limits, and say
-//! what has come of it: each event names the link and whose it is. `waiting` has the connections whose user waits for
-//! them. *Does not know:* what is said on a link, what is tried next, and [`Server`](super::Server): methods borrow the
-//! reactor and are told the time. *Invariants:* an id is never used again, so one that is out of date means nothing. Who
-//! hears `Failed` or `Closed` has nothing to close. A link that has nothing to say owns no buffer. *Counterpart in C
-//! Redis:* `connectWithMaster`, `clusterLink`, `instanceLink`, each with its own reading and writing.
+//! Handles name resolution, connecting to each address in sequence, buffered I/O and connect timeouts. Each result is
+//! reported as an event that names the link and its owner. The caller supplies the reactor and the time, and implements
+//! protocols and retries. `blocking` provides blocking connections.
+//!
+//! Invariants: an id is never reused, so a stale id is harmless. After `Failed` or `Closed` the link is gone and need
+//! not be closed. An idle link owns no read buffer.
+//!
+//! Counterpart in C Redis: `connectWithMaster`, `clusterLink`, `instanceLink`, each with its own I/O code.
 
 pub mod blocking;
 mod input;
@@ -24,14 +26,14 @@ use crate::net::{Stream, connect};
 use crate::sys::lookup::Lookup;
 use input::{Input, READ_SIZE};
 
-/// Whose a link is.
+/// The subsystem that owns a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// `replication::replica`, until the stream runs.
+    /// `replication::replica`: the link to the master, until the replication stream starts.
     Master,
-    /// `cluster::bus`.
+    /// `cluster::bus`: a cluster bus link.
     Bus(super::cluster::BusLink),
-    /// `sentinel::driver`: to an instance that this sentinel watches, or another sentinel.
+    /// `sentinel::driver`: a link to a monitored instance or to another sentinel.
     Watched(crate::sentinel::LinkId),
 }
 
@@ -41,63 +43,64 @@ pub struct LinkId {
     number: u64,
 }
 
-/// Where a link goes.
+/// The destination and options of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Target<'a> {
-    /// A name or an address.
+    /// A host name or an IP address.
     pub host: &'a str,
     pub port: u16,
-    /// The address that it comes from, where that is possible.
+    /// The source address to bind to, if possible.
     pub source: Option<IpAddr>,
-    /// The time until it is there, in microseconds, all addresses together.
+    /// The connect timeout in microseconds, for all addresses together.
     pub limit_us: Option<u64>,
-    /// Where TLS is spoken.
+    /// The TLS connector, if the link uses TLS.
     pub tls: Option<&'a Connector>,
 }
 
-/// What has come of a link.
+/// An event on a link.
 #[derive(Debug)]
 pub enum Event {
-    /// It is connected.
+    /// The connection is established.
     Up,
-    /// It never will be, and is gone. `begun`: an address was tried, and did not take us.
+    /// Connecting failed, and the link has been removed. `was_attempted` is true if a connection attempt was started,
+    /// and false if, for example, name resolution failed.
     Failed { was_attempted: bool, error: io::Error },
-    /// So many bytes more stand in [`Links::input`].
+    /// This many new bytes are available in `Links::input`.
     Input(usize),
-    /// The other side has closed it, or it broke. It is gone.
+    /// The peer closed the connection, or an error occurred. The link has been removed.
     Closed(Option<io::Error>),
 }
 
-/// A connection that has left the room.
+/// A connection that `Links::release` has handed over to the caller.
 pub struct Released {
     pub stream: Stream,
-    /// What came and was not taken.
+    /// Input that was received but not consumed.
     pub unread: Vec<u8>,
-    /// What the kernel has not taken yet.
+    /// Output that has not been written to the socket yet.
     pub unsent: Vec<u8>,
 }
 
-/// How long an address may take to answer while there is another one, in microseconds.
+/// The connect timeout for one address while other addresses remain, in microseconds.
 const ADDRESS_TIMEOUT_US: u64 = 3_000_000;
 
-/// A buffer that one large message has made larger than this is not kept.
+/// A buffer that has grown beyond this size is freed instead of reused.
 const BUFFER_MAX: usize = 4 * READ_SIZE;
 
-/// What a link may write before others get their turn.
+/// The maximum number of bytes that a link writes before other links are served.
 const WRITE_SIZE: usize = 1024 * 1024;
 
 pub struct Links {
     links: Slab<Link>,
     opened: u64,
-    /// Those that have something to say, each once, in the order of their turns.
+    /// The links that may have an event, in round-robin order and without duplicates.
     ready_queue: VecDeque<LinkId>,
-    /// Those whose name is being looked up.
+    /// The links whose host name is being resolved.
     lookups: Vec<LinkId>,
-    /// Before this no time limit is over.
+    /// No timeout expires before this time.
     due_us: u64,
-    /// Where bytes are read to, while no link needs it for longer.
+    /// The shared read buffer, while no link is using it.
     buffer: Vec<u8>,
-    /// The link that was last shown its input.
+    /// The link that last read input, and may still hold the shared buffer.
     last_reader: Option<LinkId>,
 }
 
@@ -109,13 +112,13 @@ struct Link {
     token: Option<mio::Token>,
     input: Input,
     out: Vec<u8>,
-    /// So much of `out` has the kernel.
+    /// The number of bytes of `out` that have been written to the socket.
     sent: usize,
-    /// The kernel may take more: the last turn has ended before it refused.
+    /// The socket may accept more: the last flush stopped at `WRITE_SIZE`, not because the write would block.
     writable: bool,
-    /// It is among the speakers.
+    /// The link is in `ready_queue`.
     queued: bool,
-    /// There may be something to read.
+    /// The socket may have data to read.
     readable: bool,
     held: bool,
 }
@@ -123,18 +126,18 @@ struct Link {
 enum State {
     LookingUp(Lookup, ConnectPlan),
     Connecting(ConnectPlan),
-    /// The owner has not heard of it yet.
+    /// Connected, but the owner has not received `Event::Up` yet.
     Connected,
     Up,
-    /// As [`Event::Failed`].
+    /// Connecting failed. The fields are those of `Event::Failed`.
     Failed(bool, io::Error),
 }
 
-/// What is still to be tried.
+/// The remaining addresses and the options of a connection attempt.
 struct ConnectPlan {
     source: Option<IpAddr>,
     others: Vec<SocketAddr>,
-    /// When the next address gets its turn, and when all is over.
+    /// When to move on to the next address. `end_us` is the overall deadline.
     next_us: u64,
     end_us: u64,
     tls: Option<Connector>,
@@ -154,9 +157,9 @@ impl Default for Links {
     }
 }
 
-/// For owners.
+/// The interface for link owners.
 impl Links {
-    /// Begins a connection. Whatever comes of it is an event.
+    /// Starts connecting. The result is reported as an event.
     pub fn open(&mut self, net: &mut Reactor, owner: Owner, to: &Target<'_>, now_us: u64) -> LinkId {
         let end_us = to.limit_us.map_or(u64::MAX, |limit| now_us.saturating_add(limit));
         let plan =
@@ -181,7 +184,7 @@ impl Links {
         }
     }
 
-    /// Takes in a connection that somebody else has opened. It is up already.
+    /// Adds a connection that is already established.
     pub fn adopt(&mut self, net: &mut Reactor, owner: Owner, stream: Stream) -> io::Result<LinkId> {
         let id = self.insert(owner, State::Up, stream);
         let link = &mut self.links[id.slot as usize];
@@ -195,12 +198,12 @@ impl Links {
         Ok(id)
     }
 
-    /// Ends a link without a word. One that is gone already stays gone.
+    /// Closes a link without generating an event. Does nothing if the link is already gone.
     pub fn close(&mut self, net: &mut Reactor, id: LinkId) {
         self.release(net, id);
     }
 
-    /// Gives the connection away: to whoever reads and writes it from now on.
+    /// Removes a link and hands its connection over to the caller.
     pub fn release(&mut self, net: &mut Reactor, id: LinkId) -> Option<Released> {
         self.find(id)?;
         let mut link = self.links.remove(id.slot as usize);
@@ -212,7 +215,7 @@ impl Links {
         })
     }
 
-    /// Writes as far as the kernel takes it, and the rest when it can. An error shows as the end of the link.
+    /// Writes as much as the socket accepts, and buffers the rest. A write error is reported as `Event::Closed`.
     pub fn send(&mut self, id: LinkId, bytes: &[u8]) {
         if let Some(link) = self.find(id) {
             link.out.extend_from_slice(bytes);
@@ -220,7 +223,7 @@ impl Links {
         }
     }
 
-    /// Ends a link whose owner then hears that it is closed.
+    /// Shuts a link down. Its owner then receives `Event::Closed`.
     pub fn cut(&mut self, id: LinkId) {
         if let Some(link) = self.find(id) {
             link.stream.shutdown();
@@ -229,35 +232,35 @@ impl Links {
         }
     }
 
-    /// The address that it leads to, and the one that it comes from.
+    /// Returns the remote and the local IP address.
     pub fn ends(&self, id: LinkId) -> Option<(IpAddr, IpAddr)> {
         let stream = &self.get(id)?.stream;
         Some((stream.peer()?.ip().to_canonical(), stream.local()?.ip().to_canonical()))
     }
 
-    /// How much of what was sent the kernel has not taken yet.
+    /// Returns the number of buffered bytes that have not been written to the socket.
     pub fn unsent(&self, id: LinkId) -> usize {
         self.get(id).map_or(0, |link| link.out.len() - link.sent)
     }
 
-    /// Returns the bytes that a link and its buffers take.
+    /// Returns the memory used by a link and its buffers, in bytes.
     pub fn memory(&self, id: LinkId) -> usize {
         self.get(id).map_or(0, |link| size_of::<Link>() + link.out.capacity() + link.input.capacity())
     }
 
-    /// What has come and was not taken.
+    /// Returns the input that has not been consumed yet.
     pub fn input(&self, id: LinkId) -> &[u8] {
         self.get(id).map_or(&[], |link| link.input.rest())
     }
 
-    /// So many bytes of the input have been dealt with.
+    /// Consumes `count` bytes of input.
     pub fn take(&mut self, id: LinkId, count: usize) {
         if let Some(link) = self.find(id) {
             link.input.take(count);
         }
     }
 
-    /// Nothing more is read here: what comes is for whoever gets the connection.
+    /// Stops reading from a link, so that further input stays in the socket for the connection's next owner.
     pub fn hold(&mut self, id: LinkId) {
         if let Some(link) = self.find(id) {
             link.held = true;
@@ -265,26 +268,26 @@ impl Links {
     }
 }
 
-/// For the event loop.
+/// The interface for the event loop.
 impl Links {
-    /// Somebody has something to say: there is no time to sleep.
+    /// Returns true if a link may have an event, in which case the event loop must not sleep.
     #[inline]
     pub fn has_pending_events(&self) -> bool {
         !self.ready_queue.is_empty()
     }
 
-    /// When [`Links::tick`] has to look at the time.
+    /// Returns when `Links::tick` must next check timeouts.
     #[inline]
     pub fn due_us(&self) -> u64 {
         self.due_us
     }
 
-    /// The descriptors, which a child must not keep.
+    /// Returns the file descriptors, which a forked child must close.
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         self.links.iter().filter(|(_, link)| link.token.is_some()).map(|(_, link)| link.stream.fd())
     }
 
-    /// The kernel has told of a link.
+    /// Handles a readiness event for a link.
     pub fn on_ready(&mut self, net: &mut Reactor, ready: &Ready, now_us: u64) {
         let Route::Link(slot) = ready.route else { return };
         let Some(link) = self.links.get_mut(slot as usize) else { return };
@@ -309,7 +312,7 @@ impl Links {
         self.enqueue(id);
     }
 
-    /// Part of each turn: names that have been looked up, and limits that are over.
+    /// Handles finished name lookups and expired timeouts. Called in every event loop iteration.
     #[inline]
     pub fn tick(&mut self, net: &mut Reactor, now_us: u64) {
         if !self.lookups.is_empty() {
@@ -320,8 +323,8 @@ impl Links {
         }
     }
 
-    /// The next event of somebody who may hear it now. Reading happens here, once for each event, so whoever is asked
-    /// for more than its turn leaves the others theirs.
+    /// Returns the next event whose owner satisfies `can_receive`. Each event does at most one read, and links are
+    /// served round-robin, so a busy link cannot starve the others.
     pub fn next(&mut self, net: &mut Reactor, can_receive: impl Fn(Owner) -> bool) -> Option<(LinkId, Owner, Event)> {
         self.reclaim_buffer();
         for _ in 0..self.ready_queue.len() {
@@ -370,7 +373,7 @@ impl Links {
         self.links.get_mut(id.slot as usize).filter(|link| link.number == id.number)
     }
 
-    /// Gives a link its turn to speak.
+    /// Adds a link to `ready_queue`, unless it is already queued.
     fn enqueue(&mut self, id: LinkId) {
         if let Some(link) = self.find(id)
             && !std::mem::replace(&mut link.queued, true)
@@ -379,7 +382,7 @@ impl Links {
         }
     }
 
-    /// Begins a connection to the first of these that allows it.
+    /// Starts connecting to the first of these addresses that does not fail immediately.
     fn try_addresses(
         &mut self,
         net: &mut Reactor,
@@ -416,7 +419,7 @@ impl Links {
         }
     }
 
-    /// Goes on with the next address, if there is one.
+    /// Tries the next address, or fails the link if there is none.
     fn address_failed(&mut self, net: &mut Reactor, id: LinkId, error: io::Error, now_us: u64) {
         let Some(link) = self.find(id) else { return };
         match std::mem::replace(&mut link.state, State::Up) {
@@ -467,7 +470,7 @@ impl Links {
         }
     }
 
-    /// Writes one turn's part, and comes back to the rest if the kernel takes more.
+    /// Writes up to `WRITE_SIZE` bytes, and queues the link again if the socket may accept more.
     fn flush(&mut self, id: LinkId) {
         if let Some(link) = self.find(id) {
             link.flush();
@@ -531,7 +534,7 @@ impl Links {
         Some(Event::Closed(ended))
     }
 
-    /// A link keeps what its owner has left of its input; the buffer is for the next one.
+    /// Takes the shared buffer back from the last reader, which keeps a copy of its unconsumed input.
     fn reclaim_buffer(&mut self) {
         if let Some(id) = self.last_reader.take()
             && let Some(link) = self.find(id)
@@ -552,7 +555,7 @@ impl Link {
         }
     }
 
-    /// Writes as far as the kernel takes it, but no more than a turn's part. An error shows when the connection is read.
+    /// Writes as much as the socket accepts, up to `WRITE_SIZE` bytes. A write error is detected by the next read.
     fn flush(&mut self) {
         self.writable = false;
         if !matches!(self.state, State::Connected | State::Up) {
@@ -573,7 +576,8 @@ impl Link {
                 self.out = Vec::new();
             }
         } else if self.sent > self.out.len() / 2 {
-            // Not with each write: all that waits would move each time.
+            // Compact only once half of the buffer is sent. Compacting after every write would move all pending bytes
+            // each time.
             self.out.drain(..std::mem::take(&mut self.sent));
         }
     }

@@ -1,15 +1,15 @@
-//! Two masters M1, M2 with one replica each, S1, S2, of which M1, M2 and S1 are the voters: what each loss costs.
+//! The write downtime that each kind of failure causes in a cluster of two shards.
 //!
-//! *Duty:* one row for each situation, with the longest time for which nobody writes the slots of M1 and of M2.
-//! *Does not know:* random trouble; `scenarios` has that.
+//! The masters M1 and M2 have the replicas S1 and S2, and the voters are M1, M2 and S1. Each case states the longest
+//! time for which the slots of M1 and of M2 may be unwritable. `scenarios` covers random faults.
 
 use crate::world::{TIMEOUT, World};
 
-/// The longest time without a writer in ms; `None`: in the end nobody writes.
+/// The longest time without a writable master, in ms. `None` if the shard does not recover.
 type Gap = Option<i64>;
 
 const NONE: Gap = Some(0);
-/// A successor is found by its own silence and some looks at the time.
+/// A failover takes one node timeout plus a few ticks.
 const FAILOVER: Gap = Some(TIMEOUT + 500);
 
 struct Case {
@@ -61,19 +61,19 @@ const CASES: &[Case] = &[
     Case { name: "M1 does not reach M2", inject: |w, [m1, m2, ..]| cut(w, m1, m2), gaps: [NONE, NONE] },
     Case { name: "S1 does not reach M1", inject: |w, [m1, _, s1, _]| cut(w, s1, m1), gaps: [NONE, NONE] },
     Case {
-        name: "M1 hears nobody",
+        name: "M1 receives no messages",
         inject: |w, [m1, a, b, c]| [a, b, c].into_iter().for_each(|other| cut(w, other, m1)),
         gaps: [FAILOVER, NONE],
     },
     Case {
-        name: "nobody hears M1",
+        name: "no node receives M1's messages",
         inject: |w, [m1, a, b, c]| [a, b, c].into_iter().for_each(|other| cut(w, m1, other)),
         gaps: [FAILOVER, NONE],
     },
-    Case { name: "M1 sleeps", inject: |w, [m1, ..]| w.pause(m1, 5 * TIMEOUT), gaps: [FAILOVER, NONE] },
+    Case { name: "M1 is paused", inject: |w, [m1, ..]| w.pause(m1, 5 * TIMEOUT), gaps: [FAILOVER, NONE] },
 ];
 
-/// Runs on, and tells how long nobody wrote the slots of M1 and M2.
+/// Runs for ten node timeouts, and returns the longest write downtime of each shard.
 fn measure_gaps(world: &mut World, [m1, m2, s1, s2]: [usize; 4]) -> [Gap; 2] {
     let (mut last, mut gaps) = ([world.now; 2], [0; 2]);
     let end = world.now + 10 * TIMEOUT;
@@ -119,5 +119,5 @@ fn two_master_write_downtime_is_bounded_for_each_failure() {
         println!("{:<36} {worst:?} {}", case.name, if is_right { "" } else { "WRONG" });
         wrong += u32::from(!is_right);
     }
-    assert_eq!(wrong, 0, "cases that cost more or less than they must");
+    assert_eq!(wrong, 0, "number of cases with unexpected downtime");
 }

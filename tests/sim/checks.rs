@@ -1,7 +1,8 @@
-//! What must hold after every step, by what the nodes have said and what is on their disks.
+//! The safety invariants that are checked after every step, based on the nodes' messages and disks.
 //!
-//! *Duty:* remember votes, winners, lists and writes, and stop at the first that does not fit the others. *Does not know:*
-//! why a core did what it did. *Invariant:* a node that is down still counts, with its disk: it may come back.
+//! The ledger records votes, election winners, voter configurations and writes, and panics at the first conflict.
+//!
+//! Invariant: a node that is down still counts with its persisted state, because it may restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +15,18 @@ use super::{EPOCH, World};
 
 #[derive(Default)]
 pub struct Ledger {
-    /// Who voted in which epoch, for whom, and with which seat: he may have lost it since.
+    /// For each node and epoch: the candidate that it voted for, and its incarnation at the time.
     votes: BTreeMap<(usize, u64), (RunId, u32)>,
-    /// What was won in an epoch: slots, or the right to change the list.
+    /// The winner of each epoch, in a failover or in a configuration change.
     won: BTreeMap<u64, usize>,
     configs: BTreeMap<ConfigVersion, VoterConfig>,
-    /// Who wrote last to each shard, which its first slot tells, and when it was written to.
+    /// For each shard, identified by its first slot: the last writer and the times of all writes.
     written: BTreeMap<Slot, (usize, Vec<i64>)>,
 }
 
 impl World {
     pub fn fail(&self, what: &str) -> ! {
-        // Without a rule that is what should come.
+        // A failure is expected when a rule is disabled, so the logs are not needed.
         if self.disabled_rule.is_none() {
             self.show();
         }
@@ -38,7 +39,7 @@ impl World {
         }
     }
 
-    /// A vote leaves. It is the only one in its epoch, and on disk.
+    /// Checks that an outgoing vote is persisted and is the sender's only vote in its epoch.
     pub(super) fn check_vote(&mut self, from: usize, to: &To, message: &Message) {
         let (Body::Vote | Body::Voters(ReconfigMsg::Promise(_)), To::Peers(peers)) = (&message.body, to) else {
             return;
@@ -61,8 +62,8 @@ impl World {
         }
     }
 
-    /// A node has won an epoch: nobody else has, and a majority of the list on its disk has voted for it, itself if that is
-    /// needed.
+    /// Checks that an epoch has only one winner, and that a quorum of `config` voted for it. The winner's own vote is
+    /// counted if needed.
     pub(super) fn check_winner(&mut self, number: usize, epoch: u64, config: &VoterConfig) {
         if self.has_unelected_epoch {
             return;
@@ -71,7 +72,7 @@ impl World {
             self.fail(&format!("nodes {other} and {number} win epoch {epoch}"));
         }
         let own = self.nodes[number].core.nodes().me().id;
-        // A node that has lost its votes has no say until it has another seat.
+        // A vote counts only if the voter's incarnation matches the configuration.
         let voted = |voter_id: &VoterId| {
             let voter = self.nodes.iter().position(|node| node.core.nodes().me().id == voter_id.node);
             voter.is_some_and(|voter| self.ledger.votes.get(&(voter, epoch)) == Some(&(own, voter_id.incarnation)))
@@ -87,7 +88,7 @@ impl World {
         self.count_vote(number, epoch, own);
     }
 
-    /// A node has another list on disk than before.
+    /// Checks the configuration that a node has just persisted against all other configurations.
     pub(super) fn check_configs(&mut self, number: usize, before: &VoterConfig) {
         let config = self.nodes[number].config.clone();
         if config.version.epoch == 0 {
@@ -97,7 +98,9 @@ impl World {
             return;
         }
         match self.ledger.configs.insert(config.version, config.clone()) {
-            Some(known) if known != config => self.fail(&format!("two lists have the number {:?}", config.version)),
+            Some(known) if known != config => {
+                self.fail(&format!("two voter configurations have the version {:?}", config.version))
+            }
             None if !config.version.is_committed => self.check_winner(number, config.version.epoch, before),
             _ => {}
         }
@@ -106,12 +109,13 @@ impl World {
         for (at, one) in configs.iter().enumerate() {
             let others = configs[at + 1..].iter().filter(|other| other.version != one.version);
             if others.into_iter().any(|other| self.have_disjoint_quorums(one, other)) {
-                self.fail("two lists have majorities without a common node");
+                self.fail("two voter configurations have disjoint quorums");
             }
         }
     }
 
-    /// Whether each of both lists could decide something without the other. Who has a newer list helps none that is older.
+    /// Returns true if the two configurations can form disjoint quorums. A node with a newer configuration does not
+    /// support an older one.
     fn have_disjoint_quorums(&self, one: &VoterConfig, other: &VoterConfig) -> bool {
         let helps = |config: &VoterConfig, number: usize| {
             let node = &self.nodes[number];
@@ -127,7 +131,7 @@ impl World {
         (0..1u32 << self.nodes.len()).any(|set| agrees(one, set) && agrees(other, !set))
     }
 
-    /// The first of a node's own slots. Shards change hands as a whole where this is asked.
+    /// Returns a node's first slot. It identifies the shard, because these tests move shards only as a whole.
     pub fn first_slot(&mut self, number: usize) -> Option<Slot> {
         let node = &mut self.nodes[number];
         let owners = node.core.owners();
@@ -137,7 +141,7 @@ impl World {
         node.first_slot.1
     }
 
-    /// No slot is written at two nodes at the same time.
+    /// Checks that no slot is writable on two nodes at the same time.
     pub(super) fn check_writers(&mut self) {
         let mut writers = BTreeMap::new();
         for number in 0..self.nodes.len() {
@@ -145,7 +149,7 @@ impl World {
                 continue;
             }
             let slot = self.first_slot(number);
-            // Who takes over by order does not wait for the master where no list of voters is on, as in Redis.
+            // As in Redis, a manual failover without a voter configuration does not wait for the old master to stop.
             let is_manual = |other: usize| {
                 self.has_unelected_epoch && [other, number].iter().all(|at| !self.nodes[*at].config.is_active())
             };
@@ -166,7 +170,7 @@ impl World {
         !self.nodes[one].config.is_active() && !self.nodes[other].config.is_active() && masters(one) != masters(other)
     }
 
-    /// A node writes. If somebody else did before, it has all but the last of that.
+    /// Records a write. If the shard's writer has changed, checks that the new one lacks only the most recent writes.
     pub(super) fn record_write(&mut self, number: usize) {
         let (now, Some(slot)) = (self.now, self.first_slot(number)) else { return };
         let had_until = std::mem::replace(&mut self.nodes[number].synced_until, now);

@@ -1,7 +1,7 @@
 //! Seeded sequences of routine administration, with a liveness check: the cluster serves wherever Redis would.
 //!
-//! `scripts/operations` plays the same kinds of actions on real processes. Here each action states how long a shard may be
-//! without a writable master, and a thousand seeds take minutes.
+//! `scripts/operations` runs the same kinds of actions on real processes. Here each action states how long a shard may
+//! be without a writable master, and a thousand seeds take minutes.
 
 use redstart::cluster::admin::SetSlotAction;
 use redstart::cluster::manual_failover::FailoverMode;
@@ -12,7 +12,7 @@ use crate::world::World;
 
 /// The margin for an action that needs no failure detection.
 const PROMPT_MS: i64 = 2_000;
-/// Masters, replicas of each master in turn, and masters without slots.
+/// The topologies: masters, replicas (distributed round-robin), and masters without slots.
 const SHAPES: [(usize, usize, usize); 5] = [(1, 2, 0), (2, 1, 0), (2, 2, 0), (2, 2, 1), (3, 3, 0)];
 
 struct Operator {
@@ -86,7 +86,7 @@ impl Operator {
         });
     }
 
-    /// Waits until all nodes agree and a failover is possible again. Nothing may need an administrator.
+    /// Waits until all nodes agree and a failover is possible again, without any admin command.
     #[track_caller]
     fn converge(&mut self) {
         let limit = 4 * self.world.timeout() + 3 * PROMPT_MS;
@@ -149,7 +149,7 @@ impl Operator {
         replicas.into_iter().for_each(|replica| self.start(replica));
     }
 
-    /// The new node has a new id, at the old address or at a new one.
+    /// Replaces a replica with a node that has a new id, at the old address or at a new one.
     fn replace_replica(&mut self) {
         let (replica, master) = self.pick_shard();
         self.world.kill(replica);
@@ -169,7 +169,7 @@ impl Operator {
         self.join(replica, Some(master));
     }
 
-    /// Half of the time the old master is stopped as soon as it has been replaced.
+    /// Runs a manual failover. Half of the time the old master is stopped as soon as it has been replaced.
     fn fail_over(&mut self, mode: FailoverMode) {
         let (replica, master) = self.pick_shard();
         self.world.apply(replica, |core, facts| core.fail_over(facts, mode)).unwrap();
@@ -186,7 +186,7 @@ impl Operator {
         }
     }
 
-    /// The master comes back later with its disk, or a new node appears at its address at once.
+    /// Kills a master. Either it restarts later with its disk, or a new node appears at its address at once.
     fn lose_master(&mut self) {
         let (_, master) = self.pick_shard();
         let (slot, offset) = (self.world.first_slot(master).unwrap(), self.world.nodes[master].offset);
@@ -242,7 +242,7 @@ impl Operator {
         masters.into_iter().for_each(|master| self.start(master));
     }
 
-    /// Nodes stop and start in random orders, cleanly or not.
+    /// Stops all nodes, cleanly or not, and starts them again, both in random order.
     fn restart_all(&mut self) {
         let (mut running, mut stopped) = (self.running(|_| true), Vec::new());
         while !running.is_empty() {

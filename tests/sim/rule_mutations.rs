@@ -1,7 +1,7 @@
-//! What goes wrong without each rule of the voters: the shortest story in which it is missed.
+//! Mutation tests for the safety rules of the voter protocol.
 //!
-//! *Duty:* tell each story twice. With the rule nothing is found; without it the checks find what is said here.
-//! *Does not know:* random trouble; `scenarios` has that.
+//! Each scenario runs twice. With one rule disabled, the checks must report the expected violation. With all rules
+//! enabled, they must report none. `scenarios` covers random faults.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -14,18 +14,18 @@ use redstart::cluster::{Message, Slot};
 
 use crate::world::{MessageFilter, TIMEOUT, World};
 
-/// Of the first master M1 with its replica S1, and of the second one.
+/// Node indexes: the masters M1 and M2, and their replicas S1 and S2.
 const M1: usize = 0;
 const M2: usize = 1;
 const S1: usize = 2;
 const S2: usize = 3;
-/// Where each has two.
+/// The second replicas of M1 and M2, if there are any.
 const R1: usize = 4;
 const R2: usize = 5;
 
 struct Mutation {
     rule: Rule,
-    /// `cluster-node-timeout`, masters, and replicas of each.
+    /// `cluster-node-timeout`, the number of masters, and the number of replicas per master.
     world: (i64, usize, usize),
     run: fn(&mut World),
     expected_violation: &'static str,
@@ -33,7 +33,7 @@ struct Mutation {
 
 const TWO_WRITERS: &str = "write the same slots";
 const WRITES_LOST: &str = "ms of writes";
-const DISJOINT_QUORUMS: &str = "two lists have majorities without a common node";
+const DISJOINT_QUORUMS: &str = "two voter configurations have disjoint quorums";
 
 fn any(_: &Message) -> bool {
     true
@@ -60,7 +60,7 @@ fn accept(message: &Message) -> bool {
 }
 
 impl World {
-    /// `cluster-voters` with these nodes, everywhere and for long.
+    /// Sets `cluster-voters` to these nodes everywhere, and waits until they are able to vote.
     fn configure_voters(&mut self, voters: &[usize]) {
         let named: Vec<RunId> = voters.iter().map(|node| self.id(*node)).collect();
         for node in &mut self.nodes {
@@ -70,12 +70,12 @@ impl World {
             let config = world.nodes[node].core.voter_config();
             config.version.is_committed && config.members.len() == named.len() && named.iter().all(|id| config.has(*id))
         };
-        self.when("these voters decide", |w| (0..w.nodes.len()).all(|node| has_them(w, node)));
-        // Nobody votes right after a start, or with a new list.
+        self.when("the configured voters are in force", |w| (0..w.nodes.len()).all(|node| has_them(w, node)));
+        // Voters do not vote right after a start or a configuration change.
         self.run(5 * self.timeout() / 4);
     }
 
-    /// CLUSTER VOTERS at a node.
+    /// Runs CLUSTER VOTERS on the node `at`.
     fn choose_voters(&mut self, at: usize, voters: &[usize]) {
         let ids: Vec<RunId> = voters.iter().map(|node| self.id(*node)).collect();
         self.nodes[at].core.settings.voters = Policy::Auto;
@@ -90,7 +90,8 @@ impl World {
         }
     }
 
-    /// What these say to those is late, with all that is said behind it.
+    /// Holds back matching messages from these senders to these receivers, along with all later messages on the same
+    /// connections.
     fn delay(&mut self, from: &[usize], to: &[usize], filter: MessageFilter) {
         let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to, filter)));
         self.hold_rules.extend(pairs);
@@ -116,7 +117,7 @@ impl World {
         self.nodes[node].core.voter_config().version.epoch
     }
 
-    /// Of those that could go on with a change the first one does.
+    /// Sorts nodes by id. Of the voters that could continue a change, the one with the smallest id does.
     fn sorted_by_id<const N: usize>(&self, mut nodes: [usize; N]) -> [usize; N] {
         nodes.sort_by_key(|node| self.id(*node));
         nodes
@@ -126,7 +127,7 @@ impl World {
         nodes.iter().for_each(|node| self.nodes[*node].core.settings.no_failover = true);
     }
 
-    /// Runs until exactly then.
+    /// Runs until the first millisecond in which `holds` returns true.
     #[track_caller]
     fn when(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         self.wait(what, 100 * self.timeout(), 1, holds);
@@ -134,7 +135,7 @@ impl World {
 }
 
 const MUTATIONS: &[Mutation] = &[
-    // S1 does not hear M1, and all others do.
+    // S1 cannot reach M1, but all other nodes can.
     Mutation {
         rule: Rule::VoteWaitsForGrants,
         world: (TIMEOUT, 2, 1),
@@ -145,7 +146,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // S1 does not hear M1, and asks M1 itself for a vote.
+    // S1 receives no PONGs from M1, and asks M1 itself for a vote.
     Mutation {
         rule: Rule::VoteWaitsForOwnLease,
         world: (TIMEOUT, 2, 1),
@@ -156,7 +157,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M2 has let M1 write, starts again, and does not know it any more.
+    // M2 grants M1 a lease, restarts, and has forgotten the grant.
     Mutation {
         rule: Rule::VoteWaitsAfterStart,
         world: (TIMEOUT, 2, 1),
@@ -170,7 +171,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The next voters have never let M1 write, but those before them have.
+    // The new voters have never granted M1 a lease, but the previous voters have.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 2, 2),
@@ -185,7 +186,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The masters decide again, and do not reach the first one. Those who have decided until now have just let it write.
+    // The cluster returns to the masters' rule, and the other masters cannot reach the first one. The previous voters
+    // have just granted it a lease.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 3, 1),
@@ -199,7 +201,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The masters decide again, just after others have elected a successor, of whom they have not heard.
+    // The cluster returns to the masters' rule just after the voters have elected a successor that the masters have not
+    // learned of.
     Mutation {
         rule: Rule::VoteWaitsAfterConfigChange,
         world: (TIMEOUT, 3, 1),
@@ -218,7 +221,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // Both masters are lost, and both replicas ask in the same epoch.
+    // Both masters fail, and both replicas request votes in the same epoch.
     Mutation {
         rule: Rule::OneVoteInAnEpoch,
         world: (TIMEOUT, 2, 2),
@@ -232,7 +235,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: "votes twice in epoch",
     },
-    // Whoever has voted and dies would vote again.
+    // A voter that crashes after an unpersisted vote would vote again.
     Mutation {
         rule: Rule::VoteOnDiskFirst,
         world: (TIMEOUT, 2, 1),
@@ -243,7 +246,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: "gives a vote that is not on disk",
     },
-    // M2 has missed M1 for a while, and votes for S1. Before it hears what came of that M1 is back.
+    // M2 loses contact with M1 for a while and votes for S1. M1 is back before M2 learns the outcome.
     Mutation {
         rule: Rule::GrantChecksVotes,
         world: (TIMEOUT, 2, 1),
@@ -260,7 +263,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The answers to M1 take long, and its lease would begin when they are there.
+    // The grants to M1 are delayed. Without the rule, its lease would start when they arrive.
     Mutation {
         rule: Rule::LeaseFromRequestTime,
         world: (TIMEOUT, 2, 1),
@@ -277,7 +280,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // Two administrators want other voters at the same time.
+    // Two administrators change the voters at the same time.
     Mutation {
         rule: Rule::ChangeNeedsElection,
         world: (TIMEOUT, 2, 1),
@@ -289,7 +292,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: "without a majority",
     },
-    // M1 and S2 decide with M2, and have not heard that three others do now.
+    // M1 and S2 are a quorum of the old configuration, and have not learned that three other nodes are the voters now.
     Mutation {
         rule: Rule::ChangeNeedsBothMajorities,
         world: (TIMEOUT, 2, 2),
@@ -301,7 +304,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // S2 has voted for S1, and comes back without its file. It would let M1 write again.
+    // S2 votes for S1 and restarts without its voter state file. It would then grant M1 a lease again.
     Mutation {
         rule: Rule::VoterHasIncarnation,
         world: (TIMEOUT, 2, 1),
@@ -321,7 +324,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M1 is the only master, is replaced, and comes back without its file. Without a list it would be a majority by itself.
+    // M1 is the only master. It is replaced, and restarts without its voter state file. Under the masters' rule it
+    // would be a majority by itself.
     Mutation {
         rule: Rule::NodesConfHasVotersEpoch,
         world: (TIMEOUT, 1, 3),
@@ -337,7 +341,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // The clock of M1 is slow, and those of the others are fast: they vote before its lease ends.
+    // M1's clock is slow and the other clocks are fast, so the voters would vote before M1's lease ends.
     Mutation {
         rule: Rule::VoteWaitsLongerThanLease,
         world: (10 * TIMEOUT, 2, 1),
@@ -351,7 +355,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // S1 has replaced M1 for long, and dies. M1 returns, and asks for its slots before the news reaches it.
+    // S1 replaced M1 long ago, and dies. M1 returns and requests votes for its old slots before it learns that it was
+    // replaced.
     Mutation {
         rule: Rule::VoteForNewestOwner,
         world: (TIMEOUT, 2, 1),
@@ -373,7 +378,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: WRITES_LOST,
     },
-    // M1 has not heard that its voters are others now, and lives on the answer of one of them.
+    // M1 has not learned of the new configuration, and would keep its lease with the grant of one node that has.
     Mutation {
         rule: Rule::GrantForSameConfig,
         world: (TIMEOUT, 2, 1),
@@ -386,7 +391,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // A late answer to an old ping is taken for the answer to a new one, which has not arrived.
+    // A delayed grant for an old ping is mistaken for the reply to a newer ping that never arrived.
     Mutation {
         rule: Rule::GrantEchoesRequestTime,
         world: (TIMEOUT, 2, 2),
@@ -405,7 +410,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M1 has given its lease back for S1. An answer from before is late, and M1 writes on when its patience is over.
+    // M1 releases its lease for S1. An earlier grant arrives late, and M1 would resume writes when the manual failover
+    // times out.
     Mutation {
         rule: Rule::ReleaseVoidsGrants,
         world: (15 * TIMEOUT, 2, 1),
@@ -421,7 +427,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M1 gives its lease back for S1, which is cut off, and gets it anew. Then M2 hears of the first, and forgets the second.
+    // M1 releases its lease for S1. S1 is partitioned, so M1 gets a new lease. Then M2 receives the delayed release and
+    // would revoke the new grant.
     Mutation {
         rule: Rule::ReleaseIsNewer,
         world: (TIMEOUT, 2, 1),
@@ -429,7 +436,7 @@ const MUTATIONS: &[Mutation] = &[
             w.configure_voters(&[M2, S1, S2]);
             w.delay(&[M1], &[M2], release);
             w.apply(S1, |core, facts| core.fail_over(facts, FailoverMode::Default)).unwrap();
-            w.when("M1 gives it back", |w| w.held_count() > 0);
+            w.when("M1 releases its lease", |w| w.held_count() > 0);
             w.split(&[S1]);
             w.run(TIMEOUT);
             w.when("M1 writes again", |w| w.writes(M1));
@@ -444,7 +451,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M2 and R2 vote for S1 while the list changes, and that is no majority yet. The change is settled, and it would be one.
+    // M2 and R2 vote for S1 during a change, when they are not a quorum. Once the change is committed, their old votes
+    // would be one.
     Mutation {
         rule: Rule::VotesCountForOneConfig,
         world: (400, 2, 2),
@@ -462,7 +470,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // M2 has voted for S1, and the next voters do not know it. They let M1 write.
+    // M2 has voted for S1. The new voters would not know of that vote, and would grant M1 a lease.
     Mutation {
         rule: Rule::ChangeTransfersVotes,
         world: (TIMEOUT, 2, 1),
@@ -474,13 +482,13 @@ const MUTATIONS: &[Mutation] = &[
             w.when("M2 votes", |w| w.has_voted(M2));
             w.cuts.extend([(S1, M2), (S1, S2)]);
             w.when("S1 takes over", |w| w.writes(S1));
-            w.when("S2 hears of it", |w| w.epoch(S2) == w.epoch(M2));
+            w.when("S2 learns the new epoch", |w| w.epoch(S2) == w.epoch(M2));
             w.choose_voters(S2, &[M1, M2, S2]);
             w.run(TIMEOUT);
         },
         expected_violation: TWO_WRITERS,
     },
-    // S1 has replaced M1 for long. S2 and R2 do not know it, and get a say. They would vote for M1.
+    // S1 replaced M1 long ago. S2 and R2 become voters without knowing that, and would vote for M1.
     Mutation {
         rule: Rule::ChangeTransfersOwners,
         world: (TIMEOUT, 2, 2),
@@ -496,7 +504,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: WRITES_LOST,
     },
-    // S2 and R2 have let M1 write, and are two of five. Of the three that decide next they would be enough.
+    // S2 and R2 have granted M1 a lease, but are only two of five voters. Among the three new voters they would be a
+    // quorum.
     Mutation {
         rule: Rule::ChangeClearsGrants,
         world: (TIMEOUT, 2, 2),
@@ -509,13 +518,13 @@ const MUTATIONS: &[Mutation] = &[
             w.when("both vote", |w| w.has_voted(M2) && w.has_voted(R1));
             w.cuts.extend([M2, S2, R1, R2].map(|other| (S1, other)));
             w.when("S1 takes over", |w| w.writes(S1));
-            w.when("S2 hears of it", |w| w.epoch(S2) == w.epoch(M2));
+            w.when("S2 learns the new epoch", |w| w.epoch(S2) == w.epoch(M2));
             w.choose_voters(S2, &[M2, S2, R2]);
             w.run(TIMEOUT);
         },
         expected_violation: TWO_WRITERS,
     },
-    // The same, and the answers of both are late.
+    // As in the previous case, but both grants arrive after the change.
     Mutation {
         rule: Rule::ChangeClearsGrants,
         world: (TIMEOUT, 2, 2),
@@ -531,7 +540,7 @@ const MUTATIONS: &[Mutation] = &[
             w.delay(&[S2, R2], &[M1], grant);
             w.when("both answer", |w| w.held_count() > 1);
             w.choose_voters(S2, &[M2, S2, R2]);
-            w.when("M1 hears of the next voters", |w| {
+            w.when("M1 receives the new configuration", |w| {
                 w.is_config_committed(M1) && w.voter_config_epoch(M1) == w.epoch(S2)
             });
             w.release_held(M1);
@@ -539,14 +548,17 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: TWO_WRITERS,
     },
-    // S2 has changed the list and is cut off before it tells. Who goes on must not begin with another change.
+    // S2 commits a change and is partitioned before it announces the commit. The next proposer must finish that change
+    // before starting another.
     Mutation {
         rule: Rule::PendingChangeFinishesFirst,
         world: (TIMEOUT, 2, 2),
         run: |w| {
             w.configure_voters(&[M1, M2, S2]);
             w.choose_voters(S2, &[S2, R1, R2]);
-            w.when("they have both lists", |w| [M2, R1, R2].iter().all(|node| !w.is_config_committed(*node)));
+            w.when("they have the joint configuration", |w| {
+                [M2, R1, R2].iter().all(|node| !w.is_config_committed(*node))
+            });
             w.split(&[S2]);
             w.delay(&[M1, M2, S1, R2], &[R1], accept);
             w.nodes.iter_mut().for_each(|node| node.core.settings.voters = Policy::Auto);
@@ -554,7 +566,7 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // S2 is elected to change the list and sleeps. M1 is elected after it, and S2 wakes before M2 has M1's record.
+    // S2 wins an epoch for a change and stalls. M1 wins a later epoch, and S2 resumes before M2 has M1's configuration.
     Mutation {
         rule: Rule::ChangeRejectsStaleProposer,
         world: (TIMEOUT, 2, 2),
@@ -571,7 +583,8 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // M1 has changed the list after S2, and M2 has stored that. Now the record of S2 arrives there, which was late.
+    // Two changes compete. A node that has stored the later change receives the delayed Accept of the earlier one, and
+    // must not acknowledge it.
     Mutation {
         rule: Rule::AcceptedMatchesEpoch,
         world: (TIMEOUT, 2, 2),
@@ -581,22 +594,23 @@ const MUTATIONS: &[Mutation] = &[
             w.configure_voters(&[M1, first, late]);
             w.delay(&[S1, next, first, last], &[M1, late], accept);
             w.choose_voters(first, &change);
-            w.when("they have both lists", |w| change.iter().all(|node| !w.is_config_committed(*node)));
+            w.when("they have the joint configuration", |w| change.iter().all(|node| !w.is_config_committed(*node)));
             w.pause(next, 100);
             w.cut(M1, &change);
             w.cut(S1, &change);
             w.delay(&[late], &change, accept);
             w.choose_voters(M1, &[M1, S1, late]);
-            w.when("the other change is there", |w| !w.is_config_committed(late));
+            w.when("the second change is stored", |w| !w.is_config_committed(late));
             w.cut(late, &[M1, S1]);
-            w.when("the first one is gone on with", |w| w.last_vote(first) > w.voter_config_epoch(late));
+            w.when("the first change is resumed", |w| w.last_vote(first) > w.voter_config_epoch(late));
             w.release_held(first);
             w.release_held(late);
             w.run(TIMEOUT);
         },
         expected_violation: DISJOINT_QUORUMS,
     },
-    // R1 and R2 have both lists for long, and S1 hears at once that the next one is in force. S2 has just let M1 write.
+    // R1 and R2 have had the joint configuration for a while, and S1 learns at once that the new one is committed. S2
+    // has just granted M1 a lease.
     Mutation {
         rule: Rule::VoteForSameConfig,
         world: (400, 2, 2),
@@ -619,7 +633,7 @@ const MUTATIONS: &[Mutation] = &[
     },
 ];
 
-/// What the checks find.
+/// Runs a scenario, and returns the violation that the checks report, if any.
 fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> Option<String> {
     let result = catch_unwind(AssertUnwindSafe(|| {
         let (timeout, masters, replicas) = mutation.world;
@@ -630,7 +644,7 @@ fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> 
         }
         world.disable_rule(disabled_rule);
         (mutation.run)(&mut world);
-        // It should have been missed.
+        // A violation was expected, so print the logs.
         if disabled_rule.is_some() {
             world.show();
         }
@@ -641,7 +655,7 @@ fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> 
     })
 }
 
-/// A story hangs on a few ms here and there, so another run may have to tell it.
+/// A scenario depends on timing to within a few ms, so several seeds are tried.
 #[test]
 fn disabling_each_voter_rule_causes_a_violation() {
     let mut wrong = 0;
@@ -656,5 +670,5 @@ fn disabling_each_voter_rule_causes_a_violation() {
         println!("with it: {found:?}");
         wrong += u32::from(seed.is_none() || found.is_some());
     }
-    assert_eq!(wrong, 0, "stories that go another way");
+    assert_eq!(wrong, 0, "number of scenarios with an unexpected result");
 }

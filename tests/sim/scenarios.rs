@@ -1,4 +1,4 @@
-//! What a cluster promises as a whole, one situation each.
+//! Cluster-wide guarantees: one scenario per test, and randomized fault injection.
 
 use redstart::base::ids::RunId;
 use redstart::cluster::admin::SetSlotAction;
@@ -14,13 +14,14 @@ fn meet_with_one_node_spreads_to_all_nodes() {
     assert!(world.is_converged());
 }
 
-/// The first of so many masters dies, again and again in another world, and comes back as a replica.
+/// Kills the first of `masters` masters, with several seeds, and checks that it is replaced in time and rejoins as a
+/// replica.
 fn check_failover_of_dead_master(masters: usize) {
     let mut longest = 0;
     for seed in 0..30 {
         let mut world = World::formed(masters, 1, seed);
         if masters < 3 {
-            world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
+            world.until("a voter set", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
             world.run(3 * TIMEOUT);
             assert!(world.is_converged());
         }
@@ -42,18 +43,19 @@ fn failover_completes_within_a_second_after_node_timeout() {
     check_failover_of_dead_master(3);
 }
 
-/// The one that is left could not replace the other alone.
+/// The surviving master is not a majority of the masters, so this needs a tie-breaker.
 #[test]
 fn failover_works_with_two_masters() {
     check_failover_of_dead_master(2);
 }
 
-/// A vote is on disk before it leaves. Where that takes longer than an epoch lasts at first, later ones must last longer.
+/// A vote is fsynced before it is sent. If that takes longer than the first election epoch, the candidate must back
+/// off.
 #[test]
 fn failover_works_with_two_masters_on_slow_disks() {
     for seed in 0..10 {
         let mut world = World::formed(2, 1, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
+        world.until("a voter set", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         world.run(3 * TIMEOUT);
         world.disk_ms = 300;
         world.kill(0);
@@ -61,7 +63,7 @@ fn failover_works_with_two_masters_on_slow_disks() {
     }
 }
 
-/// Its master has just gone, and who slept cannot know for how long.
+/// The master dies just before the replica resumes, and the replica cannot know how long it has been down.
 #[test]
 fn stalled_replica_does_not_mark_master_failing_on_resume() {
     for seed in 0..30 {
@@ -83,7 +85,7 @@ fn minority_master_stops_writes_within_node_timeout() {
         let mut world = World::formed(3, 1, seed);
         world.split(&[0, 4]);
         world.run(TIMEOUT);
-        assert!(!world.writes(0), "seed {seed}: a master that reaches no majority writes on");
+        assert!(!world.writes(0), "seed {seed}: a master without a majority still accepts writes");
         world.until("the majority has a successor", 10 * TIMEOUT, |w| w.writes(3));
         world.cuts.clear();
         world.until("all agree", 20 * TIMEOUT, World::is_converged);
@@ -103,8 +105,8 @@ fn replaced_master_accepts_no_writes_after_a_stall() {
     assert!(world.is_converged());
 }
 
-/// On a slow network the news of a successor arrives after the answers to the old master's questions. That no slot is
-/// written at two nodes is checked at each step.
+/// On a slow network, the old master receives replies to its pings before it learns of its successor. The simulator
+/// checks at every step that no slot has two writers.
 #[test]
 fn master_resuming_during_election_never_overlaps_with_successor() {
     for sleep in (TIMEOUT..2 * TIMEOUT).step_by(5) {
@@ -115,7 +117,8 @@ fn master_resuming_during_election_never_overlaps_with_successor() {
     }
 }
 
-/// Each node reads its data set for up to two timeouts, and keeps silent as long. With its data or, as a cache, without.
+/// Each node loads its dataset for up to two node timeouts, during which a master does not respond. With even seeds the
+/// nodes restart empty, like a cache.
 #[test]
 fn cluster_recovers_after_all_nodes_restart() {
     for seed in 0..20 {
@@ -129,11 +132,11 @@ fn cluster_recovers_after_all_nodes_restart() {
             world.start(node);
         }
         let took = world.until("all agree", 10 * TIMEOUT, World::is_converged);
-        println!("whole again after {took} ms");
+        println!("converged after {took} ms");
     }
 }
 
-/// Its file may lack any number of writes that the master has acknowledged.
+/// The replica's files may lack any number of writes that the master has acknowledged.
 #[test]
 fn restarted_replica_takes_over_unsynchronized_only_with_validity_factor_0() {
     for masters in [2, 3] {
@@ -188,7 +191,7 @@ fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
         let mut world = World::new(2 * masters, seed, LONG);
         world.form(masters);
         world.run(2 * LONG + 337 * seed as i64);
-        // A shorter stall is no reason for a failover.
+        // A stall shorter than the node timeout must not cause a failover.
         world.pause(0, LONG - 600);
         world.run(2 * LONG);
         assert!(world.writes(0));
@@ -197,8 +200,8 @@ fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
     }
 }
 
-/// The election has one vote too few, and the master returns. It must get that voter's grants back, or the loss of the
-/// tie-breaker would stop it although both masters run.
+/// The election is one vote short, and the master returns. The master must regain the grants of the node that voted.
+/// Otherwise losing the tie-breaker would stop it, although both masters are running.
 #[test]
 fn master_regains_a_voter_after_an_election_without_a_winner() {
     let mut world = World::formed(2, 1, 1);
@@ -229,7 +232,7 @@ fn meet_is_repeated_until_the_other_node_connects_back() {
     world.until("both know each other", 5 * TIMEOUT, |w| w.nodes[1].known() == 2);
 }
 
-/// As containers do: the files tell of addresses where nobody is any more, and only the names are still good.
+/// As with restarted containers, the addresses in nodes.conf are stale and only the host names are still valid.
 #[test]
 fn nodes_with_new_addresses_find_each_other_by_name() {
     for moved in [1, 3, 6] {
@@ -248,15 +251,15 @@ fn forgotten_node_can_rejoin_with_meet() {
     (0..5).for_each(|node| _ = world.apply(node, |core, facts| core.forget(facts, id)));
     world.apply(5, |core, facts| core.reset(facts, false));
     world.run(5 * TIMEOUT);
-    assert!((0..5).all(|node| world.nodes[node].known() == 5), "hearsay has brought it back");
+    assert!((0..5).all(|node| world.nodes[node].known() == 5), "gossip has added the forgotten node again");
     let address = world.nodes[0].core.nodes().me().address;
     world.apply(5, |core, facts| core.meet(facts, address));
     world.until("it is met", 2 * TIMEOUT, |w| w.nodes[0].known() == 6);
-    // The others take nobody's word for it until they have forgotten that they forgot it.
-    world.until("everybody knows it", 70_000, |w| w.nodes.iter().all(|node| node.known() == 6));
+    // The other nodes ignore gossip about the node until their blacklist entries expire.
+    world.until("all nodes know it", 70_000, |w| w.nodes.iter().all(|node| node.known() == 6));
 }
 
-/// Somebody is cut off meanwhile, and the forgotten node itself goes on asking everybody.
+/// One node is partitioned during the FORGET, and the forgotten node keeps pinging all nodes.
 #[test]
 fn forget_propagates_to_all_nodes() {
     for seed in 0..10 {
@@ -268,11 +271,11 @@ fn forget_propagates_to_all_nodes() {
         world.run(2 * TIMEOUT);
         assert!((0..4).all(|node| !knows(&world, node)) && knows(&world, 4));
         world.cuts.clear();
-        world.until("who was away hears of it", 5 * TIMEOUT, |w| !knows(w, 4));
-        // Another node has passed it on, and an unknown name is an error as ever.
+        world.until("the partitioned node learns of the FORGET", 5 * TIMEOUT, |w| !knows(w, 4));
+        // FORGET succeeds for a node that was already forgotten through gossip, but fails for an unknown id.
         world.apply(1, |core, facts| core.forget(facts, id).unwrap());
         assert!(world.apply(1, |core, facts| core.forget(facts, RunId::ZERO)).is_err());
-        // Whom somebody meets again stays, although the others go on telling that he is forgotten.
+        // A node that is met again stays, although the other nodes still gossip its blacklist entry.
         world.run(10 * TIMEOUT);
         assert!((0..5).all(|node| !knows(&world, node)));
         let address = world.nodes[5].core.nodes().me().address;
@@ -296,13 +299,13 @@ fn replica_ignores_gossiped_forget_of_its_master() {
     assert_eq!(knows, [false, false, true, false, false, true]);
 }
 
-/// A number that a run is told by this variable.
+/// Returns the value of a numeric environment variable.
 fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// With the usual timeout of 15 s, as many nodes as `REDSTART_SIM_NODES` says: how long they take to know each other,
-/// what the bus costs each of them at rest, and how long a shard is without a master.
+/// Measures the time to form a cluster, the idle bus traffic per node, and the failover time, with the default node
+/// timeout of 15 s. `REDSTART_SIM_NODES` sets the number of nodes.
 #[test]
 fn large_cluster_forms_and_fails_over() {
     const USUAL_TIMEOUT: i64 = 15_000;
@@ -323,26 +326,26 @@ fn large_cluster_forms_and_fails_over() {
     assert!(took <= USUAL_TIMEOUT + 1_000, "{took}");
 }
 
-/// Seeds of random runs: `REDSTART_SIM_SEEDS` of them, from `REDSTART_SIM_SEED` on.
+/// Returns the seeds for randomized runs: `REDSTART_SIM_SEEDS` seeds, starting at `REDSTART_SIM_SEED`.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
     let first = env_number("REDSTART_SIM_SEED").unwrap_or(1);
     first..first + env_number("REDSTART_SIM_SEEDS").unwrap_or(usual)
 }
 
-/// What an administrator does amid trouble.
+/// The admin commands that are issued during faults. Each level includes the previous ones.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum AdminCommands {
     None,
-    /// Other voters.
+    /// CLUSTER VOTERS.
     VoterChanges,
     Failovers,
-    /// He moves slots too.
+    /// Slot migrations too.
     All,
 }
 
-/// Everything at once for a while; then the network is whole, all nodes are up, and they must come to one view.
+/// Injects random faults, then heals the network and starts all nodes, and checks that their views converge.
 fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: AdminCommands) {
-    // Each of these has found a state that needed an administrator.
+    // Each of these seeds once led to a state that needed an administrator.
     let regressions = [120, 149, 562].into_iter().filter(|_| env_number("REDSTART_SIM_SEED").is_none());
     for seed in seeds(40).chain(regressions) {
         println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
@@ -355,7 +358,8 @@ fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: Admi
             let drift = world.rng.below(21) as i64 - 10;
             world.set_clock(node, drift);
         }
-        // What a node does right after a decision matters most, so most runs strike there.
+        // The moments right after a vote, promotion or configuration change are the most critical, so most runs inject
+        // faults there.
         let waits = !seed.is_multiple_of(3);
         for _ in 0..20 {
             let ms = world.rng.below(2 * TIMEOUT as u64) as i64;
@@ -389,7 +393,7 @@ fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: Admi
     }
 }
 
-/// Something happens, often to the node that has just decided something.
+/// Injects one random fault or admin command, often at the node that has just made a transition.
 fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminCommands) {
     let any = world.rng.index(world.nodes.len());
     let node = decided.filter(|_| world.rng.below(2) == 0).unwrap_or(any);
@@ -417,7 +421,7 @@ fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminComman
         11 if world.nodes[node].is_up => {
             let modes = [FailoverMode::Default, FailoverMode::Force, FailoverMode::Takeover];
             let mode = modes[world.rng.index(modes.len())];
-            // A master refuses, and so does a replica whose master is away.
+            // The command fails on a master, and on a replica whose master is unreachable.
             _ = world.apply(node, |core, facts| core.fail_over(facts, mode));
         }
         _ => {}
@@ -426,40 +430,40 @@ fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminComman
 
 #[test]
 fn three_masters_converge_after_random_faults() {
-    run_random_faults("after_any_trouble", 3, 1, AdminCommands::None);
+    run_random_faults("three_masters_converge_after_random_faults", 3, 1, AdminCommands::None);
 }
 
 #[test]
 fn three_masters_converge_after_faults_and_admin_commands() {
-    run_random_faults("after_orders", 3, 1, AdminCommands::All);
+    run_random_faults("three_masters_converge_after_faults_and_admin", 3, 1, AdminCommands::All);
 }
 
 #[test]
 fn two_master_cluster_converges_after_random_faults() {
-    run_random_faults("two_masters_get_over", 2, 1, AdminCommands::None);
+    run_random_faults("two_master_cluster_converges_after_random_faults", 2, 1, AdminCommands::None);
 }
 
 #[test]
 fn two_master_cluster_converges_after_faults_and_admin_commands() {
-    run_random_faults("two_masters_get_over_orders", 2, 1, AdminCommands::All);
+    run_random_faults("two_master_cluster_converges_after_faults_and_admin", 2, 1, AdminCommands::All);
 }
 
 #[test]
 fn one_master_with_two_replicas_converges_after_faults() {
-    run_random_faults("three_nodes_get_over", 1, 2, AdminCommands::None);
+    run_random_faults("one_master_with_two_replicas", 1, 2, AdminCommands::None);
 }
 
 #[test]
 fn one_master_with_three_replicas_converges_after_faults() {
-    run_random_faults("one_master_gets_over", 1, 3, AdminCommands::None);
+    run_random_faults("one_master_with_three_replicas", 1, 3, AdminCommands::None);
 }
 
 #[test]
 fn two_master_cluster_converges_after_faults_and_voter_changes() {
-    run_random_faults("two_masters_get_over_other", 2, 1, AdminCommands::VoterChanges);
+    run_random_faults("two_master_cluster_converges_after_faults_and_voter", 2, 1, AdminCommands::VoterChanges);
 }
 
-/// A master that has lost its replicas gets one from the other.
+/// This topology also exercises replica migration.
 #[test]
 fn two_masters_with_two_replicas_converge_after_faults() {
     run_random_faults("two_masters_with_two", 2, 2, AdminCommands::None);
@@ -467,32 +471,32 @@ fn two_masters_with_two_replicas_converge_after_faults() {
 
 #[test]
 fn two_master_cluster_converges_after_faults_and_manual_failovers() {
-    run_random_faults("two_masters_get_over_failovers", 2, 1, AdminCommands::Failovers);
+    run_random_faults("two_master_cluster_converges_after_faults_and_manual", 2, 1, AdminCommands::Failovers);
 }
 
-/// Somebody wants other nodes to decide.
+/// Sends CLUSTER VOTERS with three randomly chosen nodes.
 fn choose_voters(world: &mut World, node: usize) {
     let count = world.nodes.len();
     let first = world.rng.index(count);
     let ids: Vec<RunId> = (0..3).map(|at| world.nodes[(first + at) % count].core.nodes().me().id).collect();
     if world.nodes[node].is_up {
-        // Who is no voter refuses, and so does one that misses a node.
+        // The command fails on a node that is not a voter or cannot reach a named node.
         _ = world.apply(node, |core, facts| core.set_voters(facts, &ids, false));
     }
 }
 
-/// Who finds a move that has not come to its end calls it off, as `redis-cli --cluster fix` does.
+/// Cancels a node's unfinished slot migrations, as `redis-cli --cluster fix` does.
 fn close_open_slots(world: &mut World, node: usize) {
     let owners = world.nodes[node].core.owners();
     let open: Vec<Slot> = owners.importing.keys().chain(owners.migrating.keys()).copied().collect();
     for slot in open {
-        // A replica refuses; its master tells it.
+        // The command fails on a replica, which gets the new state from its master.
         _ = world.apply(node, |core, facts| core.set_slot(facts, slot, SetSlotAction::Stable, false));
     }
 }
 
-/// Who took a slot last was replaced before anybody heard of it, so it is nobody's. The first master gets it, as by
-/// `redis-cli --cluster fix`.
+/// Assigns unowned slots to the first master, as `redis-cli --cluster fix` does. A slot ends up unowned if its last
+/// owner was replaced before other nodes learned of its claim.
 fn cover_slots(world: &mut World) {
     let is_claimed = |slot: &Slot| world.nodes.iter().any(|node| node.core.owners().of(*slot) == Some(MYSELF));
     let free: Vec<Slot> = Slot::all().filter(|slot| !is_claimed(slot)).collect();
@@ -506,8 +510,8 @@ fn cover_slots(world: &mut World) {
     }
 }
 
-/// Somebody moves a slot from one master to another, and may not come to the end of it. For a moment both may have it, so
-/// it is none of those by which writers are compared.
+/// Migrates a slot between two masters, possibly without finishing. Both may briefly own the slot, so this uses the
+/// source's last slot: the writer check compares only first slots.
 fn move_slot(world: &mut World, from: usize, to: usize) {
     let owned = |world: &World| {
         let owners = world.nodes[from].core.owners();
@@ -533,7 +537,7 @@ fn move_slot(world: &mut World, from: usize, to: usize) {
     }
 }
 
-/// A master of Valkey has its replicas repeat its orders, so one of ours knows what moves when it takes over.
+/// A Valkey master propagates CLUSTER SETSLOT, so that a promoted replica knows the open migrations.
 #[test]
 fn replica_applies_setslot_from_its_master() {
     const REPLICA: usize = 2;
@@ -553,16 +557,16 @@ fn replica_applies_setslot_from_its_master() {
     assert_eq!(repeat(SetSlotAction::Node(other)), (false, false, true));
 }
 
-/// As after a restore from a backup, which leaves that file out.
+/// This happens after a restore from a backup, which omits the voter state file.
 #[test]
 fn voter_config_is_recreated_after_all_nodes_lose_it() {
     for seed in 0..5 {
         let mut world = World::formed(2, 1, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
+        world.until("a voter set", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         (0..4).for_each(|node| world.kill(node));
         (0..4).for_each(|node| world.lose_votes(node));
         (0..4).for_each(|node| world.start(node));
-        world.until("another list", 20 * TIMEOUT, |w| {
+        world.until("a new voter set", 20 * TIMEOUT, |w| {
             w.is_converged() && w.nodes.iter().all(|n| n.core.has_voter_config())
         });
     }
@@ -575,12 +579,12 @@ fn voters_of(world: &World, node: usize) -> Vec<RunId> {
     if config.version.is_committed { nodes } else { Vec::new() }
 }
 
-/// As `redis-cli --cluster del-node` does with one replica after the other.
+/// Removes the replicas one after the other, as `redis-cli --cluster del-node` does.
 #[test]
 fn forgotten_voters_are_replaced_immediately() {
     for seed in 0..20 {
         let mut world = World::formed(1, 4, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
+        world.until("a voter set", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         for gone in 1..5 {
             let id = world.nodes[gone].core.nodes().me().id;
             for node in (0..5).filter(|node| *node == 0 || *node > gone) {
@@ -589,17 +593,17 @@ fn forgotten_voters_are_replaced_immediately() {
             world.apply(gone, |core, facts| core.reset(facts, false));
             for _ in 0..TIMEOUT / 10 {
                 world.run(1);
-                assert!(world.writes(0), "seed {seed}: without node {gone} nothing is written");
+                assert!(world.writes(0), "seed {seed}: the master rejects writes after node {gone} was removed");
             }
         }
     }
 }
 
-/// The one case in which a master stops and a Redis master would not, and the way out of it.
+/// Covers the one case in which a master stops although a Redis master would not, and the recovery from it.
 #[test]
 fn single_master_that_loses_both_tie_breakers_at_once_resumes_after_forget() {
     let mut world = World::formed(1, 2, 1);
-    world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
+    world.until("a voter set", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
     [1, 2].into_iter().for_each(|node| world.kill(node));
     world.run(5 * TIMEOUT);
     assert!(!world.writes(0));
@@ -649,7 +653,7 @@ fn cluster_voters_masters_makes_a_stopped_master_writable() {
 
 #[test]
 fn commands_that_cannot_take_effect_return_errors() {
-    // One replica has given up its vote, and the master has died before it could seat it again.
+    // One replica has given up its vote, and the master dies before it can make that replica a voter again.
     let mut world = single_master_with_voters(15_000);
     world.pause(0, 10_000);
     world.stop(1);
@@ -678,12 +682,12 @@ fn voters_chosen_by_command_stay_until_one_fails() {
     world.until("both masters vote", 3 * TIMEOUT, |w| voters_of(w, 0).contains(&w.id(0)));
 }
 
-/// Who hears a voter does not agree that he is silent.
+/// The two masters cannot reach each other, but the tie-breaker reaches both.
 #[test]
 fn voter_unreachable_from_one_node_stays_a_voter() {
     for seed in 0..10 {
         let mut world = World::formed(2, 1, seed);
-        world.until("a list of voters", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
+        world.until("a voter set", 10 * TIMEOUT, |w| w.nodes.iter().all(|n| n.core.has_voter_config()));
         let voters = voters_of(&world, 0);
         world.cuts.extend([(0, 1), (1, 0)]);
         for _ in 0..30 {
@@ -693,7 +697,7 @@ fn voter_unreachable_from_one_node_stays_a_voter() {
     }
 }
 
-/// However many masters there are, and when one of them is lost nobody takes its place in the list.
+/// The named nodes vote regardless of the number of masters, and a failed voter is not replaced.
 #[test]
 fn cluster_voters_with_node_ids_fixes_the_voters() {
     for (masters, voter_count) in [(2, 3), (3, 1), (3, 5)] {
@@ -705,7 +709,7 @@ fn cluster_voters_with_node_ids_fixes_the_voters() {
         }
         named.sort_unstable();
         let all = |world: &World| (0..world.nodes.len()).all(|node| voters_of(world, node) == named);
-        world.until("them to decide", 10 * TIMEOUT, all);
+        world.until("the named nodes are the voters", 10 * TIMEOUT, all);
         world.run(3 * TIMEOUT);
         world.kill(0);
         world.until("its replica takes over", 2 * TIMEOUT, |w| w.writes(masters));

@@ -1,4 +1,5 @@
-//! Sentinels, a master and its replicas: what is promised as a whole, one situation each, and random trouble.
+//! Guarantees of a Sentinel group with a master and its replicas: one scenario per test, and randomized fault
+//! injection.
 
 #[path = "sentinel/administration.rs"]
 mod administration;
@@ -15,7 +16,7 @@ use redstart::sentinel::SimulatedFailure;
 
 use world::{DOWN_AFTER, World};
 
-/// How long an interruption may last: the silence that counts as a failure, and a second.
+/// The maximum outage during a failover: `down-after-milliseconds` plus one second.
 const FAILOVER: i64 = DOWN_AFTER + 1_000;
 
 fn seeds(usual: u64) -> std::ops::Range<u64> {
@@ -57,7 +58,7 @@ fn manual_failover_loses_no_write() {
         let master = &world.servers[world.advertised_master(0).unwrap()];
         let lost = world.acknowledged.iter().filter(|(write, _)| !master.writes.contains(write)).count();
         assert_eq!(lost, 0, "seed {seed}, {took} ms");
-        assert_eq!(master.disk, None, "seed {seed}: after a restart it would follow the old one");
+        assert_eq!(master.disk, None, "seed {seed}: after a restart the new master would replicate the old one");
     }
 }
 
@@ -71,7 +72,7 @@ fn manual_failover_works_if_master_lacks_failover_command() {
     }
 }
 
-/// It knows only the old master, which is there again, and takes the new one for a replica on a way of its own.
+/// The sentinel knows only the old master, which is back, and sees the new master as a misconfigured replica.
 #[test]
 fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
     for seed in seeds(20) {
@@ -100,7 +101,7 @@ fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
     }
 }
 
-/// Sentinels were cut off from both, and the one that was replaced answers first.
+/// The sentinels are partitioned from both servers, and the replaced master responds first afterwards.
 #[test]
 fn old_master_that_returns_first_does_not_take_over() {
     for seed in seeds(60) {
@@ -121,13 +122,14 @@ fn old_master_that_returns_first_does_not_take_over() {
     }
 }
 
-/// Others that have voted for it wait only until it is seen to be gone, in whatever state it left things.
+/// The sentinels that voted for the leader wait only until they see that it is down, whatever state it left the
+/// failover in.
 #[test]
 fn failover_completes_after_its_leader_dies() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
         let failure = SimulatedFailure { crash_after_election: seed % 2 == 0, crash_after_promotion: seed % 2 != 0 };
-        // Whoever leads first dies; the others must not.
+        // Only the first leader must crash, so the failure is disarmed afterwards.
         (0..3).for_each(|number| world.apply(number, |core, _| core.simulate_failure(failure)));
         world.kill(0);
         world.until("a leader dies", 5_000, |w| w.sentinels.iter().any(|watcher| !watcher.is_up));
@@ -140,7 +142,7 @@ fn failover_completes_after_its_leader_dies() {
 fn minority_does_not_fail_over_and_learns_new_master_later() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
-        // The master with one sentinel, and both replicas with two.
+        // One side has the master and one sentinel. The other has both replicas and two sentinels.
         world.split(&[0, 3]);
         world.until("the majority has another master", FAILOVER + 500, |w| {
             w.advertised_master(1) != Some(0) && w.advertised_master(2) != Some(0)
@@ -166,11 +168,11 @@ fn replica_priority_outranks_offset_and_zero_is_never_promoted() {
         world.until("the next takes over", 2 * FAILOVER, |w| w.advertised_master(0) == Some(2));
         world.kill(2);
         world.run(10_000);
-        assert_eq!(world.advertised_master(0), Some(2), "seed {seed}: one with priority 0 leads");
+        assert_eq!(world.advertised_master(0), Some(2), "seed {seed}: a replica with priority 0 was promoted");
     }
 }
 
-/// It came from elsewhere a moment ago, and its copy of the master is not through.
+/// The replica has just come from another master and has not completed its full sync.
 #[test]
 fn replica_with_unrelated_data_is_the_last_choice() {
     for seed in 0..20 {
@@ -193,7 +195,7 @@ fn replica_with_unrelated_data_is_the_last_choice() {
     }
 }
 
-/// The master is well, and has answered writes that this replica has not heard of.
+/// The master is healthy and has acknowledged writes that the replica has not received.
 #[test]
 fn manual_failover_does_not_promote_disconnected_replica() {
     for seed in 0..20 {
@@ -212,7 +214,7 @@ fn manual_failover_does_not_promote_disconnected_replica() {
     }
 }
 
-/// Its link to a master that is no more would last for ever.
+/// Otherwise the replica would keep trying to reach a dead master forever.
 #[test]
 fn replica_of_wrong_master_is_reconfigured() {
     for seed in 0..10 {
@@ -224,8 +226,8 @@ fn replica_of_wrong_master_is_reconfigured() {
     }
 }
 
-/// A server that has handed over was killed before its file said so, and its successor too. No sentinel may have been there
-/// for a while: then the data of all are too old to take over.
+/// A master and its successor were both killed before their config files recorded the handover. With odd seeds the
+/// sentinels are down for a while too, so that every server's data is too old for a normal failover.
 #[test]
 fn replication_cycle_gets_a_master_again() {
     for seed in seeds(10) {
@@ -239,12 +241,13 @@ fn replication_cycle_gets_a_master_again() {
         machines.for_each(|machine| world.start(machine));
         world.run(5_000);
         assert!(!world.is_converged());
-        world.until("one leads", 15_000, World::is_converged);
+        world.until("one server is the master", 15_000, World::is_converged);
         assert_eq!((world.advertised_master(0), lost_writes(&world, 0)), (Some(0), 0), "seed {seed}");
     }
 }
 
-/// It was a master all the time, but one that had been replaced: only the order makes it one again.
+/// The old master never changed its role, but it had been replaced. Only an explicit promotion lets it accept writes
+/// again.
 #[test]
 fn reselected_old_master_is_promoted_explicitly() {
     for seed in seeds(30) {
@@ -258,14 +261,15 @@ fn reselected_old_master_is_promoted_explicitly() {
         world.run(1_000);
         world.kill(1);
         world.cuts.clear();
-        // The order may be lost with its connection.
+        // The promotion command may be lost when its connection breaks.
         world.loss = 100;
         world.until("the old one takes writes again", 30_000, |w| writes(w, 0));
         world.run(1_000);
     }
 }
 
-/// No sentinel saw the master die, so none knows that nobody can have newer data. An administrator may.
+/// No sentinel saw the master die, so none can rule out that newer data exists. An administrator can promote the
+/// replica anyway.
 #[test]
 fn stale_replica_takes_over_after_manual_promotion() {
     for seed in 0..10 {
@@ -302,7 +306,7 @@ fn doctor_reports_why_a_failover_would_fail() {
     assert!(!would_succeed && text.contains("2 of 3 sentinels are needed"), "{text}");
 }
 
-/// All masters hold leases, and clients cling to them.
+/// Returns a group whose master holds a lease, and whose clients keep writing to any server that accepts writes.
 fn leased(servers: usize, sentinels: usize, seed: u64) -> World {
     let mut world = World::formed_with(servers, sentinels, seed, true);
     world.until("the master has a lease", 5_000, |w| w.servers[0].lease.is_held(Millis(w.clock(0))));
@@ -310,7 +314,7 @@ fn leased(servers: usize, sentinels: usize, seed: u64) -> World {
     world
 }
 
-/// How many changes were told to clients from `since` on that the master of today does not have.
+/// Returns the number of writes acknowledged since `since` that the current master does not have.
 fn lost_writes(world: &World, since: i64) -> usize {
     let master = &world.servers[world.advertised_master(0).unwrap()];
     world.acknowledged.iter().filter(|(write, at)| *at >= since && !master.writes.contains(write)).count()
@@ -341,27 +345,28 @@ fn partitioned_master_stops_before_successor_accepts_writes() {
     for seed in seeds(40) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
-        // With one sentinel, and its clients.
+        // The master's side of the partition has one sentinel and its clients.
         world.split(&[0, 3]);
         let cut = world.now;
         world.run(8_000);
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
         world.run(1_000);
-        // What it told before renewals were late, nobody else may have had.
+        // Writes that were acknowledged before the renewals became late may not have been replicated.
         println!("{} writes lost", lost_writes(&world, 0));
         assert_eq!(lost_writes(&world, cut + DOWN_AFTER * 6 / 10), 0, "seed {seed}");
     }
 }
 
-/// It knows nobody, or only one who is out of reach, so it takes itself for half of all sentinels or more.
+/// The sentinel knows no other sentinel, or only an unreachable one, so it believes that it is at least half of the
+/// group.
 #[test]
 fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     for seed in seeds(20) {
         println!("REDSTART_SIM_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.kill(3);
-        // It may meet another before they part.
+        // With even seeds it discovers one other sentinel before the partition.
         let meets = seed % 2 == 0;
         if meets {
             world.cuts.extend([(3, 5), (5, 3), (0, 5), (5, 0), (1, 5), (5, 1), (2, 5), (5, 2)]);
@@ -381,14 +386,15 @@ fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     }
 }
 
-/// The new master has never heard of it, and one that has started again remembers nothing either.
+/// The new master has never received anything from that sentinel, and the restarted sentinels have lost their in-memory
+/// state.
 #[test]
 fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
     for seed in 0..10 {
         let mut world = leased(3, 3, seed);
         world.cuts.extend([(3, 1), (1, 3), (3, 2), (2, 3)]);
         world.kill(0);
-        world.until("another is told of", 5_000, |w| w.advertised_master(1).is_some_and(|it| it != 0));
+        world.until("a new master is advertised", 5_000, |w| w.advertised_master(1).is_some_and(|it| it != 0));
         [4, 5].into_iter().for_each(|sentinel| world.kill(sentinel));
         [4, 5].into_iter().for_each(|sentinel| world.start(sentinel));
         world.run(25_000);
@@ -397,7 +403,8 @@ fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
     }
 }
 
-/// Two of five miss it, and the others vote for them although they hear it. Its clients do, too.
+/// Two of five sentinels cannot reach the master. The others vote for a failover although they, and the clients, still
+/// reach it.
 #[test]
 fn master_reachable_by_majority_has_no_lease_when_replaced() {
     for seed in seeds(20) {
@@ -418,7 +425,7 @@ fn master_reachable_by_majority_has_no_lease_when_replaced() {
     }
 }
 
-/// Clients are there before any sentinel has told it.
+/// Clients connect to the old master before any sentinel has demoted it.
 #[test]
 fn master_replaced_while_down_accepts_no_write_after_restart() {
     for seed in seeds(60) {
@@ -426,7 +433,7 @@ fn master_replaced_while_down_accepts_no_write_after_restart() {
         let mut world = leased(3, 3, seed);
         let ended = world.now;
         world.kill(0);
-        world.until("another is told of", 5_000, |w| w.advertised_master(1).is_some_and(|it| it != 0));
+        world.until("a new master is advertised", 5_000, |w| w.advertised_master(1).is_some_and(|it| it != 0));
         world.run(seed as i64 * 100);
         world.start(0);
         world.run(10_000);
@@ -435,7 +442,7 @@ fn master_replaced_while_down_accepts_no_write_after_restart() {
     }
 }
 
-/// It has forgotten what it promised the old master, which it hears still.
+/// The sentinel has forgotten its grant to the old master, which it can still reach.
 #[test]
 fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
     for seed in seeds(20) {
@@ -455,7 +462,8 @@ fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
     }
 }
 
-/// They write from their promotion on: nothing but the sentinels keeps them from doing so too early.
+/// Replicas without lease support accept writes as soon as they are promoted, so the sentinels must delay the
+/// promotion.
 #[test]
 fn replica_without_lease_support_is_promoted_after_lease_expires() {
     let mut failovers = 0;
@@ -482,7 +490,8 @@ fn replica_without_lease_support_is_promoted_after_lease_expires() {
     assert!(failovers > 0);
 }
 
-/// It said that it misses the master, and grants it a lease again while another is elected without it.
+/// The sentinel reports the master as down, and then grants it a lease again while a leader is elected without its
+/// vote.
 #[test]
 fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
     for seed in seeds(20) {
@@ -490,7 +499,8 @@ fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
         let mut world = leased(3, 3, seed);
         world.ledger.counts_all = true;
         world.servers[1..].iter_mut().for_each(|server| server.supports_leases = false);
-        // The first in the order of elections hears the master all the time, so the second leads, and not at once.
+        // The first sentinel in election order always reaches the master, so the second one becomes the leader, after a
+        // delay.
         let mut order = [0, 1, 2];
         order.sort_by_key(|number| world.sentinels[*number].core.id().to_string());
         let [_, leader, non_voter] = order;
@@ -501,17 +511,17 @@ fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
         world.cuts.extend([(0, 3 + leader), (3 + leader, 0)]);
         set_down_after(&mut world, "100");
         let says = |event| move |w: &World| w.sentinels[leader].has_logged(event);
-        world.until("one to miss it", 2 * DOWN_AFTER, says("+sdown master"));
+        world.until("the leader reports SDOWN", 2 * DOWN_AFTER, says("+sdown master"));
         world.pause(0, 500);
-        world.until("two to miss it", 2 * DOWN_AFTER, says("+odown"));
+        world.until("the leader reports ODOWN", 2 * DOWN_AFTER, says("+odown"));
         world.cuts.extend([(3 + leader, 3 + non_voter), (3 + non_voter, 3 + leader)]);
         set_down_after(&mut world, "1000");
-        world.until("another is told of", 5_000, |w| w.advertised_master(leader) != Some(0));
+        world.until("a new master is advertised", 5_000, |w| w.advertised_master(leader) != Some(0));
         world.run(2 * DOWN_AFTER);
     }
 }
 
-/// What it has is old, but it does not know that when it starts again, and is elected.
+/// The replica's data is old, but it cannot know that after its restart, and is promoted.
 #[test]
 fn long_absent_replica_can_take_over_safely() {
     for seed in seeds(10) {
@@ -530,7 +540,7 @@ fn long_absent_replica_can_take_over_safely() {
     }
 }
 
-/// The master slept, wakes, and goes on with the others, who never hear of the one that was promoted.
+/// The master stalls, resumes, and continues with the other sentinels, which never learn of the promoted replica.
 #[test]
 fn leader_partitioned_with_promoted_replica_loses_no_writes() {
     for seed in seeds(30) {
@@ -539,21 +549,21 @@ fn leader_partitioned_with_promoted_replica_loses_no_writes() {
         world.pause(0, DOWN_AFTER + 700);
         let leader =
             |w: &World| (0..3).find(|number| w.sentinels[*number].has_logged("+failover-state-wait-promotion"));
-        world.until("an order to lead", 5_000, |w| leader(w).is_some());
+        world.until("a promotion command", 5_000, |w| leader(w).is_some());
         let leader = leader(&world).unwrap();
         let promoted = (1..3)
             .find(|number| world.sentinels[leader].has_logged(&format!("+selected-slave slave 10.0.0.{}", number + 1)));
         world.split(&[promoted.unwrap(), 3 + leader]);
         let cut = world.now;
         world.run(10_000);
-        assert!(recent_writes(&world) > 3, "seed {seed}: the old master does not go on");
+        assert!(recent_writes(&world) > 3, "seed {seed}: the old master has not resumed");
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
         assert_eq!((world.advertised_master(0), lost_writes(&world, cut)), (Some(0), 0), "seed {seed}");
     }
 }
 
-/// Ordered on both sides of a partition: the side without a majority does without votes, in the same epoch.
+/// SENTINEL FAILOVER runs on both sides of a partition. The minority side proceeds without votes, in the same epoch.
 #[test]
 fn epoch_conflict_keeps_the_master_of_the_majority() {
     for seed in seeds(30) {
@@ -582,16 +592,17 @@ fn epoch_conflict_keeps_the_master_of_the_majority() {
     }
 }
 
-/// The master sleeps, no replica can take over, and it wakes again.
+/// Causes an aborted failover: the master stalls while no replica can take over, and then resumes.
 fn cause_aborted_failover(world: &mut World) {
     [1, 2].into_iter().for_each(|replica| world.kill(replica));
     world.pause(0, 3 * DOWN_AFTER);
-    world.until("an election in vain", 5_000, |w| {
+    world.until("an aborted failover", 5_000, |w| {
         w.sentinels.iter().any(|it| it.has_logged("-failover-abort-no-good-slave"))
     });
 }
 
-/// All must agree, and one is gone: no vote can keep the master, and none may take its lease again and again.
+/// The quorum needs all sentinels, and one is down. No election can reconfirm the master, and attempts must not keep
+/// revoking its lease.
 #[test]
 fn lost_election_with_high_quorum_does_not_stop_the_master() {
     for seed in seeds(10) {
@@ -606,7 +617,7 @@ fn lost_election_with_high_quorum_does_not_stop_the_master() {
     }
 }
 
-/// One sentinel has it by an address of its own, and hears of the other with the newer epoch.
+/// One sentinel monitors the master at a different address, and then learns the other address with a newer epoch.
 #[test]
 fn master_with_two_addresses_does_not_replicate_itself() {
     for seed in seeds(10) {
@@ -628,7 +639,7 @@ fn master_with_two_addresses_does_not_replicate_itself() {
     }
 }
 
-/// Two sentinels, one on each side: neither is a majority.
+/// There is one sentinel on each side of the partition, so neither side has a majority.
 #[test]
 fn epoch_conflict_without_majority_is_resolved_by_manual_failover() {
     for seed in 0..10 {
@@ -653,7 +664,7 @@ fn epoch_conflict_without_majority_is_resolved_by_manual_failover() {
     }
 }
 
-/// How many changes were told to clients in the last second.
+/// Returns the number of writes acknowledged in the last second.
 fn recent_writes(world: &World) -> usize {
     world.acknowledged.iter().filter(|(_, at)| *at > world.now - 1_000).count()
 }
@@ -693,13 +704,17 @@ fn restarted_master_resumes_writes_without_sentinels() {
         assert!(waited < 1_000, "seed {seed}: {waited} ms with all replicas");
         world.kill(1);
         let waited = restart(&mut world);
-        assert!((60_000..61_000).contains(&waited), "seed {seed}: {waited} ms without one that may have replaced it");
+        assert!(
+            (60_000..61_000).contains(&waited),
+            "seed {seed}: {waited} ms without a replica that may have been promoted"
+        );
         let waited = restart(&mut world);
-        assert!(waited < 1_000, "seed {seed}: {waited} ms when it has found out already");
+        assert!(waited < 1_000, "seed {seed}: {waited} ms although the master has already waited once");
     }
 }
 
-/// Nobody can replace it without leaving it, and its replicas have each change before its client.
+/// This is safe because a replica must disconnect in order to be promoted, and each write is replicated before it is
+/// acknowledged.
 #[test]
 fn master_without_sentinel_majority_serves_while_all_replicas_follow() {
     for seed in 0..10 {
@@ -709,14 +724,14 @@ fn master_without_sentinel_majority_serves_while_all_replicas_follow() {
         assert!(recent_writes(&world) > 3, "seed {seed}: it has stopped");
         world.kill(2);
         world.run(5_000);
-        assert_eq!(recent_writes(&world), 0, "seed {seed}: the lost replica may be the master of others");
+        assert_eq!(recent_writes(&world), 0, "seed {seed}: the lost replica may have been promoted");
         world.start(4);
         world.run(5_000);
-        assert!(recent_writes(&world) > 3, "seed {seed}: it does not go on");
+        assert!(recent_writes(&world) > 3, "seed {seed}: the master has not resumed");
     }
 }
 
-/// Something breaks or comes back.
+/// Injects one random fault or recovery.
 fn inject_fault(world: &mut World, with_manual_failovers: bool) {
     let (servers, sentinels) = (world.servers.len(), world.sentinels.len());
     let machine = world.rng.index(servers + sentinels);
@@ -742,14 +757,15 @@ fn inject_fault(world: &mut World, with_manual_failovers: bool) {
         _ => {
             let number = world.rng.index(sentinels);
             if world.sentinels[number].is_up {
-                // It may have good reasons to refuse.
+                // The sentinel may legitimately refuse.
                 _ = world.apply(number, |core, facts| core.failover(facts, world::NAME));
             }
         }
     }
 }
 
-/// Whatever breaks: the ledger is checked all the time, and in the end all agree. `telling`: runs that once found a fault.
+/// Injects random faults while the ledger checks safety, and then checks that the group converges. `regressions` lists
+/// seeds that once found a bug.
 fn run_random_faults(
     servers: usize,
     sentinels: usize,
@@ -765,13 +781,13 @@ fn run_random_faults(
         world.loss = 500;
         world.has_sticky_clients = true;
         world.disturb_clocks();
-        // Who was promoted by an order without votes may write without a lease.
+        // A replica promoted by a manual failover without votes may accept writes without a lease.
         world.ledger.counts_all = has_lease && !with_manual_failovers;
         let mut renewed_at = 0;
         let end = world.now + 30_000;
         while world.now < end {
             inject_fault(&mut world, with_manual_failovers);
-            // Two that lose their configuration at once can take back what a majority has said.
+            // Space out these faults: two sentinels that lose their configuration at once can undo a majority decision.
             if world.rng.below(12) == 0 && world.now - renewed_at > 15_000 {
                 renewed_at = world.now;
                 let number = world.rng.index(sentinels);

@@ -1,7 +1,6 @@
-//! A sentinel that votes and ends at once must not vote again when it is back.
+//! Checks that a sentinel that votes and crashes at once does not vote again in the same epoch after its restart.
 //!
-//! *Duty:* one vote, with a disk that has what it was told to keep, and with one that has not. *Does not know:* whole
-//! elections; `sentinel` has those.
+//! `sentinel` tests whole elections.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -19,7 +18,7 @@ fn address() -> Address {
     Address { host: ip.to_string(), ip: IpAddr::V4(ip), port: 6379 }
 }
 
-/// A sentinel with this file.
+/// Starts a sentinel from these config file lines.
 fn start(disk: &[Vec<u8>]) -> Sentinel {
     let mut core = Sentinel::new(RunId::ZERO, 1);
     let mut lines: Vec<Vec<Vec<u8>>> = disk.iter().map(|line| quote::split_args(line).unwrap().split_off(1)).collect();
@@ -28,7 +27,8 @@ fn start(disk: &[Vec<u8>]) -> Sentinel {
     core
 }
 
-/// Whom it votes for when this candidate asks, and what is on disk before the answer leaves.
+/// Requests a vote for `candidate`. Returns the leader that the sentinel voted for, and the file that it fsynced before
+/// replying, if any.
 fn request_vote(core: &mut Sentinel, candidate: &str) -> (String, Option<Vec<Vec<u8>>>) {
     let answer = core.is_master_down(&FACTS, "10.0.0.1", 6379, EPOCH, candidate);
     let mut disk = None;
@@ -50,6 +50,6 @@ fn sentinel_remembers_its_vote_after_restart() {
     let (leader, after) = request_vote(&mut start(&before), &first);
     assert_eq!(leader, first);
     assert_eq!(request_vote(&mut start(&after.expect("the vote is on disk")), &second).0, "*");
-    // Were it not, two would lead in one epoch.
+    // Negative control: without the persisted vote, one epoch would have two leaders.
     assert_eq!(request_vote(&mut start(&before), &second).0, second);
 }

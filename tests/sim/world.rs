@@ -1,8 +1,9 @@
-//! A world of cluster cores on virtual time: a network that loses, delays and cuts, disks, crashes, pauses.
+//! A simulated cluster in virtual time, with message loss, delays, partitions, disks, crashes and pauses.
 //!
-//! *Duty:* carry out every action of every core as the server does, and check after each step what must always hold.
-//! *Does not know:* what a core should do. *Invariants:* the same seed gives the same run; a message is delivered on the
-//! connection on which it was sent, in order, or the connection breaks.
+//! `World` executes every action of every core as the server would, and checks the safety invariants after each step.
+//!
+//! Invariants: the same seed gives the same run. A message is delivered in order on the connection on which it was
+//! sent, or the connection breaks.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -22,13 +23,13 @@ mod checks;
 pub const TIMEOUT: i64 = 1_000;
 const TICK: i64 = 100;
 const SAMPLE: u64 = 16;
-/// Begins at a time at which clocks differ from those of the start.
+/// The start of virtual time. It is far from zero, like a real clock.
 const EPOCH: i64 = 1_700_000_000_000;
 
 #[derive(Clone, Debug)]
 enum Event {
     Tick(usize, u32),
-    /// A connection is there, or will never be.
+    /// A connection attempt has succeeded or failed.
     Connected {
         conn: usize,
         is_up: bool,
@@ -47,10 +48,10 @@ struct Conn {
     from: usize,
     peer: Peer,
     to: usize,
-    /// The lives of both ends: a restart breaks it.
+    /// The start counts of both ends when the connection was opened. A restart of either end breaks it.
     start_counts: (u32, u32),
     is_open: bool,
-    /// Something that was sent on it is lost, so nothing more arrives.
+    /// A message on this connection was lost, so no later message arrives.
     is_broken: bool,
     /// When the last message of each direction arrives.
     busy_until: [i64; 2],
@@ -59,37 +60,38 @@ struct Conn {
 pub struct Node {
     pub core: Cluster,
     pub is_up: bool,
-    /// How often it was started.
+    /// The number of times the node has been restarted.
     start_count: u32,
-    /// What a restart finds. The text takes long: one that nothing waits for is made when the node ends.
+    /// The persisted nodes.conf, and (`votes`) the voter state file. Formatting is slow, so a write without fsync is
+    /// deferred until the node is killed.
     disk: String,
     votes: String,
-    /// The list and the token that stand there.
+    /// The persisted voter configuration and incarnation.
     config: VoterConfig,
     incarnation: u32,
     is_unwritten: bool,
     paused_until: i64,
     clock: Clock,
-    /// Of its shard's stream.
+    /// The node's replication offset.
     pub offset: u64,
-    /// Since then it may lack writes.
+    /// The node has all of its shard's writes up to this time.
     synced_until: i64,
-    /// Whom it copies, and when it last had all of it.
+    /// The node that this node replicates. `fresh_at` is when it was last fully caught up.
     source: Option<usize>,
     fresh_at: Option<i64>,
     /// Whether the replication link is up.
     is_in_sync: bool,
     writes_paused_until: i64,
-    /// After a start it reads its data set; `None`: that is done.
+    /// When the initial load finishes. `None` once it has finished.
     loads_until: Option<i64>,
-    /// The first of its own slots, and the version of the table that says so.
+    /// A cache of the node's first slot, with the slot table version for which it is valid.
     first_slot: (u64, Option<Slot>),
-    /// Its connection to each peer.
+    /// The outgoing connection to each peer.
     conns: BTreeMap<Peer, usize>,
     pub log: Vec<String>,
 }
 
-/// Of one node: what it showed at some time, and by how many in a thousand it is too fast.
+/// A node's clock: its reading at the time `since`, and its drift in parts per thousand.
 #[derive(Clone, Copy)]
 struct Clock {
     since: i64,
@@ -103,7 +105,7 @@ impl Clock {
     }
 }
 
-/// Some of all messages.
+/// A predicate that selects messages.
 pub type MessageFilter = fn(&Message) -> bool;
 
 pub struct World {
@@ -114,39 +116,41 @@ pub struct World {
     payload: BTreeMap<usize, Event>,
     count: u64,
     pub rng: Rng,
-    /// Nodes that cannot reach each other: from, to.
+    /// The blocked directions, as `(from, to)` pairs.
     pub cuts: BTreeSet<(usize, usize)>,
-    /// One message of so many breaks its connection; 0: none.
+    /// One in this many messages breaks its connection. 0 disables loss.
     pub loss: u64,
     pub delay: i64,
-    /// How long a node stands still while it writes to disk.
+    /// How long an fsync blocks a node.
     pub disk_ms: i64,
-    /// Messages that are late, each with all that is sent behind it: from, to, which ones.
+    /// Rules for holding messages back: sender, receiver and filter. Later messages on the same connection are held
+    /// too.
     pub hold_rules: Vec<(usize, usize, MessageFilter)>,
     held: Vec<(usize, bool, Rc<Message>)>,
     ledger: checks::Ledger,
-    /// Who has just voted, become a master or stored a list.
+    /// The node that most recently voted, became a master or persisted a voter configuration.
     last_transition: Option<usize>,
-    /// Before that nodes with the same epoch take another without asking.
+    /// The cluster has been formed. Until then, nodes resolve epoch collisions without an election.
     is_formed: bool,
-    /// The writes of so many ms a successor may lack, if that is known.
+    /// The maximum span of writes, in ms, that a failover may lose, if known.
     pub max_lost_ms: Option<i64>,
-    /// By the cores; one may go on several connections.
+    /// The number of messages that the cores have sent. A broadcast counts once.
     sent: u64,
     pub messages: u64,
-    /// Counted on one message of [`SAMPLE`].
+    /// The estimated bus traffic, measured on one in `SAMPLE` messages.
     pub bytes: u64,
     /// `cluster-node-timeout`.
     timeout: i64,
-    /// Where each node is.
+    /// The index of each node's IP address.
     host_indexes: Vec<usize>,
-    /// Somebody has changed what he claims since the last check.
+    /// Some node's claim has changed since the last check.
     is_unchecked: bool,
-    /// Who held another view than the first node at the last look.
+    /// The node whose view differed from the first node's at the last check.
     differed: Cell<usize>,
-    /// An administrator's order has given a node an epoch without a vote: two may have the same until they hear of it.
+    /// An admin command has given a node an epoch without an election, so two nodes may temporarily have the same
+    /// epoch.
     pub has_unelected_epoch: bool,
-    /// After some orders the master that was replaced may write for a moment.
+    /// Disables the single-writer check. After some admin commands, a replaced master may briefly accept writes.
     pub has_two_writers: bool,
     disabled_rule: Option<Rule>,
 }
@@ -169,7 +173,7 @@ fn settings(number: usize, node_timeout: i64) -> Settings {
     }
 }
 
-/// The first line of nodes.voters.
+/// Returns the incarnation from the first line of the voter state file.
 fn incarnation_of(votes: &str) -> u32 {
     votes.lines().next().unwrap().strip_prefix("token ").unwrap().parse().unwrap()
 }
@@ -264,12 +268,12 @@ impl World {
         self.facts_of(Some(&self.nodes[node]))
     }
 
-    /// The time as the logs show it.
+    /// Returns the time since the start of the simulation, as shown in the logs.
     pub fn elapsed(&self) -> i64 {
         self.now - EPOCH
     }
 
-    /// `masters` masters that share all slots, each with `replicas` replicas.
+    /// Returns a cluster of `masters` masters that share all slots, each with `replicas` replicas.
     pub fn formed(masters: usize, replicas: usize, seed: u64) -> World {
         let mut world = World::new(masters * (replicas + 1), seed, TIMEOUT);
         world.form(masters);
@@ -277,8 +281,8 @@ impl World {
         world
     }
 
-    /// The first nodes become masters that share all slots; of the others, node m + k * masters follows m. How long it
-    /// takes until everybody knows everybody.
+    /// Makes the first `masters` nodes masters that share all slots. Node `m + k * masters` replicates master `m`.
+    /// Returns how long it took until all nodes knew each other.
     pub fn form(&mut self, masters: usize) -> i64 {
         for master in 0..masters {
             let (first, end) = (master * SLOTS / masters, (master + 1) * SLOTS / masters);
@@ -291,7 +295,7 @@ impl World {
             self.apply(other, |core, facts| core.meet(facts, address));
         }
         let count = self.nodes.len();
-        let took = self.until("everybody knows everybody", 120_000, |w| w.nodes.iter().all(|n| n.known() == count));
+        let took = self.until("all nodes know each other", 120_000, |w| w.nodes.iter().all(|n| n.known() == count));
         for replica in masters..count {
             let id = self.nodes[replica % masters].core.nodes().me().id;
             self.apply(replica, |core, facts| core.replicate(facts, id, false).unwrap());
@@ -318,7 +322,7 @@ impl World {
         self.events.push(std::cmp::Reverse((self.now + delay.max(0), self.count, key)));
     }
 
-    /// Somebody types a command at this node.
+    /// Runs a closure on a node's core, executes the resulting actions, and checks a newly won epoch.
     pub fn apply<T>(&mut self, number: usize, apply: impl FnOnce(&mut Cluster, &Facts) -> T) -> T {
         let facts = self.facts_of(Some(&self.nodes[number]));
         let claim = |core: &Cluster| (core.nodes().me().config_epoch, core.owners().version());
@@ -339,7 +343,7 @@ impl World {
         result
     }
 
-    /// Carries out what a core wants.
+    /// Executes a core's pending actions.
     fn perform(&mut self, number: usize) {
         while let Some(action) = self.nodes[number].core.take_action() {
             match action {
@@ -418,7 +422,7 @@ impl World {
     fn send(&mut self, from: usize, to: &To, message: Message) {
         self.check_vote(from, to, &message);
         let leaves = self.nodes[from].paused_until.max(self.now);
-        // Bytes take longer than all that follows from them, so one message of many goes through them.
+        // Serialization is slower than the rest of the simulation, so only a sample of the messages is round-tripped.
         self.sent += 1;
         let (message, mut length) = (Rc::new(message), 0);
         if self.sent.is_multiple_of(SAMPLE) {
@@ -442,7 +446,7 @@ impl World {
             let arrives = (leaves + latency).max(link.busy_until[usize::from(back)]);
             link.busy_until[usize::from(back)] = arrives;
             if self.is_cut(from, target) {
-                continue; // The kernel goes on trying; if the cut ends the connection has long been given up.
+                continue; // TCP would retransmit, but the connection is abandoned before the partition heals.
             }
             let is_late = |late: &(usize, usize, MessageFilter)| (late.0, late.1) == (from, target) && late.2(&message);
             if self.hold_rules.iter().any(is_late) || self.held.iter().any(|held| (held.0, held.1) == (conn, back)) {
@@ -457,7 +461,7 @@ impl World {
         }
     }
 
-    /// A rule is taken away from all nodes.
+    /// Disables a safety rule on all nodes.
     pub fn disable_rule(&mut self, rule: Option<Rule>) {
         self.disabled_rule = rule;
         self.nodes.iter_mut().for_each(|node| node.core.disable_rule(rule));
@@ -467,7 +471,7 @@ impl World {
         self.timeout
     }
 
-    /// What was late for this node arrives.
+    /// Delivers the messages that were held back for this node, and stops holding them.
     pub fn release_held(&mut self, to: usize) {
         self.hold_rules.retain(|late| late.1 != to);
         for (conn, back, message) in std::mem::take(&mut self.held) {
@@ -480,7 +484,7 @@ impl World {
         }
     }
 
-    /// Of the late messages, only these will arrive.
+    /// Drops all held messages except those that match the filter.
     pub fn retain_held(&mut self, filter: MessageFilter) {
         self.held.retain(|held| filter(&held.2));
     }
@@ -489,7 +493,7 @@ impl World {
         self.held.len()
     }
 
-    /// The next event.
+    /// Processes the next event.
     fn step(&mut self) {
         let std::cmp::Reverse((at, _, key)) = self.events.pop().expect("nodes tick for ever");
         self.now = at;
@@ -547,14 +551,15 @@ impl World {
         self.nodes[number].paused_until > self.now
     }
 
-    /// Whoever has opened it still has it.
+    /// Returns true if the node that opened the connection still has it open.
     fn is_alive(&self, conn: usize) -> bool {
         let link = &self.conns[conn];
         let from = &self.nodes[link.from];
         link.is_open && from.is_up && from.start_count == link.start_counts.0
     }
 
-    /// What a node has sent arrives although it has closed the connection since, or has ended.
+    /// Returns true if a message on this connection is delivered. It is delivered even if the connecting node has since
+    /// closed the connection or died.
     fn arrives(&self, conn: usize, back: bool) -> bool {
         let link = &self.conns[conn];
         let to = &self.nodes[link.to];
@@ -571,7 +576,7 @@ impl World {
         }
     }
 
-    /// A master writes, a replica copies what its master had at the last look.
+    /// Simulates one tick of data flow: a master accepts a write, and a replica copies its master's current data.
     fn copy_data(&mut self, number: usize) {
         if self.writes(number) {
             self.nodes[number].offset += 10;
@@ -593,7 +598,7 @@ impl World {
         }
     }
 
-    /// Whether this node takes writes for its slots.
+    /// Returns true if this node accepts writes for its slots.
     pub fn writes(&self, number: usize) -> bool {
         let node = &self.nodes[number];
         let state = node.core.state();
@@ -625,7 +630,7 @@ impl World {
         }
     }
 
-    /// A clean shutdown.
+    /// Shuts a node down cleanly.
     pub fn stop(&mut self, number: usize) {
         self.apply(number, |core, facts| core.shut_down(facts));
         self.kill(number);
@@ -643,12 +648,13 @@ impl World {
         }
     }
 
-    /// The machine of a node that is down gets a new address.
+    /// Gives a node that is down a new IP address.
     pub fn move_away(&mut self, number: usize) {
         self.host_indexes[number] += 1_000;
     }
 
-    /// Whether those who decide would still be enough without what this node knows, by what is on the other disks.
+    /// Returns true if the voters would still have a quorum without this node's voter state, based on the other nodes'
+    /// disks.
     pub fn can_lose_votes(&self, number: usize) -> bool {
         let others = || self.nodes.iter().enumerate().filter(|(at, _)| *at != number).map(|(_, node)| node);
         let holds = |node: &Node, voter: &VoterId| {
@@ -658,14 +664,14 @@ impl World {
         newest.version.is_committed && newest.has_quorum(|voter| others().any(|node| holds(node, voter)))
     }
 
-    /// A node that is down loses what it knew as a voter.
+    /// Deletes the voter state file of a node that is down.
     pub fn lose_votes(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         (node.config, node.incarnation) = (VoterConfig::default(), 0);
         node.votes.clear();
     }
 
-    /// Starts a node that was killed, with what it had on disk.
+    /// Starts a killed node from its persisted state.
     pub fn start(&mut self, number: usize) {
         let seed = self.rng.next_u64();
         let node = &mut self.nodes[number];
@@ -696,14 +702,14 @@ impl World {
         self.schedule(0, Event::Tick(number, start_count));
     }
 
-    /// A node ends, and is back at once with all its data.
+    /// Kills a node and restarts it at once with all its data.
     pub fn restart(&mut self, number: usize) {
         self.kill(number);
         self.start(number);
         self.finish_loading(number);
     }
 
-    /// A node that has just started has its data at its first tick.
+    /// Makes a node that has just started finish loading at its first tick.
     pub fn finish_loading(&mut self, number: usize) {
         self.nodes[number].loads_until = Some(self.now);
     }
@@ -712,22 +718,22 @@ impl World {
         self.nodes[number].paused_until = self.now + ms;
     }
 
-    /// Replicas may take over with data of so short a time ago that it shows when they have less.
+    /// Sets a short replica validity window, so that the checks detect a failover with stale data.
     pub fn limit_data_age(&mut self) {
         for node in &mut self.nodes {
             (node.core.settings.validity_factor, node.core.settings.replica_ping_ms) = (2, 500);
         }
-        // The silence in which a failure is found comes on top, and so does the time between two looks at the time.
+        // Add the failure detection time and the tick granularity.
         self.max_lost_ms = Some(500 + 3 * self.timeout + 2 * TICK);
     }
 
-    /// From now on a clock is wrong by so many in a thousand.
+    /// Sets a node's clock drift, in parts per thousand.
     pub fn set_clock(&mut self, number: usize, drift: i64) {
         let clock = &mut self.nodes[number].clock;
         *clock = Clock { since: self.now, reading: clock.at(self.now).0, drift };
     }
 
-    /// Runs until a node has voted, become a master or stored a list. Which one?
+    /// Runs until a node votes, becomes a master or persists a voter configuration. Returns that node.
     pub fn run_to_transition(&mut self, limit: i64) -> Option<usize> {
         let end = self.now + limit;
         self.last_transition = None;
@@ -737,7 +743,7 @@ impl World {
         self.last_transition
     }
 
-    /// Cuts the nodes of one side off from all others.
+    /// Partitions the nodes in `side` from all others.
     pub fn split(&mut self, side: &[usize]) {
         for a in 0..self.nodes.len() {
             for b in 0..self.nodes.len() {
@@ -752,7 +758,7 @@ impl World {
         let end = self.now + ms;
         while self.events.peek().is_some_and(|next| next.0.0 <= end) {
             self.step();
-            // What happens within one millisecond happens at once.
+            // Events in the same millisecond count as simultaneous.
             if self.events.peek().is_none_or(|next| next.0.0 > self.now) {
                 if !self.has_unelected_epoch && std::mem::take(&mut self.is_unchecked) {
                     self.check();
@@ -765,13 +771,13 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until something holds; the time that it took.
+    /// Runs until `holds` returns true, and returns the elapsed time. Panics after `limit` ms.
     #[track_caller]
     pub fn until(&mut self, what: &str, limit: i64, holds: impl Fn(&World) -> bool) -> i64 {
         self.wait(what, limit, 10, holds)
     }
 
-    /// The same, with a look in every `step` ms.
+    /// Like `until`, but checks the condition every `step` ms.
     #[track_caller]
     pub fn wait(&mut self, what: &str, limit: i64, step: i64, holds: impl Fn(&World) -> bool) -> i64 {
         let began = self.now;
@@ -788,7 +794,7 @@ impl World {
         self.now - began
     }
 
-    /// What must hold after every step: a slot has one owner in an epoch that was voted for.
+    /// Checks that no slot has two owners with the same config epoch.
     fn check(&self) {
         let mut epochs = BTreeMap::new();
         for (number, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.is_up) {
@@ -804,14 +810,14 @@ impl World {
         }
     }
 
-    /// All living nodes hold the cluster for usable, and agree on who owns what and on who follows whom.
+    /// Returns true if all running nodes report the state `ok` and agree on slot owners and on each replica's master.
     pub fn is_converged(&self) -> bool {
         let up = || self.nodes.iter().filter(|node| node.is_up);
         let Some(first) = up().next().filter(|_| up().all(|n| n.core.state().is_ok && n.follows_a_master())) else {
             return false;
         };
         let view = first.view();
-        // Who differed the last time will mostly differ still, and a view takes long.
+        // Computing a view is slow, so first check the node that differed last time.
         let suspect = self.differed.get();
         let differs = |node: &Node| node.is_up && node.view() != view;
         if differs(&self.nodes[suspect]) {
@@ -823,7 +829,7 @@ impl World {
     }
 }
 
-/// In which slot the owner changes, and who follows whom, by name.
+/// A node's view by node id: the slots at which the owner changes, and each node's master.
 type View = (Vec<(Slot, Option<RunId>)>, Vec<(RunId, Option<RunId>)>);
 
 impl Node {
@@ -850,7 +856,7 @@ impl Node {
         (borders, masters)
     }
 
-    /// No replica follows a replica.
+    /// Returns true unless this node replicates a replica.
     fn follows_a_master(&self) -> bool {
         let nodes = self.core.nodes();
         nodes.me().master.is_none_or(|master| nodes[master].is_master())

@@ -1,4 +1,4 @@
-//! Files of others, files of ours, and files that are none.
+//! Tests for loading nodes.conf: Redis files, round trips and invalid files.
 
 use super::*;
 use crate::cluster::voters::Policy;
@@ -36,7 +36,7 @@ fn facts() -> Facts {
     Facts { now, wall: now, offset: 0, data_age: None, is_loading: false, is_in_sync: false, has_keys: false }
 }
 
-/// As 7.0.15 and 7.2 write it: a replica, a host name, a slot on the move, pairs that came later.
+/// Returns a file as Redis 7.0 and 7.2 write it, with a replica, a host name, open migrations and a `key=value` pair.
 fn file() -> String {
     let [a, b, c] = ID;
     format!(
@@ -64,12 +64,12 @@ fn loads_redis_nodes_conf_and_round_trips() {
     assert_eq!(cluster.owners().migrating.get(&slot(93)), Some(&find(ID[1])));
     assert_eq!(cluster.owners().importing.get(&slot(5_001)), Some(&find(ID[1])));
     assert_eq!(nodes.me().shard, RunId::parse(ID[1].as_bytes()));
-    // What is written is what was read.
+    // Writing and reloading must not change the contents.
     let written = cluster.config_text(&facts());
     assert_eq!(load(&written).unwrap().config_text(&facts()), written);
 }
 
-/// 7.0.15 leaves out who has not answered yet, and may name him as a master.
+/// Redis 7.0 omits nodes in handshake, but may still name such a node as a master.
 #[test]
 fn master_without_a_line_is_created_without_address() {
     let master = "0123456789abcdef0123456789abcdef01234567";
@@ -79,7 +79,7 @@ fn master_without_a_line_is_created_without_address() {
     assert!(cluster.nodes()[find(master)].flags.has(Flags::NO_ADDRESS));
 }
 
-/// An administrator has given this node slots by hand, and forgot that another one has some of them.
+/// Simulates a manual edit that gives this node slots that another node already owns.
 #[test]
 fn slot_listed_twice_goes_to_the_other_node() {
     let cluster = load(&file().replace("0-4999", "0-6000")).unwrap();
@@ -92,12 +92,12 @@ fn slot_listed_twice_goes_to_the_other_node() {
 fn parse_errors_report_line_number() {
     let file = file();
     for (from, to, line, what) in [
-        ("vars currentEpoch 9 lastVoteEpoch 8\n", "", 0, "the line 'vars' at its end is missing: it is cut off"),
+        ("vars currentEpoch 9 lastVoteEpoch 8\n", "", 0, "the final 'vars' line is missing: the file is truncated"),
         ("myself,", "", 0, "no line is marked 'myself'"),
-        ("0-4999", "5-1", 2, "'5-1' is no slot, range or move of one"),
-        ("10.0.0.1:7000@17000", "10.0.0.1", 2, "'10.0.0.1' is no address of the form HOST:PORT@BUSPORT"),
-        ("slave,fail?", "servant", 3, "'servant' is no flag of a node"),
-        ("lastVoteEpoch 8", "lastVoteEpoch x", 4, "'x' is no epoch"),
+        ("0-4999", "5-1", 2, "'5-1' is not a valid slot, slot range or migration"),
+        ("10.0.0.1:7000@17000", "10.0.0.1", 2, "'10.0.0.1' is not a valid address (expected HOST:PORT@BUSPORT)"),
+        ("slave,fail?", "servant", 3, "'servant' is not a valid node flag"),
+        ("lastVoteEpoch 8", "lastVoteEpoch x", 4, "'x' is not a valid epoch"),
     ] {
         assert!(file.contains(from), "{from}");
         let error = load(&file.replacen(from, to, 1)).err().expect(from);

@@ -1,12 +1,17 @@
-//! Changes of the list: who should decide, and how all come to agree on it.
+//! Changes of the voter configuration, by joint consensus.
 //!
-//! *Duty:* be elected to change the list; write the record with both lists and then the new one. *Does not know:* which
-//! list is better (`wanted`), nor what the voters decide. *Invariants:* only who was elected in an epoch writes a record
-//! with it; a change that somebody has begun is brought to its end before the next; a new voter knows the votes and owners
-//! that the old ones knew.
+//! A proposer wins an epoch, replicates a joint configuration with the old and the new voters, and then commits the new
+//! one. `selection` chooses the new voters.
+//!
+//! Invariants: only the winner of an epoch writes a configuration with that epoch. A change that has started is
+//! completed before the next one starts. A new voter receives the votes and slot owners that the old voters knew.
 //!
 //! ```text
-//! proposer  Ask ──> voters     Agree(what they know) ──> Record(both lists) ──> all     Stored ──> Record(new list) ──> all
+//! proposer -> voters   Prepare
+//! voters -> proposer   Promise(voter state)
+//! proposer -> all      Accept(joint configuration)
+//! all -> proposer      Accepted
+//! proposer -> all      Accept(committed configuration)
 //! ```
 
 use std::collections::BTreeSet;
@@ -20,14 +25,16 @@ use crate::cluster::nodes::{MYSELF, Node, Peer};
 use crate::cluster::wire::voters::VoterState;
 use crate::cluster::wire::{Message, ReconfigMsg};
 
-/// A cluster that is put together has one master first, then two, and so on.
+/// How long the configuration must be outdated before a non-urgent change. A cluster that is being created gains its
+/// masters one by one.
 const DEBOUNCE_MS: i64 = 1_000;
-/// Between two attempts of one node; the first failures double it.
+/// The base interval between two attempts of one node. It doubles after each of the first failures (exponential
+/// backoff).
 const BACKOFF_MS: i64 = 500;
 const DOUBLINGS: u32 = 3;
 const BACKOFF_JITTER_MS: u64 = 500;
 
-/// This node wants to change the list.
+/// A configuration change that this node is proposing.
 #[derive(Debug)]
 pub(super) struct Change {
     wanted: VoterConfig,
@@ -36,12 +43,12 @@ pub(super) struct Change {
     ends: Millis,
     promised: BTreeSet<Peer>,
     state: VoterState,
-    /// The record with both lists, and who has it on disk.
+    /// The joint configuration, and the nodes that have persisted it.
     record: Option<(VoterConfig, BTreeSet<Peer>)>,
 }
 
 impl Cluster {
-    /// Once in each look at the time.
+    /// Continues the current configuration change, or starts one if needed. Called once per tick.
     pub(super) fn tick_voter_config(&mut self, facts: &Facts) {
         if let Some(change) = &self.voters.change {
             if facts.now < change.ends {
@@ -64,8 +71,8 @@ impl Cluster {
         }
     }
 
-    /// Returns true if this node is the one voter that proposes changes, so that proposals do not compete. Masters go
-    /// first, because their view of the other nodes decides whether they can write.
+    /// Returns true if this node is the one voter that proposes changes, so that proposals do not compete. Masters are
+    /// preferred, because their view of the other nodes decides whether they can write.
     fn is_proposer(&self, facts: &Facts) -> bool {
         let is_up_to_date =
             |node: &Node| node.lease_header.is_some_and(|header| header.config_version >= self.voters.config.version);
@@ -77,22 +84,23 @@ impl Cluster {
         first.is_some_and(|(peer, _)| peer == MYSELF) && facts.now.since(self.stall_detector.started) > STARTUP_GRACE_MS
     }
 
-    /// CLUSTER VOTERS: these nodes are to decide. `forced`: from now on, because most of those who do are gone for good.
+    /// Handles CLUSTER VOTERS with node ids. With `forced`, the new voters take effect at once without a quorum, for
+    /// when most of the current voters are permanently gone.
     pub fn set_voters(&mut self, facts: &Facts, ids: &[NodeId], forced: bool) -> Result<(), String> {
         if !forced && matches!(self.settings.voters, Policy::Explicit(_)) {
-            return Err("'cluster-voters' says who decides: change it at all nodes".to_owned());
+            return Err("The voters are set by 'cluster-voters'. Change that directive on all nodes".to_owned());
         }
         let mut next = Vec::new();
         for id in ids {
             let unknown = || format!("Unknown node {id}");
             let peer = self.nodes.find(*id).filter(|peer| !self.nodes[*peer].is_in_handshake()).ok_or_else(unknown)?;
             let voter = self.voter_id_of(peer).filter(|_| self.is_responsive(facts, peer));
-            next.push(voter.ok_or_else(|| format!("Node {id} does not answer, or knows no voters"))?);
+            next.push(voter.ok_or_else(|| format!("Node {id} does not respond or does not support voter sets"))?);
         }
         next.sort_unstable();
         next.dedup();
         if next.len() != ids.len() || next.len().is_multiple_of(2) {
-            return Err("Voters are an odd number of different nodes".to_owned());
+            return Err("The voters must be an odd number of distinct nodes".to_owned());
         }
         if forced && self.needs_no_voter_config(facts) {
             return Err("The masters vote in this cluster, and all of them respond. See 'cluster-voters'".to_owned());
@@ -102,21 +110,21 @@ impl Cluster {
             return Ok(());
         }
         if !self.has_voter_config() || !self.is_voting_member(MYSELF) {
-            return Err("There is no list of voters, or this node is none of them".to_owned());
+            return Err("There is no voter set, or this node is not one of the voters".to_owned());
         }
         if !self.may_reach_quorum(facts) {
             return Err("Too few voters are reachable to agree on a change. Add FORCE if they are down".to_owned());
         }
-        // What has been begun may be in force elsewhere.
+        // The change in progress may already be in force on other nodes.
         if !self.voters.config.version.is_committed {
-            return Err("The voters are being changed: try again in a moment".to_owned());
+            return Err("A change of the voter set is in progress. Try again in a moment".to_owned());
         }
         let members = self.voters.config.members.clone();
         self.begin_change(facts, VoterConfig { members, next, is_pinned: true, ..VoterConfig::default() });
         Ok(())
     }
 
-    /// A node has been forgotten. If it was a voter it is replaced at once, because the next one may follow immediately.
+    /// Replaces a forgotten voter at once, because another voter may be forgotten right afterwards.
     pub(in crate::cluster) fn on_forgotten(&mut self, facts: &Facts, id: NodeId) {
         if self.voters.config.has(id) {
             self.check_fallback(facts);
@@ -154,10 +162,12 @@ impl Cluster {
         self.linked_peers(|node| node.lease_header.is_some()).into_iter().filter(|peer| !done.contains(peer)).collect()
     }
 
-    /// A voter proposes a change. One of revision 1 names the voters that it wants to remove for not responding.
+    /// Handles a Prepare message. A proposer of protocol revision 1 lists the voters that it wants to remove for not
+    /// responding.
     pub(super) fn on_prepare(&mut self, facts: &Facts, from: Peer, message: &Message, failing: &[VoterId]) {
         let is_older = message.lease_header.is_none_or(|header| header.config_version < self.voters.config.version);
-        // A node that lacks the newest record answers too: it may have refused that record, and only a new one ends its wait.
+        // Reply even if this node lacks the newest configuration. It may have rejected that configuration, and only a
+        // new one ends its wait.
         if self.is_bus_suspended(facts) || is_older || !self.is_valid_voter(MYSELF) {
             return;
         }
@@ -219,7 +229,7 @@ impl Cluster {
         self.continue_change(facts);
     }
 
-    /// The list is this, says somebody who was elected to change it, or who has it from him.
+    /// Handles an Accept message, sent by the elected proposer or relayed by a node that has the configuration.
     pub(super) fn on_accept(&mut self, facts: &Facts, from: Peer, config: &VoterConfig, state: &VoterState) {
         let is_late = !config.version.is_committed && config.version.epoch < self.last_vote_epoch;
         if config.version > self.voters.config.version
@@ -227,7 +237,7 @@ impl Cluster {
         {
             self.store_voter_config(facts, config, state);
         }
-        // Who has gone on to a later change does not speak for this one.
+        // A node that has moved on to a later change must not acknowledge this one.
         let own = self.voters.config.version;
         let is_same_epoch = own.epoch == config.version.epoch || self.rule_disabled(Rule::AcceptedMatchesEpoch);
         if is_same_epoch && own >= config.version {
@@ -255,7 +265,8 @@ impl Cluster {
         self.send_reconfig(facts, all, ReconfigMsg::Accept(committed, state));
     }
 
-    /// Whether those and this node are a majority of a list. Other kinds of nodes cannot say anything.
+    /// Returns true if `peers` and this node form a quorum of `config`. Responsive Redis and Valkey nodes count too,
+    /// because they cannot acknowledge.
     fn has_ack_quorum(&self, facts: &Facts, config: &VoterConfig, peers: &BTreeSet<Peer>) -> bool {
         config.has_quorum(|voter| match self.peer_of(voter) {
             Some(peer) => peer == MYSELF || peers.contains(&peer),
@@ -263,7 +274,8 @@ impl Cluster {
         })
     }
 
-    /// Returns true for a Redis or Valkey node that responds. It cannot confirm a change, and follows the masters' rule.
+    /// Returns true for a responsive Redis or Valkey node. Such a node cannot acknowledge a change, and follows the
+    /// masters' rule.
     fn is_foreign(&self, facts: &Facts, peer: Peer) -> bool {
         peer != MYSELF && !self.nodes[peer].supports_extensions() && self.is_responsive(facts, peer)
     }
@@ -283,11 +295,12 @@ impl Cluster {
         self.voters.config = config.clone();
         self.voters.newest_seen = self.voters.newest_seen.max(config.version);
         self.voters.stored_at = Some(facts.now);
-        // Where the disk is slow, a record that was only begun needs more time at the next attempt.
+        // Reset the backoff only on commit. With a slow disk, an uncommitted change needs more time at the next
+        // attempt.
         if config.version.is_committed {
             self.voters.attempts = 0;
         }
-        // What was granted by others counts for the list for which it was.
+        // A grant is valid only for the configuration under which it was given.
         if !self.rule_disabled(Rule::ChangeClearsGrants) {
             self.nodes.iter_mut().for_each(|(_, node)| node.grant_received = None);
         }
@@ -305,7 +318,7 @@ impl Cluster {
             self.log(Level::Notice, text);
         }
         self.update_state(facts);
-        // The new voters are asked at once.
+        // Request a lease from the new voters at once.
         for peer in self.linked_peers(|node| node.lease_header.is_some()) {
             self.ping(facts, peer);
         }
@@ -316,7 +329,7 @@ impl Cluster {
         self.send_reconfig(facts, to, ReconfigMsg::Accept(config, state));
     }
 
-    /// What this node knows of slots.
+    /// Returns the slot owners and votes to hand on to new voters.
     pub(super) fn voter_state(&mut self) -> VoterState {
         let owners: Vec<(Peer, u64)> = self.nodes.slot_owners().map(|(peer, node)| (peer, node.config_epoch)).collect();
         let owners = owners.into_iter().map(|(peer, epoch)| (self.nodes[peer].id, epoch, self.owners.slots_of(peer)));
@@ -333,7 +346,7 @@ impl Cluster {
 }
 
 impl VoterState {
-    /// The newest of each.
+    /// Merges `other` into this state, keeping the newest claim of each owner and all votes.
     fn merge(&mut self, other: &VoterState) {
         for (node, epoch, slots) in &other.owners {
             match self.owners.iter_mut().find(|known| known.0 == *node) {

@@ -1,32 +1,32 @@
-//! [`List`]: who decides, and while that changes, who will.
+//! `VoterConfig`: the current voters and, during a change, the next voters.
 //!
-//! *Duty:* majorities. *Does not know:* nodes, time. *Invariant:* while a list changes, what it decides takes a majority of
-//! both sets.
+//! Invariant: during a change, every decision needs a majority of both sets (joint consensus).
 
 use crate::base::millis::Millis;
 use crate::cluster::NodeId;
 
-/// `cluster-voters`: who should decide.
+/// The value of `cluster-voters`, which selects the voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// The masters with slots. Where they are too few to replace one of them, a list of nodes.
+    /// The masters with slots, plus tie-breakers if there are too few masters for a failover.
     Auto,
     Masters,
-    /// These nodes, however many masters there are.
+    /// These nodes, regardless of the number of masters.
     Explicit(Vec<NodeId>),
 }
 
-/// A node with a say. Its token was made with its file, so one that has lost its disk has lost its seat.
+/// Identifies a voter. `incarnation` is a random number created with the voter's state file. A node that loses the file
+/// gets a new incarnation and no longer counts as that voter, because it has forgotten its votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VoterId {
     pub node: NodeId,
     pub incarnation: u32,
 }
 
-/// Of two lists the one with the higher number counts.
+/// The version of a voter configuration. The higher version wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigVersion {
-    /// In which it was made by whoever was elected to do so. 0: there was none yet.
+    /// The epoch that the proposer won to create the configuration, or 0 if there has been no configuration yet.
     pub epoch: u64,
     pub is_committed: bool,
 }
@@ -40,11 +40,11 @@ impl Default for ConfigVersion {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoterConfig {
     pub version: ConfigVersion,
-    /// Nobody: the masters with slots decide.
+    /// The current voters. If empty, the masters with slots vote.
     pub members: Vec<VoterId>,
-    /// While it changes: who comes.
+    /// During a change, the new voters.
     pub next: Vec<VoterId>,
-    /// With this change the masters with slots decide again.
+    /// The change in progress returns to the masters' rule.
     pub ends: bool,
     /// An administrator has chosen these voters with CLUSTER VOTERS.
     pub is_pinned: bool,
@@ -67,18 +67,18 @@ impl VoterConfig {
         self.all().any(|voter| voter.node == node)
     }
 
-    /// How many of the list decide.
+    /// Returns the size of a majority of the current voters.
     pub fn quorum(&self) -> usize {
         self.members.len() / 2 + 1
     }
 
-    /// Whether a majority of each set does.
+    /// Returns true if a majority of each set satisfies `predicate`.
     pub fn has_quorum(&self, predicate: impl Fn(&VoterId) -> bool) -> bool {
         self.is_active()
             && self.sets().all(|members| members.iter().filter(|voter| predicate(voter)).count() > members.len() / 2)
     }
 
-    /// Since when a majority of each set has done something.
+    /// Returns the latest time that a majority of each set has reached, given each voter's time.
     pub fn quorum_time(&self, when: impl Fn(&VoterId) -> Option<Millis>) -> Option<Millis> {
         let of_set = |members: &Vec<VoterId>| {
             let mut times: Vec<Option<Millis>> = members.iter().map(&when).collect();
@@ -88,7 +88,7 @@ impl VoterConfig {
         self.sets().map(of_set).min()?
     }
 
-    /// What the change leads to.
+    /// Returns the configuration that results from committing this change.
     pub fn committed(&self) -> VoterConfig {
         let members = if self.ends { Vec::new() } else { self.next.clone() };
         VoterConfig {

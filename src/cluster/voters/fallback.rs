@@ -1,17 +1,19 @@
 //! Falls back to the masters' rule when the voters have no quorum and a Redis cluster would keep serving.
 //!
-//! `change` needs a quorum of the old voters. Without one, a master ends the voter set on its own, provided that a majority
-//! of the masters responds. The cluster then has the guarantees of Redis until the masters have created a new set.
+//! `change` needs a quorum of the old voters. Without one, a master ends the voter configuration on its own, provided
+//! that a majority of the masters responds. The cluster then has the guarantees of Redis until the masters have created
+//! a new configuration.
 
 use super::{Policy, VoterConfig, VoterId};
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::nodes::{Flags, MYSELF, Node};
 
-/// After a start, the time in which the other nodes connect and answer.
+/// How long the other nodes have to connect and reply after this node starts.
 pub(super) const STARTUP_GRACE_MS: i64 = 500;
-/// After CLUSTER FAILOVER TAKEOVER, the time in which the voters may grant a lease.
+/// How long the voters have to grant a lease after CLUSTER FAILOVER TAKEOVER.
 const TAKEOVER_GRACE_MS: i64 = 300;
-/// A forced set skips some epochs. A regular change may be using the next one, and two sets must not share a number.
+/// The number of epochs that a forced configuration skips. A regular change may be using the next epoch, and two
+/// configurations must not share a version.
 const FORCED_EPOCH_STEP: u64 = 10;
 
 impl Cluster {
@@ -56,8 +58,8 @@ impl Cluster {
         }
     }
 
-    /// Returns true if a majority of the masters may end a voter set that has no quorum. By default a single master may not: it
-    /// cannot tell two dead voters from two that have replaced it.
+    /// Returns true if a majority of the masters may end a voter configuration that has no quorum. By default a single
+    /// master may not, because it cannot distinguish two dead voters from two that have replaced it.
     pub(in crate::cluster) fn masters_override_voters(&self) -> bool {
         match self.settings.voters {
             Policy::Auto => self.nodes.slot_owners().count() > 1,
@@ -69,7 +71,7 @@ impl Cluster {
     /// Returns true if there is evidence that this voter will never vote again.
     fn has_left(&self, facts: &Facts, voter: &VoterId) -> bool {
         let Some(peer) = self.nodes.find(voter.node) else {
-            // A node that has just joined receives the set before it knows all its members.
+            // A node that has just joined receives the configuration before it knows all the members.
             let known_since = self.voters.stored_at.unwrap_or(self.stall_detector.started);
             return self.nodes.was_forgotten(voter.node) || facts.now.since(known_since) > self.settings.node_timeout;
         };
@@ -78,8 +80,8 @@ impl Cluster {
         has_new_incarnation || node.flags.has(Flags::NO_ADDRESS)
     }
 
-    /// This node knows of a voter set that it does not have. It stops waiting if the nodes that respond lack the set too,
-    /// as after a restore from a backup.
+    /// Stops waiting for a missing voter configuration if no responsive node has it either, as after a restore from a
+    /// backup.
     fn check_lost_config(&mut self, facts: &Facts) {
         let others = || self.nodes.iter().filter(|(peer, _)| *peer != MYSELF && self.is_responsive(facts, *peer));
         let has_newer =
@@ -94,7 +96,8 @@ impl Cluster {
         }
     }
 
-    /// Puts a voter set into force without a quorum of the current one. No seats means the masters' rule.
+    /// Puts a voter configuration into force without a quorum of the current one. An empty `members` selects the
+    /// masters' rule.
     pub(super) fn force_voter_config(&mut self, facts: &Facts, members: Vec<VoterId>) {
         self.current_epoch += FORCED_EPOCH_STEP;
         self.voters.change = None;
@@ -105,8 +108,8 @@ impl Cluster {
         self.send_voter_config(facts, peers);
     }
 
-    /// At a clean shutdown a tie-breaker of a single master gives up its vote by taking a new token, and announces that.
-    /// The master can then go on even if both tie-breakers stop at the same time.
+    /// Gives up the vote of a single master's tie-breaker at a clean shutdown, by taking and announcing a new
+    /// incarnation. The master can then keep serving even if both tie-breakers stop at the same time.
     pub(in crate::cluster) fn resign(&mut self, facts: &Facts) {
         self.check_fallback(facts);
         let masters: Vec<_> = self.nodes.slot_owners().collect();

@@ -1,13 +1,15 @@
-//! nodes.voters: what a voter must know after a restart.
+//! The format of nodes.conf.voters: the state that a voter must keep across restarts.
 //!
-//! *Duty:* the text, there and back. *Does not know:* where it is kept. *Invariant:* a node without it has a new token, so
-//! it has no seat in a list that was made before.
+//! The caller performs the file I/O. In the file, `token` is the incarnation and `list` is the voter configuration.
+//!
+//! Invariant: a node without this file gets a new incarnation, so it is not a member of any earlier configuration.
 //!
 //! ```text
 //! token N
 //! list EPOCH settled|changing|ending ID:TOKEN… [> ID:TOKEN…]
 //! voted EPOCH SLOTS…
 //! unvoted
+//! end
 //! ```
 
 use std::fmt::Write;
@@ -18,7 +20,7 @@ use crate::base::num;
 use crate::cluster::core::Cluster;
 use crate::cluster::slots::SlotSet;
 
-/// The line that is wrong.
+/// A parse error in the voter state file. Holds the line number, or 0 if the file is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoterFileError(pub usize);
 
@@ -53,7 +55,7 @@ impl Cluster {
         text
     }
 
-    /// What the file says. Refused as a whole if it is not.
+    /// Restores the voter state from the contents of the file. On any error the whole file is rejected.
     pub fn load_voter_state(&mut self, text: &[u8]) -> Result<(), VoterFileError> {
         let mut voters = Voters::default();
         let mut is_complete = false;
@@ -74,7 +76,8 @@ impl Cluster {
                         members: set().ok_or_else(error)?,
                         next: set().ok_or_else(error)?,
                         ends: *state == b"ending",
-                        // This comes from nodes.conf: a new word here would make the file unreadable after a downgrade.
+                        // This flag is stored in nodes.conf, because a new keyword here would make the file unreadable
+                        // after a downgrade.
                         is_pinned: self.voters.config.is_pinned,
                     };
                 }

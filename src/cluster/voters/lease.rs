@@ -1,8 +1,9 @@
-//! Leases: a master writes only as long as a majority of the list has let it.
+//! Write leases: a master accepts writes only while a quorum of the voters has granted it a lease.
 //!
-//! *Duty:* what this node lets others do, and until when it may write itself. *Does not know:* elections.
-//! *Invariants:* a lease is counted from when the question was sent, what was allowed from when the answer was. Nobody is
-//! allowed anything whose slots have been voted about in a newer epoch.
+//! A ping doubles as a lease request, and its PONG carries the grant.
+//!
+//! Invariants: the master measures a lease from when it sent the request, and the voter measures its grant from when it
+//! replied. A voter grants no lease for slots on which it has voted in a newer epoch.
 
 use super::{Grant, Rule};
 use crate::base::millis::Millis;
@@ -11,7 +12,7 @@ use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::wire::{LeaseHeader, Message};
 
 impl Cluster {
-    /// The stamp of the answer to a ping.
+    /// Decides whether to grant the lease that `ping` requests, and returns the lease header for the PONG.
     pub(in crate::cluster) fn handle_lease_request(
         &mut self,
         facts: &Facts,
@@ -35,7 +36,7 @@ impl Cluster {
         LeaseHeader { request_time, is_granted, needs_new_epoch, ..self.build_lease_header(facts) }
     }
 
-    /// The master has stopped, and asks for nothing that it was allowed before.
+    /// Revokes the grant of a master that has released its lease, unless the grant is newer than the release.
     fn revoke_grant(&mut self, master: Peer, request_time: u64) {
         let is_any = self.rule_disabled(Rule::ReleaseIsNewer);
         self.nodes[master].grant_given.take_if(|grant| grant.request_time < request_time || is_any);
@@ -45,7 +46,8 @@ impl Cluster {
         let Some(header) = ping.lease_header.filter(|header| !header.is_released) else { return false };
         let node = &self.nodes[sender];
         let is_owner = |slot| self.owners.of(slot) == Some(sender);
-        // One that hears nobody stops anyway, and its successor has to wait less.
+        // Grant no lease to a master that does not answer this node's pings. It will stop anyway, and its successor
+        // then waits less.
         let is_recent = |at: Millis| facts.now.since(at) <= self.settings.node_timeout / 2;
         self.has_voter_config()
             && !self.is_awaiting_voter_config()
@@ -56,13 +58,14 @@ impl Cluster {
             && node.acked_ping_sent.is_some_and(is_recent)
     }
 
-    /// A node has answered a ping, and said whether this one may write.
+    /// Records the lease grant, if any, in a PONG from `by`.
     pub(in crate::cluster) fn record_grant(&mut self, by: Peer, header: &LeaseHeader) {
         let request_time = Millis(header.request_time as i64);
         self.nodes[by].needs_new_epoch = header.needs_new_epoch;
         let is_released = self.voters.released_at.is_some_and(|at| request_time <= at)
             && !self.rule_disabled(Rule::ReleaseVoidsGrants);
-        // Whoever has said so before he had the list may not know what it hands on.
+        // A voter that granted under an older configuration may not know the votes and owners that the new one hands
+        // on.
         let is_older =
             header.config_version < self.voters.config.version && !self.rule_disabled(Rule::ChangeClearsGrants);
         if header.is_granted && request_time >= self.stall_detector.started && !is_released && !is_older {
@@ -75,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// Until when the list lets this node write.
+    /// Extends this node's lease to the time that a quorum of the voter configuration has granted.
     pub(in crate::cluster) fn renew_lease_from_grants(&mut self, facts: &Facts) {
         let slots = self.owners.cached_slots_of(MYSELF);
         let is_own_good = self.nodes.me().config_epoch >= self.last_vote_epoch_for(&slots);
@@ -89,7 +92,8 @@ impl Cluster {
         }
     }
 
-    /// This master has stopped for its successor. If nothing comes of it, it asks anew.
+    /// Releases this master's lease for a successor. If the failover does not happen, the master must request a new
+    /// lease.
     pub(in crate::cluster) fn release_lease(&mut self, facts: &Facts) {
         if self.has_voter_config() {
             self.voters.released_at = Some(facts.now);
@@ -98,13 +102,13 @@ impl Cluster {
         }
     }
 
-    /// Returns true while this master waits for a replica to take over, and asks for no lease.
+    /// Returns true while this master waits for a replica to take over and does not request a lease.
     pub(in crate::cluster) fn has_released_lease(&self) -> bool {
         self.manual_failover.is_paused() || self.has_restarted_empty()
     }
 
-    /// This node has become a master with slots, or resumes after a manual failover. If it has no lease it asks the voters
-    /// now, and writes wait for the replies instead of being refused.
+    /// Requests a lease at once if this master has none, so that writes wait for the replies instead of being rejected.
+    /// Called when this node becomes a master with slots, or resumes after a manual failover.
     pub(in crate::cluster) fn request_lease(&mut self, facts: &Facts) {
         self.renew_lease(facts);
         if self.has_voter_config() && self.nodes.me().owns_slots() && !self.may_write(facts.now) {
@@ -115,21 +119,22 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the voters should be asked at every tick, because half of the lease has passed without a renewal.
+    /// Returns true if the voters should be pinged at every tick, because half of the lease has passed without a
+    /// renewal.
     pub(in crate::cluster) fn is_lease_short(&self, facts: &Facts) -> bool {
         let is_needed = self.has_voter_config() && self.nodes.me().owns_slots() && !self.has_released_lease();
         is_needed && !self.may_write(facts.now.plus(self.settings.node_timeout / 2))
     }
 
-    /// Records CLUSTER FAILOVER TAKEOVER: if the voters grant no lease, `fallback` ends the voter set.
+    /// Records a CLUSTER FAILOVER TAKEOVER. If the voters then grant no lease, `fallback` ends the voter configuration.
     pub(in crate::cluster) fn record_takeover(&mut self, facts: &Facts) {
         (self.voters.is_unconfirmed_takeover, self.voters.takeover_at) =
             (self.has_voter_config() || self.is_awaiting_voter_config(), Some(facts.now));
         self.release_lease(facts);
     }
 
-    /// The list has just ended, and this master has no lease. A replica that was voted for in its place may still
-    /// have one.
+    /// Returns true if this master has no lease and must not take one yet: the voter configuration has just ended, and
+    /// a replica elected in its place may still hold a lease.
     pub(in crate::cluster) fn awaits_successor_lease(&self, facts: &Facts) -> bool {
         let is_leased = self.state.writable_until.is_some_and(|until| facts.now < until);
         let epoch = self.nodes.me().config_epoch.max(1);

@@ -1,12 +1,14 @@
-//! [`Rule`]: what a test can take away from a node, to see that it is missed.
+//! `Rule`: the safety rules of the voter protocol, which a test can disable one at a time (fail points).
 //!
-//! *Duty:* name the rules that the promises of the voters rest on. *Does not know:* what they say: that stands where
-//! [`Cluster::lacks`] asks. *Invariants:* a node has all rules unless a test takes one away, and a release build has them
-//! always. *Counterpart in C Redis:* none.
+//! Each rule is implemented where `Cluster::rule_disabled` checks for it.
+//!
+//! Invariant: all rules are enabled unless a test disables one, and a release build cannot disable any.
+//!
+//! Counterpart in C Redis: none.
 
 use crate::cluster::core::Cluster;
 
-/// `tests/sim/rule_mutations.rs` tells what goes wrong without each.
+/// A safety rule. `tests/sim/rule_mutations.rs` shows what goes wrong without each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     VoteWaitsForGrants,
@@ -38,7 +40,7 @@ pub enum Rule {
 }
 
 impl Cluster {
-    /// For tests.
+    /// Disables one safety rule, or none. For tests only.
     pub fn disable_rule(&mut self, rule: Option<Rule>) {
         self.voters.disabled_rule = rule;
     }

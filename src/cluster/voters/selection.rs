@@ -1,8 +1,8 @@
-//! Chooses the voter set that fits the current topology.
+//! Chooses the voter configuration that fits the current topology.
 //!
-//! With one or two masters the set is the masters plus tie-breakers, three nodes in all, so a majority of the masters is
-//! also a majority of a two-master set. If there are too few tie-breakers the masters' rule applies. `change` puts the
-//! choice into force.
+//! With one or two masters the voters are the masters plus tie-breakers, three nodes in all, so a majority of two
+//! masters is also a majority of the voters. If there are too few tie-breakers, the masters' rule applies. `change`
+//! puts the choice into force.
 
 use super::{Policy, VoterConfig, VoterId};
 use crate::cluster::NodeId;
@@ -11,18 +11,20 @@ use crate::cluster::nodes::{Flags, MYSELF, Peer};
 
 /// Three voters tolerate the loss of one.
 const VOTER_COUNT: usize = 3;
-/// For this many node timeouts after a master stops responding the set stays as it is: a new set would delay the election.
+/// The configuration is not changed for this many node timeouts after a master stops responding, because a change would
+/// delay the election.
 const FAILOVER_TIMEOUTS: i64 = 3;
 
-/// A change of the voter set that should be made.
+/// A configuration change that should be proposed.
 #[derive(Clone, Debug)]
 pub(super) struct Proposal {
     pub config: VoterConfig,
-    /// The current set tolerates fewer failures than it should, so the change does not wait for the topology to settle.
+    /// The current configuration tolerates fewer failures than it should, so the change does not wait for the topology
+    /// to stabilize.
     pub is_urgent: bool,
 }
 
-/// Why a cluster of one or two masters has no voter set.
+/// Why a cluster of one or two masters has no voter configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoConfigReason {
     /// `cluster-voters masters`.
@@ -31,9 +33,9 @@ pub enum NoConfigReason {
     Foreign,
     /// Fewer than three nodes respond, or a single master has no replica that may replace it.
     TooFew,
-    /// `cluster-voters` names a node that this node does not know.
+    /// `cluster-voters` names an unknown node.
     Unknown,
-    /// The set is about to be created.
+    /// The configuration is about to be created.
     Soon,
 }
 
@@ -60,7 +62,7 @@ impl Cluster {
             .any(|(peer, node)| peer != MYSELF && node.data_received.is_some() && !node.supports_extensions())
     }
 
-    /// Returns the change to propose, or `None` if the current set fits or cannot be improved now.
+    /// Returns the change to propose, or `None` if the current configuration fits or cannot be improved now.
     pub(super) fn propose_config(&self, facts: &Facts) -> Option<Proposal> {
         let masters: Vec<Peer> = self.nodes.slot_owners().map(|(peer, _)| peer).collect();
         match &self.settings.voters {
@@ -80,13 +82,15 @@ impl Cluster {
         }
     }
 
-    /// A single master depends on its tie-breakers, which is only worthwhile if it can be replaced.
+    /// Returns true if some replica may take over. Making a single master depend on tie-breakers is worthwhile only in
+    /// that case.
     fn has_replica_for_failover(&self) -> bool {
         self.nodes.iter().any(|(_, node)| node.master.is_some() && !node.flags.has(Flags::NO_FAILOVER))
     }
 
-    /// A set chosen with CLUSTER VOTERS stays until one of its members fails or leaves. So does one with voters of revision
-    /// 1, which would refuse the planned failovers of an upgrade after each change.
+    /// Returns true if the configuration must stay until a member fails or leaves. This applies if it was chosen with
+    /// CLUSTER VOTERS, or has voters of protocol revision 1, which would refuse the planned failovers of an upgrade
+    /// after each change.
     fn keeps_config(&self) -> bool {
         let is_present = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| !self.nodes[peer].is_failing());
         let is_not_seen_yet = |voter: &VoterId| {
@@ -106,7 +110,8 @@ impl Cluster {
         })
     }
 
-    /// Returns true if any voter set would be ended at once, because all masters respond and their rule is to apply.
+    /// Returns true if any voter configuration would be ended at once, because the masters' rule should apply and all
+    /// masters respond.
     pub(super) fn needs_no_voter_config(&self, facts: &Facts) -> bool {
         let has_enough_masters =
             self.settings.voters == Policy::Auto && self.nodes.slot_owners().count() >= VOTER_COUNT;
@@ -114,19 +119,19 @@ impl Cluster {
             && self.nodes.slot_owners().all(|(peer, _)| self.is_responsive(facts, peer))
     }
 
-    /// The change back to the masters' rule.
+    /// Returns the change back to the masters' rule, if it is possible now.
     fn propose_masters_rule(&self, facts: &Facts, masters: &[Peer]) -> Option<Proposal> {
         if !self.has_voter_config() || !masters.iter().all(|peer| self.is_responsive(facts, *peer)) {
             return None;
         }
-        // A Redis or Valkey master has no token.
+        // A Redis or Valkey master has no incarnation.
         let voter =
             |peer: &Peer| self.voter_id_of(*peer).unwrap_or(VoterId { node: self.nodes[*peer].id, incarnation: 0 });
         let (members, next) = (self.voters.config.members.clone(), masters.iter().map(voter).collect());
         Some(Proposal { config: VoterConfig { members, next, ends: true, ..VoterConfig::default() }, is_urgent: true })
     }
 
-    /// The nodes that `cluster-voters` names. They stay voters while they are down.
+    /// Returns the change to the nodes that `cluster-voters` names. These nodes stay voters while they are down.
     fn propose_explicit_voters(&self, facts: &Facts, masters: &[Peer], ids: &[NodeId]) -> Option<Proposal> {
         let voters: Vec<Peer> = ids.iter().map(|id| self.nodes.find(*id)).collect::<Option<_>>()?;
         let is_ready = |peer: &Peer| self.is_current_voter(*peer) || self.can_vote(facts, *peer);
@@ -138,7 +143,7 @@ impl Cluster {
             |peers: &[Peer]| peers.iter().map(|peer| self.voter_id_of(*peer)).collect::<Option<Vec<_>>>();
         let (current, next) = (&self.voters.config.members, voter_ids_of(voters)?);
         let is_same = next.len() == current.len() && next.iter().all(|voter| current.contains(voter));
-        // A change that the new set cannot confirm would block the old set too.
+        // A change that the new voters cannot acknowledge would block the old voters too.
         let can_finish = voters.iter().filter(|peer| self.is_responsive(facts, **peer)).count() > voters.len() / 2;
         if is_same || !can_finish {
             return None;
@@ -146,7 +151,7 @@ impl Cluster {
         let is_healthy = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| self.is_responsive(facts, peer));
         let is_urgent = match self.has_voter_config() {
             true => !(current.iter().all(is_healthy) && masters.iter().all(|peer| self.is_current_voter(*peer))),
-            // Only a cluster that has never had a set may still be under construction.
+            // Only a cluster that has never had a voter configuration may still be under construction.
             false => self.voters.config.version.epoch > 0,
         };
         let members = if self.has_voter_config() { current.clone() } else { voter_ids_of(masters)? };
@@ -169,8 +174,8 @@ impl Cluster {
         Some(chosen)
     }
 
-    /// Returns true if the node responds and takes part in this cluster. A node that was reset still answers pings, but
-    /// sends none.
+    /// Returns true if the node responds and is still a member of this cluster. A node that was reset still answers
+    /// pings, but sends none.
     pub(super) fn can_vote(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
         let knows_this_node = node.lease_header.is_some_and(|header| node.ping_incarnation == Some(header.incarnation));
@@ -188,7 +193,7 @@ impl Cluster {
         } else {
             node.lease_header.map(|header| header.incarnation)
         };
-        // A voter that has been down since this node started keeps the token that the set has for it.
+        // For a voter that has been down since this node started, use the incarnation recorded in the configuration.
         let recorded =
             || self.voters.config.members.iter().find(|voter| voter.node == node.id && node.data_received.is_none());
         incarnation.map(|incarnation| VoterId { node: node.id, incarnation }).or_else(|| recorded().copied())

@@ -1,8 +1,11 @@
-//! Elections by the list: a replica, or a master that was not heard for long, asks for the slots of its shard.
+//! Elections under a voter configuration.
 //!
-//! *Duty:* when this node stands, when it votes, what it does with a majority. *Does not know:* how the list changes.
-//! *Invariants:* one vote in an epoch, on disk before it leaves; nobody gets a vote for slots that somebody else may still
-//! write, as far as the voter has allowed it. *Counterpart in C Redis:* `clusterHandleSlaveFailover`.
+//! The candidate is a replica that replaces its master, or a master that needs a new epoch to regain its lease.
+//!
+//! Invariants: a voter votes at most once per epoch, and persists the vote before sending it. A voter does not vote on
+//! slots that another node may still write under that voter's grant.
+//!
+//! Counterpart in C Redis: `clusterHandleSlaveFailover`.
 
 use std::collections::BTreeMap;
 
@@ -15,30 +18,30 @@ use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::slots::SlotSet;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
 
-/// Without a majority the next epoch follows after so long, and some more.
+/// How long a candidate without a quorum waits before it moves to a new epoch, plus random jitter.
 const EPOCH_MS: i64 = 200;
 const EPOCH_RANDOM_MS: u64 = 200;
-/// The first epochs in vain double it. A vote is on disk before it leaves, and where that takes longer than an epoch lasts,
-/// all votes would come too late for ever.
+/// How often the epoch duration doubles after failed attempts. A vote is fsynced before it is sent, so without backoff
+/// all votes would arrive too late on a slow disk.
 const DOUBLINGS: u32 = 3;
-/// Better replicas begin earlier. Their lead must outlast the voters' last grants, which are up to one ping interval younger
-/// than the replicas' last contact with the master.
+/// The election delay per rank. A better replica's head start must outlast the voters' last grants, which can be up to
+/// one ping interval newer than the replicas' last contact with the master.
 const DELAY_PER_RANK_MS: i64 = 1_000;
 
-/// This node stands for its shard.
+/// The state of this node as a candidate for its shard.
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     starts_at: Option<Millis>,
     epoch: u64,
     epoch_at: Option<Millis>,
     epoch_ends: Option<Millis>,
-    /// Epochs until now.
+    /// The number of epochs tried so far.
     attempts: u32,
     config_version: ConfigVersion,
-    /// This master asks while it holds a lease. No other node can write then, so the voters need not wait, but their votes
-    /// count only while the lease lasts.
+    /// This master requested votes while holding a lease. No other node can write then, so the voters need not wait,
+    /// but their votes count only while the lease lasts.
     relies_on_lease: bool,
-    /// Who has voted, and when he was asked.
+    /// The nodes that have voted, each with the send time of the request that it answered.
     votes: BTreeMap<Peer, Millis>,
     logged_blocker: Option<&'static str>,
 }
@@ -99,8 +102,8 @@ impl Cluster {
             return self.nodes[shard].slots > 0 && self.manual_failover.can_start_election();
         }
         if shard == MYSELF {
-            // A last resort, and needed for voters of revision 1, which do not say why they refuse. On a slow disk an earlier
-            // election would only delay the grants.
+            // A last resort, needed for voters of protocol revision 1, which do not say why they refuse a lease. On a
+            // slow disk an earlier election would only delay the grants.
             let expired_at = self.state.writable_until.unwrap_or(self.stall_detector.started);
             return facts.now.since(expired_at) > 3 * limit;
         }
@@ -110,8 +113,8 @@ impl Cluster {
             || has_timed_out && !self.supports_other(facts, self.grant_expiry_ms())
     }
 
-    /// Returns true if this node has voted within `ms` for another node of its shard. If it stood too, each might end up
-    /// with the other's vote and without its own.
+    /// Returns true if this node has voted within `ms` for another node of its shard. If this node ran too, each of the
+    /// two might end up with the other's vote and without its own.
     fn supports_other(&self, facts: &Facts, ms: i64) -> bool {
         let (own, slots) = (self.nodes.me().id, self.owners.slots_of(self.shard_master()));
         let is_for_other = |(at, voted_for): (Millis, NodeId)| voted_for != own && facts.now.since(at) <= ms;
@@ -154,13 +157,14 @@ impl Cluster {
         self.count_votes(facts);
     }
 
-    /// Votes that were given for one list do not count for the next.
+    /// Returns true if the configuration has changed since the election began. Votes do not carry over to a new
+    /// configuration.
     fn has_config_changed(&self) -> bool {
         self.voters.candidate.config_version != self.voters.config.version
             && !self.rule_disabled(Rule::VotesCountForOneConfig)
     }
 
-    /// A node asks for the slots of its shard.
+    /// Handles a vote request under a voter configuration.
     pub(in crate::cluster) fn on_config_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
         if self.own_voter_id().is_none() || self.is_bus_suspended(facts) {
             return;
@@ -187,7 +191,7 @@ impl Cluster {
         self.last_vote_epoch = epoch;
         let id = self.nodes[candidate].id;
         self.remember_vote(epoch, slots, Some((facts.now, id)));
-        // A vote is the first thing that the successor is allowed.
+        // A vote also serves as the candidate's first lease grant.
         self.nodes[candidate].grant_given = Some(Grant { at: facts.now, request_time, slots: slots.clone() });
         if self.rule_disabled(Rule::VoteOnDiskFirst) {
             return self.save_later();
@@ -200,21 +204,21 @@ impl Cluster {
             header.config_version != self.voters.config.version && !self.rule_disabled(Rule::VoteForSameConfig)
         };
         if self.is_awaiting_voter_config() || message.lease_header.is_none_or(differs) {
-            return Some("one of both does not have the list of voters yet");
+            return Some("the candidate and this node do not have the same voter set yet");
         }
         let slots = &message.slots;
         let is_newer = |owner: Peer| owner != candidate && self.nodes[owner].config_epoch > message.config_epoch;
         if slots.iter().any(|slot| self.owners.of(slot).is_some_and(is_newer))
             && !self.rule_disabled(Rule::VoteForNewestOwner)
         {
-            return Some("a slot that it claims has a newer owner");
+            return Some("a slot that it claims has an owner with a higher config epoch");
         }
-        // Who gives way has not asked in this epoch himself.
+        // If this node is a candidate for the same slots, it yields only to a node with more data.
         let is_candidate = candidate != MYSELF && self.voters.candidate.epoch_at.is_some();
         if is_candidate && !message.is_forced && self.owners.slots_of(self.shard_master()).intersects(slots) {
             let own = (self.advertised_offset(facts), self.nodes.me().id);
             if (message.offset, message.sender) < own {
-                return Some("this node has more of the data");
+                return Some("this node has more recent data");
             }
         }
         let id = self.nodes[candidate].id;
@@ -223,13 +227,14 @@ impl Cluster {
 
     pub(super) fn epoch_refusal(&self, epoch: u64) -> Option<&'static str> {
         if epoch < self.current_epoch {
-            return Some("its epoch is not the current one");
+            return Some("its epoch is stale");
         }
         let has_voted = epoch <= self.last_vote_epoch && !self.rule_disabled(Rule::OneVoteInAnEpoch);
         has_voted.then_some("already voted for this epoch")
     }
 
-    /// Who decided until then may have let somebody write.
+    /// Returns true if the configuration changed so recently that a lease granted by the previous voters may still be
+    /// valid.
     pub(in crate::cluster) fn config_changed_recently(&self, facts: &Facts) -> bool {
         let is_fresh = |at: Millis| facts.now.since(at) <= self.grant_expiry_ms();
         self.voters.stored_at.is_some_and(is_fresh) && !self.rule_disabled(Rule::VoteWaitsAfterConfigChange)
@@ -244,7 +249,7 @@ impl Cluster {
             voted_for != candidate && is_fresh(at) && !(is_forced && has_won(voted_for))
         };
         if self.voters.voted.iter().any(|voted| voted.last.is_some_and(is_other) && voted.slots.intersects(slots)) {
-            return Some("already voted for a successor of this master a moment ago");
+            return Some("recently voted for another failover of this master");
         }
         if is_forced {
             return None;
@@ -254,23 +259,23 @@ impl Cluster {
             return Some("this node has just started");
         }
         if self.config_changed_recently(facts) {
-            return Some("this node has just got its list of voters");
+            return Some("the voter set has just changed");
         }
         let counts = !self.rule_disabled(Rule::VoteWaitsForGrants);
         let may_write = |grant: &Grant| is_fresh(grant.at) && grant.slots.intersects(slots) && counts;
         let mut others = self.nodes.iter().filter(|(_, node)| node.id != candidate);
         if others.any(|(_, node)| node.grant_given.as_ref().is_some_and(may_write)) {
-            return Some("its master had an answer from this node a moment ago, and may still write");
+            return Some("this node recently answered its master, which may still accept writes");
         }
         let is_own = self.nodes.me().id != candidate && self.owners.slots_of(MYSELF).intersects(slots);
         let may_write = self.may_write(facts.now) && !self.rule_disabled(Rule::VoteWaitsForOwnLease);
-        (is_own && may_write).then_some("this node may write these slots itself")
+        (is_own && may_write).then_some("this node still holds a lease for these slots")
     }
 
     pub(in crate::cluster) fn on_config_vote(&mut self, facts: &Facts, by: Peer, message: &Message) {
         let Some(header) = message.lease_header else { return };
         let request_time = Millis(header.request_time as i64);
-        // Who has no list yet votes by another rule.
+        // Ignore the vote of a node without the configuration, which votes under the masters' rule.
         let is_answer = header.is_granted && self.voters.candidate.epoch_at.is_some_and(|at| request_time >= at);
         if is_answer && message.current_epoch == self.voters.candidate.epoch {
             self.nodes[by].lease_header = Some(header);
@@ -279,7 +284,8 @@ impl Cluster {
         }
     }
 
-    /// With all others that it takes, this node votes for itself, by the same rules.
+    /// Completes the election if there is a quorum. This node casts its own vote last, under the same rules as any
+    /// voter.
     fn count_votes(&mut self, facts: &Facts) {
         let (epoch, shard) = (self.voters.candidate.epoch, self.shard_master());
         let votes = &self.voters.candidate.votes;

@@ -1,4 +1,4 @@
-//! Messages there and back, as 7.0.15 measures them, and bytes that are none.
+//! Tests for bus messages: round trips, the message sizes of Redis 7.0, and malformed input.
 
 use super::voters::VoterState;
 use super::*;
@@ -129,7 +129,7 @@ fn random_messages_round_trip() {
     }
 }
 
-/// The sizes of the reference's structs, which it compares with the length that a message claims.
+/// The expected values are the sizes of Redis's structs, which Redis compares with a message's declared length.
 #[test]
 fn message_lengths_match_redis() {
     let mut rng = Rng::new(2);
@@ -139,7 +139,7 @@ fn message_lengths_match_redis() {
     assert_eq!(length(Body::Fail(RunId::ZERO)), 2256 + 40);
     assert_eq!(length(Body::Update { node: RunId::ZERO, config_epoch: 1, slots: SlotSet::default() }), 2256 + 2096);
     assert_eq!(length(Body::Publish { is_sharded: false, channel: vec![0; 3], message: vec![0; 5] }), 2256 + 16);
-    // An extension is padded to eight bytes, its own eight in front.
+    // An extension has an eight-byte header and is padded to a multiple of eight bytes.
     assert_eq!(length(Body::Ping(PingPayload { hostname: Some(vec![b'a'; 7]), ..bare.clone() })), 2256 + 16);
     assert_eq!(length(Body::Ping(PingPayload { hostname: Some(vec![b'a'; 8]), ..bare })), 2256 + 24);
 }
@@ -157,7 +157,7 @@ fn malformed_messages_are_rejected_without_panic() {
             bytes[at] = rng.next_u64() as u8;
         }
         bytes.truncate(bytes.len() - rng.index(3) * rng.index(bytes.len()) / 3);
-        // Whatever it is taken for can be sent on.
+        // Any message that parses must survive another round trip.
         if let Ok(message) = Message::parse(&bytes) {
             assert!(Message::parse(&message.to_bytes()).is_ok());
         }

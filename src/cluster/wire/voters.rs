@@ -1,9 +1,10 @@
-//! Words about those who decide, as bytes: the message of a module that other servers do not have.
+//! The wire format of `ReconfigMsg`, the messages that change the voter configuration.
 //!
-//! *Duty:* [`Word`] to bytes and back. *Does not know:* when a word is said. *Invariant:* as in `wire`.
+//! They are sent as module messages, which Redis and Valkey ignore because they have no such module. The invariants of
+//! `wire` apply.
 //!
 //! ```text
-//! "RSvoters"   length u32   kind u8   what belongs to the kind
+//! "RSvoters"   length u32   kind u8   kind-specific body
 //! ```
 
 use super::{Fields, WireError};
@@ -19,22 +20,23 @@ const PINNED: u8 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReconfigMsg {
-    /// The sender wants to change the list, in his epoch. Who sits there is silent, he says, and must go.
+    /// Phase 1 of a change of the voter configuration, proposed in the sender's epoch. A sender of protocol revision 1
+    /// lists the voters that it considers failed and wants to remove.
     Prepare(Vec<VoterId>),
-    /// He may, and must hand on what the voter knows.
+    /// A voter's consent to a `Prepare`, with the state that the proposer must hand on to the new voters.
     Promise(VoterState),
-    /// The list is this.
+    /// Phase 2: a joint or committed configuration for the receiver to persist.
     Accept(VoterConfig, VoterState),
-    /// The sender has it on disk.
+    /// The sender has persisted this version.
     Accepted(ConfigVersion),
 }
 
-/// What a new voter has to know before he decides.
+/// The state that a new voter needs before it can vote or grant leases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct VoterState {
-    /// Who owns which slots, since which epoch.
+    /// Each master with its config epoch and its slots.
     pub owners: Vec<(NodeId, u64, SlotSet)>,
-    /// The newest votes about slots.
+    /// The latest votes: the epoch, and the slots that were voted on.
     pub voted: Vec<(u64, SlotSet)>,
 }
 

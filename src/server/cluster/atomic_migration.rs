@@ -1,6 +1,6 @@
-//! Following a Redis 8 or Valkey 9 master through an atomic slot migration.
+//! Replicating a Redis 8 or Valkey 9 master during an atomic slot migration.
 //!
-//! This server does not start such migrations, but it finds their traces in replication streams and files:
+//! This server does not start such migrations, but it encounters them in replication streams and files:
 //!
 //! | | Redis | Valkey |
 //! |---|---|---|
@@ -9,10 +9,12 @@
 //! | cleanup | TRIMSLOTS | UNLINK |
 //! | in a snapshot | the aux field `cluster-asm-task` | an opcode, which the reader reports as an aux field |
 //!
-//! *Duty:* run these commands, and track unfinished migrations: a replica that takes over in the middle of one holds an
-//! outdated copy of slots that another node serves, and must delete it.
-//! *Invariant:* deletions are propagated as DEL, which every server can replay.
-//! *Counterpart in C Redis:* the replica's part of `cluster_asm.c`; in Valkey, of `cluster_migrateslots.c`.
+//! This module runs these commands and tracks unfinished migrations. A replica that takes over in the middle of a
+//! migration holds an outdated copy of slots that another node serves, and must delete that copy.
+//!
+//! Invariant: deletions are propagated as DEL, which every server can replay.
+//!
+//! Counterpart in C Redis: the replica's part of `cluster_asm.c`; in Valkey, of `cluster_migrateslots.c`.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +28,7 @@ use crate::keyspace::{discard, event};
 use crate::rdb::SLOT_IMPORT_FIELD;
 use crate::server::Server;
 
-/// The atomic migrations whose cleanup this data set has not seen yet, by their ids.
+/// The atomic migrations, by id, whose cleanup has not been applied to this dataset yet.
 #[derive(Debug, Default)]
 pub struct AtomicMigrations(BTreeMap<Vec<u8>, Migration>);
 
@@ -69,7 +71,7 @@ impl AtomicMigrations {
             _ => return self.start(id, slots),
         };
         self.0.remove(id);
-        // No TRIMSLOTS need follow for empty slots.
+        // The master may send no TRIMSLOTS for empty slots.
         let slots: SlotSet = slots.iter().filter(|slot| filled.is_some_and(|filled| filled.has(*slot))).collect();
         if !keeps_slots && !slots.is_empty() {
             self.0.insert(id.to_vec(), Migration { slots, awaits_trim: true });
@@ -99,7 +101,8 @@ fn parse_ranges(args: Args<'_>, first: usize, end: usize) -> Result<SlotSet, Cmd
     Ok(slots)
 }
 
-/// CLUSTER SYNCSLOTS. Most of its forms are the dialogue of the two masters, which Valkey passes on to replicas unfiltered.
+/// Handles CLUSTER SYNCSLOTS. Most of its subcommands are exchanged between the two masters, and Valkey propagates them
+/// to replicas unfiltered.
 pub fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !call.caller.must_obey() {
         core(srv)?;
@@ -122,7 +125,7 @@ pub fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// TRIMSLOTS RANGES count first last [first last ...]
+/// Handles `TRIMSLOTS RANGES count first last [first last ...]`.
 pub fn trim_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // The master's view of who owns a slot may be newer than this node's.
     let owners = if call.caller.must_obey() { None } else { Some(core(srv)?.owners()) };
@@ -136,14 +139,14 @@ pub fn trim_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if let Some(slot) = owners.and_then(|owners| slots.iter().find(|slot| owners.is_own(*slot))) {
         return Err(CmdError::text(format!("ERR the slot {slot} is served by this node")));
     }
-    // The keys live on at another node, so subscribers get no event.
+    // The keys still exist on another node, so no keyspace event is sent.
     delete_slots(srv, call, &slots, true, false);
     srv.replication.atomic_migrations.on_trim(&slots);
     call.reply.ok();
     Ok(())
 }
 
-/// CLUSTER FLUSHSLOT slot [ASYNC|SYNC]
+/// Handles `CLUSTER FLUSHSLOT slot [ASYNC|SYNC]`.
 pub fn flush_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !call.caller.must_obey() {
         core(srv)?;
@@ -203,7 +206,8 @@ impl Server {
         let is_foreign = |slot: &Slot| node.core.owners().of(*slot).is_some_and(|owner| owner != MYSELF);
         let foreign: SlotSet =
             migrations.values().flat_map(|migration| migration.slots.iter()).filter(is_foreign).collect();
-        // A new master marks foreign slots with keys as importing, because it may hold their only copy. Here it does not.
+        // A new master marks other nodes' slots as importing if it has keys for them, because it may hold the only
+        // copy. That is not the case here.
         for slot in foreign.iter() {
             if node.core.owners().importing.contains_key(&slot) {
                 node.core.apply_replicated_setslot(&facts, slot, SetSlotAction::Stable);
@@ -211,7 +215,8 @@ impl Server {
         }
         if !foreign.is_empty() {
             log::warn!(
-                "The atomic migration of slots {foreign} ended with the previous master. They are not imported."
+                "The atomic migration of slots {foreign} was interrupted by a failover. The slots are not \
+                 imported, and their keys are deleted from this node."
             );
             self.drop_keys_of(&foreign);
         }

@@ -1,10 +1,10 @@
-//! The cluster bus: messages in both directions, and what the core wants to be done.
+//! The cluster bus: connections, message I/O, and execution of the core's actions.
 //!
-//! *Duty:* connections of the bus, the bytes on them, each [`Action`]. *Does not know:* what a message means.
-//! *Invariants:* actions are carried out in their order, all of them, before the next message is shown; only what changes
-//! the data set or the role is put off while a unit is open. What depends on nodes.conf is not said before that is on
-//! disk: if the disk refuses, the node keeps silent, and others may take its place.
-//! *Counterpart in C Redis:* `clusterReadHandler`, `clusterLinkConnectHandler`, `clusterBeforeSleep`.
+//! Invariants: all pending actions are executed, in order, before the core receives the next message. Only actions that
+//! change the dataset or the role are deferred while an execution unit is open. A message that depends on nodes.conf is
+//! not sent until the file is written. If the write fails, the node sends nothing, and may be failed over.
+//!
+//! Counterpart in C Redis: `clusterReadHandler`, `clusterLinkConnectHandler`, `clusterBeforeSleep`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,27 +24,27 @@ use crate::server::execution_unit::Deferred;
 use crate::server::links::{Event, LinkId, Owner, Target};
 use crate::server::pause::{PausePurpose, PauseScope};
 
-/// Which end of the bus a link is.
+/// Identifies a bus link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BusLink {
-    /// To this node.
+    /// The link that this node opened to a peer.
     Outgoing(Peer),
-    /// The connection of this number.
+    /// The accepted link with this id.
     Incoming(u64),
 }
 
-/// How much depends on a write of nodes.conf.
+/// How strictly a write of nodes.conf must succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SaveMode {
-    /// If it fails, the next tick tries again.
+    /// If the write fails, the next tick retries it.
     BestEffort,
-    /// Somebody is told that his order is done.
+    /// The reply to an admin command depends on the write. If it fails, the node sends nothing until a retry succeeds.
     Required,
-    /// It outlives the machine's end, or the node says nothing.
+    /// Like `Required`, but the file is also fsynced.
     Durable,
 }
 
-/// The largest message that is believed; a published one may be as large as a value.
+/// The maximum accepted message size. A Pub/Sub message can be as large as a value.
 const MESSAGE_MAX: usize = 1 << 30;
 
 pub(super) fn register_listener(net: &mut Reactor, listener: &mut Listener, index: usize) -> io::Result<mio::Token> {
@@ -57,7 +57,7 @@ fn host_of(address: Option<SocketAddr>) -> Host {
 }
 
 impl ClusterNode {
-    /// Keeps a message until nodes.conf is written. What a node tells all of itself replaces what it would have told before.
+    /// Queues a message until nodes.conf is written. A broadcast PONG replaces an earlier one to the same peers.
     fn hold_back(&mut self, to: To, message: Box<Message>) {
         let is_broadcast = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
         if is_broadcast(&to, &message) {
@@ -68,7 +68,7 @@ impl ClusterNode {
 }
 
 impl Server {
-    /// Other nodes connect.
+    /// Accepts all pending bus connections on a listener.
     pub(in crate::server) fn accept_nodes(&mut self, index: usize) {
         let since = self.mono_ms();
         let Some(node) = &mut self.cluster else { return };
@@ -115,7 +115,8 @@ impl Server {
         let (Some(node), BusLink::Outgoing(peer)) = (&self.cluster, end) else { return };
         let Some(other) = node.core.nodes().get(peer) else { return };
         let address = &other.address;
-        // Whoever has just typed MEET looks for this; of all others the state of the cluster tells.
+        // An administrator who has just sent MEET needs to see this failure. Other failures show up in the cluster
+        // state.
         if other.is_in_handshake() {
             log::warn!("Connection with Node {} at {}:{} failed: {why}", other.id, address.host, address.bus_port);
         } else {
@@ -142,7 +143,7 @@ impl Server {
         }
     }
 
-    /// Deals with all whole messages that have come.
+    /// Processes all complete messages in the link's input buffer.
     fn read_bus(&mut self, link: LinkId, end: BusLink) {
         loop {
             let input = self.links.input(link);
@@ -162,8 +163,8 @@ impl Server {
                     }
                 }
                 Err(error @ wire::WireError::UnknownType(_)) => {
-                    let length = wire::length(input).ok().flatten().expect("it was read as a whole");
-                    log::warn!("Message on the cluster bus passed over: {error}.");
+                    let length = wire::length(input).ok().flatten().expect("the length was already validated");
+                    log::warn!("Ignoring a cluster bus message: {error}.");
                     self.links.take(link, length);
                 }
                 Err(error) => {
@@ -172,7 +173,7 @@ impl Server {
                     if let Some(count) = self.cluster.as_mut().and_then(|node| node.received.get_mut(kind)) {
                         *count += 1;
                     }
-                    log::warn!("Bad message on the cluster bus: {error}. The connection is closed.");
+                    log::warn!("Invalid message on the cluster bus: {error}. Closing the connection.");
                     self.links.close(&mut self.net, link);
                     return self.on_bus_link_change(link, end, false);
                 }
@@ -180,7 +181,7 @@ impl Server {
         }
     }
 
-    /// Shows the core a message. `false`: its connection is gone.
+    /// Passes a message to the core. Returns false if the link has been closed.
     fn handle_bus_message(&mut self, link: LinkId, end: BusLink, message: &Message) -> bool {
         let (facts, is_outside_unit) = (self.cluster_facts(), self.between_units().is_some());
         let Some(node) = &mut self.cluster else { return false };
@@ -188,8 +189,11 @@ impl Server {
             return true;
         }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {
-            // The offset that the replica would wait for is older than what the unit has written.
-            log::warn!("A manual failover was requested while a script runs: it is not granted.");
+            // The offset that the replica would wait for does not include the writes of the open execution unit.
+            log::warn!(
+                "Ignoring a manual failover request because a script is running. Retry it when the script has \
+                 finished."
+            );
             return true;
         }
         node.received[message.body.kind().index()] += 1;
@@ -213,7 +217,7 @@ impl Server {
         }
     }
 
-    /// Does what the core wants.
+    /// Executes the core's pending actions.
     pub fn run_cluster_actions(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| node.waits_for_disk) {
             return;
@@ -221,7 +225,7 @@ impl Server {
         loop {
             let Some(node) = &mut self.cluster else { return };
             let Some(action) = node.core.take_action() else { return };
-            // What was said before still goes to whom it was meant for.
+            // Flush queued messages before the links change, so that they go out on the intended link.
             if matches!(action, Action::Connect(..) | Action::ConnectByName(_) | Action::Disconnect(_)) {
                 self.flush_cluster_config();
             }
@@ -244,7 +248,7 @@ impl Server {
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
                 Action::Promote => {
-                    // Of a master that was still dropping keys its replica has some left.
+                    // If the old master was still deleting the keys of lost slots, this node has the remaining ones.
                     node.core.claim_slots_with_keys(&filled_slots(&self.ks));
                     self.run_or_defer_cluster_action(Deferred::Promote);
                 }
@@ -291,15 +295,15 @@ impl Server {
             node.sent[message.body.kind().index()] += 1;
             self.links.send(link, &bytes);
             if limit > 0 && self.links.unsent(link) as u64 > limit {
-                log::warn!("Freeing cluster link: more than {limit} bytes wait on it (cluster-link-sendbuf-limit).");
+                log::warn!("Freeing cluster link: its send buffer exceeds {limit} bytes (cluster-link-sendbuf-limit).");
                 node.over_limit += 1;
                 self.links.cut(link);
             }
         }
     }
 
-    /// Before anybody is told of a change, nodes.conf has it. What a turn has changed shares one write: whoever moves slots
-    /// sends many orders at once.
+    /// Writes pending changes to nodes.conf before replies and messages announce them. All changes of one event loop
+    /// iteration share one write, because resharding tools pipeline many commands.
     #[inline]
     pub(in crate::server) fn flush_cluster_config(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| node.is_config_dirty || !node.admin_clients.is_empty()) {
@@ -315,7 +319,8 @@ impl Server {
         }
         let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
         if self.save_cluster_config(mode).is_err() {
-            // They would hear OK. The disk took the first order of this turn, so that this is rare.
+            // Close these clients so that they do not receive OK. This is rare, because the write for the first admin
+            // command of this iteration succeeded.
             for client in
                 admin_clients.iter().filter(|client| self.clients.find(**client).is_some()).collect::<Vec<_>>()
             {
@@ -324,7 +329,8 @@ impl Server {
         }
     }
 
-    /// The first order of a turn finds out whether the disk takes nodes.conf. Those behind it share one write.
+    /// Persists the effect of an admin command. The first command of an event loop iteration writes nodes.conf at once,
+    /// so that it can report a disk error. Later commands share one write.
     pub(super) fn persist_cluster_command(&mut self, client: ClientRef) {
         let Some(node) = &self.cluster else { return };
         if !node.is_config_dirty && node.save_error.is_none() || node.waits_for_disk {
@@ -337,8 +343,10 @@ impl Server {
         }
     }
 
-    /// Writes nodes.conf. If that fails and more than the next tick depends on it, the core is not asked again before it is
-    /// written: what the node would say would be forgotten by a restart, two votes in one epoch for instance.
+    /// Writes nodes.conf and the voter state file.
+    ///
+    /// If a write other than `SaveMode::BestEffort` fails, the core is suspended until a retry succeeds. Otherwise the
+    /// node could send messages that it forgets after a restart, and for example vote twice in one epoch.
     pub(super) fn save_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
@@ -353,13 +361,15 @@ impl Server {
         let before = std::mem::replace(&mut node.save_error, saved.clone().err());
         let name = &self.config.cluster_config_file;
         match &saved {
-            // Each tick tries, and the log has it already.
+            // The write is retried at every tick, and this error has already been logged.
             Err(why) if before.as_ref() == Some(why) && waited == waits => {}
             Err(why) if waits => {
-                log::warn!("Writing {name} failed: {why}. This node keeps silent until it is written.")
+                log::warn!(
+                    "Writing {name} failed: {why}. This node sends no cluster bus messages until the write succeeds."
+                )
             }
-            Err(why) => log::warn!("Writing {name} failed: {why}. It is tried again."),
-            Ok(()) if before.is_some() => log::info!("{name} is written again."),
+            Err(why) => log::warn!("Writing {name} failed: {why}. The write will be retried."),
+            Ok(()) if before.is_some() => log::info!("Writing {name} succeeded after earlier failures."),
             Ok(()) => {}
         }
         if !waits {
@@ -376,12 +386,13 @@ impl Server {
         }
     }
 
-    /// Where a replica connects to: TLS is spoken there as `tls-replication` says, whatever the bus speaks.
+    /// Returns the address to which a replica connects. `tls-replication` selects the port, whether or not the bus uses
+    /// TLS.
     pub(super) fn master_address(&self, core: &Cluster, address: &Address) -> MasterAddr {
         MasterAddr { host: address.host.to_string(), port: core.port_of(address, self.config.tls_replication) }
     }
 
-    /// What must not happen in the middle of a unit happens at its end.
+    /// Runs an action now, or at the end of the execution unit if one is open.
     fn run_or_defer_cluster_action(&mut self, action: Deferred) {
         self.defer(action);
         self.run_deferred();

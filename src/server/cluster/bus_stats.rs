@@ -1,6 +1,6 @@
-//! The connections of the cluster bus as INFO and MEMORY STATS report them.
+//! Statistics about cluster bus connections, for INFO and MEMORY STATS.
 //!
-//! *Counterpart in C Redis:* `getClusterConnectionsCount`, `stat_cluster_links_memory`.
+//! Counterpart in C Redis: `getClusterConnectionsCount`, `stat_cluster_links_memory`.
 
 use crate::server::Server;
 use crate::server::links::LinkId;
@@ -16,7 +16,7 @@ impl Server {
         self.bus_links().count()
     }
 
-    /// Returns the bytes that the bus connections and their buffers take.
+    /// Returns the memory used by the bus connections and their buffers, in bytes.
     pub fn bus_memory(&self) -> usize {
         self.bus_links().map(|link| self.links.memory(link)).sum()
     }

@@ -1,10 +1,12 @@
-//! The bus beside a command that takes long.
+//! Serving the cluster bus during a long-running command.
 //!
-//! *Duty:* a node that is silent for `cluster-node-timeout` is held for dead, also if it is at work. So MIGRATE, which waits
-//! for another server, and RESTORE of a long payload let the bus have a turn now and then. *Does not know:* what they do.
-//! *Invariants:* only the bus is served, and as in the middle of a unit: no client is read, no key changes, and a new role
-//! waits for the end of the command. Nothing is borrowed from the data set meanwhile. *Counterpart in C Redis:* none;
-//! there a big key costs a master its place.
+//! A node that sends nothing for `cluster-node-timeout` is considered failed, even if it is only busy. MIGRATE, which
+//! waits for another server, and RESTORE of a large payload therefore serve the bus periodically.
+//!
+//! Invariants: only the bus is served, under the rules of an open execution unit: no client is read, no key changes,
+//! and a role change is deferred until the command ends. The command holds no references into the dataset meanwhile.
+//!
+//! Counterpart in C Redis: none; in Redis a big key can cause a failover.
 
 use std::time::Duration;
 
@@ -15,18 +17,18 @@ use crate::server::Server;
 use crate::server::registry::Handler;
 use crate::sys::lookup::BackgroundTask;
 
-/// Between two looks at the bus.
+/// How long each poll of the bus may wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A shorter payload is read in a few dozen milliseconds.
+/// The payload size from which parsing moves to a thread. A smaller payload is parsed in a few dozen milliseconds.
 const LARGE_PAYLOAD: usize = 1 << 20;
 
 impl Server {
-    /// Whether a command can let the bus have a turn: not while it is part of something larger.
+    /// Returns true if the current command may serve the bus. A command inside a transaction or script may not.
     fn may_serve_bus(&self) -> bool {
         self.cluster.is_some() && self.between_units().is_some()
     }
 
-    /// Answers other nodes, waiting for them at most so long.
+    /// Handles bus events and ticks the core, waiting at most `at_most` for events.
     pub fn serve_bus(&mut self, at_most: Duration) {
         if !self.may_serve_bus() {
             return;
@@ -39,7 +41,7 @@ impl Server {
         self.close_unit();
     }
 
-    /// On a node of a cluster RESTORE is run by [`restore`].
+    /// Replaces the handler of RESTORE with `restore`, which serves the bus while it parses.
     pub(super) fn install_cluster_restore(&mut self) {
         for name in [b"restore".as_slice(), b"restore-asking"] {
             if let Some(command_id) = self.registry.by_full_name(name) {
@@ -48,7 +50,7 @@ impl Server {
         }
     }
 
-    /// Reads a payload; a long one in a thread, while this one serves the bus.
+    /// Parses the payload of RESTORE. A large payload is parsed in another thread while this thread serves the bus.
     fn read_payload(&mut self, call: &Call<'_>) -> Result<ValueOwned, PayloadError> {
         let (payload, limits, checksums) =
             (call.arg(3), self.ks.settings.limits, dump::verifies_checksum(&self.ks, call));
@@ -70,7 +72,7 @@ impl Server {
 fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let options = dump::check_restore_args(&mut srv.ks, call)?;
     let value = srv.read_payload(call);
-    // The slot may have gone meanwhile.
+    // The slot may have changed owners while the bus was served.
     let client = call.caller.client.slot as usize;
     if call.caller.origin == Origin::Client
         && let Some(command_id) = srv.clients[client].last_command

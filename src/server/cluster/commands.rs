@@ -1,7 +1,9 @@
-//! CLUSTER, ASKING, READONLY and READWRITE on a node of a cluster.
+//! The CLUSTER, ASKING, READONLY and READWRITE commands in cluster mode.
 //!
-//! *Duty:* read an order's arguments, look at the keys that it is about, and have the core carry it out. `tell` answers
-//! the questions. *Does not know:* what an order changes. *Counterpart in C Redis:* `clusterCommand`.
+//! This module parses the arguments, checks the affected keys, and passes admin commands to the core. `info` implements
+//! the read-only subcommands.
+//!
+//! Counterpart in C Redis: `clusterCommand`.
 
 use std::net::IpAddr;
 
@@ -76,7 +78,7 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
     ("voters", voters::voters),
 ];
 
-/// Any subcommand of CLUSTER.
+/// Dispatches a subcommand of CLUSTER.
 pub fn cluster(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.cluster.is_none() {
         return Err(DISABLED);
@@ -86,12 +88,12 @@ pub fn cluster(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     run(srv, call)
 }
 
-/// ASKING: the next command may be about a slot that comes here.
+/// Handles ASKING, which lets the next command access a slot that is being imported.
 pub fn asking(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     set_client_flag(srv, call, Flags::ASKING, true)
 }
 
-/// READONLY and READWRITE.
+/// Handles READONLY and READWRITE.
 pub fn set_readonly(srv: &mut Server, call: &mut Call<'_>, on: bool) -> CmdResult {
     set_client_flag(srv, call, Flags::READONLY, on)
 }
@@ -123,7 +125,7 @@ pub(super) fn node_of(text: &[u8], error_prefix: &str) -> Result<NodeId, CmdErro
     RunId::parse(text).ok_or_else(unknown)
 }
 
-/// Has the core carry out an order, and everything that follows from it, before the answer.
+/// Runs an admin command in the core, executes the resulting actions, persists the change and replies OK.
 pub(super) fn run_admin_command(
     srv: &mut Server,
     call: &mut Call<'_>,
@@ -138,19 +140,21 @@ pub(super) fn run_admin_command(
     Ok(())
 }
 
-/// An order that a restart would forget is not done.
+/// Persists an admin command. Returns an error if nodes.conf cannot be written, because a restart would undo the
+/// command.
 fn ensure_persisted(srv: &mut Server, call: &Call<'_>) -> CmdResult {
     srv.persist_cluster_command(call.caller.client);
     match &srv.cluster {
         Some(node) if node.waits_for_disk => Err(CmdError::text(format!(
-            "ERR {} can't be written. This node keeps silent until it is; see its log for the reason.",
+            "ERR {} can't be written. This node sends no cluster bus messages until the write succeeds; see \
+             its log for the reason.",
             srv.config.cluster_config_file
         ))),
         _ => Ok(()),
     }
 }
 
-/// The slots of ADDSLOTS, DELSLOTS and their kin with ranges.
+/// Parses the slot arguments of ADDSLOTS, DELSLOTS and their RANGE variants.
 fn slots_of(args: Args<'_>, are_ranges: bool) -> Result<SlotSet, CmdError> {
     let (mut slots, numbers) = (SlotSet::default(), args.from(2).map(slot_of).collect::<Result<Vec<_>, _>>()?);
     let pairs: Vec<(Slot, Slot)> = match are_ranges {
@@ -288,7 +292,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         4.. => return Err(help::unknown_or_misused(call)),
         _ => return Err(CmdError::Syntax),
     };
-    // What is on its way into memory would stay behind.
+    // Keys that are still being loaded would survive the reset.
     if srv.persistence.loading.is_some() {
         return Err(CmdError::Loading);
     }
@@ -305,8 +309,8 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     })
 }
 
-/// What a replica has belongs to its master. Neither its files nor its history may bring that back: a replica that has the
-/// same would be told to continue, and keep it.
+/// Flushes a replica's data, which belongs to its former master. The flush is propagated and the replication id is
+/// changed, so that neither this node's files nor a partial resync can preserve the data.
 fn flush_replica_data(srv: &mut Server, call: &mut Call<'_>) {
     let id = RunId::random(&mut srv.ks.rng);
     srv.replication.ids.change(id);
@@ -329,10 +333,11 @@ fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR Please use SETSLOT only with masters."));
     }
     let slot = slot_of(call.arg(2))?;
-    // Valkey takes a TIMEOUT too, and passes it on.
+    // Valkey also accepts a TIMEOUT option, and propagates it.
     let has_node = call.args.len() == 5 || is_from_master && call.args.len() == 7;
     let is_action = |word: &str| has_node && call.args.is(3, word);
-    // What is no name is nobody's. The order is refused then, for this reason or for one that comes first.
+    // A malformed id is replaced by one that matches no node. The core then rejects the command, for this reason or an
+    // earlier one.
     let named = call.args.opt(4).map(|text| (RunId::parse(text).unwrap_or(RunId::ZERO), String::from_utf8_lossy(text)));
     let id = named.as_ref().map_or(RunId::ZERO, |(id, _)| *id);
     let action = match () {
@@ -361,7 +366,7 @@ fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     })
 }
 
-/// DEBUG DROP-CLUSTER-PACKET-FILTER.
+/// Handles DEBUG DROP-CLUSTER-PACKET-FILTER.
 pub fn drop_messages(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let kind = call.args.int(2)?;
     if let Some(node) = &mut srv.cluster {
@@ -371,7 +376,7 @@ pub fn drop_messages(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// DEBUG CLUSTERLINK KILL.
+/// Handles DEBUG CLUSTERLINK KILL.
 pub fn kill_link(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !call.args.is(2, "kill") {
         return Err(help::unknown_or_misused(call));
@@ -406,55 +411,56 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "ADDSLOTS <slot> [<slot> ...]",
-            "    Gives slots to this node.",
+            "    Assigns slots to this node.",
             "ADDSLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...]",
-            "    Gives ranges of slots to this node.",
+            "    Assigns ranges of slots to this node.",
             "BUMPEPOCH",
-            "    Gives this node the newest configuration epoch.",
+            "    Gives this node the highest config epoch.",
             "COUNT-FAILURE-REPORTS <node-id>",
-            "    Counts the masters that do not reach a node.",
+            "    Returns the number of failure reports for a node.",
             "COUNTKEYSINSLOT <slot>",
-            "    Counts the keys of a slot on this node.",
+            "    Returns the number of keys that this node has in a slot.",
             "DELSLOTS <slot> [<slot> ...]",
-            "    Forgets who owns slots.",
+            "    Marks slots as unassigned on this node.",
             "DELSLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...]",
-            "    The same for ranges of slots.",
+            "    Marks ranges of slots as unassigned on this node.",
             "FAILOVER [FORCE|TAKEOVER]",
-            "    Makes this replica the master.",
+            "    Promotes this replica to master.",
             "FORGET <node-id>",
-            "    Removes a node.",
+            "    Removes a node from the cluster.",
             "GETKEYSINSLOT <slot> <count>",
-            "    Names keys of a slot on this node.",
+            "    Returns the names of keys that this node has in a slot.",
             "FLUSHSLOT <slot> [ASYNC|SYNC]",
             "    Deletes all keys of a slot.",
             "FLUSHSLOTS",
-            "    Takes all slots from this node.",
+            "    Unassigns all slots of this node.",
             "INFO",
-            "    Tells how the cluster is.",
+            "    Returns the state and statistics of the cluster.",
             "KEYSLOT <key>",
-            "    Tells the slot of a key.",
+            "    Returns the hash slot of a key.",
             "MEET <ip or host name> <port> [<bus-port>]",
-            "    Makes this node and another one know each other.",
+            "    Connects this node to another node, joining their clusters.",
             "MYID",
-            "    Tells the id of this node.",
+            "    Returns the id of this node.",
             "MYSHARDID",
-            "    Tells the id that this node shares with its master and replicas.",
+            "    Returns the id of this node's shard.",
             "NODES",
             "    Lists the nodes: <id> <ip:port@bus-port[,hostname]> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
             "REPLICATE <node-id>",
-            "    Makes this node the replica of a master.",
+            "    Makes this node a replica of a master.",
             "RESET [HARD|SOFT]",
-            "    Makes this a node that knows nobody.",
+            "    Forgets all other nodes and all slots. HARD also resets the node id and the epochs.",
             "SET-CONFIG-EPOCH <epoch>",
             "    Sets the configuration epoch of a new node.",
             "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
-            "    Says where a slot moves, or whose it is.",
+            "    Sets the migration state or the owner of a slot.",
             "REPLICAS <node-id>",
             "    Lists the replicas of a master.",
             "SAVECONFIG",
-            "    Writes this node's file.",
+            "    Saves the cluster configuration to disk.",
             "SLOT-STATS (SLOTSRANGE <start slot> <end slot>|ORDERBY <metric> [LIMIT <limit>] [ASC|DESC])",
-            "    Tells how full this node's slots are, and with cluster-slot-stats-enabled what they cost.",
+            "    Returns the key count of this node's slots and, with cluster-slot-stats-enabled, their CPU \
+             and network usage.",
             "SLOTS",
             "    Lists ranges of slots with their nodes.",
             "SHARDS",
@@ -462,7 +468,8 @@ fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
             "LINKS",
             "    Lists the connections between this node and others.",
             "VOTERS [<node-id> ... [FORCE]]",
-            "    Lists the nodes that decide who is a master, or says who shall. FORCE: without asking those who did.",
+            "    Lists or sets the nodes that vote in failovers. FORCE sets them without a quorum of the \
+             current voters.",
         ],
     );
     Ok(())

@@ -1,8 +1,9 @@
-//! nodes.conf: what this node must know after a restart.
+//! File I/O for nodes.conf and its companion files: locking, reading and atomic replacement.
 //!
-//! *Duty:* lock it, read it, replace it as a whole. *Does not know:* what stands in it.
-//! *Invariants:* the file under this name is always whole, and always locked by the node that writes it; 7.0.15 locks the
-//! same file, so two nodes never share one. *Counterpart in C Redis:* `clusterLockConfig`, `clusterSaveConfig`.
+//! Invariants: the file under the configured name is always complete, and always locked by the node that writes it.
+//! Redis 7.0 locks the same file, so two nodes never share one.
+//!
+//! Counterpart in C Redis: `clusterLockConfig`, `clusterSaveConfig`.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
@@ -22,19 +23,20 @@ use crate::sys::files;
 
 pub struct ConfigFile {
     path: PathBuf,
-    /// Missing where the file system has no locks.
+    /// The file lock. `None` if the file system does not support locks.
     lock: Option<FlockGuard>,
-    /// What is in the file is whole. Else the copy beside it is worth more.
+    /// The current file is valid. If not, it must not replace the backup.
     is_good: bool,
-    /// What the file of votes has.
+    /// The current contents of the voter state file.
     votes: Option<String>,
-    /// What this process last read from the file or wrote to it. `None` after the file was found missing.
+    /// The contents that this process last read from the file or wrote to it. `None` after the file was found missing.
     contents: Option<Vec<u8>>,
 }
 
 const MODE: u32 = 0o644;
 
-/// The node that this text tells of; or the text before it, if this one was cut off: then `false` comes with it.
+/// Loads the cluster state from `text`, or from the backup if `text` is truncated. The flag is false if the backup was
+/// used.
 fn load_or_recover(
     path: &Path,
     text: &[u8],
@@ -46,26 +48,28 @@ fn load_or_recover(
     let loaded = Cluster::load(text, settings.clone(), seed, now).map(|core| (core, true));
     loaded.or_else(|error| {
         let damage = format!("Unrecoverable error: corrupted cluster config file {shown}: {error}");
-        // A wrong word is for whoever wrote it; what a power failure or a full disk has cut off is not.
+        // A syntax error is left for the administrator to fix. Only truncation, as after a power failure or a full
+        // disk, is recovered from.
         if error.line > 0 && text.ends_with(b"\n") {
             return Err(damage);
         }
         let copy = backup_path(path);
         let before = std::fs::read(&copy).map_err(|_| damage.clone())?;
         let mut core = Cluster::load(&before, settings, seed, now).map_err(|_| damage)?;
-        log::warn!("{shown} is damaged ({error}). The node goes on from {}.", copy.display());
-        // What the copy does not know may be a vote.
+        log::warn!("{shown} is damaged ({error}). Starting from the backup {}.", copy.display());
+        // The backup may lack this node's last vote.
         core.suspend_voting(now);
         Ok((core, false))
     })
 }
 
-/// Where the text before the last one is kept.
+/// Returns the path of the backup, which holds the previous version of the file.
 fn backup_path(path: &Path) -> PathBuf {
     with_suffix(path, ".before")
 }
 
-/// Where the votes are kept. In nodes.conf they would keep other servers from starting with it.
+/// Returns the path of the voter state file. Storing that state in nodes.conf would make the file unreadable for Redis
+/// and Valkey.
 fn voters_path(path: &Path) -> PathBuf {
     with_suffix(path, ".voters")
 }
@@ -85,28 +89,36 @@ fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     }
 }
 
-/// What this node has decided until now. Without it the node has no say in what was agreed before.
+/// Loads the voter state file into the core and returns its contents. If that fails, the node keeps its new incarnation
+/// and is not a member of any earlier voter configuration.
 fn load_voter_file(path: &Path, core: &mut Cluster) -> Option<String> {
     let path = voters_path(path);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => {
-            log::warn!("Can't read {}: {}. This node is a new voter.", path.display(), reason(&error));
+            log::warn!(
+                "Can't read {}: {}. This node has lost its voter state and joins as a new voter.",
+                path.display(),
+                reason(&error)
+            );
             return None;
         }
     };
     match core.load_voter_state(&text) {
         Ok(()) => String::from_utf8(text).ok(),
         Err(VoterFileError(line)) => {
-            log::warn!("{} is damaged in line {line}. This node is a new voter.", path.display());
+            log::warn!(
+                "{} is damaged at line {line}. This node has lost its voter state and joins as a new voter.",
+                path.display()
+            );
             None
         }
     }
 }
 
 impl ConfigFile {
-    /// The file, and the node that it tells of: a new one if it is empty or not there.
+    /// Locks and loads nodes.conf. Creates a new node if the file is missing or empty.
     pub fn open(dir: &Path, config: &Config, seed: u64, now: Millis) -> Result<(ConfigFile, Cluster), String> {
         let path = dir.join(&config.cluster_config_file);
         let (shown, was_there) = (path.display(), path.exists());
@@ -118,15 +130,18 @@ impl ConfigFile {
                      Please make sure that different nodes use different cluster configuration files."
                 ));
             }
-            // There are file systems without locks, and the file is there all the same.
+            // The file exists, but some file systems do not support locks.
             Err(error) if path.exists() => {
-                log::warn!("Can't lock {shown}: {}. Nothing keeps another node from using it.", reason(&error));
+                log::warn!(
+                    "Can't lock {shown}: {}. Continuing without a lock; make sure that no other node uses this file.",
+                    reason(&error)
+                );
                 None
             }
-            Err(error) => return Err(format!("Can't make {shown}: {}", reason(&error))),
+            Err(error) => return Err(format!("Can't create {shown}: {}", reason(&error))),
         };
         let text = std::fs::read(&path).map_err(|error| format!("Can't read {shown}: {}", reason(&error)))?;
-        // Who removes the file wants a new node; one that has lost all its bytes has lost them.
+        // A removed file means that the administrator wants a new node. An empty file that has a backup was truncated.
         let is_new = text.is_empty() && !(was_there && backup_path(&path).exists());
         let (mut core, is_good) = if is_new {
             let _ = std::fs::remove_file(backup_path(&path));
@@ -146,14 +161,15 @@ impl ConfigFile {
         let votes = load_voter_file(&path, &mut core);
         let is_new_voter = votes.is_none();
         let mut file = ConfigFile { path, lock, is_good, votes, contents: Some(text) };
-        // A seat belongs to a token. With another one after the next start this node would have lost its own.
+        // Persist the incarnation now. With a different one after the next start, this node would no longer count as
+        // the same voter.
         if is_new_voter && let Err(error) = file.save_votes(core.voters_text()) {
             log::warn!("Can't write {}: {}", voters_path(&file.path).display(), reason(&error));
         }
         Ok((file, core))
     }
 
-    /// Whether a start could go on from the file. None is as good as any.
+    /// Checks that the node could start from its nodes.conf. A missing file is not an error.
     pub fn check(dir: &Path, config: &Config) -> Result<(), String> {
         let path = dir.join(&config.cluster_config_file);
         match std::fs::read(&path) {
@@ -162,7 +178,7 @@ impl ConfigFile {
         }
     }
 
-    /// Writes how this node has voted, if that has changed, and is back when it is on disk.
+    /// Writes and fsyncs the voter state file if its contents have changed.
     pub fn save_votes(&mut self, votes: String) -> io::Result<()> {
         if self.votes.as_ref() != Some(&votes) {
             files::replace_file(&voters_path(&self.path), votes.as_bytes(), MODE)?;
@@ -171,12 +187,12 @@ impl ConfigFile {
         Ok(())
     }
 
-    /// Puts a new text in the place of the old one. With `sync` it is on disk afterwards.
+    /// Atomically replaces nodes.conf. With `sync`, the file and its directory are fsynced.
     pub fn save(&mut self, text: &str, sync: bool) -> io::Result<()> {
         let temp_path = with_suffix(&self.path, &format!(".tmp-{}", std::process::id()));
         let written = self.write_and_rename(&temp_path, text, sync);
         if written.is_err() {
-            // It is worth nothing.
+            // Remove the incomplete temporary file.
             let _ = std::fs::remove_file(&temp_path);
         }
         written
@@ -217,10 +233,10 @@ impl ConfigFile {
         if sync {
             file.sync_all()?;
         }
-        // Who finds it under its name finds it locked.
+        // Lock before renaming, so that the file is never unlocked under its final name.
         let lock = FlockGuard::acquire(temp_path, LockMode::Exclusive).ok();
         self.keep_manual_edit();
-        // The last one stays, for the case that this one is damaged one day.
+        // Keep the previous version as a backup, in case the new one gets damaged.
         if self.is_good {
             let copy = backup_path(&self.path);
             let _ = std::fs::remove_file(&copy);

@@ -1,8 +1,8 @@
-//! What a node tells of its cluster: CLUSTER INFO, NODES, SLOTS, SHARDS, LINKS and the like.
+//! The read-only CLUSTER subcommands: INFO, NODES, SLOTS, SHARDS, LINKS and others.
 //!
-//! *Duty:* answers in the forms that clients and tools read. *Does not know:* how things came to be so.
-//! *Invariant:* CLUSTER INFO has numbers and single words only: tools split its lines at each colon.
-//! *Counterpart in C Redis:* `clusterReplyMultiBulkSlots`, `clusterReplyShards`, `addReplyClusterLinksDescription`.
+//! Invariant: CLUSTER INFO values are numbers or single words, because tools split its lines at every colon.
+//!
+//! Counterpart in C Redis: `clusterReplyMultiBulkSlots`, `clusterReplyShards`, `addReplyClusterLinksDescription`.
 
 use std::fmt::Write;
 
@@ -24,7 +24,7 @@ pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 impl Server {
     pub(super) fn transport_of(&self, client: &Client) -> ClientTransport {
-        // Looking at the address takes a system call, and most clusters announce no address for clients.
+        // Getting the local address takes a system call, and most clusters announce no client addresses.
         let announces_host = |node: &Node| !node.client_address.ipv4.is_empty() || !node.client_address.ipv6.is_empty();
         let matters =
             self.cluster.as_ref().is_some_and(|own| own.core.nodes().iter().any(|(_, node)| announces_host(node)));
@@ -66,7 +66,7 @@ impl Server {
         line("cluster_quorum", quorum as u64);
         line("cluster_voters_reachable", reachable as u64);
         line("cluster_failover_possible", u64::from(core.failover_blocker(&facts).is_none()));
-        // As clients find it: see `route`.
+        // Report the state that `route` applies to requests.
         let is_ok = core.state().is_ok && !node.waits_for_disk;
         format!("cluster_state:{}\r\n{text}", if is_ok { "ok" } else { "fail" })
     }
@@ -107,14 +107,14 @@ pub(super) fn replicas(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// The replicas of a master in the order of their names, which is the same at all nodes.
+/// Returns the replicas of a master sorted by id, so that all nodes report the same order.
 fn replicas_in_order(nodes: &Nodes, master: Peer) -> Vec<(Peer, &Node)> {
     let mut replicas: Vec<(Peer, &Node)> = nodes.replicas_of(master).collect();
     replicas.sort_unstable_by_key(|(_, node)| node.id);
     replicas
 }
 
-/// A master and those of its replicas that work and have data.
+/// Returns a master, followed by those of its replicas that have data and have not failed.
 fn shard_of(nodes: &Nodes, master: Peer, own_offset: u64) -> Vec<Peer> {
     let offset = |peer: Peer, node: &Node| if peer == MYSELF { own_offset } else { node.offset };
     let serves = |(peer, node): &(Peer, &Node)| !node.has_failed() && offset(*peer, node) > 0;
@@ -152,14 +152,15 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Returns a node's address for a client. A node that does not know its own host gives the one that the client has reached.
+/// Returns a node's address for a client. If this node has not learned its own IP address, it reports the one that the
+/// client connected to.
 fn address_for(core: &Cluster, node: &Node, client: &Client, transport: ClientTransport) -> (String, u16) {
     let (host, port) = core.client_address(node, transport);
     let reached = (host.is_empty() && node.flags.has(Flags::MYSELF)).then(|| client.stream.local()).flatten();
     (reached.map_or_else(|| host.to_string(), |address| address.ip().to_canonical().to_string()), port)
 }
 
-/// What a node is called beside the endpoint that was told.
+/// Writes the node's IP address and host name, except the one that was already reported as its endpoint.
 fn write_network_metadata(reply: &mut ReplyBuf, node: &Node, host: &str, preferred: ClusterEndpointType) {
     let names = [
         ("ip", host.as_bytes(), preferred != ClusterEndpointType::Ip),
@@ -246,7 +247,7 @@ fn describe_member(reply: &mut ReplyBuf, node: &Node, (host, endpoint, port): (&
 
 pub(super) fn links(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let facts = srv.cluster_facts();
-    let node = srv.cluster.as_ref().expect("the command was let through");
+    let node = srv.cluster.as_ref().expect("the dispatcher checked for cluster mode");
     let links = node.described_links(&srv.links);
     call.reply.array(links.len());
     for link in links {

@@ -1,9 +1,9 @@
-//! The keys of slots.
+//! Keys by slot: counting and listing them, deleting the keys of lost slots, and redirecting blocked clients.
 //!
-//! *Duty:* count and name them, drop those of slots that others own now, and send clients away that wait for one.
-//! *Does not know:* who owns what. *Invariants:* keys that are being dropped are in no slot of this node, and are gone
-//! before their slot comes back. *Counterpart in C Redis:* `countKeysInSlot`, `getKeysInSlot`, `delKeysInSlot`,
-//! `clusterRedirectBlockedClientIfNeeded`.
+//! Invariants: keys that are being deleted are never in a slot that this node owns. They are all deleted before their
+//! slot is assigned to this node again.
+//!
+//! Counterpart in C Redis: `countKeysInSlot`, `getKeysInSlot`, `delKeysInSlot`, `clusterRedirectBlockedClientIfNeeded`.
 
 use super::route::Redirect;
 use crate::call::{ClientRef, CmdError, DbId, Effects};
@@ -15,22 +15,23 @@ use crate::server::client::Flags;
 use crate::server::pause::PausePurpose;
 use crate::sys::clock::{ns_since, ticks};
 
-/// A node of a cluster has this database alone.
+/// The only database in cluster mode.
 const DB: DbId = DbId(0);
-/// How long one turn drops keys, at most, and how many of them between two looks at the time.
+/// The time budget for deleting keys in one event loop iteration. `KEYS_PER_BATCH` keys are deleted between two clock
+/// reads.
 const SLICE_NS: u64 = 200_000;
 const KEYS_PER_BATCH: usize = 16;
 
-/// The slots that have keys.
+/// Returns the slots that have keys.
 pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
     let entries = &ks.db(DB).entries;
     Slot::all().filter(|slot| entries.count_in_slot(slot.index()) > 0).collect()
 }
 
-/// Slots whose keys go.
+/// The lost slots whose keys are being deleted incrementally.
 pub(super) struct Dropping {
     slots: SlotSet,
-    /// Nothing is in the way: the next slice follows at once.
+    /// Deletion is not paused, so the event loop must not sleep before the next slice.
     pub(super) can_continue: bool,
 }
 
@@ -39,12 +40,12 @@ impl Server {
         if self.is_dropped(slot) { 0 } else { self.ks.db(DB).entries.count_in_slot(slot.index()) }
     }
 
-    /// Some keys of a slot.
+    /// Returns up to `count` keys of a slot.
     pub fn some_keys_in_slot(&self, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
         if self.is_dropped(slot) { Vec::new() } else { self.stored_keys_in_slot(slot, count) }
     }
 
-    /// Whether this node has keys, other than those that it drops.
+    /// Returns true if this node has keys other than those that are being deleted.
     pub fn has_keys(&self) -> bool {
         let entries = &self.ks.db(DB).entries;
         let dropping = self.cluster.as_ref().and_then(|node| node.dropping.as_ref());
@@ -63,7 +64,7 @@ impl Server {
         entries.into_iter().map(|entry| entry.key().into()).collect()
     }
 
-    /// The keys of these slots go, in the turns to come.
+    /// Schedules the keys of these slots for deletion in later event loop iterations.
     pub(super) fn drop_keys_of(&mut self, slots: &SlotSet) {
         let entries = &self.ks.db(DB).entries;
         let count = |slot: Slot| entries.count_in_slot(slot.index());
@@ -77,9 +78,10 @@ impl Server {
         }
     }
 
-    /// Drops keys for a bounded time.
+    /// Deletes keys of lost slots for a bounded time.
     pub(super) fn continue_dropping_keys(&mut self) {
-        // A replica is told by its master what goes. While writes are paused the stream must stand still.
+        // A replica receives the deletions from its master. While writes are paused, the replication offset must not
+        // advance.
         let may_change = self.between_units().is_some() && !self.pause.is_on();
         let Some(node) = &mut self.cluster else { return };
         if !node.core.nodes().me().is_master() {
@@ -97,7 +99,7 @@ impl Server {
         }
     }
 
-    /// All keys of a slot that was being dropped are gone.
+    /// Removes a slot from the pending set once all its keys are deleted.
     fn finish_dropping_slot(&mut self, slot: Slot) {
         let Some(node) = &mut self.cluster else { return };
         if let Some(dropping) = &mut node.dropping {
@@ -106,7 +108,7 @@ impl Server {
         node.dropping.take_if(|dropping| dropping.slots.is_empty());
     }
 
-    /// Takes up to `count` keys of a slot out; returns how many there were.
+    /// Deletes up to `count` keys of a slot. Returns the number of keys deleted.
     fn drop_keys_in_slot(&mut self, slot: Slot, count: usize) -> usize {
         let keys = self.stored_keys_in_slot(slot, count);
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
@@ -121,7 +123,7 @@ impl Server {
         keys.len()
     }
 
-    /// Slots have other owners, or the cluster can be used no more, or again.
+    /// Handles a change of slot ownership or of the cluster state.
     pub(in crate::server) fn owners_changed(&mut self) {
         self.leave_lost_channels();
         self.abort_atomic_migrations();
@@ -135,7 +137,7 @@ impl Server {
         }
     }
 
-    /// What is left of slots that this node has again, or is about to have, goes before anybody looks.
+    /// Deletes the leftover keys of slots that this node owns or imports again, before any client can see them.
     fn purge_reacquired_slots(&mut self) {
         let Some(node) = &self.cluster else { return };
         let Some(dropping) = &node.dropping else { return };
@@ -148,7 +150,7 @@ impl Server {
         }
     }
 
-    /// The answer for a client that waits for a key which will not come to this node.
+    /// Returns the error for a blocked client whose keys are no longer served by this node.
     fn blocked_client_redirect(&self, client_ref: ClientRef) -> Option<CmdError> {
         let core = &self.cluster.as_ref()?.core;
         let client = self.clients.get(client_ref.slot as usize)?;
@@ -162,11 +164,12 @@ impl Server {
             Some(owner) if owner == MYSELF || reads && me.master == Some(owner) => None,
             Some(owner) => Some(Redirect::Moved(slot, owner)),
         });
-        // A manual failover is no outage: its end decides where the client goes.
+        // A manual failover is not an outage. The client is redirected, if needed, when the failover ends.
         let is_down = !core.state().is_ok && !self.pause.is_on_for(PausePurpose::Failover);
         let why = match redirect {
             Some(moved @ Redirect::Moved(..)) => moved,
-            // Also where reads are allowed: it takes a write to end the wait.
+            // This applies even if reads are allowed while the cluster is down, because only a write can unblock the
+            // client.
             _ if is_down => Redirect::IsDown,
             other => other?,
         };

@@ -1,8 +1,10 @@
-//! Subscribers on a node of a cluster.
+//! Pub/Sub in cluster mode.
 //!
-//! *Duty:* send what is published to the other nodes; end the subscriptions to shard channels whose slot has gone.
-//! *Does not know:* how a message is delivered. *Invariant:* a client hears of the end of its subscription before anything
-//! that is answered to it later. *Counterpart in C Redis:* `clusterPropagatePublish`, `removeChannelsInSlot`.
+//! Forwards published messages to other nodes, and unsubscribes clients from shard channels whose slot has moved.
+//!
+//! Invariant: a client receives the `sunsubscribe` message before any later reply.
+//!
+//! Counterpart in C Redis: `clusterPropagatePublish`, `removeChannelsInSlot`.
 
 use crate::cluster::Slot;
 use crate::pubsub::Kind;
@@ -12,13 +14,13 @@ use crate::server::client::Flags;
 impl Server {
     pub fn publish_to_cluster(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) {
         let facts = self.cluster_facts();
-        // What a node cannot say now nobody waits for later.
+        // While the node cannot send, drop the message instead of delivering it late.
         let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk) else { return };
         node.core.publish(&facts, is_sharded, channel, message);
         self.run_cluster_actions();
     }
 
-    /// Who listens to a shard channel of another shard is told that he does not any more.
+    /// Unsubscribes and notifies the subscribers of shard channels that this shard no longer owns.
     pub(super) fn leave_lost_channels(&mut self) {
         let Some(node) = &self.cluster else { return };
         let own = Some(node.core.shard_master());

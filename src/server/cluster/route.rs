@@ -1,9 +1,12 @@
-//! Where a request has to go: here, or to the node that has its slot.
+//! Request routing: decides whether this node serves a request or redirects it.
 //!
-//! *Duty:* find the slot of a request's keys, and answer MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN where another node
-//! is to be asked, or none. *Does not know:* how slots change hands. *Invariants:* a request is either served as a whole or
-//! has changed nothing; the texts are those of 7.0.15, which clients read. *Counterpart in C Redis:* `getNodeByQuery`,
-//! `clusterRedirectClient`.
+//! Finds the slot of a request's keys, and returns MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN if the request cannot
+//! be served here.
+//!
+//! Invariants: a request is either served as a whole or changes nothing. The error texts match Redis 7.0, because
+//! clients parse them.
+//!
+//! Counterpart in C Redis: `getNodeByQuery`, `clusterRedirectClient`.
 
 use crate::base::millis::Millis;
 use crate::call::{Args, CmdError, DbId};
@@ -24,7 +27,7 @@ use crate::sys::clock::monotonic_ns;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redirect {
     CrossSlot,
-    /// Some of its keys have gone to the slot's next owner already, some have not.
+    /// Only some of the request's keys have been migrated to the slot's next owner.
     Unstable,
     NotServed,
     IsDown,
@@ -33,7 +36,7 @@ pub enum Redirect {
     Moved(Slot, Peer),
 }
 
-/// Whether an error sends a client to another node. EXEC says these as they are, and not as `EXECABORT`.
+/// Returns true for a cluster redirection error. EXEC returns such errors unchanged instead of `EXECABORT`.
 pub fn is_redirect_error(error: &CmdError) -> bool {
     let words: [&[u8]; 5] = [b"MOVED ", b"ASK ", b"CROSSSLOT ", b"TRYAGAIN ", b"CLUSTERDOWN "];
     matches!(error, CmdError::Fixed(_) | CmdError::Text(_)) && {
@@ -42,19 +45,19 @@ pub fn is_redirect_error(error: &CmdError) -> bool {
     }
 }
 
-/// What a request may do beyond others.
+/// The properties of a request that affect its routing.
 #[derive(Clone, Copy, Debug, Default)]
 struct RouteFlags {
-    /// It was sent here by ASK.
+    /// The client sent ASKING, or the command is RESTORE-ASKING.
     is_asking: bool,
-    /// READONLY: it takes what a replica has.
+    /// The client sent READONLY, so a replica may serve it.
     is_readonly: bool,
     writes: bool,
-    /// It names sharded channels and no key.
+    /// The request names shard channels and no keys.
     is_channel: bool,
-    /// MIGRATE knows what it does.
+    /// The command is MIGRATE, which runs locally while its slot is being migrated.
     migrates: bool,
-    /// It is part of a script that has written.
+    /// The command is called by a script that has already written.
     has_written: bool,
 }
 
@@ -63,7 +66,7 @@ fn is_about_channels(name: &str) -> bool {
 }
 
 impl ClusterNode {
-    /// All slots of this node are where they belong, and the cluster can be used.
+    /// Returns true if this node may accept writes and has no open slot migration.
     fn is_stable(&self, now: Millis) -> bool {
         let owners = self.core.owners();
         let is_up = self.core.state().is_ok && self.core.may_write(now) && !self.waits_for_disk;
@@ -72,13 +75,14 @@ impl ClusterNode {
 }
 
 impl Server {
-    /// Nothing but cluster mode has raised an alarm, and all keys of the request are of one slot of this node.
+    /// Returns true if cluster mode is the only slow path flag, and all keys of the request are in one slot of this
+    /// node.
     #[inline]
     pub fn is_cluster_fast_path(&self, command_id: CommandId, args: Args<'_>) -> bool {
         self.exec.slow_path_flags == SlowPathFlags::CLUSTER.0 && self.is_served_locally_fast(command_id, args)
     }
 
-    /// The quick look, for commands whose keys stand where their row says. `false`: [`Server::check_cluster_redirect`] knows.
+    /// The fast path, for commands with fixed key positions. If it returns false, `check_cluster_redirect` decides.
     #[inline]
     fn is_served_locally_fast(&self, command_id: CommandId, args: Args<'_>) -> bool {
         let (Some(node), command) = (&self.cluster, self.registry.entry(command_id)) else { return false };
@@ -99,7 +103,7 @@ impl Server {
         last == first || others.into_iter().all(|at| args.opt(at as usize).is_some_and(|key| Slot::of(key) == slot))
     }
 
-    /// The gate of cluster mode: whether a client's request is served here.
+    /// The pre-execution check of cluster mode. Returns a redirection error if this node does not serve the request.
     pub fn check_cluster_redirect(&self, client: usize, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let client = &self.clients[client];
         if self.cluster.is_none() || client.flags.has(Flags::MASTER) {
@@ -114,7 +118,8 @@ impl Server {
             .map_err(|why| self.redirection(why, self.transport_of(client)))
     }
 
-    /// The same for a command of a script that runs for a client with these flags. The slot of its keys, if it has some.
+    /// Like `check_cluster_redirect`, but for a command of a script that runs for a client with these flags. Returns
+    /// the slot of the command's keys, if it has any.
     pub fn slot_for_script(
         &self,
         flags: Flags,
@@ -129,13 +134,15 @@ impl Server {
         self.route_requests(std::iter::once((command_id, args)), flags, has_written)
     }
 
-    /// Whether a majority has answered this master lately, at this very moment: the clock of a script stands still.
+    /// Returns false if this is a cluster master whose lease has expired. Reads the real clock, because the cached
+    /// clock is frozen during a script.
     pub fn holds_cluster_lease_now(&self) -> bool {
         let now = Millis((monotonic_ns() / 1_000_000) as i64);
         self.cluster.as_ref().is_none_or(|node| !node.core.nodes().me().owns_slots() || node.core.may_write(now))
     }
 
-    /// The slot of what a client has queued, if that has keys. All of them have it: EXEC has passed the gate.
+    /// Returns the slot of a transaction's keys, if it has any. All keys are in the same slot, because EXEC has passed
+    /// the pre-execution check.
     pub fn slot_of_queue(&self, queue: &[(CommandId, Argv)]) -> Option<Slot> {
         self.cluster.as_ref()?;
         queue
@@ -152,7 +159,8 @@ impl Server {
         extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
     }
 
-    /// Whether all these requests together are served here, for a client with these flags. The slot of their keys.
+    /// Checks that this node serves all these requests together, for a client with these flags. Returns the slot of
+    /// their keys.
     fn route_requests<'a>(
         &self,
         requests: impl Iterator<Item = (CommandId, Args<'a>)>,
@@ -184,9 +192,9 @@ impl Server {
         self.check_slot_owner(node, (slot, owner), &keys, route).map(|()| Some(slot))
     }
 
-    /// Whether the cluster can be used for this.
+    /// Checks that the cluster state allows this request.
     fn check_cluster_state(&self, node: &ClusterNode, owner: Peer, route: RouteFlags) -> Result<(), Redirect> {
-        // What has been written cannot be half of something.
+        // A script that has written must run to completion, to stay atomic.
         if route.has_written && owner == MYSELF {
             return Ok(());
         }
@@ -212,7 +220,7 @@ impl Server {
     ) -> Result<(), Redirect> {
         let core = &node.core;
         let (entries, now) = (&self.ks.db(DbId(0)).entries, self.clock.now());
-        // One that has run out is gone, whether it was taken out or not.
+        // An expired key counts as missing, even if it has not been deleted yet.
         let is_there = |key: &&&[u8]| entries.get(entries.hash(key), key).is_some_and(|entry| !entry.is_expired(now));
         let count_here = || keys.iter().filter(is_there).count();
         let me = core.nodes().me();
@@ -228,14 +236,15 @@ impl Server {
             };
         }
         if acts_for_shard && core.owners().importing.contains_key(&slot) && (route.is_asking || route.migrates) {
-            // One key that is not here may be made here. Of several, some may be where the slot comes from.
+            // A single missing key may be created here. If the request has several keys, some may still be on the
+            // source node.
             let is_one = route.migrates || route.is_channel || keys.iter().all(|key| *key == keys[0]);
             return if is_one || count_here() == keys.len() { Ok(()) } else { Err(Redirect::Unstable) };
         }
         Err(Redirect::Moved(slot, owner))
     }
 
-    /// As clients are told.
+    /// Returns the error reply for a redirection.
     pub(super) fn redirection(&self, why: Redirect, client: ClientTransport) -> CmdError {
         let to = |word: &str, slot: Slot, peer: Peer| match self.cluster.as_ref().and_then(|n| n.core.nodes().get(peer))
         {
@@ -257,7 +266,7 @@ impl Server {
         })
     }
 
-    /// How a node is named to clients.
+    /// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
     pub fn endpoint(&self, node: &Node, host: &str) -> String {
         match self.config.cluster_preferred_endpoint_type {
             ClusterEndpointType::Ip => host.to_owned(),

@@ -1,10 +1,14 @@
-//! CLUSTER SLOT-STATS: how full the slots of this node are, and what they cost.
+//! CLUSTER SLOT-STATS: the key count and resource usage of this node's slots.
 //!
-//! *Duty:* with `cluster-slot-stats-enabled` each call is put down to the slot of its keys: time, bytes of the request,
-//! of the reply, of the stream to replicas and of messages to shard channels. *Does not know:* MULTI and EXEC themselves,
-//! which have no keys. *Invariants:* what a script calls is part of the script; a slot that goes takes its figures along.
-//! *Why nothing is paid while it is off:* [`Server::charge_slot`] is called where somebody already asks whether a call is
-//! worth telling of (`Exec::slow_ticks`). *Counterpart in Valkey:* `cluster_slot_stats.c`.
+//! With `cluster-slot-stats-enabled`, each call is charged to the slot of its keys: CPU time, and the bytes of the
+//! request, the reply, the replication stream and shard channel messages. MULTI and EXEC have no keys and are not
+//! charged. The feature costs nothing while it is off, because `Server::charge_slot` is called only behind the existing
+//! `Exec::slow_ticks` check.
+//!
+//! Invariants: a script's calls are charged as part of the script. A slot's stats are reset when the slot leaves this
+//! shard.
+//!
+//! Counterpart in Valkey: `cluster_slot_stats.c`.
 
 use super::commands::{core, slot_of};
 use crate::call::{Args, Call, CmdError, CmdResult, Origin};
@@ -25,7 +29,7 @@ enum Metric {
     NetworkBytesOut,
 }
 
-/// In the order in which they are told. The first one costs nothing and is always there.
+/// The metrics in reply order. The first one needs no accounting and is always available.
 const METRICS: [(Metric, &str); 4] = [
     (Metric::KeyCount, "key-count"),
     (Metric::CpuUsec, "cpu-usec"),
@@ -40,10 +44,10 @@ struct Cost {
     sent: u64,
 }
 
-/// What each slot has cost since the counting began.
+/// The resource usage of each slot since the last reset.
 pub(super) struct Costs {
     slots: Box<[Cost]>,
-    /// Of the call that was counted last: what its unit tells replicas comes later.
+    /// The slot of the last charged call. Its replication stream is charged later, when the execution unit ends.
     last: Option<Slot>,
 }
 
@@ -54,7 +58,7 @@ impl Default for Costs {
 }
 
 impl Server {
-    /// `cluster-slot-stats-enabled` has changed, or all counters begin anew.
+    /// Resets all slot stats, and enables or disables them according to `cluster-slot-stats-enabled`.
     pub fn reset_slot_costs(&mut self) {
         if let Some(node) = &mut self.cluster {
             node.costs = self.config.cluster_slot_stats_enabled.then(Costs::default);
@@ -65,11 +69,11 @@ impl Server {
         self.cluster.as_mut()?.costs.as_mut()
     }
 
-    /// A call is over.
+    /// Charges a finished call to its slot.
     pub fn charge_slot(&mut self, done: &CompletedCall<'_>) {
         let origin = done.caller.origin;
         let is_counted = matches!(origin, Origin::Client | Origin::Exec | Origin::Master);
-        // EXEC comes behind the calls of its transaction, whose slot is that of the whole.
+        // Skip EXEC. It finishes after its queued commands, whose slot must stay in `last`.
         if !is_counted || self.slot_costs().is_none() || self.registry.entry(done.command_id).spec.name == "exec" {
             return;
         }
@@ -96,7 +100,7 @@ impl Server {
         }
     }
 
-    /// So many bytes of what a client has changed go to each replica.
+    /// Charges `bytes` of replication stream per replica to the slot of the last call.
     #[inline]
     pub fn charge_stream(&mut self, bytes: usize) {
         if self.cluster.as_ref().is_some_and(|node| node.costs.is_some()) && self.exec.current.is_some() {
@@ -109,7 +113,7 @@ impl Server {
         }
     }
 
-    /// A message went to so many subscribers of a shard channel.
+    /// Charges a shard channel message that was delivered to `receivers` subscribers.
     pub fn charge_message(&mut self, channel: &[u8], message: &[u8], receivers: usize) {
         if let Some(costs) = self.slot_costs() {
             let each = encode::request_len([b"smessage", channel, message].into_iter());
@@ -117,7 +121,7 @@ impl Server {
         }
     }
 
-    /// Slots have other owners.
+    /// Resets the stats of slots that this shard no longer owns.
     pub(super) fn reset_costs_of_lost_slots(&mut self) {
         let Some(node) = &mut self.cluster else { return };
         let Some(costs) = &mut node.costs else { return };
@@ -154,7 +158,7 @@ pub(super) fn slot_stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     } else if call.args.is(2, "orderby") {
         let order = OrderBy::of(call, metrics)?;
         let mut values: Vec<_> = own.iter().map(|slot| (slot, srv.slot_metric(order.metric, slot))).collect();
-        // Equal ones stay in the order of their numbers.
+        // The sort is stable, so ties stay in slot order.
         match order.is_ascending {
             true => values.sort_by_key(|(_, value)| *value),
             false => values.sort_by_key(|(_, value)| std::cmp::Reverse(*value)),
@@ -176,7 +180,7 @@ pub(super) fn slot_stats(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// What follows ORDERBY.
+/// The parsed ORDERBY arguments.
 struct OrderBy {
     metric: Metric,
     limit: usize,

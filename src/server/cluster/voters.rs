@@ -1,6 +1,6 @@
-//! CLUSTER VOTERS, and in words what the cluster survives.
+//! CLUSTER VOTERS, and the INFO texts that explain whether a failover is possible.
 //!
-//! *Duty:* show who decides, and hand on who shall. *Does not know:* how a list is changed. *Counterpart in C Redis:* none.
+//! Counterpart in C Redis: none.
 
 use super::commands::{core, node_of, run_admin_command};
 use crate::call::{Call, CmdError, CmdResult};
@@ -9,7 +9,7 @@ use crate::cluster::voters::{NoConfigReason, VoterId};
 use crate::cluster::{Cluster, Facts, NodeId};
 use crate::server::Server;
 
-/// `CLUSTER VOTERS [id ... [FORCE]]`
+/// Handles `CLUSTER VOTERS [id ... [FORCE]]`.
 pub(super) fn voters(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() == 2 {
         return show(srv, call);
@@ -67,9 +67,9 @@ impl Server {
                 let topology = if masters == 1 { "1 master" } else { "2 masters, and both must agree" };
                 let advice = match core.no_config_reason(&facts) {
                     NoConfigReason::Policy => "set 'cluster-voters auto', or add masters until there are three",
-                    NoConfigReason::Foreign => "add masters until there are three, or let all nodes be Redstart",
+                    NoConfigReason::Foreign => "add masters until there are three, or run Redstart on all nodes",
                     NoConfigReason::TooFew => "add replicas until there are three nodes",
-                    NoConfigReason::Unknown => "let this node meet those that 'cluster-voters' names",
+                    NoConfigReason::Unknown => "use CLUSTER MEET to add the nodes that 'cluster-voters' names",
                     NoConfigReason::Soon => "the nodes are about to agree on the voters",
                 };
                 format!("{topology}: no failover is possible; {advice}")

@@ -1,8 +1,11 @@
-//! [`Waiting`]: a connection whose user waits for it.
+//! `BlockingConnection`: a connection with blocking I/O and timeouts.
 //!
-//! *Duty:* connect to a name, to one of its addresses after the other; read and write, each within a time limit. *Does
-//! not know:* what is said; what the user does now and then while he waits. *Invariant:* the loop stands still meanwhile,
-//! so only a command that must be atomic (MIGRATE) uses it. *Counterpart in C Redis:* `syncio.c`.
+//! Connecting tries each address of a host name in sequence. While an operation waits, it periodically calls a
+//! callback.
+//!
+//! Invariant: the event loop is blocked meanwhile, so only a command that must be atomic (MIGRATE) uses this type.
+//!
+//! Counterpart in C Redis: `syncio.c`.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::ToSocketAddrs;
@@ -17,14 +20,14 @@ pub struct BlockingConnection {
     stream: Stream,
 }
 
-/// What is done while nothing comes: for a moment, again and again.
+/// A short task that is run repeatedly while an operation waits.
 pub type IdleCallback<'a> = &'a mut dyn FnMut();
 
-/// Between two of these moments.
+/// The maximum interval between calls of the idle callback.
 const IDLE_INTERVAL: Duration = Duration::from_millis(50);
 
 impl BlockingConnection {
-    /// Each address has the whole time.
+    /// Connects to a host. The timeout applies to each address separately.
     pub fn open(
         (host, port): (&str, u16),
         tls: Option<&Connector>,
@@ -49,17 +52,17 @@ impl BlockingConnection {
         }
     }
 
-    /// To talk on it, with a limit for each step.
+    /// Returns a reader and writer whose operations each time out after `limit`.
     pub fn io<'a>(&'a mut self, limit: Duration, on_idle: IdleCallback<'a>) -> BlockingIo<'a> {
         BlockingIo { stream: &mut self.stream, limit, on_idle }
     }
 }
 
-/// Waits until a connection that was begun is there.
+/// Waits until the connection, including any TLS handshake, is established.
 fn wait_until_connected(stream: &mut Stream, limit: Duration, on_idle: IdleCallback<'_>) -> io::Result<()> {
     let timeout = Timeout::new(limit);
     while !stream.is_connected()? {
-        // Once it is there it waits for words of the other side, if anything.
+        // Wait for writability until TCP is connected. After that, a TLS handshake waits for input.
         timeout.wait(stream, stream.peer().is_none(), on_idle)?;
     }
     Ok(())
@@ -101,7 +104,7 @@ impl Write for BlockingIo<'_> {
     }
 }
 
-/// The time that one step may take.
+/// The timeout of one operation.
 struct Timeout {
     began_ns: u64,
     limit: Duration,
@@ -112,7 +115,7 @@ impl Timeout {
         Timeout { began_ns: monotonic_ns(), limit }
     }
 
-    /// Waits until the stream is ready, for a moment at most; an error if the time is up already.
+    /// Waits up to `IDLE_INTERVAL` for the stream to become ready. Returns an error if the timeout has already expired.
     fn wait(&self, stream: &Stream, write: bool, on_idle: &mut dyn FnMut()) -> io::Result<()> {
         let elapsed = Duration::from_nanos(monotonic_ns() - self.began_ns);
         if elapsed >= self.limit {

@@ -1,13 +1,14 @@
-//! What has come on a link and was not taken.
+//! The unconsumed input of a link.
 //!
-//! *Duty:* lend a link the buffer that all of them read to, and keep what its owner leaves. *Does not know:* what the
-//! bytes mean. *Invariants:* `bytes[from..held]` is what has come. A short rest moves to room of its own, so that a
-//! thousand links need no more buffers than one; a long one stays where it is and grows there, so that a large message
-//! is not copied with each piece.
+//! All links read into one shared buffer. A short remainder is then copied to the link's own allocation, so that a
+//! thousand links need only one large buffer. A long remainder keeps the buffer and grows in place, so that a large
+//! message is not copied after every read.
+//!
+//! Invariant: `bytes[start..end]` is the unconsumed input.
 
-/// Bytes read at a time, at least.
+/// The minimum buffer space offered to each read.
 pub const READ_SIZE: usize = 128 * 1024;
-/// A rest up to this is moved.
+/// A remainder up to this size is copied out of the shared buffer.
 const SHORT: usize = 16 * 1024;
 
 #[derive(Default)]
@@ -30,12 +31,13 @@ impl Input {
         self.start = self.end.min(self.start + count);
     }
 
-    /// So many bytes were read to the room.
+    /// Records that `count` bytes were read into the space from `read_space`.
     pub fn commit_read(&mut self, count: usize) {
         self.end += count;
     }
 
-    /// Room for one more reading, behind what is held: in `spare`, which is taken, unless there is a lot here.
+    /// Returns space for the next read, following the unconsumed input. Takes over `spare` unless this link already has
+    /// a large buffer.
     pub fn read_space(&mut self, spare: &mut Vec<u8>) -> &mut [u8] {
         let rest = self.end - self.start;
         if self.bytes.len() <= SHORT {
@@ -50,7 +52,7 @@ impl Input {
         &mut self.bytes[rest..]
     }
 
-    /// Gives the buffer back, unless the rest is long.
+    /// Returns the large buffer for reuse, unless the unconsumed input is long.
     pub fn release_buffer(&mut self) -> Option<Vec<u8>> {
         let rest = self.end - self.start;
         if rest > SHORT || self.bytes.len() <= SHORT {
@@ -74,7 +76,7 @@ mod tests {
             input.commit_read(bytes.len());
         };
         put(&mut input, &mut spare, b"hello, you");
-        assert!(spare.is_empty(), "it is in use");
+        assert!(spare.is_empty(), "the link has taken the shared buffer");
         input.take(7);
         spare = input.release_buffer().expect("the buffer comes back");
         assert_eq!((input.rest(), input.bytes.capacity()), (b"you".as_slice(), 3));

@@ -1,4 +1,5 @@
-//! The room with peers on this machine. Time is a number, so no test waits for a limit.
+//! Tests of `Links` against peers on the loopback interface. The clock is simulated, so no test waits for a link
+//! timeout.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -23,7 +24,7 @@ impl Harness {
         self.links.open(&mut self.net, Owner::Master, &to, self.now_us)
     }
 
-    /// A link to a name that has several addresses.
+    /// Opens a link as if its host name had resolved to these addresses.
     fn open_one_of(&mut self, addresses: &[SocketAddr]) -> LinkId {
         let id = self.links.insert(Owner::Master, State::Up, Stream::null());
         let plan = ConnectPlan {
@@ -37,7 +38,7 @@ impl Harness {
         id
     }
 
-    /// One turn of a loop.
+    /// Runs one event loop iteration.
     fn poll_once(&mut self) -> Option<(LinkId, Event)> {
         let mut ready = VecDeque::new();
         self.net.wait(Duration::from_millis(5), &mut ready).unwrap();
@@ -52,11 +53,11 @@ impl Harness {
             if let Some(event) = self.poll_once() {
                 return event;
             }
-            assert!(Instant::now() < end, "nothing happens");
+            assert!(Instant::now() < end, "timed out waiting for an event");
         }
     }
 
-    /// A link that is up, and its other end.
+    /// Returns a connected link and the peer's end of it.
     fn pair(&mut self) -> (LinkId, TcpStream) {
         let (listener, address) = listener();
         let id = self.open("127.0.0.1", address.port());
@@ -65,7 +66,7 @@ impl Harness {
         (id, peer)
     }
 
-    /// Until the link has shown so much.
+    /// Polls until the link has `len` bytes of input, and returns the input.
     fn input(&mut self, id: LinkId, len: usize) -> Vec<u8> {
         while self.links.input(id).len() < len {
             assert!(matches!(self.event(), (ours, Event::Input(_)) if ours == id));
@@ -80,12 +81,13 @@ fn listener() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// An address where nobody listens: what a listener had that is gone.
+/// Returns an address that refuses connections, because its listener has been closed.
 fn closed_address() -> SocketAddr {
     listener().1
 }
 
-/// An address that does not answer, as its queue is full. It stays so for as long as the sockets live.
+/// Returns an address that does not respond, because its accept backlog is full. This lasts as long as the returned
+/// sockets live.
 fn unresponsive_address() -> (SocketAddr, crate::net::Listener, Vec<mio::net::TcpStream>) {
     let listener = crate::net::Listener::tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 0).unwrap();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_port().unwrap()));
@@ -117,7 +119,7 @@ fn connect_tries_next_address_after_timeout() {
     harness.now_us = ADDRESS_TIMEOUT_US;
     assert!(matches!(harness.event(), (up, Event::Up) if up == id));
     harness.now_us = 60_000_000;
-    assert!(harness.poll_once().is_none(), "what is up has no limit");
+    assert!(harness.poll_once().is_none(), "an established link has no timeout");
     assert_eq!(harness.links.due_us(), u64::MAX);
 }
 
@@ -157,7 +159,7 @@ fn connect_resolves_host_name() {
     harness.links.send(id, b"before anybody is there");
     assert!(matches!(harness.event(), (up, Event::Up) if up == id));
     assert_eq!(harness.links.unsent(id), 0);
-    // One that is closed before the answer comes is heard of no more.
+    // A link that is closed before its lookup finishes produces no event.
     let id = harness.open("localhost", address.port());
     harness.links.close(&mut harness.net, id);
     assert!(harness.poll_once().is_none() && harness.links.lookups.is_empty());
@@ -177,7 +179,7 @@ fn input_is_kept_until_consumed_and_closed_event_comes_last() {
     assert_eq!(harness.input(id, 9), b"two three");
     assert!(matches!(harness.event(), (ours, Event::Closed(None)) if ours == id));
     assert!(harness.links.links.is_empty());
-    // Its place belongs to another one by now.
+    // A new link reuses the slab slot, and the stale id must not affect it.
     let (next, _peer) = harness.pair();
     assert_eq!(next.slot, id.slot);
     harness.links.send(id, b"lost");
@@ -192,7 +194,7 @@ fn connection_reset_is_reported_with_error() {
     let (id, peer) = harness.pair();
     harness.links.send(id, b"nobody reads this");
     std::thread::sleep(Duration::from_millis(20));
-    // What was not read makes the end a reset.
+    // Closing a socket with unread data sends a TCP reset.
     drop(peer);
     assert!(matches!(harness.event(), (ours, Event::Closed(Some(_))) if ours == id));
 }
@@ -205,7 +207,7 @@ fn buffered_output_is_sent_when_socket_becomes_writable() {
     let (head, tail) = sent.split_at(sent.len() / 2);
     harness.links.send(id, head);
     harness.links.send(id, tail);
-    assert!(harness.links.unsent(id) > 0, "a peer that reads nothing takes no 12 MB");
+    assert!(harness.links.unsent(id) > 0, "12 MB must not fit into the socket buffers");
     let reader = std::thread::spawn(move || {
         let mut got = vec![0; 12 << 20];
         peer.read_exact(&mut got).unwrap();
@@ -218,16 +220,17 @@ fn buffered_output_is_sent_when_socket_becomes_writable() {
     assert!(reader.join().unwrap().1 == sent);
 }
 
-/// Who stood still for long has much to read, and reads it in small pieces.
+/// Simulates a peer that has stalled and then reads its backlog in small pieces.
 #[test]
 fn large_output_is_sent_in_slices_and_rarely_compacted() {
     const SIZE: usize = 96 << 20;
     let mut harness = Harness::new();
     let ((big, mut slow), (small, mut peer)) = (harness.pair(), harness.pair());
-    // Of room that was there all the time the kernel does not tell.
+    // Readiness is edge-triggered, so the read would hang if the link waited for an event on a socket that was never
+    // full.
     slow.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     harness.links.send(big, &vec![7; SIZE]);
-    assert!(harness.links.unsent(big) >= SIZE - WRITE_SIZE, "one turn has its part");
+    assert!(harness.links.unsent(big) >= SIZE - WRITE_SIZE, "one flush writes at most WRITE_SIZE bytes");
     harness.links.send(small, b"me too");
     let mut got = [0; 6];
     peer.read_exact(&mut got).unwrap();
@@ -239,7 +242,7 @@ fn large_output_is_sent_in_slices_and_rarely_compacted() {
         moves += usize::from(harness.links.get(big).unwrap().out.len() != before);
         left -= slow.read(&mut buf).unwrap();
     }
-    assert!(moves <= 30, "each move halves what waits, and there were {moves}");
+    assert!(moves <= 30, "each compaction should halve the buffer, but there were {moves}");
     assert_eq!((harness.links.unsent(big), harness.links.get(big).unwrap().out.capacity()), (0, 0));
     assert!(!harness.links.has_pending_events());
 }
@@ -261,7 +264,10 @@ fn large_input_does_not_starve_other_links() {
     while harness.links.input(small).is_empty() {
         harness.event();
     }
-    assert!(harness.links.input(big).len() < sent.len(), "nobody waits for the end of another one's message");
+    assert!(
+        harness.links.input(big).len() < sent.len(),
+        "a small message must not wait for another link's large message"
+    );
     assert!(harness.input(big, sent.len()) == sent);
     writer.join().unwrap();
 }
@@ -293,7 +299,7 @@ fn release_returns_stream_with_unread_and_unsent_bytes() {
     harness.links.hold(id);
     peer.write_all(b"tail").unwrap();
     std::thread::sleep(Duration::from_millis(20));
-    assert!(harness.poll_once().is_none() && !harness.links.has_pending_events(), "nothing more is read here");
+    assert!(harness.poll_once().is_none() && !harness.links.has_pending_events(), "a held link must not be read");
     harness.links.send(id, &vec![7; 12 << 20]);
     let unsent = harness.links.unsent(id);
     assert_eq!(harness.links.descriptors().count(), 1);
@@ -301,7 +307,7 @@ fn release_returns_stream_with_unread_and_unsent_bytes() {
     assert_eq!((unread.as_slice(), rest.len()), (b"ead".as_slice(), unsent));
     let mut buf = [0; 8];
     assert_eq!((stream.read(&mut buf).unwrap(), &buf[..4]), (IoStatus::Bytes(4), b"tail".as_slice()));
-    // And comes back.
+    // A released stream can be adopted again.
     let id = harness.links.adopt(&mut harness.net, Owner::Master, stream).unwrap();
     peer.write_all(b"again").unwrap();
     assert_eq!(harness.input(id, 5), b"again");

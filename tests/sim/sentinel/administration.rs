@@ -5,7 +5,7 @@ use redstart::base::millis::Millis;
 use super::world::{DOWN_AFTER, NAME, World};
 use super::{FAILOVER, leased, lost_writes, recent_writes, seeds};
 
-/// The default of `down-after-milliseconds`. Every wait for the end of a grant is conspicuous with it.
+/// The default of `down-after-milliseconds`. With it, any wait for a grant to expire shows up as a long outage.
 const LONG: &str = "30000";
 
 fn set(world: &mut World, sentinel: usize, option: &str, value: &str) {
@@ -81,7 +81,7 @@ fn promoted_master_that_restarts_as_replica_keeps_role_only_with_newest_data() {
         let promoted = world.advertised_master(0).unwrap();
         world.kill(promoted);
         let server = &mut world.servers[promoted];
-        // It restarts with no data, with an old snapshot, or with everything.
+        // The server restarts with no data, with an old snapshot, or with all its data.
         server.writes.truncate([0, 10, usize::MAX][seed as usize % 3]);
         server.disk = Some(0);
         world.start(promoted);
@@ -158,7 +158,7 @@ fn manual_failover_works_without_a_majority() {
         failover(&mut world, 2);
         world.run(20_000);
         assert!(longest_outage(&world, since) < 1_000);
-        // Redis demotes the old master after 8 seconds, however many sentinels it misses.
+        // Redis demotes the old master after 8 seconds, no matter how many sentinels are unreachable.
         world.start(0);
         world.until("the old master to be demoted", 10_000, World::is_converged);
     }

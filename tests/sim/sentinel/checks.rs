@@ -1,6 +1,6 @@
-//! What must hold in every world of sentinels, after every step.
+//! The safety invariants of the Sentinel simulation, checked after every step.
 //!
-//! *Duty:* remember votes, winners and what clients were told, for the whole run. *Does not know:* the cores' reasons.
+//! The ledger records votes, leaders, advertised masters and writers for the whole run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::world::NAME;
 
 #[derive(Default)]
 pub struct Ledger {
-    /// By sentinel and epoch; one that lost its configuration keeps its number.
+    /// The leader that each sentinel voted for in each epoch. A sentinel that loses its configuration keeps its index.
     votes: BTreeMap<(usize, u64), String>,
     /// The newest epoch of each sentinel.
     epochs: BTreeMap<usize, u64>,
@@ -18,25 +18,26 @@ pub struct Ledger {
     forced: BTreeSet<usize>,
     /// Set between the log line of that command and its `+try-failover`.
     is_command: bool,
-    /// By epoch.
+    /// The elected leader of each epoch. `advertised` holds the master that clients were given for each config epoch.
     winners: BTreeMap<u64, usize>,
     advertised: BTreeMap<u64, String>,
     /// Epochs that may be used twice: those of SENTINEL FAILOVER, and those in which a lost file held a vote.
     shared: BTreeSet<u64>,
     pub failovers: usize,
-    /// By server and how often it had become a master: who has taken the last write under a lease, and who before.
+    /// The term of the master that accepted the last write under a lease. `past` holds the earlier terms.
     pub writer: Option<MasterTerm>,
     past: BTreeSet<MasterTerm>,
-    /// Whether masters count that write without a lease.
+    /// Also check writes that masters accept without a lease.
     pub counts_all: bool,
-    /// A sentinel has lost its configuration while another did not know the last one. Together they can take it back.
+    /// A sentinel lost its configuration while another did not have the latest one. Together they can revert a
+    /// failover.
     pub is_forgotten: bool,
 }
 
 type MasterTerm = (usize, u32);
 
 impl Ledger {
-    /// `id`: as votes name this sentinel.
+    /// Checks and records an event of the sentinel `number`, whose run id is `id`.
     pub fn record_event(&mut self, number: usize, id: &str, event: &Event) {
         match event.name {
             "+new-epoch" => {
@@ -55,7 +56,7 @@ impl Ledger {
             }
             "+try-failover" => _ = self.forced.remove(&number),
             "+elected-leader" if !self.forced.contains(&number) => {
-                // It may have heard of newer ones since.
+                // Derive the epoch from the votes, because the leader may have learned of newer epochs since.
                 let votes = self.votes.iter().filter(|(_, leader)| *leader == id);
                 let epoch = *votes.map(|((_, epoch), _)| epoch).max().unwrap_or(&self.epochs[&number]);
                 let before = self.winners.insert(epoch, number);
@@ -74,16 +75,17 @@ impl Ledger {
         self.epochs.remove(&number);
     }
 
-    /// A master with a lease has told a client of a change.
+    /// Records a write acknowledged under a lease, and checks that its master has not been superseded.
     pub fn record_write(&mut self, term: MasterTerm) {
         if self.writer == Some(term) || self.is_forgotten {
             return;
         }
-        assert!(!self.past.contains(&term), "{term:?} takes a write after {:?} has taken over", self.writer);
+        assert!(!self.past.contains(&term), "{term:?} accepts a write after {:?} has taken over", self.writer);
         self.past.extend(self.writer.replace(term));
     }
 
-    /// One whose lease was over has done so when all who could take over had the change.
+    /// Checks a write that a master without a valid lease acknowledged after all failover candidates had it. Any
+    /// successor must have the write.
     pub fn check_replicated_write(&mut self, term: MasterTerm, has_it: impl Fn(usize) -> bool) {
         if let Some((writer, _)) = self.writer.filter(|writer| *writer != term && !self.is_forgotten) {
             assert!(has_it(writer), "{writer} has taken over and lacks a write of {term:?}");
@@ -94,16 +96,16 @@ impl Ledger {
         self.is_command |= text.starts_with("Executing user requested FAILOVER");
     }
 
-    /// Clients are told of one master for each epoch of the configuration.
+    /// Checks that all sentinels advertise the same master for a config epoch.
     pub fn check_advertised_master(&mut self, number: usize, core: &Sentinel) {
         let Some(master) = core.master(NAME) else { return };
-        // The last part of an address names the machine.
+        // The last octet of an address identifies the machine.
         let host = core.master_address(NAME).unwrap().0;
         let (epoch, address) = (master.config_epoch(), host.rsplit('.').next().unwrap().to_string());
         let first = self.advertised.entry(epoch).or_insert_with(|| address.clone());
         assert!(
             *first == address || self.shared.contains(&epoch),
-            "sentinel {number} tells of {address:?} in epoch {epoch}, others of {first:?}"
+            "sentinel {number} advertises {address:?} in epoch {epoch}, but others advertise {first:?}"
         );
     }
 }

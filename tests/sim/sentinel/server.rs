@@ -1,28 +1,30 @@
-//! A model of a data server: as much of Redis as sentinels see, and the writes that it holds.
+//! A model of a data server: the behaviour that sentinels can observe, and the writes that the server holds.
 //!
-//! *Duty:* roles, INFO, the orders that sentinels give, and handing over to a replica. *Does not know:* time beyond what
-//! it is told, and the network. *Invariants:* a replica has what its master had when it last reached it.
+//! It covers roles, INFO, the commands that sentinels send, and FAILOVER. The caller supplies the time and simulates
+//! the network.
+//!
+//! Invariant: a replica has the data that its master had at their last contact.
 
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
 use redstart::sentinel::Lease;
 
-/// The port of all servers; the hosts differ.
+/// The port of all servers, which differ by host.
 pub const PORT: u16 = 6379;
 
 pub struct Server {
     pub is_up: bool,
-    /// Whom it follows, by number.
+    /// The index of this server's master, if it is a replica.
     pub master: Option<usize>,
-    /// What CONFIG REWRITE has put on disk of that.
+    /// The master that CONFIG REWRITE last persisted.
     pub disk: Option<usize>,
     pub priority: i64,
-    /// One of before 6.2 does not know FAILOVER.
+    /// Supports the FAILOVER command, which Redis added in 6.2.
     pub supports_failover: bool,
-    /// A restart brings back the data and their history.
+    /// A restart restores the data and the replication id.
     pub is_persistent: bool,
-    /// But from before the last failover.
+    /// The restored snapshot predates the last failover.
     pub has_old_snapshot: bool,
     /// False for a restart from an AOF, which has no replication id or offset.
     pub restores_offset: bool,
@@ -30,26 +32,26 @@ pub struct Server {
     run_id: RunId,
     pub replid: RunId,
     replid2: RunId,
-    /// Since when it does not hear its master. `None`: it does.
+    /// Since when the replication link has been down. `None` while it is up.
     pub link_down_since: Option<i64>,
     has_synced: bool,
-    /// To whom it gives its place, and until when it waits for that.
+    /// The target replica and the deadline of a FAILOVER in progress.
     pub failover: Option<(usize, i64)>,
     pub loads_until: i64,
     /// The end of a CLIENT PAUSE WRITE.
     pub paused_until: i64,
-    /// One of another make knows none.
+    /// Supports Sentinel leases. False models a Redis or Valkey server.
     pub supports_leases: bool,
     pub lease: Lease,
-    /// What it has on disk of that.
+    /// The contents of the lease file.
     lease_file: Option<String>,
-    /// How often it has become a master.
+    /// The number of times this server has become a master.
     pub term: u32,
-    /// A change whose client waits until all who could take over have it.
+    /// A write whose reply is held until all failover candidates have it.
     pub pending_write: Option<u64>,
 }
 
-/// Those that matter for INFO: replicas by number.
+/// The context that INFO needs. Replicas are given by index.
 pub struct View<'a> {
     pub now: i64,
     pub clock: i64,
@@ -85,7 +87,7 @@ impl Server {
         }
     }
 
-    /// Starts again with what was on disk. `clock`: what its own says.
+    /// Restarts the server from its persisted state. `clock` is the reading of its own clock.
     pub fn restart(&mut self, now: i64, clock: i64, rng: &mut Rng) {
         (self.is_up, self.master, self.failover) = (true, self.disk, None);
         (self.run_id, self.link_down_since, self.has_synced) = (RunId::random(rng), Some(now), false);
@@ -104,10 +106,10 @@ impl Server {
         }
     }
 
-    /// `clock`: what its own says.
+    /// Promotes the server to master. `clock` is the reading of its own clock.
     pub fn promote(&mut self, clock: i64, rng: &mut Rng) {
         let was_master = self.master.is_none();
-        // It may have been replaced meanwhile, and is chosen again.
+        // A master without a lease may have been replaced and then chosen again, which starts a new term.
         self.term += u32::from(!was_master || !self.lease.is_held(Millis(clock)));
         self.lease.on_promotion(Millis(clock), was_master);
         if self.master.take().is_some() {
@@ -128,14 +130,14 @@ impl Server {
         }
     }
 
-    /// Something was said of its lease.
+    /// Writes the lease file if this server is a master.
     pub fn save_lease_file(&mut self) {
         if self.master.is_none() {
             self.lease_file = self.lease.to_file();
         }
     }
 
-    /// Gets what its master has.
+    /// Replicates the master's data.
     pub fn copy(&mut self, replid: RunId, writes: &[u64]) {
         let known = self.writes.len();
         if known <= writes.len() && self.writes.last() == known.checked_sub(1).map(|last| &writes[last]) {
@@ -146,7 +148,7 @@ impl Server {
         (self.replid, self.link_down_since, self.has_synced) = (replid, None, true);
     }
 
-    /// Whether a client may write here.
+    /// Returns true if the server accepts client writes.
     pub fn accepts_writes(&self, now: i64) -> bool {
         self.is_up && self.master.is_none() && self.failover.is_none() && now >= self.loads_until.max(self.paused_until)
     }

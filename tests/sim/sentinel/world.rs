@@ -1,9 +1,10 @@
-//! A world of sentinel cores and model servers on virtual time: a network that loses, delays and cuts, disks, crashes,
+//! Simulated sentinels and model servers in virtual time, with message loss, delays, partitions, disks, crashes and
 //! pauses.
 //!
-//! *Duty:* carry out every action of every core as the server does, and check after each step what must always hold.
-//! *Does not know:* what a core should do. *Invariants:* the same seed gives the same run; requests and replies on a
-//! connection keep their order, or it breaks.
+//! `World` executes every action of every core as the server would, and checks the safety invariants after each step.
+//!
+//! Invariants: the same seed gives the same run. Requests and replies on a connection stay in order, or the connection
+//! breaks.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::net::{IpAddr, Ipv4Addr};
@@ -24,9 +25,9 @@ pub const NAME: &str = "m";
 const TICK: i64 = 100;
 
 enum Event {
-    /// A sentinel looks at the time.
+    /// A sentinel's periodic tick.
     Tick(usize, u32),
-    /// Servers copy, hand over, and clients write.
+    /// A step of the data servers: client writes, replication and FAILOVER progress.
     Copy,
     Connected {
         conn: usize,
@@ -44,17 +45,18 @@ enum Event {
     },
 }
 
-/// Opened by a sentinel, to a server or a sentinel. Machines are numbered through: first the servers.
+/// A connection from a sentinel to a server or to another sentinel. Machines share one index range, with the servers
+/// first.
 struct Conn {
     from: usize,
     to: usize,
     link: LinkId,
     start_counts: (u32, u32),
     is_open: bool,
-    /// Something was lost between machines that did not reach each other: nothing more arrives.
+    /// A message was lost in a partition, so no later message arrives.
     is_stalled: bool,
     is_subscribed: bool,
-    /// Since MULTI.
+    /// The commands queued since MULTI.
     queue: Option<Vec<Vec<Vec<u8>>>>,
     busy_until: [i64; 2],
 }
@@ -68,7 +70,7 @@ pub struct SimSentinel {
 }
 
 impl SimSentinel {
-    /// Whether the log has a line with this text.
+    /// Returns true if a log line contains this text.
     pub fn has_logged(&self, text: &str) -> bool {
         self.log.iter().any(|line| line.contains(text))
     }
@@ -85,27 +87,27 @@ pub struct World {
     payload: BTreeMap<u64, Event>,
     count: u64,
     pub rng: Rng,
-    /// Machines that do not reach each other: from, to.
+    /// The blocked directions between machines, as `(from, to)` pairs.
     pub cuts: BTreeSet<(usize, usize)>,
-    /// One message of so many breaks its connection; 0: none.
+    /// One in this many messages breaks its connection. 0 disables loss.
     pub loss: u64,
     pub delay: i64,
     pub ledger: Ledger,
     pub quorum: i64,
     /// Whether new sentinels get `lease yes`.
     pub has_lease: bool,
-    /// Writes that a client was told of, and when.
+    /// The acknowledged writes, each with the time of its acknowledgement.
     pub acknowledged: Vec<(u64, i64)>,
-    /// Clients stay with a master that they once had, whatever sentinels say.
+    /// Clients write to every server that accepts writes, ignoring what the sentinels advertise.
     pub has_sticky_clients: bool,
-    /// By how many millionths the clock of each machine is too fast, and since when.
+    /// Each machine's clock drift in parts per million. It applies from `drifts_since`.
     drifts: Vec<i64>,
     drifts_since: i64,
-    /// When the clock of each machine began.
+    /// When each machine's clock started.
     booted_at: Vec<i64>,
-    /// What has happened, for who looks into a run that failed.
+    /// A log of all events, printed when a run fails.
     trace: Vec<String>,
-    /// The cuts that it has.
+    /// The value of `cuts` that was last written to `trace`.
     traced_cuts: BTreeSet<(usize, usize)>,
 }
 
@@ -133,7 +135,7 @@ fn words(texts: &[&str]) -> Vec<Vec<u8>> {
 }
 
 impl World {
-    /// A master with its replicas, and sentinels that know the master only.
+    /// Creates a master with its replicas, and sentinels that know only the master.
     fn new(servers: usize, sentinels: usize, seed: u64, has_lease: bool) -> World {
         let mut rng = Rng::new(seed);
         let models = (0..servers).map(|number| Server::new((number > 0).then_some(0), &mut rng)).collect();
@@ -194,13 +196,13 @@ impl World {
         Facts { now: Millis(self.now), wall: Millis(self.now), is_executable: |_| true }
     }
 
-    /// From now on no clock is right, by 1.5 % at most.
+    /// Gives every clock a random drift of up to 1.5%.
     pub fn disturb_clocks(&mut self) {
         self.drifts_since = self.now;
         self.drifts = self.start_counts.iter().map(|_| self.rng.below(30_000) as i64 - 15_000).collect();
     }
 
-    /// What the clock of a machine says.
+    /// Returns the reading of a machine's clock.
     pub fn clock(&self, machine: usize) -> i64 {
         let since = self.drifts_since.max(self.booted_at[machine]);
         self.now - self.booted_at[machine] + (self.now - since) * self.drifts[machine] / 1_000_000
@@ -210,7 +212,7 @@ impl World {
         Facts { now: Millis(self.clock(machine)), ..self.facts() }
     }
 
-    /// A sentinel as an administrator sets it up.
+    /// Returns a sentinel with the initial configuration that an administrator would write.
     fn new_sentinel(&mut self, machine: usize) -> Sentinel {
         let mut core = Sentinel::new(RunId::random(&mut self.rng), self.rng.next_u64());
         let address = Address { host: ip(0).to_string(), ip: ip(0), port: PORT };
@@ -248,7 +250,7 @@ impl World {
         1 + self.rng.below(self.delay as u64) as i64
     }
 
-    /// Something happens at a sentinel, and what it wants is done.
+    /// Runs a closure on a sentinel's core, executes the resulting actions, and checks the advertised master.
     pub fn apply<T>(&mut self, number: usize, apply: impl FnOnce(&mut Sentinel, &Facts) -> T) -> T {
         let facts = self.facts_of(self.machine(number));
         let result = apply(&mut self.sentinels[number].core, &facts);
@@ -296,7 +298,7 @@ impl World {
         self.sentinels[number].log.push(text);
     }
 
-    /// Servers and sentinels are numbered as in `cuts`.
+    /// Appends a line to the trace. Machines are numbered as in `cuts`.
     fn add_trace(&mut self, machine: usize, text: &str) {
         let kind = if machine < self.servers.len() { "server" } else { "sentinel" };
         self.trace.push(format!("{:>7} {kind} {machine}: {text}", self.now - BEGIN));
@@ -434,7 +436,7 @@ impl World {
         self.transmit(conn, true, |conn| Event::Reply { conn, bytes });
     }
 
-    /// A request to a data server.
+    /// Executes a request on a data server.
     fn execute(&mut self, conn: usize, words: &[Vec<u8>], reply: &mut ReplyBuf) {
         let (number, now) = (self.conns[conn].to, self.now);
         let clock = self.clock(number);
@@ -480,7 +482,10 @@ impl World {
             }
             b"SLAVEOF" if is_loading => reply.error(b"LOADING Redis is loading the dataset in memory"),
             b"SLAVEOF" => {
-                self.add_trace(number, &format!("is told by {} to follow {}", self.conns[conn].from, text(1)));
+                self.add_trace(
+                    number,
+                    &format!("receives SLAVEOF from {} with host {}", self.conns[conn].from, text(1)),
+                );
                 match machine(&text(1)) {
                     Some(master) => self.servers[number].follow(master, now, clock),
                     None => self.servers[number].promote(clock, &mut self.rng),
@@ -524,7 +529,7 @@ impl World {
             return reply.error(b"LOADING Redis is loading the dataset in memory");
         }
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        let command = LeaseCommand::parse(&words).expect("a sentinel has said it");
+        let command = LeaseCommand::parse(&words).expect("sentinels send valid lease commands");
         server.lease.on_command(clock, &command, server.master.is_none());
         server.save_lease_file();
         let (state, known) = server.lease.status(clock).encode();
@@ -556,7 +561,7 @@ impl World {
         }
     }
 
-    /// Replicas get what their masters have, a master hands over, and a client writes where a sentinel sends it.
+    /// Simulates one step of the data servers: client writes, replication, held replies and FAILOVER progress.
     fn copy_all(&mut self) {
         self.schedule(TICK / 5, Event::Copy);
         self.write();
@@ -601,7 +606,8 @@ impl World {
         }
     }
 
-    /// As the server does it: without a lease a client hears of its change when all who could take over have it.
+    /// Simulates a client write. As in the real server, without a valid lease the reply is held until all failover
+    /// candidates have the write.
     pub fn write_to(&mut self, number: usize) {
         let clock = Millis(self.clock(number));
         let server = &mut self.servers[number];
@@ -620,13 +626,13 @@ impl World {
         if server.lease.is_on() || self.ledger.counts_all {
             let term = (number, server.term);
             if self.ledger.writer != Some(term) {
-                self.add_trace(number, "takes a write");
+                self.add_trace(number, "accepts a write");
             }
             self.ledger.record_write(term);
         }
     }
 
-    /// Whether all who could take over follow it.
+    /// Returns true if all failover candidates are replicating this server.
     fn all_candidates_follow(&self, number: usize) -> bool {
         let follows = |candidate: &String| {
             let candidate = machine(candidate.split(':').next().unwrap()).unwrap();
@@ -639,7 +645,7 @@ impl World {
         self.servers[number].lease.candidates().is_some_and(|candidates| candidates.iter().all(follows))
     }
 
-    /// Tells clients what replicas have by now.
+    /// Acknowledges the held writes that have become safe.
     fn acknowledge_pending_writes(&mut self) {
         for number in 0..self.servers.len() {
             let Some(pending_write) = self.servers[number].pending_write else { continue };
@@ -655,13 +661,13 @@ impl World {
         }
     }
 
-    /// Where a sentinel sends clients.
+    /// Returns the master that a sentinel advertises to clients.
     pub fn advertised_master(&self, sentinel: usize) -> Option<usize> {
         let core = self.sentinels[sentinel].is_up.then_some(&self.sentinels[sentinel].core)?;
         machine(&core.master_address(NAME)?.0)
     }
 
-    /// A server or, behind them, a sentinel ends.
+    /// Kills a server or a sentinel, given by its machine index.
     pub fn kill(&mut self, machine: usize) {
         self.add_trace(machine, "is killed");
         match machine.checked_sub(self.servers.len()) {
@@ -676,7 +682,7 @@ impl World {
         }
     }
 
-    /// Starts what was killed, with what it had on disk.
+    /// Starts a killed machine from its persisted state.
     pub fn start(&mut self, machine: usize) {
         if self.is_up(machine) {
             return;
@@ -684,7 +690,7 @@ impl World {
         self.start_counts[machine] += 1;
         self.add_trace(machine, "starts");
         let Some(number) = machine.checked_sub(self.servers.len()) else {
-            // The machine itself may have started anew, and with it its clock.
+            // The whole machine may have rebooted, which resets its clock.
             if self.rng.below(2) == 0 {
                 self.booted_at[machine] = self.now - 1;
             }
@@ -703,7 +709,7 @@ impl World {
         self.begin(number, core);
     }
 
-    /// Starts a sentinel that was killed with the file that the administrator once wrote.
+    /// Starts a killed sentinel with its initial configuration file, losing all later state.
     pub fn start_with_initial_config(&mut self, number: usize) {
         self.start_counts[self.servers.len() + number] += 1;
         self.add_trace(self.servers.len() + number, "starts without its configuration");
@@ -730,7 +736,7 @@ impl World {
         self.paused_until[machine] = self.now + ms;
     }
 
-    /// Cuts the machines of one side off from all others.
+    /// Partitions the machines in `side` from all others.
     pub fn split(&mut self, side: &[usize]) {
         for a in 0..self.start_counts.len() {
             for b in 0..self.start_counts.len() {
@@ -753,7 +759,7 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until something holds; the time that it took.
+    /// Runs until `holds` returns true, and returns the elapsed time. Panics after `limit` ms.
     #[track_caller]
     pub fn until(&mut self, what: &str, limit: i64, holds: impl Fn(&World) -> bool) -> i64 {
         let began = self.now;
@@ -764,7 +770,7 @@ impl World {
         self.now - began
     }
 
-    /// All that live send clients to the same master, and all servers that live follow it.
+    /// Returns true if all running sentinels advertise the same master, and all other running servers replicate it.
     pub fn is_converged(&self) -> bool {
         let up = || (0..self.sentinels.len()).filter(|number| self.sentinels[*number].is_up);
         let Some(master) = up().next().and_then(|first| self.advertised_master(first)) else { return false };
