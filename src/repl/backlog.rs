@@ -1,37 +1,38 @@
-//! [`Backlog`]: the memory of the replication stream, one for all who read it.
+//! [`Backlog`]: the replication backlog, which is also the shared output buffer of all replicas.
 //!
-//! *Duty:* keep the last `repl-backlog-size` bytes for replicas that come back, and whatever a connected replica has
-//! not been sent yet. Both are the same bytes, held and counted once: a replica owns no output buffer, only a
-//! [`Cursor`], and what it is behind is written to its socket straight from the blocks.
-//! *Does not know:* what the bytes mean, whose cursor it is, how far a replica may fall behind.
-//! *Invariants:* blocks are contiguous: each begins where the one before it ends, and the last ends at `offset()`.
-//! Only whole blocks leave, from the front, and never one with a byte that a cursor still has to read. So the memory
-//! is `repl-backlog-size`, at most a block more, plus what the slowest replica keeps.
-//! *Counterpart in C Redis:* `replBacklog`, `replBufBlock` with their reference counts, `feedReplicationBuffer`,
+//! Keeps the last `repl-backlog-size` bytes for partial resyncs, plus everything that has not been sent to a connected
+//! replica yet. These bytes are stored and counted once: a replica has no output buffer of its own, only a [`Cursor`],
+//! and its pending data is written to the socket directly from the blocks.
+//!
+//! Invariants: blocks are contiguous, and the last one ends at `offset()`. Only whole blocks are freed, from the front,
+//! and never one that a cursor still has to read. Memory use is therefore `repl-backlog-size`, plus at most one block,
+//! plus what the slowest replica retains.
+//!
+//! Counterpart in C Redis: `replBacklog`, `replBufBlock` with their reference counts, `feedReplicationBuffer`,
 //! `incrementalTrimReplicationBacklog`, `copyReplicaOutputBuffer`.
 
 use std::collections::VecDeque;
 
 use crate::base::copy;
 
-/// The smallest block, so that small commands share one, and the largest, so that trimming comes close to the size
-/// that was asked for.
+/// Bounds of the block size. The minimum lets small commands share a block, and the maximum lets trimming get close to
+/// the configured size.
 const BLOCK_MIN: u64 = 16 << 10;
 const BLOCK_MAX: u64 = 64 << 10;
-/// The smallest `repl-backlog-size` that is honoured.
+/// Smaller values of `repl-backlog-size` are rounded up to this.
 const SIZE_MIN: u64 = 16 << 10;
-/// Blocks that one change may free, which takes some tens of microseconds: when a replica far behind goes, the rest is
-/// freed in the calls that follow.
+/// The maximum number of blocks freed per call, which takes some tens of microseconds. When a lagging replica
+/// disconnects, later calls free the rest.
 const TRIM_BLOCKS: usize = 256;
-/// Places for blocks that are kept although nothing stands in them.
+/// The unused capacity, in blocks, that the block queue may keep without being shrunk.
 const SPARE_CAPACITY: usize = 64;
 const BLOCK_OVERHEAD: u64 = size_of::<Block>() as u64;
 
 #[derive(Debug)]
 struct Block {
-    /// The offset before its first byte.
+    /// The offset before the block's first byte.
     start: u64,
-    /// Never grown beyond the capacity it was made with.
+    /// The data. It never grows beyond its initial capacity.
     bytes: Vec<u8>,
 }
 
@@ -45,20 +46,20 @@ impl Block {
     }
 }
 
-/// Where one replica reads: a name for an offset that the backlog keeps for it. Valid until it is detached.
+/// A handle for one replica's read position, which the backlog stores. Valid until it is detached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor(usize);
 
-/// What the stream holds in memory, as INFO splits it.
+/// The memory used by the replication stream, broken down as in INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     /// `mem_total_replication_buffers`.
     pub total: u64,
     /// `mem_replication_backlog`: the part that would be held without any replica.
     pub backlog: u64,
-    /// `mem_clients_slaves`: the part that slow replicas keep.
+    /// `mem_clients_slaves`: the part retained for slow replicas.
     pub replicas: u64,
-    /// The part that eviction must not try to make up for, since no key that goes makes it smaller.
+    /// The part that is not counted toward `maxmemory`, because evicting keys cannot reduce it.
     pub not_counted: u64,
 }
 
@@ -67,19 +68,20 @@ pub struct Backlog {
     active: bool,
     /// `repl-backlog-size`.
     size: u64,
-    /// The offset before the first byte that is held.
+    /// The offset before the first stored byte.
     first: u64,
     /// `master_repl_offset`.
     end: u64,
     blocks: VecDeque<Block>,
-    /// Capacity of all blocks.
+    /// The total capacity of all blocks.
     allocated: u64,
-    /// The offset of each cursor; a freed place is used again.
+    /// The offset of each cursor. `None` marks a free slot, which is reused.
     cursors: Vec<Option<u64>>,
 }
 
 impl Backlog {
-    /// Not active: a server that never had a replica keeps nothing, and its offset stands still.
+    /// Creates an inactive backlog. A server that has never had a replica stores nothing, and its offset does not
+    /// advance.
     pub fn new(size: u64) -> Backlog {
         Backlog {
             active: false,
@@ -92,10 +94,10 @@ impl Backlog {
         }
     }
 
-    /// Starts to keep what is appended from now on.
+    /// Starts storing appended data.
     pub fn activate(&mut self) {
         self.active = true;
-        // Now, so that the first write does not make memory grow, which eviction would have to make up for.
+        // Allocate the first block now, so that the first write does not increase memory use and trigger eviction.
         if self.blocks.is_empty() {
             self.open_block(0);
         }
@@ -105,24 +107,24 @@ impl Backlog {
         self.active
     }
 
-    /// Forgets everything and stops keeping; the offset stays. All cursors must have been detached.
+    /// Discards all data and stops storing, but keeps the offset. All cursors must have been detached.
     pub fn deactivate(&mut self) {
         self.restart_at(self.end);
         self.active = false;
     }
 
-    /// Forgets everything and goes on at another offset: that of a master whose data set was just loaded. All cursors
-    /// must have been detached.
+    /// Discards all data and continues at `offset`, such as the master's offset after a full sync. All cursors must
+    /// have been detached.
     pub fn restart_at(&mut self, offset: u64) {
-        assert!(self.cursors.iter().all(Option::is_none), "a replica still reads the stream that is given up");
+        assert!(self.cursors.iter().all(Option::is_none), "a replica still reads the backlog that is being discarded");
         self.blocks.clear();
         self.allocated = 0;
         self.first = offset;
         self.end = offset;
     }
 
-    /// Moves everything held by `by` bytes: what was appended while a file was loaded follows the offset that the
-    /// file told at its end.
+    /// Shifts all offsets by `by` bytes. Data appended while an RDB file was loading must follow the file's offset,
+    /// which is known only after the load.
     pub fn rebase(&mut self, by: u64) {
         self.first += by;
         self.end += by;
@@ -130,17 +132,17 @@ impl Backlog {
         self.cursors.iter_mut().flatten().for_each(|at| *at += by);
     }
 
-    /// `master_repl_offset`: how many bytes the stream has had.
+    /// Returns `master_repl_offset`: the total number of bytes in the stream so far.
     pub fn offset(&self) -> u64 {
         self.end
     }
 
-    /// The offset before the first byte that is held; INFO's `repl_backlog_first_byte_offset` is one more.
+    /// Returns the offset before the first stored byte. INFO's `repl_backlog_first_byte_offset` is one more.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// `repl_backlog_histlen`.
+    /// Returns `repl_backlog_histlen`: the number of stored bytes.
     pub fn len(&self) -> u64 {
         self.end - self.first
     }
@@ -149,7 +151,7 @@ impl Backlog {
         self.len() == 0
     }
 
-    /// Whether all bytes after `offset` are held (none, if it is the end).
+    /// Returns true if all bytes after `offset` are stored, which includes `offset` being the end of the stream.
     pub fn can_continue_from(&self, offset: u64) -> bool {
         self.active && (self.first..=self.end).contains(&offset)
     }
@@ -158,14 +160,14 @@ impl Backlog {
         self.size
     }
 
-    /// CONFIG SET repl-backlog-size: what is held stays as far as it fits.
+    /// Applies a new `repl-backlog-size`, keeping as much data as fits.
     pub fn resize(&mut self, size: u64) {
         self.size = size.max(SIZE_MIN);
         self.trim(TRIM_BLOCKS);
     }
 
-    /// Adds to the stream, if it is kept at all. True if a block was added: the moment to look whether a replica
-    /// holds more than it may.
+    /// Appends to the stream if the backlog is active. Returns true if a block was added, in which case the caller
+    /// should check the replicas' output buffer limits.
     pub fn append(&mut self, mut bytes: &[u8]) -> bool {
         if !self.active {
             return false;
@@ -180,7 +182,7 @@ impl Backlog {
                 continue;
             }
             let (now, later) = bytes.split_at(room.min(bytes.len()));
-            let block = self.blocks.back_mut().expect("a block with room is a block");
+            let block = self.blocks.back_mut().expect("the last block has room");
             copy::append(&mut block.bytes, now);
             self.end += now.len() as u64;
             bytes = later;
@@ -196,8 +198,8 @@ impl Backlog {
         self.blocks.push_back(block);
     }
 
-    /// Frees at most `max_blocks` blocks that neither the size nor a cursor keeps. True if more could go: large
-    /// remains are freed a little at a time, by whoever calls next.
+    /// Frees at most `max_blocks` blocks that are needed neither for the configured size nor by a cursor. Returns true
+    /// if more could be freed; later calls do that incrementally.
     pub fn trim(&mut self, max_blocks: usize) -> bool {
         if self.len() <= self.size {
             return false;
@@ -207,7 +209,7 @@ impl Backlog {
             if !self.can_free_front(min_cursor) {
                 break;
             }
-            let block = self.blocks.pop_front().expect("the front was just looked at");
+            let block = self.blocks.pop_front().expect("the front block exists");
             self.allocated -= block.capacity();
             self.first = block.end();
         }
@@ -222,9 +224,15 @@ impl Backlog {
         self.blocks.len() > 1 && front.end() <= min_cursor && self.end - front.end() >= self.size
     }
 
-    /// A reader that has everything up to `offset`, which [`Backlog::can_continue_from`] must have allowed.
+    /// Adds a cursor for a reader that has the stream up to `offset`. Panics unless [`Backlog::can_continue_from`] is
+    /// true for `offset`.
     pub fn attach(&mut self, offset: u64) -> Cursor {
-        assert!(self.can_continue_from(offset), "a cursor at {offset}, but {}..={} is held", self.first, self.end);
+        assert!(
+            self.can_continue_from(offset),
+            "cursor offset {offset} is outside the backlog range {}..={}",
+            self.first,
+            self.end
+        );
         let free = self.cursors.iter().position(Option::is_none).unwrap_or_else(|| {
             self.cursors.push(None);
             self.cursors.len() - 1
@@ -233,38 +241,39 @@ impl Backlog {
         Cursor(free)
     }
 
-    /// The reader goes; what only it needed is freed.
+    /// Removes a cursor and frees the blocks that only this cursor needed.
     pub fn detach(&mut self, cursor: Cursor) {
         self.position(cursor);
         self.cursors[cursor.0] = None;
         self.trim(TRIM_BLOCKS);
     }
 
-    /// The offset up to which the reader has been served.
+    /// Returns the offset up to which the stream has been sent to the reader.
     pub fn position(&self, cursor: Cursor) -> u64 {
-        self.cursors[cursor.0].expect("a cursor is used until it is detached")
+        self.cursors[cursor.0].expect("the cursor is attached")
     }
 
-    /// So many more bytes were written to the reader.
+    /// Advances a cursor after `bytes` more bytes were written to its reader.
     pub fn advance(&mut self, cursor: Cursor, bytes: u64) {
         let to = self.position(cursor) + bytes;
-        assert!(to <= self.end, "a replica was sent bytes that are not there");
+        assert!(to <= self.end, "cursor advanced past the end of the backlog");
         self.cursors[cursor.0] = Some(to);
         self.trim(TRIM_BLOCKS);
     }
 
-    /// Bytes that the reader has not been sent yet.
+    /// Returns the number of bytes not yet sent to the reader.
     pub fn pending(&self, cursor: Cursor) -> u64 {
         self.end - self.position(cursor)
     }
 
-    /// Memory from the reader's block to the end: what its output buffer counts as, although it shares it.
+    /// Returns the memory from the cursor's block to the end. It counts as the replica's output buffer size, although
+    /// it is shared.
     pub fn output_memory(&self, cursor: Cursor) -> u64 {
         let at = self.position(cursor);
         self.blocks.range(self.block_of(at)..).map(|block| block.capacity() + BLOCK_OVERHEAD).sum()
     }
 
-    /// Everything after `offset`, piece by piece, for a gathered write. None if it is not all held.
+    /// Returns the data after `offset` as slices for a vectored write, or `None` if `offset` is outside the backlog.
     pub fn slices_from(&self, offset: u64) -> Option<impl Iterator<Item = &[u8]>> {
         if !(self.first..=self.end).contains(&offset) {
             return None;
@@ -273,15 +282,15 @@ impl Backlog {
         Some(blocks.map(move |block| &block.bytes[offset.saturating_sub(block.start) as usize..]))
     }
 
-    /// The first block that ends after `offset`.
+    /// Returns the index of the first block that ends after `offset`.
     fn block_of(&self, offset: u64) -> usize {
         self.blocks.partition_point(|block| block.end() <= offset)
     }
 
-    /// The last bytes of the stream, at most `max`, for a log line about a broken stream.
+    /// Returns up to `max` bytes from the end of the stream, for logging after a replication error.
     pub fn tail(&self, max: u64) -> Vec<u8> {
         let from = self.end - self.len().min(max);
-        let slices = self.slices_from(from).expect("the end of what is held is held");
+        let slices = self.slices_from(from).expect("the offset is within the backlog");
         slices.flatten().copied().collect()
     }
 
@@ -298,8 +307,8 @@ impl Backlog {
         }
     }
 
-    /// The limit of a replica's output buffer that holds in fact: one below the backlog's size would cut those who
-    /// just continued from it, and saves nothing, since the bytes are there anyway. 0 is no limit.
+    /// Returns the effective hard limit of a replica's output buffer; 0 means no limit. A limit below the backlog size
+    /// is raised to it: such a limit would disconnect replicas right after a partial resync and save no memory.
     pub fn output_limit(&self, hard: u64) -> u64 {
         if hard == 0 { 0 } else { hard.max(self.size) }
     }

@@ -1,11 +1,12 @@
-//! [`Failover`]: FAILOVER, by which a master hands its role to a replica without losing a write.
+//! [`Failover`]: the FAILOVER command, by which a master hands its role to a replica without losing writes.
 //!
-//! *Duty:* the request and its errors, the wait until a replica has everything, and the change of roles: writes are
-//! paused, the chosen replica catches up, this server becomes its replica and asks it with `PSYNC … FAILOVER` to be
-//! the master. If it refuses, this server is the master again.
-//! *Does not know:* how writes are paused or how a link works. *Invariants:* writes are paused exactly from the
-//! start to the end of a failover: each path ends with one `ResumeWrites`.
-//! *Counterpart in C Redis:* `failoverCommand`, `updateFailoverStatus`, `abortFailover`.
+//! Writes are paused until the chosen replica has caught up. This server then becomes its replica and asks it to take
+//! over with `PSYNC ... FAILOVER`. If the target refuses, this server becomes the master again.
+//!
+//! Invariants: writes are paused exactly from the start to the end of a failover; every path ends with one
+//! `ResumeWrites`.
+//!
+//! Counterpart in C Redis: `failoverCommand`, `updateFailoverStatus`, `abortFailover`.
 
 use std::collections::VecDeque;
 
@@ -14,15 +15,15 @@ use super::replica::Address;
 use crate::base::millis::Millis;
 use crate::base::num;
 
-/// What the driver must do, in this order.
+/// An operation for the driver. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FailoverAction {
-    /// As CLIENT PAUSE WRITE, without an end; expiry, eviction and PINGs in the stream stand still as well.
+    /// Pause writes like CLIENT PAUSE WRITE, without a timeout. Expiry, eviction and PINGs in the stream stop as well.
     PauseWrites,
     ResumeWrites,
-    /// REPLICAOF this address, with `MasterLink::failover` set.
+    /// Become a replica of this address, with `MasterLink::failover` set.
     ReplicateFrom(Address),
-    /// REPLICAOF NO ONE: the target did not take over.
+    /// Become the master again, as with REPLICAOF NO ONE, because the target did not take over.
     StayMaster,
     Log(LogLine),
 }
@@ -30,14 +31,14 @@ pub enum FailoverAction {
 /// The arguments of FAILOVER.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailoverArgs {
-    /// The port as it was given, whatever it is: only a replica's can match.
+    /// The host and port of the TO option. The port is not range-checked, because it only has to match a replica's.
     pub target: Option<(String, i64)>,
     pub timeout_ms: i64,
     pub force: bool,
 }
 
 impl FailoverArgs {
-    /// Whether this replica may take over.
+    /// Returns true if this replica is an acceptable target.
     pub fn allows_target(&self, replica: &Candidate) -> bool {
         self.target.as_ref().is_none_or(|(host, port)| replica.host.eq_ignore_ascii_case(host) && replica.port == *port)
     }
@@ -50,7 +51,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Takes the arguments behind `FAILOVER`. The error is without its `ERR `.
+    /// Parses the arguments after `FAILOVER`. The error message has no `ERR ` prefix.
     pub fn parse(args: &[&[u8]]) -> Result<Command, &'static str> {
         if let [only] = args
             && only.eq_ignore_ascii_case(b"abort")
@@ -87,7 +88,7 @@ fn integer(text: &[u8]) -> Result<i64, &'static str> {
     num::parse_i64(text).ok_or("value is not an integer or out of range")
 }
 
-/// A replica as a possible target: the address it announced, or the one it came from.
+/// A replica as a possible target, with the address that it announced or else the one it connected from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub host: String,
@@ -96,12 +97,12 @@ pub struct Candidate {
     pub ack_offset: u64,
 }
 
-/// What is asked of the server.
+/// The server state that the failover needs as input.
 #[derive(Clone, Copy, Debug)]
 pub struct FailoverFacts<'a> {
     pub now: Millis,
     pub is_replica: bool,
-    /// The offset behind the last change.
+    /// The replication offset after the last write.
     pub offset: u64,
     pub replicas: &'a [Candidate],
 }
@@ -134,7 +135,7 @@ impl Failover {
         self.phase != Phase::Idle
     }
 
-    /// `master_failover_state`.
+    /// Returns the value of `master_failover_state` for INFO.
     pub fn state_name(&self) -> &'static str {
         match self.phase {
             Phase::Idle => "no-failover",
@@ -143,12 +144,12 @@ impl Failover {
         }
     }
 
-    /// Whether the stream must stand still, so that the offsets can meet: then no PING is put into it.
+    /// Returns true if no PING may be added to the stream, so that the target's offset can reach the master's.
     pub fn holds_stream(&self) -> bool {
         matches!(self.phase, Phase::WaitForSync { deadline: Some(_), .. })
     }
 
-    /// FAILOVER. The error is without its `ERR `.
+    /// Starts a failover. The error message has no `ERR ` prefix.
     pub fn start(&mut self, options: FailoverArgs, facts: &FailoverFacts<'_>) -> Result<(), &'static str> {
         if self.is_active() {
             return Err("FAILOVER already in progress.");
@@ -178,7 +179,7 @@ impl Failover {
         Ok(())
     }
 
-    /// FAILOVER ABORT. The error is without its `ERR `.
+    /// Handles FAILOVER ABORT. The error message has no `ERR ` prefix.
     pub fn abort(&mut self) -> Result<(), &'static str> {
         if !self.is_active() {
             return Err("No failover in progress.");
@@ -187,7 +188,7 @@ impl Failover {
         Ok(())
     }
 
-    /// The target answered PSYNC (`Action::FailoverAccepted`, `Action::FailoverRejected`).
+    /// Handles the target's reply to PSYNC (`Action::FailoverAccepted` or `Action::FailoverRejected`).
     pub fn on_psync_reply(&mut self, accepted: bool) {
         match self.phase {
             Phase::InProgress { .. } if accepted => self.end(),
@@ -196,14 +197,15 @@ impl Failover {
         }
     }
 
-    /// PSYNC could not even be written to the target.
+    /// Aborts the failover because PSYNC could not be sent to the target.
     pub fn on_write_error(&mut self) {
         if matches!(self.phase, Phase::InProgress { .. }) {
             self.abort_with_reason("Write error to failover target");
         }
     }
 
-    /// Asked each second, and whenever a replica has acknowledged.
+    /// Checks whether a target has caught up or the timeout has expired. Called periodically and after each ACK from a
+    /// replica.
     pub fn tick(&mut self, facts: &FailoverFacts<'_>) {
         let Phase::WaitForSync { target, deadline, force } = self.phase.clone() else { return };
         if deadline.is_some_and(|deadline| deadline <= facts.now) {
@@ -258,7 +260,7 @@ fn find<'a>(replicas: &'a [Candidate], target: &(String, i64)) -> Option<&'a Can
     replicas.iter().find(|replica| replica.host.eq_ignore_ascii_case(&target.0) && replica.port == target.1)
 }
 
-/// None if nobody can listen on this port.
+/// Converts a host and port to an address. Returns `None` if the port is out of range.
 fn address((host, port): (String, i64)) -> Option<Address> {
     Some(Address::new(host, u16::try_from(port).ok()?))
 }

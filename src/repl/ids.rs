@@ -1,39 +1,39 @@
-//! [`Ids`]: the names of the stream's history, and the decision who may continue it.
+//! [`Ids`]: the replication ids, and the master's decision between a partial and a full resync.
 //!
-//! *Duty:* the two replication ids and how far the second is good for; when they change; PSYNC's decision on a
-//! master; what a snapshot tells about the stream ([`RdbReplInfo`]) and what a start makes of it.
-//! *Does not know:* the bytes (`backlog.rs`), who asks, where random ids come from.
-//! *Invariants:* two servers that have the same id and the same offset have the same data set. Whoever writes on its
-//! own takes a new id first. The second id names the history before that, up to `second_offset` bytes.
+//! Also defines the replication fields of an RDB file ([`RdbReplInfo`]) and how they are applied at startup.
 //!
-//! **Why two.** A replica that is promoted has the old master's history up to its offset, then goes its own way under
-//! a new id. Its fellow replicas, and the old master if it comes back, know only the old id: the promoted one may let
-//! them continue exactly if they ask for bytes that it has from the old history, not for later ones, which the old
-//! master may have written and nobody else has.
+//! Invariants: two servers with the same id and offset have the same dataset. A server takes a new id before it accepts
+//! writes of its own. The second id identifies the history before that point, up to `second_offset`.
+//!
+//! Two ids are needed because a promoted replica has the old master's history up to its own offset, and then diverges
+//! under a new id. The other replicas, and the old master if it returns, know only the old id. They may resync
+//! partially only from an offset within the shared history: later bytes under the old id are writes that the promoted
+//! replica never received.
 //!
 //! ```text
 //!        old master  aaaa ────────────┬─────── (lost)
 //!        promoted    aaaa ────────────┴ bbbb ────────>      id bbbb, id2 aaaa up to here
 //! ```
-//! *Counterpart in C Redis:* `masterTryPartialResynchronization`, `shiftReplicationId`, `changeReplicationId`,
+//!
+//! Counterpart in C Redis: `masterTryPartialResynchronization`, `shiftReplicationId`, `changeReplicationId`,
 //! `rdbPopulateSaveInfo`, the end of `loadDataFromDisk`.
 
 use super::{Backlog, LogLine};
 use crate::base::ids::RunId;
 use crate::base::num;
 
-/// `master_replid`, `master_replid2`, `second_repl_offset`.
+/// The replication ids: `master_replid`, and `master_replid2` with `second_repl_offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ids {
     pub id: RunId,
     second: Option<SecondId>,
 }
 
-/// The history before the id changed.
+/// The previous replication id and the extent of its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SecondId {
     id: RunId,
-    /// How many bytes of it this server has.
+    /// The number of bytes of that history that this server has.
     offset: u64,
 }
 
@@ -42,23 +42,23 @@ impl Ids {
         Ids { id, second: None }
     }
 
-    /// `master_replid2`: forty zeros if there is none.
+    /// Returns `master_replid2`, which is forty zeros if there is no second id.
     pub fn second_id(&self) -> RunId {
         self.second.map_or(RunId::ZERO, |second| second.id)
     }
 
-    /// `second_repl_offset`: the number of the first byte that the second id is not good for, or -1. A request for
-    /// exactly this byte has all before it.
+    /// Returns `second_repl_offset`: the number of the first byte that the second id does not cover, or -1. A PSYNC for
+    /// exactly this byte is still valid, because the replica has only earlier bytes.
     pub fn second_offset(&self) -> i64 {
         self.second.map_or(-1, |second| byte_number(second.offset))
     }
 
-    /// A history that has nothing to do with the one before: after the backlog was dropped or first made.
+    /// Starts an unrelated history and clears the second id. Used when the backlog is created or freed.
     pub fn change(&mut self, new: RunId) {
         *self = Ids::new(new);
     }
 
-    /// Promotion: the history up to `offset` stays known under the second id.
+    /// Switches to a new id on promotion, keeping the old one as the second id up to `offset`. Returns the log line.
     pub fn shift(&mut self, new: RunId, offset: u64) -> LogLine {
         self.rotate(new, offset);
         LogLine::warning(format!(
@@ -69,41 +69,42 @@ impl Ids {
         ))
     }
 
-    /// `+CONTINUE` under another id: the master was promoted, and so was the history here.
+    /// Switches to a new id, keeping the old one as the second id up to `offset`. Used when a promoted master replies
+    /// `+CONTINUE` with a new id.
     pub fn rotate(&mut self, new: RunId, offset: u64) {
         self.second = Some(SecondId { id: self.id, offset });
         self.id = new;
     }
 
-    /// A data set was loaded from a master: its history, and no other.
+    /// Adopts the master's id and clears the second id, after a full sync.
     pub fn adopt(&mut self, master: RunId) {
         *self = Ids::new(master);
     }
 
-    /// A master starts from its own snapshot. Writes of its previous life after the snapshot are lost, so the id must
-    /// be new, but replicas that were not ahead of the snapshot may continue.
+    /// Uses the snapshot's id as the second id when a master restarts. Writes made after the snapshot are lost, so the
+    /// main id must be new, but replicas that were not ahead of the snapshot can resync partially.
     pub fn resume_as_master(&mut self, saved: &RdbReplInfo) {
         self.second = Some(SecondId { id: saved.id, offset: saved.offset });
     }
 }
 
-/// The number of the byte that follows the first `offset` ones, as PSYNC counts.
+/// Returns the 1-based number, as used by PSYNC, of the byte that follows `offset`.
 pub fn byte_number(offset: u64) -> i64 {
     i64::try_from(offset).map_or(i64::MAX, |offset| offset.saturating_add(1))
 }
 
-/// `PSYNC id byte`.
+/// The arguments of `PSYNC id byte`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     pub id: &'a [u8],
-    /// The number of the first byte that is wanted, from 1; -1 with the id `?`.
+    /// The 1-based number of the first byte requested; -1 with the id `?`.
     pub byte: i64,
 }
 
-/// What a master answers to a request.
+/// The master's response to a PSYNC request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Send everything after the offset `from`: `bytes` of them are there now.
+    /// Partial resync: send everything after the offset `from`, currently `bytes` bytes.
     Continue {
         from: u64,
         bytes: u64,
@@ -112,33 +113,33 @@ pub enum Decision {
     FullResync(FullResyncReason),
 }
 
-/// Which of the two ids the replica knows us by. If it is the second, `+CONTINUE id` tells it the new one.
+/// Which of the two ids the request matched. If it is the second, the replica learns the new id from `+CONTINUE id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Match {
     Current,
     Second,
 }
 
-/// Why a replica must load everything.
+/// Why a replica needs a full resync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FullResyncReason {
-    /// It asked for it: `PSYNC ? -1`.
+    /// The replica requested it with `PSYNC ? -1`.
     Requested,
-    /// Another history.
+    /// The requested id matches neither replication id.
     UnknownId { requested: Vec<u8>, ids: Ids },
-    /// It has bytes of the old history that we do not have.
+    /// The replica has bytes of the old history that this server lacks.
     BeyondSecond { byte: i64, limit: i64 },
-    /// Ours, but the bytes are gone, or not there yet.
+    /// The id matches, but the offset is outside the backlog.
     NotInBacklog { byte: i64, ahead: bool },
 }
 
-/// Decides as 7.0 does: first the history, then whether the bytes are still there.
+/// Decides between a partial and a full resync. As in Redis 7.0, checks the id first and then the backlog range.
 pub fn decide(request: &Request<'_>, ids: &Ids, backlog: &Backlog) -> Decision {
     let by = match match_id(request, ids) {
         Ok(by) => by,
         Err(reason) => return Decision::FullResync(reason),
     };
-    // A request for byte N has the first N-1.
+    // A replica that requests byte N has the first N-1 bytes.
     let is_in_backlog = |from: &u64| backlog.can_continue_from(*from);
     match u64::try_from(request.byte.saturating_sub(1)).ok().filter(is_in_backlog) {
         Some(from) => Decision::Continue { from, bytes: backlog.offset() - from, by },
@@ -167,7 +168,7 @@ fn match_id(request: &Request<'_>, ids: &Ids) -> Result<Match, FullResyncReason>
 }
 
 impl Decision {
-    /// The lines for the log; `replica` as `host:port`.
+    /// Returns the log lines for this decision. `replica` is the replica's `host:port`.
     pub fn log(&self, request: &Request<'_>, replica: &str) -> Vec<LogLine> {
         match self {
             Decision::Continue { bytes, .. } => vec![LogLine::notice(format!(
@@ -179,7 +180,7 @@ impl Decision {
         }
     }
 
-    /// Whether `sync_partial_err` counts it: only what was not asked for.
+    /// Returns true if this counts toward `sync_partial_err`: a full resync that the replica did not request.
     pub fn is_failed_partial(&self) -> bool {
         matches!(self, Decision::FullResync(reason) if *reason != FullResyncReason::Requested)
     }
@@ -215,48 +216,49 @@ impl FullResyncReason {
     }
 }
 
-/// The line that answers PSYNC with a continuation; only replicas with the capability `psync2` expect an id.
+/// Returns the `+CONTINUE` reply to PSYNC. Only replicas with the `psync2` capability expect an id.
 pub fn continue_line(id: RunId, psync2: bool) -> String {
     if psync2 { format!("+CONTINUE {id}\r\n") } else { "+CONTINUE\r\n".to_string() }
 }
 
-/// The line that announces a full transfer of the data set as it is at `offset`.
+/// Returns the `+FULLRESYNC` reply, which announces a transfer of the dataset as of `offset`.
 pub fn full_resync_line(id: RunId, offset: u64) -> String {
     format!("+FULLRESYNC {id} {offset}\r\n")
 }
 
-/// What a snapshot tells of the stream: its fields `repl-id`, `repl-offset`, `repl-stream-db`.
+/// The replication fields of an RDB file: `repl-id`, `repl-offset` and `repl-stream-db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RdbReplInfo {
     pub id: RunId,
     pub offset: u64,
-    /// The database that the stream has selected at this point.
+    /// The database selected in the stream at this offset.
     pub stream_db: u32,
 }
 
-/// The part of a server that decides whether a snapshot names the stream.
+/// The server's role, with the state that determines the replication fields of an RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplRole {
-    /// `selected`: the database of the last SELECT in the stream; None if the next write must select one.
+    /// `selected` is the database of the last SELECT in the stream, or `None` if the next write will emit a SELECT.
     Master { selected: Option<u32> },
-    /// `stream_db`: that of the link, or of the lost link that may still be continued; None without either.
+    /// `stream_db` is the database selected on the master link, or on a lost link that can still be resumed; otherwise
+    /// `None`.
     Replica { stream_db: Option<u32> },
 }
 
 impl RdbReplInfo {
-    /// What a snapshot taken now says; None if it must say nothing, because nobody could continue from it.
+    /// Returns the fields for a snapshot taken now, or `None` if no partial resync would be possible from it.
     pub fn current(ids: &Ids, backlog: &Backlog, role: ReplRole) -> Option<RdbReplInfo> {
         let stream_db = match role {
             ReplRole::Master { .. } if !backlog.is_active() => return None,
-            // The next write selects a database anyway, so any is right.
+            // The next write emits a SELECT anyway, so any database is correct.
             ReplRole::Master { selected } => selected.unwrap_or(0),
             ReplRole::Replica { stream_db } => stream_db?,
         };
         Some(RdbReplInfo { id: ids.id, offset: backlog.offset(), stream_db })
     }
 
-    /// From the fields of a snapshot; None unless all three are there and make sense. Old servers wrote -1 as the
-    /// database, and a snapshot like that cannot be continued.
+    /// Parses the fields of an RDB file. Returns `None` unless all three are present and valid. Old servers wrote -1 as
+    /// the database, and such a snapshot does not allow a partial resync.
     pub fn parse(id: Option<&[u8]>, offset: Option<&[u8]>, stream_db: Option<&[u8]>) -> Option<RdbReplInfo> {
         Some(RdbReplInfo {
             id: RunId::parse(&id?.to_ascii_lowercase())?,

@@ -1,13 +1,15 @@
-//! [`Replicas`]: what a master knows of those that follow it, and what it decides for them.
+//! [`Replicas`]: the master's state for each of its replicas.
 //!
-//! *Duty:* the state of each replica from SYNC to the stream; who shares a child, and when one is started; who has what
-//! (`WAIT`, `min-replicas-to-write`, FAILOVER, SHUTDOWN); who has been silent for too long. *Does not know:* sockets,
-//! forks, files. The driver tells what happened and does what it is told; replicas are opaque numbers to this side.
-//! *Invariants:* a replica that takes the stream has a [`Cursor`] from the moment its data set was frozen, so nothing
-//! is lost between the two; [`Replicas::remove`] gives it back. Replicas of one child all begin at the same offset.
-//! *Counterpart in C Redis:* `syncCommand` and what follows it, `startBgsaveForReplication`,
-//! `updateSlavesWaitingBgsave`, `replicationCountAcksByOffset`, `refreshGoodSlavesCount`, the master's half of
-//! `replicationCron`.
+//! Tracks each replica from SYNC until it is online, decides when to fork a child for a full sync and which replicas
+//! share it, counts acknowledged offsets (for WAIT, `min-replicas-to-write`, FAILOVER and SHUTDOWN), and detects
+//! timeouts. The driver performs all I/O and identifies replicas by opaque ids.
+//!
+//! Invariants: a replica that needs the stream holds a [`Cursor`] from the moment its snapshot is taken, so no write is
+//! lost between snapshot and stream; [`Replicas::remove`] releases the cursor. All replicas of one child start at the
+//! same offset.
+//!
+//! Counterpart in C Redis: `syncCommand` and what follows it, `startBgsaveForReplication`, `updateSlavesWaitingBgsave`,
+//! `replicationCountAcksByOffset`, `refreshGoodSlavesCount`, the master's half of `replicationCron`.
 
 mod options;
 
@@ -17,22 +19,22 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 pub use options::{Acked, Filter, Options, Replconf};
 
-/// The driver's name for a connection.
+/// The driver's id for a replica's connection.
 pub type PeerId = u64;
 
-/// How far a replica has come.
+/// The replication state of a replica, as seen by its master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
     WaitBgsaveStart,
     WaitBgsaveEnd,
     SendBulk,
     Online,
-    /// It wanted the data set only, and has it.
+    /// The replica requested only the RDB, which has been sent.
     RdbTransmitted,
 }
 
 impl PeerState {
-    /// As INFO spells it; INFO leaves out a replica whose state is empty.
+    /// Returns the name used in INFO. INFO omits a replica whose state name is empty.
     pub fn name(self) -> &'static str {
         match self {
             PeerState::WaitBgsaveStart | PeerState::WaitBgsaveEnd => "wait_bgsave",
@@ -43,37 +45,37 @@ impl PeerState {
     }
 }
 
-/// The process that writes a snapshot now, if any.
+/// The kind of child process that is currently running, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Child {
     None,
-    /// An RDB file, whoever wanted it.
+    /// Writes an RDB file, for replication or any other reason.
     Disk,
-    /// An RDB stream to replicas.
+    /// Streams an RDB to replicas (diskless sync).
     Sockets,
-    /// Something else, such as a rewrite of the AOF.
+    /// Any other child, such as an AOF rewrite.
     Other,
 }
 
-/// Where a snapshot for replicas is written to.
+/// The destination of a snapshot for replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Disk,
     Sockets,
 }
 
-/// The directives that concern full syncs.
+/// The settings that affect full syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// `repl-diskless-sync`, `-delay` in seconds, `-max-replicas`.
+    /// `repl-diskless-sync`. The next two fields are `repl-diskless-sync-delay` and `repl-diskless-sync-max-replicas`.
     pub diskless: bool,
     pub delay_secs: i64,
     pub max_replicas: usize,
-    /// There are hashes whose fields have deadlines, for which Redis and Valkey have a form each.
+    /// True if any hash has field TTLs, which Redis and Valkey encode differently in an RDB.
     pub has_field_ttls: bool,
 }
 
-/// A child to be started, and for whom.
+/// A child process to start for a full sync, and the replicas that it serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
     pub target: Target,
@@ -88,40 +90,42 @@ impl Job {
     }
 }
 
-/// What becomes of a replica that asked for everything.
+/// How a replica that needs a full sync gets its snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FullSyncPlan {
-    /// It shares the running child; answer with the line, if there is one (SYNC has no answer).
+    /// The replica shares the running child. Send it `line`, if any (SYNC has no reply).
     Joined { offset: u64, line: Option<String> },
-    /// It waits: for the running child to end, or for others to arrive. [`Replicas::due`] tells when.
+    /// The replica waits for the running child to exit or for more replicas to arrive. [`Replicas::due_job`] returns
+    /// the job when it is time.
     Waits,
     /// Start this child now, then call [`Replicas::started`] or [`Replicas::failed_to_start`].
     Start(Job),
 }
 
-/// What to do with a replica when its child has ended.
+/// What to do with a replica after its child has exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AfterChild {
-    /// Close it; there is no data set.
+    /// Close the connection, because the save failed.
     Fail,
     /// Send the file: `$<length>`, then its bytes, then call [`Replicas::bulk_sent`].
     SendFile,
-    /// It has everything. The stream starts with its first ACK: now, if that has come already.
+    /// The diskless transfer is complete. The stream starts with the replica's first ACK, or now if that has already
+    /// arrived.
     Streamed,
-    /// It wanted nothing but the data set: close it.
+    /// Close the connection, because the replica requested only the RDB.
     Close,
 }
 
-/// What an ACK changes.
+/// The result of processing an ACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ack {
     Recorded,
-    /// It is ready for the stream: begin to write.
+    /// The replica is ready for the stream, so the driver starts writing.
     StartStream,
-    /// It says it has loaded what its child sent, but the end of that child was not seen yet: look, then call again. If
-    /// the child still lives, this ACK counts when it has ended.
+    /// The replica has loaded the RDB, but the child's exit has not been seen yet. The driver checks the child and
+    /// calls `ack` again. If the child is still running, this ACK takes effect when it exits.
     CheckChild,
-    /// No replica has this number.
+    /// No replica has this id.
     Unknown,
 }
 
@@ -131,62 +135,62 @@ pub struct Peer {
     /// `host:port` for the log.
     pub name: String,
     pub options: Options,
-    /// It came with SYNC: it takes no answer and sends no ACK.
+    /// True if the replica used SYNC, so it gets no reply line and sends no ACKs.
     pub old_protocol: bool,
     pub state: PeerState,
-    /// What it has said it applied; 0 also before it has said anything.
+    /// The highest offset that the replica has acknowledged; 0 before its first ACK.
     pub ack_offset: u64,
     has_acked: bool,
-    /// What it has said is on its disk; None if it never did.
+    /// The highest offset that the replica has reported as fsynced, if any.
     pub disk_offset: Option<u64>,
     pub ack_time: Millis,
     requested_at: Millis,
-    /// Where its data set ends and the stream begins.
+    /// The offset of the replica's snapshot, where its stream begins.
     initial_offset: u64,
     cursor: Option<Cursor>,
-    /// Online, but nothing is written before its first ACK.
+    /// True if the replica is online but gets no stream data until its first ACK.
     waits_for_ack: bool,
-    /// It has acknowledged its data set before the end of the child was seen.
+    /// True if the replica acknowledged its snapshot before the child's exit was seen.
     loaded: bool,
-    /// Since when a write to it has been incomplete during a diskless transfer.
+    /// The time of the last partial write during a diskless transfer; `None` once the write has completed.
     stuck_since: Option<Millis>,
 }
 
 impl Peer {
-    /// INFO's `lag`, in seconds.
+    /// Returns INFO's `lag`, in seconds.
     pub fn lag_secs(&self, now: Millis) -> i64 {
         if self.state == PeerState::Online { now.since(self.ack_time) / 1_000 } else { 0 }
     }
 
-    /// Where to write from, if the stream may be written to it now.
+    /// Returns the cursor to write from, if the stream may be sent to this replica now.
     pub fn streams_from(&self) -> Option<Cursor> {
         self.cursor.filter(|_| self.state == PeerState::Online && !self.waits_for_ack)
     }
 
-    /// What is to be in the data set that it gets. Valkey's form goes to its replicas alone, and never to a file: that is
-    /// this server's own.
+    /// Returns the filter for this replica's snapshot. Valkey's encoding is used only for diskless transfers to Valkey
+    /// replicas, never for a file, because the file is also this server's own snapshot.
     fn rdb_filter(&self, config: &Config) -> Filter {
         let for_valkey = config.has_field_ttls && self.options.valkey && self.options.eof;
         Filter { for_valkey, ..self.options.filter }
     }
 
-    /// For the accounting of what it keeps in memory.
+    /// Returns the replica's cursor in any state, for memory accounting.
     pub fn cursor(&self) -> Option<Cursor> {
         self.cursor
     }
 }
 
-/// Why SYNC or PSYNC is refused before anything else.
+/// The conditions under which SYNC and PSYNC are rejected up front.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncFacts {
     pub failing_over: bool,
-    /// This server is a replica whose own link is down.
+    /// True if this server is a replica whose own master link is down.
     pub master_link_down: bool,
     pub pending_output: bool,
 }
 
 impl SyncFacts {
-    /// The error line, without its `-`.
+    /// Returns the error to reply with, without the leading `-`, if the sync must be rejected.
     pub fn refusal(&self, options: &Options) -> Option<&'static str> {
         if self.failing_over {
             Some("NOMASTERLINK Can't SYNC while failing over")
@@ -202,7 +206,7 @@ impl SyncFacts {
     }
 }
 
-/// Before the first full sync: a stream that nobody kept gets a new name, and is kept from now on.
+/// Activates the backlog under a new replication id before the first full sync. Returns `None` if it is already active.
 pub fn create_backlog(ids: &mut Ids, backlog: &mut Backlog, new: RunId) -> Option<LogLine> {
     if backlog.is_active() {
         return None;
@@ -220,7 +224,7 @@ pub fn create_backlog(ids: &mut Ids, backlog: &mut Backlog, new: RunId) -> Optio
 pub struct Replicas {
     peers: Vec<Peer>,
     last_ping: Millis,
-    /// Since when there has been no replica.
+    /// When the last replica disconnected.
     no_replicas_since: Millis,
 }
 
@@ -245,7 +249,7 @@ impl Replicas {
         self.peers.iter().find(|peer| peer.id == id)
     }
 
-    /// To change its options or its name while it is connected.
+    /// Returns a replica mutably, to change its options or name while it is connected.
     pub fn get_mut(&mut self, id: PeerId) -> Option<&mut Peer> {
         self.peers.iter_mut().find(|peer| peer.id == id)
     }
@@ -269,10 +273,10 @@ impl Replicas {
             loaded: false,
             stuck_since: None,
         });
-        self.peers.last_mut().expect("one was just added")
+        self.peers.last_mut().expect("a replica was just added")
     }
 
-    /// A replica that continues after `from`, as `ids::decide` allowed: online at once.
+    /// Adds a replica whose partial resync from offset `from` was accepted by `ids::decide`. It is online immediately.
     pub fn add_continued(
         &mut self,
         id: PeerId,
@@ -288,12 +292,12 @@ impl Replicas {
         peer.cursor = Some(cursor);
     }
 
-    /// A replica that needs everything; [`Replicas::place`] says how it gets it.
+    /// Adds a replica that needs a full sync. Call [`Replicas::plan_full_sync`] next.
     pub fn add_waiting(&mut self, id: PeerId, name: String, options: Options, old_protocol: bool, now: Millis) {
         self.push(id, name, options, now).old_protocol = old_protocol;
     }
 
-    /// Where a replica that was just added gets its data set from.
+    /// Decides how a newly added replica gets its snapshot.
     pub fn plan_full_sync(
         &mut self,
         id: PeerId,
@@ -326,8 +330,8 @@ impl Replicas {
         }
     }
 
-    /// Shares the running child of another replica, if that one takes the same and its stream is kept from the same
-    /// offset on, in a form that this one understands.
+    /// Attaches a replica to the running child of another replica. That replica must use the same filter and compatible
+    /// capabilities, and its stream must be retained from the snapshot's offset if this replica needs the stream.
     fn join(&mut self, id: PeerId, ids: &Ids, backlog: &mut Backlog) -> Option<FullSyncPlan> {
         let wanted = self.get(id)?.options.clone();
         let fits = |peer: &&Peer| {
@@ -336,7 +340,7 @@ impl Replicas {
                 && (wanted.eof || !peer.options.eof)
                 && (wanted.psync2 || !peer.options.psync2)
                 && peer.options.filter == wanted.filter
-                // A file for one Valkey is in a form that all read.
+                // A file that is being written for a Valkey replica uses an encoding that all servers can read.
                 && (peer.options.valkey || !wanted.valkey)
         };
         let offset = self.peers.iter().find(fits)?.initial_offset;
@@ -344,7 +348,7 @@ impl Replicas {
         Some(FullSyncPlan::Joined { offset, line })
     }
 
-    /// The child that all who wait with this filter share.
+    /// Returns the job that serves all waiting replicas with this filter.
     fn job(&self, filter: Filter, config: &Config) -> Job {
         let waiting =
             self.peers.iter().filter(|p| p.state == PeerState::WaitBgsaveStart && p.rdb_filter(config) == filter);
@@ -354,7 +358,7 @@ impl Replicas {
         Job { target, filter, peers: waiting.map(|peer| peer.id).collect() }
     }
 
-    /// Asked each second, and when a child has ended: the child that should be started now.
+    /// Returns the job to start now, if any. Called every second and when a child has exited.
     pub fn due_job(&self, now: Millis, child: Child, config: &Config) -> Option<Job> {
         if child != Child::None {
             return None;
@@ -366,8 +370,8 @@ impl Replicas {
         (!config.diskless || enough || waited >= Some(config.delay_secs * 1_000)).then_some(job)
     }
 
-    /// The child of `job` was forked at the backlog's present offset: from here on the stream is kept for its
-    /// replicas. Each line is to be sent to its replica at once. The next write must select its database anew.
+    /// Records that the child of `job` was forked at the current offset, and retains the stream for its replicas from
+    /// there. Returns the reply lines to send to them immediately. The next write must emit a SELECT.
     pub fn started(&mut self, job: &Job, ids: &Ids, backlog: &mut Backlog) -> Vec<(PeerId, String)> {
         let offset = backlog.offset();
         let mut lines = Vec::new();
@@ -379,25 +383,26 @@ impl Replicas {
         lines
     }
 
-    /// The child could not be started: these are told so and closed.
+    /// Returns the replicas to disconnect after a failed fork, and the error to send them.
     pub fn failed_to_start(&self) -> (Vec<PeerId>, &'static str) {
         let waiting = self.peers.iter().filter(|peer| peer.state == PeerState::WaitBgsaveStart);
         (waiting.map(|peer| peer.id).collect(), "BGSAVE failed, replication can't continue")
     }
 
-    /// The child has ended. What is to be done with each of its replicas, and the lines for the log.
+    /// Handles the exit of the child. Returns the next step and a log line for each of its replicas.
     pub fn child_done(&mut self, saved: bool, target: Target, now: Millis) -> Vec<(PeerId, AfterChild, LogLine)> {
         let waiting = self.peers.iter_mut().filter(|peer| peer.state == PeerState::WaitBgsaveEnd);
         waiting.map(|peer| peer.child_done(saved, target, now)).collect()
     }
 
-    /// The last byte of the file was written to the replica. False: close it, it wanted nothing else.
+    /// Records that the whole RDB file was sent to a replica. The returned flag is false if the replica requested only
+    /// the RDB and must be disconnected.
     pub fn bulk_sent(&mut self, id: PeerId, now: Millis) -> Option<(bool, LogLine)> {
         let peer = self.get_mut(id).filter(|peer| peer.state == PeerState::SendBulk)?;
         Some(peer.put_online(now))
     }
 
-    /// REPLCONF ACK.
+    /// Handles REPLCONF ACK.
     pub fn ack(&mut self, id: PeerId, acked: Acked, now: Millis) -> Ack {
         let Some(peer) = self.get_mut(id) else { return Ack::Unknown };
         peer.ack_offset = peer.ack_offset.max(u64::try_from(acked.offset).unwrap_or(0));
@@ -417,28 +422,28 @@ impl Replicas {
         }
     }
 
-    /// An empty line from the replica: it is busy, not dead.
+    /// Handles an empty line, which a busy replica sends as a keepalive.
     pub fn on_keepalive(&mut self, id: PeerId, now: Millis) {
         if let Some(peer) = self.get_mut(id) {
             peer.ack_time = now;
         }
     }
 
-    /// So many bytes of the stream were written to the replica.
+    /// Advances a replica's cursor after `bytes` bytes of the stream were written to it.
     pub fn wrote(&mut self, id: PeerId, bytes: u64, backlog: &mut Backlog) {
         if let Some(cursor) = self.get(id).and_then(|peer| peer.cursor) {
             backlog.advance(cursor, bytes);
         }
     }
 
-    /// During a diskless transfer: the last write to the replica was incomplete, or now it is done.
+    /// Records whether the last write to a replica during a diskless transfer was complete.
     pub fn transfer_write(&mut self, id: PeerId, complete: bool, now: Millis) {
         if let Some(peer) = self.get_mut(id) {
             peer.stuck_since = (!complete).then_some(now);
         }
     }
 
-    /// The connection is gone.
+    /// Removes a disconnected replica and releases its cursor.
     pub fn remove(&mut self, id: PeerId, backlog: &mut Backlog, now: Millis) -> Option<Peer> {
         let at = self.peers.iter().position(|peer| peer.id == id)?;
         let peer = self.peers.remove(at);
@@ -451,26 +456,26 @@ impl Replicas {
         Some(peer)
     }
 
-    /// Whether a replica other than this one waits for the running child; if none does, and nobody else wants the
-    /// file, the child may be killed.
+    /// Returns true if a replica other than `except` is waiting for the running child. If none is, and the file is not
+    /// otherwise needed, the child may be killed.
     pub fn another_waits(&self, except: PeerId) -> bool {
         self.peers.iter().any(|peer| peer.id != except && peer.state == PeerState::WaitBgsaveEnd)
     }
 
-    /// Whether the file of the last snapshot is still needed for a replica (`rdb-del-sync-files`).
+    /// Returns true if a replica is still in a full sync, so the RDB file must be kept (`rdb-del-sync-files`).
     pub fn any_syncing(&self) -> bool {
         self.peers.iter().any(|peer| !matches!(peer.state, PeerState::Online | PeerState::RdbTransmitted))
     }
 }
 
-/// Time.
+/// Timeouts and periodic work.
 impl Replicas {
-    /// Replicas that have been silent for longer than `repl-timeout`: to be closed.
+    /// Returns the replicas to disconnect because they have been unresponsive for longer than `repl-timeout`.
     pub fn timed_out(&self, now: Millis, timeout_secs: u32, child: Child) -> Vec<(PeerId, LogLine)> {
         let limit = i64::from(timeout_secs) * 1_000;
         let late = |peer: &&Peer| match peer.state {
             PeerState::Online => !peer.old_protocol && now.since(peer.ack_time) > limit,
-            // One that is stuck keeps the child, and so all others, waiting.
+            // A stalled replica blocks the child, and with it all other replicas.
             PeerState::WaitBgsaveEnd if child == Child::Sockets => {
                 peer.stuck_since.is_some_and(|since| now.since(since) > limit)
             }
@@ -483,7 +488,7 @@ impl Replicas {
         self.peers.iter().filter(late).map(|peer| (peer.id, line(peer))).collect()
     }
 
-    /// Whether `repl-ping-replica-period` has passed: then PING goes into the stream.
+    /// Returns true if `repl-ping-replica-period` has elapsed and a PING should be added to the stream.
     pub fn ping_due(&mut self, now: Millis, period_secs: u32) -> bool {
         let period = i64::from(period_secs) * 1_000;
         let due = now.since(self.last_ping) >= period;
@@ -493,12 +498,13 @@ impl Replicas {
         due && !self.peers.is_empty()
     }
 
-    /// Somebody is to get the file that a child writes.
+    /// Returns true if a replica is waiting for the output of the running child.
     pub fn wait_for_file(&self) -> bool {
         self.peers.iter().any(|peer| peer.state == PeerState::WaitBgsaveEnd)
     }
 
-    /// Those that get a newline each second, so that they do not take the wait for a snapshot as silence.
+    /// Returns the replicas that get a keepalive newline every second, so that they do not time out while waiting for a
+    /// snapshot.
     pub fn needing_keepalive(&self, child: Child) -> impl Iterator<Item = PeerId> {
         let waits = move |peer: &&Peer| match peer.state {
             PeerState::WaitBgsaveStart => true,
@@ -508,8 +514,8 @@ impl Replicas {
         self.peers.iter().filter(waits).map(|peer| peer.id)
     }
 
-    /// A master that nobody has followed for `repl-backlog-ttl` seconds stops keeping the stream, and so must take
-    /// another id: what it writes from now on has no offset. True if it did.
+    /// Frees the backlog after `repl-backlog-ttl` seconds without replicas, and returns a log line if it did. The
+    /// replication id must change too, because later writes do not advance the offset.
     pub fn expire_backlog(
         &self,
         now: Millis,
@@ -527,39 +533,39 @@ impl Replicas {
         Some(LogLine::notice(format!("Replication backlog freed after {ttl_secs} seconds without connected replicas.")))
     }
 
-    /// The time without replicas starts over: this server has just become a master, or loaded its data set.
+    /// Restarts the `repl-backlog-ttl` timer, after this server has become a master or loaded its dataset.
     pub fn restart_ttl(&mut self, now: Millis) {
         self.no_replicas_since = now;
     }
 }
 
-/// Who has what.
+/// Acknowledged offsets.
 impl Replicas {
-    /// WAIT: how many have applied the stream up to `offset`.
+    /// Returns the number of replicas that have applied the stream up to `offset`, for WAIT.
     pub fn count_acks(&self, offset: u64) -> usize {
-        // What was written before there was a stream stands at offset 0. A replica is online as soon as its data set was
-        // sent, and may still have the one before it.
+        // Writes made before the backlog existed have offset 0, so an actual ACK is required: a replica is online as
+        // soon as its RDB has been sent, and may still have its old dataset.
         let has = |peer: &&Peer| peer.state == PeerState::Online && peer.has_acked && peer.ack_offset >= offset;
         self.peers.iter().filter(has).count()
     }
 
-    /// WAITAOF: how many have it on their disks.
+    /// Returns the number of replicas that have fsynced the stream up to `offset`, for WAITAOF.
     pub fn count_disk_acks(&self, offset: u64) -> usize {
         let has = |peer: &&Peer| peer.state == PeerState::Online && peer.disk_offset.is_some_and(|at| at >= offset);
         self.peers.iter().filter(has).count()
     }
 
-    /// `min_slaves_good_slaves`: how many were heard within `max_lag_secs`.
+    /// Returns `min_slaves_good_slaves`: the number of online replicas whose lag is at most `max_lag_secs`.
     pub fn count_good(&self, now: Millis, max_lag_secs: i64) -> usize {
         self.peers.iter().filter(|peer| peer.state == PeerState::Online && peer.lag_secs(now) <= max_lag_secs).count()
     }
 
-    /// Whether every replica has applied everything (SHUTDOWN waits for this).
+    /// Returns true if every replica has acknowledged `offset`. SHUTDOWN waits for this.
     pub fn all_acked(&self, offset: u64) -> bool {
         self.peers.iter().all(|peer| peer.ack_offset == offset)
     }
 
-    /// What SHUTDOWN says about those that have not.
+    /// Returns the log lines that SHUTDOWN writes about lagging replicas.
     pub fn lag_report(&self, offset: u64, now: Millis) -> Vec<LogLine> {
         if self.peers.is_empty() {
             return Vec::new();
@@ -585,7 +591,8 @@ impl Replicas {
 }
 
 impl Peer {
-    /// Its data set is that of `offset`; the stream is kept for it from there. The answer to its PSYNC.
+    /// Assigns the replica a snapshot taken at `offset`, and retains the stream from there. Returns the reply to its
+    /// PSYNC.
     fn setup_full_resync(&mut self, offset: u64, ids: &Ids, backlog: &mut Backlog) -> Option<String> {
         self.state = PeerState::WaitBgsaveEnd;
         self.initial_offset = offset;
@@ -602,14 +609,14 @@ impl Peer {
         self.stuck_since = None;
         if target == Target::Disk {
             self.state = PeerState::SendBulk;
-            let line = LogLine::debug(format!("The snapshot is sent to replica {}", self.name));
+            let line = LogLine::debug(format!("Sending the RDB file to replica {}", self.name));
             return (self.id, AfterChild::SendFile, line);
         }
         let (stays, line) = self.put_online(now);
         if !stays {
             return (self.id, AfterChild::Close, line);
         }
-        // One that came with SYNC never sends an ACK; it would wait for ever.
+        // A replica that used SYNC never sends an ACK, so it would wait forever.
         self.waits_for_ack = !self.old_protocol && !self.loaded;
         let waits = if self.waits_for_ack { ". Waiting for REPLCONF ACK from slave to enable streaming" } else { "" };
         let text = format!("Streamed RDB transfer with replica {} succeeded (socket){waits}", self.name);

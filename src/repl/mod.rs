@@ -1,14 +1,15 @@
-//! Replication: the stream's memory, its names, and what both ends of a link decide.
+//! Replication logic without I/O: the backlog, the replication ids, and the state machines of master and replica.
 //!
-//! *Duty:* sans-IO cores. [`Backlog`] keeps the stream, [`Ids`] names it and decides who may continue, [`MasterLink`]
-//! is a replica's way to its master, [`Replicas`] is what a master knows of those that follow it, [`Failover`] hands
-//! the role over.
-//! *Does not know:* sockets, files, clocks, forks, keys. Time arrives as `now: Millis`; consequences leave as queued
-//! actions or return values, which the driver (`server/replication/`) carries out in order.
-//! *Invariants:* an *offset* is always a count of stream bytes: offset 0 is before the first byte, and
-//! `master_repl_offset` is the count of all. Only the wire (PSYNC) and INFO's `first_byte_offset` number the bytes
-//! themselves from 1; the conversion stands where those are read and written.
-//! *Counterpart in C Redis:* `replication.c`.
+//! [`Backlog`] stores the replication stream. [`Ids`] holds the replication ids and decides on partial resyncs.
+//! [`MasterLink`] is a replica's link to its master, [`Replicas`] is a master's view of its replicas, and [`Failover`]
+//! implements FAILOVER. The time is passed in as `now: Millis`. Results are return values or queued actions, which the
+//! driver (`server/replication/`) executes in order.
+//!
+//! Invariants: an *offset* is always a count of stream bytes: offset 0 is before the first byte, and
+//! `master_repl_offset` is the total. Only PSYNC and INFO's `first_byte_offset` number the bytes themselves, from 1;
+//! the conversion happens where those are parsed and written.
+//!
+//! Counterpart in C Redis: `replication.c`.
 
 pub mod backlog;
 pub mod failover;
@@ -24,7 +25,7 @@ pub use ids::{Decision, FullResyncReason, Ids, RdbReplInfo, Request};
 pub use master::{PeerId, PeerState, Replicas};
 pub use replica::{Action, Consumed, MasterLink, Resume, StreamStart};
 
-/// How loud a line of the log is; the driver has the log.
+/// The level of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Debug,
@@ -32,7 +33,7 @@ pub enum Level {
     Warning,
 }
 
-/// A line for the log.
+/// A log line that the driver writes on behalf of a core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
     pub level: Level,
@@ -53,7 +54,7 @@ impl LogLine {
     }
 }
 
-/// A command as the wire has it.
+/// Encodes a command as a RESP request.
 pub fn command(args: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
     encode::request(&mut out, args.iter().copied());

@@ -1,20 +1,21 @@
-//! [`MasterLink`]: a replica's way to its master, from the first connection to the stream and back after a loss.
+//! [`MasterLink`]: the state machine of a replica's link to its master, from connecting to streaming and reconnecting.
 //!
-//! *Duty:* what to send, what each byte from the master belongs to, when to give up, when to try again, and why the
-//! link is down. The driver opens the connection, writes what it is told, shows what it reads.
-//! *Does not know:* sockets, files, RDB, commands. The payload of a transfer and the stream are never copied: for
-//! each piece of input [`MasterLink::on_bytes`] says to whom it belongs ([`Consumed`]).
-//! *Invariants:* at most one connection: `Connect` is only queued when the one before is closed. [`Resume`] is the
-//! truth about the data set: it is given up as soon as the data set is no longer that of this id and offset, so a
-//! wrong continuation cannot be asked for. Actions are carried out in their order, all of them, before the next input.
+//! Decides what to send, when to time out and when to retry, and records why the link is down. The driver performs the
+//! I/O. The RDB payload and the command stream are never copied: [`MasterLink::on_bytes`] only classifies each piece of
+//! input ([`Consumed`]).
+//!
+//! Invariants: there is at most one connection; `Connect` is queued only after the previous one is closed. [`Resume`]
+//! always describes the dataset: it is discarded as soon as the dataset no longer matches its id and offset, so an
+//! invalid partial resync is never requested. All actions are executed in order before the next input.
 //!
 //! ```text
 //! Waiting ─> Connecting ─> Handshake ──FULLRESYNC──> Transfer ─> Loading ─> Online
 //!    ^            │            │  └────CONTINUE──────────│──────────│────────> │
 //!    └────────────┴────────────┴─────────────────────────┴──────────┴──────────┘   any failure
 //! ```
-//! *Counterpart in C Redis:* `syncWithMaster`, `slaveTryPartialResynchronization`, `readSyncBulkPayload`, the
-//! replica's half of `replicationCron`, `replicationCacheMaster`.
+//!
+//! Counterpart in C Redis: `syncWithMaster`, `slaveTryPartialResynchronization`, `readSyncBulkPayload`, the replica's
+//! half of `replicationCron`, `replicationCacheMaster`.
 
 mod handshake;
 pub mod link_failure;
@@ -31,17 +32,17 @@ use handshake::Step;
 use link_failure::{Cause, LinkFailure, Phase};
 use transfer::{Kind, Piece, Transfer};
 
-/// How long a failed attempt is followed by nothing, where trying again at once would not help.
+/// The delay after a failed attempt when an immediate retry would not help.
 const RETRY_MS: i64 = 500;
-/// The longest pause after damage, which doubles from a second.
+/// The maximum backoff after a data error. The backoff starts at one second and doubles.
 const BACK_OFF_MAX_MS: i64 = 16_000;
-/// Reconnections without a pause while nothing useful comes.
+/// The maximum number of immediate reconnections while no useful data arrives.
 const MAX_IMMEDIATE_RETRIES: u32 = 3;
-/// A stream that has run so long is a sound one.
+/// A link that has been online for this long is considered stable, which resets the retry counters.
 const STABLE_MS: i64 = 10_000;
 const ACK_MS: i64 = 1_000;
-/// The pause after the first ACK for a streamed data set, which doubles up to `ACK_MS`: 7.0.15 takes no notice of one
-/// that comes before its child has ended, and sends nothing until the next.
+/// The ACK interval right after a diskless sync, which doubles up to `ACK_MS`. Redis 7.0.15 ignores an ACK that arrives
+/// before its child has exited, and sends nothing until the next one.
 const FIRST_ACK_MS: i64 = 50;
 
 /// A host name or address, and a port.
@@ -66,7 +67,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The directives that concern the link; the driver changes them in place.
+/// The configuration of the link. The driver updates it in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// `masteruser`, `masterauth`.
@@ -90,62 +91,63 @@ pub struct MasterNode {
     pub address_lost: bool,
 }
 
-/// From where a lost stream can be continued: the data set is that of `id` at `offset`.
+/// The point from which a partial resync is possible: the dataset matches the history `id` at `offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resume {
     pub id: RunId,
     pub offset: u64,
-    /// The database that the stream had selected; None if the continuation will begin with a SELECT.
+    /// The database selected in the stream, or `None` if the resumed stream will begin with a SELECT.
     pub db: Option<u32>,
 }
 
-/// What the driver must do, in this order.
+/// An operation for the driver. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Open a connection; answer with `on_connected` or `on_connect_failed`.
+    /// Open a connection and report the result with `on_connected` or `on_connect_failed`.
     Connect(Address),
     Send(Vec<u8>),
-    /// Close the connection, without an answer.
+    /// Close the connection without reporting back.
     Close,
-    /// Payload follows: open a file, or a parser.
+    /// The RDB payload follows: open a temporary file or start a diskless load.
     BeginTransfer(Kind),
-    /// The payload so far is worth nothing.
+    /// Discard the payload received so far.
     AbortTransfer,
-    /// The payload is whole: load it, and answer with `on_load_result`.
+    /// The payload is complete: load it and report the result with `on_load_result`.
     Load,
-    /// What follows is the stream.
+    /// All further input is the command stream.
     Online(StreamStart),
-    /// The stream has ended: forget a command or transaction that was not whole.
+    /// The stream has ended: discard any incomplete command or transaction.
     Offline,
-    /// The replica that was asked to take over has done so, or has not (`failover.rs`); then this link is dropped.
+    /// The FAILOVER target has taken over (see `failover.rs`). With `FailoverRejected` it has refused, and this link is
+    /// dropped.
     FailoverAccepted,
     FailoverRejected,
     Log(LogLine),
 }
 
-/// How the stream begins.
+/// How the command stream begins: after a partial resync or after a full sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamStart {
-    /// The data set stays. With a `new_id` the history goes on under it (`Ids::follow`), and replicas of this server
-    /// are disconnected, so that they learn it.
+    /// Partial resync: the dataset is kept. With a `new_id`, the history continues under that id (`Ids::rotate`), and
+    /// sub-replicas are disconnected so that they learn it.
     Continued { new_id: Option<RunId>, offset: u64, db: Option<u32> },
-    /// The data set was replaced: the history is that of the master (`Ids::adopt`), the backlog starts over at
-    /// `offset`. A master of old times (SYNC) has no id: take a random one.
+    /// Full sync: the dataset was replaced. The server adopts the master's id (`Ids::adopt`) and restarts the backlog
+    /// at `offset`. A master that supports only SYNC has no id, so the driver picks a random one.
     Loaded { id: Option<RunId>, offset: u64, db: Option<u32> },
 }
 
-/// To whom the head of the input belongs.
+/// The classification of the start of the input, returned by `MasterLink::on_bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consumed {
-    /// Not enough to say: show it again with what comes next.
+    /// More input is needed. Pass the same bytes again, followed by the new ones.
     NeedMore,
-    /// So many bytes were for the link.
+    /// This many bytes were protocol data that the link itself consumed.
     Protocol(usize),
-    /// So many bytes are payload: to the file or parser.
+    /// This many bytes are RDB payload for the file or parser.
     Payload(usize),
-    /// Wait for `on_load_result` before this is looked at.
+    /// Keep the input until `on_load_result` has been called.
     Hold,
-    /// All of it, and what follows, are commands.
+    /// This and all further input is the command stream.
     Stream,
     /// The connection was closed.
     Dropped,
@@ -154,41 +156,41 @@ pub enum Consumed {
 /// Why a connection could not be made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectError {
-    /// Before anything was sent: the name is unknown, there is no route or no socket.
+    /// The attempt failed before anything was sent: unknown hostname, no route, or no socket available.
     Immediate,
     Refused,
     Other,
 }
 
-/// Why a connection is gone.
+/// Why the connection to the master was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
     Eof,
     Io(String),
-    /// This server closed it because it could not make sense of a command: the data set may differ from the master's,
-    /// so it is loaded anew.
+    /// This server closed it after an invalid command. The dataset may differ from the master's, so a full sync
+    /// follows.
     InvalidStream(String),
-    /// CLIENT KILL and the like.
+    /// Closed locally, for example by CLIENT KILL.
     Killed,
 }
 
-/// Why a transferred data set could not be loaded.
+/// The error from loading a dataset received from the master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadError {
     pub why: LoadFailure,
-    /// The text of the log, and of `master_link_error`.
+    /// The message for the log and for `master_link_error`.
     pub text: String,
-    /// Whether the data set is still the one from before.
+    /// True if the previous dataset is still intact.
     pub old_data_kept: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadFailure {
-    /// The connection broke in the middle (diskless load).
+    /// The connection was lost during a diskless load.
     ConnectionLost,
-    /// What came is not a data set.
+    /// The payload is not a valid RDB.
     Corrupt,
-    /// The file could not be written or read here.
+    /// The local file could not be written or read.
     Storage,
 }
 
@@ -199,7 +201,7 @@ enum State {
     },
     Connecting,
     Handshake(Step),
-    /// The header has not come yet.
+    /// Waiting for the header of the RDB transfer.
     Header {
         id: Option<RunId>,
         offset: u64,
@@ -209,7 +211,7 @@ enum State {
         offset: u64,
         transfer: Box<Transfer>,
     },
-    /// `lost`: the connection went while the data set was loaded, which is no reason to load it again.
+    /// `lost` is set if the connection closed during the load. The loaded dataset is still used.
     Loading {
         id: Option<RunId>,
         offset: u64,
@@ -218,28 +220,28 @@ enum State {
         lost: bool,
     },
     Online(Online),
-    /// Given up for good: `stop`, or a rejected failover.
+    /// Stopped permanently, by `stop` or by a rejected failover.
     Stopped,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Online {
-    /// None: a master of old times. There is nothing to continue later, and it takes no ACK.
+    /// `None` for a master that supports only SYNC. Such a master allows no partial resync and accepts no ACKs.
     id: Option<RunId>,
-    /// Bytes applied, and bytes read.
+    /// The offset applied. `read` is the offset received.
     offset: u64,
     read: u64,
     db: Option<u32>,
     since: Millis,
     acked: Millis,
-    /// How long after the last ACK the next one is due.
+    /// The time from the last ACK until the next one is due.
     ack_interval: i64,
 }
 
-/// INFO's `master_sync_…`.
+/// The values of INFO's `master_sync_*` fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// -1 before it is known, 0 if it never will be.
+    /// The size of the RDB: -1 before the header has arrived, 0 for a transfer without a length.
     pub total: i64,
     pub read: u64,
     pub last_io_secs: i64,
@@ -249,9 +251,9 @@ pub struct Progress {
 pub struct MasterLink {
     address: Address,
     pub settings: Settings,
-    /// Set while FAILOVER hands the role over: PSYNC then asks the other side to become the master.
+    /// Set during FAILOVER, so that PSYNC asks the other server to become the master.
     pub failover: bool,
-    /// How much of the stream is on this server's disk, if it has an append only file: told with each ACK.
+    /// The offset fsynced to this server's AOF, if the AOF is enabled. It is sent with each ACK.
     pub on_disk: Option<u64>,
     /// The offset before the first command that this replica could not execute. Only a full sync clears it.
     pub skipped_at: Option<u64>,
@@ -262,16 +264,17 @@ pub struct MasterLink {
     last_io: Millis,
     last_newline: Millis,
     down_since: Option<Millis>,
-    /// The last word of the stream that has ended then.
+    /// When data was last received before the link went down.
     last_stream_io: Option<Millis>,
     failure: Option<LinkFailure>,
-    /// Of the commands that not every handshake has, whether this one has sent them.
+    /// Which of the optional commands the current handshake has sent.
     sent_auth: bool,
     sent_ip: bool,
     sent_myid: bool,
     /// The use of `fallback_password` is logged only once.
     logged_fallback: bool,
-    /// Reconnections without a pause since something useful came, and failures by damage in a row.
+    /// The number of immediate reconnections since useful data last arrived. `data_errors` counts consecutive data
+    /// errors.
     immediate_retries: u32,
     data_errors: u32,
     actions: VecDeque<Action>,
@@ -285,8 +288,8 @@ enum Retry {
 }
 
 impl MasterLink {
-    /// Starts to connect. `resume`: what this server has, if it may continue: as a former master its own id and
-    /// offset, after a restart what the snapshot said.
+    /// Creates a link and starts connecting. `resume` is the point from which to try a partial resync: a former
+    /// master's own id and offset, or after a restart those of the RDB file.
     pub fn new(address: Address, settings: Settings, resume: Option<Resume>, now: Millis) -> MasterLink {
         let mut link = MasterLink {
             address,
@@ -318,7 +321,7 @@ impl MasterLink {
         self.actions.pop_front()
     }
 
-    /// REPLICAOF another master: what is here may be continued there.
+    /// Switches to another master (REPLICAOF). The resume point is kept for a partial resync with the new master.
     pub fn retarget(&mut self, address: Address, now: Millis) {
         self.disconnect(now, true);
         self.address = address;
@@ -341,13 +344,13 @@ impl MasterLink {
         }
     }
 
-    /// REPLICAOF NO ONE: closes what is open. The link does nothing after that.
+    /// Closes the connection and stops the link permanently (REPLICAOF NO ONE).
     pub fn stop(&mut self, now: Millis) {
         self.disconnect(now, true);
         self.discard_resume();
     }
 
-    /// The data set is no longer that of `resume`: it was emptied, or replaced, or changed by somebody else.
+    /// Discards the resume point, because the dataset was flushed, replaced or otherwise modified.
     pub fn discard_resume(&mut self) {
         if self.resume.take().is_some() {
             self.notice("Discarding previously cached master state.");
@@ -383,7 +386,7 @@ impl MasterLink {
         self.fail(now, cause, Retry::Delayed);
     }
 
-    /// The connection is gone, whoever closed it; the driver has closed its end.
+    /// Handles a closed connection, whichever side closed it. The driver has already closed its end.
     pub fn on_closed(&mut self, now: Millis, lost: CloseReason) {
         let how = match &lost {
             CloseReason::Eof => "connection lost".to_string(),
@@ -427,9 +430,9 @@ impl MasterLink {
         self.fail(now, cause, retry);
     }
 
-    /// Says to whom the head of `input` belongs. Call it until the input is used up or the answer is `Nothing`,
-    /// `Hold`, `Stream` or `Dropped`. First deal with what the answer names (payload goes to its file), then carry out
-    /// the actions, then call again: the last payload and `Load` come out of the same call.
+    /// Classifies the start of `input`. Call it until the input is consumed or it returns `NeedMore`, `Hold`, `Stream`
+    /// or `Dropped`. After each call, first handle the result (write any payload), then execute the actions: the same
+    /// call yields both the last payload and `Load`.
     pub fn on_bytes(&mut self, now: Millis, input: &[u8]) -> Consumed {
         match &mut self.state {
             State::Waiting { .. } | State::Stopped | State::Connecting => Consumed::Dropped,
@@ -457,7 +460,8 @@ impl MasterLink {
         }
     }
 
-    /// With a length nothing more comes behind the last byte, so nobody would ask again: the end is said with it.
+    /// Starts the load if a transfer with a known length is complete. No bytes follow the payload, so `on_bytes` would
+    /// not be called again.
     fn begin_load_if_complete(&mut self) {
         if let State::Transfer { transfer, .. } = &self.state
             && transfer.kind() == Kind::Size(transfer.read())
@@ -474,8 +478,8 @@ impl MasterLink {
         }
     }
 
-    /// The payload is not shown to the link any more: a parser reads it from the connection itself, with what is
-    /// answered, and then answers with `on_load_result`.
+    /// Hands the transfer over for a diskless load. The parser reads the payload from the connection itself, using the
+    /// returned `Transfer`, and reports the result with `on_load_result`.
     pub fn begin_diskless_load(&mut self) -> Option<Transfer> {
         let State::Transfer { id, offset, transfer } = &self.state else { return None };
         let (state, kind) = ((**transfer).clone(), transfer.kind());
@@ -483,14 +487,15 @@ impl MasterLink {
         Some(state)
     }
 
-    /// The transfer cannot go on here: the file cannot be made or written, or the parser stopped early.
+    /// Handles a local failure during the transfer: the file cannot be created or written, or the parser stopped early.
     pub fn on_transfer_failed(&mut self, now: Millis, error: LoadError) {
         if matches!(self.state, State::Transfer { .. } | State::Header { .. }) {
             self.load_failed(now, error);
         }
     }
 
-    /// The data set was loaded, and its stream selected a database; or it was not.
+    /// Handles the result of loading the dataset. On success, `result` holds the database selected in the stream, if
+    /// any.
     pub fn on_load_result(&mut self, now: Millis, result: Result<Option<u32>, LoadError>) {
         let State::Loading { id, offset, kind, lost, .. } = self.state else { return };
         let db = match result {
@@ -505,7 +510,7 @@ impl MasterLink {
         if lost {
             return self.on_closed(now, CloseReason::Eof);
         }
-        // A master that streams the data set waits for this before it sends anything else.
+        // After a diskless sync the master waits for an ACK before it sends the stream.
         if matches!(kind, Kind::Mark(_)) {
             self.send_ack(now);
             if let State::Online(online) = &mut self.state {
@@ -529,7 +534,7 @@ impl MasterLink {
         self.fail(now, cause, Retry::Immediately);
     }
 
-    /// `bytes` of the stream were read.
+    /// Records that `bytes` bytes of the stream were read.
     pub fn on_stream_read(&mut self, now: Millis, bytes: u64) {
         if let State::Online(online) = &mut self.state {
             online.read += bytes;
@@ -537,17 +542,18 @@ impl MasterLink {
         }
     }
 
-    /// `bytes` of the stream, whole commands outside a transaction, were applied; `db` is selected now.
+    /// Records that `bytes` bytes of the stream were applied, ending on a command boundary outside a transaction. `db`
+    /// is the selected database.
     pub fn on_applied(&mut self, bytes: u64, db: u32) {
         if let State::Online(online) = &mut self.state {
             online.offset += bytes;
             online.db = Some(db);
-            // The connection was worth its while: if it breaks, the next one follows at once.
+            // The connection has made progress, so reconnect immediately if it breaks.
             self.immediate_retries = 0;
         }
     }
 
-    /// REPLCONF GETACK, and once a second.
+    /// Sends REPLCONF ACK. Called on REPLCONF GETACK and once a second.
     pub fn send_ack(&mut self, now: Millis) {
         let State::Online(online) = &mut self.state else { return };
         if online.id.is_none() {
@@ -557,14 +563,15 @@ impl MasterLink {
         online.ack_interval = (2 * online.ack_interval).min(ACK_MS);
         let offset = online.offset;
         let offset = self.complete_up_to(offset).to_string();
-        // A master before 7.2 stops reading at the number.
+        // A master older than Redis 7.2 ignores the arguments after the offset.
         match self.on_disk.map(|at| self.complete_up_to(at).to_string()) {
             Some(at) => self.send(&[b"REPLCONF", b"ACK", offset.as_bytes(), b"FACK", at.as_bytes()]),
             None => self.send(&[b"REPLCONF", b"ACK", offset.as_bytes()]),
         }
     }
 
-    /// Whether the newline that keeps a master patient during a long load is due; at most one a second.
+    /// Returns true, at most once a second, if a keepalive newline should be sent so that the master does not time out
+    /// during a long load.
     pub fn newline_due(&mut self, now: Millis) -> bool {
         let due = matches!(self.state, State::Transfer { .. } | State::Loading { lost: false, .. })
             && now.since(self.last_newline) >= 1_000;
@@ -574,7 +581,7 @@ impl MasterLink {
         due
     }
 
-    /// Timeouts, retries, ACKs. Once a second is enough, more often does no harm.
+    /// Handles timeouts, retries and periodic ACKs. Call it at least once a second.
     pub fn tick(&mut self, now: Millis) {
         let secs = i64::from(self.settings.timeout_secs);
         let timed_out = now.since(self.last_io) > secs * 1_000;
@@ -613,7 +620,7 @@ impl MasterLink {
         self.fail(now, Cause::Timeout { phase, secs }, Retry::Immediately);
     }
 
-    /// When `tick` has something to do that is earlier than a second from now.
+    /// Returns the time of the next reconnection attempt, which may be less than a second away.
     pub fn next_deadline(&self) -> Option<Millis> {
         match &self.state {
             State::Waiting { retry_at } => Some(*retry_at),
@@ -629,7 +636,8 @@ impl MasterLink {
         self.state = State::Connecting;
     }
 
-    /// Ends whatever goes on, remembering what can be continued. `close`: the connection is still open.
+    /// Ends the current connection or attempt and saves the resume point. `close` is true if the connection is still
+    /// open.
     fn disconnect(&mut self, now: Millis, close: bool) {
         let connected =
             !matches!(self.state, State::Waiting { .. } | State::Stopped | State::Loading { lost: true, .. });
@@ -652,7 +660,7 @@ impl MasterLink {
         }
     }
 
-    /// After `leave`: notes why, and decides when to try again.
+    /// Records the cause of a failure and schedules the next attempt. Call it after `disconnect`.
     fn fail(&mut self, now: Millis, cause: Cause, retry: Retry) {
         let is_data_error = cause.is_data_error();
         if matches!(cause, Cause::InvalidStream(_)) {
@@ -665,7 +673,7 @@ impl MasterLink {
             let pause = (1_000 << self.data_errors.min(10)).min(BACK_OFF_MAX_MS);
             self.data_errors += 1;
             self.state = State::Waiting { retry_at: now.plus(pause) };
-            self.notice(format!("The next attempt to reach the master is made in {} s", pause / 1_000));
+            self.notice(format!("Reconnecting to the master in {} s", pause / 1_000));
         } else if retry == Retry::Immediately && self.immediate_retries < MAX_IMMEDIATE_RETRIES {
             self.immediate_retries += 1;
             self.connect(now, "Reconnecting to MASTER", " after failure");
@@ -705,7 +713,7 @@ impl MasterLink {
     }
 }
 
-/// What INFO, ROLE and the gates ask.
+/// Queries for INFO, ROLE and the pre-execution checks.
 impl MasterLink {
     pub fn address(&self) -> &Address {
         &self.address
@@ -715,17 +723,17 @@ impl MasterLink {
         matches!(self.state, State::Online(_))
     }
 
-    /// `master_sync_in_progress`.
+    /// Returns the value of `master_sync_in_progress`.
     pub fn is_syncing(&self) -> bool {
         matches!(self.state, State::Header { .. } | State::Transfer { .. } | State::Loading { .. })
     }
 
-    /// The data set is whole, and `on_load_result` is waited for.
+    /// Returns true while the link is waiting for `on_load_result`.
     pub fn is_loading(&self) -> bool {
         matches!(self.state, State::Loading { .. })
     }
 
-    /// The state as ROLE spells it.
+    /// Returns the name of the state as shown by ROLE.
     pub fn role_state(&self) -> &'static str {
         match &self.state {
             State::Stopped => "none",
@@ -737,7 +745,7 @@ impl MasterLink {
         }
     }
 
-    /// The offset that was applied: of the running stream, or of the one that may be continued.
+    /// Returns the applied offset of the running stream, or else the offset of the resume point.
     pub fn offset(&self) -> Option<u64> {
         match &self.state {
             State::Online(online) => Some(online.offset),
@@ -757,10 +765,10 @@ impl MasterLink {
         }
     }
 
-    /// What a snapshot may say of the stream's database (`ReplRole::Replica`).
+    /// Returns the stream's selected database for the replication fields of an RDB file (`ReplRole::Replica`).
     pub fn stream_db(&self) -> Option<u32> {
         match &self.state {
-            // Nothing was selected yet: the stream will do so before its first write.
+            // If no database has been selected yet, the stream selects one before its first write.
             State::Online(online) => Some(online.db.unwrap_or(0)),
             _ => self.resume.map(|resume| resume.db.unwrap_or(0)),
         }
@@ -770,8 +778,8 @@ impl MasterLink {
         self.resume
     }
 
-    /// The history that a running or pending transfer belongs to; the same as ours means that the old data set may be
-    /// served meanwhile.
+    /// Returns the replication id of the running or pending transfer. If it equals this server's id, the old dataset
+    /// may be served during the load.
     pub fn transfer_id(&self) -> Option<RunId> {
         match &self.state {
             State::Header { id, .. } | State::Transfer { id, .. } | State::Loading { id, .. } => *id,
@@ -779,12 +787,13 @@ impl MasterLink {
         }
     }
 
-    /// `master_last_io_seconds_ago`, if the stream runs.
+    /// Returns `master_last_io_seconds_ago`, if the link is online.
     pub fn last_io_secs(&self, now: Millis) -> Option<i64> {
         self.is_online().then(|| now.since(self.last_io) / 1_000)
     }
 
-    /// How old the data may be, in ms: since the last word of the master. `None`: there never was one.
+    /// Returns how stale the data may be: the milliseconds since data was last received while the link was online.
+    /// `None` if it never was.
     pub fn data_age(&self, now: Millis) -> Option<i64> {
         let since = if self.is_online() { Some(self.last_io) } else { self.last_stream_io };
         since.map(|since| now.since(since))
@@ -804,12 +813,12 @@ impl MasterLink {
         Some(Progress { total, read, last_io_secs: now.since(self.last_io) / 1_000 })
     }
 
-    /// Since when a stream that once ran does not; None if it runs or never did.
+    /// Returns when the link went down, or `None` if it is online or never has been.
     pub fn down_since(&self) -> Option<Millis> {
         self.down_since
     }
 
-    /// `master_link_error`.
+    /// Returns the value of `master_link_error`.
     pub fn error(&self, now: Millis) -> Option<String> {
         self.failure.as_ref().map(|failure| failure.text(now))
     }

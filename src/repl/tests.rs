@@ -1,8 +1,8 @@
-//! Replication in a simulated world: lost links at every point, changes of ids, the backlog's edges, promotions.
+//! Simulation tests of replication: links lost at every point, id changes, backlog boundaries and promotions.
 //!
-//! *Duty:* that every replica has, at every offset of every history, exactly what the master had there (the world
-//! checks it after each frame), that all agree when the trouble is over, and that a full sync happens only where the
-//! rules ask for one (the tests here count).
+//! The simulator checks after each frame that every replica has exactly the data that the master had at that id and
+//! offset. The tests check that all servers converge once the faults stop, and that full syncs happen only when
+//! required.
 
 mod node;
 mod world;
@@ -11,7 +11,7 @@ use super::failover::FailoverArgs;
 use super::ids::{self, Decision, Request};
 use world::World;
 
-/// A master and replicas in sync with it, some history written.
+/// Returns a master with some writes and `replicas` replicas in sync with it.
 fn in_sync(replicas: usize, backlog_size: u64, seed: u64) -> World {
     let mut world = World::new(replicas + 1, backlog_size, seed);
     for at in 1..=replicas {
@@ -37,7 +37,7 @@ fn replicas_sync_once_without_faults() {
     }
 }
 
-/// The link is cut after every single byte, in either direction, from the first PING to the running stream.
+/// Cuts the link at byte positions in either direction, from the first PING to the running stream.
 #[test]
 fn link_loss_at_any_byte_costs_at_most_one_extra_sync() {
     let scenario = |cut_after: Option<u64>| {
@@ -107,7 +107,7 @@ fn blackholed_link_times_out_and_resyncs_partially() {
 fn replicas_switch_to_promoted_replica_without_full_sync() {
     for seed in 0..30 {
         let mut world = in_sync(3, 1 << 20, seed);
-        // One that follows another replica learns the new id through it.
+        // A sub-replica learns the new id through its own master.
         world.replicaof(3, 1);
         world.run_until_converged(0, "the chain");
         let before = syncs(&world).0;
@@ -120,7 +120,7 @@ fn replicas_switch_to_promoted_replica_without_full_sync() {
         }
         world.restart(0, Some(1));
         world.run_until_converged(1, "after the promotion");
-        // The old master has no snapshot, so it comes back empty; the others continue.
+        // The old master has no snapshot, so it restarts empty and needs a full sync. The others resync partially.
         assert_eq!(syncs(&world).0, before + 1, "seed {seed}");
     }
 }
@@ -132,7 +132,7 @@ fn old_master_needs_full_sync_only_if_it_diverged() {
         world.promote(1);
         world.replicaof(2, 1);
         if writes_on {
-            // On both sides, under different ids.
+            // Both servers accept writes, under different ids.
             (0..5).for_each(|_| world.write(0));
             (0..5).for_each(|_| world.write(1));
         }
@@ -191,7 +191,8 @@ fn restart_resyncs_partially_from_the_snapshot() {
         world.run_until_converged(0, "the master is back");
         assert_eq!(syncs(&world).0, 2, "seed {seed}");
 
-        // It restarts from an old snapshot: what it lost, the replicas have, and must give up.
+        // The master restarts from an old snapshot. The replicas have writes that it lost, and must discard them in a
+        // full sync.
         world.save(0);
         (0..5).for_each(|_| world.write(0));
         world.run_until_converged(0, "more writes");
@@ -239,7 +240,7 @@ fn failover_is_rolled_back_if_target_is_already_a_master() {
     world.blackhole(conn);
     world.write(0);
     world.failover(0, options).unwrap();
-    // The target becomes a master by other means before it is asked.
+    // The target is promoted by other means before it receives PSYNC FAILOVER.
     world.promote(1);
     world.run(3_000);
     assert!(world.nodes[0].is_master() && !world.nodes[0].paused);
@@ -260,11 +261,11 @@ fn corrupt_snapshots_are_retried_until_one_loads() {
             world.run(200);
         }
         world.corrupt_one_in = 0;
-        world.run_until_converged(0, "whole at last");
+        world.run_until_converged(0, "after the corruption stopped");
     }
 }
 
-/// Everything at once. Every frame is checked by the world; at the end all must agree.
+/// Combines all faults. The simulator checks every frame, and all servers must converge at the end.
 #[test]
 fn random_faults_never_corrupt_data_and_all_servers_converge() {
     for seed in 0..30 {
@@ -305,7 +306,7 @@ fn random_faults_never_corrupt_data_and_all_servers_converge() {
         }
         world.run(100);
         world.promote(0);
-        // A chain: two follow the master, one follows a replica.
+        // A chain: two replicas of the master, and one sub-replica.
         world.replicaof(1, 0);
         world.replicaof(2, 0);
         world.replicaof(3, 1);
@@ -314,7 +315,7 @@ fn random_faults_never_corrupt_data_and_all_servers_converge() {
     }
 }
 
-/// The decision against every request near the edges of a real history.
+/// Checks the PSYNC decision for every offset in and around a simulated history.
 #[test]
 fn psync_continues_only_within_the_history() {
     let mut world = in_sync(1, 16 << 10, 2);

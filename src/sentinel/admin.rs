@@ -1,8 +1,9 @@
-//! What an administrator orders: SENTINEL MONITOR, REMOVE, SET, RESET, FAILOVER, CKQUORUM, CONFIG, SIMULATE-FAILURE.
+//! Admin commands: SENTINEL MONITOR, REMOVE, SET, RESET, CKQUORUM, CONFIG and SIMULATE-FAILURE.
 //!
-//! *Duty:* check an order, carry it out, and say why not in the words of Redis. *Does not know:* how words become an
-//! order, except those of SET and CONFIG. *Counterpart in C Redis:* the arms of `sentinelCommand`, `sentinelSetCommand`,
-//! `sentinelConfigSetCommand`.
+//! Validates and executes each command, and returns the same errors as Redis. The caller parses the arguments, except
+//! for the options of SET and CONFIG.
+//!
+//! Counterpart in C Redis: the branches of `sentinelCommand`, `sentinelSetCommand`, `sentinelConfigSetCommand`.
 
 use super::core::{Action, Address, Facts, Level, Purpose, Refusal, Sentinel, SimulatedFailure};
 use super::instance::{InstanceId, Key, Master};
@@ -19,7 +20,7 @@ impl Sentinel {
         self.find_master(name).ok_or_else(|| Refusal(NO_MASTER.to_string()))
     }
 
-    /// Watch one more master.
+    /// Handles SENTINEL MONITOR: starts monitoring a master.
     pub fn monitor(&mut self, facts: &Facts, name: &str, address: Address, quorum: i64) -> Result<(), Refusal> {
         let key = self.add_master(facts, name, address, quorum).map_err(|text| Refusal(format!("ERR {text}")))?;
         self.push_action(Action::Save { sync: true });
@@ -32,7 +33,7 @@ impl Sentinel {
         self.emit(Level::Warning, "+monitor", InstanceId::Master(key), &format!(" quorum {quorum}"));
     }
 
-    /// The configuration was read: says what is watched.
+    /// Logs the sentinel's id and emits `+monitor` for each master. Called once the configuration has been loaded.
     pub fn start(&mut self) {
         self.log(Level::Warning, format!("Sentinel ID is {}", self.id));
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
@@ -40,14 +41,14 @@ impl Sentinel {
         }
     }
 
-    /// This sentinel ends. Its masters do not wait for it.
+    /// Notifies all masters that this sentinel is shutting down, so that they do not wait for its grants.
     pub fn stop(&mut self) {
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
             self.send_lease_leave(key);
         }
     }
 
-    /// Watch this master no longer.
+    /// Handles SENTINEL REMOVE: stops monitoring a master.
     pub fn remove(&mut self, name: &str) -> Result<(), Refusal> {
         let key = self.master_key(name)?;
         self.emit(Level::Warning, "-monitor", InstanceId::Master(key), "");
@@ -62,7 +63,8 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Forgets what was found out about the masters whose names match, and begins anew. How many there are.
+    /// Handles SENTINEL RESET: discards the discovered state of the masters whose names match `pattern`. Returns the
+    /// number of masters reset.
     pub fn reset(&mut self, facts: &Facts, pattern: &[u8]) -> usize {
         let matches = |master: &Master| glob::matches(pattern, master.name.as_bytes(), Case::Sensitive);
         let found: Vec<_> = self.masters.iter().filter(|(_, master)| matches(master)).map(|(key, _)| *key).collect();
@@ -77,7 +79,8 @@ impl Sentinel {
         found.len()
     }
 
-    /// SENTINEL SET: the words behind the name. Those before a wrong one are taken.
+    /// Handles SENTINEL SET, given the arguments after the master name. Options that precede an invalid one remain
+    /// applied.
     pub fn set(&mut self, facts: &Facts, name: &str, args: &[Vec<u8>]) -> Result<(), Refusal> {
         let key = self.master_key(name)?;
         let (mut rest, mut result) = (args, Ok(()));
@@ -105,7 +108,7 @@ impl Sentinel {
         result
     }
 
-    /// Servers are to know this sentinel by its new name and password.
+    /// Closes the connections to a master and its replicas, so that they are reopened with the new credentials.
     fn drop_server_links(&mut self, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
         let replicas = master.replicas.values().map(|replica| replica.server.instance_link);
@@ -115,13 +118,13 @@ impl Sentinel {
         }
     }
 
-    /// Sets the first of these options; how many words it took.
+    /// Applies the first option in `args`. Returns the number of arguments consumed.
     fn set_one(&mut self, facts: &Facts, key: Key, args: &[Vec<u8>]) -> Result<usize, Refusal> {
         let option = String::from_utf8_lossy(&args[0]).into_owned();
         let unknown = format!("ERR Unknown option or number of arguments for SENTINEL SET '{option}'");
         let Some(value) = args.get(1) else { return Err(Refusal(unknown)) };
         let is_denied = self.settings.deny_scripts_reconfig;
-        let config = &mut self.masters.get_mut(&key).expect("it was found by name").config;
+        let config = &mut self.masters.get_mut(&key).expect("master was found by name").config;
         let number =
             |min: i64| num::parse_i64(value).filter(|n| *n >= min).ok_or_else(|| bad_value("SET", value, &option));
         let text = || (!value.is_empty()).then(|| value.clone());
@@ -173,7 +176,7 @@ impl Sentinel {
         Ok(2)
     }
 
-    /// Whether enough sentinels are there to hold the master for down, and to elect who replaces it.
+    /// Handles SENTINEL CKQUORUM: checks that enough sentinels are reachable to reach the quorum and to elect a leader.
     pub fn check_quorum(&self, name: &str) -> Result<String, Refusal> {
         let master = &self.masters[&self.master_key(name)?];
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
@@ -190,7 +193,7 @@ impl Sentinel {
         }
     }
 
-    /// SENTINEL SIMULATE-FAILURE.
+    /// Handles SENTINEL SIMULATE-FAILURE.
     pub fn simulate_failure(&mut self, failure: SimulatedFailure) {
         self.simulated = failure;
         let prefix = "Failure simulation: this Sentinel will crash after";
@@ -202,7 +205,7 @@ impl Sentinel {
         }
     }
 
-    /// SENTINEL CONFIG SET.
+    /// Handles SENTINEL CONFIG SET.
     pub fn config_set(&mut self, name: &[u8], value: &[u8]) -> Result<(), Refusal> {
         let shown = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let bad = || Refusal(format!("ERR Invalid value '{}' to SENTINEL CONFIG SET '{}'", shown(value), shown(name)));
@@ -227,7 +230,7 @@ impl Sentinel {
         }
         self.push_action(Action::Save { sync: true });
         if name.to_ascii_lowercase().starts_with(b"sentinel-") {
-            // With the new name and password.
+            // Reconnect to the peers with the new credentials.
             let peers = self.masters.values().flat_map(|master| master.peers.values().map(|peer| peer.instance_link));
             for link in peers.collect::<Vec<_>>() {
                 self.close(link, Purpose::Commands);
@@ -236,7 +239,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// SENTINEL CONFIG GET.
+    /// Handles SENTINEL CONFIG GET.
     pub fn config_get(&self, pattern: &[u8]) -> Vec<(&'static str, String)> {
         let settings = &self.settings;
         let yes = |is: bool| if is { "yes" } else { "no" }.to_string();

@@ -1,8 +1,11 @@
-//! The `sentinel …` lines of sentinel.conf: where everything stands that must outlive a restart.
+//! The `sentinel ...` lines of sentinel.conf, which hold all state that must survive a restart.
 //!
-//! *Duty:* [`Sentinel::read_line`] takes them in, [`Sentinel::lines`] gives them out, as Redis writes them. *Does not
-//! know:* the file, its comments, other directives. *Invariants:* what is written can be read, by Redis too. *Counterpart
-//! in C Redis:* `sentinelHandleConfiguration`, `rewriteConfigSentinelOption`.
+//! [`Sentinel::read_line`] applies one line, and [`Sentinel::config_lines`] generates all lines in the format that
+//! Redis writes. The caller handles the file itself, its comments and other directives.
+//!
+//! Invariants: both Redstart and Redis can read the generated lines.
+//!
+//! Counterpart in C Redis: `sentinelHandleConfiguration`, `rewriteConfigSentinelOption`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +14,8 @@ use super::instance::{Key, Master};
 use crate::base::num;
 use crate::base::quote;
 
-/// When a line has its turn, whatever its place in the file: first what holds for all, then the masters, then the rest.
+/// Returns the phase in which a line is applied, regardless of its position in the file: 0 for global options, 1 for
+/// `monitor`, 2 for everything else.
 pub fn load_phase(args: &[Vec<u8>]) -> u8 {
     const GLOBAL_OPTIONS: [&[u8]; 9] = [
         b"announce-ip",
@@ -32,14 +36,15 @@ pub fn load_phase(args: &[Vec<u8>]) -> u8 {
     }
 }
 
-/// The host that a line names. If it is a name, [`Sentinel::set_address`] must say first where it leads.
+/// Returns the host argument of a line, if any. A hostname must be resolved and passed to [`Sentinel::set_address`]
+/// before the line is applied.
 pub fn host(args: &[Vec<u8>]) -> Option<&[u8]> {
     let name = args.first()?.to_ascii_lowercase();
     let has_host = matches!(name.as_slice(), b"monitor" | b"known-replica" | b"known-slave" | b"known-sentinel");
     args.get(2).filter(|_| has_host).map(Vec::as_slice)
 }
 
-/// A number as C reads it: what is none is 0.
+/// Parses a number like C's `atoi`: returns 0 if the argument does not start with a number.
 fn number(arg: &[u8]) -> i64 {
     let digits = arg.iter().enumerate().take_while(|(at, b)| b.is_ascii_digit() || (*at == 0 && **b == b'-')).count();
     let zeros = arg[..digits].iter().take_while(|b| **b == b'0').count();
@@ -55,11 +60,11 @@ fn parse_yes_no(arg: &[u8], option: &str) -> Result<bool, String> {
 }
 
 fn parse_utf8(arg: &[u8]) -> Result<String, String> {
-    String::from_utf8(arg.to_vec()).map_err(|_| "This is no text in UTF-8.".to_string())
+    String::from_utf8(arg.to_vec()).map_err(|_| "The argument is not valid UTF-8.".to_string())
 }
 
 impl Sentinel {
-    /// One line, without the word `sentinel`. Lines come in the order of their [`turn`].
+    /// Applies one line, given without the leading word `sentinel`. The caller must sort the lines by [`load_phase`].
     pub fn read_line(&mut self, facts: &Facts, args: &[Vec<u8>]) -> Result<(), String> {
         let unknown = || Err("Unrecognized sentinel configuration statement.".to_string());
         let Some((name, values)) = args.split_first() else { return unknown() };
@@ -117,7 +122,7 @@ impl Sentinel {
                 // Duplicates are skipped: release 0.1.0 wrote some, and two names can resolve to one address.
                 self.add_replica(facts, key, address);
             }
-            // Older versions wrote it without an id; it will greet.
+            // Older versions wrote this line without an id. The sentinel will be discovered through its hello messages.
             (b"known-sentinel", [_, _]) => {}
             (b"known-sentinel", [host, port, id]) => {
                 let (address, id) = (self.read_address(host, port)?, parse_utf8(id)?);
@@ -132,7 +137,7 @@ impl Sentinel {
     }
 
     fn read_master_option(&mut self, facts: &Facts, key: Key, name: &[u8], values: &[Vec<u8>]) -> Result<(), String> {
-        let master = self.masters.get_mut(&key).expect("it was found by name");
+        let master = self.masters.get_mut(&key).expect("master was found by name");
         let config = &mut master.config;
         let time = |arg: &[u8]| Some(number(arg)).filter(|ms| *ms > 0).ok_or("negative or zero time parameter.");
         let program = |arg: &[u8], what: &str| {
@@ -171,7 +176,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// All lines that must be in the file, each with the word `sentinel`.
+    /// Returns all lines that belong in the file, each starting with the word `sentinel`.
     pub fn config_lines(&self) -> Vec<Vec<u8>> {
         let settings = &self.settings;
         let mut lines = Lines(Vec::new());
@@ -207,7 +212,7 @@ impl Sentinel {
     fn write_master_lines(&self, lines: &mut Lines, master: &Master) {
         let (config, name, times) = (&master.config, master.name.as_bytes(), &self.times);
         let current = master.current_address();
-        // A name can be read back only with `resolve-hostnames yes`.
+        // A hostname can be read back only with `resolve-hostnames yes`.
         let host_and_port = |address: &Address| match self.settings.resolve_hostnames {
             true => (self.display_host(address).into_owned(), address.port.to_string()),
             false => (address.ip.to_string(), address.port.to_string()),
@@ -287,7 +292,8 @@ impl Lines {
         let mut line = format!("sentinel {option}").into_bytes();
         for arg in words {
             line.push(b' ');
-            // Redis puts everything plain. What would not be read again as the same word needs quotes.
+            // Redis writes all arguments unquoted. Quote only those that would otherwise not parse back to the same
+            // value.
             match quote::split_args(arg).is_some_and(|args| args.len() == 1 && args[0] == *arg) {
                 true => line.extend_from_slice(arg),
                 false => quote::repr(&mut line, arg),

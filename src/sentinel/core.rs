@@ -1,8 +1,8 @@
-//! [`Sentinel`]: one sentinel's view of its masters, and what follows from what it hears.
+//! [`Sentinel`]: one sentinel's view of its masters, and the periodic tick.
 //!
-//! *Duty:* take each input to the mechanisms that it concerns, and keep what they share. *Does not know:* how any
-//! mechanism decides. *Invariants:* as in the folder's header. *Counterpart in C Redis:* `sentinelState`,
-//! `sentinelTimer`, `sentinelEvent`.
+//! Holds the state shared by the other modules of this directory, and defines the core's inputs and [`Action`]s.
+//!
+//! Counterpart in C Redis: `sentinelState`, `sentinelTimer`, `sentinelEvent`.
 
 use ::core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, VecDeque};
@@ -14,22 +14,22 @@ use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 
-/// What the core cannot know by itself, at this instant.
+/// The current time and other inputs from the environment, supplied by the driver with each call.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
-    /// Of a clock that nobody sets.
+    /// Monotonic time.
     pub now: Millis,
-    /// What people call the time.
+    /// Wall-clock time.
     pub wall: Millis,
-    /// Whether there is a file at this path that this process may run.
+    /// Returns true if the path is a file that this process may execute.
     pub is_executable: fn(&str) -> bool,
 }
 
-/// A connection that the core asked for. A number is never used again.
+/// Identifies a connection that the core requested. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LinkId(pub u64);
 
-/// Where a server is: as it was named, and the address to which the name led last.
+/// The address of a server: the host as configured or announced, the IP address it last resolved to, and the port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     pub host: String,
@@ -38,7 +38,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// Returns true if both addresses lead to the same server, however it was named.
+    /// Returns true if both addresses refer to the same server, by IP address or by hostname.
     pub fn is_same(&self, other: &Address) -> bool {
         let has_same_ip = self.ip == other.ip && self.is_resolved();
         self.port == other.port && (has_same_ip || self.host.eq_ignore_ascii_case(&other.host))
@@ -53,16 +53,17 @@ impl Address {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Commands,
-    /// Subscribed to the channel on which sentinels greet each other.
+    /// Subscribed to the channel on which sentinels publish their hello messages.
     PubSub,
 }
 
-/// What has become of a link.
+/// A change in the state of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
-    /// Connected: to this address, from that one.
+    /// The connection is established between these two addresses.
     Up { remote: IpAddr, local: IpAddr },
-    /// It never was there, or it has ended. The core need not close it.
+    /// The connection attempt failed or the connection was lost, for the given reason. The core does not need to close
+    /// it.
     Down(String),
 }
 
@@ -74,37 +75,38 @@ pub enum Level {
     Warning,
 }
 
-/// Something that people and programs wait for: it is logged, and published on the channel of its name
-/// (except at `Debug`).
+/// A Sentinel event. It is logged and, unless its level is `Debug`, published on the channel with the event's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub level: Level,
-    /// `+sdown`, `+switch-master` …
+    /// The event name, such as `+sdown` or `+switch-master`.
     pub name: &'static str,
     pub text: String,
 }
 
-/// A program of the administrator. It is tried again when it ends with 1, and ended after a minute.
+/// A notification or client reconfiguration script to run. It is retried if it exits with status 1, and killed after a
+/// minute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
     pub path: String,
     pub arguments: Vec<String>,
 }
 
-/// What the driver must do, in this order.
+/// An operation for the driver. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Open a connection; [`Sentinel::on_link`] hears of it.
+    /// Open a connection and report the result to [`Sentinel::on_link`].
     Connect {
         link: LinkId,
         purpose: Purpose,
         to: Address,
     },
-    /// Close it, without an answer.
+    /// Close a connection without reporting back.
     Disconnect(LinkId),
-    /// A request, on a link that is up. [`Sentinel::on_reply`] gets each reply, and all that comes to a subscriber.
+    /// Send a request on an established connection. Each reply and each Pub/Sub message is passed to
+    /// [`Sentinel::on_reply`].
     Send(LinkId, Vec<Vec<u8>>),
-    /// Find out where this name leads, and tell [`Sentinel::set_address`].
+    /// Resolve this hostname and pass the result to [`Sentinel::set_address`].
     Resolve(String),
     /// Write the configuration file. With `sync`, write it before the next action. If that fails while
     /// [`Sentinel::grants_leases`], the core's replies and requests must not be sent.
@@ -112,14 +114,14 @@ pub enum Action {
         sync: bool,
     },
     Emit(Event),
-    /// For the log alone.
+    /// Write a log line without publishing an event.
     Log(Level, String),
     Run(Script),
-    /// An administrator wanted to see what happens then: end at once, with 99.
+    /// Exit immediately with status 99, as requested by SENTINEL SIMULATE-FAILURE.
     Crash,
 }
 
-/// Why an order was not carried out: the text of the error, with its code.
+/// The error reply for a rejected command, including its error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal(pub String);
 
@@ -134,20 +136,21 @@ pub struct Sentinel {
     pub(super) masters: BTreeMap<Key, Master>,
     pub(super) instance_links: BTreeMap<InstanceLinkKey, InstanceLink>,
     pub(super) links: BTreeMap<LinkId, InstanceLinkKey>,
-    /// Where names have led.
+    /// The last resolved IP address of each hostname.
     pub(super) resolved_hosts: BTreeMap<String, IpAddr>,
-    /// Since when it trusts nothing that it has seen, because it did not run for a while.
+    /// When TILT mode was entered. In TILT mode the sentinel distrusts its observations, because the process was
+    /// stalled.
     pub(super) tilt_since: Option<Millis>,
     pub(super) ticked_at: Option<Millis>,
     pub(super) simulated: SimulatedFailure,
-    /// Another sentinel with the id of this one: its address, and when it was last heard.
+    /// Another sentinel that uses this sentinel's id: its address, and when its last hello was received.
     pub(super) duplicate_id: Option<(String, Millis)>,
-    /// Numbers of instances, lines and links.
+    /// The counter from which instance keys, instance link keys and connection ids are allocated.
     pub(super) id_counter: u64,
     actions: VecDeque<Action>,
 }
 
-/// What SENTINEL SIMULATE-FAILURE asked for.
+/// The crashes requested with SENTINEL SIMULATE-FAILURE.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SimulatedFailure {
     pub crash_after_election: bool,
@@ -155,7 +158,7 @@ pub struct SimulatedFailure {
 }
 
 impl Sentinel {
-    /// A sentinel that watches nobody yet.
+    /// Creates a sentinel that monitors no masters yet.
     pub fn new(id: RunId, seed: u64) -> Sentinel {
         Sentinel {
             settings: Settings::default(),
@@ -185,7 +188,7 @@ impl Sentinel {
         self.current_epoch
     }
 
-    /// Since when nothing is decided, because this process did not run for a while.
+    /// Returns when TILT mode was entered, if it is active. No decisions are made in TILT mode.
     pub fn tilt_since(&self) -> Option<Millis> {
         self.tilt_since
     }
@@ -199,7 +202,7 @@ impl Sentinel {
         self.simulated
     }
 
-    /// Ten times a second.
+    /// Runs the periodic work. Called ten times a second.
     pub fn tick(&mut self, facts: &Facts) {
         self.check_tilt(facts);
         if self.epoch_change.0 != self.current_epoch {
@@ -225,7 +228,8 @@ impl Sentinel {
         }
     }
 
-    /// Who has not run for a while takes the silence of that time for a failure of others.
+    /// Enters or exits TILT mode. After a stall of this process, the missing replies could be mistaken for failures of
+    /// other instances.
     fn check_tilt(&mut self, facts: &Facts) {
         let gap = self.ticked_at.replace(facts.now).map_or(0, |at| facts.now.since(at));
         let event = |name, text: &str| Action::Emit(Event { level: Level::Warning, name, text: text.to_string() });
@@ -238,7 +242,7 @@ impl Sentinel {
         }
     }
 
-    /// What is to be done next. Whoever asks does it before he asks again.
+    /// Returns the next action. The caller must execute it before taking another one.
     pub fn take_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -256,7 +260,8 @@ impl Sentinel {
         self.id_counter
     }
 
-    /// How an address is shown to others, without its port.
+    /// Returns the host to announce for an address: the hostname with `announce-hostnames` or if it is unresolved,
+    /// otherwise the IP address.
     pub(super) fn display_host<'a>(&self, address: &'a Address) -> std::borrow::Cow<'a, str> {
         match self.settings.announce_hostnames || !address.is_resolved() {
             true => address.host.as_str().into(),
@@ -264,20 +269,21 @@ impl Sentinel {
         }
     }
 
-    /// `10.0.0.1:6379`, `[::1]:6379`
+    /// Formats an address as `10.0.0.1:6379` or `[::1]:6379`.
     pub(super) fn display_address(&self, address: &Address) -> String {
         let host = self.display_host(address);
         if host.contains(':') { format!("[{host}]:{}", address.port) } else { format!("{host}:{}", address.port) }
     }
 
-    /// An event about an instance; `more` follows what says which one. The administrator's script hears of warnings.
+    /// Emits an event whose text is the description of the instance followed by `suffix`. Warnings also run the
+    /// notification script.
     pub(super) fn emit(&mut self, level: Level, name: &'static str, instance: InstanceId, suffix: &str) {
         let Some(master) = self.masters.get(&instance.master()) else { return };
         let text = format!("{}{suffix}", self.describe_for_event(master, instance));
         self.emit_text(level, name, instance.master(), text);
     }
 
-    /// An event about a master, in its own words.
+    /// Emits an event about a master with the given text. Warnings also run the notification script.
     pub(super) fn emit_text(&mut self, level: Level, name: &'static str, master: Key, text: String) {
         let script = self.masters.get(&master).and_then(|master| master.config.notification_script.clone());
         self.push_action(Action::Emit(Event { level, name, text: text.clone() }));
@@ -286,7 +292,8 @@ impl Sentinel {
         }
     }
 
-    /// `master mymaster 10.0.0.1 6379`, and for others which master they belong to.
+    /// Describes an instance for an event, such as `master mymaster 10.0.0.1 6379`. Replicas and sentinels are followed
+    /// by their master.
     fn describe_for_event(&self, master: &Master, instance: InstanceId) -> String {
         let host_and_port = |address: &Address| format!("{} {}", self.display_host(address), address.port);
         let master_suffix = || format!("@ {} {}", master.name, host_and_port(&master.server.address));
@@ -306,7 +313,8 @@ impl Sentinel {
         self.masters.iter().find(|(_, master)| master.name == name).map(|(key, _)| *key)
     }
 
-    /// Where a host is that others have named. A name of which nothing is known yet is looked up for the next time.
+    /// Returns the address for a host and port announced by another instance. If the hostname is not cached yet,
+    /// requests a DNS lookup for next time and returns `None`.
     pub(super) fn resolve_cached(&mut self, host: &str, port: u16) -> Option<Address> {
         if let Ok(ip) = host.parse() {
             return Some(Address { host: host.to_string(), ip, port });
@@ -327,7 +335,7 @@ impl Sentinel {
         Address { host: host.to_string(), ip, port }.is_same(address)
     }
 
-    /// This is where a name leads now.
+    /// Records the IP address that a hostname currently resolves to.
     pub fn set_address(&mut self, host: &str, ip: IpAddr) {
         let is_new = self.resolved_hosts.insert(host.to_string(), ip).is_none();
         for master in self.masters.values_mut() {

@@ -1,13 +1,14 @@
 //! SENTINEL DOCTOR: whether a failover would succeed now, and if not, why.
 //!
-//! *Duty:* find out before a master is lost what would be missing then, and tell when that changes. *Does not know:* how to
-//! mend it. *Invariants:* it judges with the questions that a failover asks itself.
+//! Detects problems before a master fails, and logs when the diagnosis changes.
+//!
+//! Invariants: the diagnosis uses the same checks as a real failover.
 
 use super::core::{Facts, Level, Refusal, Sentinel};
 use super::instance::{Key, Master, Role};
 use crate::base::millis::Millis;
 
-/// So long a finding must last before the log has it: at a start everything is missing for a moment.
+/// How long a diagnosis must stay the same before it is logged. At startup, every check fails for a moment.
 const LOG_DELAY_MS: i64 = 5_000;
 const PERIOD_MS: i64 = 1_000;
 
@@ -17,7 +18,7 @@ pub struct Diagnosis {
     pub text: String,
 }
 
-/// What was found at the last look, and what the log has.
+/// The latest diagnosis of a master and the last one that was logged.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     logged: Option<Diagnosis>,
@@ -34,7 +35,7 @@ impl Sentinel {
     fn diagnose(&self, facts: &Facts, master: &Master) -> Diagnosis {
         if master.server.info.is_cluster_node {
             let name = &master.name;
-            let text = format!("'{name}' is a node of a cluster: no sentinel replaces it, the other nodes do.");
+            let text = format!("'{name}' is a cluster node. Its failover is handled by the cluster, not by Sentinel.");
             return Diagnosis { would_succeed: false, text };
         }
         let (all, quorum) = (master.peers.len() + 1, master.config.quorum as usize);
@@ -47,14 +48,14 @@ impl Sentinel {
         let reachable = all - unreachable.len();
         let mut reasons = Vec::new();
         if self.tilt_since.is_some() {
-            reasons.push("this sentinel did not run for a while and is in tilt mode".to_string());
+            reasons.push("this sentinel was stalled and is in TILT mode".to_string());
         }
         if quorum > all {
             reasons.push(format!("the quorum is {quorum}, but only {all} sentinels are known"));
         } else if reachable < quorum.max(master.majority()) {
             let needed = quorum.max(master.majority());
             let unreachable = unreachable.join(", ");
-            reasons.push(format!("{needed} of {all} sentinels are needed, and these are not there: {unreachable}"));
+            reasons.push(format!("{needed} of {all} sentinels are needed, but these are unreachable: {unreachable}"));
         }
         let is_recent = |at: Millis| facts.now.since(at) < self.times.publish_period * 3;
         if let Some((duplicate, _)) = self.duplicate_id.as_ref().filter(|(_, at)| is_recent(*at)) {
@@ -72,7 +73,7 @@ impl Sentinel {
             reasons.push(if ineligible.is_empty() {
                 none
             } else {
-                format!("no replica is fit: {}", ineligible.join(", "))
+                format!("no replica is eligible: {}", ineligible.join(", "))
             });
         }
         let name = &master.name;
@@ -86,44 +87,55 @@ impl Sentinel {
         Diagnosis { would_succeed: reasons.is_empty(), text }
     }
 
-    /// A replica is watched in the place of a master.
+    /// Returns a message if the monitored master is actually a replica of another server.
     fn master_is_replica_message(&self, master: &Master) -> Option<String> {
         let server = &master.server;
         let followed = server.info.master.as_ref().filter(|_| server.role == Role::Replica);
         followed.map(|(host, port)| {
-            format!("{} is itself a replica, of {host}:{port}", self.display_address(&server.address))
+            format!("{} is itself a replica of {host}:{port}", self.display_address(&server.address))
         })
     }
 
-    /// SENTINEL DOCTOR: the diagnosis, and whether the master would stop when it is replaced.
+    /// Returns the reply to SENTINEL DOCTOR: the diagnosis, and whether the old master would stop accepting writes
+    /// after a failover.
     pub fn doctor_report(&self, facts: &Facts, name: &str) -> Result<String, Refusal> {
         let mut text = self.doctor(facts, name)?.text;
         let Some(master) = self.master(name).filter(|master| !master.server.info.is_cluster_node) else {
             return Ok(text);
         };
         text += &match self.lease_status(master).strip_prefix("off: ") {
-            Some(why) => format!("\nThe old master would take writes until it hears of it, as it has no lease: {why}."),
-            None => "\nThe old master would take no writes any more: it has a lease.".to_string(),
+            Some(why) => format!(
+                "\n\
+                 The old master would accept writes until it learns of the failover, because it has no lease: \
+                 {why}."
+            ),
+            None => "\nThe old master would stop accepting writes, because it has a lease.".to_string(),
         };
         let best = self.select_replica(facts, master).map(|replica| &master.replicas[&replica]);
         if let Some(message) = self.master_is_replica_message(master).filter(|_| best.is_some()) {
-            text += &format!("\n{message}: that one is the master to watch.");
+            text += &format!("\n{message}: monitor that server instead.");
         }
         if self.is_tied(facts, master) {
             text += &format!(
-                "\nOther sentinels have another master in the same epoch, and no majority settles that. 'SENTINEL FAILOVER \
-                 {name}' on one side settles it: what only the other master has is lost."
+                "\n\
+                 Other sentinels report a different master in the same epoch, and neither has a majority. Run \
+                 'SENTINEL FAILOVER {name}' on one side to resolve the conflict. Writes that only the other \
+                 master has will be lost."
             );
         }
         if let Some(best) = best.filter(|best| best.lacks_leases) {
             let best = self.display_address(&best.server.address);
-            text +=
-                &format!("\n{best} would take writes from its promotion on, and have no lease: it does not know them.");
+            text += &format!(
+                "\n\
+                 {best} does not support leases, so it would accept writes immediately after its promotion and \
+                 have no lease."
+            );
         }
         Ok(text)
     }
 
-    /// Logs what has changed for longer than a moment. Which replica is the best changes all the time, and does not count.
+    /// Logs the diagnosis once it has changed and stayed the same for `LOG_DELAY_MS`. A change of the best replica is
+    /// ignored, because it happens all the time.
     pub(super) fn check_health(&mut self, facts: &Facts, key: Key) {
         let health = &self.masters[&key].health;
         if health.checked_at.is_some_and(|at| facts.now.since(at) < PERIOD_MS) {
@@ -131,7 +143,7 @@ impl Sentinel {
         }
         let current = self.diagnose(facts, &self.masters[&key]);
         let is_same = |a: &Diagnosis, b: &Diagnosis| a.would_succeed && b.would_succeed || a == b;
-        let health = &mut self.masters.get_mut(&key).expect("the caller has it").health;
+        let health = &mut self.masters.get_mut(&key).expect("master exists").health;
         health.checked_at = Some(facts.now);
         let since = match &health.latest {
             Some((found, since)) if is_same(found, &current) => *since,

@@ -1,7 +1,9 @@
-//! Whether an instance is down: for this sentinel alone (sdown), and for enough of them (odown).
+//! Failure detection: subjectively down (SDOWN) for this sentinel, and objectively down (ODOWN) for a quorum.
 //!
-//! *Duty:* judge silence, and ask the other sentinels what they see. *Does not know:* what follows. *Counterpart in C
-//! Redis:* `sentinelCheckSubjectivelyDown`, `sentinelCheckObjectivelyDown`, `sentinelAskMasterStateToOtherSentinels`.
+//! Tracks PING replies and asks the other sentinels whether they consider the master down.
+//!
+//! Counterpart in C Redis: `sentinelCheckSubjectivelyDown`, `sentinelCheckObjectivelyDown`,
+//! `sentinelAskMasterStateToOtherSentinels`.
 
 use ::core::net::IpAddr;
 
@@ -12,7 +14,7 @@ use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
-/// While others do not agree yet, or have not voted, they are asked so many times in an ask period.
+/// How many times per `ask_period` a peer is asked while it does not consider the master down yet, or has not voted.
 const URGENT_ASKS_PER_PERIOD: i64 = 10;
 
 impl Sentinel {
@@ -32,14 +34,14 @@ impl Sentinel {
             master.rebooted_at = None;
         }
         let Some(server) = self.server_mut(instance) else { return };
-        // A script that never ends keeps it from answering: it is asked to end it once, when it counts as down.
+        // The server may be stuck in an endless script. Send SCRIPT KILL once, after the server is flagged as down.
         if text.starts_with(b"BUSY") && server.down_since.is_some() && !server.is_script_killed {
             server.is_script_killed = true;
             self.send_request(instance, PendingRequest::Ignored, vec![b"SCRIPT".to_vec(), b"KILL".to_vec()]);
         }
     }
 
-    /// How long an instance has been silent.
+    /// Returns how long an instance has been unresponsive, in milliseconds.
     fn unresponsive_ms(&self, facts: &Facts, instance: InstanceId) -> i64 {
         let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key)) else {
             return 0;
@@ -86,7 +88,8 @@ impl Sentinel {
         })
     }
 
-    /// A connection on which nothing comes may be a dead one: the other side has restarted and does not know it.
+    /// Closes idle connections so that they are reopened. They may be half-open, for example after the remote host has
+    /// restarted.
     fn close_idle_links(&mut self, facts: &Facts, instance: InstanceId, down_after: i64) {
         let Some(key) = self.instance_link_of(instance) else { return };
         let (link, times) = (&self.instance_links[&key], &self.times);
@@ -94,7 +97,7 @@ impl Sentinel {
         let age = |conn: &Option<super::instance_link::Conn>| {
             conn.as_ref().filter(|conn| conn.local.is_some()).map_or(0, |conn| facts.now.since(conn.since))
         };
-        // Soon at first. Who is stopped but there has a queue of connections, which must not fill up.
+        // Reconnect quickly at first, then back off: the listen backlog of a stopped process must not fill up.
         let min_age = (silence / 2).clamp(2 * times.ping_period, times.min_link_reconnect_period);
         let is_waiting = link.ping_since.is_some_and(|since| facts.now.since(since) > down_after / 2);
         let is_commands_idle = is_waiting && silence > down_after / 2 && age(&link.commands) > min_age;
@@ -116,9 +119,9 @@ impl Sentinel {
         if is_down == master.odown_since.is_some() {
             return;
         }
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.odown_since = is_down.then_some(facts.now);
-        // What came to nothing with an earlier failure says nothing about the next.
+        // Failed attempts during an earlier outage must not delay the failover of the next one.
         master.failures = 0;
         match is_down {
             true => self.emit(Level::Warning, "+odown", instance, &format!(" #quorum {agreed}/{quorum}")),
@@ -126,10 +129,11 @@ impl Sentinel {
         }
     }
 
-    /// Asks the others what they see, and for their votes while this one is a candidate.
+    /// Asks the other sentinels whether the master is down, and requests their votes while this sentinel is a
+    /// candidate.
     pub(super) fn ask_peers(&mut self, facts: &Facts, key: Key) {
         let ask_period = self.times.ask_period;
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         let candidate = master.failover.as_ref().filter(|it| it.state == State::WaitStart && !it.is_forced);
         let candidate = candidate.map(|failover| failover.epoch).or(master.reconfirmation_epoch());
         let is_down = master.server.down_since.is_some();
@@ -164,13 +168,13 @@ impl Sentinel {
             let request = args.iter().map(|word| word.as_bytes().to_vec()).collect();
             let pending = PendingRequest::IsDown { ip: address.ip, port: address.port };
             if !self.is_overloaded(instance) && self.send_request(instance, pending, request) {
-                let master = self.masters.get_mut(&key).expect("the caller has it");
-                master.peers.get_mut(&peer).expect("it was asked").asked_at = Some(facts.now);
+                let master = self.masters.get_mut(&key).expect("master exists");
+                master.peers.get_mut(&peer).expect("peer exists").asked_at = Some(facts.now);
             }
         }
     }
 
-    /// A sentinel says what it sees, and for whom it has voted.
+    /// Handles a peer's reply to SENTINEL IS-MASTER-DOWN-BY-ADDR: whether it considers the master down, and its vote.
     pub(super) fn on_is_master_down_reply(
         &mut self,
         facts: &Facts,
@@ -186,7 +190,7 @@ impl Sentinel {
             return;
         };
         let Some(master) = self.masters.get_mut(&key) else { return };
-        // Meanwhile another may have become the master.
+        // The master may have changed since the request was sent.
         let is_current = (master.server.address.ip, master.server.address.port) == master_address;
         let Some(it) = master.peers.get_mut(&peer).filter(|_| is_current) else { return };
         it.answered_at = Some(facts.now);

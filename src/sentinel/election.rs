@@ -1,22 +1,25 @@
-//! Who may replace a master: one sentinel for each epoch, with the votes of a majority.
+//! Leader election: in each epoch, at most one sentinel wins a majority and may fail over a master.
 //!
-//! *Duty:* vote, count votes, and see when an election is over. *Does not know:* what the winner does. *Invariants:* one
-//! vote for each master and epoch, on disk before it is told. *Counterpart in C Redis:* `sentinelVoteLeader`,
-//! `sentinelGetLeader`.
+//! Casts and counts votes, and detects when an election is decided.
+//!
+//! Invariants: a sentinel votes once per master and epoch, and the vote is on disk before it is sent.
+//!
+//! Counterpart in C Redis: `sentinelVoteLeader`, `sentinelGetLeader`.
 
 use std::collections::BTreeMap;
 
 use super::core::{Action, Facts, Level, Sentinel};
 use super::instance::{FailoverBackoff, Key, Master, Vote};
 
-/// So long at most others wait in addition, so that not all begin at once.
+/// The maximum random delay added to the backoff after a vote, so that the sentinels do not all start a failover at
+/// once.
 const DESYNC_MS: u64 = 1_000;
 
-/// What SENTINEL IS-MASTER-DOWN-BY-ADDR answers.
+/// The reply to SENTINEL IS-MASTER-DOWN-BY-ADDR.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsMasterDownReply {
     pub is_down: bool,
-    /// `*`: it was not asked for a vote, or has none to tell.
+    /// The id of the sentinel voted for, or `*` if no vote was requested or none is known.
     pub leader: String,
     pub leader_epoch: u64,
 }
@@ -24,16 +27,16 @@ pub struct IsMasterDownReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Won,
-    /// Somebody else has.
+    /// Another sentinel has won.
     Lost,
-    /// Nobody can win any more.
+    /// No candidate can win any more.
     Split,
     Undecided,
 }
 
 impl Sentinel {
-    /// Another sentinel asks, and wants a vote unless `run_id` is `*`. The actions that this leaves behind come before
-    /// the answer leaves.
+    /// Handles SENTINEL IS-MASTER-DOWN-BY-ADDR, which also requests a vote unless `run_id` is `*`. The driver must
+    /// execute the resulting actions before it sends the reply.
     pub fn is_master_down(
         &mut self,
         facts: &Facts,
@@ -60,7 +63,7 @@ impl Sentinel {
     pub(super) fn vote(&mut self, facts: &Facts, key: Key, epoch: u64, candidate: &str) {
         self.learn_epoch(key, epoch);
         let wait = self.masters[&key].config.failover_timeout * 2 + self.rng.below(DESYNC_MS) as i64;
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         if master.vote.epoch >= epoch || self.current_epoch > epoch {
             return;
         }
@@ -76,7 +79,7 @@ impl Sentinel {
         self.emit_text(Level::Warning, "+vote-for-leader", key, format!("{candidate} {epoch}"));
     }
 
-    /// How the election of this epoch stands for this sentinel.
+    /// Returns the state of the election in `epoch`, as seen by this sentinel.
     pub(super) fn outcome(&self, master: &Master, epoch: u64) -> Outcome {
         let needed = master.majority().max(master.config.quorum as usize);
         let others = master.peers.values().map(|peer| &peer.vote);
@@ -85,8 +88,8 @@ impl Sentinel {
             .filter(|vote| vote.epoch == epoch)
             .filter_map(|vote| vote.leader.as_deref())
             .collect();
-        // Who is gone will not vote any more. Should it have voted before, where this one cannot see it, its candidate has
-        // won in an older epoch than the next.
+        // A peer that is down is not expected to vote. If it has already voted without this sentinel's knowledge, any
+        // resulting win is superseded by the next epoch.
         let may_vote = |vote: &Vote| vote.epoch != epoch || vote.leader.is_none();
         let outstanding =
             master.peers.values().filter(|peer| peer.down_since.is_none() && may_vote(&peer.vote)).count()
@@ -102,7 +105,8 @@ impl Sentinel {
         }
     }
 
-    /// The place of this sentinel among those that are there. The first begins at once, the others if it does not.
+    /// Returns this sentinel's position by id among the reachable sentinels. Rank 0 starts an election immediately; the
+    /// others wait in case it does not.
     pub(super) fn rank(&self, master: &Master) -> i64 {
         let is_before = |id: &str| id < self.id.as_str();
         master.peers.values().filter(|peer| peer.down_since.is_none() && is_before(&peer.id)).count() as i64

@@ -1,12 +1,14 @@
-//! [`Failover`]: from the decision to replace a master until all follow the new one.
+//! [`Failover`]: the state machine from the decision to replace a master until all replicas follow the new one.
 //!
-//! *Duty:* one function for each state; each leads to the next when its time has come. *Does not know:* how votes are
-//! given, or which replica is fit. *Invariants:* clients hear of a new master only after its promotion, and never of two
-//! in one epoch. *Counterpart in C Redis:* `sentinelFailoverStateMachine`.
+//! Each state has one function, which advances to the next state when its condition is met.
 //!
-//! SENTINEL FAILOVER needs no election, as in Redis. It loses no write if the master is healthy: the master is asked to hand
-//! over (FAILOVER TO), which pauses writes until the replica has caught up. Otherwise the replica is promoted as after a
-//! failure.
+//! SENTINEL FAILOVER needs no election, as in Redis. It loses no writes if the master is healthy: the master is asked
+//! to hand over its role (FAILOVER TO), which pauses writes until the replica has caught up. Otherwise the replica is
+//! promoted as after a failure.
+//!
+//! Invariants: a new master is announced to clients only after its promotion, and at most one is announced per epoch.
+//!
+//! Counterpart in C Redis: `sentinelFailoverStateMachine`.
 
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
@@ -16,7 +18,8 @@ use super::selection::is_ahead;
 use crate::base::millis::Millis;
 use crate::resp::reader::Element;
 
-/// So much later than the first may the next sentinel become a candidate: more than they differ in when they agree.
+/// The delay per rank before a sentinel starts an election. It exceeds the spread of the times at which the sentinels
+/// reach ODOWN.
 pub(super) const RANK_MS: i64 = 250;
 /// The time that a master has to reply to FAILOVER TO.
 const REPLY_MS: i64 = 1_000;
@@ -25,20 +28,21 @@ const LINK_MS: i64 = 10_000;
 /// The selection waits this long for a current INFO from each server; longer while the master still accepts writes.
 const CHOICE_MS: i64 = 500;
 const HEALTHY_CHOICE_MS: i64 = 2_000;
-/// A master that has stepped down gets this long to make its replica take over.
+/// How long a master that has stepped down is given to promote its replica.
 const TAKEOVER_MS: i64 = 500;
-/// Writes stand still while a master hands over.
+/// The maximum time for which writes are paused during a handover.
 const PAUSE_MAX_MS: i64 = 5_000;
-/// A master that does not hand over stops its writes for a moment, in which the replica gets the last of them.
+/// If the master does not hand over, how long the replica is given to receive the last writes after the master is
+/// paused.
 const CATCH_UP_MS: i64 = 200;
-/// A replica that does not become a master is told again after this time.
+/// REPLICAOF NO ONE is resent after this time if the replica has not become a master.
 const REPEAT_MS: i64 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     WaitStart,
     SelectReplica,
-    /// The master was asked to hand over, and has not answered yet.
+    /// FAILOVER TO was sent to the master, which has not replied yet.
     HandOver,
     SendReplicaofNoOne,
     WaitPromotion,
@@ -46,7 +50,7 @@ pub enum State {
 }
 
 impl State {
-    /// As SENTINEL MASTER shows it.
+    /// Returns the name of the state as shown by SENTINEL MASTER.
     pub fn name(self) -> &'static str {
         match self {
             State::WaitStart => "wait_start",
@@ -62,19 +66,19 @@ impl State {
 pub struct Failover {
     pub state: State,
     pub epoch: u64,
-    /// An administrator wants it, whether the master is down or not.
+    /// True if started by SENTINEL FAILOVER, which proceeds whether or not the master is down.
     pub is_forced: bool,
     pub promoted: Option<Key>,
     pub(super) started: Millis,
     pub(super) since: Millis,
-    /// The master does it itself.
+    /// True if the master promotes the replica itself, through FAILOVER TO.
     pub(super) is_handed_over: bool,
-    /// The promoted replica has answered to the order to follow nobody.
+    /// True once the promoted replica has acknowledged REPLICAOF NO ONE.
     pub(super) is_promotion_acked: bool,
 }
 
 impl Failover {
-    /// Whether there is a new master already.
+    /// Returns true if the selected replica has already been promoted.
     pub fn is_promoted(&self) -> bool {
         self.state >= State::ReconfReplicas
     }
@@ -85,7 +89,7 @@ impl Failover {
 }
 
 impl Sentinel {
-    /// SENTINEL FAILOVER.
+    /// Handles SENTINEL FAILOVER.
     pub fn failover(&mut self, facts: &Facts, name: &str) -> Result<(), Refusal> {
         let refuse = |text: &str| Err(Refusal(text.to_string()));
         let Some(key) = self.find_master(name) else { return refuse("ERR No such master with that name") };
@@ -101,7 +105,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// What may have become possible with the last news.
+    /// Re-evaluates a master after new input: updates ODOWN, then starts or advances a failover or a reconfirmation.
     pub(super) fn evaluate_master(&mut self, facts: &Facts, key: Key) {
         if self.tilt_since.is_some() {
             return;
@@ -120,7 +124,7 @@ impl Sentinel {
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
         let cannot_succeed =
             usable < master.majority() || (master.failures > 0 && self.select_replica(facts, master).is_none());
-        // Who reaches no replica could only keep the others waiting.
+        // A sentinel that reaches no replica goes last, because winning would only delay the others.
         let is_reachable = |replica: &Replica| replica.server.down_since.is_none() && self.is_up(&replica.server);
         let is_last = !master.replicas.values().any(is_reachable);
         let rank = self.rank(master) + if is_last { master.peers.len() as i64 + 1 } else { 0 };
@@ -136,7 +140,7 @@ impl Sentinel {
             let seconds = backoff.until.since(facts.now) / 1_000;
             let text = format!("Next failover delay: I will not start a failover of '{}' for {seconds} s", master.name);
             self.log(Level::Warning, text);
-            let master = self.masters.get_mut(&key).expect("it was there a moment ago");
+            let master = self.masters.get_mut(&key).expect("master exists");
             master.backoff.iter_mut().for_each(|backoff| backoff.is_logged = true);
         }
         false
@@ -145,7 +149,7 @@ impl Sentinel {
     fn begin_failover(&mut self, facts: &Facts, key: Key, is_forced: bool) {
         let now = facts.now;
         let epoch = self.next_epoch(key);
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.failover = Some(Failover {
             state: State::WaitStart,
             epoch,
@@ -156,7 +160,7 @@ impl Sentinel {
             is_handed_over: false,
             is_promotion_acked: false,
         });
-        // The choice needs to know what each has by now.
+        // Replica selection needs a current INFO from every server.
         for replica in master.replicas.values_mut() {
             (replica.server.info_sent_at, replica.reconf) = (None, None);
         }
@@ -202,7 +206,7 @@ impl Sentinel {
     }
 
     fn enter_failover_state(&mut self, facts: &Facts, key: Key, state: State) {
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.failover.iter_mut().for_each(|failover| failover.enter(state, facts.now));
     }
 
@@ -219,7 +223,7 @@ impl Sentinel {
         let limit = self.times.election_timeout.min(master.config.failover_timeout);
         let outcome = self.outcome(master, failover.epoch);
         match outcome {
-            // Votes from before a partition say nothing of what the others do now.
+            // The votes may predate a partition, so a majority must also be reachable now.
             Outcome::Won if self.reaches_majority(master) => self.on_elected(facts, key),
             Outcome::Undecided | Outcome::Won if waited <= limit => {}
             _ => {
@@ -227,9 +231,9 @@ impl Sentinel {
                 let rank = self.rank(master);
                 self.abort_failover(facts, key, "-failover-abort-not-elected", leader);
                 if outcome == Outcome::Split {
-                    // All know it now. This time they begin one after the other.
+                    // Every sentinel sees the split vote. Retry soon, staggered by rank.
                     let until = facts.now.plus(RANK_MS / 2 + rank * RANK_MS);
-                    let master = self.masters.get_mut(&key).expect("the caller has it");
+                    let master = self.masters.get_mut(&key).expect("master exists");
                     master.backoff = Some(FailoverBackoff { until, leader: None, is_logged: true });
                 }
             }
@@ -278,7 +282,7 @@ impl Sentinel {
         };
         let instance = InstanceId::Replica(key, replica);
         self.emit(Level::Warning, "+selected-slave", instance, "");
-        let master = self.masters.get_mut(&key).expect("it was there a moment ago");
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.failover.iter_mut().for_each(|failover| failover.promoted = Some(replica));
         self.emit(Level::Notice, "+failover-state-send-slaveof-noone", instance, "");
         self.announce_promotion(instance);
@@ -287,7 +291,8 @@ impl Sentinel {
         self.advance_failover(facts, key);
     }
 
-    /// Asks a master that is well to give its place to this replica.
+    /// Sends FAILOVER TO to a healthy master, asking it to hand over to this replica. Returns true if the request was
+    /// sent.
     fn request_handover(&mut self, key: Key, replica: Key) -> bool {
         let master = &self.masters[&key];
         let Some(failover) = master.failover.as_ref().filter(|_| self.replaces_healthy_master(master)) else {
@@ -310,8 +315,10 @@ impl Sentinel {
         let Some(failover) = failover.filter(|it| it.epoch == epoch && it.state == State::HandOver) else { return };
         let promoted = failover.promoted;
         if let Element::Error(text) = reply {
-            let text =
-                format!("The master does not hand over, so writes may be lost: {}", String::from_utf8_lossy(text));
+            let text = format!(
+                "The master rejected FAILOVER TO, so writes may be lost during this failover: {}",
+                String::from_utf8_lossy(text)
+            );
             self.log(Level::Notice, text);
             return self.skip_handover(facts, key);
         }
@@ -338,7 +345,8 @@ impl Sentinel {
         self.check_promotion_timeout(facts, key, replica, since);
     }
 
-    /// What the master still tells clients must be what the replica has.
+    /// Returns true once the replica can be promoted without losing writes that the old master is still acknowledging:
+    /// after the catch-up pause of a manual failover, or after the master's lease has expired.
     fn may_promote(&self, facts: &Facts, master: &Master) -> bool {
         let Some(failover) = &master.failover else { return false };
         let waited = facts.now.since(failover.since);
@@ -371,13 +379,14 @@ impl Sentinel {
             PendingRequest::Ignored,
             vec![b"CLIENT".to_vec(), b"PAUSE".to_vec(), ms, b"WRITE".to_vec()],
         );
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.failover.iter_mut().for_each(|failover| failover.is_handed_over = false);
         self.enter_failover_state(facts, key, State::SendReplicaofNoOne);
         self.advance_failover(facts, key);
     }
 
-    /// Takes another replica if this one does not come back, or it takes too long.
+    /// Aborts the failover if the selected replica is down or `failover-timeout` has elapsed. The next attempt can
+    /// select another replica.
     fn check_promotion_timeout(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
         let master = &self.masters[&key];
         let is_down = master.replicas[&replica].server.down_since.is_some();
@@ -408,7 +417,8 @@ impl Sentinel {
         self.check_promotion_timeout(facts, key, replica, failover.since);
     }
 
-    /// The order to follow nobody, or the answer to it, may have been lost with its connection.
+    /// Resends REPLICAOF NO ONE after a reconnection or after `REPEAT_MS`, because the command or its reply may have
+    /// been lost.
     fn resend_promotion(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
         let it = &self.masters[&key].replicas[&replica];
         let sent_at = it.corrected_at.map_or(since, |at| at.max(since));
@@ -420,12 +430,12 @@ impl Sentinel {
         let instance = InstanceId::Replica(key, replica);
         self.announce_promotion(instance);
         if self.send_replicaof(instance, None) {
-            let master = self.masters.get_mut(&key).expect("the caller has it");
-            master.replicas.get_mut(&replica).expect("it was looked at").corrected_at = Some(facts.now);
+            let master = self.masters.get_mut(&key).expect("master exists");
+            master.replicas.get_mut(&replica).expect("replica exists").corrected_at = Some(facts.now);
         }
     }
 
-    /// A server has answered to the order to follow nobody.
+    /// Handles the reply to the transaction that contains REPLICAOF NO ONE.
     pub(super) fn on_promotion_reply(&mut self, instance: InstanceId, epoch: u64, reply: &[Element<'_>]) {
         let InstanceId::Replica(key, replica) = instance else { return };
         let failover = self.masters.get_mut(&key).and_then(|master| master.failover.as_mut());
@@ -434,10 +444,10 @@ impl Sentinel {
         }
     }
 
-    /// The replica that was chosen says that it is a master. It may have been one before, and not know of the order yet: that
-    /// is seen to before the failover ends.
+    /// Handles an INFO in which the selected replica reports the master role. The server may have been a master already
+    /// and not have received REPLICAOF NO ONE yet, so the failover waits for that reply before it ends.
     pub(super) fn on_promoted(&mut self, facts: &Facts, key: Key, replica: Key) {
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         let Some(failover) = master.failover.as_mut().filter(|it| it.state == State::WaitPromotion) else { return };
         master.config_epoch = failover.epoch;
         failover.enter(State::ReconfReplicas, facts.now);
@@ -453,18 +463,20 @@ impl Sentinel {
         self.run_reconfig_script(key, "leader", &old, &new);
         self.begin_lease(facts, InstanceId::Replica(key, replica));
         if is_old_reachable {
-            // Ends the writes that would be lost. It precedes the hello, which blocks on a paused master.
+            // Demote the old master so that it accepts no writes that would be lost. This precedes the hello, which
+            // blocks on a paused master.
             self.send_replicaof(InstanceId::Master(key), Some(&new));
         }
         self.broadcast_hello(facts, key);
         if is_handed_over {
-            // Its configuration must say so too, and its clients come back to write.
+            // The new master must also rewrite its configuration file and disconnect its clients, so that they
+            // reconnect to write.
             self.send_replicaof(InstanceId::Replica(key, replica), None);
         }
         self.advance_failover(facts, key);
     }
 
-    /// Sends the other replicas to the new master, a few at a time.
+    /// Points the other replicas at the new master, `parallel-syncs` at a time.
     fn reconfigure_replicas(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let Some((failover, promoted)) = master.failover.as_ref().and_then(|it| Some((it, it.promoted?))) else {
@@ -495,8 +507,8 @@ impl Sentinel {
                 }
                 _ => continue,
             };
-            let master = self.masters.get_mut(&key).expect("the caller has it");
-            master.replicas.get_mut(&replica).expect("it was looked at").reconf = Some(reconf);
+            let master = self.masters.get_mut(&key).expect("master exists");
+            master.replicas.get_mut(&replica).expect("replica exists").reconf = Some(reconf);
         }
         if !is_promotion_acked {
             self.resend_promotion(facts, key, promoted, since);
@@ -509,9 +521,11 @@ impl Sentinel {
         let is_pending = |(key, replica): (&Key, &Replica)| {
             *key != promoted && replica.reconf != Some(Reconf::Done) && replica.server.down_since.is_none()
         };
-        // If the new master is gone too, only as a master can it be replaced.
+        // If the new master is down too, end the failover: the server can be failed over only once it is monitored as
+        // the master.
         let is_down = master.replicas[&promoted].server.down_since.is_some();
-        // It must know that it leads, and its file must say so. The end of a failover closes this connection.
+        // The new master must have executed REPLICAOF NO ONE and rewritten its configuration first, because ending the
+        // failover closes this connection.
         let is_unacked = master.failover.as_ref().is_some_and(|failover| !failover.is_promotion_acked);
         if !is_late && !is_down && (is_unacked || master.replicas.iter().any(is_pending)) {
             return;
@@ -525,23 +539,24 @@ impl Sentinel {
         self.switch_master(facts, key, to);
     }
 
-    /// This failover comes to nothing. `leader`: another sentinel does it.
+    /// Aborts the failover with the event `name` and starts a backoff. `leader` is the sentinel that won the election
+    /// instead, if any.
     fn abort_failover(&mut self, facts: &Facts, key: Key, name: &'static str, leader: Option<String>) {
         self.emit(Level::Warning, name, InstanceId::Master(key), "");
         self.abandon_failover(key);
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         let max_wait = master.config.failover_timeout * 2;
         master.failures = master.failures.saturating_add(1);
         let wait = match leader {
             Some(_) => max_wait,
-            // Not all at the same time again.
+            // Exponential backoff with jitter, so that the sentinels do not retry at the same time.
             None => ((500 + self.rng.below(1_000) as i64) << (master.failures - 1).min(20)).min(max_wait),
         };
         master.backoff = Some(FailoverBackoff { until: facts.now.plus(wait), leader, is_logged: false });
     }
 
     pub(super) fn abandon_failover(&mut self, key: Key) {
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.failover = None;
         master.replicas.values_mut().for_each(|replica| replica.reconf = None);
     }
@@ -551,7 +566,8 @@ fn has_lost_link(replica: &Server) -> bool {
     replica.info.role == Some(Role::Replica) && !replica.info.is_link_up
 }
 
-/// How long a master may stand still until the replica has everything: others must not take it for dead.
+/// Returns how long the master may pause writes while the replica catches up. The pause is short enough that other
+/// sentinels do not flag the master as down.
 fn handover_ms(master: &Master) -> i64 {
     (master.config.down_after / 2).clamp(1, PAUSE_MAX_MS)
 }

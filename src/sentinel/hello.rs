@@ -1,8 +1,10 @@
-//! Greetings: how sentinels find each other, and spread which server is the master.
+//! Hello messages, by which sentinels discover each other and spread the address of the current master.
 //!
-//! *Duty:* say where this sentinel is and what it holds for the configuration; take over what is newer. *Does not know:*
-//! elections. *Invariants:* the configuration with the higher epoch wins, and is taken over as a whole. *Counterpart in C
-//! Redis:* `sentinelSendHello`, `sentinelProcessHelloMessage`.
+//! Publishes this sentinel's address and configuration, and adopts newer configurations from other sentinels.
+//!
+//! Invariants: the configuration with the higher epoch wins and is adopted as a whole.
+//!
+//! Counterpart in C Redis: `sentinelSendHello`, `sentinelProcessHelloMessage`.
 
 use ::core::net::IpAddr;
 
@@ -19,7 +21,7 @@ pub fn hello_sender<'a>(channel: &[u8], message: &'a [u8]) -> Option<&'a str> {
     (channel == HELLO_CHANNEL).then(|| Hello::parse(message))?.map(|hello| hello.id)
 }
 
-/// A greeting, word for word.
+/// The fields of a hello message, in wire order.
 struct Hello<'a> {
     host: &'a str,
     port: u16,
@@ -52,7 +54,8 @@ impl<'a> Hello<'a> {
 }
 
 impl Sentinel {
-    /// Publishes a greeting at an instance. Other sentinels hear it there, or are addressed themselves.
+    /// Publishes a hello on an instance. On a master or replica, the other sentinels receive it as subscribers; a
+    /// sentinel receives it directly.
     pub(super) fn send_hello(&mut self, facts: &Facts, instance: InstanceId) {
         let local = self.instance_link_of(instance).and_then(|key| self.instance_links[&key].commands.as_ref()?.local);
         let (Some(local), Some(master)) = (local, self.masters.get(&instance.master())) else { return };
@@ -85,17 +88,17 @@ impl Sentinel {
     }
 
     fn hello_sent_at_mut(&mut self, instance: InstanceId) -> &mut Option<Millis> {
-        let master = self.masters.get_mut(&instance.master()).expect("it was greeted");
+        let master = self.masters.get_mut(&instance.master()).expect("master exists");
         match instance {
             InstanceId::Master(_) => &mut master.server.hello_sent_at,
             InstanceId::Replica(_, key) => {
-                &mut master.replicas.get_mut(&key).expect("it was greeted").server.hello_sent_at
+                &mut master.replicas.get_mut(&key).expect("replica exists").server.hello_sent_at
             }
-            InstanceId::Peer(_, key) => &mut master.peers.get_mut(&key).expect("it was greeted").hello_sent_at,
+            InstanceId::Peer(_, key) => &mut master.peers.get_mut(&key).expect("peer exists").hello_sent_at,
         }
     }
 
-    /// There is news for everybody.
+    /// Sends a hello to a master and all its replicas and sentinels immediately, to spread a change.
     pub(super) fn broadcast_hello(&mut self, facts: &Facts, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
         let replicas = master.replicas.keys().map(|replica| InstanceId::Replica(key, *replica));
@@ -105,7 +108,7 @@ impl Sentinel {
         }
     }
 
-    /// What another sentinel has published, here or where this one is subscribed.
+    /// Handles a hello received through a subscription or published directly on this sentinel.
     pub fn on_hello(&mut self, facts: &Facts, text: &[u8]) {
         let Some(hello) = Hello::parse(text) else { return };
         let Some(key) = self.find_master(hello.master) else { return };
@@ -115,13 +118,14 @@ impl Sentinel {
         let Some(peer) = self.learn_peer(facts, key, &hello) else { return };
         self.learn_epoch(key, hello.current_epoch);
         self.learn_config(facts, key, peer, &hello);
-        // Another configuration may have put the replicas in other places, but the sentinels stay.
+        // A switch of the master recreates the replicas but keeps the peers, so `peer` is still valid.
         if let Some(peer) = self.masters.get_mut(&key).and_then(|master| master.peers.get_mut(&peer)) {
             (peer.hello_received_at, peer.has_received_hello) = (facts.now, true);
         }
     }
 
-    /// A copied configuration gives two sentinels one id; neither hears the other then.
+    /// Logs a warning if a hello with this sentinel's id comes from another address. A copied configuration file gives
+    /// two sentinels the same id, and they then ignore each other.
     fn check_duplicate_id(&mut self, facts: &Facts, hello: &Hello<'_>) {
         let settings = &self.settings;
         let port = if settings.announce_port == 0 { settings.port } else { settings.announce_port };
@@ -136,8 +140,8 @@ impl Sentinel {
         let address = format!("{}:{}", hello.host, hello.port);
         if self.duplicate_id.as_ref().is_none_or(|(known, _)| *known != address) {
             let text = format!(
-                "The sentinel at {address} has the same id as this one. Take the line `sentinel myid` out of the \
-                 configuration file of one of them and start it again."
+                "The sentinel at {address} has the same id as this one. Remove the `sentinel myid` line from \
+                 the configuration file of one of them and restart it."
             );
             self.log(Level::Warning, text);
         }
@@ -160,7 +164,8 @@ impl Sentinel {
         }
         let replaced = peers.iter().find(|(_, peer)| peer.address.is_same(&address)).map(|(peer, _)| *peer);
         if let Some(replaced) = replaced {
-            // The one that was there has lost its configuration. It keeps its seat: the majority stays what it was.
+            // The sentinel at this address has lost its configuration and has a new id. Reuse its entry, so that the
+            // size of the majority does not change.
             self.emit(Level::Notice, "+sentinel-invalid-addr", InstanceId::Peer(key, replaced), "");
             let old = self.masters[&key].peers[&replaced].id.clone();
             self.rename_peer(&old, hello.id);
@@ -173,7 +178,7 @@ impl Sentinel {
         Some(peer)
     }
 
-    /// A sentinel greets from a new address, which holds for all masters that it watches.
+    /// Updates the address of a peer for all masters that it monitors.
     fn move_peer(&mut self, instance: InstanceId, id: &str, address: &Address) {
         let mut moved = 0;
         for peer in self.masters.values_mut().flat_map(|master| master.peers.values_mut()) {
@@ -196,10 +201,10 @@ impl Sentinel {
         for (key, master) in &mut self.masters {
             let Some(peer) = master.find_peer(old) else { continue };
             if master.find_peer(new).is_some() {
-                let gone = master.peers.remove(&peer).expect("it was found");
+                let gone = master.peers.remove(&peer).expect("peer was found above");
                 duplicates.push((gone.instance_link, InstanceId::Peer(*key, peer)));
             } else {
-                let peer = master.peers.get_mut(&peer).expect("it was found");
+                let peer = master.peers.get_mut(&peer).expect("peer was found above");
                 (peer.id, peer.vote, peer.supports_leases) = (new.to_string(), Vote::default(), None);
             }
         }
@@ -221,16 +226,16 @@ impl Sentinel {
         if hello.config_epoch <= master.config_epoch {
             return self.record_epoch_conflict(facts, key, hello);
         }
-        // Without its address the epoch is worth nothing: the next greeting brings both again.
+        // Do not adopt the epoch without the master's address. The next hello carries both again.
         let Some(address) = self.resolve_cached(hello.master_host, hello.master_port) else { return };
-        let master = self.masters.get_mut(&key).expect("it was there a moment ago");
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.config_epoch = hello.config_epoch;
         if master.server.address.is_same(&address) {
             // The cached IP address of the old name may have been reassigned to the new master.
             if address.host.parse::<IpAddr>().is_err() {
                 master.server.address = address;
             }
-            // That one stays is settled.
+            // The newer epoch confirms the current master, so the backoff is no longer needed.
             master.backoff = None;
             if master.failover.as_ref().is_some_and(|failover| failover.epoch <= hello.config_epoch) {
                 self.abandon_failover(key);
@@ -244,14 +249,15 @@ impl Sentinel {
         self.run_reconfig_script(key, "observer", &old, &address);
     }
 
-    /// Before the first failover each sentinel has the address that its administrator gave it.
+    /// Records a hello that names a different master in the same configuration epoch. Epoch 0 is ignored: before the
+    /// first failover, each sentinel uses the address that its administrator configured.
     fn record_epoch_conflict(&mut self, facts: &Facts, key: Key, hello: &Hello<'_>) {
         let epoch = self.masters[&key].config_epoch;
         if hello.config_epoch != epoch || epoch == 0 {
             return;
         }
         let Some(address) = self.resolve_cached(hello.master_host, hello.master_port) else { return };
-        let master = self.masters.get_mut(&key).expect("it was there a moment ago");
+        let master = self.masters.get_mut(&key).expect("master exists");
         if !master.current_address().is_same(&address) {
             let since = master.epoch_conflict_since().unwrap_or(facts.now);
             master.epoch_conflict = Some(EpochConflict { epoch, since, seen_at: facts.now });
@@ -276,7 +282,8 @@ impl Sentinel {
         self.push_action(Action::Run(Script { path, arguments }));
     }
 
-    /// Whether a majority was heard a moment ago, this sentinel counted: what is known here is what holds then.
+    /// Returns true if the sentinels with a recent hello, together with this one, form a majority. The local
+    /// configuration is then up to date.
     pub(super) fn has_recent_majority(&self, facts: &Facts, master: &Master) -> bool {
         let limit = self.times.publish_period + self.times.publish_period / 2;
         let is_recent = |peer: &&Peer| peer.has_received_hello && facts.now.since(peer.hello_received_at) <= limit;

@@ -1,35 +1,35 @@
-//! [`Info`]: what a server says of itself.
+//! [`Info`]: the fields of a server's INFO reply that Sentinel uses.
 //!
-//! *Duty:* the fields of INFO that sentinels need, from its text. *Does not know:* what follows from them. *Invariants:*
-//! a field that is missing or no number has its default; none is refused. *Counterpart in C Redis:* the first half of
-//! `sentinelRefreshInstanceInfo`.
+//! Invariants: parsing never fails. A missing or malformed field gets a default value.
+//!
+//! Counterpart in C Redis: the first half of `sentinelRefreshInstanceInfo`.
 
 use super::instance::Role;
 use super::lease_command::NOT_OFFERED;
 use crate::base::num;
 
-/// The version from 2.8 on, and older ones as far as they have the fields.
+/// A parsed INFO reply of Redis 2.8 or later. Older versions are supported as far as they have the fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Info {
     pub run_id: Option<String>,
     pub role: Option<Role>,
-    /// Who follows it, as it names them.
+    /// The host and port of each connected replica, as this server lists them.
     pub replicas: Vec<(String, u16)>,
-    /// Of a replica: whom it follows, and whether it hears it.
+    /// On a replica, the host and port of its master.
     pub master: Option<(String, u16)>,
     pub is_link_up: bool,
-    /// For how long it has not; -1000: it has not since its start.
+    /// How long the link to the master has been down; -1000 if it has not been up since the server started.
     pub link_down_ms: i64,
     pub is_syncing: bool,
     pub priority: i64,
     pub offset: u64,
     pub is_announced: bool,
-    /// The names of the history of its data, and of the one that went before.
+    /// `master_replid` and `master_replid2`: the current and the previous replication id.
     pub replid: String,
     pub replid2: String,
-    /// It hands over to a replica (FAILOVER).
+    /// True while the server is handing over to a replica (FAILOVER).
     pub is_handing_over: bool,
-    /// A node of a cluster, where sentinels have nothing to say.
+    /// True for a cluster node, which Sentinel does not fail over.
     pub is_cluster_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
@@ -118,12 +118,13 @@ fn keys(value: &[u8]) -> Option<u64> {
     num::parse_u64(value.strip_prefix(b"keys=")?.split(|byte| *byte == b',').next()?)
 }
 
-/// Whether this is the name of a history, and not the zeros that stand for none.
+/// Returns false for the all-zero replication id, which means that there is none.
 pub(super) fn is_replid_set(replid: &str) -> bool {
     replid.contains(|digit| digit != '0')
 }
 
-/// `slave0:ip=10.0.0.2,port=6379,state=online…`, before 2.8 `slave0:10.0.0.2,6379,online`.
+/// Parses a replica line: `slave0:ip=10.0.0.2,port=6379,state=online...`, or `slave0:10.0.0.2,6379,online` before Redis
+/// 2.8.
 fn replica(name: &[u8], value: &[u8]) -> Option<(String, u16)> {
     name.strip_prefix(b"slave").filter(|number| number.first().is_some_and(u8::is_ascii_digit))?;
     let mut parts = value.split(|byte| *byte == b',');

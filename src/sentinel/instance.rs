@@ -1,8 +1,8 @@
-//! [`Master`], [`Replica`], [`Peer`]: what a sentinel knows of each instance.
+//! [`Master`], [`Replica`] and [`Peer`]: the state that a sentinel keeps for each instance.
 //!
-//! *Duty:* the records, and questions that need nothing else. *Does not know:* what follows from them. *Invariants:* a
-//! [`Key`] is never used again, so what was asked of an instance that is gone reaches nobody. *Counterpart in C Redis:*
-//! `sentinelRedisInstance`.
+//! Invariants: a [`Key`] is never reused, so a late reply from a removed instance is never attributed to another one.
+//!
+//! Counterpart in C Redis: `sentinelRedisInstance`.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::base::millis::Millis;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub(super) u64);
 
-/// One instance, by the master that it belongs to.
+/// Identifies an instance: the key of its master and, for a replica or peer, its own key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InstanceId {
     Master(Key),
@@ -49,26 +49,26 @@ impl Role {
     }
 }
 
-/// A master or a replica, as it was seen.
+/// The observed state of a master or replica.
 #[derive(Clone, Debug)]
 pub struct Server {
     pub(super) address: Address,
     pub(super) instance_link: InstanceLinkKey,
-    /// Since when this sentinel holds it for down.
+    /// When this sentinel flagged the server as subjectively down.
     pub(super) down_since: Option<Millis>,
-    /// While it is down it was asked once to end a script.
+    /// True if SCRIPT KILL has been sent since the server was flagged as down.
     pub(super) is_script_killed: bool,
     pub(super) hello_sent_at: Option<Millis>,
     pub(super) info: Info,
-    /// What the last INFO said, word for word, and when it came.
+    /// The raw text of the last INFO reply, received at `info_at`.
     pub(super) raw_info: Vec<u8>,
     pub(super) info_at: Option<Millis>,
     pub(super) info_sent_at: Option<Millis>,
     pub(super) is_info_pending: bool,
-    /// What it says that it is, or what it should be while it has said nothing.
+    /// The role that the server reports, or the expected role until its first INFO reply.
     pub(super) role: Role,
     pub(super) role_since: Millis,
-    /// Since when it has followed the same master.
+    /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
 }
 
@@ -96,7 +96,7 @@ impl Server {
     }
 }
 
-/// What an administrator says about one master.
+/// The settings of one monitored master.
 #[derive(Clone, Debug)]
 pub struct MasterConfig {
     pub quorum: u32,
@@ -109,25 +109,26 @@ pub struct MasterConfig {
     pub auth_pass: Option<Vec<u8>>,
     /// Whether the master gets a lease.
     pub lease: bool,
-    /// 0: a restart alone is no failure.
+    /// `master-reboot-down-after-period`; 0 means that a restart alone does not count as a failure.
     pub reboot_down_after: i64,
-    /// By their names in lower case: the name as it was written, and the one that the servers know.
+    /// The `rename-command` entries, keyed by lowercase command name: the name as configured, and the name that the
+    /// servers use.
     pub renamed: BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>,
 }
 
-/// For whom this sentinel has voted last.
+/// The latest vote of a sentinel.
 #[derive(Clone, Debug, Default)]
 pub struct Vote {
-    /// Not on disk: after a restart only the epoch is known.
+    /// The id of the sentinel voted for. It is not persisted: after a restart only the epoch is known.
     pub leader: Option<String>,
     pub epoch: u64,
 }
 
-/// Somebody has tried or is trying a failover.
+/// The wait before the next failover attempt, after this sentinel has tried one or has voted for another sentinel.
 #[derive(Clone, Debug)]
 pub struct FailoverBackoff {
     pub until: Millis,
-    /// The sentinel that this one has voted for: if it is gone, nobody needs to wait for it.
+    /// The sentinel that is expected to run the failover. If it goes down, the backoff ends early.
     pub leader: Option<String>,
     pub is_logged: bool,
 }
@@ -139,14 +140,14 @@ pub struct Master {
     pub(super) config: MasterConfig,
     pub(super) config_epoch: u64,
     pub(super) vote: Vote,
-    /// Since when enough sentinels hold it for down.
+    /// When the master was flagged as objectively down.
     pub(super) odown_since: Option<Millis>,
-    /// When it was seen to have restarted, until it answers.
+    /// When a restart of the master was detected. Cleared when the master replies PONG.
     pub(super) rebooted_at: Option<Millis>,
     pub(super) failover: Option<Failover>,
-    /// Until then no failover begins by itself.
+    /// No automatic failover starts until this backoff ends.
     pub(super) backoff: Option<FailoverBackoff>,
-    /// How many failovers of this sentinel came to nothing, one after the other.
+    /// The number of consecutive failed failover attempts by this sentinel.
     pub(super) failures: u32,
     pub(super) reconfirmation: Option<Reconfirmation>,
     pub(super) epoch_conflict: Option<EpochConflict>,
@@ -173,18 +174,19 @@ impl Master {
         self.failover.as_ref()
     }
 
-    /// Where clients find the master now: from its promotion on, that is the replica which takes over.
+    /// Returns the master's address for clients. During a failover this is the selected replica's address once it has
+    /// been promoted.
     pub fn current_address(&self) -> &Address {
         let promoted = self.failover.as_ref().filter(|failover| failover.is_promoted()).and_then(|f| f.promoted);
         promoted.and_then(|key| self.replicas.get(&key)).map_or(&self.server.address, |new| &new.server.address)
     }
 
-    /// Of all sentinels that are known, alive or not.
+    /// Returns the size of a majority of all known sentinels, reachable or not.
     pub(super) fn majority(&self) -> usize {
         self.peers.len().div_ceil(2) + 1
     }
 
-    /// Who has most votes in an epoch, as far as they are known.
+    /// Returns the sentinel with the most known votes in `epoch`.
     pub(super) fn leader_of(&self, epoch: u64) -> Option<String> {
         let votes = self.peers.values().map(|peer| &peer.vote).chain([&self.vote]).filter(|vote| vote.epoch == epoch);
         let leaders: Vec<&String> = votes.filter_map(|vote| vote.leader.as_ref()).collect();
@@ -192,7 +194,7 @@ impl Master {
         leaders.iter().max_by_key(count).map(|leader| leader.to_string())
     }
 
-    /// Whether another sentinel is known to have voted for somebody else than this one has.
+    /// Returns true if a peer is known to have voted differently from this sentinel in `epoch`.
     pub(super) fn has_other_votes(&self, epoch: u64) -> bool {
         let votes = self.peers.values().map(|peer| &peer.vote).filter(|vote| vote.epoch == epoch);
         votes.filter(|vote| vote.leader.is_some()).any(|vote| vote.leader != self.vote.leader)
@@ -209,7 +211,7 @@ impl Master {
     }
 }
 
-/// How far a replica has come with its new master.
+/// The progress of a replica's reconfiguration to the new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reconf {
     Sent { at: Millis },
@@ -222,13 +224,13 @@ pub struct Replica {
     pub(super) key: Key,
     pub(super) server: Server,
     pub(super) reconf: Option<Reconf>,
-    /// It was seen as somebody's replica since it was entered.
+    /// True if the server has reported the replica role since it was added.
     pub(super) has_followed: bool,
-    /// As a master it would write without one.
+    /// True if the server does not support leases, so as a master it would accept writes without one.
     pub(super) lacks_leases: bool,
-    /// It said that it was a master before it started again.
+    /// True if the server reports that it restarted as a master and has not been promoted since.
     pub(super) restarted_as_master: bool,
-    /// When it was last told whom to follow because it was on a way of its own.
+    /// When REPLICAOF was last sent to correct the server's role or master.
     pub(super) corrected_at: Option<Millis>,
 }
 
@@ -238,7 +240,7 @@ impl Replica {
     }
 }
 
-/// Another sentinel that watches the same master.
+/// Another sentinel that monitors the same master.
 #[derive(Debug)]
 pub struct Peer {
     pub(super) id: String,
@@ -246,15 +248,16 @@ pub struct Peer {
     pub(super) instance_link: InstanceLinkKey,
     pub(super) down_since: Option<Millis>,
     pub(super) hello_sent_at: Option<Millis>,
-    /// When it was last heard to speak of this master. One from the file has not been yet, and counts from the start.
+    /// When the peer's last hello about this master was received. Until the first one, the time at which the peer was
+    /// added.
     pub(super) hello_received_at: Millis,
     pub(super) has_received_hello: bool,
-    /// What it says of the master, and when it was asked and last answered.
+    /// Whether the peer considers the master down. The next two fields are the times of the last request and reply.
     pub(super) sees_master_down: bool,
     pub(super) asked_at: Option<Millis>,
     pub(super) answered_at: Option<Millis>,
     pub(super) vote: Vote,
-    /// Whether it knows them, as far as that is known.
+    /// Whether the peer supports leases; `None` if not known yet.
     pub(super) supports_leases: Option<bool>,
 }
 

@@ -1,8 +1,12 @@
-//! [`Line`]: the connections to one process, what was asked on them, and when it last answered.
+//! [`InstanceLink`]: the connections to one process, its pending requests, and the times of its last replies.
 //!
-//! *Duty:* connect, connect again, ask, and take each reply to who wanted it. *Does not know:* what silence means; `down.rs`
-//! has that. *Invariants:* requests go out only on a link that is up, and replies come in their order. Sentinels that
-//! meet over several masters have one line. *Counterpart in C Redis:* `instanceLink`, `sentinelReconnectInstance`.
+//! Connects and reconnects, sends requests, and dispatches each reply to its handler. Failure detection is in
+//! `down.rs`.
+//!
+//! Invariants: requests are sent only on an established connection, and replies arrive in request order. A peer that
+//! monitors several of this sentinel's masters has one shared `InstanceLink`.
+//!
+//! Counterpart in C Redis: `instanceLink`, `sentinelReconnectInstance`.
 
 use ::core::net::IpAddr;
 use std::collections::VecDeque;
@@ -12,36 +16,36 @@ use super::instance::{InstanceId, Key};
 use crate::base::millis::Millis;
 use crate::resp::reader::{self, Element};
 
-/// Where sentinels greet each other.
+/// The Pub/Sub channel for hello messages.
 pub const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
-/// Who does not answer so many requests gets no more.
+/// An instance with this many unanswered requests is no longer polled.
 const MAX_PENDING_REQUESTS: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InstanceLinkKey(u64);
 
-/// What a reply will be the answer to.
+/// A request that is awaiting its reply. The variant determines how the reply is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PendingRequest {
-    /// Whatever comes, nothing follows from it.
+    /// A request whose reply is ignored.
     Ignored,
     Ping,
     Info,
-    /// Whether this master is down, and whom the peer votes for.
+    /// SENTINEL IS-MASTER-DOWN-BY-ADDR for the master at this address.
     IsDown {
         ip: IpAddr,
         port: u16,
     },
-    /// A master was asked to hand over to a replica in this epoch.
+    /// FAILOVER TO, sent to the master by the failover of this epoch.
     HandOver {
         epoch: u64,
     },
-    /// A server was told to follow nobody in this epoch.
+    /// The transaction with REPLICAOF NO ONE, sent by the failover of this epoch.
     Promote {
         epoch: u64,
     },
-    /// Something that only a sentinel of this make knows.
+    /// SENTINEL DOCTOR, which only Redstart sentinels support, sent to detect lease support.
     LeaseProbe,
     /// FAILOVER LEASE, with or without a grant.
     Lease {
@@ -53,26 +57,27 @@ pub(super) enum PendingRequest {
 pub(super) struct Conn {
     pub link: LinkId,
     pub since: Millis,
-    /// From this address. `None`: it is not there yet.
+    /// The local address of the connection; `None` while it is still connecting.
     pub local: Option<IpAddr>,
 }
 
 #[derive(Debug)]
 pub(super) struct InstanceLink {
-    /// Who uses it: one instance, or a sentinel once for each master.
+    /// The instances that use this link: one server, or one peer entry per master.
     pub users: Vec<InstanceId>,
     pub commands: Option<Conn>,
     pub pubsub: Option<Conn>,
     pub pending_requests: VecDeque<(InstanceId, PendingRequest)>,
-    /// When it was last tried to connect.
+    /// The time of the last connection attempt.
     pub tried_at: Option<Millis>,
-    /// Since when a PING waits for a good answer. Before the first connection that counts from the beginning.
+    /// When the oldest PING without a valid reply was sent. Before the first connection, the time at which the link was
+    /// created.
     pub ping_since: Option<Millis>,
     pub pinged_at: Option<Millis>,
-    /// The last good answer to a PING, and the last one at all.
+    /// The time of the last valid reply to PING. `answered_at` is the time of the last reply, valid or not.
     pub available_at: Millis,
     pub answered_at: Millis,
-    /// When something last came to the subscriber.
+    /// When data was last received on the Pub/Sub connection.
     pub pubsub_active_at: Millis,
 }
 
@@ -81,19 +86,19 @@ impl InstanceLink {
         !matches!(self.users.first(), Some(InstanceId::Peer(..)))
     }
 
-    /// What was seen before does not count any more.
+    /// Resets all timestamps, discarding earlier observations.
     pub fn reset(&mut self, now: Millis) {
         (self.ping_since, self.pinged_at, self.tried_at) = (Some(now), None, None);
         (self.available_at, self.answered_at, self.pubsub_active_at) = (now, now, now);
     }
 
-    /// Since when there is a link for commands.
+    /// Returns when the command connection was established, if it is up.
     pub fn connected_at(&self) -> Option<Millis> {
         let conn = self.commands.as_ref()?;
         conn.local.map(|_| conn.since)
     }
 
-    /// All its links are there.
+    /// Returns true if all required connections are established.
     pub fn is_up(&self) -> bool {
         let is_up = |conn: &Option<Conn>| conn.as_ref().is_some_and(|conn| conn.local.is_some());
         is_up(&self.commands) && (is_up(&self.pubsub) || !self.needs_pubsub())
@@ -119,7 +124,7 @@ impl Sentinel {
         key
     }
 
-    /// The line that an instance uses.
+    /// Returns the key of the link that an instance uses.
     pub(super) fn instance_link_of(&self, instance: InstanceId) -> Option<InstanceLinkKey> {
         let master = self.masters.get(&instance.master())?;
         match instance {
@@ -138,7 +143,7 @@ impl Sentinel {
         }
     }
 
-    /// One who used a line is gone. The last one closes it.
+    /// Removes an instance from the users of a link, and closes the link if no user remains.
     pub(super) fn release_instance_link(&mut self, key: InstanceLinkKey, instance: InstanceId) {
         let Some(instance_link) = self.instance_links.get_mut(&key) else { return };
         instance_link.users.retain(|user| *user != instance);
@@ -164,11 +169,11 @@ impl Sentinel {
         }
     }
 
-    /// Opens what is missing, once in a ping period.
+    /// Opens the missing connections of an instance. The retry interval grows to at most one ping period.
     pub(super) fn connect(&mut self, facts: &Facts, instance: InstanceId) {
         let period = self.times.ping_period;
         let Some(key) = self.instance_link_of(instance) else { return };
-        // A first packet that was lost is sent again late: a new connection is faster.
+        // Abandon a slow connection attempt: TCP retransmits a lost SYN late, so a new attempt is faster.
         for purpose in [Purpose::Commands, Purpose::PubSub] {
             let instance_link = &self.instance_links[&key];
             let conn = if purpose == Purpose::Commands { &instance_link.commands } else { &instance_link.pubsub };
@@ -179,7 +184,7 @@ impl Sentinel {
         let instance_link = &self.instance_links[&key];
         let is_complete =
             instance_link.commands.is_some() && (instance_link.pubsub.is_some() || !instance_link.needs_pubsub());
-        // Soon at first: a master that has only started again waits for its lease.
+        // Retry quickly at first, because a master that has merely restarted is waiting for its lease.
         let pause = (facts.now.since(instance_link.answered_at) / 4).min(period);
         if is_complete || instance_link.tried_at.is_some_and(|at| facts.now.since(at) < pause) {
             return;
@@ -189,7 +194,7 @@ impl Sentinel {
             [(Purpose::Commands, instance_link.commands.is_none()), (Purpose::PubSub, instance_link.pubsub.is_none())];
         let (needs_pubsub, is_retry) = (instance_link.needs_pubsub(), instance_link.tried_at.is_some());
         if is_retry && to.host.parse::<IpAddr>().is_err() {
-            // The name may lead elsewhere by now.
+            // The hostname may resolve to a different address by now.
             self.push_action(Action::Resolve(to.host.clone()));
         }
         for (purpose, is_missing) in wants {
@@ -199,7 +204,7 @@ impl Sentinel {
             let link = LinkId(self.next_id());
             self.links.insert(link, key);
             let conn = Some(Conn { link, since: facts.now, local: None });
-            let instance_link = self.instance_links.get_mut(&key).expect("looked at above");
+            let instance_link = self.instance_links.get_mut(&key).expect("instance link exists");
             instance_link.tried_at = Some(facts.now);
             match purpose {
                 Purpose::Commands => {
@@ -212,10 +217,10 @@ impl Sentinel {
         }
     }
 
-    /// What has become of a link. One that the core has closed is no longer known.
+    /// Handles a change in the state of a connection. Connections that the core has closed are ignored.
     pub fn on_link(&mut self, facts: &Facts, link: LinkId, event: LinkEvent) {
         let Some(key) = self.links.get(&link).copied() else { return };
-        let instance_link = self.instance_links.get_mut(&key).expect("a link that is known has a line");
+        let instance_link = self.instance_links.get_mut(&key).expect("every connection belongs to an instance link");
         let Some(instance) = instance_link.users.first().copied() else { return };
         let is_for_commands = instance_link.commands.as_ref().is_some_and(|conn| conn.link == link);
         match event {
@@ -245,7 +250,7 @@ impl Sentinel {
         }
     }
 
-    /// The first requests on a new link.
+    /// Sends the initial requests on a new connection.
     fn init_connection(
         &mut self,
         facts: &Facts,
@@ -267,7 +272,7 @@ impl Sentinel {
                 self.send_request(instance, PendingRequest::Ignored, request);
             }
             self.ping(facts, instance);
-            // What it says now may be news: it may have been another for a while.
+            // Request INFO immediately, because the server's role may have changed while it was disconnected.
             for user in self.instance_links[&key].users.clone() {
                 self.schedule_info(user);
             }
@@ -282,7 +287,7 @@ impl Sentinel {
         }
     }
 
-    /// The user, if one is named, and the password for an instance.
+    /// Returns the optional user name and the password for authenticating to an instance.
     fn credentials(&self, instance: InstanceId) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
         let settings = &self.settings;
         match instance {
@@ -303,7 +308,7 @@ impl Sentinel {
         }
     }
 
-    /// A request as the servers of this master know it.
+    /// Applies the master's `rename-command` settings to a request.
     fn apply_renames(&self, master: Key, mut request: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         let names = self.masters.get(&master).map(|master| &master.config.renamed);
         if let Some((_, new)) = names.and_then(|names| names.get(&request[0].to_ascii_lowercase())) {
@@ -312,7 +317,7 @@ impl Sentinel {
         request
     }
 
-    /// Asks on the link for commands. Whether that was possible.
+    /// Sends a request on the command connection. Returns false if that connection is not established.
     pub(super) fn send_request(
         &mut self,
         instance: InstanceId,
@@ -333,7 +338,7 @@ impl Sentinel {
         true
     }
 
-    /// Whether it has so much to answer already that only silence can follow.
+    /// Returns true if the instance has too many unanswered requests to be sent more.
     pub(super) fn is_overloaded(&self, instance: InstanceId) -> bool {
         let instance_link = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key));
         instance_link.is_none_or(|instance_link| {
@@ -351,15 +356,15 @@ impl Sentinel {
         }
     }
 
-    /// One whole reply in RESP2, or one message to a subscriber.
+    /// Handles one complete RESP2 reply or Pub/Sub message.
     pub fn on_reply(&mut self, facts: &Facts, link: LinkId, reply: &[u8]) {
         let Some(key) = self.links.get(&link).copied() else { return };
-        let instance_link = self.instance_links.get_mut(&key).expect("a link that is known has a line");
+        let instance_link = self.instance_links.get_mut(&key).expect("every connection belongs to an instance link");
         if instance_link.pubsub.as_ref().is_some_and(|conn| conn.link == link) {
             instance_link.pubsub_active_at = facts.now;
             match elements(reply)[..] {
                 [Element::Array(3), Element::Bulk(b"message"), _, Element::Bulk(text)] => self.on_hello(facts, text),
-                // Not subscribed, for want of a password or a right: it is no link.
+                // SUBSCRIBE failed for lack of a password or permission, so the connection must not count as up.
                 [Element::Error(text)] if text.starts_with(b"NOAUTH") || text.starts_with(b"NOPERM") => {
                     self.close(key, Purpose::PubSub);
                 }
@@ -390,7 +395,7 @@ impl Sentinel {
     }
 }
 
-/// The elements of a reply; nested ones follow each other. No reply that matters has more than a few.
+/// Returns the first four elements of a reply, with nested arrays flattened. No handler needs more.
 fn elements(reply: &[u8]) -> Vec<Element<'_>> {
     let (mut elements, mut rest) = (Vec::new(), reply);
     while let Ok(Some((element, remaining))) = reader::next(rest) {

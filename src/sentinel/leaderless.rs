@@ -1,9 +1,11 @@
 //! Recovery of a group whose master reports the replica role.
 //!
-//! *Duty:* decide between restoring the master's role and a failover. The state arises when a promoted master restarts with
-//! its original `replicaof`, as containers do, or when a sentinel stops in the middle of a handover. *Does not know:* how a
-//! failover proceeds. *Invariants:* the master's role is restored only if no replica may have newer data. *Counterpart in C
-//! Redis:* none; it always fails over, 20 seconds after `down-after-milliseconds`.
+//! Decides between restoring the master's role and a failover. This state arises when a promoted master restarts with
+//! its original `replicaof`, as containers do, or when a sentinel stops in the middle of a handover.
+//!
+//! Invariants: the master's role is restored only if no replica may have newer data.
+//!
+//! Counterpart in C Redis: none; Redis always fails over, 20 seconds after `down-after-milliseconds`.
 
 use super::core::{Facts, Level, Sentinel};
 use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
@@ -63,7 +65,8 @@ impl Sentinel {
             && !is_undecided
             && self.has_recent_majority(facts, master)
         {
-            let text = format!("'{}' and its replicas all follow each other. Restoring its master role.", master.name);
+            let text =
+                format!("'{}' and its replicas all replicate from each other. Restoring its master role.", master.name);
             self.log(Level::Warning, text);
             self.announce_promotion(InstanceId::Master(key));
             self.send_replicaof(InstanceId::Master(key), None);

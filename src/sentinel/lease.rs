@@ -1,15 +1,17 @@
-//! [`Lease`]: the master's side of fencing. It decides until when the master may accept writes.
+//! [`Lease`]: the master's side of fencing, which determines until when the master may accept writes.
 //!
-//! *Duty:* apply the sentinels' FAILOVER LEASE commands. *Does not know:* when a sentinel grants (`renewal`), or what
-//! happens to a refused write. *Invariants:* a grant runs from a timestamp that this server issued, so no two clocks are
-//! compared. A sentinel grants one server at a time, so two servers never hold a majority together. *Counterpart in C
-//! Redis:* none.
+//! Applies the FAILOVER LEASE commands that the sentinels send (see `renewal`). A majority of the sentinels is needed
+//! to start a lease, and half of them to keep it, because the other half cannot win an election. When renewals are late
+//! or the lease has expired, a write may still be acknowledged once every failover candidate has it
+//! ([`Lease::candidates`]).
 //!
-//! A majority of the sentinels starts a lease and half of them keep it, because the other half cannot win an election.
-//! When renewals are late or the lease has expired, a write may still be acknowledged once every failover candidate has
-//! it ([`Lease::candidates`]).
+//! The lease is disabled automatically when a sentinel that grants no leases is present, or when most sentinels have
+//! left.
 //!
-//! The lease turns itself off when a sentinel that grants none is present, or when most sentinels have left.
+//! Invariants: a grant runs from a timestamp that this server issued, so no two clocks are compared. A sentinel grants
+//! to one server at a time, so two servers never hold a majority at the same time.
+//!
+//! Counterpart in C Redis: none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,20 +20,21 @@ use crate::base::millis::Millis;
 
 /// A sentinel counts as present for this long after its last message.
 const PRESENT_MS: i64 = 10_000;
-/// A sentinel grants no leases if it publishes hellos over this span without a lease command between them.
+/// A sentinel is assumed to grant no leases if it publishes hellos for this long without sending a lease command.
 const HELLOS_ONLY_MS: i64 = 1_500;
 /// A promotion follows its announcement within this time.
 const PROMOTION_MS: i64 = 30_000;
 /// The longest wait for the first lease after a restart or a promotion.
 const FIRST_LEASE_MS: i64 = 60_000;
-/// The wait for any granting sentinel if the lease file may not apply to this server. Sentinels reconnect every second.
+/// How long to wait for any granting sentinel when the lease file may not belong to this server. Sentinels reconnect
+/// every second.
 const UNCONFIRMED_MS: i64 = 1_500;
 /// Bounds the memory that clients can occupy with invented sentinel ids.
 const SENTINELS_MAX: usize = 100;
 /// A renewal is late after this many periods. The timestamp that it carries is already one or two periods old.
 const LATE_PERIODS: i64 = 5;
 
-/// Enclose the failover candidates in the lease file, so that a truncated list is detected.
+/// Delimiters of the list of failover candidates in the lease file, so that a truncated list is detected.
 const LIST_START: &str = "replicas ";
 const LIST_END: &str = " end\n";
 
@@ -46,7 +49,7 @@ struct Grantor {
     seen_at: Millis,
     last: Renewal,
     granted_until: Option<Millis>,
-    /// Its next renewal is late from this time on.
+    /// The time from which this sentinel's next renewal counts as late.
     on_time_until: Option<Millis>,
 }
 
@@ -62,24 +65,24 @@ struct Term {
     candidates: Option<BTreeSet<String>>,
     /// The number of sentinels from which the majority is computed.
     group_size: usize,
-    /// The group size comes from the sentinel that won the election.
+    /// True if the group size was reported by the sentinel that won the election.
     is_elected: bool,
-    /// No sentinel of the last granting majority reported a larger group.
+    /// True if no sentinel of the last granting majority reported a larger group, so half of the grants keep the lease.
     keeps_with_half: bool,
-    /// Since when a sentinel has reported a group smaller than `group_size`.
+    /// When a sentinel began to report a group smaller than `group_size`.
     smaller_since: Option<Millis>,
     /// How many sentinels have left since the group was last complete.
     departed: usize,
     /// The master continues without a lease if it has not held one by this time.
     wait_until: Option<Millis>,
-    /// The term began with a restart, and no lease was held since.
+    /// True if the term began with a restart and no lease has been held since.
     is_restarted: bool,
     is_unconfirmed: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// `None` while writes depend on the lease.
+    /// Why the lease is disabled; `None` while writes depend on the lease.
     off: Option<OffReason>,
     grantors: BTreeMap<String, Grantor>,
     /// For each sentinel, the times of its first and last hello since its last lease command.
@@ -97,8 +100,9 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Restores a restarted master from the text of [`Lease::to_file`]. It may have been replaced while it was down.
-    /// Unless `is_confirmed`, the file counts only if a granting sentinel connects at once.
+    /// Restores the state of a restarted master, which may have been replaced while it was down, from the output of
+    /// [`Lease::to_file`]. Unless `is_confirmed` is set, the file applies only if a granting sentinel connects
+    /// promptly.
     pub fn resume(now: Millis, text: &str, is_confirmed: bool) -> Lease {
         let list = text.strip_suffix(LIST_END).and_then(|text| text.rsplit('\n').next()?.strip_prefix(LIST_START));
         let term = Term {
@@ -195,14 +199,15 @@ impl Lease {
         self.grantors.values_mut().for_each(|grantor| (grantor.granted_until, grantor.on_time_until) = (None, None));
     }
 
-    /// Unlike a new term, keeps the grants, so that the lease resumes as soon as the reason is gone.
+    /// Disables the lease. Unlike `start_term`, keeps the grants, so that the lease resumes as soon as `reason` no
+    /// longer applies.
     fn turn_off(&mut self, reason: OffReason) {
         self.off = Some(reason);
         self.term = Term { since: self.term.since, ..Term::default() };
     }
 
-    /// Handles a hello that a sentinel published on this master. Hellos reveal the sentinels that cannot say that they
-    /// grant no leases: those of Redis, and those whose ACL user may not run FAILOVER.
+    /// Handles a hello that a sentinel published on this master. Hellos reveal the sentinels that cannot send lease
+    /// commands at all: Redis sentinels, and those whose ACL user may not run FAILOVER.
     pub fn on_hello(&mut self, now: Millis, sentinel: &str) {
         self.hellos.retain(|_, (_, last)| now.since(*last) < PRESENT_MS);
         if let Some((_, last)) = self.hellos.get_mut(sentinel) {
@@ -270,7 +275,8 @@ impl Lease {
         self.grantors.values().filter(move |grantor| now.since(grantor.seen_at) < PRESENT_MS)
     }
 
-    /// Finds a sentinel that grants no leases. It could promote a replica without regard to this one.
+    /// Looks for a sentinel that grants no leases. Such a sentinel could promote a replica without waiting for this
+    /// lease to expire.
     fn non_granting(&self, now: Millis) -> Option<OffReason> {
         if let Some(grantor) = self.present(now).find(|grantor| grantor.last.ms == 0) {
             return Some(OffReason::Disabled(grantor.last.sentinel.clone()));
@@ -284,8 +290,9 @@ impl Lease {
         observed.chain(reported).next().cloned().map(OffReason::Unsupported)
     }
 
-    /// Uses the smallest reported size, because sentinels remember dead peers until SENTINEL RESET. A sentinel that was
-    /// just reset or lost its file reports too few, so the size shrinks only after a while, and if that many grant.
+    /// Updates the group size to the smallest reported size, because sentinels remember dead peers until SENTINEL
+    /// RESET. A sentinel that was just reset or lost its file reports too few, so the size shrinks only after
+    /// `PRESENT_MS`, and only if that many sentinels are granting.
     fn update_group_size(&mut self, now: Millis) {
         let sizes = || self.present(now).map(|grantor| grantor.last.sentinels);
         let (smallest, largest, present) = (sizes().min().unwrap_or(0), sizes().max().unwrap_or(0), sizes().count());

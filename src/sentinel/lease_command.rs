@@ -1,7 +1,10 @@
 //! The arguments and the reply of FAILOVER LEASE, which sentinels send to data servers.
 //!
-//! *Duty:* encode and decode both. *Does not know:* what they lead to (`lease`, `renewal`). *Invariants:* the encoding is
-//! that of release 0.1.0, whose servers and sentinels may be in the same group. *Counterpart in C Redis:* none.
+//! This module only encodes and decodes. `lease` and `renewal` implement the protocol.
+//!
+//! Invariants: the encoding is that of release 0.1.0, whose servers and sentinels may be in the same group.
+//!
+//! Counterpart in C Redis: none.
 
 use crate::base::num;
 
@@ -89,9 +92,9 @@ pub enum OffReason {
     NoMajority,
     /// The sentinel with this id sends no lease commands.
     Unsupported(String),
-    /// The sentinel with this id has `lease no`.
+    /// The sentinel with this id is configured with `lease no`.
     Disabled(String),
-    /// FAILOVER LEASE OFF.
+    /// An administrator ran FAILOVER LEASE OFF.
     Command,
     TimedOut,
 }

@@ -1,8 +1,8 @@
-//! Who belongs to whom: masters, replicas and sentinels are entered and dropped here.
+//! Adding, resetting and removing masters, replicas and peers.
 //!
-//! *Duty:* keep instances and their lines in step. *Does not know:* why one comes or goes. *Invariants:* each instance has
-//! a line, and each line a user. *Counterpart in C Redis:* `createSentinelRedisInstance`, `sentinelResetMaster`,
-//! `sentinelResetMasterAndChangeAddress`.
+//! Invariants: every instance has an `InstanceLink`, and every `InstanceLink` has at least one user.
+//!
+//! Counterpart in C Redis: `createSentinelRedisInstance`, `sentinelResetMaster`, `sentinelResetMasterAndChangeAddress`.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +20,9 @@ impl Sentinel {
         quorum: i64,
     ) -> Result<Key, &'static str> {
         let quorum = u32::try_from(quorum).ok().filter(|quorum| *quorum > 0).ok_or("Quorum must be 1 or greater.")?;
-        // A line of the file and a greeting must carry it.
+        // The name must be representable in a line of sentinel.conf and in a hello message.
         if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c.is_control() || "\"'".contains(c)) {
-            return Err("A master name has no blanks, quotes or control characters.");
+            return Err("The master name must not be empty or contain whitespace, quotes or control characters.");
         }
         if self.find_master(name).is_some() {
             return Err("Duplicate master name.");
@@ -81,24 +81,28 @@ impl Sentinel {
             restarted_as_master: false,
             corrected_at: None,
         };
-        self.masters.get_mut(&master).expect("the caller has it").replicas.insert(key, replica);
+        self.masters.get_mut(&master).expect("master exists").replicas.insert(key, replica);
         Some(key)
     }
 
-    /// A sentinel that was not known to watch this master. It may be known from others: then they share a line.
+    /// Adds a peer to a master. If the same sentinel is already known for another master, both entries share one link.
     pub(super) fn add_peer(&mut self, facts: &Facts, master: Key, id: String, address: Address) -> Key {
         let key = Key(self.next_id());
         let instance = InstanceId::Peer(master, key);
         let known = self.masters.values().flat_map(|master| master.peers.values()).find(|peer| peer.id == id);
         let instance_link = match known.map(|peer| peer.instance_link) {
             Some(instance_link) => {
-                self.instance_links.get_mut(&instance_link).expect("each peer has one").users.push(instance);
+                self.instance_links
+                    .get_mut(&instance_link)
+                    .expect("every peer has an instance link")
+                    .users
+                    .push(instance);
                 instance_link
             }
             None => self.new_instance_link(facts.now, instance),
         };
         let peer = Peer::new(id, address, instance_link, facts.now);
-        self.masters.get_mut(&master).expect("the caller has it").peers.insert(key, peer);
+        self.masters.get_mut(&master).expect("master exists").peers.insert(key, peer);
         key
     }
 
@@ -116,15 +120,15 @@ impl Sentinel {
         }
     }
 
-    /// Forgets the replicas, and what was seen of the master. What an administrator has set stays, and so do epochs.
+    /// Forgets the replicas and the observed state of a master. Its settings and epochs are kept.
     pub(super) fn reset_master(&mut self, facts: &Facts, key: Key) {
         self.drop_replicas(key);
         let Some(master) = self.masters.get(&key) else { return };
         let instance_link = master.server.instance_link;
         self.close(instance_link, Purpose::Commands);
         self.close(instance_link, Purpose::PubSub);
-        self.instance_links.get_mut(&instance_link).expect("each master has one").reset(facts.now);
-        let master = self.masters.get_mut(&key).expect("it was there a moment ago");
+        self.instance_links.get_mut(&instance_link).expect("every master has an instance link").reset(facts.now);
+        let master = self.masters.get_mut(&key).expect("master exists");
         master.server = Server::new(master.server.address.clone(), instance_link, Role::Master, facts.now);
         master.vote.leader = None;
         (master.odown_since, master.rebooted_at) = (None, None);
@@ -134,7 +138,7 @@ impl Sentinel {
         master.peers.values_mut().for_each(|peer| peer.sees_master_down = false);
     }
 
-    /// Another server is the master now. The old one is looked for among the replicas.
+    /// Changes the address of a master after a failover. The old master is added as a replica.
     pub(super) fn switch_master(&mut self, facts: &Facts, key: Key, to: Address) {
         let Some(master) = self.masters.get_mut(&key) else { return };
         let from = std::mem::replace(&mut master.server.address, to);

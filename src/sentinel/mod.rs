@@ -1,8 +1,11 @@
-//! Sentinel: who watches masters, agrees that one is gone, and puts a replica in its place.
+//! The Sentinel core: monitors masters, agrees with other sentinels that a master is down, and promotes a replica.
 //!
-//! *Duty:* [`Sentinel`] takes the fate of links, replies, the time and an administrator's orders, and leaves behind
-//! [`Action`]s. *Does not know:* sockets, files, clocks, names of hosts. *Invariants:* actions are carried out in their
-//! order, so a vote is on disk before it leaves. *Counterpart in C Redis:* `sentinel.c`.
+//! [`Sentinel`] is a state machine without I/O. Its inputs are link events, replies, the time and admin commands; its
+//! output is a queue of [`Action`]s. The driver handles sockets, files, clocks and DNS.
+//!
+//! Invariants: the driver executes actions in order, so a vote is on disk before it is sent.
+//!
+//! Counterpart in C Redis: `sentinel.c`.
 
 pub mod admin;
 pub mod config_file;

@@ -1,7 +1,6 @@
-//! What is asked and told regularly: PING, INFO, greetings.
+//! Scheduling of the periodic commands: PING, INFO and hello messages.
 //!
-//! *Duty:* when each is due. *Does not know:* what the answers mean. *Counterpart in C Redis:*
-//! `sentinelSendPeriodicCommands`.
+//! Counterpart in C Redis: `sentinelSendPeriodicCommands`.
 
 use super::core::{Facts, Sentinel};
 use super::failover::State;
@@ -9,7 +8,7 @@ use super::instance::{InstanceId, Role};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 
-/// While a promotion is awaited, that is what the interruption lasts.
+/// The INFO period while waiting for a role change. It is short because it adds directly to the write outage.
 const URGENT_MS: i64 = 50;
 
 impl Sentinel {
@@ -24,11 +23,11 @@ impl Sentinel {
             && is_due(server.info_sent_at, info_period)
             && self.send_request(instance, PendingRequest::Info, vec![b"INFO".to_vec()])
         {
-            let server = self.server_mut(instance).expect("it was asked");
+            let server = self.server_mut(instance).expect("server exists");
             (server.info_sent_at, server.is_info_pending) = (Some(facts.now), true);
         }
         let Some(master) = self.masters.get(&instance.master()) else { return };
-        // So often that one lost answer is not taken for a failure.
+        // Ping often enough that a single lost reply is not mistaken for a failure.
         let ping_period = self.times.ping_period.min((master.config.down_after / 4).max(1));
         let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key)) else { return };
         if facts.now.since(link.answered_at) >= ping_period && is_due(link.pinged_at, ping_period / 2) {
@@ -59,7 +58,7 @@ impl Sentinel {
             InstanceId::Master(_) if is_awaited && failover.is_some_and(|failover| failover.is_handed_over) => {
                 URGENT_MS
             }
-            // Whether it is to be kept depends on what it says now.
+            // The decision to reconfirm the master needs a current INFO.
             InstanceId::Master(_) if self.election_deadline(master).is_some_and(is_new) => URGENT_MS,
             InstanceId::Replica(_, key)
                 if is_awaited && failover.and_then(|failover| failover.promoted) == Some(key) =>

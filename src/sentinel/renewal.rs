@@ -1,12 +1,15 @@
 //! The sentinel's side of fencing: the leases that it grants to masters with `sentinel lease NAME yes`.
 //!
-//! *Duty:* renew the current master's grant, and grant no other server until that grant has expired. *Does not know:* what
-//! a master does with its grants (`lease`). *Invariants:* one server at a time holds this sentinel's grant for a master
-//! name. Each hello to a server follows a lease command, because a master turns its lease off otherwise. *Counterpart in C
-//! Redis:* none.
+//! Renews the current master's grant, and grants to no other server until that grant has expired. The master's side is
+//! in `lease`.
 //!
-//! A grant runs on the master from the timestamp that it sent, and here from the arrival of that timestamp. It therefore
-//! never expires here first, provided that no clock drifts by more than 1.5 %.
+//! On the master, a grant runs from the timestamp that the master sent; on the sentinel, from the arrival of that
+//! timestamp. It therefore never expires on the sentinel first, provided that no clock drifts by more than 1.5 %.
+//!
+//! Invariants: for each master name, at most one server at a time holds this sentinel's grant. Each hello to a server
+//! is preceded by a lease command, because otherwise a master disables its lease.
+//!
+//! Counterpart in C Redis: none.
 
 use ::core::net::IpAddr;
 
@@ -20,13 +23,13 @@ use crate::resp::reader::Element;
 
 /// The interval between offers while the master lacks this sentinel's grant.
 const URGENT_MS: i64 = 100;
-/// The interval at which a sentinel with `lease no` repeats that to a master that uses a lease.
+/// The interval at which a sentinel with `lease no` reports this setting to a master that uses a lease.
 const DISABLED_MS: i64 = 1_000;
 /// A state is logged only after it has lasted this long.
 const LOG_DELAY_MS: i64 = 15_000;
 /// The winner of an election promotes a replica or gives up within this time after the vote.
 const ELECTION_MS: i64 = 3_000;
-/// The additional time for confirming the master in a new epoch (`keeping`) if no promotion was announced.
+/// The additional time for reconfirming the master in a new epoch (see `reconfirm`) if no promotion was announced.
 const RECONFIRM_MS: i64 = 500;
 
 type Endpoint = (IpAddr, u16);
@@ -40,7 +43,7 @@ fn endpoint(address: &Address) -> Endpoint {
 enum Reported {
     #[default]
     Nothing,
-    /// The master is no Redstart server, or the sentinel's ACL user may not run FAILOVER.
+    /// The master is not a Redstart server, or the sentinel's ACL user may not run FAILOVER.
     Unsupported,
     On,
     Off(String),
@@ -54,7 +57,7 @@ pub struct Grants {
     timestamp: Option<(Endpoint, i64, Millis)>,
     /// The master reports that this sentinel's grant is valid.
     is_valid: bool,
-    /// The master reports that it holds the lease, through any sentinels.
+    /// True if the master reports that it holds the lease, regardless of which sentinels granted it.
     is_held: bool,
     sent_at: Option<Millis>,
     awaits_reply: bool,
@@ -65,7 +68,8 @@ pub struct Grants {
     was_on: bool,
     /// A server that gets no grant until this time, because an election may replace it.
     withheld: Option<(Endpoint, Millis)>,
-    /// When monitoring began. Grants from before a restart expire within one lease duration from here.
+    /// When monitoring began. Grants from before a restart of this sentinel expire within one lease duration of this
+    /// time.
     created_at: Millis,
 }
 
@@ -87,7 +91,8 @@ impl Grants {
         }
     }
 
-    /// Starts over for a new connection or a new master. After a reboot, an old timestamp could pass for a current one.
+    /// Resets the state for a new connection or a new master. After a reboot of the master's host, an old timestamp
+    /// could be mistaken for a current one.
     pub(super) fn reset(&mut self) {
         (self.is_valid, self.is_held, self.awaits_reply) = (false, false, false);
         (self.timestamp, self.sent_at, self.reported) = (None, None, Reported::Nothing);
@@ -101,25 +106,26 @@ impl Grants {
     }
 }
 
-/// Returns the duration of a grant. It is shorter than the silence after which the master counts as down.
+/// Returns the duration of a grant, which is shorter than `down-after-milliseconds`.
 fn lease_ms(master: &Master) -> i64 {
     (master.config.down_after - master.config.down_after / 10 - 1).max(1)
 }
 
-/// Returns the same duration with an allowance for clock drift.
+/// Returns the duration of a grant plus a margin for clock drift.
 fn lease_with_drift_ms(master: &Master) -> i64 {
     let ms = lease_ms(master);
     ms + ms / 32 + 1
 }
 
 impl Sentinel {
-    /// Returns the server to which clients are sent.
+    /// Returns the server that should hold the lease: the master, or during a failover the promoted replica.
     fn holder(master: &Master, key: Key) -> InstanceId {
         let promoted = master.failover.as_ref().filter(|failover| failover.is_promoted()).and_then(|it| it.promoted);
         promoted.map_or(InstanceId::Master(key), |replica| InstanceId::Replica(key, replica))
     }
 
-    /// Returns true if the master gets lease commands. With `lease no` it gets them only to end a lease that it uses.
+    /// Returns true if lease commands should be sent to the master. With `lease no`, they are sent only to end a lease
+    /// that the master is using.
     fn sends_lease_commands(&self, master: &Master, key: Key) -> bool {
         let uses_lease = self.server(Sentinel::holder(master, key)).is_some_and(|server| server.info.uses_lease);
         match master.grants.reported {
@@ -152,8 +158,9 @@ impl Sentinel {
         }
     }
 
-    /// Sends a lease command without a grant to a server other than the master. The reply shows whether the server
-    /// supports leases. A replaced master learns from it that its successor lacks its writes.
+    /// Sends a lease command without a grant to a server other than the current master. The reply shows whether the
+    /// server supports leases. A replaced master learns from the command that its successor is a candidate that lacks
+    /// its writes.
     fn offer_without_grant(&mut self, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
         if !master.config.lease {
@@ -208,7 +215,7 @@ impl Sentinel {
         ) {
             return;
         }
-        let grants = &mut self.masters.get_mut(&key).expect("it was found above").grants;
+        let grants = &mut self.masters.get_mut(&key).expect("master was found above").grants;
         (grants.sent_at, grants.awaits_reply) = (Some(facts.now), true);
         if let Some(until) = until {
             let before = grants.granted.map(|(_, before)| before);
@@ -246,7 +253,7 @@ impl Sentinel {
 
     /// Stops the grants to the master after a vote for a failover.
     pub(super) fn withhold_lease(&mut self, facts: &Facts, key: Key) {
-        let master = self.masters.get_mut(&key).expect("the caller has it");
+        let master = self.masters.get_mut(&key).expect("master exists");
         // If this sentinel still reaches the master, the winner first waits for its last grant to expire.
         let grant_ms = if master.server.down_since.is_some() { 0 } else { lease_with_drift_ms(master) };
         let until = facts.now.plus(grant_ms + ELECTION_MS + RECONFIRM_MS);
@@ -292,7 +299,7 @@ impl Sentinel {
         format!("{host}:{port}")
     }
 
-    /// Asks a peer for a subcommand that only Redstart has.
+    /// Sends a peer a subcommand that only Redstart has, to detect whether the peer supports leases.
     pub(super) fn probe_lease_support(&mut self, instance: InstanceId) {
         let Some(master) = self.masters.get(&instance.master()).filter(|_| matches!(instance, InstanceId::Peer(..)))
         else {
@@ -383,7 +390,8 @@ impl Sentinel {
         }
     }
 
-    /// Ends the grant of a server that reports the replica role, because a replica has dropped its lease.
+    /// Releases the grant of a server that reports the replica role, because a server drops its lease when it is
+    /// demoted.
     pub(super) fn release_lease(&mut self, instance: InstanceId, role: Role) {
         let Some(from) = self.server(instance).map(|server| endpoint(&server.address)) else { return };
         let Some(master) = self.masters.get_mut(&instance.master()) else { return };
@@ -400,13 +408,13 @@ impl Sentinel {
         master.grants.granted.is_some_and(is_promised) && Sentinel::holder(master, instance.master()) != instance
     }
 
-    /// Returns the field `lease` of SENTINEL MASTER.
+    /// Returns the value of the `lease` field of SENTINEL MASTER.
     pub fn lease_status(&self, master: &Master) -> String {
         match &master.grants.reported {
-            _ if !master.config.lease => "off: it is switched off on this sentinel".to_string(),
-            Reported::Nothing => "off: the master has not answered yet".to_string(),
+            _ if !master.config.lease => "off: leases are disabled on this sentinel".to_string(),
+            Reported::Nothing => "off: the master has not replied yet".to_string(),
             Reported::Unsupported => {
-                "off: the master does not know leases, or 'auth-user' may not use FAILOVER".to_string()
+                "off: the master does not support leases, or 'auth-user' is not allowed to run FAILOVER".to_string()
             }
             Reported::Off(why) => format!("off: {why}"),
             Reported::On => "on".to_string(),
@@ -424,14 +432,18 @@ impl Sentinel {
         let master = &self.masters[&key];
         let (name, state) = (&master.name, self.lease_status(master));
         let text = match state.strip_prefix("off: ") {
-            Some(why) => format!("No lease for '{name}', so it would accept writes after it was replaced: {why}"),
-            None => format!("'{name}' has a lease: it accepts no writes once it may have been replaced"),
+            Some(why) => {
+                format!("Master '{name}' has no lease, so it could keep accepting writes after a failover: {why}")
+            }
+            None => {
+                format!("Master '{name}' has a lease: it stops accepting writes as soon as it may have been replaced")
+            }
         };
         self.log(if state == "on" { Level::Notice } else { Level::Warning }, text);
     }
 }
 
-/// Returns false for the errors of a server that is only busy.
+/// Returns false for temporary errors, which do not mean that the server lacks lease support.
 fn is_permanent(error: &[u8]) -> bool {
     ![&b"LOADING"[..], b"BUSY", b"MASTERDOWN", b"NOAUTH"].iter().any(|start| error.starts_with(start))
 }

@@ -1,9 +1,10 @@
-//! What follows from the INFO of a server: replicas are found, roles change, and who is on a way of its own is told whom
-//! to follow.
+//! Handling of INFO replies: discovers replicas, tracks role changes, and reconfigures servers that have the wrong role
+//! or master.
 //!
-//! *Duty:* compare what a server is with what it should be. *Does not know:* how a failover goes on. *Invariants:* nobody
-//! is made a replica who may have been promoted in a newer configuration that is still on its way here. *Counterpart in C
-//! Redis:* the second half of `sentinelRefreshInstanceInfo`.
+//! Invariants: a server is not demoted if it may have been promoted by a newer configuration that has not reached this
+//! sentinel yet.
+//!
+//! Counterpart in C Redis: the second half of `sentinelRefreshInstanceInfo`.
 
 use super::core::{Action, Address, Facts, Level, Sentinel};
 use super::info::{Info, is_replid_set};
@@ -11,7 +12,7 @@ use super::instance::{InstanceId, Key, Master, Reconf, Replica, Role, Server};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 
-/// So much later a command that did not help is sent again.
+/// The minimum interval between two attempts to reconfigure the same server.
 const RETRY_MS: i64 = 900;
 
 impl Sentinel {
@@ -25,7 +26,8 @@ impl Sentinel {
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
-        // A master that has started again may not know what its data go on from. Its replicas do.
+        // A restarted master may have lost its previous replication id, which its replicas still report. Carry it over
+        // from the last INFO.
         if matches!(instance, InstanceId::Master(_)) && !is_replid_set(&info.replid2) {
             let known = &server.info;
             let past = if info.replid == known.replid { &known.replid2 } else { &known.replid };
@@ -38,7 +40,7 @@ impl Sentinel {
             self.emit(Level::Notice, "+reboot", instance, "");
         }
         if let InstanceId::Master(key) = instance {
-            let master = self.masters.get_mut(&key).expect("it has a server");
+            let master = self.masters.get_mut(&key).expect("master exists");
             if is_restarted && master.config.reboot_down_after != 0 {
                 master.rebooted_at = Some(facts.now);
             }
@@ -88,12 +90,12 @@ impl Sentinel {
         if let InstanceId::Replica(key, replica) = instance
             && role == Role::Replica
         {
-            let master = self.masters.get_mut(&key).expect("it has a server");
-            master.replicas.get_mut(&replica).expect("it has a server").has_followed = true;
+            let master = self.masters.get_mut(&key).expect("master exists");
+            master.replicas.get_mut(&replica).expect("replica exists").has_followed = true;
         }
     }
 
-    /// A replica says that it is a master.
+    /// Handles a replica that reports the master role.
     fn on_replica_reports_master(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = &self.masters[&key];
         if let Some(failover) = &master.failover {
@@ -103,7 +105,7 @@ impl Sentinel {
             return;
         }
         let it = &master.replicas[&replica];
-        // A newer configuration would have arrived by then.
+        // If the server had been promoted, the newer configuration would have arrived within this time.
         let has_waited = facts.now.since(it.server.role_since) > self.times.publish_period * 4;
         let is_sure = has_waited || self.is_former_master(facts, key, it);
         if self.looks_sane(facts, master) && is_sure && may_retry(facts, it) {
@@ -111,14 +113,16 @@ impl Sentinel {
         }
     }
 
-    /// Whether this is the master of old that has come back, and not one that somebody has promoted meanwhile: since it
-    /// was replaced it has followed nobody, a majority has heard of nothing newer, and its data are not those of a successor.
+    /// Returns true if this server is a former master that has come back, rather than one that another sentinel has
+    /// promoted. That is the case if it has not been a replica since it was replaced, a majority has announced no newer
+    /// configuration, and its replication ids are not those of a successor.
     fn is_former_master(&self, facts: &Facts, key: Key, replica: &Replica) -> bool {
         let master = &self.masters[&key];
         let (old, new) = (&replica.server.info, &master.server.info);
-        // The master took over from the history that this one still goes on with, or has restarted from.
+        // The current master branched off from the history that this server is still on, or has restarted from.
         let is_past = |replid: &str| is_replid_set(replid) && replid == new.replid2;
-        // Or it has lost its data, and has no history to tell of. Its snapshot may be older than all of that.
+        // The server may also have lost its data and have no previous replication id, or have restarted from an even
+        // older snapshot.
         let is_older = replica.restarted_as_master
             || is_past(&old.replid)
             || is_past(&old.replid2)
@@ -127,7 +131,7 @@ impl Sentinel {
         is_older && is_replaced && self.has_recent_majority(facts, master)
     }
 
-    /// A replica says whom it follows.
+    /// Handles a replica that reports the replica role, and checks that it replicates from the right master.
     fn on_replica_reports_replica(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = &self.masters[&key];
         let it = &master.replicas[&replica];
@@ -161,20 +165,21 @@ impl Sentinel {
         !info.is_link_up && !info.is_syncing || self.replicates_from_replica(master, &replica.server, host, port)
     }
 
-    /// Returns true if `server` replicates from a known replica that has reported the replica role since then.
+    /// Returns true if `server` replicates from a known replica that has reported the replica role since `server` began
+    /// to follow it.
     pub(super) fn replicates_from_replica(&self, master: &Master, server: &Server, host: &str, port: u16) -> bool {
         let follows = |other: &&Replica| self.matches_address(host, port, &other.server.address);
         let is_replica = |other: &Server| other.role == Role::Replica && other.info_at > Some(server.followed_since);
         master.replicas.values().find(follows).is_some_and(|other| is_replica(&other.server))
     }
 
-    /// Whether a host and a port that a server has named are this address.
+    /// Returns true if a host and port reported by a server resolve to `address`.
     fn resolves_to(&mut self, host: &str, port: u16, address: &Address) -> bool {
         port == address.port
             && (host == address.host || self.resolve_cached(host, port).is_some_and(|to| to.is_same(address)))
     }
 
-    /// How far a replica has come on its way to the new master.
+    /// Advances the reconfiguration state of a replica during a failover.
     fn on_reconf(&mut self, key: Key, replica: Key, mut reconf: Reconf, has_new_master: bool) {
         let is_link_up = self.masters[&key].replicas[&replica].server.info.is_link_up;
         let instance = InstanceId::Replica(key, replica);
@@ -186,11 +191,11 @@ impl Sentinel {
             reconf = Reconf::Done;
             self.emit(Level::Notice, "+slave-reconf-done", instance, "");
         }
-        let master = self.masters.get_mut(&key).expect("the caller has it");
-        master.replicas.get_mut(&replica).expect("the caller has it").reconf = Some(reconf);
+        let master = self.masters.get_mut(&key).expect("master exists");
+        master.replicas.get_mut(&replica).expect("replica exists").reconf = Some(reconf);
     }
 
-    /// A master that others may be sent to.
+    /// Returns true if the master is healthy enough for replicas to be pointed at it.
     pub(super) fn looks_sane(&self, facts: &Facts, master: &Master) -> bool {
         let server = &master.server;
         let is_fresh = |at: Millis| facts.now.since(at) < self.times.info_period * 2;
@@ -204,20 +209,22 @@ impl Sentinel {
         let (instance, to) = (InstanceId::Replica(key, replica), self.masters[&key].server.address.clone());
         let master = &self.masters[&key];
         let run_id = |server: &Server| server.info.run_id.clone();
-        // The master may be known by a second address: it must not follow itself.
+        // The master may also be known as a replica under a second address, and must not be made a replica of itself.
         let is_master = master
             .replicas
             .get(&replica)
             .is_some_and(|it| run_id(&it.server).is_some() && run_id(&it.server) == run_id(&master.server));
         let is_certain = master.epoch_conflict_since().is_none() && !is_master;
         if is_certain && self.send_replicaof(instance, Some(&to)) {
-            let master = self.masters.get_mut(&key).expect("the caller has it");
-            master.replicas.get_mut(&replica).expect("the caller has it").corrected_at = Some(facts.now);
+            let master = self.masters.get_mut(&key).expect("master exists");
+            master.replicas.get_mut(&replica).expect("replica exists").corrected_at = Some(facts.now);
             self.emit(Level::Notice, name, instance, "");
         }
     }
 
-    /// Makes a server follow another, or nobody, for good. Its clients are cut, so that they ask where the master is.
+    /// Makes a server a replica of `master`, or promotes it if `master` is `None`, and rewrites its configuration. Its
+    /// clients are disconnected, so that they ask for the master's address again. Returns true if the commands were
+    /// sent.
     pub(super) fn send_replicaof(&mut self, instance: InstanceId, master: Option<&Address>) -> bool {
         let (host, port) = match master {
             Some(master) => (self.display_host(master).into_owned(), master.port.to_string()),

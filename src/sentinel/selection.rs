@@ -1,8 +1,10 @@
 //! Selection of the replica to promote.
 //!
-//! *Duty:* exclude the replicas that cannot be promoted, and rank the others. *Does not know:* whether a failover is in
-//! progress. *Invariants:* doubtful data only lower a replica's rank, so a failover happens whenever it would in Redis.
-//! *Counterpart in C Redis:* `sentinelSelectSlave`.
+//! Excludes the replicas that cannot be promoted and ranks the others.
+//!
+//! Invariants: suspect data only lowers a replica's rank, so a failover happens whenever it would in Redis.
+//!
+//! Counterpart in C Redis: `sentinelSelectSlave`.
 
 use std::cmp::Reverse;
 
@@ -12,7 +14,7 @@ use super::instance::{Key, Master, Replica, Role, Server};
 use super::instance_link::InstanceLink;
 use crate::base::millis::Millis;
 
-/// How a replica's data relate to its master's, the best first.
+/// How a replica's data relates to its master's, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum DataOrigin {
     Synced,
@@ -22,7 +24,8 @@ enum DataOrigin {
     Unrelated,
 }
 
-/// A server that was just made a replica still has its own data, whose offset may be higher than the master's.
+/// Classifies the origin of a replica's data. A server that has just become a replica still has its own data, whose
+/// offset may be higher than the master's.
 fn data_origin(master: &Server, replica: &Server) -> DataOrigin {
     let (master_info, info) = (&master.info, &replica.info);
     let followed_ms = replica.info_at.map_or(0, |at| at.since(replica.followed_since));
@@ -78,11 +81,11 @@ impl Sentinel {
         match () {
             () if server.down_since.is_some() => Some("is down"),
             () if !self.is_up(server) => Some("is not connected"),
-            () if silence > times.ping_period * 5 => Some("has not answered for a while"),
-            () if is_old_master && is_new => Some("was replaced, and is back since a moment"),
+            () if silence > times.ping_period * 5 => Some("has not replied to PING recently"),
+            () if is_old_master && is_new => Some("is a former master that has only just reconnected"),
             () if info.priority == 0 => Some("has priority 0"),
-            () if info_age > info_max => Some("has not said for a while what it has"),
-            () if info.link_down_ms > link_down_max && !self.has_no_leader(facts, master) => Some("has old data"),
+            () if info_age > info_max => Some("has not replied to INFO recently"),
+            () if info.link_down_ms > link_down_max && !self.has_no_leader(facts, master) => Some("has stale data"),
             () => None,
         }
     }
@@ -92,8 +95,8 @@ impl Sentinel {
         self.select_among(facts, master, |_| true)
     }
 
-    /// Returns the best of the replicas that `accepts`. The state of the data ranks first; then, as in Redis, the lowest
-    /// priority, the highest offset and the lowest run id.
+    /// Returns the best of the replicas for which `accepts` returns true. The state of the data ranks first; then, as
+    /// in Redis, the lowest priority, the highest offset and the lowest run id.
     pub(super) fn select_among(
         &self,
         facts: &Facts,

@@ -1,23 +1,23 @@
-//! [`Settings`] and [`Times`]: what holds for all masters.
+//! [`Settings`] and [`Times`]: the options that apply to all masters.
 //!
-//! *Duty:* the directives of a sentinel as such, and the periods that SENTINEL DEBUG shows and changes. *Does not
-//! know:* what they lead to. *Counterpart in C Redis:* the globals `sentinel_…_period`, the first fields of
-//! `sentinelState`.
+//! `Settings` holds the global directives, and `Times` holds the periods that SENTINEL DEBUG shows and changes.
+//!
+//! Counterpart in C Redis: the `sentinel_*_period` globals and the first fields of `sentinelState`.
 
 use super::core::Refusal;
 use crate::base::num;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where this sentinel listens; the driver keeps it up to date, and `password` too.
+    /// The port on which this sentinel listens. The driver keeps this field and `password` up to date.
     pub port: u16,
-    /// `requirepass`: other sentinels are expected to have the same, unless `peer_password` is set.
+    /// `requirepass`. It is also used to authenticate to other sentinels, unless `peer_password` is set.
     pub password: Option<Vec<u8>>,
-    /// `announce-ip`; empty: the local address of each connection.
+    /// `announce-ip`. If empty, the local address of each connection is announced.
     pub announce_ip: String,
-    /// `announce-port`; 0: `port`.
+    /// `announce-port`. If 0, `port` is announced.
     pub announce_port: u16,
-    /// `sentinel-user`, `sentinel-pass`: for other sentinels.
+    /// `sentinel-user` and `sentinel-pass`: the credentials for other sentinels.
     pub peer_user: Option<Vec<u8>>,
     pub peer_password: Option<Vec<u8>>,
     pub resolve_hostnames: bool,
@@ -41,7 +41,7 @@ impl Default for Settings {
     }
 }
 
-/// In milliseconds.
+/// The periods and timeouts of a sentinel, in milliseconds.
 #[derive(Clone, Debug)]
 pub struct Times {
     pub info_period: i64,
@@ -55,7 +55,7 @@ pub struct Times {
     pub replica_reconf_timeout: i64,
     pub min_link_reconnect_period: i64,
     pub election_timeout: i64,
-    /// The driver's, which runs the scripts.
+    /// This field and the next are used by the driver, which runs the scripts.
     pub script_max_runtime: i64,
     pub script_retry_delay: i64,
 }
@@ -81,7 +81,7 @@ impl Default for Times {
 }
 
 impl Times {
-    /// By name, in the order of SENTINEL DEBUG.
+    /// Returns all fields with their names, in the order of SENTINEL DEBUG.
     fn all(&mut self) -> [(&'static str, &mut i64); 13] {
         [
             ("INFO-PERIOD", &mut self.info_period),
@@ -100,12 +100,12 @@ impl Times {
         ]
     }
 
-    /// What SENTINEL DEBUG answers.
+    /// Returns the names and values for the reply to SENTINEL DEBUG.
     pub fn list(&self) -> Vec<(&'static str, i64)> {
         self.clone().all().into_iter().map(|(name, value)| (name, *value)).collect()
     }
 
-    /// SENTINEL DEBUG with names and values. Those before a wrong one are taken.
+    /// Applies the name-value pairs of SENTINEL DEBUG. Pairs that precede an invalid one remain applied.
     pub fn set(&mut self, args: &[Vec<u8>]) -> Result<(), Refusal> {
         let mut args = args.iter();
         while let Some(name) = args.next() {
@@ -122,7 +122,7 @@ impl Times {
     }
 }
 
-/// `order`: SET or DEBUG.
+/// Returns the error for an invalid option value. `subcommand` is SET or DEBUG.
 pub(super) fn bad_value(subcommand: &str, value: &[u8], option: &str) -> Refusal {
     Refusal(format!("ERR Invalid argument '{}' for SENTINEL {subcommand} '{option}'", String::from_utf8_lossy(value)))
 }

@@ -1,4 +1,4 @@
-//! What one sentinel does with single inputs; whole worlds of them are in tests/sim/.
+//! Unit tests that feed single inputs to one sentinel. `tests/sim/` simulates whole groups.
 
 use super::core::*;
 use super::*;
@@ -9,7 +9,7 @@ use crate::base::quote;
 const ID: &str = "c3d1b71256d9099dd06fe40b625f0b3bc908df37";
 const PEER: &str = "7071e5011b6a7a01902e14b73c40df0cda1a4353";
 
-/// As Redis 7.0.15 has written it, without the directives that are not of sentinels.
+/// A file written by Redis 7.0.15, with only the `sentinel` directives.
 const FILE: &str = "sentinel monitor mymaster 127.0.0.1 27312 2
 sentinel down-after-milliseconds mymaster 1000
 sentinel announce-port 27314
@@ -183,7 +183,7 @@ fn hello_with_newer_config_epoch_switches_master() {
     }
 }
 
-/// A sentinel that lost its configuration keeps its seat, so that the majority stays what it was.
+/// A sentinel that lost its configuration replaces its old entry, so that the size of the majority does not change.
 #[test]
 fn hello_with_new_id_replaces_peer_at_same_address() {
     let mut sentinel = read(FILE).unwrap();
@@ -243,7 +243,7 @@ fn doctor_reports_replica_monitored_as_master() {
     assert!(text.contains("127.0.0.1:27312 is itself a replica, of 10.0.0.7:6379; no replica is known"), "{text}");
 }
 
-/// As after copying a configuration. Sentinels do not hear who has their own id.
+/// This happens when a configuration file is copied. Sentinels ignore hellos that carry their own id.
 #[test]
 fn doctor_reports_duplicate_sentinel_id() {
     let mut sentinel = read(FILE).unwrap();

@@ -1,7 +1,8 @@
-//! What SENTINEL MASTERS, REPLICAS, SENTINELS, INFO-CACHE and INFO show.
+//! The data for the replies to SENTINEL MASTERS, REPLICAS, SENTINELS and INFO-CACHE, and for INFO.
 //!
-//! *Duty:* the fields of each instance in the order of Redis, which some clients read by position. *Does not know:* the
-//! protocol. *Counterpart in C Redis:* `addReplySentinelRedisInstance`, `sentinelInfoCommand`.
+//! The fields of an instance are in the same order as in Redis, because some clients read them by position.
+//!
+//! Counterpart in C Redis: `addReplySentinelRedisInstance`, `sentinelInfoCommand`.
 
 use super::core::{Facts, Sentinel};
 use super::instance::{Master, Peer, Reconf, Replica, Role, Server};
@@ -15,21 +16,21 @@ pub enum Instance<'a> {
     Peer(&'a Peer),
 }
 
-/// How old it is, and the text.
+/// The age in milliseconds and the text of a cached INFO reply.
 pub type CachedInfo<'a> = (i64, Option<&'a [u8]>);
 
 pub type Fields = Vec<(&'static str, String)>;
 
-/// A line of the section `sentinel` of INFO.
+/// The line for one master in the `sentinel` section of INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub name: String,
-    /// `ok`, `sdown`, `odown`.
+    /// `ok`, `sdown` or `odown`.
     pub status: &'static str,
-    /// `10.0.0.1:6379`
+    /// The master's address, such as `10.0.0.1:6379`.
     pub address: String,
     pub replicas: usize,
-    /// This one too.
+    /// The number of known sentinels, including this one.
     pub sentinels: usize,
 }
 
@@ -42,7 +43,7 @@ impl Sentinel {
         self.find_master(name).map(|key| &self.masters[&key])
     }
 
-    /// Those that may be shown.
+    /// Returns the replicas of a master, except those configured with `replica-announced no`.
     pub fn replicas(&self, name: &str) -> Option<impl Iterator<Item = &Replica>> {
         let all = self.master(name)?.replicas.values();
         Some(all.filter(|replica| replica.server.info.is_announced))
@@ -52,7 +53,7 @@ impl Sentinel {
         Some(self.master(name)?.peers.values())
     }
 
-    /// SENTINEL GET-MASTER-ADDR-BY-NAME: the host and the port.
+    /// Returns the host and port for SENTINEL GET-MASTER-ADDR-BY-NAME.
     pub fn master_address(&self, name: &str) -> Option<(String, u16)> {
         let address = self.master(name)?.current_address();
         Some((self.display_host(address).into_owned(), address.port))
@@ -73,7 +74,8 @@ impl Sentinel {
         self.masters.values().map(summary).collect()
     }
 
-    /// SENTINEL INFO-CACHE: for the master and then each of its replicas, how old its last INFO is, and the text.
+    /// Returns the data for SENTINEL INFO-CACHE: the last INFO reply of the master and then of each replica, with its
+    /// age.
     pub fn infos(&self, facts: &Facts, name: &str) -> Option<Vec<CachedInfo<'_>>> {
         let master = self.master(name)?;
         let replicas = master.replicas.values().map(|replica| &replica.server);

@@ -1,10 +1,12 @@
-//! [`SentinelNode`]: the server as a sentinel.
+//! [`SentinelNode`]: the server's state in Sentinel mode, with its startup and periodic tick.
 //!
-//! *Duty:* what a sentinel has beside its core, its beginning, the look at the time. `driver` does what the core wants,
-//! `file` keeps sentinel.conf, `names` finds hosts, `scripts` runs the administrator's programs, `commands` has SENTINEL.
-//! *Does not know:* who is down, who votes, who takes over: that is decided in `crate::sentinel`. *Invariant:* a server
-//! has it exactly when it was started as a sentinel, and then it has no data set. *Counterpart in C Redis:*
-//! `initSentinel`, `sentinelIsRunning`.
+//! All decisions are made by the core in `crate::sentinel`. Of the submodules, `driver` executes the core's actions,
+//! `file` reads and writes sentinel.conf, `resolver` resolves hostnames, `scripts` runs the configured scripts, and
+//! `commands` implements SENTINEL.
+//!
+//! Invariants: a server has a `SentinelNode` if and only if it was started as a sentinel, and it then has no dataset.
+//!
+//! Counterpart in C Redis: `initSentinel`, `sentinelIsRunning`.
 
 pub mod commands;
 mod driver;
@@ -38,20 +40,21 @@ pub struct SentinelNode {
     resolver: Resolver,
     scripts: Scripts,
     next_tick_us: u64,
-    /// The file does not say yet what the core knows.
+    /// True if sentinel.conf is out of date because the last write failed.
     is_unsaved: bool,
-    /// Until it does, the core gets no input. Only a sentinel that grants leases waits.
+    /// True while the core gets no input until sentinel.conf has been written. Only a sentinel that grants leases
+    /// waits.
     waits_for_disk: bool,
 }
 
-/// Between two looks of the core at the time.
+/// The interval between two ticks of the core.
 const TICK_US: u64 = 100_000;
 
 fn is_executable(path: &str) -> bool {
     may_execute(Path::new(path))
 }
 
-/// Where a name leads, at a start, when nobody has to wait for it yet.
+/// Resolves a hostname with a blocking call. Used only at startup, when no client can be delayed.
 fn resolve_blocking(host: &str) -> Option<IpAddr> {
     (host, 0).to_socket_addrs().ok()?.next().map(|address| address.ip().to_canonical())
 }
@@ -61,13 +64,13 @@ impl SentinelNode {
         self.scripts.runs(pid.as_raw() as u32)
     }
 
-    /// What the configuration makes of it.
+    /// Creates the sentinel from the configuration.
     pub fn read(config: &Config, clock: &Clock, rng: &mut Rng) -> Result<SentinelNode, String> {
         let facts = Facts { now: Millis((clock.mono_us() / 1000) as i64), wall: clock.now(), is_executable };
         let mut resolver = Resolver::default();
         let (core, findings) = file::read(&config.sentinel, &facts, rng, |host| {
             resolve_blocking(host).unwrap_or_else(|| {
-                log::warn!("Failed to resolve hostname '{host}'. It is tried again.");
+                log::warn!("Failed to resolve hostname '{host}'. Retrying in the background.");
                 resolver.schedule_retry(host);
                 Ipv4Addr::UNSPECIFIED.into()
             })
@@ -86,12 +89,12 @@ impl SentinelNode {
         })
     }
 
-    /// How many scripts run, and how many there are with those that wait.
+    /// Returns the number of running scripts, and the total number including queued ones.
     pub fn script_counts(&self) -> (usize, usize) {
         (self.scripts.running(), self.scripts.len())
     }
 
-    /// When the core looks at the time again.
+    /// Returns the monotonic time of the next tick, in microseconds.
     pub fn due_us(&self) -> u64 {
         self.next_tick_us
     }
@@ -102,10 +105,10 @@ impl Server {
         Facts { now: self.mono_ms(), wall: self.clock.now(), is_executable }
     }
 
-    /// At a start: from now on the masters are watched.
+    /// Starts monitoring the masters. Called at startup.
     pub fn start_sentinel(&mut self) -> Result<(), String> {
         self.update_sentinel_settings();
-        // Others will know it by its name, so the file has it first.
+        // Persist the sentinel's id before other sentinels learn it.
         self.save_sentinel(true);
         let Some(node) = &mut self.sentinel else { return Ok(()) };
         node.core.start();
@@ -113,7 +116,7 @@ impl Server {
         Ok(())
     }
 
-    /// Part of each turn.
+    /// Runs the sentinel's tick if it is due. Called in every event loop iteration.
     #[inline]
     pub(super) fn tick_sentinel(&mut self) {
         if self.sentinel.as_ref().is_some_and(|node| self.clock.mono_us() >= node.next_tick_us) {
@@ -138,12 +141,13 @@ impl Server {
         }
         self.run_sentinel_actions();
         if waited {
-            // What came meanwhile was left where it was.
+            // Process the replies that were left unread while waiting for the disk.
             self.read_all_sentinel_links();
         }
     }
 
-    /// A script may have ended, or a name may be known. Also called when a signal or another thread has woken the loop.
+    /// Checks for finished scripts and DNS lookups. Also called when a signal or another thread has woken the event
+    /// loop.
     pub(super) fn poll_sentinel_jobs(&mut self) {
         if self.sentinel.is_some() {
             self.poll_sentinel_scripts();
@@ -151,7 +155,7 @@ impl Server {
         }
     }
 
-    /// The process is about to end.
+    /// Notifies the monitored masters before the process exits.
     pub(super) fn stop_sentinel(&mut self) {
         if let Some(node) = &mut self.sentinel {
             node.core.stop();

@@ -1,4 +1,4 @@
-//! The backlog against a plain `Vec` that forgets nothing.
+//! Tests of the backlog, including a comparison with a plain `Vec` that keeps the whole stream.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -19,7 +19,7 @@ fn backlog_stores_nothing_until_activated() {
     assert!(!backlog.append(b"SET a b"));
     assert_eq!((backlog.offset(), backlog.len(), backlog.can_continue_from(0)), (0, 0, false));
     backlog.activate();
-    assert!(!backlog.append(b"0123456789"), "the first block is there from the start");
+    assert!(!backlog.append(b"0123456789"), "activation allocates the first block");
     assert!(!backlog.append(b"abc"));
     assert_eq!((backlog.first(), backlog.offset()), (0, 13));
     assert_eq!(bytes_from(&backlog, 8), b"89abc");
@@ -95,13 +95,10 @@ fn backlog_trims_incrementally_after_a_lagging_cursor_detaches() {
     }
     assert_eq!(calls, 3);
     assert!(backlog.len() <= (16 << 10) + BLOCK_MAX);
-    assert!(
-        capacity >= 10_000 && backlog.blocks.capacity() <= SPARE_CAPACITY,
-        "the row of blocks gives its memory back"
-    );
+    assert!(capacity >= 10_000 && backlog.blocks.capacity() <= SPARE_CAPACITY, "the block queue shrinks");
 }
 
-/// The suite kills a replica that is a megabyte behind and wants all of it back at once.
+/// The Redis test suite kills a replica that lags by a megabyte and expects all that memory to be freed immediately.
 #[test]
 fn backlog_frees_a_megabyte_immediately_on_detach() {
     let mut backlog = active(16 << 10);
@@ -156,7 +153,7 @@ fn backlog_restart_panics_with_an_attached_cursor() {
     backlog.restart_at(10);
 }
 
-/// Every reader receives exactly the stream, whatever the order of appends, reads, cuts and sizes.
+/// Every cursor reads exactly the stream, for any sequence of appends, reads, detaches and resizes.
 #[test]
 fn backlog_matches_a_vec_model_under_random_operations() {
     for seed in 0..20 {

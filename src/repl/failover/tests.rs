@@ -1,4 +1,4 @@
-//! FAILOVER: its grammar, its errors, and each way it can go.
+//! Tests of FAILOVER: argument parsing, errors, and every outcome.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn parse_options(line: &str) -> FailoverArgs {
     }
 }
 
-/// The actions so far, without the log; and the log.
+/// Drains the queued actions. Returns those other than `Log`, and the log text.
 fn actions(failover: &mut Failover) -> (Vec<FailoverAction>, String) {
     let (mut actions, mut log) = (Vec::new(), String::new());
     while let Some(action) = failover.take_action() {
@@ -157,5 +157,5 @@ fn failover_rejection_or_abort_restores_the_master_role() {
     let mut failover = started("", &[replica(1, 0)]);
     failover.on_psync_reply(true);
     failover.abort().unwrap();
-    assert_eq!(actions(&mut failover).0, [FailoverAction::ResumeWrites], "it never stopped being one");
+    assert_eq!(actions(&mut failover).0, [FailoverAction::ResumeWrites], "the server was never demoted");
 }

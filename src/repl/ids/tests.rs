@@ -1,4 +1,4 @@
-//! The rules of PSYNC, one by one, at their edges.
+//! Tests of the PSYNC rules and their boundary cases.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -7,7 +7,7 @@ fn id(seed: u64) -> RunId {
     RunId::random(&mut Rng::new(seed))
 }
 
-/// A master whose backlog holds the bytes after 100 up to 300.
+/// Returns a master whose backlog covers the offsets 100 to 300.
 fn master() -> (Ids, Backlog) {
     let mut backlog = Backlog::new(1 << 20);
     backlog.activate();
@@ -32,7 +32,7 @@ fn psync_accepts_both_ends_of_the_backlog() {
         _ => None,
     };
     assert_eq!(held(101), Some((100, 200)));
-    assert_eq!(held(301), Some((300, 0)), "a replica that has everything asks for the byte that comes next");
+    assert_eq!(held(301), Some((300, 0)), "an up-to-date replica requests the next byte");
     assert_eq!(
         (held(100), held(302), held(0), held(-1), held(i64::MIN), held(i64::MAX)),
         (None, None, None, None, None, None)

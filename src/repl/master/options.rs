@@ -1,24 +1,25 @@
-//! [`Options`]: what REPLCONF has told of a connection, before and after it became a replica.
+//! [`Options`]: the settings that a connection has sent with REPLCONF, before or after becoming a replica.
 //!
-//! *Duty:* the grammar of REPLCONF and its errors. *Does not know:* who sends it. *Invariants:* options in front of a
-//! bad one hold, as in C. *Counterpart in C Redis:* `replconfCommand`, `slave_capa`, `slave_req`.
+//! Invariants: as in Redis, options that precede an invalid one remain applied.
+//!
+//! Counterpart in C Redis: `replconfCommand`, `slave_capa`, `slave_req`.
 
 use crate::base::num;
 use crate::base::quote::split_args;
 use crate::repl::replica::ANNOUNCED_VALKEY_VERSION;
 
-/// The longest `ip-address`; one byte less than C's buffer.
+/// The maximum length of `ip-address`, one byte less than the buffer in C Redis.
 const ADDRESS_MAX: usize = 255;
 
-/// The release of Valkey that brought deadlines for fields of hashes, and a format of its own.
+/// The major version of Valkey that introduced hash field TTLs, with an RDB encoding of its own.
 const FIRST_VALKEY_WITH_FIELD_TTLS: u64 = 9;
 
-/// What a snapshot leaves out, and the form of what is in it.
+/// What a snapshot omits, and which encoding it uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     pub exclude_data: bool,
     pub exclude_functions: bool,
-    /// Hashes whose fields have deadlines are written as Valkey does, which no Redis reads.
+    /// Write hashes with field TTLs in Valkey's encoding, which Redis cannot read.
     pub for_valkey: bool,
 }
 
@@ -30,40 +31,41 @@ impl Filter {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// 0: not told.
+    /// The replica's port, or 0 if it has not sent one.
     pub listening_port: i64,
     pub ip_address: Option<Vec<u8>>,
-    /// `capa eof`: it understands a transfer without a length. `capa psync2`: and a new id at a continuation.
+    /// `capa eof`: the replica accepts a transfer without a length. `capa psync2` (next field): it accepts a new id in
+    /// `+CONTINUE`.
     pub eof: bool,
     pub psync2: bool,
-    /// It wants the data set, not the stream.
+    /// The replica requests only the RDB, not the stream.
     pub rdb_only: bool,
     pub filter: Filter,
-    /// It is a Valkey that reads hashes whose fields have deadlines, in Valkey's form only.
+    /// The replica is a Valkey server that reads hashes with field TTLs only in Valkey's encoding.
     pub valkey: bool,
 }
 
-/// What a replica has of the stream.
+/// The offsets reported by REPLCONF ACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acked {
-    /// Applied.
+    /// The offset that the replica has applied.
     pub offset: i64,
-    /// And on its disk, in an append only file (`FACK`, of 7.2).
+    /// The offset that the replica has fsynced to its AOF (`FACK`, since Redis 7.2).
     pub on_disk: Option<i64>,
 }
 
-/// How REPLCONF is answered.
+/// The outcome of REPLCONF, which determines the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replconf {
     Ok,
-    /// Not at all: note it, if it is a replica that speaks. None if the offset was no number.
+    /// No reply. Record the offsets if the sender is a replica. `None` if the offset is not a number.
     Ack(Option<Acked>),
-    /// Not at all: if this server has a master, and that is who asks, tell it our offset.
+    /// No reply. If the sender is this server's master, send it an ACK.
     GetAck,
 }
 
 impl Options {
-    /// Takes the arguments behind `REPLCONF`. The error is without its `ERR `.
+    /// Applies the arguments after `REPLCONF`. The error message has no `ERR ` prefix.
     pub fn apply(&mut self, args: &[&[u8]]) -> Result<Replconf, String> {
         let pairs = args.chunks_exact(2);
         if !pairs.remainder().is_empty() {
@@ -97,7 +99,7 @@ impl Options {
         Ok(Replconf::Ok)
     }
 
-    /// Everything is left out but the parts that are named.
+    /// Applies `rdb-filter-only`: excludes everything except the named parts.
     fn filter_only(&mut self, value: &[u8]) -> Result<(), String> {
         let parts = split_args(value).ok_or("Missing rdb-filter-only values")?;
         self.filter = Filter { exclude_data: true, exclude_functions: true, ..self.filter };
@@ -111,7 +113,7 @@ impl Options {
     }
 }
 
-/// `ACK offset [FACK offset]`, in front of whatever else there is.
+/// Parses `ACK offset [FACK offset]` and ignores any arguments that follow.
 fn acked(args: &[&[u8]]) -> Option<Acked> {
     let at = args.iter().position(|word| word.eq_ignore_ascii_case(b"ack"))?;
     let offset = num::parse_i64(args.get(at + 1)?)?;
@@ -122,7 +124,7 @@ fn acked(args: &[&[u8]]) -> Option<Acked> {
     Some(Acked { offset, on_disk })
 }
 
-/// The first number of a version.
+/// Returns the major version number.
 fn major(version: &[u8]) -> u64 {
     version.split(|byte| *byte == b'.').next().and_then(num::parse_u64).unwrap_or(0)
 }
@@ -154,7 +156,8 @@ mod tests {
         assert_eq!(options.filter, Filter { exclude_data: true, ..Filter::default() });
         assert_eq!(apply(&mut options, "rdb-filter-only ''"), Ok(Replconf::Ok));
         assert!(options.filter.exclude_functions && options.filter.is_any());
-        // Only a Valkey since 9 needs a form of its own; a replica of ours says that it reads that one too.
+        // Only Valkey 9 and later needs its own encoding. A Redstart replica announces 9.0.255 and reads both
+        // encodings.
         for (version, valkey) in [("9.1.0", true), ("8.1.4", false), ("10.0.0", true), ("x", false), ("9.0.255", false)]
         {
             assert_eq!(apply(&mut options, &format!("version {version}")), Ok(Replconf::Ok));

@@ -1,4 +1,4 @@
-//! The master's decisions about its replicas, step by step.
+//! Unit tests of the master's decisions about its replicas.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -75,7 +75,11 @@ fn disk_sync_passes_through_all_states_without_losing_writes() {
     assert_eq!(lines, [(1, format!("+FULLRESYNC {} 12\r\n", master.ids.id))]);
     assert_eq!(master.state(1), PeerState::WaitBgsaveEnd);
     master.backlog.append(b"meanwhile");
-    assert_eq!(master.replicas.get(1).unwrap().streams_from(), None, "not before the file");
+    assert_eq!(
+        master.replicas.get(1).unwrap().streams_from(),
+        None,
+        "the stream must not start before the file is sent"
+    );
 
     assert_eq!(master.done(true, Target::Disk), [(1, AfterChild::SendFile)]);
     assert_eq!((master.state(1).name(), master.replicas.any_syncing()), ("send_bulk", true));
@@ -104,7 +108,7 @@ fn disk_sync_shares_the_running_child_with_compatible_replicas() {
     assert_eq!(master.sync(4, filtered.clone(), Child::Disk, &DISK), FullSyncPlan::Waits);
     assert_eq!(master.done(true, Target::Disk), [(1, AfterChild::SendFile), (2, AfterChild::SendFile)]);
 
-    // Those who could not share it come next, each kind with its own child.
+    // Replicas that could not share the child are served next, with one child per filter.
     let next = master.replicas.due_job(master.now, Child::None, &DISK).unwrap();
     assert_eq!(next, job(Target::Disk, &[3]));
     assert_eq!(master.replicas.due_job(master.now, Child::Other, &DISK), None);
@@ -121,7 +125,7 @@ fn disk_sync_does_not_share_a_child_whose_stream_is_not_retained() {
     master.start(&job(Target::Disk, &[1]));
     assert_eq!(master.sync(2, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
     assert!(matches!(master.sync(3, rdb_only, Child::Disk, &DISK), FullSyncPlan::Joined { .. }));
-    // BGSAVE by a user has no stream at all.
+    // No stream is retained for a BGSAVE started by a user.
     assert_eq!(Master::new().sync(1, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
     master.done(true, Target::Disk);
     assert!(!master.replicas.bulk_sent(1, master.now).unwrap().0);
@@ -137,7 +141,7 @@ fn diskless_sync_waits_for_more_replicas_and_for_the_first_ack() {
     let due = |master: &Master, config: &Config| master.replicas.due_job(master.now, Child::None, config);
     assert_eq!(due(&master, &DISKLESS), None);
     let two = Config { max_replicas: 2, ..DISKLESS };
-    assert_eq!(due(&master, &two), Some(job(Target::Sockets, &[1, 2])), "as many as were waited for");
+    assert_eq!(due(&master, &two), Some(job(Target::Sockets, &[1, 2])), "max_replicas is reached");
     master.now = master.now.plus(2_000);
     let both = due(&master, &DISKLESS).unwrap();
     assert_eq!(both, job(Target::Sockets, &[1, 2]));
@@ -154,7 +158,7 @@ fn diskless_sync_waits_for_more_replicas_and_for_the_first_ack() {
     assert_eq!(master.replicas.ack(9, acked(12), master.now), Ack::Unknown);
 }
 
-/// A small data set is loaded before its child has ended; the next ACK may be a second away.
+/// A small dataset can be loaded before the child has exited, and the next ACK may be a second away.
 #[test]
 fn diskless_sync_accepts_an_ack_before_the_child_exits() {
     let mut master = Master::new();
@@ -206,7 +210,7 @@ fn acks_determine_wait_count_good_replicas_and_lag_report() {
     assert_eq!(
         (master.replicas.count_acks(12), master.replicas.count_acks(10), master.replicas.count_acks(0)),
         (1, 2, 2),
-        "the third is online and has said nothing yet"
+        "replica 3 is online but has not sent an ACK yet"
     );
     let later = master.now.plus(11_000);
     master.replicas.ack(3, acked(12), later);
@@ -243,7 +247,7 @@ fn repl_timeout_drops_unresponsive_replicas_except_sync_clients() {
             (3, "Disconnecting timedout replica (full sync): 10.0.0.3:6380".to_string()),
         ]
     );
-    assert_eq!(at(61, Child::Disk).len(), 1, "with a file nobody waits for the slowest");
+    assert_eq!(at(61, Child::Disk).len(), 1, "a stalled replica does not block a disk child");
     let later = master.now.plus(60_000);
     master.replicas.on_keepalive(1, later);
     master.replicas.transfer_write(3, true, later);
@@ -253,7 +257,7 @@ fn repl_timeout_drops_unresponsive_replicas_except_sync_clients() {
 #[test]
 fn ping_period_and_backlog_ttl_are_respected() {
     let mut master = Master::new();
-    assert!(!master.replicas.ping_due(master.now.plus(10_000), 10), "nobody listens");
+    assert!(!master.replicas.ping_due(master.now.plus(10_000), 10), "there are no replicas");
     master.online(1);
     assert!(master.replicas.ping_due(master.now.plus(20_000), 10));
     assert!(!master.replicas.ping_due(master.now.plus(29_999), 10));
@@ -266,7 +270,7 @@ fn ping_period_and_backlog_ttl_are_respected() {
     assert!(!expire(&mut master, 9_999, 3_600), "there is a replica");
     master.replicas.remove(1, &mut master.backlog, master.now);
     assert!(!expire(&mut master, 3_600, 3_600));
-    assert!(!expire(&mut master, 3_601, 0), "0 is for ever");
+    assert!(!expire(&mut master, 3_601, 0), "a TTL of 0 never expires");
     assert!(expire(&mut master, 3_601, 3_600));
     assert!(!expire(&mut master, 9_999, 3_600), "once");
     assert!(ids.id == new && ids.id != id && !master.backlog.is_active());
@@ -304,7 +308,7 @@ fn fsynced_offset_is_counted_separately_from_applied_offset() {
     master.replicas.ack(1, Acked { offset: 60, on_disk: Some(40) }, master.now);
     assert_eq!((master.replicas.count_disk_acks(40), master.replicas.count_disk_acks(41)), (1, 0));
     master.replicas.ack(1, Acked { offset: 60, on_disk: Some(30) }, master.now);
-    assert_eq!(master.replicas.count_disk_acks(40), 1, "a disk does not forget");
+    assert_eq!(master.replicas.count_disk_acks(40), 1, "the fsynced offset never decreases");
 }
 
 #[test]
@@ -315,14 +319,14 @@ fn hash_field_ttls_are_sent_in_the_encoding_of_each_replica() {
     assert_eq!(master.sync(1, valkey(), Child::Other, &config), FullSyncPlan::Waits);
     assert_eq!(master.sync(2, options(), Child::Other, &config), FullSyncPlan::Waits);
     let due = |master: &Master, config| master.replicas.due_job(master.now, Child::None, config).unwrap();
-    assert_eq!(due(&master, &DISK), job(Target::Disk, &[1, 2]), "without deadlines there is one form");
+    assert_eq!(due(&master, &DISK), job(Target::Disk, &[1, 2]), "without field TTLs all replicas share one encoding");
     let for_valkey = Filter { for_valkey: true, ..Filter::default() };
     let first = due(&master, &config);
     assert_eq!(first, Job { target: Target::Sockets, filter: for_valkey, peers: vec![1] });
     master.start(&first);
     master.done(true, Target::Sockets);
     let second = due(&master, &config);
-    assert_eq!(second, job(Target::Disk, &[2]), "the file is in the form of Redis");
+    assert_eq!(second, job(Target::Disk, &[2]), "the file uses the Redis encoding");
     master.start(&second);
     assert!(matches!(master.sync(3, options(), Child::Disk, &config), FullSyncPlan::Joined { .. }));
     assert_eq!(master.sync(4, valkey(), Child::Disk, &config), FullSyncPlan::Waits);

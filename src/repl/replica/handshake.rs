@@ -1,11 +1,13 @@
-//! The dialogue before the transfer: PING, AUTH, REPLCONF, CLUSTER MYID, PSYNC, and what each answer means.
+//! The replication handshake: PING, AUTH, REPLCONF, CLUSTER MYID and PSYNC.
 //!
-//! *Duty:* line by line, from the answer to PING to the header of the transfer or the beginning of the stream.
-//! *Does not know:* payload and stream. *Invariants:* AUTH and all REPLCONF are sent at once, their answers read one by
-//! one; a step whose command was not sent is skipped. Empty lines keep the connection alive and mean nothing.
-//! An answer may be refused without harm where old masters do not know the command (REPLCONF); for the others it ends
-//! the attempt, with the likely cause.
-//! *Counterpart in C Redis:* `syncWithMaster`, `slaveTryPartialResynchronization`.
+//! Processes the master's replies line by line, from the reply to PING up to the transfer header or the start of the
+//! stream. An error reply to REPLCONF is ignored, because old masters do not support it. Other errors end the attempt
+//! and record the likely cause. Empty lines are keepalives.
+//!
+//! Invariants: AUTH and all REPLCONF commands are pipelined, and their replies are read one by one. A step whose
+//! command was not sent is skipped.
+//!
+//! Counterpart in C Redis: `syncWithMaster`, `slaveTryPartialResynchronization`.
 
 use super::link_failure::{Cause, quote};
 use super::{Action, Consumed, MasterLink, Phase, Resume, Retry, State, StreamStart};
@@ -14,14 +16,15 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::repl::replica::transfer::{Kind, Transfer};
 
-/// The longest line that is waited for.
+/// The maximum length of a reply line.
 const LINE_MAX: usize = 1024;
 
-/// The release of Valkey whose data sets can be read here. Its masters send hashes with fields that expire to no replica
-/// that says less, or nothing. Valkey has no such patch release: a master of ours sees whose replica it is.
+/// The Valkey version that this replica announces, as it can read that version's RDB. A Valkey master does not send
+/// hashes with field TTLs to a replica that announces an older version or none. Valkey has no such patch release, so a
+/// Redstart master can recognize a Redstart replica by it.
 pub(in crate::repl) const ANNOUNCED_VALKEY_VERSION: &[u8] = b"9.0.255";
 
-/// The answer that comes next.
+/// The reply that the handshake expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Pong,
@@ -37,13 +40,13 @@ pub enum Step {
 }
 
 impl MasterLink {
-    /// One line of the dialogue.
+    /// Processes one line of the handshake, or the transfer header.
     pub(super) fn on_line_bytes(&mut self, now: Millis, input: &[u8]) -> Consumed {
         let Some(end) = input.iter().take(LINE_MAX).position(|b| *b == b'\n') else {
             if input.len() < LINE_MAX {
                 return Consumed::NeedMore;
             }
-            self.warning("Bad protocol from MASTER: a line without an end");
+            self.warning("Bad protocol from MASTER: the reply line is too long");
             self.abort_handshake(now, Cause::NotRedis(quote(input)), Retry::Delayed);
             return Consumed::Dropped;
         };
@@ -77,7 +80,7 @@ impl MasterLink {
             Step::Port => self.on_optional(step, "listening-port", line),
             Step::Ip => self.on_optional(step, "ip-address", line),
             Step::Capa => self.on_optional(step, "capa", line),
-            // Only Valkey knows the option, so no other has to hear that it does not.
+            // Only Valkey supports this option, so an error reply is expected and not logged.
             Step::Version => self.next_step(step),
             Step::NodeIdHeader => self.on_node_id_header(now, line),
             Step::NodeId => self.on_node_id(now, line),
@@ -86,7 +89,7 @@ impl MasterLink {
         }
     }
 
-    /// A master that asks for a password first may still be the right one: AUTH comes next.
+    /// Handles the reply to PING. Authentication errors are accepted, because AUTH is sent next.
     fn on_pong(&mut self, now: Millis, line: &[u8]) {
         const ACCEPTED: [&[u8]; 4] = [b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted"];
         if !ACCEPTED.iter().any(|start| line.starts_with(start)) {
@@ -125,7 +128,7 @@ impl MasterLink {
         if !std::mem::replace(&mut self.logged_fallback, true) {
             self.notice("The master requires a password and masterauth is not set: trying this node's requirepass.");
         }
-        // `requirepass` belongs to the default user, whatever `masteruser` says.
+        // `requirepass` is the password of the default user, regardless of `masteruser`.
         self.send(&[b"AUTH", &password]);
         true
     }
@@ -146,7 +149,7 @@ impl MasterLink {
             cause @ (Cause::Loading | Cause::Busy | Cause::NotRedis(_)) => {
                 self.abort_handshake(now, cause, Retry::Delayed)
             }
-            // The command is renamed or not permitted: only the bus can tell who is there.
+            // The command is renamed or not permitted, so only the cluster bus can identify the node.
             _ if self.is_address_lost() => self.reject_node(now, "a different node, according to the cluster bus"),
             _ => self.next_step(Step::NodeId),
         }
@@ -159,7 +162,7 @@ impl MasterLink {
         self.next_step(Step::NodeId);
     }
 
-    /// Ends the attempt before PSYNC, so the data set, its age and the resume point stay as they are.
+    /// Ends the attempt before PSYNC, so the dataset, its age and the resume point are unchanged.
     fn reject_node(&mut self, now: Millis, found: &str) {
         let expected = self.node.map(|node| node.id.to_string()).unwrap_or_default();
         self.abort_handshake(now, Cause::WrongNode { expected, found: found.to_owned() }, Retry::Delayed);
@@ -238,12 +241,12 @@ impl MasterLink {
     }
 
     fn reject_failover(&mut self, now: Millis, line: &[u8]) {
-        self.warning(format!("The target of the failover does not take over: {}", quote(line)));
+        self.warning(format!("The FAILOVER target refused to take over: {}", quote(line)));
         self.disconnect(now, true);
         self.actions.push_back(Action::FailoverRejected);
     }
 
-    /// ` <id> <offset>`.
+    /// Handles `+FULLRESYNC`. `rest` is the remainder of the line: ` <id> <offset>`.
     fn on_full_resync(&mut self, rest: &[u8]) {
         let mut words = rest.split(|b| *b == b' ').skip(1);
         let id = words.next().and_then(parse_id);
@@ -261,12 +264,14 @@ impl MasterLink {
         self.state = State::Header { id, offset };
     }
 
-    /// Nothing, or ` <id>`.
+    /// Handles `+CONTINUE`. `rest` is the remainder of the line: empty, or ` <id>`.
     fn on_continue(&mut self, now: Millis, rest: &[u8]) {
         let word = rest.split(|b| *b == b' ').nth(1).filter(|word| !word.is_empty());
         let new = word.map(parse_id);
         let (Some(resume), false) = (self.resume, new == Some(None)) else {
-            self.warning("Master wants to continue a stream that this replica did not ask for");
+            self.warning(
+                "The master replied +CONTINUE with an invalid ID, or although no partial resync was requested",
+            );
             let text = format!("+CONTINUE{}", quote(rest));
             return self.abort_handshake(now, Cause::InvalidStream(text), Retry::Delayed);
         };
@@ -312,7 +317,7 @@ impl MasterLink {
     }
 }
 
-/// What a refusal most likely means.
+/// Returns the most likely cause of an unexpected reply.
 fn cause_of(line: &[u8]) -> Cause {
     let Some(error) = line.strip_prefix(b"-") else { return Cause::NotRedis(quote(line)) };
     let code = error.split(|b| *b == b' ').next().unwrap_or(b"");
@@ -328,7 +333,7 @@ fn cause_of(line: &[u8]) -> Cause {
     }
 }
 
-/// Forty hexadecimal digits in either case.
+/// Parses an id of forty hexadecimal digits in either case.
 fn parse_id(word: &[u8]) -> Option<RunId> {
     RunId::parse(&word.to_ascii_lowercase())
 }

@@ -1,26 +1,27 @@
-//! [`Trouble`]: why the link to the master is down, in words that say what to do.
+//! [`LinkFailure`]: why the link to the master is down, with advice for the operator.
 //!
-//! *Duty:* one cause per failed attempt, the text of INFO's `master_link_error`, and when the log repeats it: at
-//! once if the cause is a new one, then at the tenth, hundredth, … attempt.
-//! *Does not know:* how the link works. *Invariants:* every text is one line, whatever the other side has sent; a
-//! password never stands in it.
-//! *Counterpart in C Redis:* none. There, the log says `Connection refused` each second and INFO says `down`.
+//! Records the cause of each failed attempt and produces INFO's `master_link_error`. A new cause is logged immediately;
+//! a repeated one only at attempts 10, 100, 1000 and so on.
+//!
+//! Invariants: every message is a single line, whatever the other side sent, and never contains a password.
+//!
+//! Counterpart in C Redis: none. Redis logs `Connection refused` every second, and INFO reports only `down`.
 
 use super::{Address, LogLine};
 use crate::base::millis::Millis;
 
-/// What ended the last attempt.
+/// Why the last attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     Refused,
-    /// The system could not even begin: no such name, no route.
+    /// The connection attempt could not start: unknown hostname or no route.
     Unreachable(String),
-    /// Nothing came for `repl-timeout` seconds.
+    /// Nothing was received for `repl-timeout` seconds.
     Timeout {
         phase: Phase,
         secs: i64,
     },
-    /// The connection was closed or broke.
+    /// The connection was closed or failed.
     ConnectionLost {
         phase: Phase,
         how: String,
@@ -42,11 +43,11 @@ pub enum Cause {
     Rejected(String),
     BadSnapshot(String),
     InvalidStream(String),
-    /// This server could not store what came.
+    /// This server could not store the received RDB.
     Storage(String),
 }
 
-/// How far the attempt had come.
+/// The phase that the attempt had reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Connecting,
@@ -59,75 +60,83 @@ impl Cause {
     fn text(&self, at: &Address) -> String {
         match self {
             Cause::Refused if is_typo_of_default_port(at.port) => format!(
-                "{at} refuses connections: nothing listens on port {} at that host; did you mean {DEFAULT_PORT}? Check \
-                 the port of replicaof",
+                "{at} refuses connections: nothing listens on port {} at that host; did you mean \
+                 {DEFAULT_PORT}? Check the port in replicaof",
                 at.port
             ),
             Cause::Refused => format!(
-                "{at} refuses connections: nothing listens on port {} at that host, or a firewall rejects it; check \
-                 host and port of replicaof, and bind there",
+                "{at} refuses connections: nothing listens on port {} at that host, or a firewall rejects the \
+                 connection; check the host and port in replicaof, and the master's bind setting",
                 at.port
             ),
-            Cause::Unreachable(how) => format!("{at} cannot be reached: {how}; check the host of replicaof"),
+            Cause::Unreachable(how) => format!("{at} cannot be reached: {how}; check the host in replicaof"),
             Cause::Timeout { phase: Phase::Connecting, secs } => {
                 format!(
                     "{at} did not accept a connection within {secs} s: the host is down, or a firewall drops packets"
                 )
             }
             Cause::Timeout { phase: Phase::Handshake, secs } => {
-                format!("{at} accepts connections but has not answered for {secs} s: it hangs, or is no redis server")
+                format!(
+                    "{at} accepts connections but has not answered for {secs} s: it is hung or is not a Redis server"
+                )
             }
-            Cause::Timeout { phase: Phase::Transfer, secs } => format!(
-                "nothing of the data set came from {at} for {secs} s; a larger repl-timeout may help if it is slow"
-            ),
+            Cause::Timeout { phase: Phase::Transfer, secs } => {
+                format!("no RDB data received from {at} for {secs} s; if the master is slow, increase repl-timeout")
+            }
             Cause::Timeout { phase: Phase::Online, secs } => {
-                format!("neither data nor PING came from {at} for {secs} s: the network, or the master, stands still")
+                format!("no data or PING received from {at} for {secs} s: the network or the master is stalled")
             }
             Cause::ConnectionLost { phase: Phase::Connecting, how } => format!("the connection to {at} failed: {how}"),
             Cause::ConnectionLost { phase: Phase::Handshake, how } => format!(
-                "{at} closed the connection during the handshake ({how}): it restarts, its maxclients is reached, or \
-                 it is no redis server"
+                "{at} closed the connection during the handshake ({how}): it is restarting, has reached \
+                 maxclients, or is not a Redis server"
             ),
             Cause::ConnectionLost { phase: Phase::Transfer, how } => {
-                format!("the connection to {at} broke during the transfer of the data set ({how}); its log tells why")
+                format!("the connection to {at} was lost during the RDB transfer ({how}); check the master's log")
             }
             Cause::ConnectionLost { phase: Phase::Online, how } => {
-                format!("the connection to {at} was lost ({how}): the master stopped or cut it, or the network broke")
+                format!(
+                    "the connection to {at} was lost ({how}): the master stopped or closed it, or the network failed"
+                )
             }
-            Cause::NeedsPassword => format!("{at} asks for a password: set masterauth (and masteruser) here"),
+            Cause::NeedsPassword => {
+                format!("{at} asks for a password: set masterauth (and masteruser) on this replica")
+            }
             Cause::WrongPassword(reply) => {
-                format!("{at} does not accept masterauth (and masteruser) of this server: {reply}")
+                format!("{at} does not accept masterauth (and masteruser) as set on this replica: {reply}")
             }
             Cause::FallbackPasswordRejected => format!(
-                "{at} asks for a password and rejects this node's requirepass: set masterauth (and masteruser) here"
+                "{at} asks for a password and rejects this node's requirepass: set masterauth (and \
+                 masteruser) on this replica"
             ),
             Cause::WrongNode { expected, found } => format!(
                 "{at} is not the master {expected} but {found}, so this replica keeps its data and does not sync; \
                  restore the master, promote a replica, or choose another master with CLUSTER REPLICATE"
             ),
             Cause::NotPermitted(reply) => {
-                format!("the user of this link at {at} needs +ping +replconf +psync +sync: {reply}")
+                format!("the replication user on {at} needs the ACL permissions +ping +replconf +psync +sync: {reply}")
             }
-            Cause::NotRedis(reply) => format!("what answers at {at} is no master for this server: {reply}"),
-            Cause::Busy => format!("{at} is busy with a script; the link comes up when that has ended"),
-            Cause::Loading => format!("{at} is loading its data set; the link comes up when it is done"),
+            Cause::NotRedis(reply) => format!("the reply from {at} is not that of a Redis master: {reply}"),
+            Cause::Busy => format!("{at} is busy with a script; the link will come up when the script ends"),
+            Cause::Loading => format!("{at} is loading its dataset; the link will come up when loading finishes"),
             Cause::NoMasterLink => {
-                format!("{at} is itself a replica and not in sync with its own master, or is handing over its role")
+                format!("{at} is itself a replica and not in sync with its own master, or is failing over")
             }
-            Cause::Rejected(reply) => format!("{at} refuses to be the master of this server: {reply}"),
-            Cause::BadSnapshot(what) => format!("the data set that {at} sent cannot be loaded: {what}"),
-            Cause::InvalidStream(what) => format!("the stream from {at} makes no sense: {what}"),
-            Cause::Storage(what) => format!("the data set from {at} cannot be stored here: {what}"),
+            Cause::Rejected(reply) => format!("{at} rejected the replication request: {reply}"),
+            Cause::BadSnapshot(what) => format!("the RDB sent by {at} cannot be loaded: {what}"),
+            Cause::InvalidStream(what) => format!("the replication stream from {at} is invalid: {what}"),
+            Cause::Storage(what) => format!("the RDB from {at} cannot be stored locally: {what}"),
         }
     }
 
-    /// Whether another attempt at once is likely to meet the same.
+    /// Returns true if the data was invalid or could not be stored, so an immediate retry would probably fail in the
+    /// same way.
     pub fn is_data_error(&self) -> bool {
         matches!(self, Cause::BadSnapshot(_) | Cause::InvalidStream(_) | Cause::Storage(_))
     }
 }
 
-/// A reply as text: one line, not too long.
+/// Formats a reply as a single line of limited length.
 pub fn quote(reply: &[u8]) -> String {
     const MAX_LEN: usize = 200;
     let shown = reply.get(..MAX_LEN).unwrap_or(reply);
@@ -135,7 +144,7 @@ pub fn quote(reply: &[u8]) -> String {
     format!("{}{more}", String::from_utf8_lossy(shown)).chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
-/// Attempts that failed in a row.
+/// A series of consecutive failed attempts to reach one master.
 #[derive(Clone, Debug)]
 pub struct LinkFailure {
     cause: Cause,
@@ -144,10 +153,11 @@ pub struct LinkFailure {
     attempts: u64,
 }
 
-/// The port that is meant most often where another one is written.
+/// The default Redis port, which is suggested when the configured port looks like a typo.
 const DEFAULT_PORT: u16 = 6379;
 
-/// Whether a port has the digits of the usual one in another order, or one digit less or more: 6739, 637, 16379.
+/// Returns true if `port` is the default port with its digits reordered, or with one digit missing or added: 6739, 637,
+/// 16379.
 fn is_typo_of_default_port(port: u16) -> bool {
     let (default, typed) = (DEFAULT_PORT.to_string(), port.to_string());
     let sorted = |digits: &str| {
@@ -163,7 +173,7 @@ fn is_typo_of_default_port(port: u16) -> bool {
 }
 
 impl LinkFailure {
-    /// One more failed attempt; the line for the log if there is something new to say.
+    /// Records a failed attempt. Returns a log line if the cause is new or the number of attempts is a power of ten.
     pub fn record(failure: &mut Option<LinkFailure>, now: Millis, cause: Cause, at: &Address) -> Option<LogLine> {
         let cause = cause.sanitized();
         let (since, attempts, known) = match failure.as_ref().filter(|t| t.at == *at) {
@@ -177,7 +187,7 @@ impl LinkFailure {
             .then(|| LogLine::warning(format!("No link to the master: {text} (attempt {attempts}).")))
     }
 
-    /// `master_link_error`.
+    /// Returns the value of `master_link_error`.
     pub fn text(&self, now: Millis) -> String {
         let secs = now.since(self.since) / 1000;
         let times = if self.attempts == 1 { "attempt" } else { "attempts" };
@@ -194,7 +204,7 @@ impl LinkFailure {
 }
 
 impl Cause {
-    /// Texts from the other side or the system may hold anything.
+    /// Sanitizes the embedded text, which comes from the other side or the OS and may contain anything.
     fn sanitized(mut self) -> Cause {
         match &mut self {
             Cause::Unreachable(text)
@@ -247,7 +257,7 @@ mod tests {
         assert_eq!(failure.as_ref().unwrap().since(), Millis(1_000), "it is the same outage");
 
         LinkFailure::record(&mut failure, Millis(103_000), Cause::Refused, &Address::new("10.5.6.195", 6379));
-        assert_eq!(failure.unwrap().since(), Millis(103_000), "another master, another outage");
+        assert_eq!(failure.unwrap().since(), Millis(103_000), "a different master starts a new outage");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The link against masters that are written down line by line.
+//! Tests of `MasterLink` against scripted master replies.
 
 use super::*;
 use crate::base::rng::Rng;
@@ -22,11 +22,11 @@ fn resume(offset: u64) -> Resume {
     Resume { id: id(1), offset, db: Some(2) }
 }
 
-/// A link and what it has done so far.
+/// A link under test, with the actions and log lines that it has produced.
 struct Probe {
     link: MasterLink,
     now: Millis,
-    /// Without the log.
+    /// The collected actions, except `Log`.
     done: Vec<Action>,
     log: Vec<String>,
 }
@@ -45,7 +45,7 @@ impl Probe {
         Probe::with(settings(), resume)
     }
 
-    /// The actions since the last call, without the log.
+    /// Returns the actions since the last call, except `Log`.
     fn actions(&mut self) -> Vec<Action> {
         while let Some(action) = self.link.take_action() {
             match action {
@@ -56,7 +56,7 @@ impl Probe {
         std::mem::take(&mut self.done)
     }
 
-    /// What was sent since the last call, as text with `|` for line ends.
+    /// Returns the bytes sent since the last call, with `|` in place of CRLF.
     fn sent(&mut self) -> String {
         let mut out = Vec::new();
         for action in self.actions() {
@@ -79,7 +79,7 @@ impl Probe {
         self
     }
 
-    /// The master says a line.
+    /// Feeds one reply line from the master.
     fn line(&mut self, text: &str) -> &mut Probe {
         let bytes = format!("{text}\r\n");
         let consumed = self.link.on_bytes(self.now, bytes.as_bytes());
@@ -90,7 +90,7 @@ impl Probe {
         self
     }
 
-    /// All answers up to PSYNC.
+    /// Feeds all replies that precede PSYNC.
     fn handshake(&mut self) -> &mut Probe {
         self.connect().line("+PONG").line("+OK").line("+OK").line("+OK")
     }
@@ -135,11 +135,11 @@ fn first_sync_runs_the_full_handshake_and_transfer() {
     );
     assert_eq!(probe.link.role_state(), "handshake");
     probe.line("+OK").line("+OK").line("+OK").line("+OK");
-    // A master that does not know Valkey's option is none the worse for it.
+    // An error reply to Valkey's `version` option is harmless.
     assert_eq!(probe.line("-ERR Unrecognized REPLCONF option: version").sent(), "*3|$5|PSYNC|$1|?|$2|-1|");
     assert!(probe.logged("Partial resynchronization not possible (no cached master)"));
 
-    // The newlines of a master that is still forking.
+    // A master sends keepalive newlines while it is still forking.
     assert_eq!(probe.link.on_bytes(probe.now, b"\n"), Consumed::Protocol(1));
     probe.line(&format!("+FULLRESYNC {} 777", id(1)));
     assert_eq!((probe.link.role_state(), probe.link.transfer_id()), ("sync", Some(id(1))));
@@ -190,7 +190,7 @@ fn diskless_transfer_ends_at_eof_mark_and_is_acked_immediately() {
         acks.extend(probe.actions().iter().map(|action| (*action == sent).then_some(ms)));
     }
     let soon = [50, 150, 350, 750, 1_550, 2_550, 3_550].map(Some);
-    assert_eq!(acks, soon, "the master may have taken no notice of the first one");
+    assert_eq!(acks, soon, "the master may have ignored the first ACK");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn lost_link_resumes_from_the_next_unapplied_byte() {
     probe.handshake();
     assert!(
         probe.sent().ends_with(&format!("PSYNC|$40|{}|$3|121|", id(1))),
-        "the ten bytes of half a command are asked again"
+        "the ten bytes of the incomplete command are requested again"
     );
     probe.line("+CONTINUE");
     let start = StreamStart::Continued { new_id: None, offset: 120, db: Some(4) };
@@ -239,7 +239,7 @@ fn unexpected_or_malformed_continue_is_rejected() {
     let mut probe = Probe::new(Some(resume(50)));
     probe.handshake().line("+CONTINUE zzz");
     assert!(!probe.link.is_online());
-    assert_eq!(probe.link.resume(), None, "what is here may not be what that master means");
+    assert_eq!(probe.link.resume(), None, "the dataset may not match that master's history");
 }
 
 #[test]
@@ -373,7 +373,7 @@ fn temporary_psync_error_keeps_the_resume_point() {
         probe.handshake().line(reply);
         assert!(probe.logged("Master is currently unable to PSYNC but should be in the future"));
         assert!(probe.error().contains(cause), "{}", probe.error());
-        assert_eq!(probe.link.resume(), Some(resume(5)), "what is here stays good");
+        assert_eq!(probe.link.resume(), Some(resume(5)), "the resume point stays valid");
     }
 }
 
@@ -389,7 +389,7 @@ fn master_without_psync_falls_back_to_sync() {
     probe.link.on_load_result(probe.now, Ok(None));
     assert!(probe.actions().contains(&Action::Online(StreamStart::Loaded { id: None, offset: 0, db: None })));
     probe.after(5);
-    assert_eq!(probe.actions(), [], "it takes no ACK");
+    assert_eq!(probe.actions(), [], "a SYNC master gets no ACKs");
     probe.link.on_closed(probe.now, CloseReason::Eof);
     assert_eq!(probe.link.resume(), None);
 }
@@ -417,7 +417,7 @@ fn refused_connections_are_retried_and_counted() {
     assert!(probe.error().contains("nothing listens on port 6379"), "{}", probe.error());
     assert!(probe.error().ends_with("for 5 s, 5 attempts"), "{}", probe.error());
     assert_eq!(probe.log.iter().filter(|line| line.starts_with("No link to the master")).count(), 1);
-    assert_eq!(probe.link.down_since(), None, "it never was up");
+    assert_eq!(probe.link.down_since(), None, "the link was never up");
 }
 
 #[test]
@@ -475,7 +475,7 @@ fn corrupt_rdb_is_retried_with_exponential_backoff() {
         probe.actions();
         probe.link.on_load_result(probe.now, Err(error));
         assert_eq!(probe.actions(), [Action::Close, Action::AbortTransfer]);
-        assert_eq!(probe.link.resume().is_some(), round == 0, "emptied data cannot be continued");
+        assert_eq!(probe.link.resume().is_some(), round == 0, "a flushed dataset has no resume point");
         assert!(probe.error().contains("cannot be loaded: Wrong signature"), "{}", probe.error());
         let mut secs = 0;
         while !probe.link.role_state().starts_with("connecting") {

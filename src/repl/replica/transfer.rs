@@ -1,19 +1,22 @@
-//! [`Transfer`]: where the data set that a master sends begins and ends.
+//! [`Transfer`]: the framing of the RDB payload in a full sync.
 //!
-//! *Duty:* read the header (`$<length>`, or `$EOF:<mark>` when the master does not know the length beforehand), and
-//! say of every piece of input how much of it is payload. The payload is never touched: the caller writes it to a file
-//! or feeds a parser, straight from its own buffer.
-//! *Does not know:* what an RDB file looks like. *Invariants:* no byte of the mark is ever given out as payload. If
-//! the end of the input could be the beginning of the mark, these few bytes (39 at most) are left to the caller, who
-//! shows them again with what follows; so the mark is found however it is cut.
-//! *Counterpart in C Redis:* the first half of `readSyncBulkPayload`, which writes the mark too and cuts it off again.
+//! Parses the header (`$<length>`, or `$EOF:<mark>` if the length is not known in advance) and determines how much of
+//! each piece of input is payload. The payload is not copied: the caller writes it to a file or feeds it to a parser
+//! from its own buffer.
+//!
+//! Invariants: no byte of the EOF mark is ever reported as payload. If the input ends with a possible prefix of the
+//! mark, those bytes (at most 39) are not consumed, and the caller passes them again with the next input. The mark is
+//! therefore found however it is split.
+//!
+//! Counterpart in C Redis: the first half of `readSyncBulkPayload`, which writes the mark to the file and then
+//! truncates it.
 
 use super::LogLine;
 use crate::base::num;
 
 pub const MARK_LEN: usize = 40;
 
-/// How the end of the payload is known.
+/// How the end of the payload is determined: by its length or by an EOF mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Size(u64),
@@ -21,7 +24,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// From the line after `+FULLRESYNC`, without its end.
+    /// Parses the header line that follows `+FULLRESYNC`, without its line ending.
     pub fn parse(line: &[u8]) -> Option<Kind> {
         let rest = line.strip_prefix(b"$")?;
         match rest.strip_prefix(b"EOF:") {
@@ -30,7 +33,7 @@ impl Kind {
         }
     }
 
-    /// How long it is, if that is known.
+    /// Returns the length of the payload, if it is known.
     pub fn size(&self) -> Option<u64> {
         match self {
             Kind::Size(size) => Some(*size),
@@ -38,7 +41,7 @@ impl Kind {
         }
     }
 
-    /// The log line of its beginning; the payload goes to the disk, or `to_parser`.
+    /// Returns the log line for the start of the transfer. `to_parser` is true for a diskless load.
     pub fn log(&self, to_parser: bool) -> LogLine {
         let target = if to_parser { "to parser" } else { "to disk" };
         LogLine::notice(match self {
@@ -48,13 +51,13 @@ impl Kind {
     }
 }
 
-/// What the head of the input is.
+/// The classification of the start of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// Nothing can be said before more has come.
+    /// More input is needed.
     NeedMore,
     Payload(usize),
-    /// The payload has ended; so many bytes belong to the mark.
+    /// The payload has ended, and this many bytes are the EOF mark.
     End(usize),
 }
 
@@ -62,8 +65,8 @@ pub enum Piece {
 pub struct Transfer {
     kind: Kind,
     read: u64,
-    /// For each byte, how far the mark may be moved on when this byte lies under its last one and it does not match:
-    /// a mark of random digits jumps over nearly all of a binary payload.
+    /// The Boyer-Moore-Horspool shift table for finding the mark. A mark of random hex digits skips nearly all of a
+    /// binary payload.
     jump: [u8; 256],
 }
 
@@ -82,7 +85,7 @@ impl Transfer {
         self.kind
     }
 
-    /// Bytes of payload so far.
+    /// Returns the number of payload bytes so far.
     pub fn read(&self) -> u64 {
         self.read
     }
@@ -116,7 +119,7 @@ impl Transfer {
     }
 }
 
-/// The length of the longest end of `input` with which the mark begins.
+/// Returns the length of the longest suffix of `input` that is a prefix of the mark.
 fn partial_mark_len(mark: &[u8; MARK_LEN], input: &[u8]) -> usize {
     let longest = input.len().min(MARK_LEN - 1);
     (1..=longest).rev().find(|len| input.ends_with(&mark[..*len])).unwrap_or(0)
@@ -127,7 +130,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    /// The payload that `transfer` finds in `input`, shown in pieces of random lengths; and what is left behind it.
+    /// Feeds `input` to `transfer` in pieces of random length. Returns the payload and the bytes after it.
     fn run(transfer: &mut Transfer, input: &[u8], rng: &mut Rng) -> (Vec<u8>, Vec<u8>) {
         let (mut payload, mut held, mut fed) = (Vec::new(), Vec::new(), 0);
         loop {
@@ -174,14 +177,14 @@ mod tests {
     fn eof_mark_is_found_across_any_split_and_after_any_payload() {
         let mut rng = Rng::new(1);
         for round in 0..3_000_usize {
-            // Few letters, so that the payload is full of beginnings of the mark.
+            // Use a small alphabet, so that the payload is full of prefixes of the mark.
             let letters = if round.is_multiple_of(2) { 2 } else { 16 };
             let mut letter = || b"0123456789abcdef"[rng.index(letters)];
             let mark: [u8; MARK_LEN] = std::array::from_fn(|_| letter());
             let payload: Vec<u8> = (0..round % 400).map(|_| letter()).collect();
             let cut = &mark[..round % MARK_LEN];
             let input = [&payload[..], cut, &mark, b"after"].concat();
-            // With few letters the end of what stands before the mark can shift its first occurrence.
+            // With a small alphabet, the preceding bytes can form an earlier occurrence of the mark.
             let first = input.windows(MARK_LEN).position(|w| w == mark).unwrap();
             let found = run(&mut Transfer::new(Kind::Mark(mark)), &input, &mut rng);
             assert_eq!(found, (input[..first].to_vec(), input[first + MARK_LEN..].to_vec()), "round {round}");

@@ -1,7 +1,6 @@
-//! A server of the simulated world: what a driver does with the cores, without sockets, files and forks.
+//! A simulated server: the replication cores without sockets, files or forks.
 //!
-//! *Duty:* a data set that is a hash of all it has applied, a stream of small frames, snapshots that are a few bytes.
-//! *Does not know:* the other servers, time beyond what it is told.
+//! The dataset is a hash of all applied writes, the stream consists of small frames, and a snapshot is a few bytes.
 
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
@@ -12,7 +11,7 @@ use crate::repl::{Backlog, Failover, Ids, MasterLink, RdbReplInfo, Replicas};
 
 pub const PING: &[u8] = b"P";
 
-/// What a server holds. Equal hashes after equally many writes mean equal data sets.
+/// A simulated dataset. Two datasets are equal if their write counts and hashes are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Data {
     pub writes: u64,
@@ -30,7 +29,7 @@ impl Data {
         }
     }
 
-    /// A snapshot: the data set, its check, and something to make it longer.
+    /// Serializes a snapshot: the dataset, a checksum, and `filler` bytes of padding.
     pub fn save(&self, filler: usize) -> Vec<u8> {
         let mut out = self.writes.to_le_bytes().to_vec();
         out.extend_from_slice(&self.hash.to_le_bytes());
@@ -47,13 +46,13 @@ impl Data {
     }
 }
 
-/// The first whole frame: its length on the wire, and its body.
+/// Returns the encoded length and the body of the first complete frame.
 pub fn frame(input: &[u8]) -> Option<(usize, &[u8])> {
     let len = usize::from(*input.first()?);
     Some((len + 1, input.get(1..=len)?))
 }
 
-/// A snapshot in the making, for replicas.
+/// A snapshot being written for replicas.
 pub struct Save {
     pub job: Job,
     pub data: Data,
@@ -72,13 +71,13 @@ pub struct Node {
     pub failover: Failover,
     pub paused: bool,
     pub data: Data,
-    /// What survives a crash.
+    /// The saved snapshot, which survives a crash.
     pub disk: Option<(Data, Option<RdbReplInfo>)>,
     pub save: Option<Save>,
     pub diskless: bool,
     /// Keeps the old data set until the new one is loaded (`repl-diskless-load swapdb`).
     pub swap: bool,
-    /// The connection to the master, what came from it and was not used yet, the file of a transfer.
+    /// The connection to the master. `input` is its unprocessed input, and `file` is the RDB being received.
     pub conn: Option<u64>,
     pub input: Vec<u8>,
     pub file: Vec<u8>,
@@ -124,7 +123,7 @@ impl Node {
         self.link.is_none()
     }
 
-    /// One write of a client, propagated as a master does.
+    /// Executes one client write and propagates it.
     pub fn write(&mut self) {
         let mut body = vec![b'W'; 1 + self.rng.index(40)];
         let letters = body.len();
@@ -137,7 +136,8 @@ impl Node {
         self.backlog.append(&[&[body.len() as u8], body].concat());
     }
 
-    /// Applies the whole frames of the stream, and passes them on as they came. The offsets after each.
+    /// Applies the complete frames of the stream and appends them unchanged to the backlog. Returns the offset and
+    /// dataset after each frame.
     pub fn apply_stream(&mut self) -> Vec<(u64, Data)> {
         let mut applied = Vec::new();
         while let Some((len, body)) = frame(&self.input) {
@@ -152,7 +152,7 @@ impl Node {
         applied
     }
 
-    /// What a start makes of the snapshot; the link to the master is the caller's.
+    /// Restarts from the saved snapshot and returns the resume point for a replica. The caller creates the master link.
     pub fn restart(&mut self, as_replica: bool, now: Millis) -> Option<Resume> {
         let (seed, size) = (self.rng.next_u64(), self.backlog.size());
         let (disk, log) = (self.disk, std::mem::take(&mut self.log));
@@ -173,17 +173,17 @@ impl Node {
     }
 }
 
-/// The server's end of a connection that asks to be a replica.
+/// The master's end of a replica's connection.
 #[derive(Default)]
 pub struct Session {
     pub input: Vec<u8>,
     pub options: Options,
-    /// Header, snapshot and mark that are still to be written, and whether this is all of it.
+    /// The unsent bytes of the RDB transfer (header, snapshot and EOF mark). `bulk_target` is the kind of transfer.
     pub bulk: Vec<u8>,
     pub bulk_target: Option<Target>,
 }
 
-/// The first whole command of `input`, and its length.
+/// Returns the length and the arguments of the first complete command in `input`.
 pub fn parse_command(input: &[u8]) -> Option<(usize, Vec<Vec<u8>>)> {
     let line = |at: usize| {
         let end = input[at..].windows(2).position(|w| w == b"\r\n")?;

@@ -1,8 +1,7 @@
-//! The simulated world: servers, connections that delay, cut and swallow, and the law that they must keep.
+//! The replication simulator: servers, and connections that delay, cut or drop traffic.
 //!
-//! *Duty:* virtual time in steps; the driver's loop for each server; a *register* of what the data set of each
-//! (replication id, offset) is, filled by those who write, against which every replica is held after every frame.
-//! *Does not know:* what is going to happen: the tests say so.
+//! Advances virtual time in steps and runs the driver loop of each server. Masters record the dataset for each
+//! (replication id, offset), and every replica is checked against that record after every frame.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -21,11 +20,11 @@ use crate::repl::{Action, Consumed, MasterLink, PeerState, RdbReplInfo, StreamSt
 
 const STEP_MS: i64 = 10;
 const MARK: [u8; 40] = *b"e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0e0f0";
-/// What a pipe takes before its writer must wait.
+/// The number of bytes in flight above which a writer must wait.
 const WINDOW: usize = 2_000;
 pub const TIMEOUT_SECS: u32 = 5;
 
-/// Bytes under way in one direction.
+/// The bytes in flight in one direction.
 #[derive(Default)]
 struct Pipe {
     chunks: VecDeque<(Millis, Vec<u8>)>,
@@ -44,11 +43,11 @@ struct Link {
     down: Pipe,
     session: Session,
     opens_at: Option<Millis>,
-    /// Nothing passes any more, and nobody is told.
+    /// True if all traffic is dropped without notifying either end.
     is_blackholed: bool,
-    /// When both ends learn that it is closed.
+    /// When both ends will see that the connection is closed.
     closes_at: Option<Millis>,
-    /// An end that has closed a connection that swallows: the other does not learn it.
+    /// The end that has closed a blackholed connection. The other end is not notified.
     closed_by: Option<End>,
 }
 
@@ -65,10 +64,10 @@ pub struct World {
     links: BTreeMap<Conn, Link>,
     next: Conn,
     expected_data: HashMap<(RunId, u64), Data>,
-    /// Bytes delivered so far, and at which count the connection that delivers them is cut.
+    /// The bytes delivered so far. When this count reaches `cut_after`, the delivering connection is cut.
     pub delivered: u64,
     pub cut_after: Option<u64>,
-    /// One in so many chunks of a transfer is damaged.
+    /// On average, one in this many chunks of a transfer is corrupted; 0 disables corruption.
     pub corrupt_one_in: u64,
 }
 
@@ -104,7 +103,7 @@ impl World {
         }
     }
 
-    /// REPLICAOF.
+    /// Simulates REPLICAOF.
     pub fn replicaof(&mut self, at: usize, master: usize) {
         let now = self.now;
         let node = &mut self.nodes[at];
@@ -118,7 +117,7 @@ impl World {
         self.link_actions(at);
     }
 
-    /// REPLICAOF NO ONE.
+    /// Simulates REPLICAOF NO ONE.
     pub fn promote(&mut self, at: usize) {
         let Some(mut link) = self.nodes[at].link.take() else { return };
         link.stop(self.now);
@@ -185,7 +184,7 @@ impl World {
         Ok(())
     }
 
-    /// A cut that both sides notice a little later; what is under way is lost.
+    /// Cuts a connection. Data in flight is lost, and both ends notice shortly afterwards.
     pub fn cut(&mut self, conn: Conn) {
         let at = self.now.plus(self.rng.below(30) as i64);
         if let Some(link) = self.links.get_mut(&conn) {
@@ -196,7 +195,7 @@ impl World {
         }
     }
 
-    /// A cut that nobody notices but by silence.
+    /// Drops all traffic on a connection, which the ends notice only by timeout.
     pub fn blackhole(&mut self, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.is_blackholed = true;
@@ -207,23 +206,23 @@ impl World {
         self.links.keys().copied().collect()
     }
 
-    /// The connection by which a replica follows its master.
+    /// Returns a replica's connection to its master.
     pub fn conn_of(&self, at: usize) -> Conn {
-        self.nodes[at].conn.expect("it is connected")
+        self.nodes[at].conn.expect("the replica is connected")
     }
 
     pub fn is_online(&self, at: usize) -> bool {
         self.nodes[at].link.as_ref().is_some_and(MasterLink::is_online)
     }
 
-    /// Whether all replicas are online and have what the master has.
+    /// Returns true if all replicas are online and have the master's id, offset and data.
     pub fn has_converged(&self, master: usize) -> bool {
         let of = |node: &Node| (node.ids.id, node.backlog.offset(), node.data);
         let all = of(&self.nodes[master]);
         self.nodes.iter().all(|node| node.at == master || (self.is_online(node.at) && of(node) == all))
     }
 
-    /// Runs until they agree; the panic tells what was last said.
+    /// Runs until all servers have converged. On timeout, panics with the end of each server's log.
     pub fn run_until_converged(&mut self, master: usize, what: &str) {
         for _ in 0..12_000 {
             if self.has_converged(master) {
@@ -232,10 +231,10 @@ impl World {
             self.step();
         }
         let tails: Vec<String> = self.nodes.iter().map(|n| format!("n{}: {:#?}", n.at, tail(&n.log))).collect();
-        panic!("{what}: no agreement\n{}", tails.join("\n"));
+        panic!("{what}: servers did not converge\n{}", tails.join("\n"));
     }
 
-    /// The law: what a master has under an id at an offset is what everybody has there.
+    /// Checks the invariant for one server: all servers have the same dataset at the same id and offset.
     fn check_node(&mut self, at: usize) {
         let node = &self.nodes[at];
         if node.backlog.is_active() {
@@ -280,7 +279,7 @@ impl World {
         }
     }
 
-    /// The next chunk that has arrived in one direction.
+    /// Returns the next chunk that has arrived in one direction.
     fn arrive(&mut self, conn: Conn, up: bool) -> Option<Vec<u8>> {
         let link = self.links.get_mut(&conn).filter(|link| !link.is_blackholed)?;
         let pipe = if up { &mut link.up } else { &mut link.down };
@@ -477,7 +476,7 @@ impl World {
         self.links.insert(conn, link);
     }
 
-    /// One end closes; the other learns of it at once, or never.
+    /// Closes one end. The other end is notified immediately, or never if the connection is blackholed.
     fn close(&mut self, conn: Conn, by: End) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         if !link.is_blackholed || link.closed_by.is_some_and(|end| end != by) {
@@ -541,7 +540,7 @@ impl World {
         }
     }
 
-    /// The data set goes: nobody may continue from it, neither this server nor those who follow it.
+    /// Flushes the dataset, which rules out a partial resync for this server and for its replicas.
     fn flush_data(&mut self, at: usize) {
         self.drop_replicas(at);
         let node = &mut self.nodes[at];
@@ -652,7 +651,7 @@ impl World {
                         let ack = self.nodes[at].replicas.ack(conn, offset.unwrap(), self.now);
                         assert_ne!(ack, Ack::Unknown, "only replicas acknowledge");
                     }
-                    Replconf::GetAck => unreachable!("replicas do not ask"),
+                    Replconf::GetAck => unreachable!("replicas never send GETACK"),
                 }
             }
             b"PSYNC" => self.on_psync(at, conn, args),
@@ -750,7 +749,7 @@ impl World {
     }
 }
 
-/// Asks the law about a wrong answer: the checks of the tests themselves must be able to fail.
+/// Negative control: the invariant check must fail on a diverging dataset.
 #[test]
 #[should_panic(expected = "n0 at")]
 fn invariant_check_detects_a_diverging_dataset() {

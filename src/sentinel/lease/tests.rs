@@ -1,4 +1,4 @@
-//! The rules of [`Lease`], one at a time. `tests/sim/` runs them with whole groups.
+//! Unit tests for the individual rules of [`Lease`]. `tests/sim/` tests them with whole groups.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn renew(lease: &mut Lease, now: i64, renewal: Renewal) {
     lease.on_command(Millis(now), &LeaseCommand::Renew(renewal), true);
 }
 
-/// Each sentinel grants and reports its group size. Returns true if the lease is held afterwards.
+/// Sends a grant from each sentinel with the given group size. Returns true if the lease is held afterwards.
 fn grant(lease: &mut Lease, now: i64, sentinels: &[(&str, usize)]) -> bool {
     sentinels.iter().for_each(|(id, size)| renew(lease, now, renewal(id, now, *size)));
     lease.is_held(Millis(now))
@@ -43,7 +43,10 @@ fn lease_starts_with_a_majority_and_continues_with_half() {
     renew(&mut lease, 1_000, renewal("s2", 950, 4));
     assert_eq!(lease.off_reason(), Some(&OffReason::NoMajority));
     renew(&mut lease, 1_000, renewal("s3", 980, 4));
-    assert!(lease.is_held(Millis(1_799)) && !lease.is_held(Millis(1_800)), "it runs from the oldest timestamp needed");
+    assert!(
+        lease.is_held(Millis(1_799)) && !lease.is_held(Millis(1_800)),
+        "the lease runs from the oldest timestamp of the majority"
+    );
     renew(&mut lease, 1_700, renewal("s3", 1_600, 4));
     renew(&mut lease, 1_700, renewal("s1", 1_650, 4));
     assert!(lease.is_held(Millis(2_499)) && !lease.is_held(Millis(2_500)));
@@ -74,7 +77,10 @@ fn dead_peers_that_one_sentinel_remembers_do_not_raise_the_majority() {
 fn group_shrinks_only_when_the_smaller_group_stays_complete() {
     let mut lease = held_by_three();
     for now in [2_000, 12_000, 30_000] {
-        assert!(!grant(&mut lease, now, &[("new", 2)]) && lease.is_on(), "one of two is still one of three");
+        assert!(
+            !grant(&mut lease, now, &[("new", 2)]) && lease.is_on(),
+            "the group size is still three, so one grant is not enough"
+        );
     }
     assert!(grant(&mut lease, 31_000, &[("new", 2), ("s1", 3)]));
     assert!(!grant(&mut lease, 32_000, &[("new", 2)]), "s1 knows a third sentinel");

@@ -1,13 +1,15 @@
-//! The master's side: replicas' connections, and what is written to them.
+//! The master's side of replication: the connections of replicas and the writes to them.
 //!
-//! *Duty:* carry out what `repl::Replicas` decides: `sync` answers SYNC and PSYNC and starts children, `transfer` sends
-//! data sets, `acks` counts who has what (WAIT), `cron` watches the time, `handover` is FAILOVER. This file has the
-//! state, the writing of the stream, and the end of a replica. *Does not know:* who may continue, who shares a child,
-//! who is too slow. *Invariants:* a replica's client has `Flags::REPLICA`, a [`Link`] and an entry in `Replicas` from
-//! SYNC to its end. What it is sent is, in this order: its reply buffer (the answer to PSYNC, newlines, the head of a
-//! file), its data set, the stream; the latter two are in no buffer of its own. A command of a replica that answers
-//! something ends the connection, as the answer would be taken for the stream. *Counterpart in C Redis:*
-//! `replication.c`'s half of the master, `writeToClient` for replicas.
+//! Executes the decisions of `repl::Replicas`. This file holds the state, writes the stream and removes replicas. Of
+//! the submodules, `sync` handles SYNC and PSYNC and starts children, `transfer` sends RDBs, `acks` implements WAIT,
+//! `cron` does the periodic work, and `failover` implements FAILOVER.
+//!
+//! Invariants: from SYNC until it disconnects, a replica's client has `Flags::REPLICA`, a [`Link`] and an entry in
+//! `Replicas`. A replica is sent, in this order: its reply buffer (the PSYNC reply, keepalive newlines, the RDB
+//! header), the RDB, and the stream; the last two are not copied into a buffer of its own. A replica's command that
+//! produces a reply closes the connection, because the reply would be mistaken for stream data.
+//!
+//! Counterpart in C Redis: the master's half of `replication.c`, and `writeToClient` for replicas.
 
 mod acks;
 mod cron;
@@ -32,29 +34,29 @@ use acks::Waiter;
 pub(in crate::server) use sync::log_line;
 use transfer::SyncPipe;
 
-/// Pieces of the stream that one write takes, and writes before others get their turn.
+/// The maximum number of slices per vectored write, and of writes to one replica before other clients are served.
 const MAX_SLICES: usize = 16;
 const WRITES_PER_ITERATION: usize = 4;
 
-/// What this server keeps of its replicas' connections.
+/// The state of the connections to this server's replicas.
 #[derive(Debug, Default)]
 pub struct Master {
     peers: Vec<ClientRef>,
-    /// The offset up to which replicas were told that there is something to write.
+    /// The offset up to which writes to the replicas have been scheduled.
     scheduled_offset: u64,
-    /// A replica has told how far it is.
+    /// True if an ACK or another event requires the waiting clients to be checked again.
     acked: bool,
-    /// Somebody waits for replicas to tell.
+    /// True if a client is waiting for ACKs, so REPLCONF GETACK must be sent.
     wants_acks: bool,
     waiters: Vec<Waiter>,
     pipe: Option<SyncPipe>,
-    /// Monotonic microseconds of the next look at the time.
+    /// The monotonic time of the next cron run, in microseconds.
     next_cron_us: u64,
-    /// Where pieces of files are read.
+    /// The buffer for reading chunks of the RDB file.
     chunk: Vec<u8>,
-    /// The log has said that older replicas cannot read the data set.
+    /// True if the warning that older replicas cannot load the dataset has been logged.
     warned_about_old_replicas: bool,
-    /// The snapshot on disk was made for replicas only (`rdb-del-sync-files`).
+    /// True if the RDB file on disk was created only for replicas (`rdb-del-sync-files`).
     file_for_replicas: bool,
 }
 
@@ -64,7 +66,7 @@ impl Master {
     }
 }
 
-/// What a connection has told by REPLCONF, and the file that it is being sent.
+/// The REPLCONF options of a connection, and the RDB file being sent to it.
 #[derive(Debug, Default)]
 pub struct Link {
     pub options: Options,
@@ -79,7 +81,8 @@ struct FileTransfer {
 }
 
 impl Client {
-    /// Its address as a replica: what it announced, or where it comes from.
+    /// Returns the client's address as a replica: the announced IP address, or else the peer address, and the announced
+    /// port.
     pub fn replica_address(&self) -> (String, i64) {
         let options = self.link.as_ref().map(|link| &link.options);
         let host = options.and_then(|o| o.ip_address.as_ref()).filter(|ip| !ip.is_empty());
@@ -90,7 +93,7 @@ impl Client {
         (host, options.map_or(0, |o| o.listening_port))
     }
 
-    /// Its name in the log.
+    /// Returns the replica's name for log lines.
     fn replica_name(&self) -> String {
         match self.replica_address() {
             (host, _) if host.is_empty() => format!("client id #{}", self.id.0),
@@ -102,14 +105,15 @@ impl Client {
 }
 
 impl Server {
-    /// Part of `before_sleep`: what has been added to the stream goes out, and who waits for replicas is looked after.
+    /// Processes ACKs and schedules writes of new stream data to the replicas. Called from `before_sleep`.
     pub fn serve_replicas(&mut self) {
         self.process_replica_acks();
         self.update_fsynced_repl_offset();
         self.schedule_replica_writes();
     }
 
-    /// Replicas are to get what the stream has by now: whole units, also in the middle of one.
+    /// Schedules writes of new stream data to the replicas. The stream contains only complete execution units, so this
+    /// may be called while one is running.
     pub(in crate::server) fn schedule_replica_writes(&mut self) {
         let end = self.replication.backlog.offset();
         if self.replication.master.scheduled_offset == end {
@@ -124,7 +128,7 @@ impl Server {
         }
     }
 
-    /// Whether the stream has grown since the last try to write it to replicas.
+    /// Returns true if the stream has grown since the last attempt to write it to the replicas.
     pub(in crate::server) fn has_pending_replica_writes(&self) -> bool {
         let master = &self.replication.master;
         let is_listed = |slot| self.clients.get(slot).is_some_and(|client| client.flags.has(Flags::WRITE_PENDING));
@@ -132,7 +136,7 @@ impl Server {
         master.peers.iter().any(|peer| has_grown || is_listed(peer.slot as usize))
     }
 
-    /// What replicas are to get leaves now, and not in the order of all clients.
+    /// Writes pending data to the replicas now, ahead of the other clients.
     pub(in crate::server) fn write_to_replicas(&mut self) {
         for at in 0..self.replication.master.peers.len() {
             let slot = self.replication.master.peers[at].slot as usize;
@@ -142,8 +146,8 @@ impl Server {
         }
     }
 
-    /// All replicas, with the address that each is to be reached at. One whose end was seen is gone, although its
-    /// client is not yet: beside a slow script none is freed.
+    /// Returns all replicas with their announced host and port. Replicas that are about to be closed are skipped; their
+    /// clients may still exist, because no client is freed during a slow script.
     pub fn replicas(&self) -> impl Iterator<Item = (&Peer, String, i64)> {
         self.replication.replicas.iter().filter_map(|peer| {
             let client = self.clients.get(self.replication.master.peer(peer.id)?.slot as usize)?;
@@ -155,7 +159,7 @@ impl Server {
         })
     }
 
-    /// Writes to a replica what follows its reply buffer.
+    /// Writes the RDB or the stream to a replica once its reply buffer is empty.
     pub fn write_replica(&mut self, slot: usize) {
         let client = &self.clients[slot];
         if client.output_len() > 0 || client.flags.has(Flags(Flags::WRITE_BLOCKED.0 | Flags::CLOSE_ASAP.0)) {
@@ -200,7 +204,8 @@ impl Server {
         self.clients.close_asap(slot);
     }
 
-    /// What of the stream is kept for the client, if it is a replica: its output, for limits.
+    /// Returns the backlog memory retained for a client if it is a replica. This counts as its output buffer for the
+    /// limits.
     pub fn replica_output_memory(&self, slot: usize) -> Option<u64> {
         let client = &self.clients[slot];
         if !client.flags.has(Flags::REPLICA) {
@@ -210,14 +215,14 @@ impl Server {
         Some(cursor.map_or(0, |cursor| self.replication.backlog.output_memory(cursor)))
     }
 
-    /// The stream has grown: whoever is too far behind goes.
+    /// Disconnects the replicas that exceed their output buffer limit. Called when the stream has grown.
     pub(super) fn check_replicas_output(&mut self) {
         for at in 0..self.replication.master.peers.len() {
             self.check_output_limit(self.replication.master.peers[at].slot as usize);
         }
     }
 
-    /// The connection is about to go.
+    /// Removes the replica state of a client that is about to be freed.
     pub fn drop_replica(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         if !client.flags.has(Flags::REPLICA) {
@@ -235,7 +240,8 @@ impl Server {
         }
     }
 
-    /// A replica's command wrote an answer, which it would take for a part of the stream.
+    /// Discards the reply and disconnects the replica if its command produced one, because the replica would mistake it
+    /// for stream data.
     pub fn refuse_reply_to_replica(
         &mut self,
         slot: usize,
@@ -264,7 +270,7 @@ impl Server {
 
 fn write_from(backlog: &Backlog, at: u64, stream: &mut Stream) -> std::io::Result<IoStatus> {
     let mut io_slices = [IoSlice::new(&[]); MAX_SLICES];
-    let slices = backlog.slices_from(at).expect("what a cursor stands at is held");
+    let slices = backlog.slices_from(at).expect("the cursor is within the backlog");
     let mut count = 0;
     for (io_slice, slice) in io_slices.iter_mut().zip(slices.filter(|slice| !slice.is_empty())) {
         *io_slice = IoSlice::new(slice);

@@ -1,10 +1,12 @@
-//! Replication: the driver of the cores in `repl`.
+//! The driver of the replication cores in `repl`.
 //!
-//! *Duty:* the state ([`Replication`]), and the stream of operations as far as this server makes it. `master` serves
-//! replicas, `replica` follows a master. *Does not know:* who may continue where, who shares a child, when to give up:
-//! that is decided in `repl`.
-//! *Invariants:* the stream is made here only while this server is a master; a replica passes on what its master says,
-//! byte for byte. *Counterpart in C Redis:* `replication.c`.
+//! Holds the state ([`Replication`]) and feeds this server's writes into the replication stream. `master` serves
+//! replicas, and `replica` replicates from a master. All decisions are made in `repl`.
+//!
+//! Invariants: the stream is generated here only while this server is a master. A replica forwards its master's stream
+//! byte for byte.
+//!
+//! Counterpart in C Redis: `replication.c`.
 
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
@@ -20,7 +22,7 @@ pub mod replica;
 
 pub use replica::{LocalExpires, ReplicaState};
 
-/// A larger buffer for one unit's operations is not kept.
+/// The scratch buffer is freed after use if its capacity exceeds this.
 const SCRATCH_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]
@@ -29,24 +31,24 @@ pub struct Replication {
     pub backlog: Backlog,
     pub replicas: Replicas,
     pub failover: Failover,
-    /// What sentinels allow this server as a master.
+    /// The Sentinel lease, which determines whether this master may accept writes.
     pub lease: LeaseState,
-    /// What this server keeps of its replicas' connections.
+    /// The state of the connections to this server's replicas.
     pub master: master::Master,
-    /// The way to the master, on a replica.
+    /// On a replica, the state of the link to the master.
     pub replica_state: Option<Box<ReplicaState>>,
-    /// What the snapshot told, until the master is followed.
+    /// The resume point from the RDB file loaded at startup, until it is used to connect to a master.
     resume_at_start: Option<Resume>,
-    /// What clients of a writable replica have made and nobody else will end.
+    /// The keys with a TTL that clients of a writable replica have written. The master will not expire them.
     pub local_expires: LocalExpires,
-    /// Slot migrations of a Redis or Valkey master that are under way at this point of the stream.
+    /// Slot migrations of a Redis or Valkey master that are in progress at this point of the stream.
     pub atomic_migrations: AtomicMigrations,
-    /// This server is a replica, or will be one as soon as everything is loaded.
+    /// True if this server is a replica, or will be one once loading has finished.
     replica: bool,
     feed: Feed,
-    /// Where a unit's operations become a piece of the stream.
+    /// The buffer in which the commands of an execution unit are encoded for the stream.
     scratch: Vec<u8>,
-    /// From the first offset to the second the stream holds requests of this server's own, and no change.
+    /// The latest offset range that contains only this server's control commands (PING, REPLCONF GETACK) and no writes.
     control_range: (u64, u64),
 }
 
@@ -70,7 +72,7 @@ impl Replication {
         }
     }
 
-    /// The offset behind the last change, whoever made it.
+    /// Returns the offset after the last write by any client, ignoring control commands that follow it.
     pub fn last_write_offset(&self) -> u64 {
         match (self.backlog.offset(), self.control_range) {
             (offset, (from, to)) if offset == to => from,
@@ -78,7 +80,7 @@ impl Replication {
         }
     }
 
-    /// Whether operations become a stream.
+    /// Returns true if this server's writes are added to the replication stream.
     #[inline]
     pub fn is_propagating(&self) -> bool {
         self.backlog.is_active() && !self.replica
@@ -89,21 +91,21 @@ impl Replication {
         self.replica
     }
 
-    /// At a start, before anything is loaded: the role that the configuration asks for.
+    /// Sets the configured role at startup, before the dataset is loaded.
     pub fn expect_role(&mut self, replica: bool) {
         self.replica = replica;
     }
 }
 
 impl Server {
-    /// Adds a unit's operations to the stream.
+    /// Appends the commands of an execution unit to the replication stream.
     pub(in crate::server) fn feed_replicas(&mut self, ops: &PropagationBuffer, wrap: Wrap) {
         let replication = &mut self.replication;
         replication.scratch.clear();
         replication.feed.write(ops, wrap, Targets::REPLICAS, &mut replication.scratch);
         if !replication.scratch.is_empty() {
             let (opened, streamed) = (replication.backlog.append(&replication.scratch), replication.scratch.len());
-            // The room of a large unit would count as data, and keys would go for it.
+            // The buffer of a large execution unit would count toward `maxmemory` and cause evictions.
             if replication.scratch.capacity() > SCRATCH_MAX {
                 replication.scratch = Vec::new();
             }
@@ -114,7 +116,7 @@ impl Server {
         }
     }
 
-    /// Adds a request of this server's own to the stream, which changes nothing.
+    /// Appends a control command that modifies no data, such as PING, to the replication stream.
     pub(in crate::server) fn feed_control_command(&mut self, args: &[&[u8]]) {
         let from = self.replication.last_write_offset();
         let opened = self.replication.backlog.append(&command(args));

@@ -1,11 +1,12 @@
-//! Following a master: the driver of [`MasterLink`].
+//! The replica's side of replication: the driver of [`MasterLink`].
 //!
-//! *Duty:* the role of a replica, begun and ended; carry out what the link decides, and show it what comes. `way` is
-//! the connection before the stream runs, `receive` the data set, `stream` the commands, `tell` what INFO and ROLE say.
-//! *Does not know:* when to connect, what to send, what is tried next: that is the link's. *Invariants:* actions are
-//! carried out in their order and all of them, before anything else is shown to the link. There is a connection of one
-//! kind at most: one of `links`, or, while the stream runs, a client with the flag `MASTER`. *Counterpart in C Redis:*
-//! `replicationSetMaster`, `replicationUnsetMaster`, the replica's half of `replicationCron`.
+//! Enters and leaves the replica role, executes the link's actions and feeds it input. Of the submodules, `connect`
+//! handles the connection before the stream starts, `receive` the RDB, `stream` the commands, and `info` INFO and ROLE.
+//!
+//! Invariants: all actions are executed in order before the link gets more input. There is at most one connection to
+//! the master: either one in `links` or, while the stream runs, a client with the `MASTER` flag.
+//!
+//! Counterpart in C Redis: `replicationSetMaster`, `replicationUnsetMaster`, the replica's half of `replicationCron`.
 
 mod base_copy;
 mod connect;
@@ -37,41 +38,41 @@ use disk::FsyncTracker;
 pub use local_expires::LocalExpires;
 use receive::IncomingRdb;
 
-/// What a replica keeps of its master.
+/// The state of a replica's link to its master.
 pub struct ReplicaState {
     pub link: MasterLink,
     link_state: LinkState,
-    /// What came behind the answer to PSYNC, or behind the data set: the head of the stream.
+    /// The start of the stream, received together with the PSYNC reply or the end of the RDB.
     head: Vec<u8>,
     receiving: Option<IncomingRdb>,
-    /// The stream has selected a database that is not there.
+    /// True if the stream has selected a database that does not exist on this server.
     lacks_database: bool,
-    /// Why the stream's connection goes, if that is known.
+    /// Why the stream's connection is being closed, if known.
     close_reason: Option<CloseReason>,
-    /// Commands of a transaction that is not closed yet, as they came: no part of the stream that was applied.
+    /// The raw commands of an open transaction, which do not count as applied yet.
     unapplied: Vec<u8>,
     on_disk: FsyncTracker,
-    /// When the log was last told that the disk does not take what the master sends.
+    /// When it was last logged that the master's commands are applied although writes to disk fail.
     disk_warning_at: Option<Millis>,
 }
 
 enum LinkState {
     None,
     Link(LinkId),
-    /// The connection of a data set that was loaded as it came, before the stream begins.
+    /// The connection after a diskless load, before the stream begins.
     Loaded(Released),
     Stream(ClientRef),
 }
 
 impl std::fmt::Debug for ReplicaState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Follow({}, {})", self.link.address(), self.link.role_state())
+        write!(f, "ReplicaState({}, {})", self.link.address(), self.link.role_state())
     }
 }
 
 impl ReplicaState {
-    /// Whether the stream comes in. A connection whose end was seen counts no more, although it is freed only at the
-    /// end of the turn.
+    /// Returns true if the stream is being received. A connection that is known to be closed counts as down, although
+    /// it is freed only at the end of the event loop iteration.
     pub fn is_up(&self) -> bool {
         self.link.is_online() && self.close_reason.is_none()
     }
@@ -83,7 +84,7 @@ impl ReplicaState {
 }
 
 impl Server {
-    /// REPLICAOF host port. `false`: that master is followed already.
+    /// Makes this server a replica of `master` (REPLICAOF host port). Returns false if it already is.
     pub fn follow_master(&mut self, master: MasterAddr) -> bool {
         if self.follows(&master) {
             // In a cluster the same address may now stand for a different node.
@@ -109,8 +110,9 @@ impl Server {
         true
     }
 
-    /// Where a former master stands. It has a history of its own, which the new master may know. If nothing has happened
-    /// since its start that is still the one of its snapshot: who replaced it while it was down knows no other.
+    /// Returns the resume point of a master that is being demoted: its own id and offset, which the new master may
+    /// know. If nothing has been written since startup, uses the id of the loaded RDB instead, because a server that
+    /// replaced this one while it was down knows only that id.
     fn resume_point_as_master(&mut self) -> Resume {
         let replication = &mut self.replication;
         let (ids, offset) = (&mut replication.ids, replication.backlog.offset());
@@ -132,7 +134,7 @@ impl Server {
         address.is_some_and(|address| address.host == master.host && address.port == master.port)
     }
 
-    /// At a start: follows the master of the configuration. What the snapshot told may be continued.
+    /// Connects to the configured master at startup, trying a partial resync from the loaded RDB.
     pub fn follow_configured_master(&mut self) {
         let Some(master) = self.config.replicaof.clone() else { return };
         let resume = self.replication.resume_at_start.take();
@@ -156,7 +158,7 @@ impl Server {
         self.role_changed();
     }
 
-    /// REPLICAOF NO ONE. `false`: this is a master.
+    /// Promotes this server (REPLICAOF NO ONE). Returns false if it is already a master.
     pub fn stop_following(&mut self) -> bool {
         self.cancel_deferred_role_change();
         self.config.replicaof = None;
@@ -174,7 +176,7 @@ impl Server {
         let line = replication.ids.shift(RunId::from_bytes(&bytes), replication.backlog.offset());
         replication.feed.restart();
         write_log(&line);
-        // They learn of the new id when they come back, and go on where they are.
+        // The replicas learn the new id when they reconnect, and resync partially.
         self.drop_replicas();
         self.role_changed();
         if self.config.appendonly {
@@ -184,11 +186,11 @@ impl Server {
         true
     }
 
-    /// Brings everything that depends on the role in line with it.
+    /// Updates all state that depends on the replication role.
     pub fn role_changed(&mut self) {
         self.replication.replica = self.replication.replica_state.is_some();
         set_role(if self.replication.replica { Role::Replica } else { Role::Master });
-        // A refusal has been logged, and is no reason not to change the role.
+        // A failure has already been logged and must not prevent the role change.
         let _ = set_oom_score(self);
         if !self.replication.replica {
             self.replication.local_expires.clear();
@@ -199,7 +201,7 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// Raises or ends the alarms of a replica: to be called whenever the link, or a directive about them, changes.
+    /// Updates the slow path flags of a replica. Must be called whenever the link state or a related directive changes.
     pub fn refresh_replica_slow_path_flags(&mut self) {
         let replica = self.replication.replica_state.as_ref();
         let read_only = replica.is_some() && self.config.replica_read_only;
@@ -208,7 +210,8 @@ impl Server {
         self.exec.set_flag(SlowPathFlags::STALE, stale);
     }
 
-    /// Nobody waits for keys where nobody may take them, nor for what another master would have said.
+    /// Unblocks clients when the master changes: blocking commands cannot modify keys on a replica, and ACKs for the
+    /// old stream will not arrive.
     fn unblock_for_new_master(&mut self) {
         self.end_ack_waits_for_new_role();
         if self.cluster.is_some() {
@@ -227,7 +230,7 @@ impl Server {
         }
     }
 
-    /// Part of cron: timeouts, retries, acknowledgements.
+    /// Handles the link's timeouts, retries and ACKs. Called from cron.
     pub(in crate::server) fn replica_cron(&mut self) {
         self.update_master_node();
         let now = self.clock.steady();
@@ -246,7 +249,7 @@ impl Server {
         self.replication.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
     }
 
-    /// What a snapshot taken now tells of the stream.
+    /// Returns the replication fields for an RDB file saved now.
     pub(in crate::server) fn rdb_repl_info(&self) -> Option<RdbReplInfo> {
         let replication = &self.replication;
         let role = match &replication.replica_state {
@@ -254,12 +257,13 @@ impl Server {
             None => ReplRole::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
         let saved = RdbReplInfo::current(&replication.ids, &replication.backlog, role)?;
-        // No master knows the run id, so a restart from incomplete data gets a full sync. Sub-replicas need the database.
+        // After a skipped command, save the run id, which no master knows, so that a restart gets a full sync. The
+        // fields are still written because sub-replicas need the database.
         let has_skipped = replication.replica_state.as_ref().is_some_and(|replica| replica.link.skipped_at.is_some());
         Some(if has_skipped { RdbReplInfo { id: self.identity.run_id, ..saved } } else { saved })
     }
 
-    /// At a start, when the snapshot was loaded: what it told of the stream.
+    /// Restores the replication ids and offset from the RDB file loaded at startup.
     pub(in crate::server) fn restore_repl_info(&mut self, saved: Option<RdbReplInfo>) {
         let replication = &mut self.replication;
         let Some(saved) = saved else {
@@ -280,7 +284,7 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// In cluster mode, passes the master's node id to the link. The caller carries out the link's actions.
+    /// In cluster mode, passes the master's node id to the link. The caller must execute the link's actions.
     fn update_master_node(&mut self) {
         let (Some(cluster), Some(replica)) = (&self.cluster, &mut self.replication.replica_state) else { return };
         let nodes = cluster.core.nodes();
@@ -307,7 +311,7 @@ impl Server {
         }
     }
 
-    /// Carries out what the link has decided, until it asks for nothing more.
+    /// Executes the link's actions until none is left.
     fn run_master_link_actions(&mut self) {
         while let Some(action) = self.replication.replica_state.as_mut().and_then(|replica| replica.link.take_action())
         {
@@ -366,7 +370,7 @@ impl Server {
         notify_supervisor("STATUS=MASTER <-> REPLICA sync: Finished with success. Ready to accept connections\n");
     }
 
-    /// Ends the connections of all replicas of this server.
+    /// Disconnects all replicas of this server.
     pub(super) fn drop_replicas(&mut self) {
         let all: Vec<usize> =
             self.clients.open().filter(|(_, c)| c.flags.has(Flags::REPLICA)).map(|(slot, _)| slot).collect();
@@ -382,7 +386,7 @@ fn write_log(line: &LogLine) {
     }
 }
 
-/// Milliseconds since 1970 as a name for a file, in seconds.
+/// Converts a Unix time in milliseconds to seconds, for use in a file name.
 fn seconds(now: Millis) -> i64 {
     now.secs()
 }

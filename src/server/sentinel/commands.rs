@@ -1,8 +1,10 @@
-//! SENTINEL, and what a sentinel has of INFO, ROLE and PUBLISH.
+//! The SENTINEL command, and the Sentinel variants of ROLE and PUBLISH.
 //!
-//! *Duty:* take the words of a request, ask the core or give it an order, and write the answer as clients know it. *Does
-//! not know:* what follows. *Invariant:* the answer to another sentinel leaves when the vote in it is on disk.
-//! *Counterpart in C Redis:* `sentinelCommand`, `sentinelRoleCommand`, `sentinelPublishCommand`.
+//! Parses the arguments, calls the core, and writes the reply in the format of Redis.
+//!
+//! Invariants: a reply that contains a vote is sent only after the vote is on disk.
+//!
+//! Counterpart in C Redis: `sentinelCommand`, `sentinelRoleCommand`, `sentinelPublishCommand`.
 
 use super::driver::UNSAVED;
 use super::resolver::{NO_HOST, PendingMonitor};
@@ -13,7 +15,7 @@ use crate::sentinel::core::SimulatedFailure;
 use crate::sentinel::{Address, Facts, Instance, Refusal, Sentinel};
 use crate::server::Server;
 
-/// Where sentinels greet each other.
+/// The Pub/Sub channel for hello messages.
 const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 const NO_MASTER: CmdError = CmdError::Fixed("ERR No such master with that name");
 
@@ -21,7 +23,7 @@ fn refused(Refusal(text): Refusal) -> CmdError {
     CmdError::text(text)
 }
 
-/// A word that names something. What is no text names nothing there is.
+/// Converts an argument to a string. Invalid UTF-8 is replaced, so it matches no existing name.
 fn lossy_string(arg: &[u8]) -> String {
     String::from_utf8_lossy(arg).into_owned()
 }
@@ -31,16 +33,19 @@ fn args_from(call: &Call<'_>, from: usize) -> Vec<Vec<u8>> {
 }
 
 fn core(srv: &Server) -> Result<&Sentinel, CmdError> {
-    srv.sentinel.as_ref().map(|node| &node.core).ok_or(CmdError::Fixed("ERR This is no sentinel"))
+    srv.sentinel
+        .as_ref()
+        .map(|node| &node.core)
+        .ok_or(CmdError::Fixed("ERR This instance is not running in Sentinel mode"))
 }
 
-/// Has something done, and says that it is.
+/// Applies a configuration change to the core and replies OK.
 fn apply_change(
     srv: &mut Server,
     call: &mut Call<'_>,
     change: impl FnOnce(&mut Sentinel, &Facts) -> Result<(), Refusal>,
 ) -> CmdResult {
-    // What the order leads to may be told to the client who gave it.
+    // The change may publish events to the calling client, so earlier events are published first.
     srv.publish_events(call.fx);
     srv.configure_sentinel(change).map_err(refused)?;
     call.reply.ok();
@@ -279,7 +284,7 @@ pub fn pending_scripts(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// ROLE of a sentinel. `false`: this is none.
+/// Replies to ROLE on a sentinel. Returns false if this server is not a sentinel.
 pub fn reply_role(srv: &Server, call: &mut Call<'_>) -> bool {
     let Some(node) = &srv.sentinel else { return false };
     let names: Vec<&str> = node.core.masters().map(|master| master.name()).collect();
@@ -290,7 +295,7 @@ pub fn reply_role(srv: &Server, call: &mut Call<'_>) -> bool {
     true
 }
 
-/// PUBLISH to a sentinel: another one greets it directly.
+/// Handles PUBLISH on a sentinel, by which another sentinel sends it a hello directly.
 pub fn publish_hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.arg(1) != HELLO_CHANNEL {
         return Err(CmdError::Fixed("ERR Only HELLO messages are accepted by Sentinel instances."));
@@ -310,47 +315,47 @@ pub fn help_text(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         call,
         &[
             "CKQUORUM <master-name>",
-            "    Tells whether enough sentinels are there to agree on a failure and to elect a leader.",
+            "    Check whether enough sentinels are reachable to reach the quorum and to elect a leader.",
             "CONFIG GET <param>",
-            "    Shows what holds for the sentinel as such.",
+            "    Get a global Sentinel configuration parameter.",
             "CONFIG SET <param> <value>",
-            "    Changes it.",
+            "    Set a global Sentinel configuration parameter.",
             "DEBUG [<param> <value> ...]",
-            "    Shows or changes the periods after which the sentinel acts, in milliseconds.",
+            "    Show or change the sentinel's periods and timeouts, in milliseconds.",
             "DOCTOR <master-name>",
-            "    Tells whether a failover would succeed now, and if not, why.",
+            "    Report whether a failover would succeed now, and if not, why.",
             "FAILOVER <master-name> [COORDINATED]",
-            "    Puts a replica in the place of the master, without asking other sentinels.",
+            "    Fail over the master to a replica without the agreement of other sentinels.",
             "FLUSHCONFIG",
-            "    Writes the configuration file, with all that the sentinel knows.",
+            "    Rewrite the configuration file, including the current Sentinel state.",
             "GET-MASTER-ADDR-BY-NAME <master-name>",
-            "    Tells where the master is.",
+            "    Return the address and port of a master.",
             "INFO-CACHE <master-name> [<master-name> ...]",
-            "    Shows the last INFO of masters and their replicas.",
+            "    Return the last cached INFO output of the masters and their replicas.",
             "IS-MASTER-DOWN-BY-ADDR <ip> <port> <current-epoch> <runid>",
-            "    By this sentinels ask each other about a master, and for a vote.",
+            "    Used between sentinels to check whether a master is down and to request a vote.",
             "MASTER <master-name>",
-            "    Shows the state of a master.",
+            "    Show the state of a master.",
             "MASTERS",
-            "    Shows the state of all masters.",
+            "    Show the state of all monitored masters.",
             "MONITOR <name> <ip> <port> <quorum>",
-            "    Watches one more master.",
+            "    Start monitoring a master.",
             "MYID",
-            "    Shows the name by which other sentinels know this one.",
+            "    Return the ID of this sentinel.",
             "PENDING-SCRIPTS",
-            "    Shows the scripts that run or wait.",
+            "    Show the running and queued scripts.",
             "REMOVE <master-name>",
-            "    Watches a master no longer.",
+            "    Stop monitoring a master.",
             "REPLICAS <master-name>",
-            "    Shows the state of the replicas of a master.",
+            "    Show the state of the replicas of a master.",
             "RESET <pattern>",
-            "    Forgets replicas and other sentinels of the masters whose names match, and finds them again.",
+            "    Forget and rediscover the replicas and sentinels of the masters that match the pattern.",
             "SENTINELS <master-name>",
-            "    Shows the other sentinels that watch a master.",
+            "    Show the other sentinels that monitor a master.",
             "SET <master-name> <option> <value> [<option> <value> ...]",
-            "    Changes how a master is watched.",
+            "    Change the configuration of a monitored master.",
             "SIMULATE-FAILURE [CRASH-AFTER-ELECTION] [CRASH-AFTER-PROMOTION] [HELP]",
-            "    Has the sentinel end at a moment of a failover, to see what the others do.",
+            "    Make the sentinel crash at the given step of a failover, for testing.",
         ],
     );
     Ok(())

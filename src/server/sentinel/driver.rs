@@ -1,9 +1,9 @@
-//! What the core of a sentinel wants to be done, and what comes of it.
+//! Executes the [`Action`]s of the Sentinel core, and feeds it connection events and replies.
 //!
-//! *Duty:* each [`Action`]; connections, and the replies on them, one by one. *Does not know:* what is said.
-//! *Invariants:* actions are carried out in their order, all of them, before the core hears of the next reply; none while
-//! a sentinel that grants leases cannot write sentinel.conf. *Counterpart in C Redis:* `sentinelReconnectInstance`, `sentinelEvent`,
-//! and the callbacks of hiredis.
+//! Invariants: all queued actions are executed in order before the core receives the next reply. No action is executed
+//! while a sentinel that grants leases cannot write sentinel.conf.
+//!
+//! Counterpart in C Redis: `sentinelReconnectInstance`, `sentinelEvent`, and the hiredis callbacks.
 
 use crate::base::errors::reason;
 use crate::resp::encode;
@@ -13,17 +13,17 @@ use crate::server::Server;
 use crate::server::links::{self, Owner, Target};
 use crate::sys::fork::exit_now;
 
-/// A connection of the core.
+/// A connection opened for the core.
 pub struct Connection {
     link: links::LinkId,
-    /// How far the next reply has been looked at.
+    /// The progress of the scan for the end of the next reply.
     end: ReplyScanner,
     to: Address,
 }
 
-/// Who takes longer to be connected is tried again.
+/// The connect timeout. The core retries a connection attempt that times out.
 const CONNECT_US: u64 = 10_000_000;
-/// No instance has so much to say. INFO of a server with many clients has some 10 KiB.
+/// The maximum size of a reply, far above any valid one. INFO of a server with many clients is about 10 KiB.
 const REPLY_MAX: usize = 64 << 20;
 /// The exit code of a simulated failure.
 const CRASHED: i32 = 99;
@@ -31,7 +31,7 @@ const CRASHED: i32 = 99;
 pub(super) const UNSAVED: &str = "ERR Failed to save config file. Check server logs.";
 
 impl Server {
-    /// Does what the core wants.
+    /// Executes the core's queued actions.
     pub(super) fn run_sentinel_actions(&mut self) {
         let mut is_changed = false;
         while let Some(node) = self.sentinel.as_mut().filter(|node| !node.waits_for_disk)
@@ -83,7 +83,9 @@ impl Server {
         command: impl FnOnce(&mut Sentinel, &Facts) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let facts = self.sentinel_facts();
-        let Some(node) = &mut self.sentinel else { return Err(Refusal("ERR This is no sentinel".to_owned())) };
+        let Some(node) = &mut self.sentinel else {
+            return Err(Refusal("ERR This instance is not running in Sentinel mode".to_owned()));
+        };
         if node.waits_for_disk {
             return Err(Refusal(UNSAVED.to_owned()));
         }
@@ -95,7 +97,7 @@ impl Server {
         }
     }
 
-    /// The log has it, and those who listen to the channel of its name.
+    /// Logs an event and, unless it is a debug event, publishes it on the channel with the event's name.
     pub(super) fn emit_sentinel_event(&mut self, event: &Event) {
         log_at(event.level, &format!("{} {}", event.name, event.text));
         if event.level != Level::Debug {
@@ -105,7 +107,7 @@ impl Server {
 
     fn open_sentinel_link(&mut self, id: LinkId, to: Address) {
         let source = self.config.bind_source_addr.parse().ok();
-        // A name may lead elsewhere by now. Without one this is the address.
+        // Connect by `host`, which is a hostname or an IP address, because a hostname may resolve differently by now.
         let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_replication);
         let target = Target { host: &to.host, port: to.port, source, limit_us: Some(CONNECT_US), tls };
         let link = self.links.open(&mut self.net, Owner::Watched(id), &target, self.clock.mono_us());
@@ -127,7 +129,7 @@ impl Server {
                     }
                     self.report_sentinel_link_event(id, LinkEvent::Up { remote, local });
                 }
-                None => self.close_sentinel_link(id, "the connection was closed at once"),
+                None => self.close_sentinel_link(id, "the connection was closed immediately"),
             },
             links::Event::Failed { error, .. } => self.report_sentinel_link_event(id, LinkEvent::Down(reason(&error))),
             links::Event::Closed(error) => {
@@ -147,14 +149,14 @@ impl Server {
         self.run_sentinel_actions();
     }
 
-    /// Closes a connection on which something went wrong.
+    /// Closes a connection after an error and reports it to the core.
     fn close_sentinel_link(&mut self, id: LinkId, why: &str) {
         let Some(conn) = self.sentinel.as_ref().and_then(|node| node.connections.get(&id)) else { return };
         self.links.close(&mut self.net, conn.link);
         self.report_sentinel_link_event(id, LinkEvent::Down(why.to_owned()));
     }
 
-    /// Shows the core all whole replies that have come.
+    /// Passes all complete replies received on a connection to the core.
     fn read_sentinel_link(&mut self, id: LinkId) {
         let facts = self.sentinel_facts();
         while let Some(node) = self.sentinel.as_mut().filter(|node| !node.waits_for_disk)
@@ -170,7 +172,7 @@ impl Server {
                 }
                 Ok(None) if input.len() <= REPLY_MAX => return,
                 Ok(None) => return self.close_sentinel_link(id, "the reply is too long"),
-                Err(_) => return self.close_sentinel_link(id, "what came is no reply"),
+                Err(_) => return self.close_sentinel_link(id, "protocol error in the reply"),
             }
         }
     }

@@ -1,8 +1,10 @@
-//! sentinel.conf: what a sentinel must know after a restart.
+//! Loading and saving sentinel.conf, which holds the state that a sentinel needs after a restart.
 //!
-//! *Duty:* read the `sentinel` lines in the order in which they make sense, and write the file anew, everything else in it
-//! as it was. *Does not know:* what the lines say. *Invariant:* the sentinel can start from every file that it
-//! writes. *Counterpart in C Redis:* `loadSentinelConfigFromQueue`, `sentinelFlushConfig`.
+//! Applies the `sentinel` lines in dependency order. A rewrite preserves the rest of the file.
+//!
+//! Invariants: the sentinel can start from every file that it writes.
+//!
+//! Counterpart in C Redis: `loadSentinelConfigFromQueue`, `sentinelFlushConfig`.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -16,7 +18,7 @@ use crate::config::{Finding, Severity};
 use crate::sentinel::{Facts, Sentinel, config_file};
 use crate::server::Server;
 
-/// What the lines make of a sentinel, and what is wrong with them. `locate` says where a host is.
+/// Builds a sentinel from the `sentinel` lines and returns it with the errors found. `resolve` resolves a hostname.
 pub(super) fn read(
     lines: &[RawDirective],
     facts: &Facts,
@@ -55,8 +57,8 @@ fn is_superseded(line: &RawDirective, all: &[RawDirective]) -> bool {
     })
 }
 
-/// Judges the `sentinel` lines with everything else that is wrong with a configuration. Whether there are the programs
-/// that they name is seen later, from the folder that `dir` says.
+/// Validates the `sentinel` lines and adds their errors to the other findings of the configuration. The existence of
+/// scripts is checked later, relative to the directory set by `dir`.
 pub fn validate(loaded: &mut LoadedConfig) {
     let facts = Facts { now: Millis(0), wall: Millis(0), is_executable: |_| true };
     let unresolved = |_: &str| Ipv4Addr::UNSPECIFIED.into();
@@ -65,8 +67,9 @@ pub fn validate(loaded: &mut LoadedConfig) {
 }
 
 impl Server {
-    /// Writes sentinel.conf. If that fails with `must`, a sentinel that grants leases stops until it succeeds, because it
-    /// could vote twice in an epoch after a restart. Any other sentinel continues, as in Redis.
+    /// Writes sentinel.conf and returns true on success. If a `required` write fails, a sentinel that grants leases
+    /// stops until a write succeeds, because it could vote twice in an epoch after a restart. Any other sentinel
+    /// continues, as in Redis.
     pub(super) fn save_sentinel(&mut self, required: bool) -> bool {
         let path = self.identity.config_file.as_path();
         let written = self.replace_config(path, false);
@@ -83,7 +86,7 @@ impl Server {
                     false => "It continues and retries.",
                 }
             ),
-            // That was said, and nothing has changed.
+            // The failure has already been logged.
             Err(_) => {}
         }
         written.is_ok()

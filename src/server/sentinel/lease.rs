@@ -1,13 +1,18 @@
-//! A master under a lease of its sentinels: what becomes of writes when it is over.
+//! Enforcement of the Sentinel lease on a master: holds replies and rejects writes when the lease is late or has
+//! expired.
 //!
-//! *Duty:* FAILOVER LEASE; look at the lease when a turn begins, and again before replies leave, as the process may have
-//! stood still in between. *Does not know:* when a lease holds (`crate::sentinel::lease`). *Invariants:* who hears of a
-//! change hears of it while the lease holds, or when every replica that could take over has it. Whoever raises
-//! `PausePurpose::Lease` or `SlowPathFlags::LEASE` is in this file, and [`ExpiredLease`] is there as long as the lease is over. *Counterpart in C
-//! Redis:* none.
+//! Implements FAILOVER LEASE. The lease (`crate::sentinel::lease`) is checked at the start of each event loop
+//! iteration, and again before replies are sent, because the process may have stalled in between.
 //!
-//! Without a lease, writes wait for a moment: mostly sentinels or replicas answer. Then they are refused with READONLY, at
-//! which clients ask a sentinel for the master. Nothing else changes the data either: a replica may yet go on from them.
+//! Without a lease, writes first wait briefly, because sentinels or replicas usually respond. After that they are
+//! rejected with READONLY, which makes clients ask a sentinel for the master. Nothing else modifies the dataset either,
+//! so that a partial resync remains possible.
+//!
+//! Invariants: a write is acknowledged only while the lease is held, or once every failover candidate has it. Only this
+//! file sets `PausePurpose::Lease` and `SlowPathFlags::LEASE`. An [`ExpiredLease`] exists for as long as the lease is
+//! expired.
+//!
+//! Counterpart in C Redis: none.
 
 use std::net::IpAddr;
 
@@ -23,42 +28,46 @@ use crate::server::pause::{PausePurpose, PauseScope};
 use crate::server::sentinel::lease_file::LeaseFile;
 use crate::sys::clock::monotonic_ns;
 
-/// So long writes wait for a lease, or for replicas, before they are refused.
+/// How long writes wait for a lease or for replicas before they are rejected.
 const WRITE_WAIT_MS: i64 = 1_000;
-/// So long nothing is asked of replicas: if they have left, each word to them would part their history from this one.
+/// The delay before replicas are asked for an ACK. If they have switched to a new master, anything added to the stream
+/// makes this server's history diverge from theirs.
 const GETACK_DELAY_MS: i64 = 300;
 
 pub const NO_LEASE: CmdError = CmdError::Fixed(
-    "READONLY This master may have been replaced: too few of its sentinels and replicas are in reach. Ask a sentinel for \
-     the master, or try again.",
+    "READONLY This master may have been replaced: too few of its sentinels and replicas are reachable. Ask a \
+     sentinel for the current master, or try again.",
 );
 
 #[derive(Debug)]
 pub struct LeaseState {
     core: Lease,
-    /// Who is to hear of a change at the end of this turn.
+    /// The clients that will be sent a reply to a write at the end of this event loop iteration.
     writers: Vec<ClientRef>,
-    /// Whose replies wait. Their `WRITE_PENDING` is set; no list of `Clients` names them.
+    /// The clients whose replies are held. They have `WRITE_PENDING` set but are in none of the write lists of
+    /// `Clients`.
     held: Vec<ClientRef>,
-    /// Connections of sentinels, whose replies never wait: they bring the lease.
+    /// The connections of sentinels. Their replies are never held, because they renew the lease.
     sentinels: Vec<ClientRef>,
-    /// Where the stream stood behind the last change that they are to hear of.
+    /// The replication offset after the last write whose reply is held.
     held_offset: u64,
     held_since: Millis,
     expired: Option<ExpiredLease>,
-    /// The log has it.
+    /// Whether the lease was enabled when its state was last logged.
     was_on: bool,
     pub(super) file: LeaseFile,
 }
 
-/// The lease is over.
+/// The state of a master whose lease has expired.
 #[derive(Debug)]
 struct ExpiredLease {
-    /// Since when writes are in doubt.
+    /// When writes began to wait.
     since: Millis,
-    /// A replica that has this much of the stream was there when the lease was over already. `None`: none was asked yet.
+    /// An offset written after the lease expired. A replica that acknowledges it was still connected after the expiry.
+    /// `None` until ACKs have been requested.
     probe_offset: Option<u64>,
-    /// Every replica that could take over is there: changes are made, and told when all have them.
+    /// True if every failover candidate is connected. Writes are then executed, and acknowledged once all candidates
+    /// have them.
     is_covered: bool,
     rejects_writes: bool,
 }
@@ -85,18 +94,19 @@ impl LeaseState {
         self.core.is_on()
     }
 
-    /// Whether replies may leave in the middle of a turn: none tells of a change that the lease must cover.
+    /// Returns true if replies may be sent in the middle of an event loop iteration, because none acknowledges a write
+    /// that depends on the lease.
     pub fn holds_no_reply(&self) -> bool {
         self.writers.is_empty() && self.held.is_empty()
     }
 
-    /// Whether writes are refused, and the data set stands still.
+    /// Returns true if writes are rejected and the dataset must not change.
     pub fn rejects_writes(&self) -> bool {
         self.expired.as_ref().is_some_and(|expired| expired.rejects_writes)
     }
 
-    /// Whether replicas are not told of messages. They are no changes, but would part the history of a master that was
-    /// replaced from that of its successor.
+    /// Returns true if Pub/Sub messages must not be propagated to replicas. They do not modify data, but would make the
+    /// history of a replaced master diverge from that of its successor.
     #[inline]
     pub fn suppresses_propagation(&self) -> bool {
         self.expired.as_ref().is_some_and(|expired| !expired.is_covered)
@@ -130,7 +140,7 @@ fn now() -> Millis {
 }
 
 impl Server {
-    /// FAILOVER LEASE, by which sentinels speak to masters.
+    /// Handles FAILOVER LEASE, which sentinels send to masters.
     pub(in crate::server) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
         let args: Vec<&[u8]> = call.args.from(2).collect();
         let command = LeaseCommand::parse(&args).ok_or(CmdError::Syntax)?;
@@ -152,7 +162,7 @@ impl Server {
         Ok(())
     }
 
-    /// Lets the lease see the hellos that sentinels publish on a master.
+    /// Passes a hello that a sentinel published on this master to the lease.
     pub(in crate::server) fn observe_hello(&mut self, channel: &[u8], message: &[u8]) {
         let Some(sentinel) = hello_sender(channel, message).filter(|_| !self.replication.is_replica()) else { return };
         let (now, was_on) = (self.mono_ms(), self.replication.lease.is_on());
@@ -163,7 +173,7 @@ impl Server {
         }
     }
 
-    /// REPLICAOF NO ONE, or what comes to the same.
+    /// Updates the lease after REPLICAOF NO ONE or an equivalent promotion.
     pub(in crate::server) fn update_lease_on_promotion(&mut self, was_master: bool) {
         let now = self.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
@@ -171,7 +181,8 @@ impl Server {
         self.update_lease_file();
     }
 
-    /// This server is a replica from now on. What it has done when it was none any more, nobody may hear of.
+    /// Updates the lease when this server becomes a replica. Writes that it executed after it may have been replaced
+    /// must not be acknowledged, so those clients are disconnected.
     pub(in crate::server) fn update_lease_on_demotion(&mut self) {
         let lease = &mut self.replication.lease;
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
@@ -190,20 +201,24 @@ impl Server {
             self.refresh_effect_mask();
             match (is_on, self.replication.lease.core.off_reason()) {
                 (false, Some(why)) if !self.replication.is_replica() => {
-                    log::warn!("This master has no lease of its sentinels any more, and does without: {why}.");
+                    log::warn!("This master no longer has a Sentinel lease and accepts writes without one: {why}.");
                 }
-                (true, _) => log::info!("This master has a lease of its sentinels, and writes as long as it holds."),
+                (true, _) => {
+                    log::info!("This master has a Sentinel lease and accepts writes as long as the lease is valid.")
+                }
                 _ => {}
             }
         }
         self.check_sentinel_lease();
     }
 
-    /// A turn begins, or something has changed: whether writes may go on.
+    /// Pauses, resumes or rejects writes according to the state of the lease. Called at the start of each event loop
+    /// iteration and after any change to the lease.
     pub(in crate::server) fn check_sentinel_lease(&mut self) {
         let now = self.mono_ms();
         let core = &mut self.replication.lease.core;
-        // Between both, the lease holds and renewals are late: replies wait until replicas have what they tell.
+        // A lease can be held while its renewals are late. Writes then continue, but their replies wait until the
+        // replicas have the writes.
         if !core.is_on() || core.is_on_time(now) || core.is_held(now) && self.replication.lease.expired.is_some() {
             return self.clear_expired_lease();
         }
@@ -230,28 +245,33 @@ impl Server {
         let is_covered = probe_offset.is_some_and(|probe_offset| self.candidates_have_acked(probe_offset))
             && !self.is_lease_ack_late(now);
         if is_covered && !was_covered {
-            log::info!("Too few sentinels renew the lease. Each change waits until all replicas have it.");
+            log::info!(
+                "Too few sentinels are renewing the lease. Each write is now acknowledged only after all replicas \
+                 have it."
+            );
             self.update_expired_lease(now, true, false);
         } else if was_covered && !is_covered {
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.update_expired_lease(now, false, false);
         } else if !is_covered && !rejects_writes && may_refuse && now.since(since) >= WRITE_WAIT_MS {
             log::warn!(
-                "Writes are refused: this master may have been replaced, as too few of its sentinels and replicas are in \
-                 reach. If they are gone for good, 'FAILOVER LEASE OFF' lets it go on."
+                "Rejecting writes: this master may have been replaced, because too few of its sentinels and \
+                 replicas are reachable. If they are gone permanently, run 'FAILOVER LEASE OFF' to accept \
+                 writes again."
             );
             self.close_held_writers();
             self.update_expired_lease(now, false, true);
         }
     }
 
-    /// A replica is connected, but does not tell that it has a change for which a client waits.
+    /// Returns true if a reply has been held for `WRITE_WAIT_MS` because a connected replica has not acknowledged the
+    /// write.
     fn is_lease_ack_late(&self, now: Millis) -> bool {
         let lease = &self.replication.lease;
         !lease.held.is_empty() && now.since(lease.held_since) >= WRITE_WAIT_MS
     }
 
-    /// Writes that wait run now, or are refused now.
+    /// Updates the state of the expired lease, and unpauses waiting writes if they can now be executed or rejected.
     fn update_expired_lease(&mut self, since: Millis, is_covered: bool, rejects_writes: bool) {
         if let Some(expired) = &mut self.replication.lease.expired {
             (expired.since, expired.is_covered, expired.rejects_writes) = (since, is_covered, rejects_writes);
@@ -268,7 +288,7 @@ impl Server {
             return;
         }
         if self.replication.lease.expired.take().is_some_and(|expired| expired.rejects_writes || expired.is_covered) {
-            log::info!("Writes go on as before.");
+            log::info!("The lease no longer restricts writes. Resuming normal operation.");
         }
         self.release_held_writers();
         self.exec.set_flag(SlowPathFlags::LEASE, false);
@@ -276,24 +296,26 @@ impl Server {
         self.refresh_hide_expired();
     }
 
-    /// Has replicas tell how far they are. Who has all up to the offset that is returned has read it from now on.
+    /// Requests ACKs from the replicas and returns an offset. A replica that acknowledges this offset has read the
+    /// stream after this call.
     fn probe_replicas(&mut self) -> u64 {
         self.request_replica_acks();
         let probe_offset = self.replication.backlog.offset();
-        // What a replica tells is where it stood before the request.
+        // An ACK reports the offset before its GETACK, so a second GETACK is needed to acknowledge the first.
         self.request_replica_acks();
         self.serve_replicas();
         probe_offset
     }
 
-    /// Whether every replica that could take over has so much of the stream.
+    /// Returns true if every failover candidate has acknowledged the stream up to `offset`.
     fn candidates_have_acked(&self, offset: u64) -> bool {
         let Some(candidates) = self.replication.lease.core.candidates() else { return false };
         if candidates.is_empty() {
             return true;
         }
         let acked = self.replicas().filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
-        // A sentinel names a replica by its announced address; one of release 0.1.0 by the IP address of that name.
+        // A sentinel identifies a replica by its announced address. A sentinel of release 0.1.0 uses the IP address of
+        // that hostname instead.
         let names = |(peer, host, port): (&Peer, String, i64)| {
             let client = self.replication.master.peer(peer.id).and_then(|peer| self.clients.get(peer.slot as usize));
             let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
@@ -304,13 +326,13 @@ impl Server {
         candidates.iter().all(|candidate| acked.contains(candidate))
     }
 
-    /// Before replies leave: those of changes stay if the lease has run out meanwhile.
+    /// Holds the replies to writes if the lease has become late or has expired. Called before replies are sent.
     pub(in crate::server) fn hold_writers(&mut self) {
         if self.replication.lease.writers.is_empty() && self.replication.lease.held.is_empty() {
             return;
         }
-        // The process may be stopped at any point. If that is before the look at the clock, the lease is over; if it is
-        // after it, replicas have what clients will hear of.
+        // The process may be stopped at any point. If it stops before the clock is read below, the lease is seen as
+        // expired. If it stops afterwards, the writes have already been sent to the replicas.
         self.write_to_replicas();
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() || lease.core.is_on_time(now()) {
@@ -323,7 +345,7 @@ impl Server {
             if self.candidates_have_acked(self.replication.lease.held_offset) {
                 return self.release_held_writers();
             }
-            // Nobody changes anything before that is settled, or it never would be.
+            // Pause writes until the held ones are acknowledged, or the replicas might never catch up.
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.probe_replicas();
         } else if self.candidates_have_acked(self.replication.lease.held_offset) {
@@ -336,8 +358,8 @@ impl Server {
         self.exclude_held_writers();
     }
 
-    /// The same in the middle of a script that takes long. Sentinels cannot renew the lease meanwhile, so it is soon late, and
-    /// what lets replies go is that replicas have the changes, as they tell each second without being asked.
+    /// Like `hold_writers`, but during a long-running script. Sentinels cannot renew the lease then, so it soon becomes
+    /// late, and replies are released by the ACKs that replicas send every second.
     pub(in crate::server) fn hold_writers_during_script(&mut self) {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() {
@@ -364,7 +386,7 @@ impl Server {
         self.replication.lease.held_offset = self.replication.last_write_offset();
     }
 
-    /// Of all replies that are about to leave, those that are held back do not.
+    /// Removes the held clients from the list of clients whose replies are about to be sent.
     fn exclude_held_writers(&mut self) {
         self.release_replies();
         let all = self.clients.take_writers();
@@ -384,18 +406,22 @@ impl Server {
         }
     }
 
-    /// Ends the connections of those who would hear of changes that may be lost.
+    /// Closes the connections whose held replies would acknowledge writes that may be lost.
     fn close_held_writers(&mut self) {
         let held = std::mem::take(&mut self.replication.lease.held);
         let connected: Vec<_> =
             held.into_iter().filter(|client_ref| self.clients.find(*client_ref).is_some()).collect();
         if !connected.is_empty() {
-            log::warn!("Connections that would hear of changes which may be lost are closed: {}.", connected.len());
+            log::warn!(
+                "This master may have been replaced. Closed {} client connections with unacknowledged writes; \
+                 those writes may be lost.",
+                connected.len()
+            );
         }
         connected.iter().for_each(|client_ref| self.clients.close_asap(client_ref.slot as usize));
     }
 
-    /// This client will hear of a change.
+    /// Records that this client's pending reply acknowledges a write.
     pub(in crate::server) fn record_leased_writer(&mut self, client: ClientRef) {
         let lease = &mut self.replication.lease;
         if lease.writers.last() != Some(&client)

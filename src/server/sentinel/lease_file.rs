@@ -1,14 +1,17 @@
-//! The lease file, by which a master knows after a restart that it needs a lease.
+//! The lease file, from which a master learns after a restart that it needs a lease.
 //!
-//! *Duty:* write the file when its content changes, and read it at startup. *Does not know:* the meaning of its text
-//! (`crate::sentinel::lease`). *Invariants:* without the file a master starts without a lease, so a failed write costs only
-//! the fencing after a restart. *Counterpart in C Redis:* none; it ignores the file.
+//! The file is written when its content changes and read at startup. `crate::sentinel::lease` defines its text. The
+//! state has a file of its own because Redis rejects unknown directives, many masters have no configuration file, and a
+//! snapshot may be old or loaded elsewhere.
 //!
-//! The state has a file of its own because Redis refuses unknown directives, many masters have no configuration file, and
-//! a snapshot may be old or loaded elsewhere.
+//! The first line holds the file's own inode number. A copy in a restored directory has a different one, and a file of
+//! release 0.1.0, where leases were the default, has none. Such a file is unconfirmed: it applies only if a sentinel
+//! offers a lease.
 //!
-//! The first line holds the file's own inode number. A copy in a restored directory has another one, and a file of release
-//! 0.1.0, where leases were the default, has none. Such a file is unconfirmed: it counts only if a sentinel offers a lease.
+//! Invariants: without the file a master starts without a lease, so a failed write only loses the fencing after a
+//! restart.
+//!
+//! Counterpart in C Redis: none; Redis ignores the file.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -42,7 +45,7 @@ fn read(path: &Path) -> io::Result<(String, bool)> {
 }
 
 impl Server {
-    /// The name has the port because servers may share a directory.
+    /// Returns the path of the lease file. The name includes the port because servers may share a directory.
     fn lease_file_path(&self) -> PathBuf {
         self.data_dir().join(format!("sentinel-lease-{}", self.config.main_port()))
     }
@@ -114,10 +117,11 @@ impl Server {
         }
     }
 
-    /// The fsync runs on a background thread. A file that a power cut has emptied is unconfirmed.
+    /// Replaces the lease file atomically. The fsync runs on a background thread; a file left empty by a power failure
+    /// counts as unconfirmed.
     fn write_lease_file(&self, path: &Path, text: &str) -> io::Result<()> {
         let temporary = path.with_extension("tmp");
-        // An earlier process may have left one.
+        // An earlier process may have left a temporary file.
         let _ = std::fs::remove_file(&temporary);
         let mut file = files::create_new_private(&temporary)?;
         file.write_all((first_line(&file)? + text).as_bytes())?;

@@ -1,8 +1,8 @@
-//! [`Names`]: where hosts are.
+//! [`Resolver`]: asynchronous DNS lookups for the Sentinel core and for SENTINEL MONITOR.
 //!
-//! *Duty:* look names up for the core and for SENTINEL MONITOR, without holding the loop. *Does not know:* whose names
-//! they are. *Invariant:* who waits for an answer is `BLOCKED`, and is forgotten when it goes. *Counterpart in C Redis:*
-//! `createSentinelAddr`, which waits.
+//! Invariants: a client that waits for a lookup is `BLOCKED`, and its lookup is dropped when it disconnects.
+//!
+//! Counterpart in C Redis: `createSentinelAddr`, which blocks.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,21 +18,21 @@ pub struct Resolver(Vec<Query>);
 
 struct Query {
     host: String,
-    /// `None`: the next one begins at `retry_at_us`.
+    /// The running lookup, or `None` while waiting to retry at `retry_at_us`.
     lookup: Option<Lookup>,
     retry_at_us: u64,
     purpose: Purpose,
 }
 
 enum Purpose {
-    /// The core asks again when it meets the name again.
+    /// Requested by the core, which repeats the request when it next sees the hostname.
     Core,
-    /// The file has it, so it is looked for until it is found.
+    /// A hostname from sentinel.conf, which is retried until it resolves.
     File,
     Monitor(PendingMonitor),
 }
 
-/// A SENTINEL MONITOR that waits for an address.
+/// A SENTINEL MONITOR command that is waiting for a DNS lookup.
 pub(super) struct PendingMonitor {
     pub client: ClientRef,
     pub name: String,
@@ -45,7 +45,7 @@ const RETRY_US: u64 = 1_000_000;
 pub(super) const NO_HOST: &str = "ERR Invalid IP address or hostname specified";
 
 impl Resolver {
-    /// At a start this name led nowhere.
+    /// Schedules retries for a hostname that did not resolve at startup.
     pub fn schedule_retry(&mut self, host: &str) {
         if !self.is_pending(host) {
             self.0.push(Query { host: host.to_owned(), lookup: None, retry_at_us: 0, purpose: Purpose::File });
@@ -62,7 +62,7 @@ impl Resolver {
         Ok(())
     }
 
-    /// Those that are found, or never will be, as things are.
+    /// Removes and returns the lookups that have succeeded or failed, and starts the retries that are due.
     fn take_finished(&mut self, now_us: u64) -> Vec<(Query, io::Result<IpAddr>)> {
         let mut finished = Vec::new();
         for mut query in std::mem::take(&mut self.0) {
@@ -78,7 +78,7 @@ impl Resolver {
                 None => self.0.push(query),
                 Some(answer) => {
                     let first = |found: Vec<SocketAddr>| found.first().map(|address| address.ip().to_canonical());
-                    let found = answer.unwrap_or_else(|| Err(io::Error::other("the resolver gave no answer")));
+                    let found = answer.unwrap_or_else(|| Err(io::Error::other("the resolver returned no result")));
                     let found = found.and_then(|all| first(all).ok_or_else(|| io::ErrorKind::NotFound.into()));
                     finished.push((query, found));
                 }
@@ -89,17 +89,17 @@ impl Resolver {
 }
 
 impl Server {
-    /// The core wants to know where a host is.
+    /// Starts a lookup for the core, unless one is already pending for this host.
     pub(super) fn resolve_for_sentinel(&mut self, host: &str) {
         let Some(node) = &mut self.sentinel else { return };
         if !node.resolver.is_pending(host)
             && let Err(error) = node.resolver.start_lookup(host, Purpose::Core)
         {
-            log::warn!("Looking up '{host}' failed: {}", reason(&error));
+            log::warn!("Can't start a DNS lookup for '{host}': {}", reason(&error));
         }
     }
 
-    /// SENTINEL MONITOR with a name: the answer comes when the host is known.
+    /// Starts the lookup for a SENTINEL MONITOR with a hostname, and blocks the client until the lookup finishes.
     pub(super) fn resolve_for_sentinel_monitor(&mut self, host: &str, monitor: PendingMonitor) -> Result<(), Refusal> {
         let slot = monitor.client.slot as usize;
         let Some(node) = &mut self.sentinel else { return Ok(()) };
@@ -108,7 +108,7 @@ impl Server {
         Ok(())
     }
 
-    /// Forgets that a client that goes away waits for an address.
+    /// Cancels the pending SENTINEL MONITOR of a client that is disconnecting.
     pub fn cancel_sentinel_monitor(&mut self, slot: usize) {
         let Some(node) = &mut self.sentinel else { return };
         let client = self.clients[slot].reference(slot);

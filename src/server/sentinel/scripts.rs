@@ -1,9 +1,12 @@
-//! [`Scripts`]: the administrator's programs, which hear of events.
+//! [`Scripts`]: the queue of notification and client reconfiguration scripts.
 //!
-//! *Duty:* run them, 16 at once and the rest in their order; try again what ends with 1 or by a signal, ever later; end
-//! what takes too long. *Does not know:* what they are for. *Invariants:* the loop waits for none of them; they get no
-//! descriptor but the standard three. *Counterpart in C Redis:* `sentinelScheduleScriptExecution`,
-//! `sentinelRunPendingScripts`, `sentinelCollectTerminatedScripts`, `sentinelKillTimedoutScripts`.
+//! Up to 16 scripts run at once, and the rest wait in order. A script that exits with status 1 or is killed by a signal
+//! is retried with exponential backoff. A script that runs too long is killed.
+//!
+//! Invariants: the event loop never waits for a script. Scripts inherit only the three standard file descriptors.
+//!
+//! Counterpart in C Redis: `sentinelScheduleScriptExecution`, `sentinelRunPendingScripts`,
+//! `sentinelCollectTerminatedScripts`, `sentinelKillTimedoutScripts`.
 
 use std::collections::VecDeque;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -18,7 +21,7 @@ use crate::server::Server;
 const QUEUE_MAX: usize = 256;
 const RUNNING_MAX: usize = 16;
 const TRIES_MAX: u32 = 10;
-/// A program that cannot be started counts as one that has ended with this code.
+/// The exit status reported for a script that cannot be started.
 const NOT_STARTED: i32 = 2;
 
 #[derive(Default)]
@@ -28,18 +31,18 @@ pub struct Scripts {
 
 struct Job {
     script: Script,
-    /// How often it was started.
+    /// The number of times the script has been started.
     tries: u32,
-    /// Since when it runs, or before when it does not run again.
+    /// The start time if the script is running; otherwise the earliest time at which it may start.
     at: Millis,
     child: Option<Child>,
 }
 
-/// A script as SENTINEL PENDING-SCRIPTS shows it.
+/// A script as shown by SENTINEL PENDING-SCRIPTS.
 pub struct Pending<'a> {
     pub script: &'a Script,
     pub pid: Option<u32>,
-    /// For how long it has run, or will wait.
+    /// How long the script has been running, or the remaining delay before it starts.
     pub ms: i64,
     pub tries: u32,
 }
@@ -65,7 +68,7 @@ impl Scripts {
         })
     }
 
-    /// The oldest one that does not run makes room for a new one.
+    /// Queues a script. If the queue is full, drops the oldest script that is not running.
     fn enqueue(&mut self, script: Script, now: Millis) {
         self.queue.push_back(Job { script, tries: 0, at: now, child: None });
         if self.queue.len() > QUEUE_MAX
@@ -81,11 +84,11 @@ fn event(level: Level, name: &'static str, text: String) -> Event {
 }
 
 fn start(script: &Script) -> std::io::Result<Child> {
-    // A name without a slash is one in the working folder, and not a command of the system.
+    // A name without a slash refers to a file in the working directory and must not be looked up in `PATH`.
     Command::new(absolute(&script.path)?).arg0(&script.path).args(&script.arguments).spawn()
 }
 
-/// The exit code, and the number of the signal that has ended it.
+/// Returns the exit code and the number of the terminating signal, each 0 if absent.
 fn code_and_signal(status: ExitStatus) -> (i32, i32) {
     (status.code().unwrap_or(0), status.signal().unwrap_or(0))
 }
@@ -98,7 +101,7 @@ impl Server {
         }
     }
 
-    /// Notes who has ended, ends who takes too long, and starts who may.
+    /// Reaps finished scripts, kills those that have timed out, and starts those that are due.
     pub(super) fn poll_sentinel_scripts(&mut self) {
         let now = self.mono_ms();
         let Some(node) = self.sentinel.as_mut().filter(|node| !node.scripts.queue.is_empty()) else { return };
@@ -116,7 +119,7 @@ impl Server {
 }
 
 impl Job {
-    /// `false`: there is no such program, or it may not run.
+    /// Starts the script. Returns false if it does not exist or cannot be executed.
     fn start(&mut self, now: Millis, events: &mut Vec<Event>) -> bool {
         (self.at, self.tries) = (now, self.tries + 1);
         match start(&self.script) {
@@ -126,14 +129,14 @@ impl Job {
             }
             Err(error) => {
                 let path = &self.script.path;
-                log::warn!("{path} can't be started: {}", reason(&error));
+                log::warn!("Can't start script {path}: {}", reason(&error));
                 events.push(event(Level::Warning, "-script-error", format!("{path} 0 {NOT_STARTED}")));
             }
         }
         self.child.is_some()
     }
 
-    /// Whether it stays in the queue.
+    /// Checks whether the script has exited or timed out. Returns true if the job stays in the queue.
     fn poll(&mut self, now: Millis, max_runtime: i64, delay: i64, events: &mut Vec<Event>) -> bool {
         let Some(child) = &mut self.child else { return true };
         let (path, pid) = (&self.script.path, child.id());
@@ -142,15 +145,15 @@ impl Job {
             Ok(None) => {
                 if now.since(self.at) > max_runtime {
                     events.push(event(Level::Warning, "-script-timeout", format!("{path} {pid}")));
-                    // It has not been waited for, so the id is its own still.
+                    // The child has not been reaped yet, so its pid cannot have been reused.
                     if let Err(error) = child.kill() {
-                        log::warn!("{path} can't be ended: {}", reason(&error));
+                        log::warn!("Can't kill script {path}: {}", reason(&error));
                     }
                 }
                 return true;
             }
             Err(error) => {
-                log::warn!("{path}: nothing is known of its end: {}", reason(&error));
+                log::warn!("Can't get the exit status of script {path}: {}", reason(&error));
                 return false;
             }
         };

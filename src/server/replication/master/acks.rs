@@ -1,9 +1,11 @@
-//! Who has what: WAIT, WAITAOF, and `min-replicas-to-write`.
+//! WAIT, WAITAOF and `min-replicas-to-write`.
 //!
-//! *Duty:* park clients until enough replicas have told that they have the client's last change, and ask replicas to
-//! tell. *Does not know:* who counts, which `repl::Replicas` knows. *Invariants:* a client that waits here is `BLOCKED`
-//! and has one [`Waiter`]; waits are looked at when a replica has told something, not when one client asks.
-//! *Counterpart in C Redis:* `waitCommand`, `processClientsWaitingReplicas`, `refreshGoodSlavesCount`.
+//! Blocks a client until enough replicas have acknowledged its last write, and requests ACKs from the replicas.
+//!
+//! Invariants: a waiting client is `BLOCKED` and has exactly one [`Waiter`]. Waiters are rechecked when a replica sends
+//! an ACK, not when another client starts to wait.
+//!
+//! Counterpart in C Redis: `waitCommand`, `processClientsWaitingReplicas`, `refreshGoodSlavesCount`.
 
 use crate::base::millis::Millis;
 use crate::base::num;
@@ -20,7 +22,7 @@ const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or
 
 const AOF_DISABLED: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
-/// A client that waits for replicas.
+/// A client blocked in WAIT or WAITAOF.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiter {
     client_ref: ClientRef,
@@ -28,32 +30,32 @@ pub struct Waiter {
     deadline: Option<Millis>,
 }
 
-/// What it waits for.
+/// The condition that a client is waiting for.
 #[derive(Clone, Copy, Debug)]
 struct WaitCondition {
-    /// In the stream.
+    /// The replication offset that the replicas must acknowledge.
     offset: u64,
     replicas: i64,
     disk: Option<LocalFsync>,
 }
 
-/// WAITAOF: a wait for this server's own disk as well.
+/// The local part of WAITAOF: waiting for an fsync of this server's own AOF.
 #[derive(Clone, Copy, Debug)]
 struct LocalFsync {
-    /// In the history of the append only file.
+    /// The AOF offset that must be fsynced.
     aof_offset: AofOffset,
     needed: bool,
 }
 
 impl super::Master {
-    /// When the next wait ends by itself.
+    /// Returns the earliest timeout of all waiting clients.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.waiters.iter().filter_map(|waiter| waiter.deadline).min()
     }
 }
 
 impl Server {
-    /// WAIT.
+    /// Handles WAIT.
     pub fn wait_for_replicas(&mut self, call: &mut Call<'_>) -> CmdResult {
         if self.replication.is_replica() {
             return Err(CmdError::Fixed(
@@ -64,12 +66,13 @@ impl Server {
         }
         let replicas = num::parse_i64(call.arg(1)).ok_or(NOT_AN_INTEGER)?;
         let deadline = timeout_millis(call.arg(2), self.clock.steady())?;
-        // Whoever made a change, this client may have seen it, or have made it by another connection.
+        // Wait for the last write of any client, because this client may have read it, or made it on another
+        // connection.
         let offset = self.replication.last_write_offset();
         self.block_for_acks(call, WaitCondition { offset, replicas, disk: None }, deadline)
     }
 
-    /// WAITAOF: the local part is this server's own append only file.
+    /// Handles WAITAOF. Its local part refers to this server's own AOF.
     pub fn wait_for_disk(&mut self, call: &mut Call<'_>) -> CmdResult {
         if self.replication.is_replica() {
             return Err(CmdError::Fixed(
@@ -108,7 +111,8 @@ impl Server {
         Ok(())
     }
 
-    /// How many replicas have it, and whether the disk does.
+    /// Returns the number of replicas that have acknowledged the offset, and whether the local AOF has been fsynced far
+    /// enough.
     fn wait_progress(&self, condition: &WaitCondition) -> (i64, bool) {
         let all = &self.replication.replicas;
         let replicas = if condition.disk.is_some() {
@@ -134,7 +138,7 @@ impl Server {
         reply.int(replicas);
     }
 
-    /// Notes what a replica has told.
+    /// Handles REPLCONF ACK from a replica.
     pub fn replica_acked(&mut self, slot: usize, acked: Acked) {
         let now = self.clock.steady();
         let id = self.clients[slot].id.0;
@@ -149,7 +153,8 @@ impl Server {
         self.replication.master.acked = true;
     }
 
-    /// Part of `before_sleep`: ends waits that are met, and has replicas told that somebody waits.
+    /// Sends REPLCONF GETACK if a client is waiting, and unblocks the clients whose condition is met. Called from
+    /// `before_sleep`.
     pub(super) fn process_replica_acks(&mut self) {
         if self.replication.master.wants_acks && !self.pause.is_on() {
             self.replication.master.wants_acks = false;
@@ -166,7 +171,7 @@ impl Server {
         }
     }
 
-    /// `REPLCONF GETACK *`, as a part of the stream.
+    /// Appends `REPLCONF GETACK *` to the replication stream.
     pub fn request_replica_acks(&mut self) {
         if !self.replication.replicas.is_empty() && self.replication.is_propagating() {
             self.feed_control_command(&[b"REPLCONF", b"GETACK", b"*"]);
@@ -191,7 +196,7 @@ impl Server {
         }
     }
 
-    /// Part of the timers.
+    /// Unblocks the waiting clients whose timeout has expired. Called with the other timers.
     pub fn time_out_ack_waits(&mut self) {
         if self.replication.master.waiters.is_empty() {
             return;
@@ -215,13 +220,14 @@ impl Server {
         Some(waiter)
     }
 
-    /// Ends a client's wait with what there is by now, or with an error. `false`: it did not wait here.
+    /// Unblocks a waiting client with the current counts or with an error. Returns false if it was not in WAIT or
+    /// WAITAOF.
     pub fn end_ack_wait(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
         self.finish_ack_wait(client_ref, (why == UnblockReason::Error).then_some(UNBLOCKED))
     }
 
-    /// This server is to be a replica: nothing that was written here is told to replicas any more, and what comes back
-    /// from them is about another stream.
+    /// Fails all waits and closes their clients when this server becomes a replica. Its writes are no longer
+    /// propagated, and later ACKs refer to a different stream.
     pub fn end_ack_waits_for_new_role(&mut self) {
         for waiter in self.replication.master.waiters.clone() {
             self.finish_ack_wait(waiter.client_ref, Some(ROLE_CHANGED));
@@ -244,18 +250,18 @@ impl Server {
         true
     }
 
-    /// Forgets the wait of a client that goes away.
+    /// Removes the wait of a client that is disconnecting.
     pub fn drop_ack_wait(&mut self, slot: usize) {
         let client_ref = self.clients[slot].reference(slot);
         self.take_waiter(client_ref);
     }
 
-    /// Whether `min-replicas-to-write` are in reach.
+    /// Returns true if `min-replicas-to-write` is satisfied.
     pub fn has_enough_replicas(&self) -> bool {
         self.replication.is_replica() || self.good_replicas() >= self.config.min_replicas_to_write as usize
     }
 
-    /// Replicas that were heard within `min-replicas-max-lag`.
+    /// Returns the number of replicas whose lag is within `min-replicas-max-lag`.
     pub fn good_replicas(&self) -> usize {
         self.replication.replicas.count_good(self.clock.steady(), i64::from(self.config.min_replicas_max_lag))
     }

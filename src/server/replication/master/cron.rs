@@ -1,8 +1,10 @@
-//! The master's clock: once a second, ten times while a failover waits.
+//! The master's periodic replication work, which runs once a second, or ten times a second during FAILOVER.
 //!
-//! *Duty:* PING in the stream, newlines to those who wait for a data set, the end of those who are silent, the end of a
-//! backlog that nobody needs, children that are due, the file that was made for replicas only. *Does not know:* when
-//! any of it is due, which `repl::Replicas` decides. *Counterpart in C Redis:* the master's half of `replicationCron`.
+//! Adds PINGs to the stream, sends keepalive newlines to replicas waiting for an RDB, disconnects replicas that have
+//! timed out, frees an unused backlog, starts delayed full syncs, and deletes an RDB file created only for replicas.
+//! `repl::Replicas` decides what is due.
+//!
+//! Counterpart in C Redis: the master's half of `replicationCron`.
 
 use super::sync::log_line;
 use crate::base::ids::RunId;
@@ -14,7 +16,7 @@ const PERIOD_US: u64 = 1_000_000;
 const FAILOVER_PERIOD_US: u64 = 100_000;
 
 impl Server {
-    /// Part of cron.
+    /// Runs the periodic work if it is due. Called from cron.
     pub fn master_cron(&mut self) {
         let now_us = self.clock.mono_us();
         self.continue_shutdown();
@@ -48,7 +50,8 @@ impl Server {
             return;
         }
         let due = replication.replicas.ping_due(self.clock.steady(), self.config.repl_ping_replica_period);
-        // A replica of 7.0.15 waits for exactly the offset at which its master has stopped.
+        // A Redis 7.0.15 replica waits for exactly the offset at which its master paused, so a PING must not advance
+        // it.
         let is_stream_paused = replication.failover.holds_stream() && self.pause.is_on()
             || self.pause.is_on_for(PausePurpose::Failover) && self.cluster.is_some();
         if due && !is_stream_paused {
@@ -70,7 +73,8 @@ impl Server {
         }
     }
 
-    /// `rdb-del-sync-files`: where nothing is to be kept on disk, the file that replicas got does not stay.
+    /// Implements `rdb-del-sync-files`: without persistence, deletes the RDB file once it has been sent to the
+    /// replicas.
     fn remove_sync_file(&mut self) {
         let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
         let master = &mut self.replication.master;

@@ -1,7 +1,8 @@
-//! FAILOVER, on the server that hands its role over and on the one that takes it.
+//! The FAILOVER command, on the master that hands over its role and on the replica that takes over.
 //!
-//! *Duty:* tell `repl::Failover` what it asks for, and carry out what it says. *Does not know:* when to go and when to
-//! give up. *Counterpart in C Redis:* `failoverCommand`, `updateFailoverStatus`, the head of `syncCommand`.
+//! Supplies the inputs of `repl::Failover` and executes its actions.
+//!
+//! Counterpart in C Redis: `failoverCommand`, `updateFailoverStatus`, the start of `syncCommand`.
 
 use super::sync::log_line;
 use crate::base::millis::Millis;
@@ -14,7 +15,7 @@ use crate::server::Server;
 use crate::server::pause::{PausePurpose, PauseScope};
 
 impl Server {
-    /// FAILOVER.
+    /// Handles FAILOVER.
     pub fn failover(&mut self, call: &mut Call<'_>) -> CmdResult {
         let refused = |text: &str| CmdError::text(format!("ERR {text}"));
         if self.config.cluster_enabled {
@@ -37,14 +38,15 @@ impl Server {
             }
         };
         done.map_err(refused)?;
-        // Replicas tell once a second how far they are, and clients wait. Who has told that it has all is not asked: it
-        // may be promoted before it has read the request, and lack a part of the stream then.
+        // Replicas send an ACK only once a second and clients are paused meanwhile, so request one. Skip this if a
+        // target is already up to date: it could be promoted before it reads the GETACK, and would then lack part of
+        // the stream.
         if needs_ack {
             self.request_replica_acks();
         }
         self.run_failover_actions();
         call.reply.ok();
-        // The chosen one may have everything already.
+        // The target may already be up to date.
         self.replication.master.acked = true;
         Ok(())
     }
@@ -69,7 +71,7 @@ impl Server {
         }
     }
 
-    /// Looks whether a failover can go on, or is overdue.
+    /// Checks whether a running failover can proceed or has timed out.
     pub(super) fn tick_failover(&mut self) {
         if self.replication.failover.is_active() {
             let candidates = self.candidates();
@@ -79,13 +81,13 @@ impl Server {
         }
     }
 
-    /// The chosen one takes over, or does not.
+    /// Handles the target's acceptance or rejection of PSYNC FAILOVER.
     pub fn on_failover_psync_reply(&mut self, accepted: bool) {
         self.replication.failover.on_psync_reply(accepted);
         self.run_failover_actions();
     }
 
-    /// Does what the failover asks for. To be called whenever it was told something.
+    /// Executes the failover's queued actions. Must be called after each input to the failover.
     pub fn run_failover_actions(&mut self) {
         while let Some(action) = self.replication.failover.take_action() {
             match action {
@@ -102,7 +104,7 @@ impl Server {
         }
     }
 
-    /// Becomes a replica of `target`, which is asked to take over.
+    /// Makes this server a replica of `target` and asks `target` to take over.
     fn hand_over_to(&mut self, target: &Address) {
         self.follow_master(MasterAddr { host: target.host.clone(), port: target.port });
         if let Some(replica) = &mut self.replication.replica_state {
@@ -110,7 +112,7 @@ impl Server {
         }
     }
 
-    /// `PSYNC … FAILOVER`: our master asks us to take over.
+    /// Handles `PSYNC ... FAILOVER`, by which the master asks this replica to take over.
     pub(super) fn on_psync_failover(&mut self, call: &Call<'_>) -> CmdResult {
         let id = call.arg(1);
         log::warn!("Failover request received for replid {}.", id.escape_ascii());

@@ -1,7 +1,6 @@
-//! SYNC and PSYNC: how a connection becomes a replica, and the children that write data sets.
+//! SYNC and PSYNC: turns a connection into a replica and starts the child processes for full syncs.
 //!
-//! *Duty:* answer, start the child that `repl::Replicas` asks for, tell its replicas what came of it.
-//! *Counterpart in C Redis:* `syncCommand`, `startBgsaveForReplication`, `updateSlavesWaitingBgsave`.
+//! Counterpart in C Redis: `syncCommand`, `startBgsaveForReplication`, `updateSlavesWaitingBgsave`.
 
 use crate::base::ids::RunId;
 use crate::base::num;
@@ -16,7 +15,7 @@ use crate::server::persistence::ChildPurpose;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
-/// Writes what a core has to say.
+/// Writes a log line produced by a replication core.
 pub(in crate::server) fn log_line(line: LogLine) {
     match line.level {
         Level::Debug => log::debug!("{}", line.text),
@@ -26,7 +25,7 @@ pub(in crate::server) fn log_line(line: LogLine) {
 }
 
 impl Server {
-    /// SYNC, and PSYNC with its arguments.
+    /// Handles SYNC, or PSYNC if `psync` is set.
     pub fn sync(&mut self, call: &mut Call<'_>, psync: bool) -> CmdResult {
         let slot = call.caller.client.slot as usize;
         if self.clients[slot].flags.has(Flags(Flags::REPLICA.0 | Flags::MONITOR.0)) {
@@ -34,7 +33,8 @@ impl Server {
         }
         if self.cluster_refuses_sync() {
             return Err(CmdError::Fixed(
-                "NOMASTERLINK Can't SYNC: this master came back without its data and waits for a replica to take over",
+                "NOMASTERLINK Can't SYNC: this master restarted without its data and is waiting for a replica \
+                 to take over",
             ));
         }
         if psync && call.args.opt(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover")) {
@@ -73,7 +73,7 @@ impl Server {
         self.update_client_memory(slot);
     }
 
-    /// Whether the replica may go on where it was; if so, it does.
+    /// Attempts a partial resync. Returns true if it was accepted.
     fn try_partial_resync(&mut self, call: &mut Call<'_>, name: &str) -> Result<bool, CmdError> {
         let Some(byte) = num::parse_i64(call.arg(2)) else {
             log::warn!("Replica {name} asks for synchronization but with a wrong offset");
@@ -94,13 +94,13 @@ impl Server {
         replication.replicas.add_continued(id, name.to_owned(), options, from, &mut replication.backlog, now);
         self.register_replica_client(slot);
         self.clients.schedule_write(slot);
-        // Who waits has asked for acknowledgements when this one was not there.
+        // Clients in WAIT requested ACKs while this replica was disconnected, so request them again.
         let master = &mut self.replication.master;
         master.wants_acks |= !master.waiters.is_empty();
         Ok(true)
     }
 
-    /// A stream that nobody kept begins.
+    /// Creates the backlog under a new replication id if there is none yet.
     fn ensure_backlog(&mut self) {
         let id = RunId::random(&mut self.ks.rng);
         let replication = &mut self.replication;
@@ -111,7 +111,7 @@ impl Server {
         }
     }
 
-    /// The child that runs now.
+    /// Returns the kind of child process that is currently running.
     pub(super) fn running_child(&self) -> Child {
         match self.persistence.child.as_ref().map(|child| &child.purpose) {
             None => Child::None,
@@ -130,7 +130,8 @@ impl Server {
         }
     }
 
-    /// Finds the data set for a replica that has just asked; `reply` is where it can be answered.
+    /// Attaches a new replica to a full sync, starts one, or leaves the replica waiting. `reply` is the replica's reply
+    /// buffer.
     fn schedule_full_sync(&mut self, id: PeerId, reply: &mut ReplyBuf) {
         let (child, config) = (self.running_child(), self.sync_config());
         let replication = &mut self.replication;
@@ -144,7 +145,7 @@ impl Server {
         }
     }
 
-    /// Starts the child that replicas wait for, if it is time.
+    /// Starts the child for the waiting replicas if it is due.
     pub fn start_due_sync(&mut self) {
         if self.replication.replicas.is_empty() || self.between_units().is_none() {
             return;
@@ -157,9 +158,10 @@ impl Server {
     }
 
     fn start_sync(&mut self, job: &Job) {
-        // In the middle of a unit the replicas go on waiting, and cron asks again.
+        // A child cannot be forked inside an execution unit. The replicas keep waiting, and cron retries.
         let Some(between) = self.between_units() else { return };
-        // What is in the stream already is in the data set: the first write after it says where it belongs.
+        // The snapshot includes everything already in the stream. The feed is restarted below, so that the next write
+        // emits a SELECT.
         let started = match job.target {
             Target::Disk => self.bgsave(),
             Target::Sockets => self.start_transfer(&between, job),
@@ -174,12 +176,12 @@ impl Server {
         let has_field_ttls = self.ks.has_expiring_hashes();
         if has_field_ttls && !replication.master.warned_about_old_replicas {
             log::warn!(
-                "The data set holds hashes whose fields expire. Replicas older than Redis 7.4 or Valkey 9 cannot load it \
-                 and will ask for it again and again."
+                "The dataset contains hashes with field expiration. Replicas older than Redis 7.4 or Valkey 9 \
+                 cannot load it and will keep requesting a full sync."
             );
         }
         replication.master.warned_about_old_replicas = has_field_ttls;
-        // A snapshot that save points ask for is to stay; so is one that was made before.
+        // `remove_sync_file` deletes the file only if no save points are configured and it was written for this sync.
         replication.master.file_for_replicas = job.target == Target::Disk;
         let lines = replication.replicas.started(job, &replication.ids, &mut replication.backlog);
         replication.feed.restart();
@@ -188,7 +190,7 @@ impl Server {
         }
     }
 
-    /// Adds to what a replica is sent before anything else.
+    /// Appends bytes to a replica's reply buffer, which is sent before the RDB and the stream.
     pub(super) fn send_to_replica(&mut self, id: PeerId, bytes: &[u8]) {
         let Some(peer) = self.replication.master.peer(id) else { return };
         if let Some(client) = self.clients.find(peer) {
@@ -206,14 +208,14 @@ impl Server {
         }
     }
 
-    /// The connection of a replica ends.
+    /// Schedules a replica's connection to be closed.
     pub(super) fn close_peer(&mut self, id: PeerId) {
         if let Some(peer) = self.replication.master.peer(id) {
             self.clients.close_asap(peer.slot as usize);
         }
     }
 
-    /// A child that may have written for replicas has ended.
+    /// Handles the exit of a child that may have written an RDB for replicas.
     pub fn sync_child_done(&mut self, saved: bool, target: Target) {
         self.close_sync_pipe();
         let now = self.clock.steady();
@@ -227,7 +229,8 @@ impl Server {
         }
     }
 
-    /// A replica that waited for the running child has gone: if nobody else wants what it writes, it may stop.
+    /// Handles the disconnection of a replica that was waiting for the running child, and kills the child if its output
+    /// is no longer needed.
     pub(super) fn on_syncing_replica_lost(&mut self, id: PeerId) {
         let others = self.replication.replicas.another_waits(id);
         match self.running_child() {

@@ -1,10 +1,13 @@
-//! Data sets on their way to replicas.
+//! Sending the RDB of a full sync to replicas.
 //!
-//! *Duty:* a file in pieces, behind a line with its length; or what a child writes to a pipe, to all replicas that
-//! share the child at the same pace. *Does not know:* what is in it. *Invariants:* of the pipe no more than a piece is
-//! held, and the next one is read when all replicas have the one before; so the slowest sets the pace, and the others'
-//! sockets keep no more than theirs. The child lives until its last byte has been passed on.
-//! *Counterpart in C Redis:* `sendBulkToSlave`, `rdbPipeReadHandler`, `rdbPipeWriteHandler`.
+//! A disk-based sync sends a length header and then the file in chunks. A diskless sync forwards the child's output
+//! from a pipe to all replicas that share the child.
+//!
+//! Invariants: at most one chunk of the pipe is buffered, and the next is read only when all replicas have been sent
+//! the previous one, so the slowest replica sets the pace. The child stays alive until its last byte has been
+//! forwarded.
+//!
+//! Counterpart in C Redis: `sendBulkToSlave`, `rdbPipeReadHandler`, `rdbPipeWriteHandler`.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -24,23 +27,23 @@ use crate::server::execution_unit::NoOpenUnit;
 use crate::sys::pipe;
 
 const CHUNK_SIZE: usize = 64 << 10;
-/// Pieces of a file that one replica is sent before others get their turn; the same for the pipe.
+/// The maximum number of chunks sent from a file or the pipe before other clients are served.
 const CHUNKS_PER_ITERATION: usize = 16;
 
-/// The pipe from the child that writes for replicas.
+/// The pipe from the child of a diskless sync.
 #[derive(Debug)]
 pub struct SyncPipe {
     reader: File,
     token: mio::Token,
-    /// Closed when the child may go.
+    /// A pipe that is closed to let the child exit.
     exit_pipe: Option<File>,
-    /// Who is sent what comes, and how much of the present piece each has.
+    /// The receiving replicas, each with the number of bytes of the current chunk sent to it.
     peers: Vec<(PeerId, usize)>,
     chunk: Vec<u8>,
 }
 
 impl Server {
-    /// The snapshot is there: its head is sent, its bytes follow.
+    /// Opens the finished RDB file for a replica and sends the length header.
     pub(super) fn start_rdb_file_transfer(&mut self, id: PeerId) {
         let path = self.snapshot_path();
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
@@ -58,7 +61,8 @@ impl Server {
         self.send_to_replica(id, format!("${size}\r\n").as_bytes());
     }
 
-    /// Sends of a file what the kernel takes. True: all of it is sent, and the stream may follow.
+    /// Sends as much of the RDB file as the socket accepts. Returns true if the file is complete and the stream may
+    /// follow.
     pub(super) fn send_file(&mut self, slot: usize) -> bool {
         let mut chunk = std::mem::take(&mut self.replication.master.chunk);
         chunk.resize(CHUNK_SIZE, 0);
@@ -137,7 +141,8 @@ impl Server {
         Ok(())
     }
 
-    /// The pipe has something, or a replica has got all of the piece before.
+    /// Forwards chunks from the pipe. Called when the pipe is readable or a replica has been sent all of the previous
+    /// chunk.
     pub fn pump_sync_pipe(&mut self) {
         for _ in 0..CHUNKS_PER_ITERATION {
             let Some(pipe) = &mut self.replication.master.pipe else { return };
@@ -148,7 +153,7 @@ impl Server {
             pipe.chunk.resize(CHUNK_SIZE, 0);
             let got = pipe.reader.read(&mut pipe.chunk);
             pipe.chunk.truncate(*got.as_ref().unwrap_or(&0));
-            // Nothing read, nothing owed.
+            // If nothing was read, the chunk is empty and counts as sent.
             pipe.peers.iter_mut().for_each(|(_, sent)| *sent = 0);
             match got {
                 Ok(0) => return self.on_sync_pipe_eof(),
@@ -160,7 +165,7 @@ impl Server {
                 }
             }
         }
-        // Others get their turn; the writing of this one goes on with the pipe.
+        // Yield to other clients. The next write to this replica resumes reading from the pipe.
         let first = self.replication.master.pipe.as_ref().and_then(|pipe| pipe.peers.first().copied());
         if let Some(peer) = first.and_then(|(id, _)| self.replication.master.peer(id)) {
             self.clients.schedule_write(peer.slot as usize);
@@ -179,26 +184,26 @@ impl Server {
         }
     }
 
-    /// Everything has been passed on: the child may go, and its end brings its replicas online.
+    /// Lets the child exit after its whole output has been forwarded. Its exit puts the replicas online.
     fn on_sync_pipe_eof(&mut self) {
         let Some(pipe) = &mut self.replication.master.pipe else { return };
         log::warn!("Diskless rdb transfer, done reading from pipe, {} replicas still up.", pipe.peers.len());
         pipe.exit_pipe = None;
     }
 
-    /// Writing to a replica whose data set comes through the pipe is possible again.
+    /// Resumes a diskless transfer when a replica's socket is writable again.
     pub(super) fn resume_pipe_transfer(&mut self, slot: usize) {
         self.send_pipe_chunk(slot);
         self.pump_sync_pipe();
     }
 
-    /// Sends a replica what it lacks of the present piece.
+    /// Sends a replica the rest of the current chunk.
     fn send_pipe_chunk(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         let id = client.id.0;
         let Some(pipe) = &mut self.replication.master.pipe else { return };
         let Some((_, sent)) = pipe.peers.iter_mut().find(|(peer, _)| *peer == id) else { return };
-        // What is in front of the data set goes first; the end of that comes here again.
+        // The reply buffer precedes the RDB. This function is called again once that buffer is flushed.
         let busy = client.output_len() > 0 || client.flags.has(Flags(Flags::WRITE_BLOCKED.0 | Flags::CLOSE_ASAP.0));
         if busy || *sent == pipe.chunk.len() {
             return;
@@ -227,7 +232,7 @@ impl Server {
         }
     }
 
-    /// A replica of the pipe has gone.
+    /// Removes a disconnected replica from the diskless transfer, and kills the child if it was the last one.
     pub(super) fn remove_pipe_replica(&mut self, id: PeerId) {
         let Some(pipe) = &mut self.replication.master.pipe else { return };
         pipe.peers.retain(|(peer, _)| *peer != id);
@@ -240,7 +245,7 @@ impl Server {
         }
     }
 
-    /// The child is gone, and with it the pipe.
+    /// Closes the pipe after the child has exited.
     pub(super) fn close_sync_pipe(&mut self) {
         if let Some(pipe) = self.replication.master.pipe.take() {
             self.net.remove_fd(pipe.reader.as_raw_fd(), pipe.token);

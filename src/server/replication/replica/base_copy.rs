@@ -1,4 +1,4 @@
-//! A copy of the RDB file of a full sync, made while that file is loaded, which becomes the base of the AOF.
+//! A copy of the RDB file of a full sync, which becomes the base file of the AOF. It is made while the RDB is loaded.
 //!
 //! The received file itself becomes the snapshot. The two must not be hard links to one file, because copying a backup
 //! onto the snapshot would then overwrite the base.

@@ -1,9 +1,12 @@
-//! The way to the master before the stream runs.
+//! The connection to the master before the stream starts.
 //!
-//! *Duty:* open a link to it, have [`MasterLink`](crate::repl::MasterLink) say to whom belongs what comes, write what
-//! that says. *Does not know:* the dialogue, nor sockets: `links` does. *Invariant:* bytes that nobody has taken are shown
-//! again, with those that follow; they are worth nothing once the connection is closed. *Counterpart in C Redis:*
-//! `connectWithMaster`, `syncWithMaster`'s reading and writing.
+//! Opens the connection through `links`, lets [`MasterLink`](crate::repl::MasterLink) classify the input, and sends its
+//! requests.
+//!
+//! Invariants: unconsumed bytes are passed to the link again together with later input, and are discarded when the
+//! connection closes.
+//!
+//! Counterpart in C Redis: `connectWithMaster`, and the I/O of `syncWithMaster`.
 
 use std::io;
 
@@ -21,13 +24,13 @@ impl Server {
         let Some(replica) = &mut self.replication.replica_state else { return };
         replica.link.settings = settings;
         let source = self.config.bind_source_addr.parse().ok();
-        // How long a master may keep silent, the link knows.
+        // No connect timeout is set here, because `MasterLink` enforces `repl-timeout`.
         let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_replication);
         let to = Target { host: &address.host, port: address.port, source, limit_us: None, tls };
         replica.link_state = LinkState::Link(self.links.open(&mut self.net, Owner::Master, &to, self.clock.mono_us()));
     }
 
-    /// Closes whatever connects us with the master. The link knows.
+    /// Closes the connection to the master, in any state, without notifying `MasterLink`.
     pub(super) fn close_master_connection(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         match std::mem::replace(&mut replica.link_state, LinkState::None) {
@@ -56,7 +59,7 @@ impl Server {
     }
 
     pub(in crate::server) fn on_master_link(&mut self, id: LinkId, event: Event) {
-        // Before the event is handled: this may close the connection that it belongs to.
+        // Do this before handling the event, because it may close the event's connection.
         self.update_master_node();
         self.run_master_link_actions();
         let now = self.clock.steady();
@@ -88,7 +91,7 @@ impl Server {
         self.run_master_link_actions();
     }
 
-    /// Has the link say to whom each piece of what came belongs.
+    /// Passes the received input to `MasterLink` and handles each piece according to its classification.
     pub(super) fn process_master_link_input(&mut self) {
         loop {
             let now = self.clock.steady();
@@ -118,12 +121,13 @@ impl Server {
         }
     }
 
-    /// What came cannot be stored here.
+    /// Fails the transfer because the payload cannot be stored locally.
     pub(super) fn transfer_failed(&mut self, text: String) {
         self.reject_received_rdb((LoadFailure::Storage, text));
     }
 
-    /// The data set before it stays. The last piece comes when the link waits for the load already.
+    /// Fails the transfer and keeps the old dataset. After the last piece of payload, the link is already waiting for
+    /// the load result.
     pub(super) fn reject_received_rdb(&mut self, (why, text): SyncLoadError) {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };

@@ -1,30 +1,33 @@
-//! How much of the stream is in the append only file, and on disk: what a master asks for with WAITAOF.
+//! Tracks how much of the replication stream is fsynced to a replica's AOF, for the master's WAITAOF.
 //!
-//! *Duty:* hold the stream's offsets beside the append only file's, and acknowledge. *Does not know:* how the file is
-//! written and synced. *Invariants:* a mark is noted when what it tells of has been fed to the file, so that once the
-//! file is on disk up to there, the stream is. While the first rewrite is under way nothing is: what was loaded is in
-//! no file. *Counterpart in C Redis:* `fsynced_reploff`, `fsynced_reploff_pending` (7.2).
+//! Maps replication offsets to AOF offsets, and reports the fsynced offset in ACKs.
+//!
+//! Invariants: a mark is recorded only after its commands have been fed to the AOF, so once the AOF is fsynced up to
+//! the mark, the stream is too. During the first AOF rewrite nothing counts as fsynced, because the loaded dataset is
+//! in no file yet.
+//!
+//! Counterpart in C Redis: `fsynced_reploff`, `fsynced_reploff_pending` (7.2).
 
 use std::collections::VecDeque;
 
 use crate::server::Server;
 use crate::server::persistence::aof::{AofOffset, State};
 
-/// Marks that are kept; of more, those in between are left out.
+/// The maximum number of marks. At the limit, a new mark replaces the last one.
 const MAX_MARKS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct FsyncTracker {
     marks: VecDeque<Mark>,
-    /// The offset up to which the master wanted to know, when it was not on disk yet.
+    /// The offset of a GETACK that was not fsynced yet. Another ACK is sent once it is.
     pending_ack: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Mark {
-    /// In the history of the append only file.
+    /// The offset in the AOF.
     aof_offset: AofOffset,
-    /// In the stream.
+    /// The corresponding replication offset.
     offset: u64,
 }
 
@@ -37,7 +40,7 @@ impl FsyncTracker {
         }
     }
 
-    /// The stream's offset up to which all is on disk, if that has become more.
+    /// Removes the marks that have been fsynced. Returns the new fsynced replication offset, if it has advanced.
     fn advance(&mut self, is_fsynced: impl Fn(AofOffset) -> bool) -> Option<u64> {
         let mut reached = None;
         while let Some(mark) = self.marks.front().filter(|mark| is_fsynced(mark.aof_offset)) {
@@ -49,7 +52,7 @@ impl FsyncTracker {
 }
 
 impl Server {
-    /// The stream has been applied, and fed to the append only file, up to here.
+    /// Records that the stream has been applied and fed to the AOF up to the current offset.
     pub(super) fn record_applied_offset(&mut self) {
         let aof_offset = self.persistence.aof.end_offset();
         if let Some(replica) = &mut self.replication.replica_state
@@ -60,7 +63,7 @@ impl Server {
         }
     }
 
-    /// REPLCONF GETACK.
+    /// Handles REPLCONF GETACK.
     pub(super) fn on_getack(&mut self) {
         let now = self.clock.steady();
         if let Some(replica) = &mut self.replication.replica_state {
@@ -70,7 +73,7 @@ impl Server {
         self.run_master_link_actions();
     }
 
-    /// Part of `before_sleep`: what has come to the disk meanwhile.
+    /// Updates the fsynced offset and sends an ACK if the master is waiting for it. Called from `before_sleep`.
     pub(in crate::server::replication) fn update_fsynced_repl_offset(&mut self) {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -93,7 +96,7 @@ impl Server {
         }
     }
 
-    /// Another data set takes the place of the one that is on disk.
+    /// Resets the fsynced offset, because a new dataset replaces the one on disk.
     pub(super) fn reset_fsynced_repl_offset(&mut self) {
         self.persistence.aof.on_dataset_replaced();
         if let Some(replica) = &mut self.replication.replica_state {
@@ -115,7 +118,7 @@ mod tests {
         }
         let upto = |end: u64| move |point: AofOffset| point.0 <= end;
         assert_eq!(on_disk.advance(upto(9)), None);
-        assert_eq!(on_disk.advance(upto(20)), Some(214), "a PING is on disk as soon as what stood before it");
+        assert_eq!(on_disk.advance(upto(20)), Some(214), "a PING counts as fsynced as soon as the preceding write is");
         assert_eq!(on_disk.advance(upto(29)), None);
         assert_eq!(on_disk.advance(upto(35)), Some(300));
         for at in 0..2 * MAX_MARKS as u64 {

@@ -1,7 +1,6 @@
-//! What a replica tells of itself: INFO, ROLE.
+//! The replica's part of INFO replication and ROLE.
 //!
-//! *Duty:* the lines of INFO replication that only a replica has, and ROLE's answer. *Does not know:* the lines of a
-//! master, which follow them. *Counterpart in C Redis:* the replica's half of `genRedisInfoString` and `roleCommand`.
+//! Counterpart in C Redis: the replica's half of `genRedisInfoString` and `roleCommand`.
 
 use crate::call::Call;
 use crate::server::Server;
@@ -9,7 +8,7 @@ use crate::server::info::InfoWriter;
 use crate::server::replication::replica::ReplicaState;
 
 impl Server {
-    /// The lines behind `role:slave`; `false`: this is a master.
+    /// Writes `role:slave` and the other replica fields. Returns false if this server is a master.
     pub(in crate::server) fn write_replica_info(&self, out: &mut InfoWriter) -> bool {
         let Some(master) = &self.config.replicaof else { return false };
         out.line("role", "slave");
@@ -17,7 +16,8 @@ impl Server {
         out.line("master_port", master.port);
         match &self.replication.replica_state {
             Some(replica) => self.write_link_info(replica, out),
-            // It begins when the data set is loaded, or at the end of the transaction that has REPLICAOF in it.
+            // Replication starts once the dataset has been loaded, or at the end of the transaction that contains
+            // REPLICAOF.
             None => {
                 out.line("master_link_status", "down");
                 out.line("master_last_io_seconds_ago", -1);
@@ -62,7 +62,7 @@ impl Server {
         }
     }
 
-    /// ROLE's answer; `false`: this is a master.
+    /// Replies to ROLE on a replica. Returns false if this server is a master.
     pub(in crate::server) fn reply_replica_role(&self, call: &mut Call<'_>) -> bool {
         let Some(master) = &self.config.replicaof else { return false };
         call.reply.array(5);

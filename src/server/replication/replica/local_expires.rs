@@ -1,9 +1,12 @@
-//! Active expiry of the keys that the clients of a writable replica have given a TTL.
+//! Active expiry of the keys that clients of a writable replica have given a TTL.
 //!
-//! *Duty:* remember those keys and delete them when they expire, because the master does not know them. *Does not know:*
-//! the master's keys, whose deletions arrive in the stream. *Invariants:* a replica without writes remembers nothing. A
-//! remembered key may have been changed or deleted by the master since. *Counterpart in C Redis:* `slaveKeysWithExpire`,
-//! `rememberSlaveKeyWithExpire`, `expireSlaveKeys`.
+//! These TTLs exist only on the replica, so it tracks the keys and deletes them when they expire. The master's own keys
+//! are deleted through the replication stream.
+//!
+//! Invariants: a replica without local writes tracks nothing. A tracked key may have been changed or deleted by the
+//! master since.
+//!
+//! Counterpart in C Redis: `slaveKeysWithExpire`, `rememberSlaveKeyWithExpire`, `expireSlaveKeys`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,13 @@
-//! The data set that the master sends.
+//! Receiving and loading the RDB of a full sync.
 //!
-//! *Duty:* receive it into a file and load that, or load it as it comes (`repl-diskless-load`); give way to it with the
-//! old data set, no earlier than necessary. *Does not know:* the format, where the payload ends. *Invariants:* a file
-//! is loaded only when it was read to its end and found good (`examine`), and until then the data set from before
-//! stays, in memory and on disk; a file that could not be loaded never takes the place of the snapshot. With `swapdb`
-//! the old data set stays until the new one is whole. Whatever comes, the server goes on. *Counterpart in C Redis:*
-//! `readSyncBulkPayload`, `replicationAttachToNewMaster`.
+//! The RDB is either written to a file and then loaded, or loaded directly from the socket (`repl-diskless-load`). The
+//! old dataset is discarded as late as possible.
+//!
+//! Invariants: a file is loaded only after it has been validated to its end (`validate`); until then the old dataset
+//! stays in memory and on disk. A file that failed to load never replaces the snapshot. With `swapdb`, the old dataset
+//! stays until the new one is complete. No input from the master terminates the server.
+//!
+//! Counterpart in C Redis: `readSyncBulkPayload`, `replicationAttachToNewMaster`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -28,10 +30,10 @@ use crate::server::links::Released;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
 use crate::sys::{files, temp_files};
 
-/// As 7.0.15 makes the file; the umask says who may read it.
+/// The file mode that Redis 7.0.15 uses. The umask restricts it further.
 const FILE_MODE: u32 = 0o644;
 
-/// A data set on its way into a file.
+/// An RDB that is being received into a temporary file.
 pub(super) struct IncomingRdb {
     path: PathBuf,
     file: File,
@@ -50,15 +52,16 @@ impl IncomingRdb {
         Ok(())
     }
 
-    /// All has come. `None`: it is still being read, or brought to disk.
+    /// Marks the file as complete and polls the validator. Returns `None` while the file is still being read or
+    /// fsynced.
     pub fn poll_complete(&mut self) -> Option<Result<ValidatedRdb, SyncLoadError>> {
-        // Heard more than once, this changes nothing.
+        // Repeating this notification is harmless.
         self.validator.on_complete(self.len);
         self.validator.poll_result()
     }
 
     pub fn discard(self) {
-        // Whatever else became of it, it is worth nothing.
+        // The file is no longer needed, so a failure to remove it is ignored.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -73,13 +76,14 @@ impl Server {
         }
     }
 
-    /// Where a data set goes that is loaded as it comes; `None`: to a file first.
+    /// Returns where a diskless load puts the data, or `None` if the RDB goes to a file first.
     fn diskless_target(&self) -> Option<LoadTarget> {
         match self.config.repl_diskless_load {
             ReplDisklessLoad::Disabled => None,
             ReplDisklessLoad::OnEmptyDb => (self.ks.total_keys() == 0).then_some(LoadTarget::InPlace),
             ReplDisklessLoad::Swapdb => {
-                // What is here is an older state of the same history: as good as what a stale replica shows.
+                // With the same replication id, the old dataset is an earlier state of the same history, so it may be
+                // served like that of a stale replica.
                 let link = self.replication.replica_state.as_ref().map(|replica| &replica.link);
                 let same = link.and_then(|link| link.transfer_id()) == Some(self.replication.ids.id);
                 Some(LoadTarget::TempDbs { serve: same })
@@ -88,7 +92,8 @@ impl Server {
     }
 
     fn open_transfer_file(&mut self, size: Option<u64>) {
-        // Whatever the configuration says of files: this one comes from elsewhere, and costs what is here.
+        // Verify the checksum regardless of the configuration: this file comes from the network and replaces the
+        // current dataset.
         let options = ReadOptions { checksum: true, ..self.read_options(size) };
         let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.databases));
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -112,7 +117,7 @@ impl Server {
         match start_validator(&path) {
             Ok(validator) => Ok(IncomingRdb { path, file, len: 0, validator }),
             Err(error) => {
-                // Nothing stands in it.
+                // The file is still empty.
                 let _ = std::fs::remove_file(&path);
                 Err(error)
             }
@@ -125,7 +130,7 @@ impl Server {
         }
     }
 
-    /// All has come. It is loaded when the look at it has come to its end as well.
+    /// Handles the end of the transfer. The file is loaded once its validation has finished too.
     pub(super) fn end_transfer_file(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         if let Some(receiving) = &mut replica.receiving {
@@ -136,7 +141,7 @@ impl Server {
         }
     }
 
-    /// Part of each turn: whether the data set on its way is known to be good, or bad.
+    /// Loads the received RDB or fails the sync once the validator has a result. Called in every event loop iteration.
     pub(in crate::server) fn poll_rdb_validator(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         let Some(result) = replica.receiving.as_ref().and_then(|receiving| receiving.validator.poll_result()) else {
@@ -147,7 +152,7 @@ impl Server {
             Err(why) => self.reject_received_rdb(why),
         }
         self.run_master_link_actions();
-        // The head of the stream may have come with the end of the data set.
+        // The start of the stream may have arrived together with the end of the RDB.
         self.process_master_link_input();
     }
 
@@ -158,7 +163,7 @@ impl Server {
         };
         let result = self.load_master_rdb(&receiving, validated);
         if result.is_err() {
-            // The reason has been found; the file has nothing to add.
+            // The error has been recorded, so the file is no longer needed.
             let _ = std::fs::remove_file(&receiving.path);
         }
         let now = self.clock.steady();
@@ -178,7 +183,7 @@ impl Server {
         }
         drop(spare);
         self.flush_for_full_sync();
-        // A start would read bytes that follow the dataset as commands.
+        // At startup, any bytes after the end of the RDB would be read as AOF commands.
         let suits_aof = self.config.appendonly && file.len == validated.len;
         let path = self.temp_path("temp-rewriteaof-", std::process::id(), ".aof");
         let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
@@ -196,14 +201,14 @@ impl Server {
         Ok(arrived.stream_db)
     }
 
-    /// The received file becomes the snapshot, or is removed.
+    /// Renames the received file to the snapshot path, or removes it with `rdb-del-sync-files` and no persistence.
     fn install_received_rdb(&mut self, path: &Path) {
         let no_persistence = self.config.save.is_empty() && !self.config.appendonly;
         if self.config.rdb_del_sync_files && no_persistence {
             log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
             let snapshot = self.snapshot_path();
             for file in [path, &snapshot] {
-                // It may not be there.
+                // The file may not exist.
                 let _ = std::fs::remove_file(file);
             }
             return;
@@ -216,12 +221,12 @@ impl Server {
                 self.config.dbfilename,
                 reason(error)
             );
-            // The data set is in memory all the same.
+            // The dataset has been loaded regardless.
             let _ = std::fs::remove_file(path);
         }
     }
 
-    /// The data set from before goes, and with it all that hangs on its history.
+    /// Flushes the old dataset and discards all state that depends on its replication history.
     fn flush_for_full_sync(&mut self) {
         self.discard_repl_history();
         log::info!("MASTER <-> REPLICA sync: Flushing old data");
@@ -248,13 +253,13 @@ impl Server {
         self.drain_server_side(&mut fx);
     }
 
-    /// What was loaded of a data set that is not whole goes too.
+    /// Flushes a partially loaded dataset and returns the corresponding error.
     fn flush_after_failed_load(&mut self, (why, text): SyncLoadError) -> LoadError {
         self.flush_data_and_functions();
         LoadError { why, text, old_data_kept: false }
     }
 
-    /// Loads the payload as it comes.
+    /// Loads the RDB directly from the socket.
     fn load_rdb_from_socket(&mut self, kind: Kind, target: LoadTarget) {
         let timeout_ms = u64::from(self.config.repl_timeout) * 1000;
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -280,7 +285,7 @@ impl Server {
         self.stats.net_repl_input_bytes += source.read;
         let copy = source.copy.take();
         let result = self.finish_diskless_load(loaded, target, copy.as_ref());
-        // The append only file has a name of its own for it.
+        // The AOF has its own hard link to the copy, so the temporary name can be removed.
         copy.into_iter().for_each(IncomingRdb::discard);
         if let (Some(replica), Some(result)) = (&mut self.replication.replica_state, result) {
             let (stream, unread) = source.into_connection();
@@ -289,14 +294,15 @@ impl Server {
         }
     }
 
-    /// With an append only file the data set goes to disk too while it is loaded. So the file can begin with it, and needs
-    /// no child that writes all of it once more.
+    /// With AOF enabled, creates a file that receives a copy of the RDB during a diskless load. The copy becomes the
+    /// AOF base, which avoids a rewrite by a child process.
     fn start_aof_base_copy(&self) -> Option<IncomingRdb> {
         let begun = self.config.appendonly.then(|| self.create_incoming_rdb(RdbValidator::start_fsync_only))?;
-        begun.inspect_err(|error| log::info!("No copy is made of the MASTER's data set: {}", reason(error))).ok()
+        begun.inspect_err(|error| log::info!("Can't create a copy of the MASTER's RDB: {}", reason(error))).ok()
     }
 
-    /// What was loaded as it came becomes the data set. `None`: nobody asks for it any more.
+    /// Installs the result of a diskless load as the dataset. Returns `None` if this server has been promoted in the
+    /// meantime.
     fn finish_diskless_load(
         &mut self,
         loaded: Result<LoadedDataset, SyncLoadError>,
@@ -304,8 +310,8 @@ impl Server {
         copy: Option<&IncomingRdb>,
     ) -> Option<Result<Option<u32>, LoadError>> {
         if self.replication.replica_state.is_none() && matches!(target, LoadTarget::TempDbs { .. }) {
-            // A promotion meanwhile: what has been written since must not go.
-            log::info!("MASTER <-> REPLICA sync: Discarding temporary DB, as this server follows nobody any more");
+            // The server was promoted during the load, and the writes made since then must not be lost.
+            log::info!("MASTER <-> REPLICA sync: Discarding temporary DB, because this server is no longer a replica");
             return None;
         }
         let arrived = match (loaded, target) {
@@ -326,7 +332,7 @@ impl Server {
         Some(Ok(stream_db))
     }
 
-    /// The new data set takes the place of the old one.
+    /// Replaces the old dataset with the one loaded into temporary databases.
     fn swap_in(&mut self, arrived: LoadedDataset) {
         self.discard_repl_history();
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");

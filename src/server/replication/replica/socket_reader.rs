@@ -1,9 +1,11 @@
-//! [`SocketPayloadReader`]: the payload as the parser reads it, straight from the connection.
+//! [`SocketPayloadReader`]: reads the RDB payload directly from the connection, for a diskless load.
 //!
-//! *Duty:* wait where nothing has come yet, keep the master patient meanwhile, end where the payload does; put what passes
-//! into a file as well, if there is one. *Does not know:* what is in the payload, or what the file is for.
-//! *Invariants:* the file holds what the parser was given, or there is none. *Counterpart in C Redis:* `rioInitWithConn`,
-//! `rioConnRead`.
+//! Blocks until data arrives, sends keepalive newlines to the master meanwhile, and reports EOF at the end of the
+//! payload. It can also copy the payload to a file.
+//!
+//! Invariants: the copy contains exactly the bytes given to the parser, or is discarded.
+//!
+//! Counterpart in C Redis: `rioInitWithConn`, `rioConnRead`.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -16,21 +18,21 @@ use crate::sys::clock;
 
 pub(super) struct SocketPayloadReader {
     stream: Stream,
-    /// What has come and is not used up: `held[at..]`.
+    /// The input buffer. `buffer[at..]` has not been consumed yet.
     buffer: Vec<u8>,
     at: usize,
-    /// Of that, payload that is known as such.
+    /// How many of the unconsumed bytes are known to be payload.
     ready: usize,
     transfer: Transfer,
     timeout_ms: u64,
     newline_ns: u64,
     /// Bytes read from the connection.
     pub read: u64,
-    /// Where the payload is to stand as well.
+    /// The file that receives a copy of the payload, if any.
     pub copy: Option<IncomingRdb>,
 }
 
-/// How often a master that waits hears from us.
+/// The interval between keepalive newlines to the master.
 const NEWLINE_NS: u64 = 1_000_000_000;
 const READ_SIZE: usize = 64 * 1024;
 
@@ -46,7 +48,8 @@ impl SocketPayloadReader {
         SocketPayloadReader { stream, buffer, at: 0, ready: 0, transfer, timeout_ms, newline_ns, read: 0, copy }
     }
 
-    /// How much payload lies at the head of what is held; 0: it has ended.
+    /// Returns the number of payload bytes at the start of the buffer, reading more if needed. Returns 0 at the end of
+    /// the payload.
     fn payload(&mut self) -> io::Result<usize> {
         loop {
             match self.transfer.feed(&self.buffer[self.at..]) {
@@ -83,7 +86,7 @@ impl SocketPayloadReader {
             }
             let waited_ms = (clock::monotonic_ns() - began) / 1_000_000;
             if waited_ms >= self.timeout_ms {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "nothing came within repl-timeout"));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "no data received within repl-timeout"));
             }
             self.wait(self.timeout_ms - waited_ms);
         }
@@ -101,7 +104,8 @@ impl SocketPayloadReader {
         }
     }
 
-    /// The parser has seen the end of the data set. `false`: the disk has not taken the whole copy yet.
+    /// Returns true once the copy, if any, has been fsynced or has failed. Called after the parser has reached the end
+    /// of the RDB.
     pub fn poll_copy_done(&mut self) -> bool {
         let Some(copy) = &mut self.copy else { return true };
         let Some(result) = copy.poll_complete() else {
@@ -114,22 +118,22 @@ impl SocketPayloadReader {
         true
     }
 
-    /// The data set matters more.
+    /// Discards the copy after an error, so that the load can continue.
     fn discard_copy(&mut self, why: &str) {
-        log::warn!("{why}. The data set is loaded all the same.");
+        log::warn!("{why}. Loading continues without a copy on disk.");
         self.copy.take().into_iter().for_each(IncomingRdb::discard);
     }
 
-    /// The parser has seen the end of the data set: nothing may follow but the mark.
+    /// Checks that nothing but the EOF mark follows the end of the RDB.
     pub fn finish(&mut self) -> io::Result<()> {
         let more = if self.ready > 0 { self.ready } else { self.payload()? };
         match more {
             0 => Ok(()),
-            _ => Err(io::Error::other(format!("{more} bytes behind the end of the data set"))),
+            _ => Err(io::Error::other(format!("{more} unexpected bytes after the end of the RDB"))),
         }
     }
 
-    /// The connection, and what has come behind the payload.
+    /// Returns the connection and the bytes received after the payload.
     pub fn into_connection(mut self) -> (Stream, Vec<u8>) {
         self.buffer.drain(..self.at);
         (self.stream, self.buffer)

@@ -1,10 +1,12 @@
-//! The stream: the commands of the master, run here.
+//! Applying the replication stream on a replica.
 //!
-//! *Duty:* the client that stands for the master while the stream runs; run what it says, pass the bytes on to the own
-//! backlog and count them; acknowledge. *Does not know:* who follows this server.
-//! *Invariants:* bytes are passed on and counted when what they say has been done, a transaction as a whole; nothing of
-//! an unfinished command or transaction survives the connection. Nothing is ever replied.
-//! *Counterpart in C Redis:* `replicationCreateMasterClient`, `commandProcessed`,
+//! While the stream runs, the master is represented by a client. Its commands are executed, appended to this server's
+//! backlog, counted in the offset and acknowledged.
+//!
+//! Invariants: bytes are forwarded and counted only after their command has been executed, and a transaction only as a
+//! whole. An incomplete command or transaction is discarded with the connection. No reply is ever sent to the master.
+//!
+//! Counterpart in C Redis: `replicationCreateMasterClient`, `commandProcessed`,
 //! `replicationFeedStreamFromMasterStream`.
 
 use super::LinkState;
@@ -26,17 +28,17 @@ use crate::server::prefetch::Prefetcher;
 use crate::server::registry::{CommandId, Unknown};
 use crate::spec::table::is_ignorable;
 
-/// A master may send what it was allowed to take itself.
+/// The parser limits for the master, which may send anything that its own limits allowed.
 const LIMITS: Limits = Limits { max_bulk: u32::MAX as u64 / 2, authenticated: true };
-/// The least time between two lines about a disk that does not take what the master sends.
+/// The minimum interval between two warnings about applying commands while writes to disk fail.
 const DISK_WARNING_MS: i64 = 10_000;
-/// Replies of errors to the master that are logged, in a row of so many.
+/// Of every this many errors from the master's commands, the first ten are logged.
 const ERROR_LOG_PERIOD: u64 = 1000;
-/// Bytes of the stream before such an error that are logged with it.
+/// The number of preceding stream bytes that are logged with such an error.
 const LOGGED_STREAM_BYTES: u64 = 256;
 
 impl Server {
-    /// The connection becomes a client.
+    /// Turns the connection to the master into a client.
     pub(super) fn begin_stream(&mut self, db: Option<u32>) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         replica.unapplied.clear();
@@ -59,7 +61,7 @@ impl Server {
         client.flags.clear(Flags::RESTRICTED);
         client.user = None;
         client.db = selected.unwrap_or_default();
-        // Options that make no difference to what is said.
+        // The socket options do not affect correctness, so errors are ignored.
         let _ = client.stream.set_client_options(self.config.tcp_keepalive);
         client.reply.raw(&unsent);
         let client_ref = client.reference(slot);
@@ -70,7 +72,7 @@ impl Server {
         }
     }
 
-    /// What came behind the data set, or behind the answer to PSYNC, is the head of the stream.
+    /// Processes the start of the stream, which was received together with the RDB or the PSYNC reply.
     pub(super) fn process_stream_head(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         let head = std::mem::take(&mut replica.head);
@@ -85,7 +87,7 @@ impl Server {
         }
     }
 
-    /// So many bytes of the stream have come. They were counted as a client's input.
+    /// Accounts for bytes received from the master, moving them from the client input stats to the replication stats.
     pub(in crate::server) fn on_master_input(&mut self, bytes: usize) {
         self.stats.net_input_bytes -= bytes as u64;
         self.stats.net_repl_input_bytes += bytes as u64;
@@ -95,7 +97,7 @@ impl Server {
         }
     }
 
-    /// The end of the master's connection was seen, and why.
+    /// Records why the connection is closing, if the client is the master.
     pub(in crate::server) fn record_master_close_reason(&mut self, slot: usize, reason: CloseReason) {
         if self.clients[slot].flags.has(Flags::MASTER)
             && let Some(replica) = &mut self.replication.replica_state
@@ -104,7 +106,7 @@ impl Server {
         }
     }
 
-    /// A client that stood for the master was freed.
+    /// Reports the closed connection to the link after the master's client was freed.
     pub(in crate::server) fn master_client_freed(&mut self, client_ref: ClientRef) {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -123,7 +125,7 @@ impl Server {
         }
     }
 
-    /// Runs what is whole of the stream. Returns how many bytes have been dealt with.
+    /// Executes the complete commands in `buf`. Returns the number of bytes consumed.
     pub(in crate::server) fn process_stream(&mut self, slot: usize, buf: &mut [u8]) -> usize {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
@@ -163,7 +165,8 @@ impl Server {
         at
     }
 
-    /// `Err(end)`: it stops here; bytes from `end` on have not been dealt with.
+    /// Executes a batch of commands. Returns `Err(end)` if processing must stop; the bytes from `end` on have not been
+    /// consumed.
     fn run_stream_batch(
         &mut self,
         slot: usize,
@@ -199,7 +202,8 @@ impl Server {
         Ok(())
     }
 
-    /// A pause holds the stream as well: the data set stands still. The client is dealt with again when it is over.
+    /// Returns true, and parks the master's client until the pause ends, if a client pause applies to this command. The
+    /// dataset must not change during a pause.
     fn stream_must_wait(&mut self, slot: usize, command_id: CommandId, args: Args<'_>) -> bool {
         let waits = self.pause.is_on() && self.must_postpone(slot, command_id, args);
         if waits {
@@ -233,7 +237,7 @@ impl Server {
             return self.reject_master_command(slot, name, &CmdError::Arity(name.into()));
         }
         if self.targets_missing_database(command_id, args) {
-            // Before a transaction queues it: what follows would go to another database.
+            // Check this before a transaction queues the command, or later commands would go to the wrong database.
             return self.on_missing_database(slot, args);
         }
         let client = &mut self.clients[slot];
@@ -258,7 +262,7 @@ impl Server {
         }
     }
 
-    /// Whether this selects a database that is not there, or would change it.
+    /// Returns true if the command selects or writes to a database that does not exist on this server.
     fn targets_missing_database(&mut self, command_id: CommandId, args: Args<'_>) -> bool {
         let Some(replica) = &mut self.replication.replica_state else { return false };
         let spec = self.registry.entry(command_id).spec;
@@ -269,7 +273,7 @@ impl Server {
         replica.lacks_database
     }
 
-    /// A command of the master that cannot be run at all.
+    /// Handles a command from the master that cannot be executed at all.
     fn reject_master_command(&mut self, slot: usize, name: &str, error: &CmdError) {
         let flags = &mut self.clients[slot].flags;
         if flags.has(Flags::MULTI) {
@@ -280,8 +284,8 @@ impl Server {
         self.log_master_command_error(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
     }
 
-    /// Records an error of a master's command if it shows an option or payload of a newer version. Other errors may be
-    /// harmless, such as those of a script that an old master replicates verbatim.
+    /// Records a failed command from the master as skipped if the error indicates an option or payload of a newer
+    /// version. Other errors may be harmless, such as those of a script that an old master replicates verbatim.
     #[cold]
     pub(in crate::server) fn on_master_command_error(&mut self, command_id: CommandId, error: &CmdError) {
         let name = self.registry.entry(command_id).spec.name;
@@ -297,14 +301,15 @@ impl Server {
         if link.skipped_at.is_none() {
             link.skipped_at = link.offset();
             log::warn!(
-                "This replica skipped a command of its master ('{name}'), so its data are incomplete. WAIT no longer counts \
-                 it, and it is the last choice in a failover. For a full sync, stop it, remove its RDB file and start it again."
+                "This replica skipped a command from its master ('{name}'), so its data is incomplete. WAIT \
+                 no longer counts it, and it is the last choice in a failover. To force a full sync, stop it, \
+                 remove its RDB file and start it again."
             );
         }
     }
 
-    /// What the master's command came to was an error: this data set is not the master's any more, or one of the two
-    /// has a fault.
+    /// Logs an error returned by a command from the master, and panics if `propagation-error-behavior` requires it. The
+    /// datasets have diverged, or one of the two servers has a bug.
     fn log_master_command_error(&mut self, name: &str, text: &str) {
         let count = self.stats.unexpected_error_replies;
         self.stats.unexpected_error_replies += 1;
@@ -326,7 +331,8 @@ impl Server {
         }
     }
 
-    /// The data set must stay the master's, whatever the disk says: 7.0.15 ends here unless it is told to ignore that.
+    /// Logs a rate-limited warning if writes to disk are failing. The command is applied anyway, so that the dataset
+    /// matches the master's; Redis 7.0.15 exits here unless configured to ignore the error.
     fn warn_replica_disk_error(&mut self) {
         let now = self.clock.steady();
         let Some(replica) = &self.replication.replica_state else { return };
@@ -339,7 +345,8 @@ impl Server {
         }
     }
 
-    /// A piece of the stream has been dealt with.
+    /// Appends an executed command to the backlog and advances the offset. Inside a transaction, buffers the bytes
+    /// until EXEC.
     fn on_master_command_applied(&mut self, slot: usize, bytes: &[u8]) {
         let client = &self.clients[slot];
         let (open, db) = (client.flags.has(Flags::MULTI), client.db.0);
@@ -361,14 +368,14 @@ impl Server {
         }
     }
 
-    /// The master has more databases. To go on would mix up what is in them.
+    /// Drops the link because the master has more databases than this server. Continuing would mix up their contents.
     fn on_missing_database(&mut self, slot: usize, args: Args<'_>) {
         let words: Vec<String> = args.iter().take(4).map(quote).collect();
-        self.on_invalid_stream(slot, format!("'{}' needs a larger number of 'databases'", words.join(" ")));
+        self.on_invalid_stream(slot, format!("'{}' requires a higher 'databases' setting", words.join(" ")));
     }
 
     fn on_invalid_stream(&mut self, slot: usize, what: String) {
-        log::warn!("The stream of the master makes no sense, its data set will be loaded anew: {what}");
+        log::warn!("Invalid replication stream from the master. Disconnecting and requesting a full sync: {what}");
         self.record_master_close_reason(slot, CloseReason::InvalidStream(what));
         self.clients.close_asap(slot);
     }
@@ -377,6 +384,6 @@ impl Server {
 fn on_master_registration_failed(srv: &mut Server) {
     let now = srv.clock.steady();
     if let Some(replica) = &mut srv.replication.replica_state {
-        replica.link.on_closed(now, CloseReason::Io("its connection could not be registered".to_owned()));
+        replica.link.on_closed(now, CloseReason::Io("the connection could not be registered".to_owned()));
     }
 }

@@ -1,11 +1,13 @@
-//! The look at a data set while it is being received.
+//! Validation of a full sync's RDB while it is being received.
 //!
-//! *Duty:* a thread reads the file right behind the loop that writes it, forces it to disk, and says whether the data
-//! set can be loaded here. So the old one is given up for nothing less than a good one, and the loop neither sums up,
-//! nor checks, nor waits for the disk. *Does not know:* what becomes of the answer.
-//! *Invariants:* the thread reads no further than it was told, owns nothing that the loop sees, and ends by itself when
-//! the transfer is given up. *Counterpart in C Redis:* none; there, a bad data set is found out when the old one is
-//! gone.
+//! A background thread reads the file as the event loop writes it, fsyncs it, and reports whether this server can load
+//! it. The old dataset is therefore discarded only for a valid RDB, and the event loop does not compute checksums,
+//! validate or wait for the disk.
+//!
+//! Invariants: the thread reads only up to the length it has been sent, shares no state with the event loop, and exits
+//! by itself when the transfer is aborted.
+//!
+//! Counterpart in C Redis: none; Redis detects a bad RDB only after the old dataset has been flushed.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -19,18 +21,18 @@ use crate::repl::replica::LoadFailure;
 use crate::server::persistence::sync::{SyncLoadError, ValidatedRdb, validate_rdb};
 use crate::sys::lookup::BackgroundTask;
 
-/// Bytes after which the thread hears of what has come.
+/// The thread is notified of the new length after this many bytes.
 const NOTIFY_EVERY: u64 = 1 << 20;
-/// Bytes after which the file is forced to disk, so that the last time is short.
+/// The file is fsynced after this many bytes, so that the final fsync is short.
 const SYNC_EVERY: u64 = 8 << 20;
 
 enum FileProgress {
-    /// The file is so long now.
+    /// The file has grown to this length.
     Grown(u64),
     Complete,
 }
 
-/// A data set that is looked at.
+/// The handle of the thread that validates an RDB file.
 pub(super) struct RdbValidator {
     sender: Sender<FileProgress>,
     notified_len: u64,
@@ -38,20 +40,23 @@ pub(super) struct RdbValidator {
 }
 
 impl RdbValidator {
-    /// Begins with the file at `path`, for a server with so many databases.
+    /// Starts validating the file at `path` for a server with `databases` databases.
     pub fn start(path: &Path, options: ReadOptions, databases: usize) -> io::Result<RdbValidator> {
         RdbValidator::spawn(path, move |reader| {
             let validated = validate_rdb(&mut *reader, options, databases)?;
             reader.wait_and_fsync(validated.len)?;
             if reader.len != validated.len {
                 let more = reader.len - validated.len;
-                return Err((LoadFailure::Corrupt, format!("{more} bytes follow the end of the MASTER's data set")));
+                return Err((
+                    LoadFailure::Corrupt,
+                    format!("{more} unexpected bytes follow the end of the MASTER's RDB"),
+                ));
             }
             Ok(validated)
         })
     }
 
-    /// Of the copy of a data set that is loaded meanwhile: it is only forced to disk.
+    /// Starts a thread that only fsyncs the file, for the copy of an RDB that is loaded directly from the socket.
     pub fn start_fsync_only(path: &Path) -> io::Result<RdbValidator> {
         RdbValidator::spawn(path, |reader| {
             reader.wait_and_fsync(0)?;
@@ -71,40 +76,41 @@ impl RdbValidator {
         Ok(RdbValidator { sender, notified_len: 0, thread })
     }
 
-    /// The file has `len` bytes by now.
+    /// Reports that the file has grown to `len` bytes.
     pub fn on_grown(&mut self, len: u64) {
         if len - self.notified_len >= NOTIFY_EVERY {
             self.notified_len = len;
-            // A thread that has found out enough listens no more.
+            // Sending fails if the thread has already finished.
             let _ = self.sender.send(FileProgress::Grown(len));
         }
     }
 
-    /// The file has `len` bytes, and no more will come.
+    /// Reports that the file is complete at `len` bytes.
     pub fn on_complete(&mut self, len: u64) {
         let _ = self.sender.send(FileProgress::Grown(len));
         let _ = self.sender.send(FileProgress::Complete);
     }
 
     pub fn poll_result(&self) -> Option<Result<ValidatedRdb, SyncLoadError>> {
-        let aborted = || Err((LoadFailure::Storage, "The look at the MASTER's data set was cut short".to_owned()));
+        let aborted =
+            || Err((LoadFailure::Storage, "The validation of the MASTER's RDB ended unexpectedly".to_owned()));
         self.thread.try_result().map(|answer| answer.unwrap_or_else(aborted))
     }
 }
 
-/// Reads a file that still grows.
+/// A reader for a file that is still being written.
 struct GrowingFileReader {
     file: File,
     at: u64,
     synced: u64,
-    /// How long the file is, as far as we heard.
+    /// The length of the file as last reported.
     len: u64,
     is_complete: bool,
     receiver: Receiver<FileProgress>,
 }
 
 impl GrowingFileReader {
-    /// Hears what there is to hear; waits for it if all that is known was read.
+    /// Receives pending progress messages. Blocks for one if all known data has been read.
     fn receive_progress(&mut self) -> io::Result<()> {
         while !self.is_complete {
             let progress = match self.receiver.try_recv() {
@@ -115,13 +121,13 @@ impl GrowingFileReader {
             match progress {
                 Some(FileProgress::Grown(len)) => self.len = len,
                 Some(FileProgress::Complete) => self.is_complete = true,
-                None => return Err(io::Error::other("the transfer was given up")),
+                None => return Err(io::Error::other("the transfer was aborted")),
             }
         }
         Ok(())
     }
 
-    /// Nothing behind `end` is of interest: waits until the file has ended, and until the disk has it.
+    /// Skips the data after `end`, waits until the file is complete, and fsyncs it.
     fn wait_and_fsync(&mut self, end: u64) -> Result<(), SyncLoadError> {
         self.at = end;
         let mut wait = || {

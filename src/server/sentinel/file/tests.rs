@@ -71,7 +71,7 @@ fn pick<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
     all[rng.index(all.len())]
 }
 
-/// Few addresses, so that names collide. 0.0.0.0 stands for a name that does not resolve.
+/// Picks from a few addresses, so that hostnames collide. 0.0.0.0 stands for a name that does not resolve.
 fn resolve(rng: &mut Rng) -> IpAddr {
     pick(rng, &["10.0.0.1", "10.0.0.2", "10.0.0.3", "0.0.0.0"]).parse().unwrap()
 }
@@ -101,7 +101,7 @@ fn step(core: &mut Sentinel, facts: &Facts, rng: &mut Rng) {
     }
 }
 
-/// Plays servers that accept every connection and list a random replica in INFO.
+/// Simulates servers that accept every connection and list a random replica in INFO.
 fn answer(core: &mut Sentinel, facts: &Facts, rng: &mut Rng) {
     while let Some(action) = core.take_action() {
         match action {
